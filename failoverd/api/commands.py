@@ -163,9 +163,9 @@ async def _body(request: web.Request) -> dict[str, Any]:
     try:
         body = json.loads(raw, parse_constant=_reject_constant)
     except RecursionError:
-        raise ValueError("JSON is nested too deeply") from None
+        raise ValueError("the request's JSON is nested too deeply") from None
     if not isinstance(body, dict):
-        raise ValueError("a JSON object was expected")  # noqa: TRY004
+        raise ValueError("the request body must be a JSON object")  # noqa: TRY004
     return {
         key: on_one_line(value) if isinstance(value, str) else value for key, value in body.items()
     }
@@ -252,7 +252,7 @@ def _maintenance(by: str, body: dict[str, Any]) -> Command:
 def _fenced(by: str, body: dict[str, Any]) -> Command:
     node, reason = body.get("node"), body.get("reason")
     if not isinstance(node, str) or not isinstance(reason, str) or not reason.strip():
-        raise ValueError("node and reason must be given")
+        raise ValueError("the fields node and reason must be given")
     now, expected = clock.now(), "a Unix time in the past"
     off_since = _number(body, "off_since", now.wall - LONGEST_S, now.wall, expected)
     at = None if off_since is None else Instant(now.monotonic - (now.wall - off_since))
@@ -265,7 +265,9 @@ def _switchover(by: str, body: dict[str, Any]) -> events.OperatorSwitchover:
     to, drill, now = _candidate(body), body.get("drill", False), clock.wall()
     at = _number(body, "at", now, now + LONGEST_S, "a Unix time in the future")
     if not isinstance(drill, bool) or (drill and at is not None):
-        raise ValueError("drill: expected true or false; a drill cannot be scheduled with at")
+        raise ValueError(
+            "drill: expected true or false; a drill cannot be scheduled with the field `at`"
+        )
     when = None if at is None else WallTime(at)
     return events.OperatorSwitchover(by, to, when, drill)
 
@@ -277,7 +279,7 @@ def _rebuild(by: str, body: dict[str, Any]) -> Command:
     for key, flag in flags.items():
         if not isinstance(flag, bool):
             raise ValueError(f"{key}: expected true or false")  # noqa: TRY004
-    expected = "0 for no limit, or 32768 to 1073741824"
+    expected = "0 for no limit, or 32768 to 1073741824 bytes per second"
     rate = _number(body, "max_rate_bytes", -1, 1 << 30, expected)
     if rate and rate < 32 << 10:
         raise ValueError(f"max_rate_bytes: expected {expected}")
@@ -293,7 +295,7 @@ def _rebuild(by: str, body: dict[str, Any]) -> Command:
 def _node(body: dict[str, Any]) -> NodeName:
     node = body.get("node")
     if not isinstance(node, str):
-        raise ValueError("node must be given")  # noqa: TRY004
+        raise ValueError("the field node must be given")  # noqa: TRY004
     return NodeName(node)
 
 

@@ -55,7 +55,8 @@ async def _serve(port: Port, machine: Callable[[], Machine]) -> None:
             server = await asyncio.start_server(answer, host, number)
         except OSError as error:
             log.logger().error(
-                f"cannot listen on {host}:{number} for agent checks: {error}; trying again"
+                f"cannot listen on {host}:{number} for HAProxy's agent checks: {error}; trying"
+                " again"
             )
             await asyncio.sleep(LISTEN_AGAIN_S)
             continue

@@ -65,7 +65,7 @@ def parse_request(head: bytes) -> tuple[str, str]:
     line = head.lstrip(b"\n").partition(b"\n")[0].removesuffix(b"\r").decode("latin-1")
     match = _REQUEST_LINE.fullmatch(line)
     if match is None:
-        raise InvalidRequestError("the request line is malformed")
+        raise InvalidRequestError("the HTTP request line is malformed")
     if match[1] not in METHODS:
         raise InvalidRequestError("use GET, HEAD or OPTIONS", HTTPStatus.METHOD_NOT_ALLOWED)
     return match[1], match[2]

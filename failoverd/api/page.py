@@ -78,7 +78,9 @@ def topology(status: Status) -> str:
     right = WIDTH - (RAIL if targets else 1)
     height = max((card.y + card.height for card in cards), default=0) + 2
     parts = [part for card in cards for part in (*_arrow(card), *_node(card, right))]
-    label = f"Replication topology of {status['cluster']}, and where applications are directed"
+    label = (
+        f"Replication topology of {status['cluster']}, and the node that applications are sent to"
+    )
     return _svg(label, height, [*_applications(targets, cards, right, status["primary"]), *parts])
 
 
@@ -208,7 +210,11 @@ def last_hours(recent: RecentSeries, status: Status, incidents: Sequence[Inciden
     began = datetime.fromtimestamp(recent["until"] - recent["minutes"] * 60, UTC)
     parts.append(_text("small", 1, top + 60, f"{began:%H:%M} UTC"))
     parts.append(_text("small role", WIDTH - 1, top + 60, "now"))
-    return _svg("Recent write check latency, replication lag and primaries", top + 66, parts)
+    return _svg(
+        "Charts of recent write check latency, replication lag and which node was the primary",
+        top + 66,
+        parts,
+    )
 
 
 def _row(

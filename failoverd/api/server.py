@@ -64,7 +64,9 @@ def limited(monotonic: Callable[[], float]) -> Any:
     @web.middleware
     async def limit(request: web.Request, handler: Any) -> web.StreamResponse:
         if not rate.allows(request.remote or ""):
-            raise web.HTTPTooManyRequests(reason=f"more than {A_SECOND:.0f} requests a second")
+            raise web.HTTPTooManyRequests(
+                reason=f"too many requests: more than {A_SECOND:.0f} requests a second"
+            )
         if request.path in STREAMS:
             streamed: web.StreamResponse = await handler(request)
             return streamed

@@ -23,7 +23,9 @@ CHECK_S = 30.0
 They take at most 10 s unless the daemon is short of CPU.
 """
 
-UNMONITORED = "no daemon answers for this cluster, so a failed primary may not be replaced"
+UNMONITORED = (
+    "no failoverd daemon responds for this cluster, so a failed primary may not be replaced"
+)
 
 AT_ONCE = 100
 """Maximum number of clusters checked concurrently."""
@@ -32,7 +34,10 @@ AT_ONCE = 100
 @click.command()
 @click.option("--direct", is_flag=True, help="Probe the nodes from here instead of via the daemon.")
 @click.option(
-    "--all", "everything", is_flag=True, help="Also list passed checks and worst-case outages."
+    "--all",
+    "everything",
+    is_flag=True,
+    help="Also list the checks that passed, and the worst-case outage for each kind of fault.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.pass_obj

@@ -126,7 +126,10 @@ class Context:
         if self.yes:
             return
         if not sys.stdin.isatty():
-            fail("refused: there is no terminal to confirm on; pass --yes to confirm")
+            fail(
+                "refused: this command needs confirmation, but there is no terminal; pass --yes to"
+                " confirm"
+            )
         if not click.confirm("Continue?", err=err):
             fail("Nothing was done.")
 

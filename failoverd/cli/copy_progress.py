@@ -45,7 +45,7 @@ def follow_copy(obj: Context, node: str, *, is_rebuild: bool = False) -> Status:
                 fail("Still in progress. To follow it: failoverd status --watch", EXIT_TIMED_OUT)
             time.sleep(POLL_S / 2)
     except KeyboardInterrupt:
-        display.say("The daemon continues with it. To follow it: failoverd status --watch")
+        display.say("The daemon continues the copy. To follow it: failoverd status --watch")
         raise
     finally:
         display.end_line()
@@ -64,7 +64,7 @@ def _status_despite_restart(obj: Context, display: _Display) -> Status:
         if time.monotonic() >= deadline:  # noqa: TID251
             fail(why, EXIT_UNREACHABLE)
         display.say(
-            "Waiting for the daemon, which does not respond. The copy continues without it."
+            "Waiting for the daemon, which does not respond. The copy continues on the node's host."
         )
         time.sleep(POLL_S)
 

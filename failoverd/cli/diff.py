@@ -116,14 +116,14 @@ def diff_lines(document: Differences, *, everything: bool) -> Iterator[str]:
             yield from _difference_lines(item, primary, node)
         yield from (f"?     not compared: {gap}" for gap in standby["not_compared"])
         if standby["compared"] and not shown:
-            scope = " in what was compared" if standby["not_compared"] else ""
+            scope = " in the parts that could be compared" if standby["not_compared"] else ""
             yield f"ok    no unexpected differences{scope}"
         if expected := len(differences) - len(shown):
             yield f"ok    expected differences: {expected} (--all lists them)"
         acceptable += [item["key"] for item in shown if item["fix"] and not item["accepted"]]
     if acceptable:
         yield ""
-        yield "If a difference is intended, add it to the cluster's configuration and reload:"
+        yield "If a difference is intended, accept it in the cluster's configuration and reload:"
         yield f"  accept_differences: [{json.dumps(acceptable[0])}]"
 
 

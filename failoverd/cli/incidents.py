@@ -137,7 +137,9 @@ def history(obj: Context, *, as_json: bool) -> None:
         return
     click.echo("\n".join(table([HISTORY, *map(history_row, rows)])))
     if sum(isinstance(row["id"], int) for row in rows) >= LISTED:
-        click.echo(f"Showing the last {LISTED}. For an older one: failoverd report ID", err=True)
+        click.echo(
+            f"Showing the last {LISTED} incidents. For an older one: failoverd report ID", err=True
+        )
 
 
 @click.command()

@@ -102,8 +102,9 @@ def host_program(obj: Context, node: str) -> None:
     if isinstance(detected, str):
         fail(
             f"Cannot detect the PostgreSQL directories of {node}: {visible(detected)}\n"
-            "That needs a working SSH login and a running server; `failoverd check` tests both. Or"
-            " set its postgres: {bin_dir: ..., data_dir: ...}"
+            "Detection needs a working SSH login and a running server; `failoverd check` tests"
+            " both. Alternatively, set them for this node with"
+            " postgres: {bin_dir: ..., data_dir: ...}"
         )
     click.echo(installed_program(detected, node), nl=False)
 
@@ -212,7 +213,7 @@ def reload_configuration(obj: Context) -> None:
     """Reload the configuration file. If it has any error, nothing changes."""
     _, answer = obj.ask("POST", "/api/v1/reload")
     if not answer["ok"]:
-        fail(f"Not reloaded, nothing has changed:\n{answer['message']}")
+        fail(f"The configuration was not reloaded, so nothing has changed:\n{answer['message']}")
     click.echo("Reloaded. Any failover in progress finishes with the old configuration.")
     if not isinstance(obj.daemon, Remote):
         from failoverd.config.document import ConfigurationErrors

@@ -65,7 +65,10 @@ class Link:
     def reload(self) -> None:
         _, answer = self.obj.ask("POST", "/api/v1/reload")
         if not answer["ok"]:
-            fail(f"The daemon did not reload: {answer['message']}\nFix that. {AGAIN}")
+            fail(
+                f"The daemon did not reload the configuration: {answer['message']}\n"
+                f"Fix that. {AGAIN}"
+            )
 
     def wait(self, obstacle: Callable[[Status], str]) -> Status:
         """Poll the cluster's status until there is no more reason to wait, and return that status.
@@ -82,14 +85,18 @@ class Link:
             waited_s = time.monotonic() - began  # noqa: TID251
             if waited_s > WAIT_S:
                 code = EXIT_UNREACHABLE if status is None else EXIT_TIMED_OUT
-                fail(f"Gave up: {awaited}. For the cause, see: failoverd check\n{AGAIN}", code)
+                fail(
+                    f"Gave up waiting: {awaited}. For the cause, see: failoverd check\n{AGAIN}",
+                    code,
+                )
             if waited_s > NOTICE_S and awaited != printed:
                 printed = awaited
                 click.echo(as_sentence(f"Waiting, because {awaited}"))
             time.sleep(POLL_S)
 
     def start_copy(self, node: str) -> None:
-        self.wait(lambda now: _why_starting(now) if node in now["nodes"] else "a reload is pending")
+        not_loaded = "the daemon has not loaded the new configuration yet"
+        self.wait(lambda now: _why_starting(now) if node in now["nodes"] else not_loaded)
         start_rebuild(self.obj, node, source=self.source, max_rate_bytes=self.max_rate_bytes)
 
     def follow_copy(self, node: str) -> None:
@@ -143,8 +150,9 @@ def add_host(
     def may_move_aside(directories: str) -> bool:
         if not move_aside and (link.obj.yes or not sys.stdin.isatty()):
             fail(
-                f"{host} has an unused default cluster in {directories}, and nothing was changed"
-                f" there. To stop it and move it aside:\n  failoverd add {host} --move-aside"
+                f"{host} has an unused default cluster in {directories}. Nothing was changed on"
+                " that host. To stop that cluster and move it aside:\n"
+                f"  failoverd add {host} --move-aside"
             )
         return move_aside or click.confirm(f"Move the default cluster in {directories} aside?")
 
@@ -160,10 +168,18 @@ def add_host(
 @click.argument("host")
 @click.option("--name", help="Name of the node [the standby's application_name, or the host name].")
 @copy_options
-@click.option("--move-aside", is_flag=True, help="Move the unused cluster that the host's packages"
-              " created aside. --yes alone does not allow that.")  # fmt: skip
-@click.option("--allow-other-collation", is_flag=True, help="Accept a host whose glibc or ICU"
-              " version differs. Text indexes may be wrong there.")  # fmt: skip
+@click.option(
+    "--move-aside",
+    is_flag=True,
+    help="Stop the unused default cluster that the PostgreSQL packages created on the host, and"
+    " rename its directory. --yes does not imply this.",
+)
+@click.option(
+    "--allow-other-collation",
+    is_flag=True,
+    help="Accept a host whose glibc or ICU version differs. Queries that use text indexes may"
+    " return wrong results there.",
+)
 @yes_option
 @click.pass_obj
 def add(obj: Context, /, *, source: str | None, max_rate_bytes: int | None, **typed: Any) -> None:

@@ -116,10 +116,14 @@ overrule_option = click.option(
 def _overrule_fields(reason: str | None) -> dict[str, Any]:
     """Return the request fields for --overrule-synchronous, after warning about its effect."""
     if reason is None or not reason.strip(". "):
-        fail("--overrule-synchronous needs a --reason that says why, in your own words", EXIT_USAGE)
+        fail(
+            "--overrule-synchronous needs a --reason that says why you accept the risk of losing"
+            " commits",
+            EXIT_USAGE,
+        )
     click.echo(
-        "A standby may be promoted even if it lacks synchronous commits: acknowledged commits may"
-        " be lost."
+        "A standby may now be promoted even if it lacks synchronously replicated commits, so"
+        " acknowledged commits may be lost."
     )
     return {"overrule_synchronous": True, "reason": reason}
 
@@ -146,7 +150,7 @@ def confirm_fenced(
 ) -> None:
     """Confirm that NODE is off and will stay off, when failoverd cannot verify that."""
     if not obj.yes and not reason.strip(". "):  # Scripts may pass the placeholder with --yes.
-        fail(f"refused: replace the --reason with how you know that {node} is off")
+        fail(f"refused: replace the --reason placeholder with how you know that {node} is off")
     body: dict[str, Any] = {"node": node, "reason": reason}
     if accept_loss is not None:
         body["accept_loss_bytes"] = _bytes_of(accept_loss)
@@ -160,10 +164,13 @@ def confirm_fenced(
     )
     if not obj.yes:
         if not sys.stdin.isatty():
-            fail("refused: there is no terminal to confirm on; pass --yes to confirm")
+            fail(
+                "refused: this command needs confirmation, but there is no terminal; pass --yes to"
+                " confirm"
+            )
         if click.prompt("Type the node's name to confirm") != node:
             fail("The name does not match. Nothing was done.")
-    message = f"Accepted: continuing without {node}."
+    message = f"Accepted: continuing without {node}, which you have confirmed to be off."
     before = obj.status()
     accepted_at = _act_between_attempts(obj, "fenced", body, message)
     if before["primary"] != node and not before["incident"]:
@@ -279,7 +286,10 @@ def adopt(obj: Context, node: str) -> None:
 
 @click.command()
 @click.option("--to", help="Standby to promote.")
-@click.option("--accept-loss", help="Raise max_data_loss for this failover, such as 64MB.")
+@click.option(
+    "--accept-loss",
+    help="Allow this failover to lose up to this much WAL, such as 64MB, instead of max_data_loss.",
+)
 @overrule_option
 @click.option("--reason", help="The reason for --overrule-synchronous.")
 @click.option("--dry-run", is_flag=True, help="Show each step and command without running it.")
@@ -307,7 +317,7 @@ def failover(
     if dry_run:
         tell_dry_run(obj, body)
     target = to or "the best standby"
-    obj.confirm(f"About to stop {old} of {obj.cluster} and to promote {target}.")
+    obj.confirm(f"About to stop {old} of {obj.cluster} and promote {target}.")
     accepted_at = time.monotonic()  # noqa: TID251 - CLI timing
     obj.act("failover", body, f"Accepted: failing over to {target}.")
     _follow_failover(obj, old, over_since(accepted_at))
@@ -337,13 +347,16 @@ def _say_what_would_be_done(status: Status, to: str | None) -> None:
     else:
         click.echo(f"A failover would {outlook['would']}: {as_sentence(outlook['why'])}")
     for obstacle in outlook["obstacles"]:
-        click.echo(f"  It would not start automatically: {as_sentence(obstacle)}")
+        click.echo(f"  A failover would not start automatically: {as_sentence(obstacle)}")
     if to is None:
         return
     _require_standby(status, to)
     # An older daemon does not report the candidate.
     if outlook.get("candidate", to) != to:
-        click.echo(f"  {to} is not the best candidate. failoverd will check that it is eligible.")
+        click.echo(
+            f"  {to} is not the best candidate for promotion. failoverd will check that it is"
+            " eligible."
+        )
 
 
 def _require_standby(status: Status, to: str) -> None:
@@ -418,7 +431,7 @@ def drill(obj: Context, *, to: str | None) -> None:
     """Switch over and back, and report how long writes were unavailable."""
     before, home = obj.with_primary()
     warn_of_unreplicated_data(obj)
-    obj.confirm(f"About to switch {obj.cluster} over from {home}, and back again.")
+    obj.confirm(f"About to switch {obj.cluster} over from {home} to a standby, and back again.")
     obj.act(
         "switchover",
         {"to": to, "drill": True},
@@ -441,7 +454,7 @@ def rejoin(obj: Context, node: str) -> None:
     """Make NODE a standby of the current primary, by pg_rewind or a new base backup."""
     obj.confirm(
         f"About to make {node} of {obj.cluster} a standby of the current primary.\n"
-        "WAL that only it has is saved next to its data directory."
+        "Any WAL that no other node has will be saved next to its data directory."
     )
     obj.act("rejoin", {"node": node}, f"Accepted: rejoining {node}.")
     if not obj.timeout_s:  # The first release used --timeout 0 for --no-wait.
@@ -540,7 +553,7 @@ def tell_dry_run(obj: Context, request: dict[str, Any]) -> NoReturn:
             click.echo(f"     {command}")
     _print_warnings(plan)
     if plan["refused"] is not None:
-        click.echo(f"It would be refused now: {plan['refused']}")
+        click.echo(f"The command would be refused now: {plan['refused']}")
     click.echo("Nothing was done.")
     sys.exit(0 if plan["refused"] is None else EXIT_REFUSED)
 
@@ -556,7 +569,13 @@ stops an isolated primary) no longer relies on it.
 @click.command()
 @click.argument("on_or_off", type=click.Choice(["on", "off"]))
 @click.argument("node", required=False)
-@click.option("--for", "duration", default="1h", show_default=True, help="End after this time.")
+@click.option(
+    "--for",
+    "duration",
+    default="1h",
+    show_default=True,
+    help="End the maintenance after this time.",
+)
 @click.option("--reason", default="", help="Reason to record in the log.")
 @click.option("--switchover", is_flag=True, help="If NODE is the primary, switch over first.")
 @yes_option
@@ -634,7 +653,7 @@ def _wait_until_it_may_stop(obj: Context, node: str) -> None:
         click.echo(f"Do not stop {node} yet: {_reason_to_wait(before, node)}. Waiting.")
     after = before if is_decided(before) else obj.follow(is_decided, READY_S)
     if _commits_would_hang(after, node):
-        fail(f"{node} is in maintenance, but don't stop it yet: {_reason_to_wait(after, node)}")
+        fail(f"{node} is in maintenance, but do not stop it yet: {_reason_to_wait(after, node)}")
     window = after["nodes"][node]["maintenance"]
     if window is None:
         fail(f"The maintenance of {node} has already ended.")
@@ -710,7 +729,7 @@ def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
     `adopt`, which also covers a new data directory.
     """
     if SYSTEM_IDENTIFIER not in changed:
-        obj.confirm(f"About to accept this as the data directory of {node}.")
+        obj.confirm(f"About to accept the new data directory of {node}.")
         obj.act("accept", {"node": node})
         return
     obj.confirm(

@@ -25,10 +25,20 @@ def _rate(_context: click.Context, _option: click.Parameter, text: str | None) -
 
 def copy_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add --from and --max-rate to a command, as its parameters `source` and `max_rate_bytes`."""
-    source = click.option("--from", "source", metavar="NODE", help="Take a base backup of this"
-                          " node, such as a standby to spare the primary.")  # fmt: skip
-    rate = click.option("--max-rate", "max_rate_bytes", metavar="SIZE", callback=_rate, help="Limit"
-                        " per second, such as 50MB [rebuild.max_rate].")  # fmt: skip
+    source = click.option(
+        "--from",
+        "source",
+        metavar="NODE",
+        help="Copy from this node instead of the primary. Naming a standby keeps the load off the"
+        " primary.",
+    )
+    rate = click.option(
+        "--max-rate",
+        "max_rate_bytes",
+        metavar="SIZE",
+        callback=_rate,
+        help="Maximum amount to copy per second, such as 50MB [rebuild.max_rate].",
+    )
     return source(rate(command))
 
 
@@ -61,8 +71,11 @@ def follow_rebuild(obj: Context, node: str) -> str:
 @click.command()
 @click.argument("node")
 @copy_options
-@click.option("--in-place", is_flag=True, help="Delete the old data first, if there is no room"
-              " for two copies.")  # fmt: skip
+@click.option(
+    "--in-place",
+    is_flag=True,
+    help="Delete the node's old data first. Use this if there is no room for two copies.",
+)
 @click.option("--cancel", is_flag=True, help="Stop the rebuild that is in progress.")
 @follows(0.0)
 @yes_option
@@ -86,7 +99,7 @@ def rebuild(
     # For an invalid node, skip the question and let the daemon refuse the command.
     if node in status["nodes"] and node != primary:
         old_data = (
-            "Its data is DELETED before the copy begins, except for WAL that only it has."
+            "Its data is DELETED before the copy begins, except for WAL that no other node has."
             if in_place
             else "Its old data is kept until you remove it."
         )

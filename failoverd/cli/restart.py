@@ -41,13 +41,18 @@ DAEMON_RETURNS_WITHIN_S = 60.0
 
 @click.command()
 @click.argument("node", required=False)
-@click.option("--if-pending", is_flag=True,
-              help="Skip nodes with no changed setting or new version to apply.")  # fmt: skip
+@click.option(
+    "--if-pending",
+    is_flag=True,
+    help="Restart only the nodes that have a changed setting or a new PostgreSQL version to apply.",
+)
 @click.option("--run", "program", metavar="PROGRAM",
               help="Shell command to run on each host before its restart, over your own SSH"
               " login.")  # fmt: skip
 @click.option("--ssh-user", help="With --run: the user to log in as [the one that setup used].")
-@click.option("--dry-run", is_flag=True, help="Show the order and any obstacle; change nothing.")
+@click.option(
+    "--dry-run", is_flag=True, help="Show the restart order and any obstacle; change nothing."
+)
 @click.option("--cancel", is_flag=True, help="Stop a rolling restart, or discard one that failed.")
 @follows(0.0)
 @yes_option
@@ -117,7 +122,10 @@ def _post(obj: Context, route: str, body: dict[str, Any]) -> Any:
     where = f"/api/v1/clusters/{obj.cluster}/{route}"
     http_status, answer = obj.ask("POST", where, body, timeout_s=INSPECTION_S)
     if not isinstance(answer, dict):
-        fail("refused: the running daemon is too old for this command: systemctl restart failoverd")
+        fail(
+            "refused: the running daemon is too old for this command. To restart it: systemctl"
+            " restart failoverd"
+        )
     if http_status not in (HTTP_OK, HTTP_REFUSED):
         fail(f"refused: {answer.get('message') or answer}")
     return answer
@@ -143,8 +151,12 @@ def _print_plan(obj: Context, request: dict[str, Any]) -> RestartPlan:
     for number, step in enumerate(plan["steps"], 1):
         click.echo(f"{number}. {step}")
     if not plan["nodes"]:
-        subject = "No node has a" if request["node"] is None else f"{request['node']} has no"
-        click.echo(f"{subject} changed setting or new version that is waiting for a restart.")
+        subject = (
+            "No node needs a restart"
+            if request["node"] is None
+            else f"{request['node']} needs no restart"
+        )
+        click.echo(f"{subject} to apply a changed setting or a new PostgreSQL version.")
     if plan["primary_by"] == "switchover":
         warn_of_unreplicated_data(obj)
     return plan

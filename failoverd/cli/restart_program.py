@@ -68,7 +68,10 @@ class Program:
     def _run(self, node: str) -> str:
         """Run the `--run` command on a node, and return why it failed, or "" if it succeeded."""
         if node not in self.shells:
-            return "this node was not in the plan that was shown, because it needed no restart then"
+            return (
+                "the --run command was not confirmed for this node, because the node needed no"
+                " restart when the plan was shown"
+            )
         variables = {"FAILOVERD_CLUSTER": self.obj.cluster, "FAILOVERD_NODE": node}
         words = ["env", *(f"{name}={value}" for name, value in variables.items()), "sh", "-c"]
         status = self.shells[node].stream(
@@ -131,7 +134,7 @@ def logged_in_to(
         except SetupError as error:
             fail(f"refused: {error}\nTo log in as another user, add: --ssh-user USER")
         for node, shell in shells.items():
-            click.echo(f"The program runs as {shell.user} on {node}.")
+            click.echo(f"The --run command runs as {shell.user} on {node}.")
         yield Program(obj, text, shells)
 
 

@@ -26,15 +26,26 @@ END_S = 60
 @click.command("setup")
 @click.argument("hosts", nargs=-1, metavar="HOST...")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--applications", type=click.Choice(["direct", "other"]), help="How applications"
-              " find the primary: `direct` if they list all nodes when connecting.")  # fmt: skip
-@click.option("--auto-recovery/--no-auto-recovery", default=None, help="Add the settings for"
-              " recovery without an operator, including the dead-man switch, which stops an"
-              " isolated primary. With --yes, the default is to add them only to a new"
-              " configuration.")  # fmt: skip
-@click.option("--start-gate/--no-start-gate", default=None, help="Install the start gate, which"
-              " keeps a replaced primary from starting. With --yes, an existing installation gets"
-              " it only with this option or --auto-recovery.")  # fmt: skip
+@click.option(
+    "--applications",
+    type=click.Choice(["direct", "other"]),
+    help="How applications find the primary: `direct` if their connection strings list all nodes,"
+    " or else `other`.",
+)
+@click.option(
+    "--auto-recovery/--no-auto-recovery",
+    default=None,
+    help="Add the settings for recovery without an operator. They include the dead-man switch,"
+    " which stops an isolated primary. With --yes, they are by default added only to a new"
+    " configuration.",
+)
+@click.option(
+    "--start-gate/--no-start-gate",
+    default=None,
+    help="Install the start gate, a script that keeps a replaced primary from starting. With --yes,"
+    " it is added to an existing installation only if you pass this option or"
+    " --auto-recovery.",
+)
 @click.option("--health-port", type=click.IntRange(1, 65535), metavar="PORT", help="Answer"
               " Patroni-compatible health checks on this port of each host, usually 8008. This"
               " also installs the start gate.")  # fmt: skip
@@ -43,9 +54,15 @@ END_S = 60
 @click.option("--print", "to_print", is_flag=True, help="Print the commands for the hosts instead"
               " of running them.")  # fmt: skip
 @click.option("--undo", is_flag=True, help="Remove what setup created, unless it was modified.")
-@click.option("--from", "before", type=click.Path(path_type=Path, exists=True, dir_okay=False),
-              multiple=True, metavar="FILE", help="Take a database host from this repmgr.conf or"
-              " Patroni YAML file, and show how to migrate from that tool.")  # fmt: skip
+@click.option(
+    "--from",
+    "before",
+    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    multiple=True,
+    metavar="FILE",
+    help="Read a database host's address from this repmgr.conf or Patroni YAML file,"
+    " and show how to migrate from that tool.",
+)
 @click.pass_obj
 def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
     """Find the PostgreSQL servers on HOST... and set up everything needed to monitor them.

@@ -140,8 +140,8 @@ def _changed_node_lines(status: Status) -> list[str]:
     An example of such a change is a new data directory.
     """
     return [
-        f"  {name}: {' and '.join(changed.values())}. failoverd will not act on it. If that change"
-        f" is intended: failoverd accept {shell_word(name)}"
+        f"  {name}: {' and '.join(changed.values())}. failoverd will not act on this node. If that"
+        f" change is intended: failoverd accept {shell_word(name)}"
         for name, node in status["nodes"].items()
         if (changed := node.get("changed"))
     ]
@@ -152,7 +152,10 @@ def _scheduled_lines(status: Status) -> list[str]:
     if plan is None:
         return [status["plan_ended"]] if status["plan_ended"] else []
     if plan["kind"] == "drill":
-        return [f"A drill requested by {plan['by']} is running; it returns to {plan['home']}."]
+        return [
+            f"A switchover drill requested by {plan['by']} is running; it will switch back to"
+            f" {plan['home']}."
+        ]
     target = plan["to"] or "the best standby"
     return [f"A switchover to {target}, requested by {plan['by']}, starts in {plan['in_s']:.0f} s."]
 

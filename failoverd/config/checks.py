@@ -28,7 +28,8 @@ def check_targets(name: str, cluster: models.Cluster) -> Iterator[Problem]:
         if target.called in names:
             yield (
                 (*at, "name"),
-                f"is already used by another target (got {target.called}); write a unique name",
+                f"this name is already used by another redirect target (got {target.called});"
+                " write a unique name",
             )
         names.add(target.called)
         for kind, section in target.written().items():
@@ -37,8 +38,8 @@ def check_targets(name: str, cluster: models.Cluster) -> Iterator[Problem]:
             ports = {node_settings(cluster, node).postgres.port for node in cluster.nodes}
             if len(ports) > 1:
                 problem = (
-                    "requires all nodes to use the same port, because a PgBouncer database entry"
-                    " has only one port"
+                    "read routing through PgBouncer requires all nodes to use the same port,"
+                    " because a PgBouncer database entry has only one port"
                 )
                 yield (
                     (*at, "pgbouncer", "readers"),
@@ -53,7 +54,7 @@ def _check_target_nodes(
         for node in getattr(section, key, {}):
             if node not in cluster.nodes:
                 choices = " or ".join(sorted(cluster.nodes))
-                yield (*at, key, node), f"is not a node of this cluster; write {choices}"
+                yield (*at, key, node), f"this is not a node of this cluster; write {choices}"
     needs_ip = isinstance(section, models.Dns) or (
         isinstance(section, models.Haproxy) and section.server is not None
     )
@@ -66,7 +67,8 @@ def _check_target_nodes(
             ipaddress.ip_address(address)
         except ValueError:
             message = (
-                f"has no IP address for {node} (got {address}); write addresses: {{{node}: IP}}"
+                f"this redirect target has no IP address for {node} (got {address}); write"
+                f" addresses: {{{node}: IP}}"
             )
             yield (*at, "addresses"), message
 
@@ -75,8 +77,8 @@ def check_together(configuration: models.Configuration) -> Iterator[Problem]:
     """Check the rules that involve several keys, such as unique node addresses."""
     daemon = configuration.daemon
     if daemon.token_file is not None and daemon.tls is None:
-        message = "requires tls, or the token would be sent unencrypted"
-        instead = "tls: {cert_file: ..., key_file: ...} in daemon, or remove it"
+        message = "token_file requires tls, or the token would be sent unencrypted"
+        instead = "tls: {cert_file: ..., key_file: ...} in the daemon section, or remove token_file"
         yield ("daemon", "token_file"), f"{message}; write {instead}"
     yield from _check_notify(daemon.notify)
     yield from _check_leadership(daemon.leadership)
@@ -88,13 +90,13 @@ def check_together(configuration: models.Configuration) -> Iterator[Problem]:
             address = (settings.host.lower(), settings.postgres.port)
             if address in taken:
                 message = (
-                    f"is also the address of {taken[address]} (got {settings.host}:{address[1]});"
-                    " write another host or postgres: {port: N}"
+                    f"this is also the address of {taken[address]} (got"
+                    f" {settings.host}:{address[1]}); write another host or postgres: {{port: N}}"
                 )
                 yield ("clusters", name, "nodes", node, "host"), message
             taken.setdefault(address, f"{name}.{node}")
             if settings.sql.password_file is not None and settings.sql.password is not None:
-                message = "has both password and password_file; write only one of them"
+                message = "this section has both password and password_file; write only one of them"
                 yield (
                     _place(("clusters", name), cluster.nodes[node], node, "sql", "password"),
                     message,
@@ -122,7 +124,7 @@ def _check_health_ports(configuration: models.Configuration) -> Iterator[Problem
                     f"is not a node of this cluster; write {' or '.join(sorted(cluster.nodes))}",
                 )
             elif owner != f"{name}.{node}":
-                yield at, f"is also the port of {owner} (got {port}); write another port"
+                yield at, f"this is also the port of {owner} (got {port}); write another port"
 
 
 def _check_client_certificate(sql: models.Sql) -> Iterator[tuple[str, str]]:
@@ -133,7 +135,10 @@ def _check_client_certificate(sql: models.Sql) -> Iterator[tuple[str, str]]:
     elif sql.sslkey is None:
         yield "sslcert", "requires sslkey; write both, or neither"
     elif sql.sslmode == "disable":
-        yield "sslcert", "has no effect with sslmode: disable; write another sslmode, or remove it"
+        yield (
+            "sslcert",
+            "this key has no effect with sslmode: disable; write another sslmode, or remove it",
+        )
 
 
 def _check_node_names(name: str, cluster: models.Cluster) -> Iterator[Problem]:
@@ -150,10 +155,12 @@ def _check_node_names(name: str, cluster: models.Cluster) -> Iterator[Problem]:
         same_letters = by_lowercase.setdefault(node.lower(), node)
         same_slot = by_slot.setdefault(slot, node)
         if same_letters != node:
-            message = f"differs from {same_letters} only in case, which PostgreSQL ignores"
+            message = (
+                f"this node name differs from {same_letters} only in case, which PostgreSQL ignores"
+            )
             yield at, f"{message}; write another name"
         elif same_slot != node and cluster.replication.user:
-            message = f"would share the replication slot {slot} with {same_slot}"
+            message = f"this node would share the replication slot {slot} with {same_slot}"
             yield at, f"{message}; write another name"
 
 
@@ -178,9 +185,9 @@ def _check_fence_limit(
     minimum = clean + limits.stop_immediate + KILLING_S
     if limits.fence < minimum:
         message = (
-            f"is shorter than the steps that it must cover: {clean:g} s for a clean stop,"
-            f" {limits.stop_immediate:g} s for stop_immediate and {KILLING_S:g} s for SIGKILL;"
-            f" write at least {minimum:g}s"
+            f"this time limit is shorter than the steps that it must cover: {clean:g} s for a clean"
+            f" stop, {limits.stop_immediate:g} s for stop_immediate and {KILLING_S:g} s for"
+            f" SIGKILL; write at least {minimum:g}s"
         )
         yield ("clusters", name, "limits", "fence"), message
 
@@ -197,16 +204,22 @@ def _check_dead_man(name: str, cluster: models.Cluster) -> Iterator[Problem]:
             continue
         at: Place = ("clusters", name, "fencing", "ladder", number)
         if number != len(ladder) - 1:
-            message = "must be last in the list, because it is the slowest fencing method"
+            message = "dead_man must be last in the list, because it is the slowest fencing method"
             yield at, f"{message}; write the other methods before it"
         if not any(other.stop is not None for other in ladder):
-            message = "cannot stop PostgreSQL on a reachable host, and the ladder has no stop"
+            message = (
+                "dead_man cannot stop PostgreSQL on a reachable host, and fencing.ladder has no"
+                " stop method"
+            )
             yield at, f"{message}; write stop before it"
         candidates = [
             node for node, settings in cluster.nodes.items() if settings.priority != "never"
         ]
         if len(candidates) < 2 <= len(cluster.nodes):
-            message = "has no failover candidate: every other node has priority: never"
+            message = (
+                "dead_man needs a standby that can be promoted, but every other node has priority:"
+                " never"
+            )
             yield at, f"{message}; write another priority, or remove dead_man"
         for unknown in sorted(set(rung.dead_man.standbys or []) - set(cluster.nodes)):
             choices = ", ".join(sorted(cluster.nodes))
@@ -249,8 +262,8 @@ def _client_key_problem(sql: models.Sql) -> str | None:
         )
     except OSError as error:
         return (
-            f"cannot be loaded with sslkey ({error.args[-1]}); write the paths of a PEM certificate"
-            " and its key without a passphrase"
+            f"the certificate cannot be loaded with sslkey ({error.args[-1]}); write the paths of a"
+            " PEM certificate and its key without a passphrase"
         )
     return None
 
@@ -264,10 +277,10 @@ def _check_daemon_files(daemon: models.Daemon) -> Iterator[Problem]:
         except ValueError as error:
             yield ("daemon", "token_file"), str(error)
     if (tls := daemon.tls) is not None:
-        message = "does not name a valid PEM certificate, key and CA file"
+        message = "this section does not name a valid PEM certificate, key and CA file"
         yield from _check_certificates(tls, ("daemon", "tls"), lambda: server_tls(tls), message)
     if (etcd := daemon.leadership).kind != "none":
-        message = "does not name a valid PEM CA file, or certificate and key"
+        message = "this section does not name a valid PEM CA file, or certificate and key"
         yield from _check_certificates(
             etcd, ("daemon", "leadership"), lambda: etcd_tls(etcd), message
         )
@@ -360,7 +373,7 @@ def _check_leadership(section: models.Leadership) -> Iterator[Problem]:
         for key in sorted(section.model_fields_set - {"kind"}):
             yield (
                 (*_LEADERSHIP, key),
-                "has no effect with kind: none; write kind: etcd, or remove it",
+                "this key has no effect with kind: none; write kind: etcd, or remove it",
             )
         return
     yield from _check_ttl(section.ttl)
@@ -370,7 +383,7 @@ def _check_leadership(section: models.Leadership) -> Iterator[Problem]:
         if len(given) == 1:
             (present,) = given
             (missing,) = {first, second} - given
-            yield (*_LEADERSHIP, present), f"requires {missing}; write both, or neither"
+            yield (*_LEADERSHIP, present), f"this key requires {missing}; write both, or neither"
 
 
 def _check_ttl(ttl_s: float) -> Iterator[Problem]:
@@ -378,17 +391,18 @@ def _check_ttl(ttl_s: float) -> Iterator[Problem]:
     got = f"(got {show(ttl_s)})"
     if ttl_s < SHORTEST_TTL_S:
         message = (
-            f"is too short {got}: the lease must cover two renewals and a command delayed by 2 s;"
-            f" write at least {show(SHORTEST_TTL_S)}"
+            f"the etcd lease is too short {got}: it must cover two renewals and a command delayed"
+            f" by 2 s; write at least {show(SHORTEST_TTL_S)}"
         )
     elif ttl_s > LONGEST_TTL_S:
         message = (
-            f"is too long {got}: after the leader dies, no failover is possible until the lease"
-            f" expires; write at most {show(LONGEST_TTL_S)}"
+            f"the etcd lease is too long {got}: after the leader dies, no failover is possible"
+            f" until the lease expires; write at most {show(LONGEST_TTL_S)}"
         )
     elif ttl_s != round(ttl_s):
         message = (
-            f"has a fraction of a second {got}, which etcd does not support; write whole seconds"
+            f"the etcd lease has a fraction of a second {got}, which etcd does not support; write"
+            " whole seconds"
         )
     if message:
         yield (*_LEADERSHIP, "ttl"), message
@@ -398,7 +412,10 @@ def _check_plaintext(section: models.Leadership) -> Iterator[Problem]:
     plaintext = [url for url in section.endpoints if url.startswith("http://")]
     remote = [url for url in plaintext if not _loopback(urlsplit(url).hostname or "")]
     if remote and not section.plaintext:
-        message = f"is unencrypted (got {remote[0]}), so an eavesdropper could take the leadership"
+        message = (
+            f"the connection to etcd is unencrypted (got {remote[0]}), so an eavesdropper could"
+            " take over as the leader"
+        )
         yield (
             (*_LEADERSHIP, "endpoints"),
             f"{message}; write https://, or plaintext: true on a trusted network",
@@ -409,7 +426,7 @@ def _check_plaintext(section: models.Leadership) -> Iterator[Problem]:
         if getattr(section, key) is not None and plaintext:
             yield (
                 (*_LEADERSHIP, key),
-                "has no effect with http://; write https:// URLs, or remove it",
+                "this key has no effect with http://; write https:// URLs, or remove it",
             )
 
 
@@ -426,5 +443,9 @@ def _check_notify(targets: list[models.Notify]) -> Iterator[Problem]:
     for number, target in enumerate(targets):
         at: Place = ("daemon", "notify", number)
         if target.called in taken:
-            yield at, f"is the second target named {target.called}; write a unique name"
+            yield (
+                at,
+                f"this is the second notification target named {target.called}; write a unique"
+                " name",
+            )
         taken.add(target.called)

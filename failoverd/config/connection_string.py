@@ -38,7 +38,7 @@ class ConnectionStringError(ValueError):
     """An unusable connection string, with the problem and what to write instead."""
 
     def __init__(self, wrong: str, instead: str) -> None:
-        super().__init__(f"{wrong}; write {instead}")
+        super().__init__(f"{wrong}; {instead}")
         self.wrong, self.instead = wrong, instead
 
 
@@ -64,24 +64,37 @@ def parse_connection_string(text: str) -> ConnectionString:
     uri = _URI.fullmatch(text)
     values = dict(_keyword_pairs(text) if uri is None else _uri_pairs(uri))
     if values.keys() & {"password", "passfile", "sslpassword"}:
-        raise ConnectionStringError("contains a password", "password: {file: /path} beside it")
+        raise ConnectionStringError(
+            "the connection string contains a password",
+            "write password: {file: /path} as a separate key",
+        )
     if values.keys() - {*_USED, *_IGNORED}:
-        raise ConnectionStringError("has an unsupported parameter", f"only {', '.join(_USED)}")
+        raise ConnectionStringError(
+            "the connection string has an unsupported parameter", f"write only {', '.join(_USED)}"
+        )
     if any(not value.isprintable() for value in values.values()):
-        raise ConnectionStringError("has a control character", "one line of text")
+        raise ConnectionStringError(
+            "the connection string has a control character", "write one line of text"
+        )
     if not (values.get("host") and values.get("user")):
-        raise ConnectionStringError("lacks a host or a user", "host=NAME dbname=NAME user=NAME")
+        raise ConnectionStringError(
+            "the connection string lacks a host or a user", "write host=NAME dbname=NAME user=NAME"
+        )
     sslmode = values.get("sslmode") or "prefer"
     if sslmode not in SSL_MODES:
-        raise ConnectionStringError("has an unknown sslmode", f"one of {', '.join(SSL_MODES)}")
+        raise ConnectionStringError(
+            "the connection string has an unknown sslmode", f"write one of {', '.join(SSL_MODES)}"
+        )
     wanted = values.get("target_session_attrs") or "any"
     if wanted not in ("any", "read-write", "primary"):
         raise ConnectionStringError(
-            "has a target_session_attrs that does not select the primary",
-            "target_session_attrs=read-write, or omit it",
+            "the connection string has a target_session_attrs that does not select the primary",
+            "write target_session_attrs=read-write, or omit it",
         )
     if bool(values.get("sslcert")) != bool(values.get("sslkey")):
-        raise ConnectionStringError("has only one of sslcert and sslkey", "both or neither")
+        raise ConnectionStringError(
+            "the connection string has only one of sslcert and sslkey", "write both or neither"
+        )
     uses_system_cas = values.get("sslrootcert") == "system"
     return ConnectionString(
         endpoints=_endpoints(values["host"], values.get("port", "")),
@@ -102,8 +115,8 @@ def _keyword_pairs(text: str) -> Iterator[tuple[str, str]]:
         pair = _PAIR.match(text, position)
         if pair is None:
             raise ConnectionStringError(
-                "is not a connection string",
-                "host=NAME dbname=NAME user=NAME, or postgresql://USER@HOST/DATABASE",
+                "the value of `connection` is not a connection string",
+                "write host=NAME dbname=NAME user=NAME, or postgresql://USER@HOST/DATABASE",
             )
         yield pair[1], re.sub(r"\\(.)", r"\1", pair[2] or pair[3] or "")
         position = pair.end()
@@ -127,19 +140,29 @@ def _endpoints(host_list: str, port_list: str) -> tuple[tuple[str, int], ...]:
     hosts = host_list.split(",")
     ports = [port or str(DEFAULT_PORT) for port in port_list.split(",")]
     if not all(map(_HOST.fullmatch, hosts)):
-        raise ConnectionStringError("has an invalid host", "host names or IP addresses")
+        raise ConnectionStringError(
+            "the connection string has an invalid host", "write host names or IP addresses"
+        )
     if not all(
         re.fullmatch("[0-9]{1,5}", port) and 0 < int(port) <= HIGHEST_PORT for port in ports
     ):
-        raise ConnectionStringError("has an invalid port", f"a number from 1 to {HIGHEST_PORT}")
+        raise ConnectionStringError(
+            "the connection string has an invalid port",
+            f"write a port number from 1 to {HIGHEST_PORT}",
+        )
     if len(ports) not in (1, len(hosts)):
-        raise ConnectionStringError("has more or fewer ports than hosts", "one port, or one each")
+        raise ConnectionStringError(
+            "the connection string has more or fewer ports than hosts",
+            "write one port for all hosts, or one for each host",
+        )
     return tuple((host, int(ports[index % len(ports)])) for index, host in enumerate(hosts))
 
 
 def _path(text: str | None) -> Path | None:
     if text and not text.startswith("/"):
-        raise ConnectionStringError("has a relative path", "paths that begin with /")
+        raise ConnectionStringError(
+            "the connection string has a relative path", "write paths that begin with /"
+        )
     return Path(text) if text else None
 
 

@@ -47,7 +47,9 @@ LONGEST = 4 << 20
 
 _MAX_VALUES = 100_000
 _MERGE = "<<"
-_CONTAINS_ITSELF = "contains itself through an alias; write the value without the alias"
+_CONTAINS_ITSELF = (
+    "this value contains itself through a YAML alias; write the value without the alias"
+)
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]{0,17})")
 _FRACTION = re.compile(r"-?[0-9]{1,18}\.[0-9]{1,18}")
 _YAML = "tag:yaml.org,2002:"
@@ -120,10 +122,12 @@ def read(file: Path) -> Document:
         position = (before.count("\n") + 1, len(before) - before.rfind("\n"))
         # PyYAML's type stubs declare a str, but the value is the code point.
         code = error.character if isinstance(error.character, int) else ord(error.character)
-        message = f"contains the character #x{code:04x}; write only printable text"
+        message = f"the file contains the character #x{code:04x}; write only printable text"
         raise _fatal_error(file, position, message) from None
     except RecursionError:
-        raise _fatal_error(file, (1, 1), "is nested too deeply; write fewer levels") from None
+        raise _fatal_error(
+            file, (1, 1), "the YAML is nested too deeply; write fewer levels"
+        ) from None
     if root is None:
         raise _fatal_error(file, (1, 1), "the file is empty; write clusters:")
     return document
@@ -138,15 +142,15 @@ def _text(file: Path) -> str:
         with file.open("rb") as stream:
             raw = stream.read(LONGEST + 1)
     except OSError as error:
-        raise _fatal_error(file, (0, 0), f"cannot be read: {error.strerror}") from None
+        raise _fatal_error(file, (0, 0), f"the file cannot be read: {error.strerror}") from None
     if len(raw) > LONGEST:
-        raise _fatal_error(file, (0, 0), "is larger than 4MB; write a smaller file")
+        raise _fatal_error(file, (0, 0), "the file is larger than 4MB; write a smaller file")
     try:
         return raw.decode("utf-8-sig")
     except UnicodeDecodeError as error:
         line = raw[: error.start].count(b"\n") + 1
         column = error.start - raw.rfind(b"\n", 0, error.start)
-        message = "contains invalid UTF-8; write the file in UTF-8"
+        message = "the file contains invalid UTF-8; write the file in UTF-8"
         raise _fatal_error(file, (line, column), message) from None
 
 
@@ -156,9 +160,12 @@ def _problem(error: yaml.MarkedYAMLError) -> str:
         return f"{problem}; indent with spaces, not tabs"
     if "alias" in problem:
         # Omit the alias name, because it may be an unquoted password that begins with `*`.
-        return "an alias (*) without its anchor (&); put text that begins with * in quotes"
+        return (
+            "this YAML alias (*) has no anchor (&); if you meant text that begins with *, put it in"
+            " quotes"
+        )
     if "another document" in problem:
-        return "a second document begins here; write a single document, without ---"
+        return "a second YAML document begins here; write a single document, without ---"
     return problem
 
 
@@ -180,14 +187,16 @@ def _count_values(count: int, position: tuple[int, int], document: Document) -> 
     """Count parsed values against a limit, so that YAML aliases cannot expand exponentially."""
     document.values += count
     if document.values > _MAX_VALUES:
-        message = f"has more than {_MAX_VALUES} values after expanding aliases; write fewer"
+        message = (
+            f"the file has more than {_MAX_VALUES} values after expanding aliases; write fewer"
+        )
         raise _fatal_error(document.file, position, message)
 
 
 def _content(node: yaml.Node, place: Place, document: Document) -> Any:
     plain = _PLAIN if isinstance(node, yaml.ScalarNode) else {_YAML + "map", _YAML + "seq"}
     if node.tag not in plain:
-        document.add(place, "has a tag (!); write the value without it")
+        document.add(place, "this value has a YAML tag (!); write the value without it")
     match node:
         case yaml.MappingNode():
             return _mapping(node, place, document)
@@ -222,7 +231,10 @@ def _entries(node: yaml.MappingNode, place: Place, document: Document) -> _Entri
         value_node = written
         position = _position(key_node)
         if not isinstance(key_node, yaml.ScalarNode):
-            message = "has a list or a mapping as a key; write a plain key followed by a colon"
+            message = (
+                "this section has a list or a mapping as a key; write a plain key followed by a"
+                " colon"
+            )
             document.add(place, message, position)
             continue
         key = str(key_node.value)
@@ -232,7 +244,7 @@ def _entries(node: yaml.MappingNode, place: Place, document: Document) -> _Entri
         if key in entries:
             first_line = entries[key][0][0]
             fix = "write <<: [*FIRST, *SECOND]" if key == _MERGE else "write it once"
-            message = f"is written twice (first on line {first_line}); {fix}"
+            message = f"this key is written twice (first on line {first_line}); {fix}"
             document.add((*place, key), message, position)
             continue
         entries[key] = position, value_node
@@ -255,7 +267,7 @@ def _merged_entries(
     for source in sources:
         _count_values(1, position, document)
         if not isinstance(source, yaml.MappingNode) or source.tag != _YAML + "map":
-            message = "can only merge mappings; write <<: *NAME, where &NAME marks a mapping"
+            message = "only mappings can be merged; write <<: *NAME, where &NAME marks a mapping"
             document.add((*place, _MERGE), message, position)
         elif id(source) in document.open_nodes:
             document.add((*place, _MERGE), _CONTAINS_ITSELF, position)

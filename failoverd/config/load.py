@@ -49,68 +49,68 @@ def _error_text(detail: Mapping[str, Any], place: Place) -> str:
     if detail["type"] == "extra_forbidden":
         return f"unknown key; {_advice_on_keys(key, _section_at(place[:-1]))}"
     if detail["type"] == "missing":
-        return "is missing; write a value for it"
+        return "this key is missing; write a value for it"
     wrong, instead = _describe(detail, place, key)
     got = _show_value(detail["input"], place)
-    return f"{wrong}{f' (got {got})' if got else ''}; write {instead}"
+    return f"{wrong}{f' (got {got})' if got else ''}; {instead}"
 
 
 def _describe(detail: Mapping[str, Any], place: Place, key: str) -> tuple[str, str]:
     """Return the problem and the suggested fix for one validation error."""
     got, context = detail["input"], detail.get("ctx", {})
     if key == "ladder" and got == []:
-        return "is empty", "[stop]"
+        return "the list is empty", "write [stop]"
     if place == ("daemon", "listen") and type(got) is int:
-        return "is a port without an address", f"HOST:PORT, such as 127.0.0.1:{got}"
+        return "the value is a port without an address", f"write HOST:PORT, such as 127.0.0.1:{got}"
     if key == "require":
-        return "is not available in this version", "proof"
+        return "this value is not available in this version", "write proof"
     if detail["type"] == "value_error":
         error: WrongValueError = context["error"]
         return error.wrong, error.instead
     if detail["type"] in ("model_type", "dict_type") and _is_secret(place):
-        sources = "{file: /path}, {env: NAME} or {credential: NAME}"
-        return f"must name the source of the {key}, not its value", sources
+        sources = "write {file: /path}, {env: NAME} or {credential: NAME}"
+        return f"this key must name the source of the {key}, not its value", sources
     if got is None:
-        return "has no value", "a value, or remove the key if it has a default"
+        return "this key has no value", "write a value, or remove the key if it has a default"
     return _describe_type_error(detail, got, context)
 
 
 def _describe_type_error(detail: Mapping[str, Any], got: Any, context: Any) -> tuple[str, str]:
     match detail["type"]:
         case "bool_type":
-            return "is neither true nor false", "true or false"
+            return "the value is neither true nor false", "write true or false"
         case "int_type":
-            return "is not a whole number", _number_hint(got)
+            return "the value is not a whole number", _number_hint(got)
         case "greater_than_equal":
-            return "is too small", f"{context['ge']} or more"
+            return "the number is too small", f"write {context['ge']} or more"
         case "less_than_equal":
-            return "is too large", f"{context['le']} or less"
+            return "the number is too large", f"write {context['le']} or less"
         case "string_type" | "path_type" | "is_instance_of":
-            return "is not text", "it in quotes"
+            return "the value is not text", "write it in quotes"
         case "literal_error" | "enum":
-            return "is not an allowed value", _choice_hint(str(got), context["expected"])
+            return "this is not an allowed value", _choice_hint(str(got), context["expected"])
         case "model_type" | "dict_type":
-            return "must be a mapping", "its keys indented below it, as key: value"
+            return "the value must be a mapping", "write its keys indented below it, as key: value"
         case "list_type" | "tuple_type":
-            return "is not a list", "a list, such as [a, b]"
+            return "the value is not a list", "write a list, such as [a, b]"
         case "too_short":
-            return "has too few entries", f"at least {context['min_length']}"
+            return "the list has too few entries", f"write at least {context['min_length']}"
         case _:
-            return str(detail["msg"]), "a valid value"
+            return str(detail["msg"]), "write a valid value"
 
 
 def _number_hint(got: Any) -> str:
     text = str(got)
     if isinstance(got, str) and re.fullmatch("[0-9]{1,18}", text):
-        return f"{int(text)}, without a leading zero"
-    return "only digits, such as 3"
+        return f"write {int(text)}, without a leading zero"
+    return "write only digits, such as 3"
 
 
 def _choice_hint(got: str, expected: str) -> str:
     words = re.findall("'([^']*)'", expected)
     closest = _nearest(got, words)
     choice = f"{', '.join(words[:-1])} or {words[-1]}" if len(words) > 1 else expected.strip("'")
-    return f"{choice} (did you mean {closest}?)" if closest is not None else choice
+    return f"write {choice} (did you mean {closest}?)" if closest else f"write {choice}"
 
 
 def _show_value(value: Any, place: Place) -> str:
@@ -185,7 +185,7 @@ def load(file: Path, *, check_files: bool = True) -> Configuration:
     document = read(file)
     messages = list(document.messages)
     if not isinstance(document.data, dict):
-        message = "must be a mapping at the top level; write clusters:"
+        message = "the file must be a mapping at the top level; write clusters:"
         raise ConfigurationErrors([*messages, document.message((), message)])
     unnamed = _missing_cluster_level(document.data)
     if unnamed is not None:
@@ -233,14 +233,15 @@ def _missing_cluster_level(data: dict[str, Any]) -> tuple[Place, str] | None:
     clusters = data.get("clusters")
     if isinstance(clusters, dict) and _is_cluster(clusters):
         message = (
-            "has no name for this cluster; write main: below it, and indent the rest under that"
+            "this cluster has no name; write main: below clusters:, and indent the rest under that"
         )
         return ("clusters",), message
     if "clusters" not in data:
         for name, section in data.items():
             if name == "nodes" or _is_cluster(section):
                 above = "clusters: and main:" if name == "nodes" else "clusters:"
-                return (name,), f"belongs to a cluster; write {above} above it, and indent it"
+                advice = f"write {above} above it, and indent it"
+                return (name,), f"this key belongs inside a cluster; {advice}"
     return None
 
 

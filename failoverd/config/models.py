@@ -42,10 +42,10 @@ from failoverd.text import typed_size
 
 # Value types.
 class WrongValueError(ValueError):
-    """An invalid value, with the problem (`is too short`) and the fix (`at least 10ms`)."""
+    """An invalid value, with one clause for the problem and one for what to write instead."""
 
     def __init__(self, wrong: str, instead: str) -> None:
-        super().__init__(f"{wrong}; write {instead}")
+        super().__init__(f"{wrong}; {instead}")
         self.wrong = wrong
         self.instead = instead
 
@@ -68,11 +68,12 @@ def duration(value: Any) -> float:
     unit = next((u for u, words in _UNITS_OF_TIME.items() if re.fullmatch(words, suffix)), None)
     if match is None or unit is None:
         raise WrongValueError(
-            "is not a duration", "a number with its unit, such as 250ms, 5s, 10min or 1h"
+            "the value is not a duration",
+            "write a number with its unit, such as 250ms, 5s, 10min or 1h",
         )
     seconds = float(match[1]) * _SECONDS[unit]
     if seconds > _LONGEST_S:
-        raise WrongValueError("is too long", "at most 366d")
+        raise WrongValueError("the duration is too long", "write at most 366d")
     return seconds
 
 
@@ -88,7 +89,7 @@ def size(value: Any) -> int:
     unit = next((u for u in _BYTES if u.lower() == suffix), None)
     if match is None or unit is None:
         raise WrongValueError(
-            "is not a size", "a number with its unit, such as 64kB, 16MB, 1GB, or 0"
+            "the value is not a size", "write a number with its unit, such as 64kB, 16MB, 1GB, or 0"
         )
     return round(float(match[1]) * _BYTES[unit])
 
@@ -100,7 +101,9 @@ def copy_rate(value: Any) -> int:
     """
     rate = size(value)
     if rate and not 32 * _BYTES["kB"] <= rate <= _BYTES["GB"]:
-        raise WrongValueError("is out of range", "32kB to 1GB, or 0 for no limit")
+        raise WrongValueError(
+            "the value is out of range", "write a rate from 32kB to 1GB, or 0 for no limit"
+        )
     return rate
 
 
@@ -117,7 +120,7 @@ def show_duration(seconds: float) -> str:
 def _at_least(minimum: float, wrong: str, instead: str) -> AfterValidator:
     def check(value: float) -> float:
         if value < minimum:
-            raise WrongValueError(wrong, f"at least {instead}")
+            raise WrongValueError(f"the value {wrong}", f"write at least {instead}")
         return value
 
     return AfterValidator(check)
@@ -165,7 +168,9 @@ def _matches(pattern: str, wrong: str, instead: str) -> AfterValidator:
 
 def _one_line(text: str) -> str:
     if not text or any(ord(character) < ord(" ") for character in text):
-        raise WrongValueError("is empty or has a control character", "one line of text")
+        raise WrongValueError(
+            "the value is empty or has a control character", "write one line of text"
+        )
     return text
 
 
@@ -173,7 +178,9 @@ def _path(value: Any) -> Any:
     if not isinstance(value, str):
         return value
     if not value.startswith("/"):
-        raise WrongValueError("is not an absolute path", "a path that begins with /")
+        raise WrongValueError(
+            "the value is not an absolute path", "write a path that begins with /"
+        )
     return Path(_one_line(value))
 
 
@@ -183,7 +190,9 @@ def _maybe_path(text: str) -> str:
 
 def _socket(path: Path) -> Path:
     if len(str(path).encode()) > _LONGEST_SOCKET_PATH:
-        raise WrongValueError("is too long for a Unix socket", "at most 107 bytes")
+        raise WrongValueError(
+            "the path is too long for a Unix socket", "write a path of at most 107 bytes"
+        )
     return path
 
 
@@ -191,9 +200,12 @@ def wrong_name(text: str) -> str:
     """Return why the text is not a valid host name, or "" if it is (RFC 1035, 2.3.4)."""
     labels = text.removesuffix(".").split(".")
     if not all(labels):
-        return "has two dots in a row, or begins with a dot"
+        return "the name has two dots in a row, or begins with a dot"
     if any(len(label) > _LONGEST_LABEL for label in labels) or len(text) > _LONGEST_NAME:
-        return f"is too long for a DNS name (at most {_LONGEST_LABEL} characters between dots)"
+        return (
+            f"the name is too long for a DNS name (at most {_LONGEST_LABEL} characters between"
+            " dots)"
+        )
     return ""
 
 
@@ -203,7 +215,9 @@ _LONGEST_LABEL, _LONGEST_NAME = 63, 253
 def _zone(text: str) -> str:
     wrong = wrong_name(text)
     if wrong or re.search(r"[^A-Za-z0-9._-]", text):
-        raise WrongValueError(wrong or "is not a DNS zone", "a zone name, such as example.com")
+        raise WrongValueError(
+            wrong or "the value is not a DNS zone", "write a zone name, such as example.com"
+        )
     return text.removesuffix(".")
 
 
@@ -212,11 +226,15 @@ def _record(text: str) -> str:
         return text
     if text.endswith("."):
         raise WrongValueError(
-            "ends with a dot", "the name relative to the zone, or @ for the zone itself"
+            "the record name ends with a dot",
+            "write the name relative to the zone, or @ for the zone itself",
         )
     wrong = wrong_name(text)
     if wrong or re.search(r"[^A-Za-z0-9._*-]", text):
-        raise WrongValueError(wrong or "is not a DNS record name", "a name such as primary, or @")
+        raise WrongValueError(
+            wrong or "the value is not a DNS record name",
+            "write a record name such as primary, or @",
+        )
     return text
 
 
@@ -225,13 +243,16 @@ def _host(text: str) -> str:
         text = text[1:-1]  # an IPv6 address in URL notation
     if re.fullmatch(r"[^\s/:\[\]]+:[0-9]+", text):
         raise WrongValueError(
-            "includes a port", "only the address, and set the port with postgres: {port: N}"
+            "the address includes a port",
+            "write only the address, and set the port with postgres: {port: N}",
         )
     if _HOST.fullmatch(text) is None:
-        raise WrongValueError("is not a valid address", "a host name or an IP address")
+        raise WrongValueError(
+            "the value is not a valid address", "write a host name or an IP address"
+        )
     wrong = "" if ":" in text else wrong_name(text)
     if wrong:
-        raise WrongValueError(wrong, "a host name or an IP address")
+        raise WrongValueError(wrong, "write a host name or an IP address")
     return text
 
 
@@ -244,7 +265,8 @@ def _ipv4_with_prefix(text: str) -> str:
         slash = ""
     if not slash:
         raise WrongValueError(
-            "is not an IPv4 address with a prefix length", "an address such as 192.0.2.100/24"
+            "the value is not an IPv4 address with a prefix length",
+            "write an address such as 192.0.2.100/24",
         )
     return text
 
@@ -254,7 +276,8 @@ def _listen(text: str) -> str:
     plain = re.fullmatch(r"\[[0-9a-fA-F:.]+\]|[^\s:\[\]]+", host) is not None
     if not plain or not re.fullmatch("[0-9]{1,5}", port) or int(port) > _HIGHEST_PORT:
         raise WrongValueError(
-            "is not an address with a port", "an address such as 127.0.0.1:9187 or [::1]:9187"
+            "the value is not an address with a port",
+            "write an address such as 127.0.0.1:9187 or [::1]:9187",
         )
     return text
 
@@ -272,7 +295,8 @@ def _options(value: Any) -> Any:
     for key in value:
         if _SECRET_OPTION.search(str(key)) and not str(key).endswith(("_script", "_file")):
             raise WrongValueError(
-                f"contains the secret {key}", f"secrets: {{{key}: {{file: /path}}}}"
+                f"this section contains the secret {key}",
+                f"write secrets: {{{key}: {{file: /path}}}}",
             )
     return {
         key: str(int(option)) if isinstance(option, int) else option
@@ -284,10 +308,10 @@ def _priority(value: Any) -> Any:
     if value == "never":
         return value
     if not isinstance(value, int) or isinstance(value, bool):
-        raise WrongValueError("is not a priority", "a whole number, or never")
+        raise WrongValueError("the value is not a priority", "write a whole number, or never")
     if not 0 <= value <= _HIGHEST_PRIORITY:
         raise WrongValueError(
-            "is out of range", f"a number from 0 to {_HIGHEST_PRIORITY}, or never"
+            "the value is out of range", f"write a number from 0 to {_HIGHEST_PRIORITY}, or never"
         )
     return value
 
@@ -299,8 +323,8 @@ Name = Annotated[
     Field(json_schema_extra={"pattern": f"^{NAME}$"}),
     _matches(
         NAME,
-        "is not a valid name",
-        "at most 63 of a-z, 0-9, _ and -, beginning with a letter or a digit",
+        "the value is not a valid name",
+        "write at most 63 characters from a-z, 0-9, _ and -, beginning with a letter or a digit",
     ),
 ]
 
@@ -315,8 +339,9 @@ NameOfNode = Annotated[
     Field(json_schema_extra={"pattern": f"^{NODE_NAME}$"}),
     _matches(
         NODE_NAME,
-        "is not a valid node name",
-        "at most 63 of A-Z, a-z, 0-9, ., _ and -, beginning with a letter or a digit",
+        "the value is not a valid node name",
+        "write at most 63 characters from A-Z, a-z, 0-9, ., _ and -, beginning with a letter or a"
+        " digit",
     ),
 ]
 
@@ -326,21 +351,27 @@ Line = Annotated[str, AfterValidator(_one_line)]
 Variable = Annotated[
     str,
     _matches(
-        "[A-Za-z_][A-Za-z0-9_]*", "is not an environment variable name", "letters, digits and _"
+        "[A-Za-z_][A-Za-z0-9_]*",
+        "the value is not an environment variable name",
+        "write only letters, digits and _",
     ),
 ]
 
 Credential = Annotated[
     str,
-    _matches(r"(?!\.\.?$)[^/\x00-\x1f]+", "is not a credential name", "the name without a path"),
+    _matches(
+        r"(?!\.\.?$)[^/\x00-\x1f]+",
+        "the value is not a credential name",
+        "write the name without a path",
+    ),
 ]
 
 Unit = Annotated[
     str,
     _matches(
         r"([A-Za-z0-9:_@][A-Za-z0-9:_.@\\-]*)?",
-        "is not a systemd unit",
-        "a unit name, such as postgresql-17",
+        "the value is not a systemd unit",
+        "write a unit name, such as postgresql-17",
     ),
 ]
 
@@ -348,8 +379,8 @@ DebianCluster = Annotated[
     str,
     _matches(
         r"([0-9]+(\.[0-9]+)?/[A-Za-z0-9_][A-Za-z0-9_.-]*)?",
-        "is not a Debian cluster name",
-        "the version and name from pg_lsclusters, such as 15/main",
+        "the value is not a Debian cluster name",
+        "write the version and name from pg_lsclusters, such as 15/main",
     ),
 ]
 
@@ -357,8 +388,8 @@ OptionName = Annotated[
     str,
     _matches(
         "(?!action$)[A-Za-z][A-Za-z0-9_.-]*",
-        "is not an allowed fence agent option",
-        "a name from the agent's `metadata` output",
+        "this is not an allowed fence agent option",
+        "write a name from the agent's `metadata` output",
     ),
 ]
 
@@ -372,20 +403,30 @@ Options = Annotated[
 """Fence agent options, converted to text because agents read them as text."""
 
 Word = Annotated[
-    str, _matches("[A-Za-z0-9_.:-]+", "is not a valid HAProxy name", "letters, digits, _ . : and -")
+    str,
+    _matches(
+        "[A-Za-z0-9_.:-]+",
+        "the value is not a valid HAProxy name",
+        "write only letters, digits, _ . : and -",
+    ),
 ]
 
 DatabaseWords = Annotated[
     str,
     _matches(
         "[A-Za-z0-9_-]+",
-        "contains characters other than letters, digits, _ and -",
-        "a simpler name here and in PgBouncer, and pass the real name as dbname=...",
+        "the database name contains characters other than letters, digits, _ and -",
+        "write a simpler name here and in PgBouncer, and pass the real name as dbname=...",
     ),
 ]
 
 Interface = Annotated[
-    str, _matches(r"[A-Za-z0-9_.:-]{1,15}", "is not a network interface", "a name such as eth0")
+    str,
+    _matches(
+        r"[A-Za-z0-9_.:-]{1,15}",
+        "the value is not a network interface",
+        "write an interface name such as eth0",
+    ),
 ]
 
 Ipv4WithPrefix = Annotated[str, AfterValidator(_ipv4_with_prefix)]
@@ -406,7 +447,11 @@ _LIST_OR_STRING = WithJsonSchema(
 Words = Annotated[tuple[Line, ...], BeforeValidator(_words), _LIST_OR_STRING]
 PlainWord = Annotated[
     str,
-    _matches(r"[^\s'\"\\$`*?\[]+", "contains whitespace or a shell metacharacter", "a plain word"),
+    _matches(
+        r"[^\s'\"\\$`*?\[]+",
+        "the value contains whitespace or a shell metacharacter",
+        "write a plain word",
+    ),
 ]
 Prefix = Annotated[tuple[PlainWord, ...], BeforeValidator(_words), _LIST_OR_STRING]
 """A command prefix such as `sudo -n`, which the host's shell uses without quoting."""
@@ -514,7 +559,10 @@ class OneOf(Section):
 class Secret(OneOf):
     """The source of a secret. Set exactly one of these keys."""
 
-    WRONG, INSTEAD = "must have exactly one source", "one of file, env and credential"
+    WRONG, INSTEAD = (
+        "a secret must have exactly one source",
+        "write one of the keys file, env and credential",
+    )
 
     file: AbsolutePath | None = None
     """Path of a file whose first line is the secret."""
@@ -603,7 +651,7 @@ class DnsReaders(Readers):
     """
 
 
-_SAME_AS_WRITES = "uses the same {} for reads as for writes"
+_SAME_AS_WRITES = "this redirect target uses the same {} for reads as for writes"
 
 
 def _parameter_names(parameters: str) -> set[str]:
@@ -649,11 +697,18 @@ class Haproxy(Section):
     @model_validator(mode="after")
     def _check_exclusive_keys(self) -> Self:
         if (self.socket is None) == (self.host is None):
-            raise WrongValueError("must have exactly one address", "socket, or host and port")
+            raise WrongValueError(
+                "this section must have exactly one address",
+                "write either socket, or host and port",
+            )
         if self.server is not None and self.servers:
-            raise WrongValueError("has both server and servers", "only one of them")
+            raise WrongValueError(
+                "this section has both server and servers", "write only one of the two keys"
+            )
         if self.readers is not None and self.readers.backend == self.backend:
-            raise WrongValueError(_SAME_AS_WRITES.format("backend"), "another one under readers")
+            raise WrongValueError(
+                _SAME_AS_WRITES.format("backend"), "write another one under readers"
+            )
         return self
 
     def for_reads(self, readers: HaproxyReaders) -> Self:
@@ -704,15 +759,19 @@ class PgBouncer(Section):
     def _check_databases(self) -> Self:
         for name, parameters in self.databases.items():
             if any(character < " " or character == "\x7f" for character in parameters):
-                raise WrongValueError(f"databases: {name} has control characters", "one line")
+                raise WrongValueError(
+                    f"the entry {name} of databases has control characters", "write one line"
+                )
             keys = _parameter_names(parameters)
             if "password" in keys:
                 raise WrongValueError(
-                    "databases contains a password", "it in PgBouncer's auth_file"
+                    "an entry of databases contains a password",
+                    "write the password in PgBouncer's auth_file",
                 )
             if keys & {"host", "port"}:
                 raise WrongValueError(
-                    "databases contains a host or a port", "only the other parameters"
+                    "an entry of databases contains a host or a port",
+                    "write only the other connection parameters",
                 )
         return self
 
@@ -720,10 +779,10 @@ class PgBouncer(Section):
     def _check_readers(self) -> Self:
         reads = None if self.readers is None else self.for_reads(self.readers)
         if reads is not None and reads.file == self.file:
-            raise WrongValueError(_SAME_AS_WRITES.format("file"), "another one under readers")
+            raise WrongValueError(_SAME_AS_WRITES.format("file"), "write another one under readers")
         if reads is not None and reads.databases.keys() & self.databases.keys():
             raise WrongValueError(
-                _SAME_AS_WRITES.format("database name"), "another suffix under readers"
+                _SAME_AS_WRITES.format("database name"), "write another suffix under readers"
             )
         return self
 
@@ -795,7 +854,9 @@ class Dns(Section):
     @model_validator(mode="after")
     def _check_readers(self) -> Self:
         if self.readers is not None and (self.readers.record or "").lower() == self.record.lower():
-            raise WrongValueError(_SAME_AS_WRITES.format("record"), "another one under readers")
+            raise WrongValueError(
+                _SAME_AS_WRITES.format("record"), "write another one under readers"
+            )
         return self
 
     def for_reads(self, readers: DnsReaders) -> Self:
@@ -823,9 +884,13 @@ AnyTarget = Haproxy | PgBouncer | VirtualIp | Dns | RedirectCommand
 class Target(OneOf):
     """A redirect target, which routes applications to the primary. Set exactly one kind."""
 
-    WRONG, NONE = "must be exactly one redirect target", "is not a redirect target"
+    WRONG, NONE = (
+        "each entry must be exactly one redirect target",
+        "this entry is not a redirect target",
+    )
     INSTEAD = (
-        "{haproxy: {...}}, {pgbouncer: {...}}, {virtual_ip: ...}, {dns: ...} or {command: ...}"
+        "write {haproxy: {...}}, {pgbouncer: {...}}, {virtual_ip: ...}, {dns: ...} or"
+        " {command: ...}"
     )
 
     name: Name | None = None
@@ -867,7 +932,9 @@ def _has_valid_address(url: str) -> bool:
 def _endpoint(text: str) -> str:
     form = r"https?://(\[[0-9a-fA-F:.]+\]|[A-Za-z0-9._-]+):[0-9]{1,5}/?"
     if re.fullmatch(form, text) is None or not _has_valid_address(text):
-        raise WrongValueError("is not an etcd endpoint", "a URL such as https://192.0.2.21:2379")
+        raise WrongValueError(
+            "the value is not an etcd endpoint", "write a URL such as https://192.0.2.21:2379"
+        )
     return text.rstrip("/")
 
 
@@ -901,7 +968,9 @@ class Leadership(Section):
     prefix: Annotated[
         str,
         _matches(
-            "/[A-Za-z0-9._/-]*/", "is not a key prefix", "a prefix that begins and ends with /"
+            "/[A-Za-z0-9._/-]*/",
+            "the value is not an etcd key prefix",
+            "write a prefix that begins and ends with /",
         ),
     ] = "/failoverd/"
     """Prefix of all etcd keys. It must be the same for all daemons of a cluster."""
@@ -913,7 +982,9 @@ class Leadership(Section):
     @model_validator(mode="after")
     def _require_endpoints(self) -> Self:
         if self.kind == "etcd" and not self.endpoints:
-            raise WrongValueError("has no endpoints", "endpoints: [https://192.0.2.21:2379]")
+            raise WrongValueError(
+                "this section has no endpoints", "write endpoints: [https://192.0.2.21:2379]"
+            )
         return self
 
 
@@ -936,17 +1007,22 @@ class Webhook(Section):
     @classmethod
     def _over_http(cls, url: str | None) -> str | None:
         if url is not None and not url.startswith(("http://", "https://")):
-            raise WrongValueError("is not an HTTP URL", "a URL such as https://example.com/hook")
+            raise WrongValueError(
+                "the value is not an HTTP URL", "write a URL such as https://example.com/hook"
+            )
         if url is not None and not _has_valid_address(url):
             raise WrongValueError(
-                "has an invalid host or port", "a URL such as https://example.com/hook"
+                "the URL has an invalid host or port",
+                "write a URL such as https://example.com/hook",
             )
         return url
 
     @model_validator(mode="after")
     def _exactly_one(self) -> Self:
         if (self.url is None) == (self.url_secret is None):
-            raise WrongValueError("must have exactly one URL", "url or url_secret")
+            raise WrongValueError(
+                "a webhook must have exactly one URL", "write either url or url_secret"
+            )
         return self
 
 
@@ -966,8 +1042,11 @@ class NotifyCommand(Section):
 class Notify(OneOf):
     """A notification target. Set exactly one of `webhook` and `command`."""
 
-    WRONG, NONE = "must be exactly one notification target", "is not a notification target"
-    INSTEAD = "{webhook: {...}} or {command: {...}}"
+    WRONG, NONE = (
+        "each entry must be exactly one notification target",
+        "this entry is not a notification target",
+    )
+    INSTEAD = "write {webhook: {...}} or {command: {...}}"
 
     name: Name | None = None
     """Name of the target in the log and in metrics. Defaults to its kind."""
@@ -1242,7 +1321,8 @@ class DeadMan(Section):
     def _in_bounds(cls, ttl: float) -> float:
         if not SHORTEST_TTL_S <= ttl <= LONGEST_TTL_S:
             raise WrongValueError(
-                f"is too {'short' if ttl < SHORTEST_TTL_S else 'long'}", "3s to 30s"
+                f"the duration is too {'short' if ttl < SHORTEST_TTL_S else 'long'}",
+                "write a duration from 3s to 30s",
             )
         return ttl
 
@@ -1257,8 +1337,11 @@ AnyRung = Stop | Agent | OwnCommand | DeadMan
 class Rung(OneOf):
     """One fencing method. Set exactly one of these keys, or write the plain word `stop`."""
 
-    WRONG, NONE = "must be exactly one fencing method", "is not a fencing method"
-    INSTEAD = "stop, {agent: {...}}, {command: {...}} or {dead_man: {...}}"
+    WRONG, NONE = (
+        "each entry must be exactly one fencing method",
+        "this entry is not a fencing method",
+    )
+    INSTEAD = "write stop, {agent: {...}}, {command: {...}} or {dead_man: {...}}"
 
     stop: Stop | None = None
     """Stop the server over SSH, so that it can only restart as a standby. List it first."""
@@ -1291,8 +1374,8 @@ class Rung(OneOf):
 
 
 _REFUSED_RUNGS = {
-    "quorum": "is not supported: it would show that commits on the old primary hang, but not that"
-    " the server has stopped"
+    "quorum": "quorum is not supported: it would show that commits on the old primary hang,"
+    " but not that the server has stopped"
 }
 
 
@@ -1403,7 +1486,14 @@ class Replication(Section):
 class PgBackRest(Section):
     """Restores the latest backup from a pgBackRest repository."""
 
-    stanza: Annotated[str, _matches(r"[\w.-]+", "is not a stanza name", "a name such as main")]
+    stanza: Annotated[
+        str,
+        _matches(
+            r"[\w.-]+",
+            "the value is not a pgBackRest stanza name",
+            "write a stanza name such as main",
+        ),
+    ]
     """The stanza that holds this cluster's backups."""
     options: Words = ()
     """Further options of `pgbackrest restore`, such as `--process-max=4`."""
@@ -1425,7 +1515,9 @@ class Rebuild(Section):
     @model_validator(mode="after")
     def _has_one_restore(self) -> Self:
         if self.pgbackrest is not None and self.command:
-            raise WrongValueError("has both pgbackrest and command", "only one of them")
+            raise WrongValueError(
+                "this section has both pgbackrest and command", "write only one of the two keys"
+            )
         return self
 
     @property
@@ -1471,7 +1563,8 @@ class Application(Section):
     password: Secret | None = None
     """Source of the application's password."""
     query: Annotated[
-        str, _matches(r"\s*[^\s\x00][^\x00]*", "is not a query", "one SQL statement")
+        str,
+        _matches(r"\s*[^\s\x00][^\x00]*", "the value is not a query", "write one SQL statement"),
     ] = "select 1"
     """One SQL statement to test with. It runs read-only, and passes if it raises no error."""
     timeout: Span = duration("3s")
@@ -1481,7 +1574,9 @@ class Application(Section):
     @classmethod
     def _in_bounds(cls, timeout: float) -> float:
         if timeout > LONGEST_APPLICATION_TIMEOUT_S:
-            raise WrongValueError("is too long", "at most 6s, and use a faster query if necessary")
+            raise WrongValueError(
+                "the duration is too long", "write at most 6s, and use a faster query if necessary"
+            )
         return timeout
 
     @model_validator(mode="after")
@@ -1490,7 +1585,7 @@ class Application(Section):
         try:
             parse_connection_string(self.connection)
         except ConnectionStringError as error:
-            raise WrongValueError(f"connection {error.wrong}", error.instead) from None
+            raise WrongValueError(error.wrong, error.instead) from None
         return self
 
 

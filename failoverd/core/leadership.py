@@ -133,7 +133,7 @@ class LeadershipStatus:
             return f"etcd is unavailable ({self.failing}): {effect}"
         if self.leads:
             others = f"; other daemons: {', '.join(self.others)}" if self.others else ""
-            return f"this daemon is the leader (term {self.term}){others}"
+            return f"this daemon is the leader (election term {self.term}){others}"
         if not self.leader:
             return "no daemon is the leader: automatic failover is off"
         address = f" ({self.address})" if self.address else ""

@@ -428,15 +428,15 @@ def _why_not_started(state: Reverting, *, barred: bool) -> tuple[str, str]:
     """Return why the old primary is still down, and advice for the operator."""
     if state.has_successor:
         return "another node was promoted outside this daemon and is now down", (
-            "start the promoted node. If it is permanently lost, give up the data that only it"
-            f" had: failoverd unfence {state.primary}"
+            "start the promoted node. If it is permanently lost, give up the data that only that"
+            f" node had: failoverd unfence {state.primary}"
         )
     if barred:
         return "another server accepts writes or may be taking over", ""
     if state.lacks_wal:
-        return "WAL that it had written is missing from its disk", (
-            "restore the missing files to its pg_wal (the WAL archive may have them), then:"
-            f" failoverd unfence {state.primary}"
+        return "WAL that the server had written is missing from its disk", (
+            "restore the missing files to the server's pg_wal (the WAL archive may have them),"
+            f" then: failoverd unfence {state.primary}"
         )
     error = f" ({state.start_error})" if state.start_error else ""
     return f"it failed to start{error}", start_by_hand_advice(state.primary)

@@ -245,7 +245,10 @@ class Clusters:
                 cluster=name,
             )
         else:
-            log.logger().info("stopped monitoring: removed from the configuration", cluster=name)
+            log.logger().info(
+                "stopped monitoring this cluster, because it was removed from the configuration",
+                cluster=name,
+            )
 
     async def _report_lag(self) -> None:
         while True:
@@ -361,7 +364,10 @@ class Clusters:
             return "changes to the daemon section need a restart; nothing was changed"
         readded = ", ".join(sorted(self._leaving.keys() & configuration.clusters.keys()))
         if readded:
-            return f"{readded}: still being removed, so reload again later; nothing was changed"
+            return (
+                f"{readded}: this cluster is still being removed, so reload again later; nothing"
+                " was changed"
+            )
         machines = {name: self.machine_of(name) for name in diff.removed}
         return why_not_removed(diff.removed, machines)
 
@@ -568,7 +574,10 @@ class Clusters:
         if outcome is before:
             return
         if outcome is RenewalResult.ACKNOWLEDGED:
-            log.logger().info("dead-man switch renewals are acknowledged again", cluster=cluster)
+            log.logger().info(
+                "the primary's host acknowledges the renewals of the dead-man switch again",
+                cluster=cluster,
+            )
         else:
             log.logger().warning(f"a dead-man switch renewal was {outcome}: {why}", cluster=cluster)
 

@@ -37,7 +37,7 @@ It applies while a difference fails a readiness check, or if a node's settings c
 HOST_S, SQL_S = 8.0, 3.0
 RESERVED_FOR_SQL_S = 0.5
 
-OUTDATED_PROGRAM = "the installed host program is too old: run failoverd setup"
+OUTDATED_PROGRAM = "failoverd's helper program on the host is too old: run failoverd setup"
 
 
 async def describe(node: Node, findings: Findings, until: Instant) -> Description | None:

@@ -88,7 +88,7 @@ def rejoin_warnings(machine: Machine, checks: Sequence[Check]) -> list[str]:
     They come from the readiness check that tests the primary's login to the other nodes.
     """
     return [
-        f"on {check.node}, the last rehearsal found that {check.sentence}"
+        f"on {check.node}, the last readiness check found that {check.sentence}"
         for check in checks
         if (check.name, check.node) == (rejoin_login.__name__, machine.memory.primary)
         and check.verdict is Verdict.WARN
@@ -120,10 +120,10 @@ def _steps(
             does = f"gets no more writes: connections are paused or refused ({effect.target})"
             yield _step("pause", old, does)
     ladder = [_describe_fence_method(rung.name, nodes[old], incident) for rung in nodes[old].rungs]
-    does = "is stopped and can then only start as a standby; failoverd verifies both"
+    does = "is stopped, and can then only start as a standby; failoverd verifies both conditions"
     if planned and consumers:
         names = listed(map(str, consumers))
-        does += f". Its shutdown waits about a second at most for the WAL consumers {names}"
+        does += f". Its shutdown waits about a second at most for these WAL consumers: {names}"
     yield _step("fence", old, does, *ladder)
     for standby in machine.standbys(policy):
         does = "is detached from the primary, so that the standbys can be compared"
@@ -143,7 +143,10 @@ def _steps(
     yield _step("promote", new, "is promoted", *emptied, promotion)
     test_writes = map(on_one_line, (PRIMARY, LOCAL_WRITE, DEFAULT_WRITE))
     yield _step("confirm", new, "must commit a test write on a new timeline", *test_writes)
-    does = "gets the replication slots that were in use, and runs a checkpoint"
+    does = (
+        "gets copies of the replication slots that were in use on the old primary, and runs a"
+        " checkpoint"
+    )
     yield _step("equip", new, does, CHECKPOINT)
     for standby in machine.standbys(policy):
         if standby == new:
@@ -193,7 +196,8 @@ def _repoint(standby: NodeName, upstream: NodeName, nodes: Mapping[NodeName, Nod
         "repoint",
         standby,
         f"replicates from {upstream}, and keeps its user, password, application_name and slot",
-        f"on {upstream}, where it uses a slot: select pg_create_physical_replication_slot(...)",
+        f"on {upstream}, if the standby uses a slot: select"
+        " pg_create_physical_replication_slot(...)",
         _auto_conf_line(f"primary_conninfo = 'host={host} port={port} ...'"),
         _auto_conf_line("primary_slot_name = (its original slot)"),
         "select pg_reload_conf()",

@@ -127,7 +127,10 @@ class EffectRunner:
                 async with asyncio.timeout(longest_s):
                     result = await (perform(effect, context) if early is None else early)
             except TimeoutError:
-                sentence = f"no answer from {node_of(effect)} in {longest_s:.0f} s: outcome unknown"
+                sentence = (
+                    f"no answer from {node_of(effect)} in {longest_s:.0f} s, so the outcome of the"
+                    " action is unknown"
+                )
                 result = EffectFailed("timed_out", Evidence(sentence))
             emit(Replied(visit, effect, result))
 

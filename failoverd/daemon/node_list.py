@@ -116,6 +116,6 @@ class KnownNodeList:
         nodes = sorted(published.nodes.items())
         wanted = listed(f"{name} (at {host})" if host else name for name, host in nodes)
         return (
-            f"its list of nodes is outdated: the cluster has {wanted}. Copy `nodes` from the"
-            " leader's configuration, then run: failoverd reload"
+            f"this daemon's list of nodes is outdated: the cluster has {wanted}. Copy `nodes` from"
+            " the leader's configuration, then run: failoverd reload"
         )

@@ -247,7 +247,7 @@ async def post_webhook(webhook: Webhook, body: bytes) -> None:
         raise NotTold("the URL is invalid") from None
     except Exception as error:  # noqa: BLE001 - a failed delivery must never stop monitoring
         reason = getattr(error, "strerror", None) or type(error).__name__
-        raise NotTold(f"it cannot be reached: {reason}") from None
+        raise NotTold(f"the webhook cannot be reached: {reason}") from None
     if response.status not in OK:
         raise NotTold(f"it returned HTTP {response.status}", reached=True)
 

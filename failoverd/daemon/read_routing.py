@@ -173,7 +173,7 @@ class ReadRouting:
         if isinstance(answer, Routed):
             route.routed = answer
             if nodes is not None and answer != Routed(nodes):
-                route.error = f"it did not accept the change to {_listed(nodes)}"
+                route.error = f"the redirect target did not accept the change to {_listed(nodes)}"
         if route.error:
             route.applied = None
             if route.error != earlier_error:

@@ -165,7 +165,7 @@ class Service:
                     task.cancel()
         except asyncio.CancelledError:
             log.logger().warning(
-                "stopped immediately by a second signal: the next start resumes the failover"
+                "a second signal stopped failoverd immediately: the next start resumes the failover"
             )
         finally:
             notify("STOPPING=1")

@@ -314,8 +314,8 @@ class Supervisor:
         if is_leader_stopping and (armed := self.machine.dead_man) is not None and armed.marker:
             log.logger().warning(
                 f"The dead-man switch on {armed.node} stays armed for {span(HOLD_S)}, so that a"
-                " restarted failoverd can use it. Do not stop the standbys during that time, or"
-                f" the switch may stop {armed.node}.",
+                " restarted failoverd can still rely on it. Do not stop the standbys during that"
+                f" time, or the switch may stop {armed.node}.",
                 cluster=self.name,
             )
         if not (is_leader_stopping and self._disarm_pending):

@@ -96,14 +96,16 @@ def of_conda_forge(tell: Callable[[str], None] = print) -> Binaries:
                     complete_marker.touch()
     except ImportError:
         raise _not_available(
-            "downloading it requires py-rattler: pip install 'failoverd[demo]'"
+            "downloading PostgreSQL requires py-rattler: pip install 'failoverd[demo]'"
         ) from None
     except Exception as error:  # py-rattler's exceptions have no common base class
         reason = (str(error) or type(error).__name__).splitlines()[-1]
         raise _not_available(f"the download from conda-forge failed: {reason}") from error
     binaries = complete_in(place / "bin")
     if binaries is None:
-        raise _not_available(f"the download from conda-forge does not run: see {place}/bin")
+        raise _not_available(
+            f"the PostgreSQL downloaded from conda-forge does not run: see {place}/bin"
+        )
     return binaries
 
 

@@ -55,9 +55,9 @@ class Result:
         outcome = self.incident.get("outcome", "not started")
         checks = (
             (outcome == "succeeded", f"the outcome of the failover is: {outcome}"),
-            (self.outage is not None, "the writer could not resume"),
+            (self.outage is not None, "the test client could not resume writing"),
             (not self.lost, f"{len(self.lost)} acknowledged commits are lost"),
-            (self.report is not None, "there is no report"),
+            (self.report is not None, "no incident report was written"),
         )
         return tuple(problem for passed, problem in checks if not passed)
 
@@ -73,7 +73,7 @@ def show(result: Result) -> bool:
         *(entry["to_state"] for entry in transitions),
     ]
     rows = {
-        "outage": f"{gap}, from the writer's last acknowledgement to its next",
+        "outage": f"{gap}, between two acknowledged commits of the test client",
         "acknowledged commits": f"{result.acknowledged}, of which lost: {len(result.lost)}",
         "timeline": f"{before} before, {after or '-'} after",
         "primary now": primary,

@@ -272,7 +272,7 @@ def kill(server: Server, *, timeout_s: float = 20) -> None:
     def gone() -> bool:
         return not signal_all(server, signal.SIGKILL)
 
-    wait_for(gone, f"the end of every process of {server.name}", timeout_s=timeout_s)
+    wait_for(gone, f"all processes of {server.name} to exit", timeout_s=timeout_s)
     if segment is not None:
         ctypes.CDLL(None).shmctl(segment, _IPC_RMID, None)
 

@@ -40,7 +40,7 @@ async def confirm(effect: Confirm, context: EffectContext) -> Confirmed:
     while True:
         async with attempt.session() as (opened, session):
             if session is None:
-                result: Confirmed | str = f"it is not responding ({opened.outcome.words})"
+                result: Confirmed | str = f"the server is not responding ({opened.outcome.words})"
             else:
                 result = await _check_primary(effect, attempt, session)
         if isinstance(result, Confirmed):
@@ -55,21 +55,23 @@ async def _check_primary(effect: Confirm, attempt: Attempt, session: SqlSession)
     timeout_s = context.poll_timeout_s
     role = await session.row(PRIMARY, timeout_s=timeout_s)
     if not role.ok:
-        return f"it is not responding ({role.look.outcome.words}: {role.look.detail})"
+        return f"the server is not responding ({role.look.outcome.words}: {role.look.detail})"
     if role.row["in_recovery"]:
-        return "it is still a standby"
+        return "the server is still a standby"
     if role.row["system_identifier"] != context.memory.system_identifier:
-        return f"it belongs to another cluster ({role.row['system_identifier']})"
+        return f"the server belongs to another cluster ({role.row['system_identifier']})"
     timeline = Timeline(role.row["timeline"])
     if timeline <= effect.old_timeline:
-        return f"it has not switched to a new timeline (it is on timeline {timeline})"
+        return f"the server has not switched to a new timeline (it is on timeline {timeline})"
     runs.add_sql(node.name, "timeline and role", role.look, f"timeline {timeline}, not in recovery")
     local = await session.run(LOCAL_WRITE, timeout_s=timeout_s)
-    runs.add_sql(node.name, "test write with local commit", local.look, "committed")
+    runs.add_sql(node.name, "test write with synchronous_commit = local", local.look, "committed")
     if not local.ok:
         return f"a test write failed ({local.look.outcome.words}: {local.look.detail})"
     default = await session.row(DEFAULT_WRITE, timeout_s=DEFAULT_COMMIT_S)
-    runs.add_sql(node.name, "test write with default commit", default.look, "committed")
+    runs.add_sql(
+        node.name, "test write with the default synchronous_commit", default.look, "committed"
+    )
     sync_blocked = default.look.outcome is Outcome.TIMED_OUT
     if not default.ok and not sync_blocked:
         return f"a test write failed ({default.look.outcome.words}: {default.look.detail})"

@@ -34,7 +34,7 @@ def passfile_line(password: str) -> str:
 class NotUnderstood(ValueError):  # noqa: N818  # named after the outcome
     """Raised for a connection string that libpq would reject. The message never includes it."""
 
-    def __init__(self, why: str = "its primary_conninfo could not be parsed") -> None:
+    def __init__(self, why: str = "the standby's primary_conninfo could not be parsed") -> None:
         super().__init__(why)
 
 

@@ -441,7 +441,7 @@ def failure_text(answer: HostAnswer) -> str:
     if answer.outcome is not Outcome.OK:
         last_line = answer.run.output.strip().rpartition("\n")[2]
         detail = f": {last_line}" if last_line and answer.outcome is Outcome.MISCONFIGURED else ""
-        return f"its host did not respond ({answer.outcome.words}){detail}"
+        return f"the node's host did not respond ({answer.outcome.words}){detail}"
     return answer.field("reason") or f"exit status {answer.exit_status}"
 
 
@@ -493,7 +493,7 @@ class RedirectAttempt:
         try:
             expires = str(int((probe.seconds("uptime") + ACT_LIFETIME_S) * 100))
         except ValueError:
-            raise RedirectFailed("its host did not report its clock") from None
+            raise RedirectFailed("the host did not report its clock") from None
         return {
             "system_identifier": self.context.memory.system_identifier or "",
             "owner": self.context.owner,

@@ -55,7 +55,7 @@ async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Cr
     trial = await _try_login(attempt, follow_login(own, upstream))
     if trial is None or not trial.failed:
         return Credentials()
-    cannot = Credentials(f"but it cannot log in there ({trial.error})")
+    cannot = Credentials(f"but it cannot log in to that server ({trial.error})")
     role = attempt.node.replication
     if role is None or trial.outcome not in CREDENTIALS_FAILED:
         return cannot

@@ -44,11 +44,17 @@ async def drain_logical_slots(attempt: Attempt, until: Instant) -> str:
     while True:
         answer = await attempt.select(BACKLOG, target)
         if not answer.ok:
-            return f"the lag of its logical slots could not be read ({answer.look.outcome.words})"
+            return (
+                "the lag of the logical replication slots could not be read"
+                f" ({answer.look.outcome.words})"
+            )
         target, backlog_bytes = answer.row["target"], answer.row["backlog_bytes"]
         if not backlog_bytes:
-            return "no connected logical consumer has a backlog"
+            return "no connected logical replication client has changes left to receive"
         # Do not give up early: `sent_lsn` stands still while one large transaction is being sent.
         if monotonic() >= until:
-            return f"the consumer of {listed(answer.row['slots'])} did not catch up"
+            return (
+                f"the logical replication client of slot {listed(answer.row['slots'])} did not"
+                " catch up"
+            )
         await asyncio.sleep(POLL_S)

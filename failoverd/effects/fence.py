@@ -183,7 +183,7 @@ def _why_skip(rung: AnyRung, effect: Fence, attempt: Attempt) -> str:
     time_left_s = _time_before_dead_man_s(attempt)
     too_late = time_left_s is not None and time_left_s <= 0
     return effect.keep_power_on or (
-        "no time is left for this method, because the dead-man switch must be checked now"
+        "no time is left for this fencing method, because the dead-man switch must be checked now"
         if too_late
         else ""
     )
@@ -209,7 +209,7 @@ async def _try_rung_in_time(rung: AnyRung, effect: Fence, attempt: Attempt) -> F
             return await _try_rung(rung, effect, attempt)
     except TimeoutError:
         raise NoProof(
-            "this method was cancelled, to leave time to check the dead-man switch"
+            "this fencing method was cancelled, to leave time to check the dead-man switch"
         ) from None
 
 
@@ -365,7 +365,7 @@ async def _verify_stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
     context, node = attempt.context, attempt.node
     facts = host_facts(answer, context.monotonic())
     if facts is None:
-        raise NoProof("the reply from its host could not be parsed")
+        raise NoProof("the reply from the node's host could not be parsed")
     # If the server was restarted after we wrote standby.signal, it is now a standby. It may stream
     # its WAL to other nodes, but it accepts no writes.
     runs_as_standby = answer.field("in_recovery_under_guard") == "yes"
@@ -376,13 +376,13 @@ async def _verify_stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
         _skip_probe() if runs_as_standby else _still_streaming(attempt),
     )
     if is_primary:
-        raise NoProof("a primary is still responding at its address")
+        raise NoProof("a primary is still responding at the node's address")
     if streaming is not None:
-        raise NoProof(f"WAL is still streaming from it to {streaming}")
+        raise NoProof(f"WAL is still streaming from the node to {streaming}")
     clean = facts.control_state is ControlState.SHUT_DOWN
     state = "no PostgreSQL processes remain, and it can now only start as a standby"
     if runs_as_standby:
-        state = "it was restarted as a standby"
+        state = "the server was restarted as a standby"
     sentence = f"{state} (control file state: '{facts.control_state}')"
     return FenceProof(
         kind=ProofKind.STOPPED,
@@ -407,12 +407,12 @@ def _wal_end(answer: HostAnswer, attempt: Attempt) -> WalEnd | None:
 
 def _check_nothing_is_left(facts: HostFacts, *, runs_as_standby: bool) -> None:
     if facts.guard is not Guard.OURS:
-        raise NoProof("it could still start as a primary")
+        raise NoProof("the server could still start as a primary")
     if facts.processes and not runs_as_standby:
         pids = ", ".join(str(pid) for pid, _ in facts.processes)
         raise NoProof(f"PostgreSQL processes are still running: {pids}")
     if facts.listener and not runs_as_standby:
-        raise NoProof("a process is still listening on its port")
+        raise NoProof("a process is still listening on the server's port")
 
 
 def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
@@ -424,7 +424,7 @@ def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
     """
     memory = attempt.context.memory
     if facts.system_identifier != memory.system_identifier:
-        other = f"its data directory belongs to another cluster ({facts.system_identifier})"
+        other = f"the node's data directory belongs to another cluster ({facts.system_identifier})"
         raise NoProof(other, AfterNoProof.NO_FURTHER)
     calibration = memory.calibrations.get(attempt.name)
     if calibration is None:
@@ -432,10 +432,15 @@ def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
     if calibration.is_of(facts):
         return
     if facts.boot_id != calibration.boot_id:
-        raise NoProof("its host was rebooted since the server was last seen running there")
+        raise NoProof("the node's host was rebooted since the server was last seen running there")
     if facts.user != calibration.user:
-        raise NoProof(f"failoverd now logs in to its host as {facts.user}, not {calibration.user}")
-    raise NoProof("its data directory has been replaced since the server was last seen running")
+        raise NoProof(
+            f"failoverd now logs in to the node's host as {facts.user}, but as {calibration.user}"
+            " when it last saw the server running"
+        )
+    raise NoProof(
+        "the server's data directory has been replaced since the server was last seen running"
+    )
 
 
 async def _still_streaming(primary: Attempt) -> str | None:
@@ -491,10 +496,10 @@ async def sign_of_life(attempt: Attempt, *, off: bool) -> str | None:
         _host_answers(attempt) if off else _skip_probe(),
     )
     if is_primary:
-        return "a primary is still responding at its address"
+        return "a primary is still responding at the node's address"
     if receivers is not None:
         return f"WAL is still streaming from it to {receivers}"
-    return "its host is still responding or could not be probed" if host_is_up else None
+    return "the node's host is still responding or could not be probed" if host_is_up else None
 
 
 async def _skip_probe() -> None:
@@ -564,10 +569,10 @@ async def power_off(rung: Agent, attempt: Attempt) -> FenceProof:
     runs.done.append(run)
     if state is not PowerState.OFF:
         output = _last_line(run.output)
-        raise NoProof(f"its fence agent reports power state {state}, not off ({output})")
+        raise NoProof(f"the node's fence agent reports power state {state}, not off ({output})")
     if evidence is not None:
-        raise NoProof(f"its fence agent reports that it is off, but {evidence}")
-    sentence = "its fence agent powered off its host"
+        raise NoProof(f"the fence agent reports that the host is off, but {evidence}")
+    sentence = "the node's fence agent powered off its host"
     return outside_proof(ProofKind.POWERED_OFF, attempt, asked_at, sentence)
 
 
@@ -655,12 +660,12 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
         # Monotonic time stands still during a suspend, which can only make this later.
         renewed_until = Instant(context.boottime() - (context.monotonic() - arming.inherited_at))
     else:
-        raise _dead_man_unusable("its dead-man switch was not armed")
+        raise _dead_man_unusable("the node's dead-man switch was not armed")
     if context.memory.primary != attempt.name:
-        raise _dead_man_unusable("its dead-man switch was not armed")
+        raise _dead_man_unusable("the node's dead-man switch was not armed")
     last_seen = _watched_postmaster(arming, attempt)
     if last_seen is None:
-        raise _dead_man_unusable("its server was restarted after its dead-man switch was armed")
+        raise _dead_man_unusable("the server was restarted after its dead-man switch was armed")
     frozen = await _detached_since(arming, attempt)
     expiry = window(dead_man, last_seen, frozen)
     if arming.marker and (expiry is None or expiry.opens(context.boottime()) is None):
@@ -669,7 +674,7 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
     opens = None if expiry is None else expiry.opens(context.boottime())
     if expiry is None or opens is None:
         raise _dead_man_unusable(
-            "its dead-man switch was last renewed too long ago and may have disarmed itself"
+            "the node's dead-man switch was last renewed too long ago and may have disarmed itself"
         )
     await _wait_for_expiry(opens, effect, attempt)
     return await _proof_of_expiry(arming, renewed_until, expiry, attempt)
@@ -693,7 +698,7 @@ async def _check_markers(arming: Arming, attempt: Attempt) -> None:
             await asyncio.sleep(LOOK_EVERY_S)
         standby.runs.add(answer)
         if not replayed:
-            why = "it is still replaying WAL" if answer.done else failure_text(answer)
+            why = "the standby is still replaying WAL" if answer.done else failure_text(answer)
             return (
                 f"could not check on {standby.name} that the dead-man switch was still armed: {why}"
             )
@@ -765,7 +770,7 @@ async def _undetached_standby(arming: Arming, attempt: Attempt) -> str:
         if not answer.ok:
             return f"{node.name} is not responding"
         if not answer.row["frozen"]:
-            return f"{node.name} is not detached from it"
+            return f"{node.name} is not detached from the old primary"
     for node, answer in zip(nodes, answers, strict=True):
         attempt.runs.add_sql(node.name, IS_DETACHED, answer.look, "frozen=True")
     return ""
@@ -788,13 +793,13 @@ async def _wait_for_expiry(opens: Instant, effect: Fence, attempt: Attempt) -> N
         if is_primary and effect.mode is not StopMode.FAST:
             raise Alive(f"{attempt.name} is responding again")
         if answer.done:
-            raise NoProof("its host is responding again")
+            raise NoProof("the node's host is responding again")
     evidence, _ = await asyncio.gather(
         sign_of_life(attempt, off=False),
         asyncio.sleep(max(0.0, opens - context.boottime())),
     )
     if evidence is not None:
-        raise NoProof(f"its dead-man switch should have stopped it, but {evidence}")
+        raise NoProof(f"the node's dead-man switch should have stopped it, but {evidence}")
 
 
 async def _proof_of_expiry(
@@ -808,10 +813,10 @@ async def _proof_of_expiry(
         )
     now = attempt.context.boottime()
     if not expiry.holds(now):
-        raise _dead_man_unusable("its dead-man switch is about to disarm itself")
+        raise _dead_man_unusable("the node's dead-man switch is about to disarm itself")
     standbys = listed(sorted(arming.standbys))
     sentence = (
-        f"its dead-man switch has stopped it, after no contact with failoverd or {standbys} for"
-        f" {span(now - renewed_until)}"
+        f"the node's dead-man switch has stopped it, after no contact with failoverd or {standbys}"
+        f" for {span(now - renewed_until)}"
     )
     return outside_proof(ProofKind.DEAD_MAN_EXPIRED, attempt, attempt.context.monotonic(), sentence)

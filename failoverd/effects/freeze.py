@@ -47,7 +47,7 @@ async def freeze(effect: Freeze, context: EffectContext) -> FrozenAt:
         position = Lsn.parse(answer.field("position"))
         timeline = Timeline(int(answer.field("timeline") or "0"))
     except ValueError:
-        raise attempt.not_done("its WAL position could not be parsed") from None
+        raise attempt.not_done("the standby's WAL position could not be parsed") from None
     context.frozen_at[effect.node, effect.epoch] = context.boottime()
     frozen = Frozen(effect.node, position, timeline, effect.saved)
     return FrozenAt(frozen, attempt.evidence(f"{effect.node} has WAL up to {position}"))

@@ -49,7 +49,7 @@ async def keep_down(effect: KeepDown, context: EffectContext) -> KeptDown:
     answer = attempt.done(await attempt.act("keep_down", await attempt.look(), limit_s))
     method, problem = answer.field("kept_down"), answer.field("reason")
     how = method or f"only by its standby.signal, because {problem}"
-    return KeptDown(attempt.evidence(f"{effect.node} is kept down ({how})"))
+    return KeptDown(attempt.evidence(f"{effect.node} is kept stopped ({how})"))
 
 
 async def quarantine(effect: Quarantine, context: EffectContext) -> Quarantined:
@@ -91,7 +91,7 @@ async def retire(effect: Retire, context: EffectContext) -> Retired:
         promoted = answer.field("verdict") == PROMOTED
         raise attempt.not_done(why, advice=start_advice(node) if promoted else fence_advice)
     if await attempt.answers_as_primary():
-        raise attempt.not_done("a primary is still responding at its address")
+        raise attempt.not_done("a primary is still responding at the node's address")
     return Retired(attempt.evidence(f"{node} is stopped and was not promoted"))
 
 
@@ -112,7 +112,9 @@ async def _unguard(attempt: Attempt, limit_s: float, **extra: str) -> str:
     if facts.guard is not Guard.OURS:
         return f"{attempt.name} had no standby.signal from failoverd to remove"
     if facts.guard_epoch is not None and facts.guard_epoch > attempt.epoch:
-        raise attempt.not_done("a later failover has restricted it to starting as a standby")
+        raise attempt.not_done(
+            "a later failover has restricted the server to starting as a standby"
+        )
     # Our standby.signal is marked with the number of the failover that wrote it, which may be lower
     # than the current number.
     incident = str(facts.guard_epoch or attempt.epoch)

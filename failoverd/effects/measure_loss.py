@@ -67,7 +67,7 @@ async def _count_commits(attempt: Attempt, branch: Branch) -> HostAnswer:
         seconds=f"{COUNT_S:.0f}",
     )
     if not answer.done:
-        raise attempt.not_done(f"its WAL could not be read ({failure_text(answer)})")
+        raise attempt.not_done(f"the node's WAL could not be read ({failure_text(answer)})")
     return answer
 
 

@@ -44,7 +44,7 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
     )
     if not existing.ok:
         raise attempt.not_done(
-            f"could not list its replication slots ({existing.look.outcome.words})"
+            f"could not list the new primary's replication slots ({existing.look.outcome.words})"
         )
     names, awaited = set(existing.row["names"]), existing.row["awaited"]
     stopped = await _stopped_nodes(attempt)
@@ -59,7 +59,10 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
     if missing:
         created = await attempt.act_now("slots", context.limits.freeze_s, slots=" ".join(missing))
         if not created.done:
-            why = f"its replication slots could not be created ({failure_text(created)})"
+            why = (
+                "the new primary's replication slots could not be created"
+                f" ({failure_text(created)})"
+            )
             raise attempt.not_done(why)
     archive, retention = await _take_over_archive(attempt, stopped)
     checkpoint = await _checkpoint(attempt)
@@ -68,8 +71,8 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
         f"inactive slots not created: {', '.join(unused)}" if unused else "",
         await drop_unused_slots(attempt, existing.row["own"], None),
         f"failover slots kept: {', '.join(kept)}" if kept else "",
-        f"their subscribers get no changes until standbys connect to the slots {awaited}"
-        " (synchronized_standby_slots)"
+        "the subscribers of those slots get no changes until standbys connect to the slots"
+        f" {awaited} (synchronized_standby_slots)"
         if kept and awaited
         else "",
         f"logical slots LOST with the old primary: {', '.join(lost)}" if lost else "",
@@ -111,12 +114,15 @@ async def _take_over_archive(
     kept = answer.field("slots_keep_mb")
     limit = size(int(kept) << 20) if kept else ""
     retention = (
-        f"its slots may retain up to {limit} of WAL (max_slot_wal_keep_size)" if kept else ""
+        f"replication slots may retain up to {limit} of WAL (max_slot_wal_keep_size)"
+        if kept
+        else ""
     )
     missing = answer.fields.get("missing", ()) if answer.done else segments
     if not missing:
         return (
-            f"it took over archiving {len(segments)} WAL files that had been left unarchived"
+            f"the new primary took over archiving {len(segments)} WAL files that had been left"
+            " unarchived"
             if segments
             else ""
         ), retention
@@ -152,8 +158,9 @@ async def _reindex_advice(attempt: Attempt) -> str:
         ", ".join(names),
     )
     return (
-        f"its collation version differs from the one used by the indexes of {', '.join(names)}: in"
-        " each database, run REINDEX DATABASE, then ALTER DATABASE ... REFRESH COLLATION VERSION"
+        "the new primary's collation version differs from the one used by the indexes of"
+        f" {', '.join(names)}: in each database, run REINDEX DATABASE, then ALTER DATABASE ..."
+        " REFRESH COLLATION VERSION"
     )
 
 

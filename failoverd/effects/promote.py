@@ -131,7 +131,10 @@ async def promote(effect: Promote, context: EffectContext) -> Promoted:
     attempt = Attempt(context, effect.candidate, "no_answer", effect.epoch)
     node, runs = attempt.node, attempt.runs
     if effect.proof.epoch != effect.epoch:
-        why = "the old primary was verified as stopped in another failover, but not in this one"
+        why = (
+            "the old primary was verified as stopped during an earlier failover, but not during"
+            " this one"
+        )
         raise attempt.not_done(why, "stale_proof")
     async with attempt.session(at_hand=True) as (opened, session):
         if session is None:
@@ -206,10 +209,15 @@ async def _ask_until_promoted(effect: Promote, attempt: Attempt, session: SqlSes
             accepted = True  # a later refusal may just mean that it has left recovery
         elif not answer.ok and answer.sqlstate != RECOVERY_IS_OVER:
             runs.add_sql(node.name, "pg_promote", answer.look)
-            why = f"it did not respond ({answer.look.outcome.words}) and may still be promoted"
+            why = (
+                f"the standby did not respond ({answer.look.outcome.words}), and its promotion may"
+                " still take effect"
+            )
             raise attempt.not_done(why)
         elif answer.ok and answer.row["asked"] is None and not accepted:
-            runs.add_sql(node.name, "pg_promote, if it is safe", answer.look, "not safe")
+            runs.add_sql(
+                node.name, "pg_promote, if its preconditions hold", answer.look, "not safe"
+            )
             why = (
                 f"{node.name} has changed since it was chosen (identity, WAL position, slot or"
                 " upstream), so it was not promoted"

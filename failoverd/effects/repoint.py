@@ -92,8 +92,8 @@ async def repoint(effect: Repoint, context: EffectContext) -> Repointed:
             raise attempt.not_done(lacking, WAL_GONE, f"failoverd rejoin {node.name}")
     if current.field("frozen") == "yes" and effect.saved is None:
         raise attempt.not_done(
-            "an earlier failover detached it from the primary, and this daemon does not have its"
-            " original replication settings"
+            "an earlier failover detached the standby from the primary, and this daemon does not"
+            " have its original replication settings"
         )
     slot = _own_setting(SLOT, effect.saved, current)
     try:
@@ -101,7 +101,7 @@ async def repoint(effect: Repoint, context: EffectContext) -> Repointed:
     except NotUnderstood as error:
         raise attempt.not_done(str(error), advice=_manual_advice(node, upstream)) from None
     if slot and not SLOT_NAME.fullmatch(slot):
-        raise attempt.not_done("its primary_slot_name is not a valid slot name")
+        raise attempt.not_done("the standby's primary_slot_name is not a valid slot name")
     # Test the login concurrently, so that it does not delay a standby whose credentials work.
     login = asyncio.create_task(try_credentials(attempt, conninfo, upstream))
     try:
@@ -126,7 +126,9 @@ async def _create_slot(attempt: Attempt, slot: str, upstream: Node) -> None:
     limit_s = attempt.context.limits.freeze_s
     created = await attempt.at(upstream.name).act_now("slots", limit_s, slots=slot)
     if not created.done:
-        why = f"its slot could not be created on {upstream.name} ({failure_text(created)})"
+        why = (
+            f"the standby's slot could not be created on {upstream.name} ({failure_text(created)})"
+        )
         raise attempt.not_done(why, "no_slot")
 
 
@@ -139,7 +141,8 @@ async def _follow(attempt: Attempt, conninfo: str, slot: str, saved: SavedSettin
 def _conninfo(own: str, upstream: Node) -> str:
     if not own.strip():
         raise NotUnderstood(
-            "its primary_conninfo is empty or unknown, so failoverd cannot change the host in it"
+            "the standby's primary_conninfo is empty or unknown, so failoverd cannot change the"
+            " host in it"
         )
     return conninfo_to(own, upstream.upstream_host, upstream.address.port)
 

@@ -31,7 +31,7 @@ async def set_gate(effect: SetGate, context: EffectContext) -> GateSet:
     state = GateState.CLOSED if effect.closed else GateState.OPEN
     answer = attempt.done(await attempt.act_now("gate", context.limits.freeze_s, mode=state))
     if answer.field("verdict") != state:
-        raise attempt.not_done("its start gate is no longer installed")
+        raise attempt.not_done("the node's start gate is no longer installed")
     return GateSet(attempt.evidence(f"The start gate of {effect.node} is {state}"))
 
 
@@ -94,6 +94,8 @@ def _check_disk(effect: Restart, other: Attempt, disk: HostAnswer) -> None:
     if disk.field("guard") == Guard.NONE:
         raise other.not_done(f"{name} has no standby.signal, so it may have been promoted")
     if newer := disk.field("newer_timeline"):
-        raise other.not_done(f"{name} has seen the later timeline {newer}")
+        raise other.not_done(f"{name} has seen the later timeline {newer}, so a node was promoted")
     if disk.field("already_frozen") == "yes" and name not in effect.frozen:
-        raise other.not_done(f"{name} was detached by another failoverd, which may promote it")
+        raise other.not_done(
+            f"{name} was detached from the primary by another failoverd, which may promote it"
+        )

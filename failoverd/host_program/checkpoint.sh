@@ -2,7 +2,7 @@
 # shutdown that follows is short. Stop waiting if the archiver makes no progress for 15 s; the new
 # primary archives the rest.
 verb_checkpoint_now() {
-	is_number "$FD_seconds" || cannot "seconds is not a number"
+	is_number "$FD_seconds" || cannot "the argument seconds is not a number"
 	may_act
 	exec 9<&-
 	read_now

@@ -115,10 +115,10 @@ fill_staging() {
 	COPY_REQUEST=$FD_request
 	rm -f "$WORK/wal_command"
 	if [ -n "$FD_restore" ] && [ -z "$FD_copy_command" ]; then
-		REJOIN_NOTE="the program installed on its host has no restore command; to update it, run failoverd setup"
+		REJOIN_NOTE="failoverd's helper program on the node's host has no restore command; to update it, run failoverd setup"
 	elif [ -n "$FD_restore" ]; then
 		restore_backup && return 0
-		REJOIN_NOTE="the restore was not used: $(first_line "$PROBLEM")"
+		REJOIN_NOTE="the restored backup was not used: $(first_line "$PROBLEM")"
 		rm -f "$WORK/wal_command"
 	fi
 	take_base_backup
@@ -169,7 +169,7 @@ replace_text() {
 move_restored_wal() {
 	select_volume wal || return 0
 	{ each_entry "$STAGED/pg_wal" move_into "$VOLUME_AREA/new" && rmdir "$STAGED/pg_wal"; } 2>/dev/null ||
-		echo "its WAL could not be moved to $VOLUME_AREA/new"
+		echo "the backup's WAL could not be moved to $VOLUME_AREA/new"
 }
 
 take_base_backup() {

@@ -73,7 +73,7 @@ find_fork() {
 # Fail unless it is safe to delete the data directory: each of its commits must either be on the
 # primary or be in WAL that can be saved first.
 check_may_delete() {
-	instead="so it is not deleted. Rebuild without --in-place, or move the data away by hand"
+	instead="so the data is not deleted. Rebuild without --in-place, or move the data away by hand"
 	if [ "$CONTENT" != cluster ]; then
 		was_emptied || rejoin_failed "$PLACE has no readable control file to identify its data, $instead"
 		return 0
@@ -81,7 +81,7 @@ check_may_delete() {
 	find_fork
 	if [ -z "$FORK" ]; then
 		[ "$CONTROL_TIMELINE" = "$FD_timeline" ] ||
-			rejoin_failed "its timeline $CONTROL_TIMELINE is not in the history of $FD_source. Its data may have commits that no other node has, $instead"
+			rejoin_failed "the node's timeline $CONTROL_TIMELINE is not in the history of $FD_source. Its data may have commits that no other node has, $instead"
 		# Being in recovery does not prove that it was a standby: a fenced primary that was restarted with
 		# failoverd's standby.signal is in recovery too.
 		read_guard
@@ -89,19 +89,19 @@ check_may_delete() {
 		case $GUARD/$CONTROL_STATE in
 		foreign/*recovery) ;;
 		*) { [ "$GUARD" = foreign ] && [ -e "$DATA/backup_label" ]; } ||
-			rejoin_failed "it may have been a primary on the timeline of $FD_source. Its data may have commits that no other node has, $instead" ;;
+			rejoin_failed "the node may have been a primary on the timeline of $FD_source. Its data may have commits that no other node has, $instead" ;;
 		esac
 		return 0
 	fi
 	read_position "$CHECKPOINT_LSN"
 	segment_name "$CONTROL_TIMELINE" "$((fork / WAL_SEGMENT))"
 	[ "$BYTES" -lt "$fork" ] || [ -f "$DATA/pg_wal/$SEGMENT" ] ||
-		rejoin_failed "it diverged at $FORK, but no longer has the WAL from there. Its data has the only copy of those commits, $instead"
+		rejoin_failed "the node diverged at $FORK, but no longer has the WAL from that position. Its data files have the only copy of those commits, $instead"
 }
 
 # Fail unless each file system has room for its part of the copy, plus 10% and 64 MB.
 check_room() {
-	is_number "$FD_total" || rejoin_failed "the size of the source is unknown"
+	is_number "$FD_total" || rejoin_failed "the size of the data to copy is unknown"
 	each_volume check_volume_room
 }
 
@@ -172,11 +172,11 @@ report_problem() {
 
 find_copy_problem() {
 	{ read -r version <"$STAGED/PG_VERSION"; } 2>/dev/null || report_problem "there is no data directory in $STAGED"
-	[ "$version" = "$MAJOR" ] || report_problem "it is of PostgreSQL $version, not $MAJOR"
+	[ "$version" = "$MAJOR" ] || report_problem "the copy is from PostgreSQL $version, not $MAJOR"
 	find_history_problem "$STAGED"
-	[ ! -L "$STAGED/pg_wal" ] || [ "$METHOD" = copy ] || report_problem "its pg_wal is a link, which must be a directory"
+	[ ! -L "$STAGED/pg_wal" ] || [ "$METHOD" = copy ] || report_problem "the copy's pg_wal is a symbolic link, but must be a directory"
 	each_entry "$STAGED/pg_tblspc" is_staged_tablespace ||
-		report_problem "its tablespace ${entry##*/} is not in the directory that failoverd prepared for it"
+		report_problem "the copy's tablespace ${entry##*/} is not in the directory that failoverd prepared for it"
 }
 
 is_staged_tablespace() {
@@ -192,13 +192,13 @@ find_history_problem() {
 	cannot() { report_problem "$1"; }
 	DATA=$1
 	read_control
-	[ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || report_problem "it belongs to another cluster ($SYSTEM_IDENTIFIER)"
+	[ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || report_problem "the copy belongs to another cluster ($SYSTEM_IDENTIFIER)"
 	START_TIMELINE=$CONTROL_TIMELINE START_LSN=$(control_value "Latest checkpoint's REDO location")
 	if [ -f "$1/backup_label" ]; then
 		START_TIMELINE=$(sed -n 's/^START TIMELINE: //p' "$1/backup_label")
 		START_LSN=$(sed -n 's/^START WAL LOCATION: \([^ ]*\) .*/\1/p' "$1/backup_label")
 	fi
-	{ is_number "$START_TIMELINE" && is_lsn "$START_LSN"; } || report_problem "its backup_label cannot be parsed"
+	{ is_number "$START_TIMELINE" && is_lsn "$START_LSN"; } || report_problem "the copy's backup_label cannot be parsed"
 	check_on_history "$START_TIMELINE" "$START_LSN" 1
 	check_on_history "$CONTROL_TIMELINE" "$CHECKPOINT_LSN" 1
 	# A source that is a standby may have followed a promotion that happened during the copy.
@@ -213,9 +213,9 @@ check_on_history() {
 	control_timeline=$CONTROL_TIMELINE CONTROL_TIMELINE=$1
 	find_fork
 	CONTROL_TIMELINE=$control_timeline
-	[ -n "$FORK" ] || report_problem "its timeline $1 is not in the history of $FD_source"
+	[ -n "$FORK" ] || report_problem "the copy's timeline $1 is not in the history of $FD_source"
 	read_position "$2"
-	[ "$((BYTES + $3))" -le "$fork" ] || report_problem "it has reached $2 on timeline $1, which $FD_source left at $FORK"
+	[ "$((BYTES + $3))" -le "$fork" ] || report_problem "the copy has reached $2 on timeline $1, but $FD_source left that timeline at $FORK"
 }
 
 # Check that the WAL which a restored backup needs is available. The node's slot retains the WAL from
@@ -241,11 +241,11 @@ find_wal_problem() {
 		segment_number=$((segment_number + 1))
 	done
 	[ "$segment_number" -lt "$retained" ] || return 0
-	[ -n "$wal_command" ] || report_problem "it needs the WAL file $SEGMENT, which $FD_source does not retain, and it has no restore_command"
+	[ -n "$wal_command" ] || report_problem "the copy needs the WAL file $SEGMENT, which $FD_source does not retain, and it has no restore_command"
 	fetch=$(replace_text "$(replace_text "$(replace_text "$wal_command" %f "$SEGMENT")" %r "$SEGMENT")" %p pg_wal/RECOVERYXLOG)
 	mkdir -p "$STAGED/pg_wal" && owned "$STAGED/pg_wal"
 	# shellcheck disable=SC2086 # split the command prefix into words
 	(cd "$STAGED" && timeout -k 5 "$FD_stall" $FD_become sh -c "$(replace_text "$fetch" %% %)") >/dev/null 2>&1 8<&- &&
 		rm "$STAGED/pg_wal/RECOVERYXLOG" 2>/dev/null && return 0
-	report_problem "it needs the WAL file $SEGMENT, which neither $FD_source nor its restore_command provides"
+	report_problem "the copy needs the WAL file $SEGMENT, which neither $FD_source nor its restore_command provides"
 }

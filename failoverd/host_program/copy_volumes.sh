@@ -57,13 +57,13 @@ plan_volumes() {
 	done
 	unset IFS
 	[ "$described" = "$FD_tablespaces" ] ||
-		rejoin_failed "the host of $FD_source did not report where its tablespaces are. To update its installed program: failoverd setup"
+		rejoin_failed "the host of $FD_source did not report where its tablespaces are. To update failoverd's helper program there: failoverd setup"
 	{ printf '%s\n' "$VOLUMES" >"$WORK/volumes" && sync "$WORK/volumes" && load_volumes; } || rejoin_failed "cannot write to $WORK"
 }
 
 # add_tablespace OID PATH_ON_THE_SOURCE
 add_tablespace() {
-	is_number "$1" || rejoin_failed "the source reported an invalid tablespace"
+	is_number "$1" || rejoin_failed "the node to copy from reported an invalid tablespace"
 	if [ -L "$PLACE/pg_tblspc/$1" ]; then
 		add_volume "$1" "$(readlink -f "$PLACE/pg_tblspc/$1" || readlink "$PLACE/pg_tblspc/$1")"
 		return

@@ -3,7 +3,7 @@ DATABASES_MARK='; written by failoverd'
 
 verb_databases() {
 	need sync mv chmod base64
-	case $FD_file in /*) ;; *) cannot "no file was given" ;; esac
+	case $FD_file in /*) ;; *) cannot "the request names no file" ;; esac
 	first=''
 	if [ -e "$FD_file" ]; then
 		{ read -r first <"$FD_file"; } 2>/dev/null || [ ! -s "$FD_file" ] || [ -n "$first" ] ||

@@ -137,7 +137,7 @@ lock_dead_man() {
 }
 
 refuse_older_epoch() {
-	is_number "$FD_epoch" || finish "$EXIT_STALE_EPOCH" stale_epoch "no incident number was given"
+	is_number "$FD_epoch" || finish "$EXIT_STALE_EPOCH" stale_epoch "the request has no incident number"
 	[ "$FD_epoch" -ge "$ARMED_EPOCH" ] ||
 		finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has armed the dead-man switch (incident $ARMED_EPOCH; this is incident $FD_epoch)"
 }
@@ -150,15 +150,15 @@ verb_dead_man_arm() {
 	for number in "$FD_sent" "$FD_ttl" "$FD_hold"; do
 		is_number "$number" || cannot "the arguments sent, ttl and hold must be numbers of centiseconds"
 	done
-	case $FD_nonce in '' | *[!0-9A-Za-z]*) cannot "the nonce is not a valid file name" ;; esac
-	{ [ -n "$FD_standbys" ] && [ -n "$FD_program" ]; } || cannot "the standby names or the program are missing"
-	! is_killed_at_logout || not_done not_armed "logind would kill its watcher when failoverd logs out (KillUserProcesses)"
+	case $FD_nonce in '' | *[!0-9A-Za-z]*) cannot "the request's random ID (nonce) cannot be used as a file name" ;; esac
+	{ [ -n "$FD_standbys" ] && [ -n "$FD_program" ]; } || cannot "the request lacks the standby names or the code of the dead-man switch"
+	! is_killed_at_logout || not_done not_armed "logind would kill the process of the dead-man switch when failoverd logs out (KillUserProcesses)"
 	may_act
 	scan
 	find_postmaster || not_done not_armed "no postmaster is running"
 	kill -0 "$POSTMASTER" 2>/dev/null || not_done not_armed "$(id -un) may not signal the server's processes"
 	read_guard
-	[ "$GUARD" = none ] || not_done not_armed "$DATA contains standby.signal, so the server is not a regular primary"
+	[ "$GUARD" = none ] || not_done not_armed "$DATA contains standby.signal, so the server may not be running as a primary"
 	query not_armed 'select pg_is_in_recovery()'
 	[ "$said" = f ] || not_done not_armed "the server is in recovery"
 	read_gate
@@ -320,7 +320,7 @@ count_markers() { printf "select count(*) from pg_class where relname = '%s%s'\n
 # FD_arming, and whether it has replayed all its WAL. The startup process waits for
 # RecoveryRetrieveRetryInterval only when it has found no more WAL. Changes nothing.
 verb_dead_man_marker() {
-	case $FD_arming in '' | *[!0-9A-Za-z]*) cannot "no valid ID of an armed dead-man switch was given" ;; esac
+	case $FD_arming in '' | *[!0-9A-Za-z]*) cannot "the request has no valid ID of an armed dead-man switch" ;; esac
 	check_identity
 	query not_read "select 'replayed=' || (pg_is_in_recovery() and exists (select from pg_stat_activity
 		where backend_type = 'startup' and wait_event = 'RecoveryRetrieveRetryInterval'));

@@ -61,7 +61,7 @@ verb_follow() {
 		restored max_standby_archive_delay
 		restored max_standby_streaming_delay
 		true
-	) || cannot "no upstream was given"
+	) || cannot "the request names no server to replicate from"
 	write_settings "$lines" || not_done not_told "postgresql.auto.conf cannot be written"
 	said=$(reload true) || not_done not_told "$(complaint "$said")"
 	finish 0 told ""
@@ -71,7 +71,7 @@ verb_follow() {
 verb_synchronous() {
 	need base64
 	may_act
-	names=$(printf '%s' "$FD_names_b64" | base64 -d 2>/dev/null) || cannot "no names were given"
+	names=$(printf '%s' "$FD_names_b64" | base64 -d 2>/dev/null) || cannot "the request has no value for synchronous_standby_names"
 	before=synchronous_standby_names
 	! read_own_setting "$before" || before=$(set_to "$before" "$OWN_SETTING")
 	write_settings "$(set_to synchronous_standby_names "$names")" ||

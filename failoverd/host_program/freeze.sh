@@ -48,7 +48,7 @@ max_standby_streaming_delay = '0'"
 		each_process end_receiver
 		said=$(stands_still 0.01 0.02 0.05 0.05 0.1 0.1 0.1 0.1 0.1 0.2 0.2 0.2 0.2 0.2 0.4 0.4 0.4 | sql) ||
 			not_done not_frozen "$(complaint "$said")"
-		[ -n "$said" ] || not_done not_frozen "its WAL receiver did not stop within 3 s"
+		[ -n "$said" ] || not_done not_frozen "the standby's WAL receiver did not stop within 3 s"
 		told=$told$LINE_END$said
 		;;
 	*) not_done not_frozen "the server is not in recovery" ;;
@@ -82,7 +82,7 @@ verb_thaw() {
 	lines=$(
 		restored primary_conninfo && restored max_standby_archive_delay && restored max_standby_streaming_delay &&
 			restored primary_slot_name
-	) || cannot "some of the settings to restore were not given"
+	) || cannot "the request lacks some of the replication settings to restore"
 	write_settings "$lines" || not_done not_thawed "postgresql.auto.conf cannot be written"
 	said=$(reload true) || not_done not_thawed "$(complaint "$said")"
 	finish 0 thawed ""

@@ -97,7 +97,7 @@ verb_gate() {
 		{ true >>"$GATE/closed" && sync_gate_path; } 2>/dev/null || not_done not_closed "cannot write to $GATE"
 		;;
 	open) { rm -f "$GATE/closed" && sync "$GATE"; } 2>/dev/null || not_done not_opened "cannot write to $GATE" ;;
-	*) cannot "unknown gate state: $FD_mode" ;;
+	*) cannot "unknown state for the start gate: $FD_mode" ;;
 	esac
 	finish 0 "$FD_mode" ""
 }

@@ -66,7 +66,7 @@ read_value() {
 	VALUE=
 	case $1 in
 	\'*) rest=${1#\'} ;;
-	'' | *[!A-Za-z0-9@%+=:,./_-]*) refuse "a value is not quoted" ;;
+	'' | *[!A-Za-z0-9@%+=:,./_-]*) refuse "a value in the request is not quoted" ;;
 	*)
 		VALUE=$1
 		return 0
@@ -83,12 +83,12 @@ read_value() {
 				VALUE="$VALUE'"
 				rest=${rest#\"\'\"\'}
 				;;
-			*) refuse "unexpected text after a value" ;;
+			*) refuse "the request has unexpected text after a value" ;;
 			esac
 			;;
 		*)
 			VALUE=$VALUE$rest$LINE_BREAK
-			IFS= read -r rest || refuse "a value has no closing quote"
+			IFS= read -r rest || refuse "a value in the request has no closing quote"
 			;;
 		esac
 	done
@@ -107,7 +107,7 @@ read_arguments() {
 			return 0
 			;;
 		FD_*=*) ;;
-		*) refuse "a line is not an argument" ;;
+		*) refuse "a line of the request is not a NAME=VALUE argument" ;;
 		esac
 		name=${line%%=*}
 		name=${name#FD_}

@@ -1,7 +1,7 @@
 # Report the server's log lines about its promotion, starting after byte FD_since.
 verb_log() {
 	need tail base64
-	is_number "${FD_since:-0}" || cannot "since is not a number of bytes"
+	is_number "${FD_since:-0}" || cannot "the argument since is not a number of bytes"
 	file=$FD_server_log
 	[ -n "$file" ] || file=$(
 		echo "select case when log like '/%' then log else current_setting('data_directory') || '/' || log end

@@ -26,7 +26,7 @@ inspect_next_start() {
 	if ! said=$(timeout -k 1 5 $FD_become "$FD_bin_dir/postgres" -C port -D "$CONFIG_DIR" -c config_file="$CONFIG_FILE" \
 		-c data_directory="$DATA" 2>&1 </dev/null 9<&-); then
 		said=$(first_line "$said")
-		START_PROBLEM="its configuration has an error: ${said#*:  }"
+		START_PROBLEM="the server's configuration has an error: ${said#*:  }"
 		return 0
 	fi
 	may_change=$STANDBY_LIMITS
@@ -61,7 +61,7 @@ check_standby_limits() {
 		limit_label=${STANDBY_LIMITS#*"${next_limit%:*}":}
 		needed=$(control_value "${limit_label%%[!a-z_]*} setting")
 		if is_number "$needed" && is_number "${next_limit#*:}" && [ "${next_limit#*:}" -lt "$needed" ]; then
-			refuse_restart "${next_limit%:*} would be ${next_limit#*:}, but it needs at least $needed to replay its primary's WAL"
+			refuse_restart "${next_limit%:*} would be ${next_limit#*:}, but the standby needs at least $needed to replay its primary's WAL"
 		fi
 	done
 }
@@ -83,7 +83,7 @@ verb_stop_and_start() {
 	case $FD_mode in
 	primary)
 		# Only the verb `restart` checks whether it is safe to start a primary that is down.
-		find_postmaster || refuse_restart "it is not running"
+		find_postmaster || refuse_restart "the server is not running"
 		[ "$GUARD" = none ] || refuse_restart "$DATA contains standby.signal"
 		;;
 	standby) check_standby_restart ;;

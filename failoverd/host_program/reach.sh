@@ -10,7 +10,7 @@ verb_reach() {
 	1) say answer rejecting ;;
 	2) say answer nobody ;;
 	124 | 137) say answer no_response ;;
-	*) cannot "pg_isready made no attempt" ;;
+	*) cannot "pg_isready did not attempt a connection" ;;
 	esac
 	finish 0 tried ""
 }

@@ -135,9 +135,9 @@ say_memory_problem() {
 	{ read -r overcommit </proc/sys/vm/overcommit_memory; } 2>/dev/null || overcommit=1
 	next_setting huge_pages
 	if [ "$VALUE" = on ] && grep -q Hugetlb /proc/meminfo && [ "$1" -gt $((huge_kb / 1024)) ]; then
-		say start_problem "huge_pages is on and it needs $1 MB, but the host has $((huge_kb / 1024)) MB of huge pages"
+		say start_problem "huge_pages is on and the server needs $1 MB, but the host has $((huge_kb / 1024)) MB of huge pages"
 	elif [ "$overcommit" != 1 ] && [ "$1" -gt $((total_kb / 1024)) ]; then
-		say start_problem "it needs $1 MB of shared memory, but the host has $((total_kb / 1024)) MB including swap"
+		say start_problem "the server needs $1 MB of shared memory, but the host has $((total_kb / 1024)) MB including swap"
 	fi
 }
 
@@ -154,11 +154,11 @@ say_later_start_problems() {
 	case $NEXT_SETTINGS in *hba_error=*) ;; *) VALUE=$(complaint "$NEXT_SETTINGS") ;; esac
 	[ -z "$VALUE" ] || say start_problem "pg_hba.conf cannot be loaded (${VALUE#psql: })"
 	next_setting port
-	[ "$VALUE" = "$FD_port" ] || say start_problem "it would listen on port $VALUE instead of $FD_port"
+	[ "$VALUE" = "$FD_port" ] || say start_problem "the server would listen on port $VALUE instead of $FD_port"
 	next_setting unix_socket_directories
 	printf '%s\n' "$VALUE" | tr ',' '\n' | sed 's/^[ "]*//; s/[ "]*$//' | while IFS= read -r directory; do
 		case $directory in '' | @*) continue ;; esac
-		is_writable_directory "$directory" </dev/null || say start_problem "it cannot create its socket in $directory"
+		is_writable_directory "$directory" </dev/null || say start_problem "the server cannot create its socket in $directory"
 	done
 	next_setting logging_collector
 	case $VALUE in on | true | yes | 1)
@@ -166,7 +166,7 @@ say_later_start_problems() {
 		case $VALUE in /*) ;; *) VALUE=$DATA/$VALUE ;; esac
 		directory=${VALUE%/}
 		[ -e "$directory" ] || directory=${directory%/*}/ # the server creates the last component
-		is_writable_directory "$directory" || say start_problem "it cannot write its log in $VALUE"
+		is_writable_directory "$directory" || say start_problem "the server cannot write its log in $VALUE"
 		;;
 	esac
 	say_listen_problem
@@ -175,7 +175,7 @@ say_later_start_problems() {
 	if [ "$VALUE" = true ]; then
 		say_lowered_limits
 	elif [ -e "$DATA/backup_label" ]; then
-		say start_problem "$DATA/backup_label exists, so it would try to restore a backup"
+		say start_problem "$DATA/backup_label exists, so the server would try to restore a backup"
 	fi
 }
 
@@ -187,7 +187,7 @@ say_listen_problem() {
 	for address in $(printf '%s' "$VALUE" | tr , ' '); do
 		case $assigned in *" $address/"* | *" $address "*) return 0 ;; esac
 	done
-	say start_problem "the host has none of its listen_addresses ($VALUE)"
+	say start_problem "the host has none of the addresses in listen_addresses ($VALUE)"
 }
 
 # Report settings such as max_connections that would be lower than the primary's after a restart. A

@@ -104,9 +104,9 @@ verb_rejoin_status() {
 # the arguments that describe this node and are passed on to the process.
 verb_rejoin_start() {
 	need setsid flock mkdir du df tail tr cp mv ln find sync rm chown date kill
-	[ -n "$FD_program" ] || cannot "no program was given"
+	[ -n "$FD_program" ] || cannot "the request lacks the code that performs the rejoin"
 	case $FD_method in auto | copy) ;; *) cannot "unknown rejoin method: $FD_method" ;; esac
-	[ -z "$FD_in_place" ] || [ -n "$FD_request" ] || cannot "only an operator's request may delete data"
+	[ -z "$FD_in_place" ] || [ -n "$FD_request" ] || cannot "data may be deleted only for a rebuild that an operator requested"
 	find_work
 	! rejoin_runs || already_running
 	read_rejoin
@@ -127,7 +127,7 @@ verb_rejoin_start() {
 		REJOIN_TRIES=0
 	fi
 	[ "$REJOIN_REQUEST" = "$FD_request" ] || REJOIN_NOTE=''
-	[ -z "$FD_again" ] || [ "$METHOD" != restore ] || REJOIN_NOTE="the restored backup was not used, because it did not catch up"
+	[ -z "$FD_again" ] || [ "$METHOD" != restore ] || REJOIN_NOTE="the restored backup was not used, because the standby started from it did not catch up"
 	METHOD='' REJOIN_SOURCE=$FD_source REJOIN_REASON='' REJOIN_TOTAL='' REJOIN_REQUEST=$FD_request REJOIN_CAUSE=''
 	REJOIN_DAMAGED='' REJOIN_UNTOUCHED=yes REJOIN_RESUMED='' COPY_FROM=''
 	rm -f "$WORK/cancel"

@@ -18,7 +18,7 @@ check_standby_restart() {
 	[ "$GUARD" = foreign ] || refuse_restart "$DATA has no standby.signal, or only one that failoverd created"
 	if may_be_set recovery_target; then
 		for setting in recovery_target recovery_target_lsn recovery_target_name recovery_target_time recovery_target_xid; do
-			[ -z "$(configured "$setting")" ] || refuse_restart "$setting is set, so it could promote itself"
+			[ -z "$(configured "$setting")" ] || refuse_restart "$setting is set, so the standby could promote itself"
 		done
 	fi
 	may_be_set promote_trigger_file && trigger=$(configured promote_trigger_file) && [ -n "$trigger" ] || return 0
@@ -31,7 +31,7 @@ check_standby_restart() {
 check_primary_restart() {
 	[ "$GUARD" = none ] || refuse_restart "$DATA contains standby.signal"
 	read_any_newer_timeline
-	[ -z "$NEWER" ] || refuse_restart "its disk shows the later timeline $NEWER"
+	[ -z "$NEWER" ] || refuse_restart "the server's data directory shows the later timeline $NEWER"
 	is_lsn "$FD_until" || return 0
 	read_position "$CHECKPOINT_LSN"
 	checkpoint=$BYTES
@@ -39,10 +39,10 @@ check_primary_restart() {
 	required=$BYTES
 	[ "$required" -gt "$checkpoint" ] || return 0
 	FD_start=$FD_until
-	find_wal_end || refuse_restart "it had written WAL up to $FD_until, but its WAL cannot be read that far ($UNREAD)"
+	find_wal_end || refuse_restart "the server had written WAL up to $FD_until, but its WAL cannot be read that far ($UNREAD)"
 	name_position "$WAL_END"
 	[ "$WAL_END" -ge "$required" ] ||
-		refuse_restart "its WAL ends at $POSITION, but it had written up to $FD_until. It may have been restored from a snapshot"
+		refuse_restart "the server's WAL ends at $POSITION, but it had written up to $FD_until. It may have been restored from a snapshot"
 }
 
 check_not_held_down() {
@@ -61,7 +61,7 @@ verb_restart() {
 	may_act scan
 	[ -z "$OTHER_MANAGER" ] || finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server"
 	! find_postmaster || finish 0 running ""
-	[ -z "$PROCESSES" ] || refuse_restart "some of its processes are still running"
+	[ -z "$PROCESSES" ] || refuse_restart "some of the server's processes are still running"
 	read_guard
 	case $FD_mode in
 	primary) check_primary_restart ;;

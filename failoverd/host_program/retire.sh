@@ -11,7 +11,7 @@ verb_retire() {
 	[ -z "$OTHER_MANAGER" ] || finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server"
 	read_guard
 	[ "$GUARD" != none ] || guard_or_finish
-	sync "$DATA/standby.signal" "$DATA" || not_done not_guarded "its standby.signal could not be written"
+	sync "$DATA/standby.signal" "$DATA" || not_done not_guarded "the server's standby.signal could not be written"
 	[ -z "$PROCESSES" ] || stop_immediately
 	[ -z "$PROCESSES" ] || kill_all
 	read_guard

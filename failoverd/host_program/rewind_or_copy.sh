@@ -319,7 +319,7 @@ rewind() {
 
 complaint_of_log() {
 	tr '\r' '\n' <"$WORK/log" | grep -m 1 -E 'error|fatal|ERROR|FATAL' || tail -n 1 "$WORK/log" | grep . ||
-		echo "it printed no message"
+		echo "the program printed no message"
 }
 
 # configure_standby DIRECTORY: configure the directory as a standby of the source, and only then restore the

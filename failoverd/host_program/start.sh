@@ -35,7 +35,7 @@ has_postmaster_or_failed() {
 
 verb_start() {
 	need setsid
-	is_number "$FD_start_seconds" || cannot "start_seconds is not a number"
+	is_number "$FD_start_seconds" || cannot "the argument start_seconds is not a number"
 	may_act
 	scan
 	if [ -z "$PROCESSES" ]; then

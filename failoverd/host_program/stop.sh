@@ -56,7 +56,7 @@ stopped_under_guard() {
 
 verb_stop() {
 	case $FD_mode in fast | immediate | dead_only) ;; *) cannot "unknown stop mode: $FD_mode" ;; esac
-	is_number "$FD_immediate_seconds" || cannot "immediate_seconds is not a number"
+	is_number "$FD_immediate_seconds" || cannot "the argument immediate_seconds is not a number"
 	may_act scan
 	[ -z "$OTHER_MANAGER" ] ||
 		finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server and would conflict with failoverd"

@@ -217,7 +217,7 @@ read_record_end() {
 	left=${record#*len (rec/tot):*/}
 	left=${left%%,*}
 	left=${left##* }
-	is_number "$left" || { UNREAD="the length of the last record is unknown" && return 1; }
+	is_number "$left" || { UNREAD="the length of the last WAL record is unknown" && return 1; }
 	case $record in
 	*'desc: SWITCH'*) WAL_END=$(((LAST_RECORD / WAL_SEGMENT + 1) * WAL_SEGMENT)) && return 0 ;;
 	esac
@@ -246,7 +246,7 @@ find_wal_end() {
 	UNREAD='' NEWER=''
 	[ -x "$FD_bin_dir/pg_waldump" ] || UNREAD="$FD_bin_dir/pg_waldump is missing on this host"
 	is_number "$WAL_SEGMENT" && is_number "$WAL_BLOCK" || UNREAD="pg_controldata reported no WAL segment size"
-	is_number "$FD_timeline" && is_lsn "$FD_start" || UNREAD="no timeline or no position was given"
+	is_number "$FD_timeline" && is_lsn "$FD_start" || UNREAD="the request has no timeline or no WAL position"
 	[ -z "$UNREAD" ] || return 1
 	read_newer_timeline
 	[ -z "$NEWER" ] || { UNREAD="the server has since moved to timeline $NEWER" && return 1; }
@@ -424,7 +424,7 @@ pack_pieces() {
 verb_wal_send() {
 	need dd sha256sum
 	check_identity
-	{ is_number "$FD_timeline" && is_number "$FD_count" && is_lsn "$FD_start"; } || cannot "the timeline, start position or byte count is missing"
+	{ is_number "$FD_timeline" && is_number "$FD_count" && is_lsn "$FD_start"; } || cannot "the request lacks the timeline, WAL start position or byte count"
 	read_history || not_done unread "the history of timeline $FD_timeline is missing"
 	find_checksum
 	read_position "$FD_start"

@@ -12,7 +12,7 @@ may_receive() {
 		REFUSED=$(complaint "$said")
 	ARCHIVES=${said#*|}
 	[ -n "$REFUSED" ] || [ "${said%|*}" = t ] ||
-		REFUSED="the server is not in recovery, was not detached for incident $FD_epoch, or is still streaming"
+		REFUSED="the server cannot receive the copied WAL: it is not in recovery, was not detached for incident $FD_epoch, or is still streaming"
 	[ -z "$REFUSED" ]
 }
 
@@ -42,7 +42,7 @@ patch() {
 		[ "$(stat -c %s "$into")" = "$WAL_SEGMENT" ] || return 1
 	elif [ "$2" -gt "$begins" ]; then
 		discard
-		finish "$EXIT_NO_SEGMENT" no_segment "the segment to append to, $SEGMENT, is missing"
+		finish "$EXIT_NO_SEGMENT" no_segment "the WAL segment to append to, $SEGMENT, is missing"
 	elif [ "$arrived" = "$WAL_SEGMENT" ] && [ "$RECEIVED" = "$begins" ]; then
 		into=$ASIDE # exactly one full segment, which `put` has prepared
 	else
@@ -118,7 +118,7 @@ put() {
 	say received "$POSITION"
 }
 
-not_written() { not_received "a segment could not be written in $DATA/pg_wal"; }
+not_written() { not_received "a WAL segment could not be written in $DATA/pg_wal"; }
 
 not_received() {
 	discard

@@ -218,18 +218,18 @@ def _plain(expected: type, data: object, path: str) -> Any:
     if expected is float and type(data) is int:
         return float(data)
     if type(data) is not expected:
-        raise RecordError(f"{path}: {expected.__name__} expected, not {_shape(data)}")
+        raise RecordError(f"{path}: expected {expected.__name__}, not {_shape(data)}")
     return data
 
 
 def _none(data: object, path: str) -> None:
     if data is not None:
-        raise RecordError(f"{path}: null expected, not {_shape(data)}")
+        raise RecordError(f"{path}: expected null, not {_shape(data)}")
 
 
 def _lsn(data: object, path: str) -> Lsn:
     if not isinstance(data, str):
-        raise RecordError(f"{path}: a WAL position expected, not {_shape(data)}")
+        raise RecordError(f"{path}: expected a WAL position, not {_shape(data)}")
     try:
         return Lsn.parse(data)
     except ValueError as error:
@@ -267,18 +267,18 @@ def _union(members: tuple[Any, ...]) -> Decoder:
             return _decoder(member)(data, path)
         if plain_decoder is not None:
             return plain_decoder(data, path)
-        raise RecordError(f"{path}: one of {sorted(classes)} expected, not {_shape(data)}")
+        raise RecordError(f"{path}: expected one of {sorted(classes)}, not {_shape(data)}")
 
     return read
 
 
 def _tuple(expected: tuple[Any, ...], data: object, path: str) -> tuple[Any, ...]:
     if not isinstance(data, list):
-        raise RecordError(f"{path}: a list expected, not {_shape(data)}")
+        raise RecordError(f"{path}: expected a list, not {_shape(data)}")
     if expected[1:] == (Ellipsis,):
         expected = expected[:1] * len(data)
     if len(data) != len(expected):
-        raise RecordError(f"{path}: {len(expected)} values expected, not {len(data)}")
+        raise RecordError(f"{path}: expected {len(expected)} values, not {len(data)}")
     pairs = enumerate(zip(expected, data, strict=True))
     return tuple(_decoder(kind)(item, f"{path}[{index}]") for index, (kind, item) in pairs)
 
@@ -301,7 +301,7 @@ def _dataclass(expected: type) -> Decoder:
         items = dict(_object(data, path))
         kind = items.pop(TAG, None)
         if kind != name:
-            raise RecordError(f"{path}: {name} expected, not {kind!r}")
+            raise RecordError(f"{path}: expected {name}, not {kind!r}")
         if unknown := items.keys() - fields.keys():
             raise RecordError(f"{path}: {name} has no {', '.join(sorted(unknown))}")
         if absent := required - items.keys():
@@ -314,7 +314,7 @@ def _dataclass(expected: type) -> Decoder:
 
 def _object(data: object, path: str) -> dict[str, object]:
     if not isinstance(data, dict):
-        raise RecordError(f"{path}: an object expected, not {_shape(data)}")
+        raise RecordError(f"{path}: expected an object, not {_shape(data)}")
     return data
 
 

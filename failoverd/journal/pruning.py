@@ -141,7 +141,7 @@ def check_some(db: sqlite3.Connection, after: int) -> int | None:
     rows = db.execute(_CHECK, (after,)).fetchall()
     for number, is_valid in rows:
         if not is_valid:
-            raise JournalCorrupt(f"record {number} is damaged")
+            raise JournalCorrupt(f"journal record {number} is damaged")
     return rows[-1][0] if rows else None
 
 

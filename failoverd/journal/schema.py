@@ -131,8 +131,8 @@ class JournalFailed(JournalError):  # noqa: N818
 def corrupt(path: Path, why: str) -> JournalCorrupt:
     return JournalCorrupt(
         f"{path} is corrupt: {why}. Nothing was done. Check by hand that exactly one node accepts"
-        " writes and that no standby is left detached (primary_conninfo = ''). Then move the"
-        " file aside and start again: the hosts remember the number of the last failover"
+        " writes and that no standby is left detached (primary_conninfo = ''). Then move the file"
+        " aside and start failoverd again. It reads the number of the last failover from the hosts"
     )
 
 
@@ -217,7 +217,7 @@ def machines_of(rows: Sequence[tuple[Any, ...]], path: Path) -> dict[str, Machin
     for cluster, at, version, machine, checksum in rows:
         row = machines[cluster] = MachineRow(cluster, at, version, machine)
         if row.checksum != checksum and version <= VERSION:
-            why = f"the checksum of cluster {cluster} is wrong"
+            why = f"the checksum of the stored state of cluster {cluster} is wrong"
             raise corrupt(path, why)
     return machines
 

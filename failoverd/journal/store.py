@@ -105,7 +105,9 @@ class Journal(JournalReader):
             async with asyncio.timeout(DEADLINE_S):
                 await asyncio.wrap_future(begin())
         except TimeoutError:
-            raise JournalFailed(f"{self.path}: no answer in {DEADLINE_S:g} s") from None
+            raise JournalFailed(
+                f"{self.path}: the journal's disk did not respond in {DEADLINE_S:g} s"
+            ) from None
         except (sqlite3.Error, OSError, RecordError, RuntimeError) as error:
             raise JournalFailed(f"{self.path}: {error}") from error
 
@@ -246,7 +248,9 @@ class Journal(JournalReader):
             message = f"{self.path} is damaged ({why}) and could not be replaced: {error}"
             self.alert(message)
             raise JournalFailed(message) from error
-        self.alert(f"the journal was damaged and continues in a new file; the old one is {aside}")
+        self.alert(
+            f"the journal was damaged, so failoverd started a new file; the old one is {aside}"
+        )
 
     # Reading.
 

@@ -16,7 +16,7 @@ from failoverd.journal.records import Replayed
 from failoverd.observability.incident_report import Number
 
 NOT_KEPT = (
-    "The inputs of this step are not stored here. Either another daemon made the decision (run"
+    "The inputs of this decision are not stored here. Either another daemon made the decision (run"
     " `failoverd explain` there), or an older version of failoverd did."
 )
 
@@ -93,5 +93,5 @@ def _replay_summary(replayed: Sequence[Replayed]) -> str:
     other = sum(bool(step.differs) for step in again)
     counted = f"Replayed {len(again)} of {len(replayed)} steps from their recorded inputs"
     if other:
-        return f"{counted}; {other} of them gave a different result."
-    return f"{counted}; each gave the same result."
+        return f"{counted}; {other} of them gave a different result than recorded."
+    return f"{counted}; each gave the same result as recorded."

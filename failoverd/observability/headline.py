@@ -491,7 +491,7 @@ def read_routing_notes(status: Status) -> list[str]:
             notes.append(f"Read routing through {name} is failing: {pool['error']}.")
         else:
             is_fallback = pool["fallback"] and pool["wanted"] == pool["nodes"]
-            why = ", the primary, because no standby can serve them" if is_fallback else ""
+            why = ", the primary, because no standby can serve reads" if is_fallback else ""
             notes.append(f"Reads through {name} go to {nodes}{why}.")
         notes += [f"Not to {node}: {reason}." for node, reason in pool["excluded"].items()]
     return notes

@@ -73,8 +73,8 @@ def _repairs(inventory: Inventory, primary: str) -> Iterator[str]:
             yield from ("", f"      {command}", "")
     if inventory.unlisted_tables:
         yield (
-            f"- {inventory.unlisted_tables} more unlogged tables are empty. To list them, run this"
-            f" in each database: `{LIST_UNLOGGED}`"
+            f"- {inventory.unlisted_tables} more unlogged tables are now empty. To list them, run"
+            f" this in each database: `{LIST_UNLOGGED}`"
         )
 
 
@@ -101,14 +101,15 @@ def _stale_nodes(records: Told) -> list[str]:
             continue
         text += [
             f"- {_text(divergence.sentence)}.",
-            "  To inspect it, run this on its host as the owner of the data directory:",
+            "  To inspect that WAL, run this on the node's host as the owner of the data"
+            " directory:",
             "",
         ]
         text += [f"      {command}" for command in divergence.commands]
         text.append("")
     return text or [
-        "No data was found that only this node has: either there is none, or its host did not"
-        " respond."
+        "No data was found that exists only on this node: either there is none, or the node's host"
+        " did not respond."
     ]
 
 
@@ -139,9 +140,9 @@ def _split_brain_steps(records: Told) -> Iterator[str]:
         else:
             yield (
                 f"Before {divergence.node} is rebuilt, inspect the transactions that only it has"
-                " and reapply those you need, because pg_rewind and pg_basebackup discard them."
-                " Start it read-only next to the primary, or read its WAL with pg_waldump as shown"
-                " below (docs/recovery.md)."
+                " and reapply those you need, because pg_rewind and pg_basebackup discard them. To"
+                " inspect them, start the node read-only next to the primary, or read its WAL with"
+                " pg_waldump as shown below (docs/recovery.md)."
             )
 
 
@@ -419,11 +420,11 @@ def _boot_warning(records: Told, old: str) -> str:
     hold = next((entry.old_primary_hold for _, entry in records if entry.old_primary_hold), None)
     if hold is not None:
         return hold_text(old, hold, past=True)
-    risk = "it can start as a second primary when its host boots"
-    remedy = "keep PostgreSQL from starting there"
+    risk = "the old primary can start as a second primary when its host boots"
+    remedy = "keep PostgreSQL from starting on that host"
     if _confirmations(records):
         return f"failoverd did not stop {old} itself, so {risk}: {remedy}."
-    return f"If failoverd could not reach its host, {risk}: in that case, {remedy}."
+    return f"If failoverd could not reach the host, {risk}: in that case, {remedy}."
 
 
 def _other_standbys(records: Told, old: str) -> list[str]:
@@ -834,7 +835,7 @@ def _first_page(head: IncidentSummary, records: Told) -> Iterator[tuple[str, lis
         yield "Data that was not replicated", list(_repairs(inventory, new))
     stale = [d.node for d in latest(records) if d.commits or not d.complete]
     if stale or is_split(records):
-        yield f"What only {listed(stale, 'the stale primary')} has", _stale_nodes(records)
+        yield f"Data that only {listed(stale, 'the stale primary')} has", _stale_nodes(records)
     yield "What happened", [f"- +{step['after_s']:.2f} s {_text(step['what'])}" for step in steps]
 
 
@@ -866,7 +867,7 @@ def _election(records: Told) -> list[str]:
     election = last_election(records)
     if election is None:
         return ["No election was held."]
-    refused = [f"- {node} was rejected: {_text(why)}" for node, why in election.refused.items()]
+    refused = [f"- Not chosen: {node} {_text(why)}" for node, why in election.refused.items()]
     if election.candidate is None:
         return ["- No standby was eligible.", *refused]
     return [f"- {election.candidate} had the most WAL, up to {election.position}.", *refused]
@@ -883,7 +884,11 @@ def _loss(records: Told) -> list[str]:
     ):  # A later measurement covers only the WAL.
         sentence = qualified(sentence, left_behind(records))
     lost = f"- {kind} (in bytes of WAL, not in commits): {_text(sentence)}."
-    return [lost, f"- Copied from a disk before the promotion: {size(salvaged_bytes(records))}."]
+    return [
+        lost,
+        "- WAL copied from another node's disk before the promotion:"
+        f" {size(salvaged_bytes(records))}.",
+    ]
 
 
 def _log_lines(records: Told) -> list[str]:

@@ -143,7 +143,7 @@ _ALERTING = frozenset({StateName.SUSPECT, StateName.REVERTING, StateName.FENCING
 
 DROPPED = Counter(
     "failoverd_log_lines_dropped",
-    "Log lines dropped because their reader was too slow.",
+    "Log lines dropped because the program that reads the log was too slow.",
     registry=None,
 )
 """A Prometheus counter of the log lines that were dropped since the process started."""
@@ -163,7 +163,10 @@ class _Queue(QueueHandler):
             return
         if self._unreported_drops:
             count, self._unreported_drops = self._unreported_drops, 0
-            logger().warning("log lines were dropped: their reader is too slow", count=count)
+            logger().warning(
+                "log lines were dropped, because the program that reads the log is too slow",
+                count=count,
+            )
 
 
 class _Writer(QueueListener):

@@ -282,7 +282,7 @@ class Metrics:
         self.notifications = prometheus.Counter(
             "failoverd_notifications",
             "Notifications by outcome: `told` (delivered), `failed` (one attempt; it is retried),"
-            " `given_up` (after a day), `dropped` (the queue was full).",
+            " `given_up` (still undelivered after a day), `dropped` (the queue was full).",
             ("target", "outcome"),
             registry=own,
         )
@@ -547,8 +547,8 @@ METRICS = (
     ),
     Metric(
         "failoverd_state_transitions_total", "counter", ("from_state", "to_state", "trigger"),
-        "State changes since the journal was created. `trigger` is what started the failover, or"
-        " the command; otherwise `automatic`.",
+        "Changes of the cluster's state since the journal was created. The `trigger` label names"
+        " what started the failover, or the operator's command; otherwise it is `automatic`.",
         lambda cluster: {**_TRANSITIONS, **cluster.transitions}.items(),
     ),
     Metric(
@@ -621,8 +621,8 @@ METRICS = (
     ),
     Metric(
         "failoverd_dead_man_renewals_total", "counter", ("outcome",),
-        "Renewals of the dead-man switch: `acknowledged`, `unanswered`, `refused` (it is no longer"
-        " running).",
+        "Renewals of the dead-man switch, by outcome: `acknowledged`, `unanswered` or `refused`"
+        " (the switch is no longer running).",
         lambda cluster: (((outcome,), cluster.renewals[outcome]) for outcome in _RENEWALS),
     ),
     Metric(
@@ -651,7 +651,8 @@ METRICS = (
     ),
     Metric(
         "failoverd_blocked", "gauge", ("reason",),
-        "1 for the reason why a failover is blocked, also during its retries (docs/recovery.md).",
+        "1 for the reason why a failover is blocked. It stays 1 while the failover is retried"
+        " (docs/recovery.md).",
         _blocked,
     ),
     Metric(
@@ -678,7 +679,7 @@ METRICS = (
     ),
     Metric(
         "failoverd_wal_salvaged_bytes_total", "counter", (),
-        "WAL copied to a candidate from another node's disk before a promotion.",
+        "WAL copied from another node's disk to a standby before its promotion.",
         lambda cluster: _single(cluster.wal_salvaged_bytes),
     ),
     Metric(
@@ -693,13 +694,14 @@ METRICS = (
     ),
     Metric(
         "failoverd_diverged_wal_bytes", "gauge", ("node",),
-        "WAL that this former primary wrote after the timelines forked; absent if not measured.",
+        "WAL that this former primary wrote after its timeline diverged from the new primary's;"
+        " absent if not measured.",
         lambda cluster: _diverged(cluster, lambda divergence: divergence.wal_bytes),
     ),
     # Nodes.
     Metric(
         "failoverd_primary", "gauge", ("node",),
-        "1 for the primary.",
+        "1 if this node is the primary.",
         lambda cluster: _one_of(cluster.policy.nodes, cluster.machine.memory.primary),
     ),
     Metric(
@@ -720,7 +722,7 @@ METRICS = (
     ),
     Metric(
         "failoverd_restarts_total", "counter", ("node", "role"),
-        "Servers that failoverd has restarted, as `primary` or as `standby`.",
+        "Restarts of this server by failoverd, by role: `primary` or `standby`.",
         lambda cluster: _counted(cluster.restarts, cluster.policy.nodes, ("primary", "standby")),
     ),
     Metric(
@@ -769,14 +771,14 @@ METRICS = (
     # Redirect targets.
     Metric(
         "failoverd_redirect_leads_to_primary", "gauge", ("target",),
-        "1 if the redirect target points only at the primary; 0 if not, if it is unreachable, or"
-        " if a connection through it fails.",
+        "1 if the redirect target points only at the primary. 0 if it points elsewhere, is"
+        " unreachable, or a connection through it fails.",
         _targets,
     ),
     Metric(
         "failoverd_redirect_end_to_end", "gauge", ("target", "result"),
-        "1 for the result of the last connection through the target: `verified`, `not_verified`"
-        " or `failed`.",
+        "1 for the result of the last test connection through the redirect target: `verified`,"
+        " `not_verified` or `failed`.",
         _end_to_end,
     ),
     Metric(
@@ -816,7 +818,8 @@ METRICS = (
     ),
     Metric(
         "failoverd_recovery_time_objective_seconds", "gauge", ("fault",),
-        "Worst-case outage for each kind of fault; +Inf if the fault is not covered.",
+        "Worst-case outage for each kind of fault; +Inf if failoverd would not recover from the"
+        " fault automatically.",
         _objectives,
     ),
 )  # fmt: skip

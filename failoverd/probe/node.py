@@ -61,7 +61,9 @@ async def look_at_host(
             # An unreachable host must not double the duration of every polling round.
             await asyncio.wait({socket}, timeout=SILENT_HOST_S)
             if not socket.done():
-                skipped = Look(NOT_TRIED.outcome, began, monotonic(), "its host reported no status")
+                skipped = Look(
+                    NOT_TRIED.outcome, began, monotonic(), "the node's host reported no status"
+                )
                 return HostReport(report.look, None, skipped)
         return HostReport(report.look, report.facts, await socket)
     finally:

@@ -131,11 +131,13 @@ def _inspect(session: Session, request: AddRequest) -> _Addition:
         raise host
     name = _name_of(host, request.name, cluster, status)
     if status is not None and name == status["primary"]:
-        raise SetupError(f"{request.host} is already the node {name}, and is the primary.")
+        raise SetupError(
+            f"{request.host} is already in the cluster as the node {name}, and it is the primary."
+        )
     members, missing = running_members(session, hosts, status, but=name)
     for member in members:
         if member.host.host_keys == host.host_keys and member.host.addresses == host.addresses:
-            raise SetupError(f"{request.host} is the host of the node {member.name}.")
+            raise SetupError(f"{request.host} is already the host of the node {member.name}.")
     return _Addition(session, request, name, host, members, missing, status)
 
 
@@ -144,13 +146,15 @@ def _name_of(host: Found, wanted: str | None, cluster: Cluster, status: Status |
     addresses = {host.target, *known_addresses(host)} - {"127.0.0.1", "::1"}
     for name, node in cluster.nodes.items():
         if node.host in addresses and wanted not in (None, name):
-            raise SetupError(f"{host.target} is already the node {name}. Leave out --name.")
+            raise SetupError(
+                f"{host.target} is already in the cluster as the node {name}. Leave out --name."
+            )
         if node.host in addresses:
             return name
     if wanted in cluster.nodes:
         raise SetupError(
-            f"there is a node {wanted} at {cluster.nodes[wanted].host}. Choose another --name, or"
-            f" remove that node first: failoverd remove {wanted}"
+            f"there is already a node {wanted} at {cluster.nodes[wanted].host}. Choose another"
+            f" --name, or remove that node first: failoverd remove {wanted}"
         )
     system = status and status["system_identifier"]
     own = [s for s in host.servers if s.sql and system in (None, s.sql["system_identifier"])]
@@ -164,8 +168,9 @@ def _adopt(addition: _Addition, standby: Member) -> None:
     session, name = addition.session, addition.name
     if standby.is_primary:
         raise SetupError(
-            f"the server on {addition.request.host} belongs to this cluster and accepts writes,"
-            f" like {addition.members[0].name}. Stop it at once. Nothing was changed."
+            f"the server on {addition.request.host} belongs to this cluster and accepts writes, as"
+            f" does {addition.members[0].name}, so there are two primaries. Stop it at once."
+            " Nothing was changed."
         )
     *members, standby = with_measured_addresses([*addition.members, standby])
     edit = _plan_config_edit(addition, standby, with_paths=False)
@@ -184,8 +189,9 @@ def _adopt(addition: _Addition, standby: Member) -> None:
     session.daemon.reload()
     if not standby.server.sql["upstream"] and name not in addition.status["nodes"]:
         raise SetupError(
-            f"{name} is now a node, but it is not streaming, so it is no candidate for a failover."
-            f"\nTo make it follow {members[0].name}: failoverd rejoin {name}"
+            f"{name} is now a node of the cluster, but it is not streaming, so it cannot be"
+            " promoted in a failover.\n"
+            f"To make it follow {members[0].name}: failoverd rejoin {name}"
         )
     session.daemon.wait(lambda status: _why_not_streaming(status, name))
     click.echo(f"{name} is a streaming standby of {edit.name}.")
@@ -247,16 +253,20 @@ def _create(addition: _Addition) -> None:
 def _refuse_unless_daemon_copies(session: Session) -> None:
     if not session.configuration.cluster.replication.user:
         raise SetupError(
-            "a copy needs a replication role. Add `replication: {user: ..., password_file: ...}` to"
-            f" {session.configuration.file}, and run `failoverd setup`, which creates the role."
+            "copying the data needs a replication role. Add `replication: {user: ...,"
+            f" password_file: ...}}` to {session.configuration.file}, and run `failoverd setup`,"
+            " which creates the role."
         )
-    status = session.daemon.require("it makes the copy")
+    status = session.daemon.require("the daemon makes the copy")
     if status["paused_by"] is not None:
-        raise SetupError("failoverd is paused, so it copies nothing. To resume: failoverd resume")
+        raise SetupError(
+            "failoverd is paused, so it cannot copy the data. To resume: failoverd resume"
+        )
     if status["mode"] == "observe":
         raise SetupError(
-            "failoverd only observes this cluster, so it copies nothing. Stop any other failover"
-            " manager, set `failover: {mode: manual}` or `automatic`, and run: failoverd reload"
+            "failoverd only observes this cluster, so it cannot copy the data. Stop any other"
+            " failover manager, set `failover: {mode: manual}` or `automatic`, and run: failoverd"
+            " reload"
         )
 
 
@@ -275,7 +285,7 @@ def _check_host(addition: _Addition) -> tuple[requirements.Requirements, require
     warnings = list(requirements.version_warnings(needs, empty))
     for difference in requirements.collation_differences(needs, empty):
         if addition.request.allows_other_collation:
-            warnings.append(f"{difference} Run REINDEX after its promotion.")
+            warnings.append(f"{difference} Run REINDEX if this node is ever promoted.")
         else:
             fix = "Use the same release of the operating system, or pass --allow-other-collation."
             problems.append(f"{difference} {fix}")
@@ -321,7 +331,7 @@ def _install_after_start(addition: _Addition, cluster: Cluster) -> None:
 def _confirm_plan(addition: _Addition, introduction: str, plan: Sequence[Step]) -> None:
     refuse_impossible([*plan, addition.session.record.step], addition.shells)
     notes = [
-        f"{node} is skipped ({why}). When it is back, run: failoverd setup"
+        f"{node} was skipped ({why}). When it is back, run: failoverd setup"
         for node, why in addition.missing.items()
     ]
     lines = [introduction, *describe_plan(plan, addition.shells), *notes]
@@ -378,8 +388,8 @@ def _refuse_without_own_keys(edit: ConfigEdit, name: str, host: str) -> None:
     }
     if needed := ", ".join(key for key, is_needed in keys.items() if is_needed):
         raise SetupError(
-            f"the other nodes have settings of their own, which {name} needs too. Complete this"
-            f" line and add it under `nodes` in {edit.file}:\n"
+            f"the other nodes have per-node settings, and {name} needs them too. Complete this line"
+            f" and add it under `nodes` in {edit.file}:\n"
             f"  {name}: {{host: {host}, {needed}}}\n"
             "Then run the same command again, without reloading. Nothing was changed."
         )

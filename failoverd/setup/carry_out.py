@@ -46,7 +46,7 @@ def read_secrets(local: Shell, key: Path, *passwords: Path | None, ecdsa: bool =
     try:
         kind, public, *_ = asyncssh.import_private_key(private).export_public_key().split()
     except ValueError as error:
-        raise SetupError(f"{key} can't be used as failoverd's SSH key: {error}") from None
+        raise SetupError(f"{key} cannot be used as failoverd's SSH key: {error}") from None
     values = ["" if file is None else read_password(local, file) for file in passwords]
     return Secrets(private, f"{kind.decode()} {public.decode()} failoverd", *values)
 
@@ -59,7 +59,7 @@ def read_password(local: Shell, file: Path) -> str:
     except ValueError:
         raise SetupError(
             f"the password in {file} is not printable ASCII, so setup cannot set it. Change it, or"
-            " move the file away to get a new one. Nothing was changed."
+            " move the file away so that setup generates a new one. Nothing was changed."
         ) from None
     return password
 

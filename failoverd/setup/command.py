@@ -139,8 +139,8 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
         servers, to_add = _discover_members(wanted, existing, imported, logins, record)
         if to_add and existing is None:
             wanted.say(
-                f"{they(to_add, 'runs', 'run')} no server of this cluster. Once {servers[0].name}"
-                " is set up, setup offers to create a standby there."
+                f"{they(to_add, 'runs', 'run')} no PostgreSQL server that belongs to this cluster."
+                f" Once {servers[0].name} is set up, setup offers to create a standby there."
             )
         if servers:
             refuse(servers, record.has_made)
@@ -315,7 +315,7 @@ def _discover_members(
             return servers, [host.target for host in to_add]
         else:
             seen = listed(f"{member.name} (standby)" for member in servers)
-            raise SetupError(f"name the host of the primary too; found only {seen}")
+            raise SetupError(f"name the host of the primary too; setup found only {seen}")
 
 
 def _hosts_to_add(hosts: Sequence[Found], existing: Existing | None, record: Record) -> list[Found]:
@@ -357,8 +357,8 @@ def _without_witnesses(
     witnesses = [target for target in repmgr_witnesses(chosen) if target in from_repmgr]
     for target in witnesses:
         wanted.say(
-            f"{target} holds no copy of the cluster, so it is taken for a repmgr witness and will"
-            " not be monitored."
+            f"{target} holds no copy of the cluster, so setup assumes that it is a repmgr witness."
+            " It will not be monitored."
         )
     return [(host, server) for host, server in chosen if host.target not in witnesses]
 
@@ -445,8 +445,10 @@ def _should_gate(wanted: Wanted, draft: Draft, servers: Sequence[Member]) -> boo
     if is_in_use or wanted.auto_recovery or wanted.health_port or not (draft.exists and wanted.yes):
         return True
     wanted.say(
-        "\nThe start gate, which keeps a replaced primary from starting, is not installed. --yes"
-        " alone does not add it to an existing installation (docs/start-gate.md). To install it:\n"
+        "\n"
+        "The start gate, which keeps a replaced primary from starting, is not installed. Passing"
+        " only --yes does not add it to an existing installation (docs/start-gate.md). To install"
+        " it:\n"
         "  failoverd setup --start-gate"
     )
     return False
@@ -474,7 +476,10 @@ def _should_recover(wanted: Wanted, draft: Draft) -> bool:
     if wanted.asks:
         return _ask(wanted, "Recover automatically?", default=not draft.exists)
     if draft.exists:
-        wanted.say("They were not added. To add them:\n  failoverd setup --auto-recovery")
+        wanted.say(
+            "The settings for automatic recovery were not added. To add them:\n"
+            "  failoverd setup --auto-recovery"
+        )
     return not draft.exists
 
 

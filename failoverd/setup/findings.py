@@ -135,9 +135,12 @@ def _host(shell: Shell, text: str) -> Found:
 def _server(values: Mapping[str, str]) -> Server:
     trouble = IN_CONTAINER if "container" in values else ""
     if "sql_error" in values:
-        trouble = f"its owner cannot connect with psql: {visible(values['sql_error'])}"
+        trouble = (
+            "the owner of its data directory cannot connect with psql:"
+            f" {visible(values['sql_error'])}"
+        )
     if "data_dir" not in values or not (trouble or "sql" in values):
-        raise ValueError("a server's details are missing")
+        raise ValueError("the details of a PostgreSQL server are missing")
     texts = {attribute.name for attribute in fields(Server)} - {"port", "sql", "trouble"}
     return Server(
         **{name: values[name] for name in texts & values.keys()},
@@ -280,7 +283,8 @@ def members(chosen: Sequence[tuple[Found, Server]]) -> tuple[Member, ...]:
     primaries = [host.target for host, server in chosen if not server.sql["in_recovery"]]
     if len(primaries) > 1:
         raise SetupError(
-            f"{' and '.join(primaries)} are each a primary: a cluster must have only one"
+            f"{' and '.join(primaries)} are each running as a primary, but a cluster must have only"
+            " one"
         )
     names = _names(chosen)
     unsorted = [Member(name, *pair) for name, pair in zip(names, chosen, strict=True)]

@@ -62,7 +62,7 @@ read_request() {
 	while :; do
 		case $request in *"$LF$CR$LF"* | *"$LF$LF"*) break ;; esac
 		[ "${#request}" -lt "$MAX_REQUEST_BYTES" ] || reject 'the request is too large'
-		[ "$((reads += 1))" -le "$MAX_READS" ] || reject 'the request has too many fragments'
+		[ "$((reads += 1))" -le "$MAX_READS" ] || reject 'the request arrived in too many pieces'
 		part=$(dd bs="$((MAX_REQUEST_BYTES - ${#request}))" count=1 && echo .) 2>/dev/null
 		case $part in '' | .) reject 'the request is incomplete' ;; esac
 		request=$request${part%.}
@@ -341,11 +341,11 @@ judge_lag() {
 	if [ "$RECEIVER_PID" = 0 ]; then
 		PROBLEM='this standby is not streaming'
 	elif [ -n "$MAX_BYTES" ] && [ "$lag_bytes" -gt "$MAX_BYTES" ]; then
-		PROBLEM="the lag is $lag_bytes bytes"
+		PROBLEM="the standby's replication lag is $lag_bytes bytes, above the requested limit"
 	elif [ -n "$MAX_MS" ] && [ "$CURRENT_AT" = "$NEVER" ]; then
-		PROBLEM='the lag is unknown'
+		PROBLEM="the standby's replication lag is unknown"
 	elif [ -n "$MAX_MS" ] && [ "$(($1 - CURRENT_AT))" -gt "$MAX_MS" ]; then
-		PROBLEM="the lag is $(($1 - CURRENT_AT)) ms"
+		PROBLEM="the standby's replication lag is $(($1 - CURRENT_AT)) ms, above the requested limit"
 	fi
 }
 
@@ -399,8 +399,8 @@ check_role() {
 	replica:primary) fail 'this node is a standby' ;;
 	esac
 	[ "$HAS_STREAMED" = t ] || fail 'this standby has not streamed since it started'
-	[ ! -e "$drain_file" ] || fail 'this standby has been taken out of the read pools'
-	[ "$TAGGED" = no ] || fail 'failoverd has no tags'
+	[ ! -e "$drain_file" ] || fail 'this standby has been taken out of service for read queries'
+	[ "$TAGGED" = no ] || fail 'the request asks for a Patroni tag, and failoverd does not support tags'
 	[ "$NEEDS_RECEIVER" = yes ] || pass
 }
 

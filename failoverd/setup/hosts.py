@@ -245,7 +245,7 @@ class Logins:
                     f"\nTest it with: ssh -o ProxyCommand=none {target}"
                 )
             raise SetupError(
-                f"can't log in to {target}: {reason}\n"
+                f"cannot log in to {target}: {reason}\n"
                 f"`failoverd setup` uses your SSH configuration. Test it with: ssh {target}"
             )
         self._connections.append((target, options))

@@ -44,7 +44,7 @@ def refuse_impossible(pending: Sequence[Step], shells: Mapping[str, Shell]) -> N
             for (where, problem), title in problems.items()
         ]
         raise SetupError(
-            "\n".join(["setup could not finish, so it changed nothing:", *lines])
+            "\n".join(["setup would not be able to finish, so it changed nothing:", *lines])
             + "\nFix this, then run the same command again."
         )
 

@@ -82,7 +82,7 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
     otherwise 0. The callback `confirm` shows the plan, and exits the program if the operator
     declines. Raises SetupError.
     """
-    status = session.daemon.require("it must stop relying on the node")
+    status = session.daemon.require("the daemon must stop relying on the node first")
     _refuse_if_not_removable(status, name)
     removal, missing = _inspect(session, name, status)
     edit, shells = session.configuration.without_node(name), removal.shells
@@ -96,7 +96,8 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
     _refuse_to_strand_followers(removal, stops_server=bool(stop))
     refuse_impossible([*plan, session.record.step], shells)
     skipped = [
-        f"{node} is skipped ({why}). It may keep a slot or an access rule for {name}."
+        f"{node} was skipped ({why}). It may still have a replication slot or a pg_hba.conf rule"
+        f" for {name}."
         for node, why in missing.items()
     ]
     lines = [*describe_plan(plan, shells), *_consequences(removal), *skipped]
@@ -110,7 +111,11 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
     session.carry_out(cleanup, shells)
     edit.write(session.local, session.record)
     session.daemon.reload()
-    session.daemon.wait(lambda now: "the reload is pending" if name in now["nodes"] else "")
+    session.daemon.wait(
+        lambda now: (
+            "the daemon has not loaded the new configuration yet" if name in now["nodes"] else ""
+        )
+    )
     is_complete = _clean_host(removal)
     session.unfinished.keep(name, {})
     click.echo(f"{name} is no longer a node of {edit.name}. Its data directory was not removed.")
@@ -129,7 +134,7 @@ def _refuse_if_not_removable(status: Status, name: str) -> None:
             f"\nFinish the failover first: {blocked['command'] or blocked['advice']}"
         )
     if name == status["primary"]:
-        advice = "To move that role first: failoverd switchover"
+        advice = "To make another node the primary first: failoverd switchover"
         if len(status["nodes"]) == 1:
             advice = "To stop monitoring the cluster: failoverd setup --undo"
         raise SetupError(f"refused: {name} is the primary. {advice}")
@@ -201,7 +206,7 @@ def _inspect(session: Session, name: str, status: Status) -> tuple[_Removal, dic
     target = session.target_of(name) or address
     click.echo(f"Inspecting {listed(dict.fromkeys([name, *cluster.nodes]))} ...")
     hosts = session.inspect([*filter(None, [target]), *map(session.target_of, cluster.nodes)])
-    host = hosts.get(target) or SetupError("its address is not known")
+    host = hosts.get(target) or SetupError("the host's address is not known")
     members, missing = running_members(session, hosts, status, but=name)
     own = member_on(host, name, cluster, status["system_identifier"] or "")
     addresses = {address, *(known_addresses(host) if isinstance(host, Found) else ())}
@@ -375,14 +380,20 @@ def _consequences(removal: _Removal) -> Iterator[str]:
         yield from (f"  - {label(entry).partition(': ')[2]}" for entry in removal.entries)
         yield ""
     if removal.is_former_primary and isinstance(removal.host, Found):
-        yield f"{name} is fenced. It keeps its standby.signal and its start gate, if it has one."
+        yield (
+            f"{name} is a former primary that has been fenced. Its standby.signal and any start"
+            " gate stay in place, so that it does not start as a primary."
+        )
     if name not in status["nodes"]:
         return
     yield f"failoverd stops using {name} for failovers, reads and the dead-man switch."
     for follower in _followers(removal.notes["addresses"], removal.members, status, name):
         yield f"{follower} streams from {name}, and will be pointed at {status['primary']}."
     if _daemon_manages_synchronous(removal) and status["nodes"][name]["synchronous"]:
-        yield f"Commits will no longer wait for {name}, and for fewer standbys if too few remain."
+        yield (
+            f"Commits will no longer wait for {name}. If too few standbys remain, commits will wait"
+            " for fewer of them."
+        )
     if len(status["nodes"]) == 2:
         yield f"WARNING: {status['primary']} will be the only node, so no failover is possible."
 
@@ -394,7 +405,9 @@ def _stop_relying_on_node(removal: _Removal, plan: Sequence[Step]) -> None:
     """Put the node into maintenance, and wait until neither commits nor reads depend on it."""
     name, daemon, node = removal.name, removal.session.daemon, removal.status["nodes"]
     if name in node:
-        daemon.act("maintenance", {"node": name, "on": True, "reason": "it is being removed"})
+        daemon.act(
+            "maintenance", {"node": name, "on": True, "reason": "this node is being removed"}
+        )
         if node[name]["job"] == "rejoining":
             daemon.act("rebuild", {"node": name, "cancel": True})
     removal.session.carry_out(plan, removal.shells)
@@ -464,7 +477,9 @@ def _forget_host_keys(session: Session, addresses: Sequence[str]) -> None:
 def _reminders(removal: _Removal) -> Iterator[str]:
     name, cluster = removal.name, removal.session.configuration.cluster
     if isinstance(removal.host, SetupError) and removal.entries:
-        yield f"If its host comes back, run this again to clean it up: failoverd remove {name}"
+        yield (
+            f"If the node's host comes back, run this again to clean it up: failoverd remove {name}"
+        )
     for target in cluster.redirect:
         if target.haproxy is not None and not target.haproxy.server:
             server = target.haproxy.servers.get(name, name)

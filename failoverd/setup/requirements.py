@@ -85,7 +85,9 @@ class Requirements:
             needed[f"{str(path).removesuffix('.so')}.so"] = f"the preloaded library {name}"
         tls = [path for path in self.sql["tls_files"] if not self.is_in_data_dir(path)]
         copied = {file.path for file in self.files("config")}
-        return needed | {path: "a file for TLS" for path in tls if path not in copied}
+        return needed | {
+            path: "a TLS certificate or key file" for path in tls if path not in copied
+        }
 
     def collations(self, provider: str) -> list[str]:
         """Return the locales that the server's columns and indexes use from one collation provider.
@@ -212,11 +214,14 @@ def _package_problem(needs: Requirements, new: EmptyHost) -> str:
     name, server, version = needs.source.name, needs.source.server, _first(new.values, "version")
     own, wanted = (_first(values, "machine") for values in (new.values, needs.values))
     if own != wanted:
-        return f"It is an {own} machine, and cannot use the data files of {name} ({wanted})."
+        return (
+            f"The host's architecture is {own}, so it cannot use the data files of {name}"
+            f" ({wanted})."
+        )
     if re.match(rf"{server.major}(?!\d)", version) and new.home:
         return ""
     if version and not new.home:
-        return f"It has no user {server.owner}. Create it, or install the packages of {name}."
+        return f"The host has no user {server.owner}. Create it, or install the packages of {name}."
     installed = listed(new.values.get("installed", ()), "")
     has = f"PostgreSQL {version} there" if version else installed and f"only {installed}"
     return (
@@ -237,12 +242,15 @@ def _is_builtin(locale: str) -> bool:
 def _missing_files(needs: Requirements, new: EmptyHost) -> Iterator[str]:
     for path in new.values.get("missing", ()):
         purpose = needs.needed_files.get(path, "a file")
-        yield f"It lacks {purpose} ({path}), which {needs.source.name} uses. Install it."
+        yield f"The host lacks {purpose} ({path}), which {needs.source.name} uses. Install it."
     if "locales" in new.values:
         available = set(map(_locale_key, _first(new.values, "locales").split()))
         for locale in sorted({*needs.sql["locales"], *needs.collations("c")}):
             if not _is_builtin(locale) and _locale_key(locale) not in available:
-                yield f"It lacks the locale {locale}, which {needs.source.name} uses. Install it."
+                yield (
+                    f"The host lacks the locale {locale}, which {needs.source.name} uses. Install"
+                    " it."
+                )
 
 
 def _directory_problems(needs: Requirements, new: EmptyHost, *, is_resumed: bool) -> Iterator[str]:
@@ -256,15 +264,17 @@ def _directory_problems(needs: Requirements, new: EmptyHost, *, is_resumed: bool
         aside = shlex.join(["mv", directory.path, f"{directory.path}.old"])
         if directory.control("system identifier") == server.sql["system_identifier"]:
             yield (
-                f"{directory.path} holds a stopped copy of this cluster, and is never overwritten."
-                f" If it is a standby, start it to adopt it. For a new copy, run on {shell.called}:"
-                f"\n      {aside}"
+                f"{directory.path} holds a stopped copy of this cluster, which failoverd never"
+                " overwrites. If it is a standby, start it, and `add` will use it as it is. For a"
+                f" new copy, run on {shell.called}:\n"
+                f"      {aside}"
             )
         else:
             what = "another cluster that has been used" if "PG_VERSION" in entries else "files"
             yield (
-                f"{directory.path} holds {what}, and is never overwritten. Stop any server that"
-                f" uses it, then run on {shell.called}:\n      {aside}"
+                f"{directory.path} holds {what}, which failoverd never overwrites. Stop any server"
+                f" that uses it, then run on {shell.called}:\n"
+                f"      {aside}"
             )
     known = {directory.path for directory in new.directories}
     for other in new.host.servers:
@@ -291,24 +301,31 @@ def _space_problems(needs: Requirements, new: EmptyHost) -> Iterator[str]:
 
 def _server_problems(needs: Requirements, new: EmptyHost) -> Iterator[str]:
     source, sql = needs.source, needs.sql
-    restart = f"Change that on {source.name}, and restart it."
+    restart = f"Change that setting on {source.name}, and restart PostgreSQL there."
     if _first(new.values, "upstream_status") == _UNREACHABLE:
         yield (
-            f"It cannot connect to port {source.server.port} of {source.name}, which has"
-            f" listen_addresses = '{visible(sql['listen_addresses'])}'. Check that setting"
-            " and the firewall."
+            f"The host cannot connect to port {source.server.port} of {source.name}, which has"
+            f" listen_addresses = '{visible(sql['listen_addresses'])}'. Check that setting and the"
+            " firewall."
         )
     if sql["wal_level"] == "minimal":
-        yield f"{source.name} has wal_level = minimal, and a standby needs replica. {restart}"
+        yield (
+            f"{source.name} has wal_level = minimal, and a standby needs wal_level = replica."
+            f" {restart}"
+        )
     elif sql["free_senders"] < 2:
         yield f"A copy needs two free WAL senders, and max_wal_senders is too low. {restart}"
     if sql["free_slots"] < 1:
-        yield f"{source.name} has no free slot, because max_replication_slots is too low. {restart}"
+        yield (
+            f"{source.name} has no free replication slot, because max_replication_slots is too low."
+            f" {restart}"
+        )
     is_started = source.server.debian_cluster or (source.server.unit and new.host.has_systemd)
     if not (needs.is_in_data_dir(sql["config_file"]) or is_started):
         yield (
             f"{source.name} keeps {sql['config_file']} outside its data directory, and no systemd"
-            " unit shows how to start it. Create the standby by hand; `add` then adopts it."
+            " unit shows how its server is started. Create the standby by hand, then run `add`"
+            " again to monitor it."
         )
 
 
@@ -326,8 +343,8 @@ def collation_differences(needs: Requirements, new: EmptyHost) -> Iterator[str]:
         own, wanted = (_first(values, library) or "none" for values in (new.values, needs.values))
         if is_used[library] and own != wanted:
             yield (
-                f"It sorts text with {own}, and {needs.source.name} with {wanted}, so queries on it"
-                " could miss rows in text indexes."
+                f"The host sorts text with {own}, but {needs.source.name} uses {wanted}, so queries"
+                " on the new standby could miss rows in text indexes."
             )
 
 
@@ -335,4 +352,4 @@ def version_warnings(needs: Requirements, new: EmptyHost) -> Iterator[str]:
     """Yield a warning if the host has another minor version of PostgreSQL."""
     own, wanted = (_first(values, "version") for values in (new.values, needs.values))
     if own != wanted:
-        yield f"It has PostgreSQL {own}, and {needs.source.name} has {wanted}."
+        yield f"The host has PostgreSQL {own}, and {needs.source.name} has {wanted}."

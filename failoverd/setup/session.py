@@ -155,6 +155,6 @@ def other_daemons_note(status: Status | None, command: str) -> Iterator[str]:
     leadership = status and status.get("leadership")
     if leadership and leadership["kind"] != "none":
         yield (
-            "The other daemons cannot become the leader until they have the same nodes. Make the"
-            f" same change in their configurations, then run on each: {command}"
+            "The other daemons cannot become the leader until their configurations list the same"
+            f" nodes. Make the same change in their configurations, then run on each: {command}"
         )

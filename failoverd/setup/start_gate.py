@@ -19,11 +19,13 @@ from failoverd.setup.steps import Step, checksum
 SCRIPT_NAME = "failoverd-start-gate"
 SYSTEM_FOLDER = "/usr/local/libexec"
 
-COST = """\
-The start gate keeps a replaced primary from accepting writes when its host boots again.
-Its cost: if the primary restarts while failoverd is unavailable, it waits until failoverd is back
-or you run the override command that the gate logs. A bare `pg_ctl start` bypasses the gate.
-See docs/start-gate.md."""
+COST = (
+    "The start gate keeps a replaced primary from accepting writes when its host boots again.\n"
+    "Drawback: if the primary restarts while failoverd is unavailable, it waits until failoverd is"
+    " back\n"
+    "or you run the override command that the gate logs. A bare `pg_ctl start` bypasses the gate.\n"
+    "See docs/start-gate.md."
+)
 
 
 @dataclass(frozen=True, slots=True)

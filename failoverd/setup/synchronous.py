@@ -60,7 +60,8 @@ def refuse_if_commits_would_hang(
             f"refused: commits on {primary.name} wait for {node} ({SETTING} = '{setting}'), and"
             " would hang without it. failoverd does not weaken a setting that it does not manage.\n"
             f"Add another synchronous standby first, or change the setting on {primary.name}. To"
-            f" turn it off:\n  psql -c {reset} -c 'select pg_reload_conf()'"
+            " turn synchronous replication off:\n"
+            f"  psql -c {reset} -c 'select pg_reload_conf()'"
         )
 
 

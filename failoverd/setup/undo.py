@@ -190,7 +190,7 @@ def _undo_all(
         else:
             undone = undo_entry(entry, [shell], role if in_use else "")
         if path == str(file) and undone.reason == _CHANGED:
-            undone = Undone(entry, Result.LEFT, "it was edited since setup wrote it")
+            undone = Undone(entry, Result.LEFT, "the file was edited after setup wrote it")
         click.echo(undone)
         if undone.result is not Result.KEPT:
             record.forget(entry)

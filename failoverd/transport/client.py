@@ -102,7 +102,9 @@ async def visit(
     except SecretMissing as error:
         return Visit(Outcome.OUR_FAULT, str(error))
     except OSError as error:
-        return Visit(Outcome.OUR_FAULT, f"its TLS files cannot be loaded: {error.args[-1]}")
+        return Visit(
+            Outcome.OUR_FAULT, f"the connection's TLS files cannot be loaded: {error.args[-1]}"
+        )
     options = {"options": login.options} if login.options else {}
     connection, started_us, in_recovery = None, None, False
     try:

@@ -196,7 +196,9 @@ def _signed_update(zone: Dns) -> Any:
     try:
         keyring = dns.tsigkeyring.from_text({zone.key.name: reveal(zone.key.secret)})
     except Exception:  # noqa: BLE001  # the error could reveal the secret
-        raise DnsFailed(f"the key {zone.key.name} cannot be used: is it base64?") from None
+        raise DnsFailed(
+            f"the key {zone.key.name} cannot be used: check that its secret is valid base64"
+        ) from None
     algorithm = f"{zone.key.algorithm}."
     return dns.update.UpdateMessage(zone.zone, keyring=keyring, keyalgorithm=algorithm)
 

@@ -124,7 +124,10 @@ def _fork_failure(error: BaseException) -> str:
     authenticated yet. Source: src/backend/postmaster/postmaster.c, report_fork_failure_to_client.
     """
     if isinstance(error, ConnectionError) and "error response during SSL exchange" in str(error):
-        return "it sent an error before TLS began, as it does when it cannot fork a new process"
+        return (
+            "the server sent an error before TLS began, as PostgreSQL does when it cannot fork a"
+            " new process"
+        )
     for candidate in (error, error.__cause__):
         if isinstance(candidate, asyncpg.PostgresError) and candidate.sqlstate == CANNOT_FORK:
             return _message(candidate).removesuffix(f" ({CANNOT_FORK})")

@@ -135,7 +135,7 @@ class EtcdClient:
         request = {"TTL": str(max(1, round(ttl_s)))}
         answer = await self._request("lease/grant", request, limit_s)
         if not answer.id:  # ID 0 means no lease, so keys attached to it would never expire
-            raise EtcdFailed("invalid response field: ID")
+            raise EtcdFailed("etcd's response has an invalid field: ID")
         return GrantedLease(answer.id, float(answer.ttl))
 
     async def keep_alive(self, lease: int, limit_s: float) -> float:
@@ -252,7 +252,7 @@ class EtcdClient:
         request = {"name": self._section.user, "password": secret}
         answer = await self._post(url, "auth/authenticate", request)
         if not answer.token or not answer.token.isascii() or not answer.token.isprintable():
-            raise _Unavailable("invalid response field: token")
+            raise _Unavailable("etcd's response has an invalid field: token")
         self._token = answer.token
         return await self._post(url, path, body)
 
@@ -290,7 +290,7 @@ def _why_unavailable(error: Exception) -> str:
         case _Unavailable():
             return str(error)
         case aiohttp.ClientConnectorCertificateError():
-            return f"its certificate is not trusted: {error.certificate_error}"
+            return f"etcd's certificate is not trusted: {error.certificate_error}"
         case _:
             why = os_error_text(error) or type(error).__name__
             return why + (_MEMBER_CERTIFICATE if "closed network connection" in why else "")
@@ -313,7 +313,7 @@ def _parse_response(status: int, content: bytes) -> _Answer:
             return _Answer.model_validate(answer)
         except ValidationError as invalid:
             location = ".".join(map(str, invalid.errors()[0]["loc"]))
-            raise EtcdFailed(f"invalid response field: {location}") from None
+            raise EtcdFailed(f"etcd's response has an invalid field: {location}") from None
     message = _printable(answer.get("message") or answer.get("error") or status)
     code = answer.get("code", answer.get("grpc_code"))
     if code == UNAUTHENTICATED or "invalid auth token" in message:
@@ -327,12 +327,12 @@ def _parse_response(status: int, content: bytes) -> _Answer:
     raise _Unavailable(message + (_MEMBER_CERTIFICATE if "bad certificate" in message else ""))
 
 
-_VERSION_HINT = "is it etcd 3.4 or later?"
+_VERSION_HINT = "check that the server is etcd 3.4 or later"
 
 _NO_JSON = {
-    400: "with users and --client-cert-auth, etcd rejects a client certificate that has a common"
-    " name (CN); set cert_file to one without a CN",
-    404: "is it etcd 3.4 or later? Before 3.5, its configuration file also needs"
+    400: "if etcd has user authentication and --client-cert-auth, it rejects a client certificate"
+    " that has a common name (CN); set cert_file to one without a CN",
+    404: "check that the server is etcd 3.4 or later. Before 3.5, its configuration file also needs"
     " enable-grpc-gateway: true",
 }
 

@@ -33,7 +33,7 @@ async def act(agent: Agent, action: str, node: NodeName, monotonic: Monotonic) -
         revealed = {option: reveal(secret) for option, secret in agent.secrets.items()}
         text = _stdin_options({**agent.options, **revealed, "action": action})
     except (SecretMissing, ValueError) as error:
-        finished = FinishedProgram(None, f"it could not be run: {error}")
+        finished = FinishedProgram(None, f"the fence agent could not be run: {error}")
     else:
         finished = await run_program(
             [str(agent.path)], timeout_s=agent.timeout, stdin=text, hidden=[*revealed.values()]

@@ -99,14 +99,14 @@ class Console:
         except (EOFError, OSError):
             pass
         # An invalid length is treated the same way, because the next message cannot be located.
-        raise ConnectionResetError("the console closed the connection")
+        raise ConnectionResetError("PgBouncer's admin console closed the connection")
 
 
 def _parse(read: Callable[[bytes], list[str]], body: bytes) -> list[str]:
     try:
         return read(body)
     except (ValueError, struct.error):
-        raise OSError("the console's reply could not be parsed") from None
+        raise OSError("the reply of PgBouncer's admin console could not be parsed") from None
 
 
 def _columns(body: bytes) -> list[str]:

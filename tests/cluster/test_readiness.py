@@ -143,7 +143,7 @@ def test_wrong_application_name_is_detected_and_fixed(checked):
         "select pg_reload_conf();",
     )
     finding = checked.detect_and_fix("primary_conninfo", "pg2", verdict="warn")
-    assert "its application_name is walreceiver" in finding["sentence"]
+    assert "this standby's application_name is walreceiver" in finding["sentence"]
 
 
 @pytest.mark.long

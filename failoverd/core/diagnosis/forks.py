@@ -46,8 +46,8 @@ def detect_forks(
         return memory
     forks = {
         node: (
-            f"has replayed WAL up to {replay.position}, but {primary.name} later had WAL only up"
-            f" to {server.written_lsn}, so {primary.name} was restored to an earlier state"
+            f"has replayed WAL up to {replay.position}, but the WAL of {primary.name} later ended"
+            f" at {server.written_lsn}, so {primary.name} was restored to an earlier state"
         )
         for node, replay in memory.replay_stands.items()
         if replay.position > server.written_lsn
@@ -74,13 +74,16 @@ def forks_after_adopting(
     """
     if primary not in memory.forked:
         return memory.forked
-    why = f"may have WAL that was written after a restore, and that {primary} lacks"
+    why = (
+        f"may have WAL that {primary} lacks, because that WAL was written after a server was"
+        " restored to an earlier state"
+    )
     return {node: why for node in nodes if node not in memory.forked}
 
 
 def fork_advice(node: NodeName) -> str:
     """Return advice on choosing between a restored primary's data and its standbys' data."""
     return (
-        f"choose which server's data to keep (docs/data-loss.md). To discard what only {node} has:"
-        f" failoverd rejoin {node}"
+        "choose which server's data to keep (docs/data-loss.md). To discard the commits that only"
+        f" {node} has: failoverd rejoin {node}"
     )

@@ -98,10 +98,10 @@ def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
             )
         case UnreplicatedKind.SUBSCRIPTION:
             return (
-                f"{label} may have confirmed changes that {primary} lacks, and the publisher does"
-                " not send them again. Compare its tables with the publisher's. If they differ,"
-                " drop the subscription, truncate the tables, and create it again with"
-                " copy_data = true.",
+                f"{label} may have told its publisher that it received changes which {primary}"
+                " lacks, and the publisher does not send those again. Compare its tables with the"
+                " publisher's. If they differ, drop the subscription, truncate the tables, and"
+                " create the subscription again with copy_data = true.",
                 "",
             )
         case UnreplicatedKind.UNINSPECTED_DATABASE:

@@ -34,7 +34,7 @@ def why_real_primary_may_run(machine: Machine, policy: Policy) -> str:
     if not streaming:
         return ""
     return (
-        f"{they(streaming, 'still streams', 'still stream')} from the primary, so it is still"
-        f" running at another address. Correct the host, port and postgres.data_dir of {primary}"
-        " in the configuration"
+        f"{they(streaming, 'still streams', 'still stream')} from the primary, so the primary is"
+        " still running at another address. Correct the host, port and postgres.data_dir of"
+        f" {primary} in the configuration"
     )

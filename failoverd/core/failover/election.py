@@ -124,7 +124,7 @@ def _why_it_would_stop(server: ServerFacts, memory: Memory) -> str | None:
         )
     required = dict(memory.required)
     below = [
-        f"{name} is {value}, but {required[name]} on the primary"
+        f"{name} is {value} on this standby, but {required[name]} on the primary"
         for name, value in server.limits
         if value < required.get(name, value)
     ]
@@ -225,7 +225,9 @@ def why_ranked_lower(other: CandidateRank, first: CandidateRank) -> str:
         "streamed directly from the primary": other.cascades and not first.cascades,
         "has the higher priority": first.priority > other.priority,
     }
-    why = next((reason for reason, holds in reasons.items() if holds), "comes first by name")
+    why = next(
+        (reason for reason, holds in reasons.items() if holds), "comes first in alphabetical order"
+    )
     return f"is also eligible, but {first.name} {why}"
 
 
@@ -249,7 +251,7 @@ class Election:
     def what_is_lacking(self) -> str:
         """Return a message that says why each standby was not chosen for promotion."""
         reasons = "; ".join(f"{node} {why}" for node, why in sorted(self.refused.items()))
-        return reasons or "no standby is known"
+        return reasons or "failoverd knows of no standby"
 
 
 @dataclass(frozen=True, slots=True)
@@ -405,7 +407,8 @@ def _why_loss_too_large(
         return _why_lag_or_time_too_large(max(0, memory.primary_lsn - position), memory, terms)
     if loss.lost_bytes > terms.max_loss_bytes:
         return (
-            f"would lose too much: {loss.sentence}; max_data_loss is {size(terms.max_loss_bytes)}"
+            f"would lose too much data: {loss.sentence}; max_data_loss is"
+            f" {size(terms.max_loss_bytes)}"
         )
     if loss.proven or terms.loss_accepted:
         return None
@@ -422,8 +425,8 @@ def _why_lag_or_time_too_large(lag_bytes: int, memory: Memory, terms: ElectionTe
     """
     if lag_bytes > terms.max_loss_bytes:
         return (
-            f"would lose too much: it was {size(lag_bytes)} behind at the last contact;"
-            f" max_data_loss is {size(terms.max_loss_bytes)}"
+            f"would lose too much data: it was {size(lag_bytes)} behind the primary at the last"
+            f" contact; max_data_loss is {size(terms.max_loss_bytes)}"
         )
     if terms.max_unseen_s is None or terms.unseen_accepted or terms.loss_accepted:
         return None
@@ -432,7 +435,7 @@ def _why_lag_or_time_too_large(lag_bytes: int, memory: Memory, terms: ElectionTe
         return None
     period = "an unknown time" if unseen_s is None else span(unseen_s)
     return (
-        f"may lose what the primary wrote while it was out of contact for {period};"
+        f"may lose whatever the primary wrote while it was unreachable for {period};"
         f" max_unseen_writes is {span(terms.max_unseen_s)}"
     )
 
@@ -456,7 +459,7 @@ def _why_excluded(
     if node is None:
         return "is not in the configuration"
     if name in terms.given_up:
-        return "already failed to promote"
+        return "has already failed to promote"
     if node.never:
         return "has priority: never"
     if name in memory.maintenance:
@@ -554,19 +557,24 @@ def wal_loss(
     end = None if proof is None else proof.wal_end
     if end is not None and end.timeline == memory.timeline:
         lost = max(0, end.end - position)
-        sentence = f"no data is lost: it has all of the old primary's WAL (up to {end.end})"
+        sentence = (
+            f"no data is lost: the standby has all of the old primary's WAL (up to {end.end})"
+        )
         if lost:
             sentence = f"{size(lost)} of WAL are lost: the old primary's WAL ends at {end.end}"
         return WalLoss(lost, True, sentence)
     if proof is not None and proof.control_state is ControlState.SHUT_DOWN:
         checkpoint = proof.shutdown_checkpoint
         if checkpoint is not None and position > checkpoint:
-            sentence = "no data is lost: it has all that was written before the shutdown"
+            sentence = (
+                "no data is lost: the standby has all the WAL that was written before the primary's"
+                " shutdown"
+            )
             return WalLoss(0, True, sentence)
         lost = 0 if checkpoint is None else max(1, checkpoint - position)
         sentence = (
-            f"it lacks the last WAL that the old primary wrote before its shutdown (from {position}"
-            f" to {checkpoint})"
+            "the standby lacks the last WAL that the old primary wrote before its shutdown (from"
+            f" {position} to {checkpoint})"
         )
         return WalLoss(lost, False, sentence)
     if memory.primary_lsn is None:

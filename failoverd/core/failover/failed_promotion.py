@@ -89,7 +89,10 @@ def blocked_by_removed_node(
     removed = sorted(machine.promotion_requested - policy.nodes.keys())
     if not removed:
         return None
-    why = f"the promotion of {removed[0]} was requested, but it is no longer in the configuration"
+    why = (
+        f"the promotion of {removed[0]} was requested, but that node is no longer in the"
+        " configuration"
+    )
     advice = f"add {removed[0]} back to the configuration, then run: failoverd reload"
     retry = replace(state, retires=None, attempt=state.attempt + 1)
     return block(BlockReason.PROMOTION_PENDING, why, now, advice, retry, state.attempt)

@@ -280,7 +280,7 @@ def _refuse_action(machine: Machine, policy: Policy) -> str | None:
 def _paused_message(machine: Machine, policy: Policy) -> str:
     paused, warning = f"failoverd is paused by {machine.paused_by}", resume_warning(machine, policy)
     if warning:
-        return f"{paused}, and {warning}. If you want that: failoverd resume"
+        return f"{paused}, and {warning}. To resume anyway: failoverd resume"
     return f"{paused}. To resume: failoverd resume"
 
 
@@ -492,7 +492,10 @@ def _refuse_confirmation(
     if _unproved_fence(machine) is None and not _may_confirm_before_fence(machine, policy):
         return "no failover is waiting for confirmation that a node is off"
     if node != machine.memory.primary:
-        return f"the failover needs confirmation that {machine.memory.primary} is off, not {node}"
+        return (
+            f"the failover needs confirmation that {machine.memory.primary} is off, but you named"
+            f" {node}"
+        )
     if alive := _why_primary_may_run(machine, policy):
         return alive
     if machine.promotion_requested:
@@ -555,8 +558,8 @@ def _refuse_off_since(machine: Machine, command: events.OperatorVouches) -> str 
     if command.off_since is None or seen_at is None or seen_at - command.off_since < MINUTE_S:
         return None
     return (
-        f"{command.node} still accepted writes {span(seen_at - command.off_since)} after the time"
-        " given with --off-since"
+        f"failoverd saw {command.node} accept writes {span(seen_at - command.off_since)} later than"
+        " the time given with --off-since"
     )
 
 
@@ -652,7 +655,7 @@ def _fence(machine: Machine, command: events.OperatorFences, *_: object) -> Appl
 
 
 def _unfence(machine: Machine, command: events.OperatorUnfences, *_: object) -> Applied:
-    why = f"{command.by} asked to unfence {command.node}"
+    why = f"{command.by} asked to unfence {command.node} and restart it as the primary"
     return machine, Reverting(command.node, True, None, why)
 
 
@@ -748,7 +751,7 @@ def _confirm_fence(
         return replace(machine, incident=incident), after_proof(fencing, proof, machine, policy)
     why = describe(node, Diagnosis.UNREACHABLE)
     if is_displaced(machine):
-        why = f"another cluster has taken the place of {node}"
+        why = f"another cluster's server has taken the place of {node}"
     fencing = Fencing(incident, node, StopMode.IMMEDIATE, machine.standbys(policy), why)
     return machine, replace(fencing, confirmed=replace(proof, epoch=incident.epoch))
 

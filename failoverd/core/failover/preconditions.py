@@ -438,7 +438,10 @@ def blocking_rules(machine: Machine, now: Now, policy: Policy) -> Iterator[tuple
         return
     remaining = cooldown_remaining_s(machine, now, policy)
     if remaining > 0:
-        cooldown = f"the cooldown blocks automatic failover for another {span(remaining)}"
+        cooldown = (
+            "the cooldown after the last failover blocks automatic failover for another"
+            f" {span(remaining)}"
+        )
         yield f"{cooldown} (to end it: failoverd ack)", "failoverd ack"
     count = _failovers_in_last_day(machine, now)
     if count >= policy.max_per_day:
@@ -456,7 +459,7 @@ def _why_not_fenceable(machine: Machine, primary: NodeName, policy: Policy) -> t
     if armed or policy.fences_without_host:
         return ()
     if primary not in machine.memory.calibrations:
-        why = "failoverd has not yet found its PostgreSQL processes on its host"
+        why = "failoverd has not yet found the server's PostgreSQL processes on its host"
     elif machine.view.report(primary).host.look.outcome not in (Outcome.OK, Outcome.NOT_TRIED):
         why = "its host is unreachable"
     else:

@@ -70,7 +70,7 @@ def _why_invalid_source(
     if source not in policy.nodes:
         return f"--from: unknown node {source!r}; the nodes are {listed(sorted(policy.nodes))}"
     if source == command.node:
-        return f"--from: {source} cannot be copied from itself"
+        return f"--from: {source} is the node to rebuild, so it cannot be the source of the copy"
     server = machine.view.server(source)
     streams = server is not None and server.receiver is not None and server.receiver.streams
     if not streams or machine.kept_out(source) or source in machine.memory.forked:

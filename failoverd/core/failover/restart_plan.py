@@ -62,8 +62,8 @@ def plan_restart(
     if lowered and command.request.program_digest:
         return (
             f"the restart lowers {lowered} on {primary}, so {primary} must be restarted before its"
-            " standbys, without a switchover. Do that first, without --run: failoverd restart"
-            " --if-pending"
+            " standbys, without a switchover. Do that first, in a restart without --run: failoverd"
+            " restart --if-pending"
         )
     refusals = (
         _why_node_not_restartable(machine, command, node, policy) for node in plan.remaining
@@ -90,7 +90,8 @@ def _why_cluster_not_ready(machine: Machine, request: RestartRequest, policy: Po
         return no_such_node(request.node, policy)
     if current is not None and current.is_active:
         lease = (
-            f" If the terminal that started it was closed, it stops within {span(PROGRAM_LEASE_S)}."
+            " If the terminal that started the rolling restart was closed, the restart stops within"
+            f" {span(PROGRAM_LEASE_S)}."
         )
         return (
             f"a rolling restart by {current.by} is in progress."
@@ -237,8 +238,8 @@ def _limit_conflicts(
 def _conflict_advice(plan: RollingRestart, restarted: NodeName) -> str:
     if plan.method_for(restarted) is RestartMethod.IN_PLACE:
         return (
-            "Use two rolling restarts of all nodes: one to raise settings, and one to lower"
-            " settings"
+            "Use two rolling restarts of all nodes: one for the settings that you raise, and one"
+            " for those that you lower"
         )
     return "Set the same value on every node, and restart all nodes with one command"
 
@@ -299,7 +300,7 @@ def start_restart(
 def refuse_cancelling(machine: Machine, *_: object) -> str | None:
     plan = machine.rolling_restart
     is_over = plan is None or plan.step is RollingStep.FINISHED
-    return "no rolling restart is in progress or stopped" if is_over else None
+    return "there is no rolling restart to cancel" if is_over else None
 
 
 def cancel_restart(
@@ -342,7 +343,9 @@ def record_program_report(
     assert plan is not None
     plan = replace(plan, until=WallTime(now.wall + PROGRAM_LEASE_S))
     if command.outcome is ProgramOutcome.FAILED:
-        plan = replace(plan, failure=f"the program failed on {command.node}: {command.detail}")
+        plan = replace(
+            plan, failure=f"the --run command failed on {command.node}: {command.detail}"
+        )
     elif command.outcome is ProgramOutcome.SUCCEEDED:
         plan = replace(plan, program_succeeded=True)
     return replace(machine, rolling_restart=plan), machine.state

@@ -37,11 +37,18 @@ _JOBS_OF_A_RUNNING_SERVER = frozenset(
 
 
 class DownCause(enum.StrEnum):
-    """Why a stopped server should be restarted. Each value completes "because ..." in a message."""
+    """Why a stopped server should be restarted. Messages show `text`, not the value."""
 
     REQUESTED = "its start is waiting for a permit"
     REBOOTED = "its host was rebooted"
     CRASHED = "it crashed"
+
+    @property
+    def text(self) -> str:
+        """Return the reason as operators read it, worded to follow "because"."""
+        if self is DownCause.REQUESTED:
+            return "a start of the server was requested and needs failoverd's permission"
+        return self.value
 
 
 def down_facts(machine: Machine, node: NodeName) -> HostFacts | None:
@@ -95,7 +102,7 @@ def why_not_restart(machine: Machine, node: NodeName, policy: Policy) -> str:
         return restart.why
     is_primary = has_primary_role(machine, node)
     if facts.guard is not (Guard.NONE if is_primary else Guard.FOREIGN):
-        return f"{node} would start in a different role than before"
+        return f"{node} would not start in its previous role (primary or standby)"
     return why_not_restart_if_down(machine, node, policy, requested=cause is DownCause.REQUESTED)
 
 
@@ -213,7 +220,7 @@ def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, reques
     if facts is None:
         return f"the host of {node} has not responded"
     if facts.start_gate is GateState.UNSUPPORTED:
-        return f"failoverd's program on the host of {node} is too old to restart it"
+        return f"failoverd's helper program on the host of {node} is too old to restart it"
     if node in machine.memory.maintenance:
         return f"{node} is in maintenance"
     if node in machine.powering_off:
@@ -221,7 +228,7 @@ def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, reques
     given_up = () if machine.incident is None else machine.incident.given_up
     is_pending = node in machine.promotion_requested and not has_primary_role(machine, node)
     if is_pending or node in given_up:
-        return f"{node} was asked to promote"
+        return f"{node} was sent a promotion request, which may still take effect"
     if job is not None and job.job not in _JOBS_OF_A_RUNNING_SERVER:
         return f"{node} must first rejoin as a standby"
     return ""

@@ -29,8 +29,8 @@ def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str
     dead_man = machine.dead_man
     if dead_man is not None and node in dead_man.standbys:
         return (
-            f"the dead-man switch still depends on replies from {node}, and could stop {primary}"
-            " without them"
+            f"the dead-man switch on {primary} still relies on {node}, and could stop the primary"
+            " if that standby went down"
         )
     if policy.synchronous_managed and _is_synchronous_candidate(machine, node):
         return f"{node} is being taken out of synchronous_standby_names"

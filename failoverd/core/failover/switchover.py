@@ -45,9 +45,8 @@ def obstacles(machine: Machine, to: NodeName | None, policy: Policy) -> tuple[st
     reached = machine.view.report(primary).host.look.ok and primary in machine.memory.calibrations
     conditions = {
         _why_busy(machine): not isinstance(machine.state, states.Watching),
-        "failoverd only monitors this cluster (because of failover.mode or another manager)": (
-            policy.mode is Mode.OBSERVE or bool(machine.memory.other_managers)
-        ),
+        "failoverd only monitors this cluster (because of failover.mode or another failover"
+        " manager)": (policy.mode is Mode.OBSERVE or bool(machine.memory.other_managers)),
         describe(primary, diagnosis): diagnosis not in FINE,
         f"the host of {primary} is unreachable, so {primary} cannot be stopped": not reached,
         f"{primary} could not rejoin as a standby: the configuration lacks"
@@ -153,9 +152,9 @@ def update_schedule(machine: Machine, now: Now, policy: Policy) -> Machine:
             why = reasons or "failoverd was not running at the scheduled time"
             why = f"The switchover scheduled by {plan.by} did not run: {why}."
     elif machine.memory.primary == plan.home and is_calm and now.wall > plan.at:
-        why = f"The drill is over: {plan.home} is the primary again."
+        why = f"The switchover drill is over: {plan.home} is the primary again."
     elif now.wall > plan.at + DRILL_LIMIT_S:
-        why = f"The drill timed out: {machine.memory.primary} remains the primary."
+        why = f"The switchover drill timed out: {machine.memory.primary} remains the primary."
     return replace(machine, scheduled=None, plan_ended=why) if why else machine
 
 

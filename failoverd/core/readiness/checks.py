@@ -48,7 +48,7 @@ def _results(row: Row, survey: Survey) -> Iterator[Check]:
             continue
         if row not in host.REACH_ROWS and _is_out_of_service(survey, node):
             # The reachability checks report that it is fenced, and other advice could do harm.
-            result = not_known("it is out of service until it has rejoined")
+            result = not_known("this node is out of service until it has rejoined as a standby")
         yield replace(result, name=name, node=node)
 
 

@@ -60,7 +60,11 @@ def redirect_to_node(survey: Survey, node: NodeName) -> Check | None:
     if not survey.end_to_end.problems or survey.policy.nodes[node].never:
         return None
     problems = _problems(survey, node)
-    return _judge(problems) if problems else passes("found no obstacle to routing clients to it")
+    return (
+        _judge(problems)
+        if problems
+        else passes("found no obstacle to routing clients to this node")
+    )
 
 
 def application(survey: Survey) -> Check | None:
@@ -71,7 +75,10 @@ def application(survey: Survey) -> Check | None:
     if result.reach is Reach.FAILED:
         return fails(
             result.detail,
-            here("correct `application` or its access (docs/redirect.md#the-application)"),
+            here(
+                "correct the `application` section, or give its role access"
+                " (docs/redirect.md#the-application)"
+            ),
         )
     return (passes if result.reach is Reach.VERIFIED else not_known)(result.detail)
 

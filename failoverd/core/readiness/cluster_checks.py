@@ -65,18 +65,20 @@ def failover_possible(survey: Survey) -> Check | None:
     if survey.primary is None:
         return fails(why, here("first fix the failures of the `sql` check"))
     if len(survey.policy.nodes) == 1 and survey.view.report(survey.primary).serves:
-        add = here("failoverd add HOST", "a host with PostgreSQL's packages")
+        add = here("failoverd add HOST", "HOST must have PostgreSQL's packages installed")
         return warns(f"{survey.primary} is the only node, so no standby could take over", add)
     if survey.view.server(survey.primary) is None:
         message = f"{survey.primary} cannot be replaced automatically now: {why}"
     else:
         message = f"if {survey.primary} failed now, no standby would take over: {why}"
     if survey.shared is not None and survey.shared.leader and not survey.shared.leads:
-        return fails(message, here("failoverd check", f"on the leader, {survey.shared.leader}"))
+        return fails(
+            message, here("failoverd check", f"run this on the leader, {survey.shared.leader}")
+        )
     if survey.to_do:
         return fails(message, here(survey.to_do))
     if survey.by_hand:
-        return fails(message, here(survey.by_hand, "replaces the primary now"))
+        return fails(message, here(survey.by_hand, "this replaces the primary now"))
     effect = "" if survey.view.report(survey.primary).serves else "may start a failover"
     fixes = [here(command, effect) for command in survey.commands]
     if survey.policy.mode is not Mode.AUTOMATIC:
@@ -107,7 +109,10 @@ def unknown_walsenders(survey: Survey) -> Check | None:
     return warns(
         f"the primary streams to clients missing from the configuration ({listed(clients)}):"
         " they would not be repointed after a failover",
-        *(here(_add_command(*client), "if it is a standby; or stop it") for client in unknown),
+        *(
+            here(_add_command(*client), "if this client is a standby; otherwise stop the client")
+            for client in unknown
+        ),
     )
 
 
@@ -127,7 +132,7 @@ def fence_rungs(survey: Survey, node: NodeName) -> Check | None:
     trials = [*_try_stop(survey, node), *survey.found.rungs.get(node, ())]
     failed = [trial for trial in trials if trial.works is False]
     if len(trials) < len(survey.means.rungs):
-        return not_known("some steps of fencing.ladder have not been tested yet")
+        return not_known("some methods in fencing.ladder have not been tested yet")
     if [trial.rung for trial in failed] == ["stop"] and len(trials) == 1:
         return not_known(failed[0].sentence)  # The ssh_login or identity check has the fix.
     if not failed:
@@ -141,7 +146,7 @@ def fence_rungs(survey: Survey, node: NodeName) -> Check | None:
     )
     if len(failed) < len(trials):
         return warns(f"a fencing method does not work ({failures})", fix)
-    return fails(f"it cannot be fenced: no fencing method works ({failures})", fix)
+    return fails(f"this node cannot be fenced: no fencing method works ({failures})", fix)
 
 
 def _try_stop(survey: Survey, node: NodeName) -> list[RungTrial]:
@@ -150,10 +155,10 @@ def _try_stop(survey: Survey, node: NodeName) -> list[RungTrial]:
         return []
     host = survey.found.hosts.get(node)
     if host is None:
-        return [RungTrial("stop", False, "its host is not responding over SSH")]
+        return [RungTrial("stop", False, "the node's host is not responding over SSH")]
     works = host.owns_data and node in survey.memory.calibrations
     message = "failoverd can" if works else "failoverd cannot"
-    message += " identify its PostgreSQL server over SSH"
+    message += " identify the node's PostgreSQL server over SSH"
     return [RungTrial("stop", works, message)]
 
 
@@ -172,7 +177,10 @@ def dead_man(survey: Survey) -> Check | None:
         return warns(message, *_loss_limit_fixes(survey))
     return fails(
         message,
-        here("fix that cause; failoverd then arms the switch, which stops an isolated primary"),
+        here(
+            "fix that cause; failoverd then arms the dead-man switch, which stops an isolated"
+            " primary"
+        ),
     )
 
 
@@ -181,7 +189,11 @@ def _cost_of_dead_man(survey: Survey) -> str:
     if policy.max_unseen_writes_s is not None:
         period = span(stops_within_s(policy))
         return f"; an isolated asynchronous primary can lose its last {period} of commits"
-    return f"; up to {size(lost)} of WAL may be lost before it stops the primary" if lost else ""
+    return (
+        f"; up to {size(lost)} of WAL may be lost before the switch stops the primary"
+        if lost
+        else ""
+    )
 
 
 def _limits_prevent_arming(survey: Survey) -> bool:
@@ -200,7 +212,12 @@ def _loss_limit_fixes(survey: Survey) -> tuple[Fix, ...]:
     """Suggest data loss limits that allow a failover when a busy primary's host is lost."""
     policy = survey.policy
     if not policy.max_data_loss_bytes:
-        return (here("synchronous: managed", "because max_data_loss: 0 allows no loss"),)
+        return (
+            here(
+                "synchronous: managed",
+                "replicate synchronously, because max_data_loss: 0 allows no loss",
+            ),
+        )
     seconds = unseen_writes_to_allow_s(policy)
     cost = f"an isolated asynchronous primary can then lose its last {seconds} s of commits"
     if policy.max_unseen_writes_s is None:
@@ -212,7 +229,11 @@ def _loss_limit_fixes(survey: Survey) -> tuple[Fix, ...]:
         return (here(f"failover: {{max_unseen_writes: {seconds}s}}", cost),)
     needed_mb = 2 * (survey.dead_man_loss_bytes >> 20) + 2
     limit = f"failover: {{max_data_loss: {max(needed_mb, policy.max_data_loss_bytes >> 19)}MB}}"
-    return (here(limit, "a failover can then lose that much WAL; or reduce the standby's lag"),)
+    return (
+        here(
+            limit, "a failover can then lose that much WAL; alternatively, reduce the standby's lag"
+        ),
+    )
 
 
 def redirect(survey: Survey) -> Check | None:
@@ -265,7 +286,7 @@ def state_dir(survey: Survey) -> Check | None:
     if free is None or free >= STATE_DIR_WARN_BYTES:
         return passes("failoverd can write its journal")
     message = f"only {size(free)} free in {own.state_dir}, where failoverd writes its journal"
-    grow = here("enlarge that file system: failoverd cannot act without its journal")
+    grow = here("enlarge the file system of state_dir: failoverd cannot act without its journal")
     return fails(message, grow) if free < STATE_DIR_FAIL_BYTES else warns(message, grow)
 
 
@@ -295,7 +316,10 @@ _WORST_FIRST = (Verdict.FAIL, Verdict.WARN, Verdict.PASS)
 
 
 def _own_certificate(certificate: OwnCertificate, now: WallTime) -> Check:
-    renew = here(f"ls -l {shell_word(certificate.file)}", "replace that file; no restart is needed")
+    renew = here(
+        f"ls -l {shell_word(certificate.file)}",
+        "replace that certificate file; failoverd needs no restart",
+    )
     check = judge_certificate(certificate.file, certificate.ends_at - now, renew)
     optional = check.verdict is Verdict.FAIL and not certificate.is_needed
     return warns(check.sentence, renew) if optional else check
@@ -305,9 +329,12 @@ def leadership(survey: Survey) -> Check | None:
     """With several daemons, one is the leader and another could take over."""
     shared = survey.shared
     if shared is None:
-        return passes("this daemon is configured to run alone")
+        return passes("this is the only failoverd daemon: no leader election is configured")
     if shared.failing and shared.state_unreadable:
-        fix = here("failoverd --version", "on each daemon's host; upgrade to the newest of them")
+        fix = here(
+            "failoverd --version",
+            "run this on each daemon's host, then upgrade all daemons to the newest version",
+        )
         return fails(shared.sentence, fix)
     if shared.failing:
         return fails(
@@ -342,8 +369,8 @@ def rto(survey: Survey) -> Check | None:
     if late:
         fix = here(
             "failoverd check --all",
-            "shows each step; shorten the longest (detection.failures, limits, the timeout in"
-            " fencing.ladder), or raise failover.rto",
+            "this shows the time of each failover step; shorten the longest (detection.failures,"
+            " limits, the timeout in fencing.ladder), or raise failover.rto",
         )
         return fails(
             f"an outage may last longer than failover.rto ({wanted:g} s): {listed(late)}", fix
@@ -379,13 +406,16 @@ def not_covered(survey: Survey) -> Check | None:
             " the host is off",
             here(
                 "fencing: {ladder: [stop, {dead_man: {ttl: 5s}}]}",
-                "an isolated primary then stops itself (docs/dead-man.md); or use a fence agent"
-                " (docs/fencing.md)",
+                "with this, an isolated primary stops itself (docs/dead-man.md); alternatively,"
+                " use a fence agent (docs/fencing.md)",
             ),
             *(() if has_limit else _loss_limit_fixes(survey)),
         )
     if gaps:
-        return passes(f"these faults are left to an operator: {listed(gap.fault for gap in gaps)}")
+        return passes(
+            "these faults need an operator, because they are not handled automatically:"
+            f" {listed(gap.fault for gap in gaps)}"
+        )
     return passes("every kind of fault is handled automatically")
 
 

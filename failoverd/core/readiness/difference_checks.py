@@ -68,7 +68,10 @@ def _shared_memory_differences(survey: Survey, node: NodeName) -> Iterator[Diffe
     for name, value in server.limits:
         needed = required.get(name, value)
         if value < needed:
-            consequence, effect = Consequence.FAILURE, "a promotion would shut it down"
+            consequence, effect = (
+                Consequence.FAILURE,
+                "the standby would shut down if it were promoted",
+            )
             fix = alter_system(node, name, str(needed), restart=True)
         elif value > needed:
             consequence = Consequence.WARNING
@@ -86,16 +89,16 @@ def _collation_differences(survey: Survey, node: NodeName) -> Iterator[Differenc
     if standby is None or primary is None or not (standby.collations and primary.collations):
         return
     if standby.collations != primary.collations:
-        fix = "run the same release of the operating system on both"
+        fix = "run the same release of the operating system on the primary and the standby"
         yield Difference(
             "collation_versions",
             primary.collations,
             standby.collations,
             Consequence.WARNING,
-            "after its promotion, text indexes may miss rows",
-            (here(fix, "or REINDEX after a failover"),),
-            summary=f"its collation versions ({standby.collations}) differ from the primary's"
-            f" ({primary.collations})",
+            "after the standby's promotion, text indexes may miss rows",
+            (here(fix, "or run REINDEX after a failover"),),
+            summary=f"the standby's collation versions ({standby.collations}) differ from the"
+            f" primary's ({primary.collations})",
             check="collations",
         )
 
@@ -109,9 +112,9 @@ def _extension_differences(survey: Survey, node: NodeName) -> Iterator[Differenc
             "in use",
             ABSENT,
             Consequence.FAILURE,
-            "anything that uses it would fail after its promotion",
-            (as_root(node, packages, "then install the primary's packages"),),
-            summary=f"the extension {name} is in use, but is not installed on it",
+            "anything that uses the extension would fail after the standby's promotion",
+            (as_root(node, packages, "then install the packages that only the primary has"),),
+            summary=f"the extension {name} is in use, but is not installed on the standby",
             check="extensions",
         )
 
@@ -140,7 +143,8 @@ def report(node: NodeName, differences: Sequence[Difference]) -> Check | None:
         replace(fix, command=visible(fix.command)) for item in named for fix in item.fixes
     )
     show = here(
-        f"failoverd diff {shell_word(node)}", "lists all differences, and how to accept one"
+        f"failoverd diff {shell_word(node)}",
+        "this lists all differences, and shows how to accept an intended one",
     )
     verdict = fails if differences[0].consequence is Consequence.FAILURE else warns
     # The fixes of `equal_settings` and the like are complete, so that they can be run as a script.
@@ -157,7 +161,9 @@ def equal_settings(survey: Survey, node: NodeName) -> Check | None:
     if node == survey.primary or server is None or not (survey.memory.required and server.limits):
         return None
     differences = harmful_differences(survey, node, "equal_settings")
-    return report(node, differences) or passes("no setting is below the primary's")
+    return report(node, differences) or passes(
+        "no limit, such as max_connections, is lower than on the primary"
+    )
 
 
 def collations(survey: Survey, node: NodeName, _: ServerReadiness) -> Check | None:
@@ -165,13 +171,13 @@ def collations(survey: Survey, node: NodeName, _: ServerReadiness) -> Check | No
     servers = survey.view.server(node), survey.view.server(survey.primary)
     if node == survey.primary or None in servers:
         return None
-    same = passes("its collation versions match the primary's, or could not be read")
+    same = passes("the standby's collation versions match the primary's, or could not be read")
     return report(node, harmful_differences(survey, node, "collations")) or same
 
 
 def extensions(survey: Survey, node: NodeName, _: HostReadiness) -> Check | None:
     """Each node has the files of every extension in use."""
-    complete = passes("it has the files of every extension that is in use")
+    complete = passes("the standby has the files of every extension that is in use")
     return report(node, harmful_differences(survey, node, "extensions")) or complete
 
 
@@ -189,7 +195,7 @@ def _is_candidate(survey: Survey, node: NodeName) -> bool:
     return node != survey.primary and not survey.policy.nodes[node].never
 
 
-_NOT_COMPARED = not_known("it could not be compared with the primary")
+_NOT_COMPARED = not_known("the standby could not be compared with the primary")
 
 
 def _by_consequence(
@@ -203,7 +209,7 @@ def _by_consequence(
     harmful = harmful_differences(survey, node, "")
     result = report(node, [item for item in harmful if item.consequence is consequence])
     if result is None and comparison.is_partial:
-        return not_known("only its running settings could be compared with the primary's")
+        return not_known("only the standby's running settings could be compared with the primary's")
     return result or passes(f"no difference from the primary is known to {harm}")
 
 
@@ -218,10 +224,10 @@ def other_differences(survey: Survey, node: NodeName) -> Check | None:
     keys = list(dict.fromkeys(item.key.partition(":")[0] for item in others))
     more = len(keys) - MOST_NAMED
     named = listed([*keys[:MOST_NAMED], *([f"{more} more"] if more > 0 else [])])
-    remarks = [f"it differs from the primary in {named}"] if keys else []
+    remarks = [f"the standby differs from the primary in {named}"] if keys else []
     remarks += [f"not compared: {gap}" for gap in comparison.not_compared]
     if not remarks:
-        return passes("it has no other unexpected difference from the primary")
+        return passes("the standby has no other unexpected difference from the primary")
     sentence = f"{'; '.join(remarks)}; see failoverd diff {shell_word(node)}"
     return replace(passes(visible(sentence)), is_note=True)
 

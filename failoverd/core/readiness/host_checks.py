@@ -64,11 +64,14 @@ def server_tools(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
         if not version:
             message = f"{tool} is not installed, or not in postgres.bin_dir"
         elif major is None or int(major[1]) != host.major:
-            message = f"its data directory is for PostgreSQL {host.major}, but it has {version}"
+            message = (
+                f"the data directory is for PostgreSQL {host.major}, but the installed program is"
+                f" {version}"
+            )
         else:
             continue
         if tool in REJOINING:
-            message = f"{message}: it could not rejoin as a standby after a failover"
+            message = f"{message}: this node could not rejoin as a standby after a failover"
             return warns(message, _install(node, host.major))
         return fails(message, _install(node, host.major))
     return passes(f"the PostgreSQL {host.major} programs are installed")
@@ -80,26 +83,29 @@ def _required_tools(policy: Policy) -> tuple[str, ...]:
 
 
 def _install(node: NodeName, major: int) -> Fix:
-    note = f"dnf: postgresql{major}-server; and set postgres.bin_dir to its bin directory"
+    note = (
+        f"with dnf, install postgresql{major}-server; also set postgres.bin_dir to its bin"
+        " directory"
+    )
     return as_root(node, f"apt-get install postgresql-{major}", note)
 
 
 def container(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """PostgreSQL does not run in a container, which is not supported yet."""
     if not host.in_container:
-        return passes("its server was not found to run in a container")
+        return passes("PostgreSQL does not appear to run in a container on this node")
     return fails(
-        "its server runs in a container, which failoverd does not support yet: do not rely on a"
-        " failover",
-        here("failoverd setup", "after moving PostgreSQL out of the container"),
+        "PostgreSQL on this node runs in a container, which failoverd does not support yet: do not"
+        " rely on a failover",
+        here("failoverd setup", "run this after moving PostgreSQL out of the container"),
     )
 
 
 _UTILITY_DEFECTS = {
-    "flock": "its `flock` is missing or does not lock, so failoverd cannot act on this node",
-    "timeout": "its `timeout` program fails to enforce or to report a time limit, so a hung server"
-    " can go undetected",
-    "sync": "its `sync` cannot write a file to disk, so failoverd cannot act on this node",
+    "flock": "the host's `flock` is missing or does not lock, so failoverd cannot act on this node",
+    "timeout": "the host's `timeout` program fails to enforce or to report a time limit, so a"
+    " hung server can go undetected",
+    "sync": "the host's `sync` cannot write a file to disk, so failoverd cannot act on this node",
 }
 
 
@@ -109,7 +115,7 @@ def host_utilities(survey: Survey, node: NodeName, host: HostReadiness) -> Check
         package = "util-linux" if host.broken_utilities == ("flock",) else "coreutils"
         return fails(
             "; ".join(
-                _UTILITY_DEFECTS.get(name, f"its `{name}` does not work")
+                _UTILITY_DEFECTS.get(name, f"the host's `{name}` does not work")
                 for name in host.broken_utilities
             ),
             as_root(
@@ -120,28 +126,28 @@ def host_utilities(survey: Survey, node: NodeName, host: HostReadiness) -> Check
         )
     if host.head_reads_ahead:
         return fails(
-            "its `head -c` reads more input than requested, so sending WAL to it during a failover"
-            " can fail",
+            "the host's `head -c` reads more input than requested, so sending WAL to it during a"
+            " failover can fail",
             as_root(node, "apk add coreutils", "or install GNU coreutils in another way"),
         )
     if host.syncs_everything:
         return warns(
-            "its `sync` flushes every file system instead of one file, so heavy writes or a hung"
-            " mount can delay or abort a failover",
+            "the host's `sync` flushes every file system instead of one file, so heavy writes or a"
+            " hung mount can delay or abort a failover",
             as_root(node, "sync --version", "put GNU sync 8.24 or later into /usr/local/bin"),
         )
-    return passes("its `flock`, `timeout`, `head` and `sync` behave as a failover needs")
+    return passes("the host's `flock`, `timeout`, `head` and `sync` behave as a failover needs")
 
 
 def local_sql(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The owner of the data directory can connect over the Unix socket."""
     if not host.local_sql:
-        return passes("the owner of its data directory can connect over the Unix socket")
+        return passes("the owner of the data directory can connect over the Unix socket")
     if node not in survey.found.servers:
         # A server that is starting or stopping refuses all connections. The sql check reports that.
         return not_known(f"SQL failed both over the network and locally: {host.local_sql}")
     return fails(
-        "the owner of its data directory cannot connect over the Unix socket, which a failover"
+        "the owner of the data directory cannot connect over the Unix socket, which a failover"
         f" needs: {host.local_sql}",
         allow_local_superuser(node, survey.found.run_by.get(node, {})),
     )
@@ -168,16 +174,16 @@ def epoch_kept(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
 def configuration(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The server's configuration files have no errors that prevent a reload or restart."""
     if not host.mistake:
-        return passes("its configuration files have no errors")
+        return passes("the server's configuration files have no errors")
     file, _, line = host.mistake_at.rpartition(":")
     return fails(
-        "its configuration has an error, so it ignores reloads and would fail to restart:"
+        "the server's configuration has an error, so it ignores reloads and would fail to restart:"
         f" {host.mistake} ({host.mistake_at})",
         as_postgres(
             node,
             f"sed -i '{line}s/^/# /' {shell_word(file)}"
             f" && {reload_server(survey.found.run_by.get(node, {}))}",
-            "or correct the line",
+            "this comments the line out; alternatively, correct it",
         ),
     )
 
@@ -193,7 +199,7 @@ def readable_files(survey: Survey, node: NodeName, host: HostReadiness) -> Check
     return warns(
         f"the server cannot read {files}: while it is the primary, base backups fail and an old"
         " primary may be unable to rejoin",
-        as_root(node, f"chown postgres {files}", "or move it to another directory"),
+        as_root(node, f"chown postgres {files}", "or move those files out of the data directory"),
     )
 
 
@@ -218,8 +224,8 @@ def disk_space(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
         and room < databases_bytes
     ):
         return warns(
-            f"{size(room)} free, but the databases take {size(databases_bytes)}: there would be"
-            " no room for a new base backup after a failover",
+            f"only {size(room)} are free, but the databases take {size(databases_bytes)}: there"
+            " would be no room for a new base backup after a failover",
             here(f"enlarge the file system of the data directory on {node}"),
         )
     return passes(f"{size(free)} free for WAL") if free is not None else None
@@ -235,7 +241,11 @@ def unit_restart(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
     if not host.unit_loaded:
         return fails(
             f"systemd has no unit {host.unit}, so failoverd could not keep PostgreSQL stopped",
-            as_root(node, "systemctl list-units 'postgresql*'", "and set postgres.service to it"),
+            as_root(
+                node,
+                "systemctl list-units 'postgresql*'",
+                "then set postgres.service to the unit that runs PostgreSQL",
+            ),
         )
     if host.restart in ("", "no"):
         return passes(f"systemd does not restart {host.unit} automatically")
@@ -254,12 +264,15 @@ def unit_restart(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
 def host_program(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The copy of failoverd's program that is installed on the host, if any, is up to date."""
     if not host.program_outdated:
-        return passes("failoverd's program on its host is from this release")
+        return passes("failoverd's helper program on the node's host is from this release")
     name = shell_word(node)
     return warns(
-        "failoverd's program on its host is from another release: it works, but may lack newer"
-        " features",
-        here("failoverd setup", f"updates it; to print it: failoverd host-program {name}"),
+        "failoverd's helper program on the node's host is from another release: it works, but may"
+        " lack newer features",
+        here(
+            "failoverd setup",
+            f"this updates the helper program; to print it instead: failoverd host-program {name}",
+        ),
     )
 
 
@@ -267,12 +280,16 @@ def other_manager(survey: Survey, node: NodeName) -> Check | None:
     """No Patroni, repmgrd, Pacemaker, pg_auto_failover or stolon manages the server."""
     manager = survey.memory.other_managers.get(node, "")
     if not manager:
-        return passes("no other failover manager runs on it")
+        return passes("no other failover manager runs on this node")
     if survey.policy.mode is Mode.OBSERVE:
-        return passes(f"{manager} runs on it, and failoverd is in observe mode")
+        return passes(f"{manager} runs on this node, and failoverd is in observe mode")
     return fails(
-        f"{manager} runs on it and may also fail over this server, in conflict with failoverd",
-        here(f"postgres: {{unrelated_managers: [{manager}]}}", "if it does not manage this server"),
+        f"{manager} runs on this node and may also fail over this server, in conflict with"
+        " failoverd",
+        here(
+            f"postgres: {{unrelated_managers: [{manager}]}}",
+            "add this if that manager does not manage this server",
+        ),
         as_root(
             node,
             f"systemctl disable --now {_unit_of(manager)}",
@@ -289,7 +306,7 @@ def _unit_of(manager: str) -> str:
 def own_unit(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The configured systemd unit runs only this server."""
     if not host.shared_unit:
-        return passes("its systemd unit runs no other server") if host.unit else None
+        return passes("the server's systemd unit runs no other server") if host.unit else None
     own = host.own_unit or "the unit that runs only this server"
     return fails(
         f"{host.shared_unit} also runs other servers, which a failover would stop too; use {own}"
@@ -301,7 +318,7 @@ def own_unit(survey: Survey, node: NodeName, host: HostReadiness) -> Check | Non
 def shared_memory(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The server keeps its shared memory when its owner logs out."""
     if not host.loses_memory_of:
-        return passes("it keeps its shared memory when its owner logs out")
+        return passes("PostgreSQL keeps its shared memory when its operating system user logs out")
     owner = host.loses_memory_of
     return warns(
         f"systemd removes PostgreSQL's shared memory when {owner}'s last session ends (RemoveIPC),"
@@ -370,7 +387,7 @@ def sql(survey: Survey, node: NodeName) -> Check | None:
 def _holds_other_cluster(survey: Survey, node: NodeName, identifier: str) -> Check:
     restore = f"restore the data directory of {node}, or copy the primary with pg_basebackup"
     fix = survey.to_do if node == survey.primary and survey.to_do else restore
-    return fails(f"its data directory belongs to another cluster ({identifier})", here(fix))
+    return fails(f"this node's data directory belongs to another cluster ({identifier})", here(fix))
 
 
 def _fenced_node_result(survey: Survey, node: NodeName) -> Check:
@@ -384,21 +401,27 @@ def _fenced_node_result(survey: Survey, node: NodeName) -> Check:
             ),
         )
     if node in survey.rebuilding:
-        return fails("it is being rebuilt", here("none is needed if the copy is making progress"))
+        return fails(
+            "this node is being rebuilt",
+            here("no action is needed while the copy is making progress"),
+        )
     if node in survey.failed_rebuilds:
-        fix = here(f"failoverd rebuild {shell_word(node)}", "after you have fixed the cause")
+        fix = here(
+            f"failoverd rebuild {shell_word(node)}", "run this after you have fixed the cause"
+        )
         return fails(survey.failed_rebuilds[node], fix)
     if node in survey.failed_rejoins:
         return fails(
-            f"it could not rejoin, and failoverd has stopped trying: {survey.failed_rejoins[node]}",
-            here(f"failoverd rejoin {shell_word(node)}", "after you have fixed the cause"),
+            "this node could not rejoin, and failoverd has stopped trying:"
+            f" {survey.failed_rejoins[node]}",
+            here(f"failoverd rejoin {shell_word(node)}", "run this after you have fixed the cause"),
         )
     automatic = survey.policy.rejoin is RejoinChoice.AUTO and survey.policy.can_rejoin
     automatic = automatic and node not in survey.memory.forked
     when = "automatically" if automatic else "when you request it"
     return fails(
         f"this old primary must not run as a primary: it rejoins as a standby {when}",
-        here(f"failoverd rejoin {shell_word(node)}", "never start it manually"),
+        here(f"failoverd rejoin {shell_word(node)}", "never start this node manually"),
     )
 
 
@@ -427,14 +450,15 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
         return as_root(
             node,
             'free -m; pgrep -c -u postgres; prlimit --nproc -p "$(pgrep -o -x postgres)"',
-            "free some memory, or raise the process limit (TasksMax and LimitNPROC in its unit)",
+            "free some memory, or raise the process limit (TasksMax and LimitNPROC in PostgreSQL's"
+            " unit)",
         )
     if look.outcome is Outcome.MISCONFIGURED:
         primary = survey.primary or "the primary"
         return here(
             "failoverd grants --password-file /etc/failoverd/password",
-            f"run its output in psql on {primary}; also check the sql section and pg_hba.conf"
-            f" on {node}",
+            f"run the SQL that this prints in psql on {primary}; also check the sql section and"
+            f" pg_hba.conf on {node}",
         )
     if survey.to_do:
         return here(survey.to_do)  # This takes precedence, and may start the server.
@@ -445,17 +469,23 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
         )
     if look.outcome in (Outcome.STARTING_UP, Outcome.SHUTTING_DOWN):
         processes = "ps -o pid,etime,args -u postgres"
-        return as_postgres(node, processes, "shows the WAL file in replay, or what delays the stop")
+        return as_postgres(
+            node,
+            processes,
+            "this shows which WAL file is being replayed, or what delays the shutdown",
+        )
     if look.outcome is Outcome.TIMED_OUT:
         processes = "ps -o pid,stat,wchan:20,args -u postgres"
-        return as_postgres(node, processes, "state D: waiting for disk; T: suspended")
+        return as_postgres(
+            node, processes, "process state D means waiting for disk, and T means suspended"
+        )
     manager = survey.memory.other_managers.get(node, "")
     if manager not in ("", "repmgrd"):
         return as_root(node, f"systemctl start {_unit_of(manager)}", "which starts PostgreSQL")
     configured, host = survey.policy.nodes[node], survey.found.hosts.get(node)
-    note = f"it must listen on {configured.host}:{configured.port}"
+    note = f"PostgreSQL must listen on {configured.host}:{configured.port}"
     if node == survey.primary and survey.by_hand:
-        note += f"; or replace it: {survey.by_hand}"
+        note += f"; or replace the primary: {survey.by_hand}"
     return start_server(
         node, survey.found.run_by.get(node, {}), "" if host is None else host.unit, note
     )
@@ -469,11 +499,14 @@ def ssh_host_key(survey: Survey, node: NodeName) -> Check | None:
     look = survey.host_look(node)
     if look.code == HOST_KEY:
         return fails(
-            "its SSH host key does not match known_hosts, so this may be a different host"
+            "the node's SSH host key does not match known_hosts, so this may be a different host"
             f" ({look.detail or 'the entry for its address'})",
-            here(f"failoverd accept {shell_word(node)}", "shows the new key first"),
+            here(
+                f"failoverd accept {shell_word(node)}",
+                "this shows the new host key before accepting it",
+            ),
         )
-    return passes("its SSH host key matches") if look.ok else _NO_LOGIN
+    return passes("the node's SSH host key matches") if look.ok else _NO_LOGIN
 
 
 _NO_LOGIN = not_known("failoverd could not log in over SSH")
@@ -489,17 +522,21 @@ def ssh_login(survey: Survey, node: NodeName) -> Check | None:
     if _is_unresponsive(survey, node):
         return fails(
             "neither SQL nor SSH is responding: the host is down or unreachable from here",
-            here(f"ping {shell_word(survey.policy.nodes[node].host)}", "then check its console"),
+            here(
+                f"ping {shell_word(survey.policy.nodes[node].host)}",
+                "then check the host's console",
+            ),
         )
     if look.code == HOST_PROGRAM:
         name = shell_word(node)
         reason = f" ({look.detail})" if look.detail else ""
         return fails(
-            f"failoverd's program on its host did not accept the request{reason}: it may have been"
-            " generated for another server or other settings",
+            f"failoverd's helper program on the node's host did not accept the request{reason}: it"
+            " may have been generated for another server or other settings",
             here(
                 "failoverd setup",
-                f"reinstalls that program; to print it instead: failoverd host-program {name}",
+                "this reinstalls the helper program; to print it instead: failoverd host-program"
+                f" {name}",
             ),
         )
     message = _describe_failure("SSH", look)
@@ -514,12 +551,17 @@ def _login_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
     if look.outcome is Outcome.REJECTED:
         return here(f"set postgres.data_dir and postgres.bin_dir of {node} to the actual paths")
     if look.outcome is not Outcome.MISCONFIGURED:
-        note = f"failoverd must be able to reach it on {host}"
+        note = f"failoverd must be able to reach sshd on {host}"
         if look.outcome is Outcome.LOST:
-            note = "if it runs, it may be rejecting this address after failed logins: see its log"
+            note = (
+                "if sshd is running, it may be rejecting failoverd's address after failed logins:"
+                " see its log"
+            )
         return as_root(node, "systemctl start ssh || systemctl start sshd", note)
     if login is None or not login.public_key:
-        return here("failoverd setup", "creates the key in ssh.key_file and authorizes it")
+        return here(
+            "failoverd setup", "this creates the key in ssh.key_file and authorizes it on the hosts"
+        )
     return authorize_key(node, login.user, login.public_key)
 
 
@@ -547,7 +589,10 @@ def sudo(survey: Survey, node: NodeName) -> Check | None:
         return fails(
             f"failoverd logs in as {host.user}, who does not own the data directory: it could not"
             " stop PostgreSQL in a failover",
-            here("postgres: {become: [sudo, -n, -u, postgres]}", "or set ssh.user to the owner"),
+            here(
+                "postgres: {become: [sudo, -n, -u, postgres]}",
+                "or set ssh.user to the owner of the data directory",
+            ),
         )
     if _NEEDS_TERMINAL in host.sudo_error:
         return warns(
@@ -573,7 +618,7 @@ def identity(survey: Survey, node: NodeName) -> Check | None:
     directory = server.data_directory or "the output of SHOW data_directory"
     if facts.system_identifier != server.system_identifier:
         return fails(
-            "the data directory found on its host belongs to another server (system"
+            "the data directory found on the node's host belongs to another server (system"
             f" identifier {facts.system_identifier}, not {server.system_identifier})",
             here(f"set postgres.data_dir of {node} to {directory}"),
         )
@@ -582,13 +627,14 @@ def identity(survey: Survey, node: NodeName) -> Check | None:
         if node == survey.primary and survey.to_do:
             upgraded = "only if the whole cluster was upgraded or rebuilt"
             return fails(
-                f"it belongs to another cluster ({server.system_identifier}, not {expected})",
+                f"this node belongs to another cluster ({server.system_identifier}, not"
+                f" {expected})",
                 here(survey.to_do, f"or, {upgraded}: failoverd accept {shell_word(node)}"),
             )
         return fails(
-            f"it belongs to another cluster ({server.system_identifier}, not {expected})",
+            f"this node belongs to another cluster ({server.system_identifier}, not {expected})",
             here(
-                f"set the host of {node} to a node of this cluster, or rebuild it with"
+                f"set the host of {node} to a node of this cluster, or rebuild the server with"
                 " pg_basebackup"
             ),
             here(
@@ -598,12 +644,12 @@ def identity(survey: Survey, node: NodeName) -> Check | None:
         )
     if node not in survey.memory.calibrations:
         if not report.host_of_now:
-            return not_known("its host has not been probed since the server started")
+            return not_known("the node's host has not been probed since the server started")
         return fails(
             "the server that responds to SQL was not found on the host reached over SSH, so"
             " failoverd could not verify that it is stopped",
             here(
-                f"set postgres.data_dir of {node} to {directory}, and its host to the database"
+                f"set postgres.data_dir of {node} to {directory}, and its `host` to the database"
                 " host's own address"
             ),
         )
@@ -617,8 +663,8 @@ def installation(survey: Survey, node: NodeName) -> Check | None:
         return None
     if moved is not None:
         return fails(
-            f"its data directory changed from {recorded.data_dir} to {moved.data_dir}: failoverd"
-            " will not act on this node until you accept the change",
+            f"this node's data directory changed from {recorded.data_dir} to {moved.data_dir}:"
+            " failoverd will not act on this node until you accept the change",
             here(f"failoverd accept {shell_word(node)}"),
         )
     return passes(f"detected: {recorded}")
@@ -638,7 +684,7 @@ def node_address(survey: Survey, node: NodeName, server: ServerReadiness) -> Che
     if server.server_port and server.server_port != configured.port:
         return fails(
             f"the responding server listens on port {server.server_port}, not {configured.port}: a"
-            " pooler or proxy is in between",
+            " pooler or proxy sits between failoverd and PostgreSQL",
             here(
                 f"nodes: {{{node}: {{postgres: {{port: {server.server_port}}}}}}}",
                 "PostgreSQL's own port",
@@ -646,7 +692,8 @@ def node_address(survey: Survey, node: NodeName, server: ServerReadiness) -> Che
         )
     if not server.server_address and not configured.host.startswith("/"):
         return fails(
-            "failoverd's connection arrives over a Unix socket: a pooler is in between",
+            "failoverd's connection arrives over a Unix socket: a pooler sits between failoverd"
+            " and PostgreSQL",
             here(f"set host and postgres.port of {node} to PostgreSQL's own address and port"),
         )
     host = survey.found.hosts.get(node)
@@ -656,7 +703,7 @@ def node_address(survey: Survey, node: NodeName, server: ServerReadiness) -> Che
             " can move to another host",
             here(f"set the host of {node} to that host's main address"),
         )
-    return passes("its address reaches PostgreSQL directly")
+    return passes("this node's address reaches PostgreSQL directly")
 
 
 def _other_node_at_same_server(survey: Survey, node: NodeName) -> NodeName | None:
@@ -677,7 +724,8 @@ def login_shell(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
         as_root(
             node,
             f"chsh -s /bin/sh {shell_word(host.user)}",
-            "or keep its rc files short; if sudo is slow, add the host's name to its /etc/hosts",
+            "or keep the login shell's rc files short; if sudo is slow, add the host's name to its"
+            " /etc/hosts",
         ),
     )
 
@@ -685,11 +733,11 @@ def login_shell(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
 def clock(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The host's clock is within 2 s of failoverd's. No decision depends on this."""
     if abs(host.clock_ahead_s) <= MAX_CLOCK_SKEW_S:
-        return passes("its clock agrees with failoverd's")
+        return passes("the host's clock agrees with failoverd's")
     direction = "ahead of" if host.clock_ahead_s > 0 else "behind"
     return warns(
-        f"its clock is {span(abs(host.clock_ahead_s))} {direction} failoverd's: log timestamps"
-        " will not match",
+        f"the host's clock is {span(abs(host.clock_ahead_s))} {direction} failoverd's: log"
+        " timestamps will not match",
         as_root(node, "timedatectl set-ntp true"),
     )
 

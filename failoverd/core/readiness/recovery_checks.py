@@ -32,20 +32,20 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
     """
     gate = host.start_gate
     if gate is None:
-        return not_known("its host did not report the state of the start gate")
+        return not_known("the node's host did not report the state of the start gate")
     if gate.is_attached:
         return passes(
-            "the unit or script that starts it runs the start gate, which keeps a replaced primary"
-            " from starting"
+            "the unit or script that starts PostgreSQL runs the start gate, which keeps a replaced"
+            " primary from starting"
         )
     install = here(
         INSTALL_GATE,
-        "asks for confirmation; see docs/start-gate.md for drawbacks and manual installation",
+        "this asks for confirmation; see docs/start-gate.md for drawbacks and manual installation",
     )
     if gate == GateStatus():
         return warns(
-            "failoverd's program on its host is too old to restart the server or to hold back its"
-            f" start: {_RISK}",
+            "failoverd's helper program on the node's host is too old to restart the server or to"
+            f" keep it from starting: {_RISK}",
             install,
         )
     message = f"{gate.problem}: {_RISK}"
@@ -60,7 +60,7 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
         return warns(message, state_dir, install)
     if gate.state != "none" and (arguments.get("start_command") or not host.unit):
         note = (
-            "prints a line to add to your start script; this check passes once that script has"
+            "this prints a line to add to your start script; the check passes once that script has"
             " started the server"
         )
         return warns(message, here(INSTALL_GATE, note))

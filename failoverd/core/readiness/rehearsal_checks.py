@@ -39,12 +39,15 @@ def _rehearsal(survey: Survey, node: NodeName) -> NodeRehearsal | Check:
     """
     host, rehearsal = survey.found.hosts.get(node), survey.found.rehearsals.get(node)
     if host is None:
-        return not_known("its host did not respond over SSH")
+        return not_known("the node's host did not respond over SSH")
     if not host.knows_rehearsal:
-        return not_known("its host program is too old for rehearsals; failoverd setup updates it")
+        return not_known(
+            "failoverd's helper program on the node's host is too old for this test; failoverd"
+            " setup updates it"
+        )
     if host.local_sql or not host.owns_data:
         return not_known("failoverd cannot query the server on its host")
-    return rehearsal or not_known("its host did not finish the rehearsal in time")
+    return rehearsal or not_known("the node's host did not finish this test in time")
 
 
 def settings_writable(survey: Survey, node: NodeName) -> Check | None:
@@ -53,11 +56,13 @@ def settings_writable(survey: Survey, node: NodeName) -> Check | None:
     if isinstance(rehearsal, Check):
         return rehearsal
     if rehearsal.write_obstacle is None:
-        return passes("failoverd can change its postgresql.auto.conf")
+        return passes("failoverd can change the server's postgresql.auto.conf")
     message, fix = _write_problem(node, rehearsal, rehearsal.write_obstacle)
     if node == survey.primary:
-        return warns(f"{message}: after a failover it could not rejoin as a standby", fix)
-    return fails(f"{message}: it could be neither promoted nor pointed at a new primary", fix)
+        return warns(f"{message}: after a failover this node could not rejoin as a standby", fix)
+    return fails(
+        f"{message}: this node could be neither promoted nor pointed at a new primary", fix
+    )
 
 
 def _write_problem(
@@ -71,14 +76,15 @@ def _write_problem(
             "is not readable", f"chown --reference={directory} {file} && chmod 600 {file}", ""
         ),
         WriteObstacle.IMMUTABLE: ("is immutable or append-only", f"chattr -i -a {file}", ""),
-        WriteObstacle.MOUNTED: ("is a mount point", f"umount {file}", "copy its contents first"),
+        WriteObstacle.MOUNTED: ("is a mount point", f"umount {file}",
+            "copy the file's contents first"),
         WriteObstacle.FAILED: (
             f"cannot be replaced ({rehearsal.write_error or 'no reason was given'})",
             f"df {directory}; ls -ld {directory}",
             "the directory must be writable and have free space",
         ),
     }[obstacle]  # fmt: skip
-    return f"its postgresql.auto.conf {cause}", as_root(node, command, note)
+    return f"the server's postgresql.auto.conf {cause}", as_root(node, command, note)
 
 
 def allow_alter_system(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
@@ -92,7 +98,7 @@ def allow_alter_system(survey: Survey, node: NodeName, server: ServerReadiness) 
         return passes("allow_alter_system is off, but failoverd can replace postgresql.auto.conf")
     return fails(
         "allow_alter_system is off, and postgresql.auto.conf cannot be replaced: failoverd cannot"
-        " repoint it to a new primary",
+        " point this node at a new primary",
         _write_problem(node, rehearsal, rehearsal.write_obstacle)[1],
     )
 
@@ -107,12 +113,14 @@ def server_start(survey: Survey, node: NodeName) -> Check | None:
         return rehearsal
     host = survey.found.hosts[node]
     if host.mistake:
-        return not_known("its configuration has an error")  # `configuration` reports it.
+        return not_known("the server's configuration has an error")  # `configuration` reports it.
     problems: list[str] = []
     fixes: list[Fix] = []
     if rehearsal.start_problems:
         problems.append(f"a restart would fail: {'; '.join(rehearsal.start_problems)}")
-        fixes.append(here("failoverd check", f"after you have corrected that on {node}"))
+        fixes.append(
+            here("failoverd check", f"run this after you have corrected the problem on {node}")
+        )
     if rehearsal.start_timeout and host.unit:
         problems.append(
             f"{host.unit} has TimeoutStartSec={rehearsal.start_timeout}: if crash recovery takes"
@@ -124,8 +132,8 @@ def server_start(survey: Survey, node: NodeName) -> Check | None:
     if problems:
         return warns("; ".join(problems), *fixes)
     if not rehearsal.start_tried:
-        return not_known("the trial run of its postmaster gave no result")
-    return passes("a trial start with its current files found no problem")
+        return not_known("a trial start of the postmaster gave no result")
+    return passes("a trial start with the server's current files found no problem")
 
 
 def replication_login(survey: Survey, node: NodeName) -> Check | None:
@@ -150,8 +158,8 @@ def replication_login(survey: Survey, node: NodeName) -> Check | None:
     for trial in failed:
         groups.setdefault((trial.error, _consequence(survey, node, trial)), []).append(trial)
     message = "; ".join(
-        f"it cannot log in to {listed(_peer_name(survey, node, trial) for trial in group)} with its"
-        f" primary_conninfo ({error}): {consequence}"
+        f"this node cannot log in to {listed(_peer_name(survey, node, trial) for trial in group)}"
+        f" with its primary_conninfo ({error}): {consequence}"
         for (error, consequence), group in groups.items()
     )
     fixes = _fixes(survey, node, failed)
@@ -164,10 +172,13 @@ def replication_login(survey: Survey, node: NodeName) -> Check | None:
 
 def _consequence(survey: Survey, node: NodeName, trial: LoginTrial) -> str:
     if trial.purpose is LoginPurpose.RECONNECT:
-        return "it cannot reconnect if its replication connection ends"
+        return "the standby cannot reconnect if its replication connection ends"
     if _can_follow(survey, node, trial.server):
-        return "after a failover, failoverd would switch it to the `replication` role"
-    return "it could not follow that node after a failover"
+        return (
+            "after a failover, failoverd would make the standby log in as the `replication` role"
+            " instead"
+        )
+    return "the standby could not follow that node after a failover"
 
 
 def _can_follow(survey: Survey, node: NodeName, upstream: NodeName | None) -> bool:
@@ -210,7 +221,9 @@ def rejoin_login(survey: Survey, node: NodeName) -> Check | None:
         return trials
     failed = [trial for trial in trials if trial.failed]
     if not failed:
-        return _passed(survey, node, trials, "as the replication role, to stream and to rewind")
+        return _passed(
+            survey, node, trials, "as the replication role, for streaming and for pg_rewind"
+        )
     # If streaming fails, that is reported instead of pg_rewind's login to the same server.
     first: dict[NodeName | None, LoginTrial] = {}
     for trial in failed:
@@ -220,11 +233,11 @@ def rejoin_login(survey: Survey, node: NodeName) -> Check | None:
         key = trial.purpose, trial.user, trial.error
         groups.setdefault(key, []).append(_peer_name(survey, node, trial))
     problems = (
-        f"it cannot use {listed(names)} as {user} for pg_rewind ({error}): a rejoin after a crash"
-        " would need a new base backup"
+        f"this node cannot use {listed(names)} as {user} for pg_rewind ({error}): a rejoin after a"
+        " crash would need a new base backup"
         if purpose is LoginPurpose.REWIND
-        else f"it cannot log in to {listed(names)} as {user} for streaming ({error}): it could not"
-        " rejoin as a standby after a change of roles"
+        else f"this node cannot log in to {listed(names)} as {user} for streaming ({error}): it"
+        " could not rejoin as a standby after a change of roles"
         for (purpose, user, error), names in groups.items()
     )
     return warns("; ".join(problems), *_fixes(survey, node, failed))
@@ -240,7 +253,7 @@ def _trials(survey: Survey, node: NodeName, *purposes: LoginPurpose) -> list[Log
     if isinstance(rehearsal, Check):
         return rehearsal
     if rehearsal.logins is None:
-        return not_known("its host did not finish the trial logins in time")
+        return not_known("the node's host did not finish the trial logins in time")
     return [
         trial
         for trial in rehearsal.logins
@@ -278,10 +291,10 @@ def _passed(survey: Survey, node: NodeName, trials: Sequence[LoginTrial], how: s
     for trial in trials:
         if trial.outcome is LoginOutcome.BUSY:
             return not_known(
-                f"{_peer_name(survey, node, trial)} had no free connection for the trial"
+                f"{_peer_name(survey, node, trial)} had no free connection for the trial login"
             )
     names = sorted({_peer_name(survey, node, trial) for trial in trials})
-    return passes(f"it logged in to {listed(names)} {how}")
+    return passes(f"this node logged in to {listed(names)} {how}")
 
 
 def _fixes(survey: Survey, node: NodeName, failed: Iterable[LoginTrial]) -> Iterator[Fix]:
@@ -307,13 +320,15 @@ def _fix(survey: Survey, node: NodeName, trial: LoginTrial) -> Fix:
         return as_postgres(
             node,
             psql("show primary_conninfo"),
-            "correct its password or certificates; a line in .pgpass must match every node",
+            "correct the password or certificates in primary_conninfo; a line in .pgpass must"
+            " match every node",
         )
     return here(
         f"failoverd grants --replication {shell_word(trial.user)}",
-        f"run its GRANT statements on {primary}, in the database {trial.database}"
+        f"run the GRANT statements that this prints on {primary}, in the database {trial.database}"
         if trial.outcome is LoginOutcome.NO_PRIVILEGE
-        else "shows the role; its password and certificates must match the `replication` section",
+        else "this prints the role's definition; its password and certificates must match the"
+        " `replication` section",
     )
 
 

@@ -22,40 +22,47 @@ class Rehearsal:
 
 
 _STOP = Rehearsal(
-    "The host finds the server's processes, and sudo is asked whether the unit may be stopped.",
+    "failoverd finds the server's processes on the host, and asks sudo whether it may stop the"
+    " systemd unit.",
     ("ssh_login", "sudo", "identity", "own_unit", "other_manager", "epoch_kept"),
 )
 _WRITE_SETTINGS = Rehearsal(
-    "A copy of `postgresql.auto.conf` is rewritten, and the files are parsed as for a reload.",
+    "failoverd rewrites a copy of `postgresql.auto.conf`, and has the configuration files parsed"
+    " as they would be in a reload.",
     ("settings_writable", "allow_alter_system", "configuration", "local_sql", "epoch_kept"),
 )
 _START = Rehearsal(
-    "A postmaster loads the server's configuration, libraries and TLS files, and exits.",
+    "A trial postmaster loads the server's configuration, libraries and TLS files, and exits.",
     ("server_start", "configuration", "sudo", "start_gate"),
 )
 _READ_WAL = Rehearsal(
-    "`pg_waldump` is run to get its version, and the host's `head` is tried on a pipe.",
+    "failoverd runs `pg_waldump` to get its version, and tests that the host's `head` reads a pipe"
+    " correctly.",
     ("server_tools", "host_utilities"),
 )
 _REDIRECT = Rehearsal(
-    "Each redirect target is queried, and the path from it to every candidate is tried.",
+    "failoverd queries each redirect target, such as HAProxy, and tests the route from it to every"
+    " standby that could be promoted.",
     ("redirect", "redirect_to_node", "end_to_end"),
 )
 _DEAD_MAN = Rehearsal(
-    "The switch is armed in normal operation, and logind is asked whether it would end it.",
+    "failoverd arms the dead-man switch in normal operation, and checks that logind would not kill"
+    " it at logout.",
     ("dead_man", "logind"),
 )
 
 REHEARSALS: Mapping[type[effects.Effect], Rehearsal] = {
     effects.Fence: Rehearsal(
-        f"{_STOP.how} Fence agents are asked for the power state.", (*_STOP.checks, "fence_rungs")
+        f"{_STOP.how} It also asks each fence agent for the power state.",
+        (*_STOP.checks, "fence_rungs"),
     ),
     effects.Quarantine: _STOP,
     effects.Retire: _STOP,
     effects.KeepDown: Rehearsal(_STOP.how, (*_STOP.checks, "unit_restart")),
     effects.ReadSettings: _WRITE_SETTINGS,
     effects.Freeze: Rehearsal(
-        f"{_WRITE_SETTINGS.how} `restore_command` is run for a file that no archive has.",
+        f"{_WRITE_SETTINGS.how} It also runs `restore_command` for a file that no archive has, to"
+        " see how the command exits.",
         (*_WRITE_SETTINGS.checks, "restore_command"),
     ),
     effects.Thaw: _WRITE_SETTINGS,
@@ -64,11 +71,13 @@ REHEARSALS: Mapping[type[effects.Effect], Rehearsal] = {
     effects.MeasureLoss: _READ_WAL,
     effects.MeasureDivergence: _READ_WAL,
     effects.Promote: Rehearsal(
-        "A trial election is held, and the privilege to promote is looked up.",
+        "failoverd works out which standby it would promote, and checks its privilege to call"
+        " `pg_promote`.",
         ("failover_possible", "privileges", "equal_settings", "long_readers"),
     ),
     effects.Confirm: Rehearsal(
-        "The monitoring role logs in to every standby, and its synchronous standbys are counted.",
+        "The monitoring role logs in to every standby, and failoverd counts the synchronous"
+        " standbys that each would have as the primary.",
         ("sql", "synchronous"),
     ),
     effects.Redirect: _REDIRECT,
@@ -78,25 +87,30 @@ REHEARSALS: Mapping[type[effects.Effect], Rehearsal] = {
         ("replication_login", "primary_conninfo", "settings_writable", "max_wal_senders"),
     ),
     effects.PreparePrimary: Rehearsal(
-        "The server's owner logs in over the Unix socket, and the free slots are counted.",
+        "The owner of the data directory logs in over the Unix socket, and failoverd counts the"
+        " free replication slots.",
         ("local_sql", "max_wal_senders", "privileges"),
     ),
     effects.Checkpoint: Rehearsal(
-        "The server's owner logs in over the Unix socket, and unarchived WAL is counted.",
+        "The owner of the data directory logs in over the Unix socket, and failoverd counts the"
+        " WAL files that are not archived yet.",
         ("local_sql", "archiver"),
     ),
     effects.Rejoin: Rehearsal(
-        "Each node logs in to the others as the `replication` role, to stream and to rewind.",
+        "Each node logs in to the others as the `replication` role, both for streaming and for"
+        " `pg_rewind`.",
         ("rejoin_login", "rewind", "server_tools", "readable_files", "disk_space", "server_start"),
     ),
     effects.Unguard: Rehearsal(
-        "Files are created and removed in the data directory.", ("settings_writable", "identity")
+        "failoverd creates and removes test files in the data directory.",
+        ("settings_writable", "identity"),
     ),
     effects.Unfence: _START,
     effects.Restart: _START,
     effects.StopAndStart: _START,
     effects.SetGate: Rehearsal(
-        "The gate's state is read, and its directory is tested for write access.",
+        "failoverd reads the state of the start gate, and tests that the gate's directory is"
+        " writable.",
         ("start_gate", "epoch_kept"),
     ),
     effects.ArmDeadMan: _DEAD_MAN,

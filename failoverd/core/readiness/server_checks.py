@@ -23,7 +23,7 @@ from failoverd.text import span, sql_identifier
 MANAGED = "synchronous_standby_names"
 PRIVILEGES: Mapping[str, tuple[int, str, tuple[str, ...]]] = {
     "pg_monitor": (0, "to see replication, settings and sessions", ("pg_monitor",)),
-    "pg_promote": (0, "to promote by SQL",
+    "pg_promote": (0, "to promote a standby with SQL",
                    ("EXECUTE ON FUNCTION pg_catalog.pg_promote(boolean, integer)",)),
     "pg_signal_backend": (0, "to terminate sessions that delay a promotion",
                           ("pg_signal_backend",)),
@@ -67,7 +67,7 @@ def privileges(survey: Survey, node: NodeName, server: ServerReadiness) -> Check
     lacking = "; ".join(f"{name} ({PRIVILEGES[name][1]})" for name in missing)
     granted = " ".join(grant for name in missing for grant in grant_statements(name, server.role))
     primary = survey.primary or "the primary"
-    fix = as_postgres(primary, psql(granted), "in the database named by sql.database")
+    fix = as_postgres(primary, psql(granted), "run this in the database named by sql.database")
     if "pg_monitor" in missing:
         return fails(f"failoverd's role lacks {lacking}", fix)
     return warns(f"failoverd's role lacks {lacking}, so it falls back to SSH, which is slower", fix)
@@ -82,13 +82,14 @@ def rewind(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | N
     if "wal_log_hints" not in values:
         return None
     if values.get("full_page_writes") == "off":
-        return warns("full_page_writes is off: after a failover it would need a new base backup",
+        return warns(
+            "full_page_writes is off: after a failover this node would need a new base backup",
                      alter_system(node, "full_page_writes", "on"))  # fmt: skip
     if "on" in (values["wal_log_hints"], values.get("data_checksums")):
-        return passes("after a failover it could rejoin with pg_rewind")
+        return passes("after a failover this node could rejoin with pg_rewind")
     return warns(
-        "wal_log_hints and data checksums are both off: after a failover it would need a new base"
-        " backup",
+        "wal_log_hints and data checksums are both off: after a failover this node would need a"
+        " new base backup",
         alter_system(node, "wal_log_hints", "on", restart=True),
     )
 
@@ -103,21 +104,22 @@ def max_wal_senders(survey: Survey, node: NodeName, server: ServerReadiness) -> 
     enough = others + SPARE_SENDERS
     if senders < others:
         return fails(
-            f"max_wal_senders is {senders}: as the primary it could not serve {others} standbys",
+            f"max_wal_senders is {senders}: as the primary this node could not serve {others}"
+            " standbys",
             alter_system(node, "max_wal_senders", str(enough), restart=True),
         )
     if senders < enough:
         return warns(
-            f"max_wal_senders is {senders}: too few would be left for a base backup",
+            f"max_wal_senders is {senders}: too few WAL senders would be left for a base backup",
             alter_system(node, "max_wal_senders", str(enough), restart=True),
         )
     if slots < others:
         return warns(
-            f"max_replication_slots is {slots}: as the primary it could not keep the WAL that"
-            f" {others} standbys need",
+            f"max_replication_slots is {slots}: as the primary this node could not keep the WAL"
+            f" that {others} standbys need",
             alter_system(node, "max_replication_slots", str(enough), restart=True),
         )
-    return passes(f"{senders} WAL senders are enough")
+    return passes(f"max_wal_senders is {senders}, which is enough")
 
 
 def hot_standby(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
@@ -125,9 +127,11 @@ def hot_standby(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
     if "hot_standby" not in server.settings:
         return None
     if server.settings["hot_standby"] == "on":
-        return passes("as a standby it accepts queries")
+        return passes("as a standby this node accepts queries")
     fix = alter_system(node, "hot_standby", "on", restart=True)
-    return warns("hot_standby is off: as a standby it refuses queries and is never promoted", fix)
+    return warns(
+        "hot_standby is off: as a standby this node refuses queries and is never promoted", fix
+    )
 
 
 def durability(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
@@ -156,12 +160,12 @@ def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> 
     exit_status = None if host is None else host.restore_command_ends
     if exit_status is not None and exit_status > LAST_HARMLESS_STATUS:
         return fails(
-            f"its restore_command cannot run (exit status {exit_status}): the standby would shut"
-            " down as soon as it loses its primary",
+            f"this node's restore_command cannot run (exit status {exit_status}): the standby"
+            " would shut down as soon as it loses its primary",
             as_postgres(
                 node,
                 psql("alter system reset restore_command", RELOAD),
-                "or make it exit with status 1 if the file is not in the archive",
+                "or make restore_command exit with status 1 if the file is not in the archive",
             ),
         )
     for name, other in sorted(survey.policy.nodes.items()):
@@ -169,10 +173,11 @@ def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> 
             continue
         if _names_host(server.restore_command, other.host):
             return warns(
-                f"its restore_command fetches from {name}: if that host is lost, so is the archive",
+                f"this node's restore_command fetches from {name}: if that host is lost, so is the"
+                " archive",
                 here(f"keep the archive on another host, and change restore_command of {node}"),
             )
-    return passes("its restore_command does not mention the host of another node")
+    return passes("this node's restore_command does not mention the host of another node")
 
 
 def _names_host(command: str, host: str) -> bool:
@@ -199,14 +204,14 @@ def archiver(survey: Survey, node: NodeName, server: ServerReadiness) -> Check |
     if server.archiving_fails:
         return warns(
             f"{server.archiving_fails} could not be archived: WAL is accumulating, and {waiting}"
-            " files would be missing from the archive if its host were lost",
+            " files would be missing from the archive if this node's host were lost",
             fix,
         )
     if waiting > MANY_FILES:
         return warns(
             f"{waiting} WAL files are waiting to be archived, which delays a switchover", fix
         )
-    return passes("its WAL is archived")
+    return passes("this node's WAL is archived")
 
 
 def long_readers(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
@@ -215,7 +220,7 @@ def long_readers(survey: Survey, node: NodeName, server: ServerReadiness) -> Che
         return None
     reader = server.reader
     if reader is None or reader.seconds < LONG_READER_S:
-        return passes("it has no long-running queries")
+        return passes("this standby has no long-running queries")
     session = f"session {reader.pid} of {reader.user} ({reader.application or 'unnamed'})"
     outcome = "and only a superuser can terminate it" if reader.superuser else "then terminate it"
     return warns(
@@ -231,20 +236,20 @@ LONG_READER_S = 300.0
 def other_failoverd(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """No independent failoverd daemon monitors the same servers and could act on them."""
     if not server.other_daemons:
-        return passes("no other failoverd monitors it")
+        return passes("no other failoverd monitors this node")
     where = " and ".join(server.other_daemons)
     if survey.shared is not None and len(server.other_daemons) <= len(survey.shared.others):
-        return passes(f"failoverd also monitors it from {where}, and only the leader acts")
+        return passes(f"failoverd also monitors this node from {where}, and only the leader acts")
     if not survey.found.own.in_daemon:
         return warns(
-            f"failoverd monitors it from {where}", here("failoverd status", "on that host")
+            f"failoverd monitors this node from {where}", here("failoverd status", "on that host")
         )
     if survey.policy.mode == "observe":
-        return passes(f"another failoverd monitors it from {where}")
+        return passes(f"another failoverd monitors this node from {where}")
     return fails(
-        f"another failoverd monitors it from {where}: each would stop the primary that the other"
-        " one promoted",
-        here("stop one of them, or set its failover.mode to observe"),
+        f"another failoverd monitors this node from {where}: each daemon would stop the primary"
+        " that the other one promoted",
+        here("stop one of the two daemons, or set its failover.mode to observe"),
     )
 
 
@@ -292,7 +297,11 @@ def settings(survey: Survey, node: NodeName, server: ServerReadiness) -> Check |
     if unlike is not None:
         sentence = "; ".join([unlike.sentence, *problems])
         return replace(unlike, sentence=sentence, fixes=(*unlike.fixes, *fixes))
-    return warns("; ".join(problems), *fixes) if problems else passes("no setting harms a failover")
+    return (
+        warns("; ".join(problems), *fixes)
+        if problems
+        else passes("no PostgreSQL setting is known to interfere with a failover")
+    )
 
 
 ROWS: tuple[Row, ...] = (

@@ -38,12 +38,13 @@ def streaming(survey: Survey, node: NodeName) -> Check | None:
         return not_known("the primary is not responding")
     if not server.in_recovery:
         fence_it = here(f"failoverd fence {node}", f"then failoverd rejoin {node}")
-        return fails("it accepts writes, but should be a standby", fence_it)
+        return fails("this node accepts writes, but should be a standby", fence_it)
     if not server.receiver_readable:
         return not_known("failoverd's role lacks pg_monitor")
     if server.primary_slot_name.startswith(FROZEN_SLOT):
         return fails(
-            "it is not replicating, because an earlier failover left it detached from the primary",
+            "this standby is not replicating, because an earlier failover left it detached from"
+            " the primary",
             as_postgres(
                 node,
                 psql("alter system reset primary_slot_name", RELOAD),
@@ -54,17 +55,20 @@ def streaming(survey: Survey, node: NodeName) -> Check | None:
         status = "" if server.receiver is None else f" ({server.receiver.status})"
         upstream = server.upstream_host or "no host"
         return fails(
-            f"it is not receiving WAL{status}; its primary_conninfo points at {upstream}; check"
-            " its log for the cause",
-            here(f"failoverd rejoin {node}", "if its log shows that the timelines differ"),
+            f"this standby is not receiving WAL{status}; its primary_conninfo points at"
+            f" {upstream}; check its log for the cause",
+            here(
+                f"failoverd rejoin {node}",
+                "run this if the standby's log shows that the timelines differ",
+            ),
         )
     if server.timeline and survey.memory.timeline and server.timeline != survey.memory.timeline:
         message = (
-            f"it follows timeline {server.timeline}, but the primary is on timeline"
+            f"this standby follows timeline {server.timeline}, but the primary is on timeline"
             f" {survey.memory.timeline}"
         )
         return fails(message, here(f"failoverd rejoin {node}"))
-    return passes(f"it streams from {server.receiver.sender_host}")
+    return passes(f"this standby streams from {server.receiver.sender_host}")
 
 
 def history(survey: Survey, node: NodeName) -> Check | None:
@@ -76,9 +80,11 @@ def history(survey: Survey, node: NodeName) -> Check | None:
         return None
     for standby, why in sorted(survey.memory.forked.items()):
         if standby in survey.policy.nodes:
-            discards = f"discards the commits that only {standby} has; see docs/data-loss.md first"
+            discards = (
+                f"this discards the commits that only {standby} has; see docs/data-loss.md first"
+            )
             return fails(f"{standby} {why}", here(f"failoverd rejoin {standby}", discards))
-    return passes("no standby is ahead of it")
+    return passes("no standby has WAL that the primary lacks")
 
 
 def synchronous_identity(survey: Survey, node: NodeName) -> Check | None:
@@ -107,22 +113,27 @@ def lag(survey: Survey, node: NodeName) -> Check | None:
     if survey.view.server(survey.primary) is None:
         return not_known("the primary is not responding")
     if server.received_lsn is None or survey.memory.primary_lsn is None:
-        return not_known("its lag is unknown")
+        return not_known("this standby's lag is unknown")
     lost = wal_loss(server.received_lsn, survey.memory, None).lost_bytes
     limit = survey.policy.max_data_loss_bytes
     if lost <= limit:
-        return passes(f"at the last probe it lacked {size(lost) if lost else 'none'} of the WAL")
-    message = f"it lags by {size(lost)} of WAL, more than failover.max_data_loss"
+        return passes(
+            f"at the last probe this standby lacked {size(lost) if lost else 'none'} of the"
+            " primary's WAL"
+        )
+    message = f"this standby lags by {size(lost)} of WAL, more than failover.max_data_loss"
     fix = as_postgres(
         survey.primary,
         psql("select application_name, write_lag, flush_lag, replay_lag from pg_stat_replication"),
-        f"write_lag points to the network and flush_lag to the disk of {node}; fix that, or raise"
-        " failover.max_data_loss",
+        f"a high write_lag points to the network, and a high flush_lag to the disk of {node}; fix"
+        " that, or raise failover.max_data_loss",
     )
     if survey.policy.salvage and survey.policy.disk_first:
-        condition = "it can be promoted only if that WAL can be read from the primary's disk"
+        condition = (
+            "this standby can be promoted only if that WAL can be read from the primary's disk"
+        )
         return warns(f"{message}: {condition}", fix)
-    return fails(f"{message}, so it would not be promoted", fix)
+    return fails(f"{message}, so this standby would not be promoted", fix)
 
 
 def slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
@@ -145,23 +156,24 @@ def slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | No
     slot = next((slot for slot in primary_facts.slots if slot.name == name), None)
     create = as_postgres(primary, psql(_create_slot(name)))
     if slot is None:
-        return fails(f"its replication slot {name} is missing on {primary}", create)
+        return fails(f"this standby's replication slot {name} is missing on {primary}", create)
     if slot.wal_status == "lost":
         return fails(
-            f"{primary} has removed WAL that it still needs (slot {name}): it cannot catch up",
+            f"{primary} has removed WAL that this standby still needs (slot {name}): it cannot"
+            " catch up",
             here(f"failoverd rejoin {node}"),
         )
     if slot.wal_status == "unreserved":
         return warns(
-            f"{primary} is about to remove WAL that it still needs (slot {name})",
+            f"{primary} is about to remove WAL that this standby still needs (slot {name})",
             alter_system(
                 primary,
                 "max_slot_wal_keep_size",
                 f"'{max(1024, (slot.retained_bytes or 0) >> 19)}MB'",
-                "if its WAL disk has that much room",
+                "if the primary's WAL disk has that much room",
             ),
         )
-    return passes(f"{primary} retains the WAL that it needs (slot {name})")
+    return passes(f"{primary} retains the WAL that this standby needs (slot {name})")
 
 
 def _without_slot(
@@ -173,10 +185,13 @@ def _without_slot(
         "0MB",
     )
     if keeps or server.restore_command:
-        return passes("it has no replication slot, but relies on wal_keep_size or an archive")
+        return passes(
+            "this standby has no replication slot, but relies on wal_keep_size or an archive"
+        )
     slot = slot_name(node)
     return warns(
-        "it has no replication slot and wal_keep_size is 0: after a disconnect it may not catch up",
+        "this standby has no replication slot and wal_keep_size is 0: after a disconnect it may"
+        " not catch up",
         as_postgres(primary, psql(_create_slot(slot))),
         alter_system(node, "primary_slot_name", sql_literal(slot)),
     )
@@ -206,15 +221,15 @@ def _unused_slots(survey: Survey, node: NodeName) -> Check | None:
         if not slot.active and ((slot.retained_bytes or 0) > limit_bytes or slot.name in replaced)
     ]
     if not unused:
-        return passes("no unused replication slot is filling its disk")
+        return passes("no unused replication slot is filling this node's disk")
     slot = unused[0]
     return warns(
-        f"its replication slot {slot.name} is unused and retains"
+        f"this node's replication slot {slot.name} is unused and retains"
         f" {size(slot.retained_bytes or 0)} of WAL",
         as_postgres(
             node,
             psql(f"select pg_drop_replication_slot({sql_literal(slot.name)})"),
-            "if it is no longer needed",
+            "if the slot is no longer needed",
         ),
     )
 
@@ -252,7 +267,7 @@ def primary_conninfo(survey: Survey, node: NodeName, server: ServerReadiness) ->
         return _as_standby(survey, node)
     if not facts.upstream_host:
         return fails(
-            "its primary_conninfo names no host",
+            "this standby's primary_conninfo names no host",
             alter_system(node, "primary_conninfo", "'host=PRIMARY user=REPLICATOR ...'"),
         )
     elsewhere = _replicates_elsewhere(survey, node, server, facts.upstream_host)
@@ -260,20 +275,24 @@ def primary_conninfo(survey: Survey, node: NodeName, server: ServerReadiness) ->
         return elsewhere
     if not server.own_name:
         return warns(
-            "its primary_conninfo has no application_name: the primary can identify it only by"
-            " its address",
+            "this standby's primary_conninfo has no application_name: the primary can identify it"
+            " only by its address",
             _name_in_conninfo(node),
         )
     if server.own_name != node:
         return warns(
-            f"its application_name is {server.own_name}, not {node}", _name_in_conninfo(node)
+            f"this standby's application_name is {server.own_name}, not {node}",
+            _name_in_conninfo(node),
         )
     if server.settings.get("recovery_target_timeline", "latest") != "latest":
         return fails(
-            "its recovery_target_timeline is not latest: it would not follow another primary",
+            "this standby's recovery_target_timeline is not latest: it would not follow another"
+            " primary",
             alter_system(node, "recovery_target_timeline", "'latest'", restart=True),
         )
-    return passes(f"it is configured to follow {facts.upstream_host} as {server.own_name}")
+    return passes(
+        f"this standby is configured to follow {facts.upstream_host} as {server.own_name}"
+    )
 
 
 def _replicates_elsewhere(
@@ -317,14 +336,14 @@ def _as_standby(survey: Survey, node: NodeName) -> Check | None:
     if node != survey.primary:
         return None
     if survey.policy.can_rejoin:
-        return passes("after a failover it rejoins with the credentials in `replication`")
+        return passes("after a failover this node rejoins with the credentials in `replication`")
     return warns(
-        "after a failover it could not rejoin as a standby: failoverd has no replication"
+        "after a failover this node could not rejoin as a standby: failoverd has no replication"
         " credentials",
         here(
             "replication: {user: replicator, password_file: /etc/failoverd/replication}",
-            "in this cluster; failoverd grants --replication replicator prints SQL for the role"
-            " (docs/switchover.md)",
+            "add this to the cluster's section; failoverd grants --replication replicator prints"
+            " SQL for the role (docs/switchover.md)",
         ),
     )
 
@@ -342,15 +361,15 @@ def synchronous(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
     others = [name for name in survey.policy.nodes if name not in (node, survey.primary)]
     matching = [name for name in others if required.covers(name)]
     if len(matching) >= required.count:
-        return passes(f"as the primary it would wait for {' or '.join(sorted(matching))}")
+        return passes(f"as the primary this node would wait for {' or '.join(sorted(matching))}")
     return warns(
-        f"as the primary its commits would hang: synchronous_standby_names is {setting!r}, and too"
-        " few of its standbys would match",
+        "if this node became the primary, its commits would hang: synchronous_standby_names is"
+        f" {setting!r}, and too few of its standbys would match",
         alter_system(
             node,
             "synchronous_standby_names",
             "''",
-            "or synchronous: managed in failoverd's configuration",
+            "or set synchronous: managed in failoverd's configuration",
         ),
     )
 
@@ -366,17 +385,18 @@ def _check_primary_setting(survey: Survey, node: NodeName, setting: str) -> Chec
     ]
     if len(matching) < required.count:
         return warns(
-            f"commits hang: they wait for {required.count} of the standbys in {setting!r}, but the"
-            f" number of those that are streaming is {len(matching)}",
+            f"commits hang: they wait for {required.count} of the standbys in {setting!r}, and too"
+            f" few of those are streaming ({len(matching)})",
             alter_system(
                 node,
                 "synchronous_standby_names",
                 "''",
-                "or start those standbys; without them a failover may lose commits",
+                "or start those standbys; without synchronous standbys, a failover may lose"
+                " commits",
             ),
         )
     if len(matching) == required.count:
-        return passes(f"commits wait for {setting!r}, and hang if one of those stops")
+        return passes(f"commits wait for {setting!r}, and hang if one of those standbys stops")
     return passes(f"commits wait for {setting!r}")
 
 

@@ -18,9 +18,11 @@ def unreplicated_data(survey: Survey, node: NodeName) -> Check | None:
         return None
     host = survey.found.hosts.get(node)
     if host is None:
-        return not_known("its host did not respond over SSH")
+        return not_known("the node's host did not respond over SSH")
     if host.inventory is None:
-        return not_known("failoverd's program on its host did not inspect its databases")
+        return not_known(
+            "failoverd's helper program on the node's host did not inspect the databases"
+        )
     if not host.inventory.objects:
         return passes("no unlogged table, logical slot or subscription is affected by a failover")
     return warns("; ".join(effects_of(host.inventory)), *_fixes(node, host.inventory))
@@ -29,7 +31,11 @@ def unreplicated_data(survey: Survey, node: NodeName) -> Check | None:
 def _fixes(node: NodeName, inventory: Inventory) -> Iterator[Fix]:
     for table in inventory.of_kind(UnreplicatedKind.UNLOGGED_TABLE)[:MOST_NAMED]:
         command = psql_in(table.database, f"alter table {table.name} set logged")
-        yield as_postgres(node, command, "if its rows matter; this locks and rewrites the table")
+        yield as_postgres(
+            node,
+            command,
+            "if the table's rows must survive a failover; this locks and rewrites the table",
+        )
     if inventory.of_kind(UnreplicatedKind.LOGICAL_SLOT):
         query = "select slot_name, active_pid from pg_replication_slots where slot_type = 'logical'"
         note = "then have each consumer use a failover slot (PostgreSQL 17), see docs/data-loss.md"
@@ -40,7 +46,11 @@ def _fixes(node: NodeName, inventory: Inventory) -> Iterator[Fix]:
         note = "and use a synchronous standby"
         yield as_postgres(node, psql_in(subscription.database, change), note)
     for database in inventory.of_kind(UnreplicatedKind.UNINSPECTED_DATABASE)[:MOST_NAMED]:
-        yield as_postgres(node, psql_in(database.name, LIST_UNLOGGED), "to inspect it yourself")
+        yield as_postgres(
+            node,
+            psql_in(database.name, LIST_UNLOGGED),
+            "to list this database's unlogged tables yourself",
+        )
 
 
 ROWS: tuple[Row, ...] = (OfNode(unreplicated_data),)

@@ -199,11 +199,12 @@ def _why_loss_too_large(machine: Machine, policy: Policy, election: Election) ->
             return ""
         quiet_s = RATE_HALVES_S * math.log2(lost / limit) if limit else 0.0
         later = (
-            f"; the switch is armed again after {math.ceil(quiet_s / 60)} min of low write activity"
+            f"; the dead-man switch is armed again after {math.ceil(quiet_s / 60)} min of low write"
+            " activity"
         )
         return (
-            f"at the recent peak WAL rate of {machine.memory.primary}, up to {size(lost)} could be"
-            " lost before an isolated primary stops itself, and max_data_loss is"
+            f"at the recent peak WAL rate of {machine.memory.primary}, up to {size(lost)} of WAL"
+            " could be lost before an isolated primary stops itself, and max_data_loss is"
             f" {size(limit)}{later if limit else ''}"
         )
     if election.loss is not None and election.loss.proven:
@@ -251,7 +252,7 @@ def why_not_armed(machine: Machine, now: Now, policy: Policy) -> str:
     if reason or policy.dead_man is None:
         return reason
     if not isinstance(machine.state, Watching) or machine.diagnosis not in FINE:
-        return "it is armed only while the primary is healthy"
+        return "the switch is armed only while the primary is healthy"
     wanted = wanted_standbys(machine, policy.dead_man, now, policy)
     return wanted if isinstance(wanted, str) else _ABOUT_TO_ARM
 
@@ -272,10 +273,10 @@ def why_not_to_count_on(machine: Machine, now: Now, policy: Policy) -> str:
     return "" if why == _ABOUT_TO_ARM else why
 
 
-_ABOUT_TO_ARM = "it is about to be armed"
+_ABOUT_TO_ARM = "the switch is about to be armed"
 _PHASES = {
-    Phase.ASKED: "it is being armed ({why})",
-    Phase.LOST: "it stopped working and will be armed again: {why}",
+    Phase.ASKED: "the switch is being armed ({why})",
+    Phase.LOST: "the switch stopped working and will be armed again: {why}",
     Phase.DISARMING: "{why}",
 }
 
@@ -283,7 +284,7 @@ _PHASES = {
 def _why_disarm(machine: Machine, policy: Policy) -> str:
     primary = machine.memory.primary
     if policy.dead_man is None:
-        return "fencing.ladder has no dead_man"
+        return "fencing.ladder has no dead_man method"
     if mode_of(machine, policy) is not Mode.AUTOMATIC:
         return machine.other_managers_text or f"failover.mode is {policy.mode}"
     if machine.dead_man is not None and machine.dead_man.node != primary:

@@ -142,17 +142,17 @@ def _why_restart(machine: Machine, node: NodeName, now: Now, policy: Policy) -> 
     if cause is None or why_not_restart(machine, node, policy):
         return ""
     if node != machine.memory.primary:
-        return cause
+        return cause.text
     if machine.diagnosis not in {*SEEN_DEAD, Diagnosis.UNCLEAR}:
         return ""
     restart = machine.restarts.get(node)
     if cause is not DownCause.CRASHED or (restart and restart.phase is RestartPhase.FAILED):
-        return cause
+        return cause.text
     if policy.on_crash is OnCrash.RESTART:
-        return f"{cause} and failover.on_crash is restart"
+        return f"{cause.text} and failover.on_crash is restart"
     # Right after a crash, the diagnosis is unclear until the standbys have noticed it too.
     obstacle = why_restart_instead(machine, now, policy) if machine.diagnosis in SEEN_DEAD else ""
-    return f"{cause} and {obstacle}" if obstacle else ""
+    return f"{cause.text} and {obstacle}" if obstacle else ""
 
 
 def _request_restart(
@@ -245,7 +245,7 @@ def _track_start(
     if facts is not None and down_cause(machine, node, facts) is not None:
         logged = f": {restart.last_error}" if restart.last_error else ""
         return _after_failed_start(
-            restart, node, f"it stopped again right after starting{logged}", now
+            restart, node, f"the server stopped again right after starting{logged}", now
         )
     is_stable = report.server is not None and report.began_at - restart.since >= STABLE_AFTER_S
     if is_stable or facts is not None:  # It is up, or was stopped deliberately.

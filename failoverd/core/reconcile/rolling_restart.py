@@ -52,7 +52,7 @@ from failoverd.core.state.rolling_restart import (
 from failoverd.core.state.states import Blocked, Paused, Starting, Watching
 from failoverd.text import listed, size, span
 
-MAINTENANCE_REASON = "failoverd restart is working on it"
+MAINTENANCE_REASON = "failoverd restart is restarting this node"
 RETRY_S = 1.0
 
 RESUMABLE_S = 86400.0
@@ -272,7 +272,7 @@ def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
         case RollingStep.CHECKPOINT:
             return f"{node} is running a checkpoint"
         case RollingStep.PAUSING if plan.pausing:
-            return f"the clients of {listed(sorted(plan.pausing))} are being paused"
+            return f"client connections through {listed(sorted(plan.pausing))} are being paused"
         case RollingStep.RESTARTING:
             return f"{node} is being stopped and started"
         case RollingStep.SWITCHING if machine.memory.primary == node or machine.incident:
@@ -282,7 +282,7 @@ def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     primary = machine.memory.primary
     is_fine = isinstance(machine.state, Watching) and machine.diagnosis in FINE
     if primary is None or not is_fine or not _is_probed(machine, plan, primary):
-        return "the primary is being checked"
+        return "failoverd is checking that the primary is healthy"
     if plan.step is RollingStep.WAITING:
         return _why_node_cannot_stop(machine, plan, policy)
     if plan.step is RollingStep.VERIFYING:

@@ -141,12 +141,12 @@ def command_to_unblock(machine: Machine, policy: Policy) -> str:
 
 _COMMAND_EFFECTS: Mapping[type, str] = {
     events.OperatorAcknowledges: "lets a standby take over",
-    events.OperatorVouches: "lets the failover continue without that node",
+    events.OperatorVouches: "lets the failover continue without the old primary",
     events.OperatorFailover: "lets a standby take over",
     events.OperatorMaintains: "lets that standby take over",
-    events.OperatorUnfences: "restarts it as the primary",
-    events.OperatorFences: "stops it and keeps it stopped",
-    events.OperatorAdopts: "accepts it as the primary",
+    events.OperatorUnfences: "restarts that node as the primary",
+    events.OperatorFences: "stops that node and keeps it stopped",
+    events.OperatorAdopts: "accepts that node as the primary",
 }
 
 
@@ -193,7 +193,7 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
     if loses_data and state.returns_to is None and machine.memory.primary:
         old = events.OperatorUnfences("", machine.memory.primary)
         if machine.primary_report.host.look.ok and command_refusal(machine, old, policy) is None:
-            return f"{as_command(old)}, which loses nothing; or: {command}"
+            return f"{as_command(old)}, which loses no data; or: {command}"
     untouched = state.returns_to is None and not machine.frozen_elsewhere
     if untouched and isinstance(event, events.OperatorVouches):
         return f"make sure that {event.node} is off and stays off, then: {command}"
@@ -203,7 +203,7 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
     comes_first = confirms and not _OPERATOR_COMMAND.search(state.advice)
     if machine.frozen_elsewhere or (comes_first and state.reason is BlockReason.NO_FENCE_PROOF):
         return f"{state.advice}, then: {command}"
-    alternative = "or make sure that it is off and stays off, then" if confirms else "or"
+    alternative = "or make sure that the node is off and stays off, then" if confirms else "or"
     return f"{state.advice}; {alternative}: {command}"
 
 

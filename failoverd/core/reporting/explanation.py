@@ -51,8 +51,8 @@ RULES: Mapping[StateName, str] = {
         " compared."
     ),
     StateName.SALVAGING: (
-        "The candidate's missing WAL is copied from the old primary's disk. If that fails, the loss"
-        " must be within `max_data_loss`."
+        "The WAL that the chosen standby lacks is copied from the old primary's disk. If that"
+        " fails, the loss must be within `max_data_loss`."
     ),
     StateName.PROMOTING: (
         "A promotion cannot be undone, so no other standby is promoted until the chosen one is"
@@ -145,7 +145,10 @@ def _why_triggered(machine: Machine, now: Now, policy: Policy) -> str:
         state.diagnosis, machine.memory, policy, state.since, now.monotonic
     ):
         apart = machine.primary_report.began_at - state.looked_at
-        return f"Two probes confirmed it, {apart:.2f} s apart (minimum {TWO_LOOKS_APART_S:g} s)"
+        return (
+            f"Two probes confirmed the failure, {apart:.2f} s apart (minimum {TWO_LOOKS_APART_S:g}"
+            " s)"
+        )
     diagnosis = state.diagnosis if isinstance(state, (Suspect, Blocked)) else None
     return (
         _state_rule(machine)
@@ -163,14 +166,14 @@ def _threshold_text(machine: Machine, now: Now, policy: Policy) -> str:
     reached = past_threshold(machine.memory, policy, now.monotonic)
     polls = f"{machine.memory.failed_rounds} polls in a row failed (threshold {policy.failures})"
     if stopped_long_enough_at(machine.memory, policy) is not None:
-        polls = "two probes found all of its processes suspended by a signal"
+        polls = "two probes found all of the primary's processes suspended by a signal"
     return f"Threshold {'reached' if reached else 'not reached yet'}: {polls}, and {silent}"
 
 
 def _measurements_text(diagnosis: Diagnosis, machine: Machine, now: Now, policy: Policy) -> str:
     """Describe the measurements and limits that decide whether a diagnosis leads to a failover."""
     since = machine.state.since if isinstance(machine.state, (Suspect, Blocked)) else now.monotonic
-    lasted = f"It has lasted {span(now.monotonic - since)}"
+    lasted = f"The condition has lasted {span(now.monotonic - since)}"
     limit = f"may last {span(policy.recovery_limit_s)} (detection.recovery_limit)"
     match ROW_OF[diagnosis].fails_over:
         case FailsOver.NEVER:

@@ -114,8 +114,11 @@ def _why_standby_fails(
     wants_sync = check.kind in (CheckKind.SYNC, CheckKind.READ_ONLY_SYNC)
     failures = (
         (check.kind is CheckKind.PRIMARY, "this node is a standby"),
-        (node == machine.memory.primary, "this primary has started as a standby"),
-        (job is not None and job.job is Job.DIVERGED, "this standby has diverged"),
+        (node == machine.memory.primary, "the expected primary is running as a standby"),
+        (
+            job is not None and job.job is Job.DIVERGED,
+            "this standby has diverged from the primary's timeline",
+        ),
         (node in machine.memory.forked, "this standby's WAL history differs from the primary's"),
         (server.position_unknown, "this standby has not streamed since it started"),
         (node in machine.memory.maintenance, "this standby is in maintenance"),
@@ -154,16 +157,20 @@ def _why_lag_fails(
         return ""
     earlier, replayed = _positions_for_lag(machine, server, positions), server.replayed_lsn
     if not earlier or replayed is None:
-        return "the lag is unknown"
+        return "the standby's replication lag is unknown"
     lag_bytes = max(earlier[-1][1], server.received_lsn or replayed) - replayed
     if check.max_lag_bytes is not None and lag_bytes > check.max_lag_bytes:
-        return f"the lag is {lag_bytes} bytes"
+        return f"the standby's replication lag is {lag_bytes} bytes, above the requested limit"
     if check.max_lag_ms is None:
         return ""
     lag_s = _lag_s(server, replayed, earlier)
     if lag_s is None:
-        return "the lag is unknown"
-    return f"the lag is {lag_s * 1000:.0f} ms" if lag_s * 1000 > check.max_lag_ms else ""
+        return "the standby's replication lag is unknown"
+    return (
+        f"the standby's replication lag is {lag_s * 1000:.0f} ms, above the requested limit"
+        if lag_s * 1000 > check.max_lag_ms
+        else ""
+    )
 
 
 def standby_lag_s(machine: Machine, node: NodeName, positions: Positions) -> float | None:

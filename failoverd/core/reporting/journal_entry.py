@@ -355,7 +355,7 @@ def integrity_text(before: Machine, after: Machine) -> str:
     if not sentences and (lost_bytes := rewound_bytes(before.memory, after.memory)):
         sentences.append(
             f"The WAL position of {after.memory.primary} went back by {size(lost_bytes)}: it was"
-            " restored to an earlier state, and the commits since then are lost."
+            " restored to an earlier state, and the commits made after that state are lost."
         )
     old, new = before.memory.promise, after.memory.promise
     if new is not None and new.impostor is not None and (old is None or old.impostor is None):

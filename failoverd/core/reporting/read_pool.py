@@ -126,7 +126,8 @@ def next_pool(
                 unfit_at[node] = now
         elif node in unfit_at and now - unfit_at[node] < REENTRY_S:
             excluded[node] = (
-                f"this standby gets reads again once it has been healthy for {REENTRY_S:g} s"
+                "this standby will get read queries again once it has been healthy for"
+                f" {REENTRY_S:g} s"
             )
         else:
             standbys[node] = Member(now, now)
@@ -150,7 +151,7 @@ def _why_barred(machine: Machine, node: NodeName) -> str:
     if server is None:
         return ""
     if server.apply_delay_ms:
-        return "this standby is delayed"
+        return "this is a delayed standby (recovery_min_apply_delay)"
     return why_check_fails(HealthCheck(CheckKind.REPLICA), machine, node, ())
 
 
@@ -158,8 +159,15 @@ def _why_lag_is_unfit(machine: Machine, node: NodeName, lag_s: float | None, lim
     if machine.view.server(node) is None:
         return "PostgreSQL does not answer"
     if lag_s is None:
-        return "the lag is unknown: this standby is not streaming, or the primary does not answer"
-    return "" if lag_s <= limit_s else f"the lag is {lag_s:.1f} s, above {limit_s:g} s"
+        return (
+            "the standby's replication lag is unknown: this standby is not streaming, or the"
+            " primary does not answer"
+        )
+    return (
+        ""
+        if lag_s <= limit_s
+        else f"the standby's replication lag is {lag_s:.1f} s, above the limit of {limit_s:g} s"
+    )
 
 
 def _primary_answers(machine: Machine) -> bool:

@@ -97,13 +97,13 @@ def hold_text(node: str, hold: Hold, *, past: bool = False) -> str:
             )
         case Hold.START_GATE:
             return (
-                f"failoverd {stopped} {node} itself, but its start gate was last seen closed,"
-                " which keeps its service from starting it as a primary. A bare `pg_ctl start`"
-                " bypasses the gate."
+                f"failoverd {stopped} {node} itself. When last checked, the start gate on that host"
+                " was closed, which keeps the PostgreSQL service from starting as a primary."
+                " Running `pg_ctl start` directly bypasses the gate."
             )
         case Hold.NOTHING:
             return (
-                f"failoverd {stopped} {node} itself, and nothing is known to block its start, so"
-                " it can start as a second primary when its host boots. Keep PostgreSQL from"
-                " starting there."
+                f"failoverd {stopped} {node} itself, and knows of nothing that would keep it from"
+                " starting, so it can start as a second primary when its host boots. Keep"
+                " PostgreSQL from starting there."
             )

@@ -22,7 +22,7 @@ from failoverd.text import as_sentence, listed, shell_word
 _STEP_TEXTS = {
     RollingStep.WAITING: "Next is {node}",
     RollingStep.DRAINING: "Preparing to stop {node}",
-    RollingStep.PROGRAM: "Running the program on {node}",
+    RollingStep.PROGRAM: "Running the --run command on {node}",
     RollingStep.CHECKPOINT: "Running a checkpoint on {node}",
     RollingStep.PAUSING: "Pausing the clients of {node}",
     RollingStep.RESTARTING: "Restarting {node}",
@@ -70,7 +70,7 @@ def resume_command(request: RestartRequest) -> str:
 
 def plan_lines(plan: RollingRestart, starts: Mapping[NodeName, NextStart]) -> Iterator[str]:
     """Yield a sentence for each node that the rolling restart will restart, in order."""
-    program = "run the program on {node} and " if plan.request.program_digest else ""
+    program = "run the --run command on {node} and " if plan.request.program_digest else ""
     successor = " or ".join(plan.successors)
     texts = {
         RestartMethod.STANDBY: f"{program}restart the standby {{node}}",
@@ -102,4 +102,4 @@ def restart_command_text(command: events.RestartCommand) -> str:
             return f"{by} cancelled the rolling restart."
         case events.OperatorReportsProgram(by=by, node=node, outcome=outcome):
             verb = "is still running" if outcome is ProgramOutcome.RUNNING else outcome
-            return f"The program that {by} started on {node} {verb}."
+            return f"The --run command that {by} started on {node} {verb}."

@@ -184,7 +184,7 @@ class NodeJob:
 
 def start_by_hand_advice(primary: NodeName) -> str:
     """Return the advice for an old primary that was stopped and failed to restart."""
-    return f"check its server log for the cause, then: failoverd unfence {primary}"
+    return f"check the primary's server log for the cause, then: failoverd unfence {primary}"
 
 
 def job_after_proof(proof: FenceProof | None) -> Job:

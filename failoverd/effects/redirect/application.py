@@ -88,7 +88,7 @@ async def verify_application(
                 return arrived
             if not result.ok:
                 return Verification(Reach.FAILED, f"the application's query fails: {result.error}")
-            return replace(arrived, detail=f"{arrived.detail}, and its query works")
+            return replace(arrived, detail=f"{arrived.detail}, and the application's query works")
     return Verification(Reach.FAILED, "; ".join(errors))
 
 

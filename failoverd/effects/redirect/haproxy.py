@@ -110,7 +110,11 @@ class Haproxy(RedirectTarget):
         where = f"{self._path(server.name)} at {server.address[0]}:{server.address[1]}"
         if _accepts_connections(server):
             return frozenset(at), f"{where} accepts connections"
-        why = "HAProxy's own check reports it down" if server.admitted else "it is in maintenance"
+        why = (
+            "HAProxy's own check reports it down"
+            if server.admitted
+            else "it is in maintenance mode in HAProxy"
+        )
         return frozenset(), f"{where} accepts no connections: {why}"
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
@@ -134,7 +138,7 @@ class Haproxy(RedirectTarget):
         await self._send(self._commands_to_close(name), attempt)
         server = (await self.listed_servers(attempt))[name]
         if server.admitted:
-            raise RedirectFailed(f"{self._path(name)} did not go into maintenance")
+            raise RedirectFailed(f"HAProxy did not put {self._path(name)} into maintenance")
         return f"{self._path(name)} is in maintenance"
 
     def _commands_to_close(self, name: str) -> list[str]:

@@ -96,15 +96,17 @@ async def _run(
 
 def _unreachable(error: OSError) -> str:
     if isinstance(error, TimeoutError):
-        return "its admin console timed out"
-    return f"cannot connect to its admin console: {os_error_text(error)}"
+        return "PgBouncer's admin console timed out"
+    return f"cannot connect to PgBouncer's admin console: {os_error_text(error)}"
 
 
 def _content(read: HostAnswer) -> str:
     try:
         return base64.b64decode(read.field("content_b64")).decode(errors="replace")
     except ValueError:
-        raise RedirectFailed("the file content returned by its host could not be decoded") from None
+        raise RedirectFailed(
+            "the file content returned by PgBouncer's host could not be decoded"
+        ) from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +153,8 @@ class PgBouncer(RedirectTarget):
         ]
         if missing:
             sentence = (
-                f"it has no database {' and '.join(missing)}: does it include {self.config.file}?"
+                f"PgBouncer has no database {' and '.join(missing)}: does it include"
+                f" {self.config.file}?"
             )
             return attempt.seen(began, frozenset(), sentence)
         rows = [(name, databases[name]) for databases in shown for name in self.databases]
@@ -223,7 +226,9 @@ class PgBouncer(RedirectTarget):
                         if isinstance(result, BaseException):
                             raise result
             if len(by_process) > 1:
-                attempt.note("SHOW CONFIG", f"{len(by_process)} processes share its port", began)
+                attempt.note(
+                    "SHOW CONFIG", f"{len(by_process)} processes share PgBouncer's port", began
+                )
             yield list(by_process.values())
         finally:
             for console in opened:
@@ -298,7 +303,7 @@ class PgBouncer(RedirectTarget):
                     for name in self.databases:
                         await _run(console, f'RESUME "{name}"', attempt, ignore=("not paused",))
         except OSError as error:
-            raise RedirectFailed(f"{_unreachable(error)}: it may be paused") from None
+            raise RedirectFailed(f"{_unreachable(error)}: PgBouncer may still be paused") from None
 
     async def disconnect(self) -> None:
         await self.host.close()
@@ -321,7 +326,7 @@ class PgBouncer(RedirectTarget):
         return answer
 
     def _not_written(self, answer: HostAnswer) -> str:
-        why = answer.field("reason") or f"its host did not respond ({answer.outcome.words})"
+        why = answer.field("reason") or f"PgBouncer's host did not respond ({answer.outcome.words})"
         return f"{self.config.file} cannot be written: {why}"
 
     def lines(self, primary: NodeName) -> str:

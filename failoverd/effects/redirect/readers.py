@@ -87,7 +87,9 @@ async def route_reads(
     except OSError as error:
         return f"cannot connect: {os_error_text(error)}"
     except Exception as error:  # A defect in read routing must not interrupt a failover.
-        logging.getLogger(__name__).exception("unexpected error while routing reads by %s", name)
+        logging.getLogger(__name__).exception(
+            "unexpected error while routing reads through %s", name
+        )
         return f"internal error in failoverd ({type(error).__name__}); see its log"
 
 
@@ -190,7 +192,9 @@ class PgBouncerReaders(PgBouncer):
                     raise RedirectFailed(f"RELOAD: {error}")
         if nodes and not (await self.routed(attempt)).nodes:
             names = " and ".join(self.databases)
-            raise RedirectFailed(f"it has no database {names}: does it include {self.config.file}?")
+            raise RedirectFailed(
+                f"PgBouncer has no database {names}: does it include {self.config.file}?"
+            )
 
     def read_lines(self, nodes: Collection[NodeName]) -> str:
         """Return the content of the PgBouncer databases file that routes reads to these nodes.

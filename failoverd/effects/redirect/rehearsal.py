@@ -147,7 +147,9 @@ async def _lagging_name_servers(target: DnsName) -> Problems:
             f"{server} has version {serial} of the zone, while {zone.server} has {newest}, so it"
             " may keep the old primary's address after a failover"
         )
-        fix = here(f"make {zone.server} send NOTIFY to it, and allow its zone transfers")
+        fix = here(
+            f"make {zone.server} send NOTIFY to that name server, and allow zone transfers to it"
+        )
         return [RedirectProblem(sentence, (fix,), is_certain=False)]
 
     results = await asyncio.gather(*(_ignore_unreachable(lag_of(server)) for server in servers))
@@ -159,7 +161,13 @@ async def _haproxy_level(target: Haproxy, attempt: RedirectAttempt) -> Problems:
     if level not in ("user", "operator"):
         return []
     fix = here("add `level admin` to HAProxy's `stats socket`")
-    return [RedirectProblem(f"its socket has level {level}, which cannot change servers", (fix,))]
+    return [
+        RedirectProblem(
+            f"HAProxy's socket has level {level}, which does not allow changing the state of"
+            " servers",
+            (fix,),
+        )
+    ]
 
 
 async def _haproxy_servers(
@@ -186,7 +194,7 @@ async def _haproxy_servers(
 
     def check(node: NodeName) -> Problems:
         sentence = (
-            f"its server {target.servers[node]} is at {shown(actual[node])}, but {node} is at"
+            f"HAProxy's server {target.servers[node]} is at {shown(actual[node])}, but {node} is at"
             f" {shown(target.addresses[node])}"
         )
         fix = here(f"correct that server in HAProxy, or set `addresses` for {node}")

@@ -32,7 +32,7 @@ LIMIT_S = 6.5
 
 ACCEPT_S = 1.0
 
-NO_ENDPOINT = Verification(Reach.UNVERIFIED, "the target has no `endpoint` to connect to")
+NO_ENDPOINT = Verification(Reach.UNVERIFIED, "the redirect target has no `endpoint` to connect to")
 
 
 async def verify_target(

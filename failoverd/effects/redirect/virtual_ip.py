@@ -26,7 +26,7 @@ def _has_address(answer: HostAnswer) -> bool:
 
 def _failure_text(answer: HostAnswer) -> str:
     if answer.outcome is not Outcome.OK:
-        return f"its host did not respond ({answer.outcome.words})"
+        return f"the node's host did not respond ({answer.outcome.words})"
     return answer.field("reason") or f"exit status {answer.exit_status}"
 
 
@@ -43,14 +43,16 @@ class VirtualIp(RedirectTarget):
         unannounced = {node for node in holders if answers[node].field("announced") == "no"}
         responded = [node for node, answer in answers.items() if answer.done]
         if not responded:
-            raise RedirectFailed("could not check any host for the address")
+            raise RedirectFailed("could not check any host for the virtual IP")
         failures = [
             f"{node} ({_failure_text(answer)})"
             for node, answer in sorted(answers.items())
             if not answer.done
         ]
         unknown = f"; could not check {' and '.join(failures)}" if failures else ""
-        pending = "; it has not been announced on the network yet" if unannounced else ""
+        pending = (
+            "; the virtual IP has not been announced on the network yet" if unannounced else ""
+        )
         names = " and ".join(sorted(holders)) or "no host"
         sentence = f"{self.config.address} is on {names}{pending}{unknown}"
         return attempt.seen(began, frozenset(holders - unannounced), sentence)
@@ -60,7 +62,7 @@ class VirtualIp(RedirectTarget):
         answers = await self._probe_all_hosts(attempt)
         if not answers[primary].done:
             raise RedirectFailed(
-                f"cannot add the address to {primary}: {_failure_text(answers[primary])}"
+                f"cannot add the virtual IP to {primary}: {_failure_text(answers[primary])}"
             )
         unknown = [node for node, answer in answers.items() if not answer.done]
         for node in [n for n, answer in answers.items() if n != primary and _has_address(answer)]:
@@ -74,13 +76,15 @@ class VirtualIp(RedirectTarget):
                 )  # fmt: skip
             if not removed.done:
                 raise RedirectFailed(
-                    f"could not remove the address from {node}: {_failure_text(removed)}"
+                    f"could not remove the virtual IP from {node}: {_failure_text(removed)}"
                 )
         fresh = await self._call(primary, attempt, mode="look") if unknown else answers[primary]
         action, ask = attempt.of_an_act(effect.epoch, fresh), "yes" if unknown else "no"
         added = await self._call(primary, attempt, mode="add", ask=ask, **action)
         if not added.done:
-            raise RedirectFailed(f"could not add the address to {primary}: {_failure_text(added)}")
+            raise RedirectFailed(
+                f"could not add the virtual IP to {primary}: {_failure_text(added)}"
+            )
         return ""
 
     def interface_of(self, node: NodeName) -> str:

@@ -129,11 +129,11 @@ can_sql() {
 		;;
 	*'alter system'*)
 		[ "$(sql -c "select current_setting('allow_alter_system', true)")" != off ] ||
-			refuse "allow_alter_system is off. Turn it on, or make this setting in postgresql.conf."
+			refuse "allow_alter_system is off. Turn it on, or change the setting yourself in postgresql.conf."
 		directory=$(sql -c 'show data_directory') || exit
 		can_replace "$directory/postgresql.auto.conf" as_owner
 		[ ! -e "$directory/postgresql.auto.conf" ] || as_owner test -w "$directory/postgresql.auto.conf" ||
-			refuse "$directory/postgresql.auto.conf is read-only. Make it writable, or make this setting in postgresql.conf."
+			refuse "$directory/postgresql.auto.conf is read-only. Make it writable, or change the setting yourself in postgresql.conf."
 		;;
 	esac
 }

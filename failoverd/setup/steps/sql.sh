@@ -7,7 +7,7 @@ take_back() { printf '%s\n' "$opposite" | run_sql; }
 is_gone() {
 	answer=$(sql -c "${gone:-select false}" 2>/dev/null) && { [ "$answer" = t ]; return; }
 	if [ -z "${auto_conf_line-}" ]; then
-		echo "PostgreSQL does not accept connections there. Start it, then try again" >&2
+		echo "PostgreSQL does not accept connections on this host. Start it, then try again" >&2
 		exit 1
 	fi
 	file=$data_dir/postgresql.auto.conf

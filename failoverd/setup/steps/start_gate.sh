@@ -53,14 +53,14 @@ take_back() {
 		;;
 	esac
 	if [ -e "$drop_in" ]; then
-		is_our_drop_in || keep "$drop_in has changed since setup created it, so it stays, with the start gate script that it may run"
+		is_our_drop_in || keep "$drop_in has changed since setup created it, so it was kept. The start gate script was kept too, because that file may run it"
 		rm "$drop_in"
 		rmdir "${drop_in%/*}" 2>/dev/null || :
 		systemctl daemon-reload
 	fi
 	[ -e "$path" ] || return 0
-	case $last_start in *,) keep "a start script calls $path: remove that line, then undo again" ;; esac
-	! caller=$(grep -rlsF "$path" /etc/systemd/system) || keep "the script is still used by $caller"
-	is_our_script || keep "the script has changed since setup created it"
+	case $last_start in *,) keep "a start script calls $path: remove that line, then run failoverd setup --undo again" ;; esac
+	! caller=$(grep -rlsF "$path" /etc/systemd/system) || keep "the start gate script is still used by $caller"
+	is_our_script || keep "the start gate script has changed since setup created it"
 	rm "$path"
 }

@@ -29,7 +29,11 @@ async def test_connection_string_must_lead_to_the_primary(primary, standby, tmp_
     (closed,) = postgres.free_ports(1)
     for connection, reach, text in (
         (both, Reach.FAILED, f"reaches a standby, not {primary.name}"),
-        (f"{both} target_session_attrs=read-write", Reach.VERIFIED, "and its query works"),
+        (
+            f"{both} target_session_attrs=read-write",
+            Reach.VERIFIED,
+            "and the application's query works",
+        ),
         (f"host=127.0.0.1,127.0.0.1 port={closed},{primary.port}", Reach.VERIFIED, "reaches"),
         (f"host=127.0.0.1 port={closed}", Reach.FAILED, "refused"),
     ):
@@ -46,7 +50,7 @@ async def test_query_cannot_write_and_leaves_nothing_in_a_pooled_session(primary
         for query, text in (
             ("create table written ()", "read-only transaction"),
             ("commit; create table written ()", "multiple commands"),
-            ("select set_config('search_path', 'leaked', false)", "its query works"),
+            ("select set_config('search_path', 'leaked', false)", "the application's query works"),
         ):
             application = configured(work_dir, f"host=127.0.0.1 port={port}", query)
             assert text in (await verify_application(application, primary.name, context)).detail

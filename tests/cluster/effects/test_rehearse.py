@@ -183,7 +183,11 @@ START_FAULTS = [
     ("postgresql.conf", "max_connections = 40", "less than the primary's 50"),
     ("postgresql.conf", "unix_socket_directories = '/absent'", "socket in /absent"),
     ("postgresql.conf", "logging_collector = on\nlog_directory = '/absent/log'", "/absent/log"),
-    ("postgresql.conf", "listen_addresses = '192.0.2.200'", "none of its listen_addresses"),
+    (
+        "postgresql.conf",
+        "listen_addresses = '192.0.2.200'",
+        "none of the addresses in listen_addresses",
+    ),
     ("pg_hba.conf", "host all all nonsense", "pg_hba.conf cannot be loaded (line"),
 ]
 

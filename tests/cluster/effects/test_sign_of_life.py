@@ -29,7 +29,7 @@ async def test_standby_streaming_via_another_address_is_a_sign_of_life(
     with servers.start_committing(primary) as client:
         sign = await sign_of_life(Attempt(context, NodeName("pg1"), "no_proof"), off=False)
         client.kill()
-    assert sign == "WAL is still streaming from it to pg2"
+    assert sign == "WAL is still streaming from the node to pg2"
 
 
 async def test_host_not_probed_after_leadership_loss_is_not_assumed_silent(primary):

@@ -99,7 +99,7 @@ async def test_differences_in_settings_and_access_are_found_without_secrets(prim
     append(standby, "postgresql.conf", "not a setting")
     broken = await comparison_of(primary, standby)
     assert unexpected(broken)["pg_hba:invalid"] == "failure"
-    assert "the settings after a restart (on pg2" in broken.not_compared[0]
+    assert "the settings that would apply after a restart (on pg2" in broken.not_compared[0]
     assert SECRET not in repr(broken)
 
 

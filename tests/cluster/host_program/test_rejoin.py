@@ -506,7 +506,10 @@ async def test_data_with_the_only_copy_of_commits_is_not_deleted(pair):
     pair.promote()
     arguments = {**await pair.arguments("copy"), "in_place": "yes"}
     automatic = await pair.old_host().act("rejoin_start", **arguments)
-    assert automatic.field("reason") == "only an operator's request may delete data"
+    assert (
+        automatic.field("reason")
+        == "data may be deleted only for a rebuild that an operator requested"
+    )
     assert (await pair.old_host().act("rejoin_start", **arguments, request="1")).done
     assert "the only copy of those commits" in (await pair.wait_until_finished()).field("failure")
     assert (pair.old.data_dir / "base").exists()

@@ -40,4 +40,4 @@ async def test_missing_secret_file_is_reported_and_the_agent_is_not_run(tmp_path
     agent = Agent(path="/bin/true", secrets=secrets)
     run = await act(agent, "off", NodeName("pg1"), monotonic)
     assert run.exit_status is None
-    assert f"it could not be run: {tmp_path}/gone cannot be read" in run.output
+    assert f"the fence agent could not be run: {tmp_path}/gone cannot be read" in run.output

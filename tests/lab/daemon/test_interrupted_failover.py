@@ -103,7 +103,9 @@ def test_guard_removal_is_retried_after_lost_reply(lab):
     wait_until_pg1_is_primary(w)
     w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "ok", 30, "no job is pending")
     assert unguarded(w.pg1)
-    message = "Could not allow pg1 to start as a primary again: its host did not respond (lost)"
+    message = (
+        "Could not allow pg1 to start as a primary again: the node's host did not respond (lost)"
+    )
     assert message in w.daemon.log_text
     assert not w.pg1.run(["ls", "/opt/own"]).stdout.count("answer_is_lost")
     assert_nothing_lost_on(w, w.pg1)
@@ -266,7 +268,7 @@ def test_candidate_with_pending_promotion_is_fenced_before_next_is_promoted(lab)
     w.pg2.start()
     assert not w.pg2.in_recovery
     lab.heal()
-    w.wait(lambda: w.status()["nodes"]["pg2"]["job"] == "quarantined", 30, "pg2 is kept down")
+    w.wait(lambda: w.status()["nodes"]["pg2"]["job"] == "quarantined", 30, "pg2 is kept stopped")
     assert w.pg2.postmaster is None
     assert guarded(w.pg2)
     assert not pg3.in_recovery

@@ -36,8 +36,8 @@ def test_old_debian_primary_is_disabled_across_reboot(lab):
     w = watched(lab, rate=50, kind=DebianHost, nodes=DEBIAN, rejoin="manual")
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
-    w.wait(lambda: "pg1 is kept down (" in w.daemon.log_text, 30, "pg1 is kept down")
-    assert f"pg1 is kept down (disabled in {ETC}/start.conf" in w.daemon.log_text
+    w.wait(lambda: "pg1 is kept stopped (" in w.daemon.log_text, 30, "pg1 is kept stopped")
+    assert f"pg1 is kept stopped (disabled in {ETC}/start.conf" in w.daemon.log_text
     assert start_conf(w.pg1) == ["disabled"]
     refused = w.pg1.run(["pg_ctlcluster", "15", "main", "start"], check=False)
     assert "Cluster is disabled" in refused.stderr

@@ -68,7 +68,7 @@ def test_isolated_primary_stops_itself_before_standby_is_promoted(lab):
     assert account.lost == ()
     assert account.outage_ms < 15_000
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "its dead-man switch has stopped it" in report
+    assert "the node's dead-man switch has stopped it" in report
     labels = {"node": "pg1", "rung": "dead_man", "outcome": "fenced"}
     assert lab.monitor.metric("failoverd_fence_attempts_total", **labels) == 1
     assert w.status()["nodes"]["pg1"]["job"] == "owed_guard"
@@ -106,7 +106,10 @@ def test_restarted_daemon_rearms_switch_and_fails_over_with_it(lab):
     assert "The dead-man switch on pg1 stopped working" in w.daemon.log_text
     lab.link_down(w.pg1)
     w.wait_until_failed_over(40)
-    assert "its dead-man switch has stopped it" in lab.monitor.failoverd("report", "--full").stdout
+    assert (
+        "the node's dead-man switch has stopped it"
+        in lab.monitor.failoverd("report", "--full").stdout
+    )
 
 
 @pytest.mark.campaign
@@ -153,7 +156,7 @@ def test_unarmed_switch_is_no_fence_proof(lab):
     lab.link_down(w.pg1)
     status = lab.monitor.wait_for_state("blocked", 40)
     assert status["blocked"]["reason"] == "no_fence_proof"
-    assert "dead_man: its dead-man switch was not armed" in status["blocked"]["why"]
+    assert "dead_man: the node's dead-man switch was not armed" in status["blocked"]["why"]
     assert w.pg2.in_recovery
     assert is_up(w.pg1)
 

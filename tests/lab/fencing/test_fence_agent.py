@@ -53,7 +53,7 @@ def test_isolated_host_is_powered_off_before_promotion(lab):
     w.ledger.wait_for(100)
     assert w.ledger.check(w.pg2, enough=100).lost == ()
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "its fence agent powered off its host" in report
+    assert "the node's fence agent powered off its host" in report
     assert "fence_ipmilan action=off" in report
     assert PASSWORD not in report + w.daemon.log_text
     attempts = lab.monitor.metric(
@@ -106,8 +106,11 @@ def test_unconfirmed_power_off_blocks_promotion(lab, fault):
     lab.link_down(w.pg1)
     status = lab.monitor.wait_for_state("blocked", 60)
     assert status["blocked"]["reason"] == "no_fence_proof"
-    assert "stop: its host did not respond" in status["blocked"]["why"]
-    assert "agent: its fence agent reports power state unknown, not off" in status["blocked"]["why"]
+    assert "stop: the node's host did not respond" in status["blocked"]["why"]
+    assert (
+        "agent: the node's fence agent reports power state unknown, not off"
+        in status["blocked"]["why"]
+    )
     assert "failoverd confirm-fenced pg1" in status["blocked"]["advice"]
     assert w.pg2.in_recovery
     assert controller.is_on
@@ -119,9 +122,9 @@ while IFS='=' read -r key value; do [ $key != action ] || action=$value; done
 AGENTS = {
     "says off and leaves it on": (
         "case $action in off | status) [ $action = off ] || exit 2 ;; esac; exit 0",
-        "its fence agent reports that it is off, but",
+        "the fence agent reports that the host is off, but",
     ),
-    "turns nothing off": ("exit 0", "its fence agent reports power state on, not off"),
+    "turns nothing off": ("exit 0", "the node's fence agent reports power state on, not off"),
     "hangs": ("exec sleep 600", "timed out after 2 s and was killed"),
     "is killed": ("kill -9 $$", "reports power state unknown, not off"),
 }

@@ -114,10 +114,10 @@ def sudo_refuses(w: Watched) -> None:
 
 
 FAILURES = {
-    "sshd refuses": Failure(stop_sshd, "its host did not respond (refused)"),
-    "the key is revoked": Failure(revoke_key, "its host did not respond (misconfigured)"),
+    "sshd refuses": Failure(stop_sshd, "the node's host did not respond (refused)"),
+    "the key is revoked": Failure(revoke_key, "the node's host did not respond (misconfigured)"),
     "the host key has changed": Failure(
-        change_host_key, "its host did not respond (misconfigured)"
+        change_host_key, "the node's host did not respond (misconfigured)"
     ),
     "PostgreSQL's programs are gone": Failure(
         remove_programs,
@@ -135,7 +135,7 @@ FAILURES = {
     ),
     "sudo refuses": Failure(
         sudo_refuses,
-        "its host did not respond (misconfigured): sudo: a password is required",
+        "the node's host did not respond (misconfigured): sudo: a password is required",
         {"postgres": {"become": BECOME}, "ssh": {"user": UNPRIVILEGED}},
         another_user_who_may_sudo,
     ),

@@ -40,11 +40,11 @@ class WithoutMask(SystemdHost):
 
 
 def assert_kept_down(w, how):
-    w.wait(lambda: "pg1 is kept down (" in w.daemon.log_text, 30, "pg1 is kept down")
+    w.wait(lambda: "pg1 is kept stopped (" in w.daemon.log_text, 30, "pg1 is kept stopped")
     log = w.daemon.log_text
-    assert f"pg1 is kept down ({how})" in log
+    assert f"pg1 is kept stopped ({how})" in log
     # Keeping the service down must not delay the promotion.
-    assert log.index("pg2 was promoted in") < log.index("pg1 is kept down (")
+    assert log.index("pg2 was promoted in") < log.index("pg1 is kept stopped (")
     assert w.pg1.postmaster is None
     assert w.pg1.show("ActiveState") in ("inactive", "failed")
     assert w.status()["nodes"]["pg1"]["job"] == "quarantined"

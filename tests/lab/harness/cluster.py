@@ -109,7 +109,7 @@ def would_work(lab: Lab) -> bool:
     outlook = lab.monitor.status().get("outlook")
     if outlook is None:
         return False
-    by_choice = ("the cooldown blocks", "failover.mode is")
+    by_choice = ("the cooldown after the last failover blocks", "failover.mode is")
     return all(obstacle.startswith(by_choice) for obstacle in outlook["obstacles"])
 
 

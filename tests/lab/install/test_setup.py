@@ -113,7 +113,7 @@ def test_existing_installation_gets_gate_and_settings_only_on_request(lab):
     operator.types(f"sed -i 's/Pre=/Pre=-/' {drop_in}; systemctl daemon-reload", pg1)
     assert "warn  main/pg1: start_gate" in operator.types("failoverd check").stdout
     undone = operator.types("failoverd setup --undo --yes")
-    assert "has changed since setup created it, so it stays" in undone.stdout
+    assert "has changed since setup created it, so it was kept." in undone.stdout
     assert len(gate_files(pg1)) == 2
     assert operator.types(f"systemctl restart {pg1.service}", pg1).returncode == 0
 
@@ -132,7 +132,7 @@ def test_hba_error_or_unreachable_host_stops_setup_before_any_change(lab):
     lab.part(lab.monitor, operator.host("pg2"))
     unreachable = operator.types(f"{SETUP.strip()} --yes")
     assert unreachable.returncode == 1
-    assert "can't log in to pg2: " in unreachable.stderr
+    assert "cannot log in to pg2: " in unreachable.stderr
     assert pg1.sql("select count(*) from pg_roles where rolname like 'failoverd%'") == "0"
     assert rules.read_text() == before
     assert operator.types("ls -A /etc/failoverd").stdout == ""

@@ -69,7 +69,7 @@ def test_switchover_drains_and_names_logical_slot(lab):
     lab.monitor.failoverd("switchover", "--yes", timeout_s=180)
     reader.wait_for_sql(COUNT, "1001", 60)
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "no connected logical consumer has a backlog" in report
+    assert "no connected logical replication client has changes left to receive" in report
 
     command = next(line for line in report.splitlines() if "pg_create_logical" in line)
     pg2.sql(shlex.split(command)[-1])

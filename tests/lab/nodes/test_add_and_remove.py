@@ -26,7 +26,9 @@ def test_cluster_grows_from_one_server_and_shrinks_back(lab):
     assert "fix: failoverd add HOST" in operator.runs("failoverd check")
 
     pg2.run(["sh", "-c", f"mkdir -p {DATA_DIR}; echo mine >{DATA_DIR}/notes"], user="postgres")
-    assert "holds files, and is never overwritten" in operator.runs("failoverd add pg2 --yes", 1)
+    assert "holds files, which failoverd never overwrites" in operator.runs(
+        "failoverd add pg2 --yes", 1
+    )
     assert (operator.config.read_text(), our_files(pg2)) == (before, [])
     (pg2.data / "notes").unlink()
     plan = operator.runs("failoverd add pg2 --yes")

@@ -59,7 +59,10 @@ def test_application_access_rules_and_other_differences_are_reported_but_do_not_
     assert failure.startswith("FAIL  main/pg2:")
     assert OF_THE_SHOP in failure
     assert "warn  main/pg2: risky_differences: full_page_writes is off, but on" in check.stdout
-    assert "note  main/pg2: it differs from the primary in archive_cleanup_command" in check.stdout
+    assert (
+        "note  main/pg2: the standby differs from the primary in archive_cleanup_command"
+        in check.stdout
+    )
     assert "note  work_mem\n        pg1: 4MB\n        pg2: 8MB\n" in diff.stdout
     assert "cluster_name" not in diff.stdout
     documents = [failoverd(lab, "diff", "--json", *more).stdout for more in ((), ("--direct",))]
@@ -122,7 +125,7 @@ def test_older_host_program_still_allows_comparing_the_running_settings(lab):
     (note,) = [line for line in output.splitlines() if "not compared: " in line]
     assert note.startswith("note  main/pg2: ")
     assert "pg_hba.conf" in note
-    assert "(on pg2, the installed host program is too old" in note
+    assert "(on pg2, failoverd's helper program on the host is too old" in note
 
     file.write_text(lab.monitor.failoverd("host-program", "pg2").stdout)
     assert "not compared" not in failoverd(lab, "diff").stdout

@@ -112,7 +112,7 @@ def test_other_failoverd_and_other_manager_on_database_host_are_reported(lab):
     other = w.pg1.run_failoverd(lab, "automatic")
     for node in ("pg1", "pg2"):
         result = checks.becomes("fail", "other_failoverd", node)
-        assert f"another failoverd monitors it from {w.pg1.address}" in result["sentence"]
+        assert f"another failoverd monitors this node from {w.pg1.address}" in result["sentence"]
         assert "failover.mode: observe" in result["fix"]
     assert lab.monitor.metric("failoverd_ready") == 0
     assert lab.monitor.metric("failoverd_ready_check", check="other_failoverd") == 0
@@ -129,7 +129,7 @@ def test_other_failoverd_and_other_manager_on_database_host_are_reported(lab):
     w.pg2.run(["cp", shutil.which("sleep") or "/bin/sleep", "/opt/repmgrd"])
     manager = w.pg2.spawn(["/opt/repmgrd", "600"])
     result = checks.becomes("fail", "other_manager", "pg2")
-    assert result["sentence"].startswith("repmgrd runs on it")
+    assert result["sentence"].startswith("repmgrd runs on this node")
     assert "systemctl disable --now repmgrd   # on pg2 as root" in result["fix"]
     w.pg2.run(["pkill", "-x", "repmgrd"])
     manager.communicate(timeout=10)

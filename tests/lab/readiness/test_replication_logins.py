@@ -33,7 +33,7 @@ def test_changed_replication_password_fails_the_check(lab):
     assert f'password authentication failed for user "{REPLICATION_ROLE}"' in result["sentence"]
     assert "commits on pg2 would then hang" in result["sentence"]
     output = lab.monitor.failoverd("check", "--direct", check=False, timeout_s=100).stdout
-    assert "main/pg1: rejoin_login: it cannot log in to pg2 and pg3" in output
+    assert "main/pg1: rejoin_login: this node cannot log in to pg2 and pg3" in output
     assert REPLICATION_PASSWORD not in output + w.daemon.log_text
     assert w.pg1.sql("select count(*) from pg_stat_replication where state = 'streaming'") == "2"
 
@@ -58,7 +58,7 @@ def test_standby_whose_password_file_names_only_the_old_primary_gets_the_replica
     sentence = becomes(lab, "warn", "replication_login", "pg3")["sentence"]
     assert "cannot log in to pg2" in sentence
     assert "no password supplied" in sentence
-    assert "would switch it to the `replication` role" in sentence
+    assert "would make the standby log in as the `replication` role" in sentence
 
     pg1.kill9_postmaster()
     w.wait_until_failed_over()  # The commit on pg2 needs pg3, because pg1 stays down.

@@ -213,7 +213,7 @@ def test_refused_or_cancelled_rebuild_keeps_the_old_data(lab):
     wait_for_progress(w, "pg2")
     assert pg1.sql("show synchronous_standby_names") == ""
     w.ledger.wait_for(20)
-    assert "it is being rebuilt" in lab.monitor.failoverd("check", check=False).stdout
+    assert "this node is being rebuilt" in lab.monitor.failoverd("check", check=False).stdout
     assert "pg2 was not rebuilt: it was cancelled" in rebuild(w, "pg2", "--cancel").stdout
     assert not base_backups(pg2)
     shell(pg2, f"test ! -e {WORK}/new")

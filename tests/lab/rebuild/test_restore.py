@@ -94,7 +94,7 @@ def test_new_node_is_restored_by_pgbackrest_with_a_restricted_key(lab):
 
     shell(pg3, f"rm -r {HOME}/repository/archive/main/*/0000*")
     output = rebuilt(w, "pg3")
-    assert f"{COPIED} (the restore was not used: it needs the WAL file 0000" in output
+    assert f"{COPIED} (the restored backup was not used: the copy needs the WAL file 0000" in output
     assert_has_all_rows(pg3, pg1, "orders")
 
 
@@ -118,9 +118,11 @@ def test_restore_command_is_used_only_if_its_result_can_follow_the_primary(lab):
     w.wait_until_failed_over(60)
 
     restore_with("cp", "-a", f"{HOME}/diverged/.", "{data_dir}")
-    assert "on timeline 1, which pg2 left at" in rebuilt(w, "pg1")
+    assert "on timeline 1, but pg2 left that timeline at" in rebuilt(w, "pg1")
     restore_with(f"{pg1.bin_dir}/initdb", "-N", "-D", "{data_dir}")
-    assert "the restore was not used: it belongs to another cluster" in rebuilt(w, "pg1")
+    assert "the restored backup was not used: the copy belongs to another cluster" in rebuilt(
+        w, "pg1"
+    )
     restore_with("sh", "-c", "echo 'error: no backup'; exit 1")
     assert "the restore command failed: error: no backup" in rebuilt(w, "pg1", "--in-place")
     restore_with("sleep", "1000")

@@ -71,7 +71,7 @@ def test_pgbouncer_down_during_failover_starts_with_new_primary(lab):
     w.pg1.kill9_postmaster()
     wait_for_new_primary(w)
     assert "host=192.0.2.12" in pooler.databases
-    assert "cannot connect to its admin console" in w.daemon.log_text
+    assert "cannot connect to PgBouncer's admin console" in w.daemon.log_text
     assert lab.monitor.metric("failoverd_redirect_leads_to_primary", target="pgbouncer") == 0
     pooler.start()
     wait_for_timeline(w.ledger, 2, w)

@@ -167,7 +167,7 @@ def test_reads_fall_back_to_the_primary_and_leave_it_when_it_crashes(lab, kind):
     fall_behind(pg2, pg1)
     reads.wait_for("pg1")
     sentence = (
-        f"Reads through {reads.kind} go to pg1, the primary, because no standby can serve them."
+        f"Reads through {reads.kind} go to pg1, the primary, because no standby can serve reads."
     )
     assert sentence in lab.monitor.failoverd("status").stdout
     assert sentence in lab.monitor.fetch("/")[1]

@@ -56,7 +56,7 @@ def assert_protected(w):
 def test_max_connections_is_raised_by_a_switchover_and_lowered_in_place(lab):
     w = planned(lab, synchronous="managed", fencing=DEAD_MAN)
     pg1, pg2 = servers = lab.servers
-    assert "No node has a changed setting" in restart(w, "--if-pending").stdout
+    assert "No node needs a restart to apply a changed setting" in restart(w, "--if-pending").stdout
 
     ledger = patient_ledger(w)
     set_everywhere(servers, max_connections="150")
@@ -105,7 +105,7 @@ def test_restart_that_would_do_harm_is_refused_before_anything_stops(lab):
     pg2.configure({"max_connections": "150"})
     assert "max_connections would be 100 on pg1 but 150 on its primary pg2" in refusal(w)
     set_everywhere(servers, max_connections="150", max_wal_senders="8")
-    assert "one to lower settings" in refusal(w)
+    assert "one for those that you lower" in refusal(w)
     set_everywhere(servers, max_connections="100", max_wal_senders="10")
 
     rules = (pg2.data / "pg_hba.conf").read_text()
@@ -195,13 +195,13 @@ def test_program_runs_over_the_operators_login_and_resumes_after_a_failure(lab):
         f" echo 'max_connections = 150' >>{pg1.data_dir}/postgresql.conf # the password is hunter2"
     )
     status, output = run_program(w, program)
-    assert (status, "refused: can't log in to" in output, rolling(w)) == (1, True, {})
+    assert (status, "refused: cannot log in to" in output, rolling(w)) == (1, True, {})
 
     let_root_log_in(w)
     before = start_times(servers)
     (pg2.home / "broken").touch()
     status, output = run_program(w, program)
-    assert (status, "the program failed on pg2: exit status 1" in output) == (1, True), output
+    assert (status, "the --run command failed on pg2: exit status 1" in output) == (1, True), output
     assert (start_times(servers), (pg1.home / "ran").exists()) == (before, False)
     assert_protected(w)
 
@@ -230,7 +230,7 @@ def test_command_that_dies_during_its_program_leaves_failover_on(lab, signal, no
     program = f"touch {HOME}/began; while test -e {HOME}/slow; do sleep 0.2; done"
     command = restart_in_background(w, "--run", program, user="root")
     w.wait((host.home / "began").exists, ROLLS_WITHIN_S, f"the program runs on {node}")
-    assert f"Running the program on {node}" in lab.monitor.failoverd("status").stdout
+    assert f"Running the --run command on {node}" in lab.monitor.failoverd("status").stdout
     signal_command(w, command, signal)
     within_s = 20 if signal == "INT" else PROGRAM_LEASE_S + 30
     w.wait(lambda: rolling(w)["step"] == "stopped", within_s, "the rolling restart has stopped")

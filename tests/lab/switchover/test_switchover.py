@@ -57,7 +57,7 @@ def test_switchover_to_stopped_standby_is_refused_without_changes(lab):
     assert "pg2" in refused.stderr
     dry = lab.monitor.failoverd("switchover", "--dry-run", check=False)
     assert dry.returncode == 1
-    assert "It would be refused now" in dry.stdout
+    assert "The command would be refused now" in dry.stdout
     assert w.failovers_begun() == 0
     assert not (w.pg1.data / "standby.signal").exists()
 
@@ -103,7 +103,7 @@ def test_drill_switches_over_and_back_and_reports_outages(lab):
     w = planned(lab)
     output = lab.monitor.failoverd("drill", "--yes", timeout_s=240).stdout
     assert output.count("Writes were unavailable for") >= 2
-    assert "The drill is over: pg1 is the primary again" in output
+    assert "The switchover drill is over: pg1 is the primary again" in output
     wait_until_all_stream(w)
     w.ledger.wait_for(50)
     assert w.ledger.check(w.pg1, enough=50).lost == ()

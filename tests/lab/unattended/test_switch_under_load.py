@@ -22,7 +22,7 @@ def wal_position(server) -> int:
 
 def disarmings(site) -> list[str]:
     events = (record["event"] for record in site.log_records())
-    return [event for event in events if re.search("Disarming|was lost", event)]
+    return [event for event in events if re.search("Disarming|stopped working", event)]
 
 
 def test_switch_stays_armed_at_20_megabytes_of_wal_per_second(lab):

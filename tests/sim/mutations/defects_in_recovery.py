@@ -6,36 +6,70 @@ from __future__ import annotations
 from tests.sim.mutations.defect import of
 
 RECOVERY = of(
-    ("gate-never-closed", "    closed = not _may_be_open(machine, node, policy)\n", "    closed = False\n",
+    ("gate-never-closed",
+        "    closed = not _may_be_open(machine, node, policy)\n", "    closed = False\n",
      "No start gate is ever closed."),
-    ("gate-closed-in-a-pause", "    return machine.paused_by is not None and node == machine.memory.primary and not is_replaced\n", "    return False\n",
+    ("gate-closed-in-a-pause",
+        "    return machine.paused_by is not None and node == machine.memory.primary and not"
+        " is_replaced\n", "    return False\n",
      "A paused primary cannot restart."),
-    ("powered-off-with-open-gate", '    if gate is not None and not gate.holds:\n        return f"the start gate of {primary} is open', '    if False:\n        return f"the start gate of {primary} is open',
+    ("powered-off-with-open-gate",
+        "    if gate is not None and not gate.holds:\n"
+        "        return (\n"
+        '            f"the start gate of {primary} is open', '    if False:\n        return (\n            f"the start gate of {primary} is open',
      "A host whose gate is open is powered off and replaced."),
-    ("deliberate-stop-undone", "    if facts.control_state in SHUT_DOWN:\n        return None\n    # An immediate", "    if facts.control_state in SHUT_DOWN:\n        return DownCause.CRASHED\n    # An immediate",
+    ("deliberate-stop-undone",
+        "    if facts.control_state in SHUT_DOWN:\n"
+        "        return None\n"
+        "    # An immediate",
+        "    if facts.control_state in SHUT_DOWN:\n"
+        "        return DownCause.CRASHED\n"
+        "    # An immediate",
      "A server that was stopped deliberately is restarted."),
     ("restart-without-the-key", "(policy.restart_without_standbys or requested) and all(", "all(",
      "A primary is restarted without its standby although the configuration forbids that."),
     ("restart-beside-the-unseen", "    if unseen and not may_ignore:\n", "    if False:\n",
      "A primary is restarted although an unreachable standby may have been promoted."),
-    ("starts-without-limit", "    if len(restart.failed_starts) < MAX_FAILED_STARTS:\n", "    if True:\n",
+    ("starts-without-limit",
+        "    if len(restart.failed_starts) < MAX_FAILED_STARTS:\n", "    if True:\n",
      "A server that fails to start is tried forever."),
-    ("crashed-standby-left-down", "    if node != machine.memory.primary:\n        return cause\n", '    if node != machine.memory.primary:\n        return ""\n',
+    ("crashed-standby-left-down",
+        "    if node != machine.memory.primary:\n"
+        "        return cause.text\n", '    if node != machine.memory.primary:\n        return ""\n',
      "A standby is never restarted."),
-    ("nothing-inherited", "    if arming.marker:\n        return replace(arming, phase=Phase.INHERITED", '    arming = replace(arming, marker="")\n    if False:\n        return replace(arming, phase=Phase.INHERITED',
+    ("nothing-inherited",
+        "    if arming.marker:\n"
+        "        return replace(arming, phase=Phase.INHERITED",
+        '    arming = replace(arming, marker="")\n'
+        "    if False:\n"
+        "        return replace(arming, phase=Phase.INHERITED",
      "A restarted daemon cannot use the switch that its predecessor armed."),
-    ("inherited-ttl-ignored", "    silent_from = max(renewed_until + arming.ttl_s, frozen_at)\n", "    silent_from = frozen_at\n",
+    ("inherited-ttl-ignored",
+        "    silent_from = max(renewed_until + arming.ttl_s, frozen_at)\n", "    silent_from = frozen_at\n",
      "An inherited proof does not wait for the TTL."),
-    ("powered-off-before-the-election", '    return "" if election.candidate is not None else election.sentence\n', '    return ""\n',
+    ("powered-off-before-the-election",
+        '    return "" if election.candidate is not None else election.sentence\n', '    return ""\n',
      "A host is powered off although no standby could be promoted afterwards."),
-    ("power-off-judged-again", "unseen_accepted=by_ladder and not (readable or by_dead_man),", "unseen_accepted=False,",
+    ("power-off-judged-again",
+        "unseen_accepted=by_ladder and not (readable or by_dead_man),", "unseen_accepted=False,",
      "The loss is judged again after the power-off."),
-    ("started-during-a-power-off", '    if node in machine.powering_off:\n        return f"a power-off', '    if False:\n        return f"a power-off',
+    ("started-during-a-power-off",
+        "    if node in machine.powering_off:\n"
+        '        return f"a power-off', '    if False:\n        return f"a power-off',
      "A server is restarted while its host may still lose power."),
-    ("lost-host-waits-for-cooldown", "    if diagnosis is Diagnosis.UNREACHABLE:\n        return True\n    primary = machine.primary_report.name\n", "    if diagnosis is Diagnosis.UNREACHABLE:\n        return False\n    primary = machine.primary_report.name\n",
+    ("lost-host-waits-for-cooldown",
+        "    if diagnosis is Diagnosis.UNREACHABLE:\n"
+        "        return True\n"
+        "    primary = machine.primary_report.name\n",
+        "    if diagnosis is Diagnosis.UNREACHABLE:\n"
+        "        return False\n"
+        "    primary = machine.primary_report.name\n",
      "With `prefer_restart`, a host that is lost during the cooldown is not replaced."),
-    ("hangs-fail-over-forever", "    return _failovers_in_last_day(machine, now) < policy.max_per_day + len(policy.nodes)\n", "    return True\n",
+    ("hangs-fail-over-forever",
+        "    return _failovers_in_last_day(machine, now) < policy.max_per_day +"
+        " len(policy.nodes)\n", "    return True\n",
      "With `prefer_restart`, a fault that follows the primary moves it around forever."),
-    ("guard-claimed-without-a-stop", "    return None if job.job is Job.QUARANTINED else Hold.NOTHING\n", "    return Hold.STANDBY_SIGNAL\n",
+    ("guard-claimed-without-a-stop",
+        "    return None if job.job is Job.QUARANTINED else Hold.NOTHING\n", "    return Hold.STANDBY_SIGNAL\n",
      "The report says that a standby.signal holds a primary that failoverd never reached."),
 )  # fmt: skip

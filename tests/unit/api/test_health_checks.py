@@ -50,7 +50,7 @@ async def test_lag_in_time_follows_the_primarys_positions(cluster):
             await asyncio.sleep(0.02)
     assert status_of(await ask_port(pg2, request("/replica?lag=5s"))) == 200
     daemon.sees(healthy(HERE + 100), streaming(), after=6)
-    assert b"the lag is 6000 ms" in await ask_port(pg2, request("/replica?lag=5s"))
+    assert b"replication lag is 6000 ms" in await ask_port(pg2, request("/replica?lag=5s"))
 
 
 async def test_one_source_cannot_hold_all_connections(cluster):

@@ -16,7 +16,10 @@ from tests.support.unblocking import Cluster
     [
         ("switchover --to pg9", "unknown node 'pg9'; the nodes are pg1 and pg2"),
         ("switchover --to pg1", "pg1 is already the primary"),
-        ("confirm-fenced pg1 --reason ...", "replace the --reason with how you know that pg1 is"),
+        (
+            "confirm-fenced pg1 --reason ...",
+            "replace the --reason placeholder with how you know that pg1 is",
+        ),
     ],
 )
 def test_refusal_comes_before_the_question(words, refusal, monkeypatch):

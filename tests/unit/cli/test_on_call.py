@@ -201,10 +201,12 @@ QUESTIONS = [
     (failed_over, "is data lost?", "status", "the amount of data lost is unknown"),
     (failed_over, "is it safe now?", "status", "no standby would take over: pg1 must first rejoin"),
     (failed_over, "when is pg1 back?", "status", "rejoins in 60 s"),
-    (failed_over, "may I start pg1?", "check", "failoverd rejoin pg1   # never start it manually"),
+    (failed_over, "may I start pg1?", "check",
+        "failoverd rejoin pg1   # never start this node manually"),
     (failed_over, "what is left to do?", "report", "To allow it sooner, run `failoverd ack`"),
     (failed_over, "may I start pg1?", "report", "Do not start pg1 by hand"),
-    (failed_over, "why did it fail over?", "explain", "Two probes confirmed it, 1.00 s apart"),
+    (failed_over, "why did it fail over?", "explain",
+        "Two probes confirmed the failure, 1.00 s apart"),
     (host_lost, "why didn't it fail over?", "status", "it is not certain that pg1 is stopped"),
     (host_lost, "what must I type?", "status",
      "\nTo do: make sure that pg1 is off for good, then: failoverd confirm-fenced pg1"),
@@ -213,7 +215,7 @@ QUESTIONS = [
     (standby_far_behind, "why was I woken?", "notice", "Needs you: pg1 has crashed"),
     (standby_far_behind, "why didn't it fail over?", "status", "pg2 would lose too much"),
     (standby_far_behind, "what must I type?", "status",
-     "unfence pg1, which loses nothing; or: failoverd failover --accept-loss 256MB"),
+     "unfence pg1, which loses no data; or: failoverd failover --accept-loss 256MB"),
     (standby_far_behind, "and afterwards?", "history", "no failover was possible"),
     (shut_down_by_somebody, "what happened?", "status", "pg1 was shut down cleanly."),
     (shut_down_by_somebody, "why didn't it fail over?", "status", "on_clean_stop is wait"),
@@ -244,7 +246,8 @@ QUESTIONS = [
     (died_again, "what must I type?", "status", "\nTo do: failoverd ack"),
     (standby_is_rebooted, "why is pg2 away?", "status", "maintenance until"),
     (standby_is_rebooted, "may I reboot pg1?", "status", "host were lost, no standby"),
-    (only_we_are_cut_off, "is the database down?", "status", "pg1 is alive: others can reach it"),
+    (only_we_are_cut_off, "is the database down?", "status",
+        "pg1 is alive: other hosts can reach it"),
     (only_we_are_cut_off, "what must I do?", "check", "ping 192.0.2.11"),
     (a_burst_of_wal, "why is it off?", "status", "not armed: at the recent peak WAL rate of pg1"),
     (a_burst_of_wal, "and when is it on?", "status", "armed again after 4 min"),
@@ -311,7 +314,7 @@ def test_finished_report_omits_outdated_advice(situation):
     output = read(situation)["report"]
     assert "To do: " not in output or ": under way" in output.splitlines()[0]
     assert "NODE" not in output
-    assert "What only" not in output or "split brain" in output.splitlines()[0]
+    assert "Data that only" not in output or "split brain" in output.splitlines()[0]
 
 
 @pytest.mark.parametrize("situation", SITUATIONS, ids=lambda situation: situation.__name__)

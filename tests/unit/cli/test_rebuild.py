@@ -34,8 +34,8 @@ def test_invalid_request_names_its_field(fields):
     ("section", "expected"),
     [
         ({"max_rate": "1kB"}, "32kB to 1GB"),
-        ({"pgbackrest": {"stanza": "main"}, "command": ["true"]}, "only one of them"),
-        ({"pgbackrest": {"stanza": "a b"}}, "is not a stanza name"),
+        ({"pgbackrest": {"stanza": "main"}, "command": ["true"]}, "only one of the two keys"),
+        ({"pgbackrest": {"stanza": "a b"}}, "the value is not a pgBackRest stanza name"),
     ],
 )
 def test_invalid_configuration_is_explained(section, expected):

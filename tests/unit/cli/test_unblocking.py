@@ -223,7 +223,7 @@ def test_advice_offers_repair_and_confirm_fenced_as_alternatives():
     daemon.machine = replace(daemon.machine, state=replace(daemon.state, advice=advice))
     full_advice = advice_to_unblock(daemon.machine, daemon.policy)
     assert (
-        f"{advice}; or make sure that it is off and stays off, then: failoverd confirm"
+        f"{advice}; or make sure that the node is off and stays off, then: failoverd confirm"
         in full_advice
     )
 

@@ -87,6 +87,6 @@ def test_check_warns_that_no_daemon_runs_and_still_exits_with_0(run, monkeypatch
     monkeypatch.setattr(load_module, "load", lambda file, **_: load(file, check_files=False))
     monkeypatch.setattr(check_direct, "check_without_daemon", passes)
     result = run("check")
-    assert result.stdout.splitlines()[1].startswith("main: WARNING: no daemon answers")
+    assert result.stdout.splitlines()[1].startswith("main: WARNING: no failoverd daemon responds")
     assert result.exit_code == 0
     assert "WARNING" not in run("check", "--direct").stdout

@@ -37,21 +37,21 @@ def test_all_errors_are_reported_together_with_location_and_fix(tmp_path):
         "    rejoin: never\n"
     )
     assert errors_of(tmp_path, text) == [
-        "config.yaml:5:13: clusters.main.nodes.pg2.host: is also the address of main.pg1"
+        "config.yaml:5:13: clusters.main.nodes.pg2.host: this is also the address of main.pg1"
         " (got 192.0.2.11:5432); write another host or postgres: {port: N}",
         "config.yaml:10:17: clusters.main.detection.intervall: unknown key; did you mean interval?",
-        "config.yaml:10:32: clusters.main.detection.timeout: is not a duration (got 'fast');"
-        " write a number with its unit, such as 250ms, 5s, 10min or 1h",
-        "config.yaml:10:47: clusters.main.detection.failures: is too small (got 1);"
+        "config.yaml:10:32: clusters.main.detection.timeout: the value is not a duration (got"
+        " 'fast'); write a number with its unit, such as 250ms, 5s, 10min or 1h",
+        "config.yaml:10:47: clusters.main.detection.failures: the number is too small (got 1);"
         " write 2 or more",
-        "config.yaml:12:7: clusters.main.failover.max_data_loss: is not a size (got '16 potatoes');"
-        " write a number with its unit, such as 64kB, 16MB, 1GB, or 0",
-        "config.yaml:13:7: clusters.main.failover.mode: is not an allowed value"
-        " (got 'automatc'); write automatic, manual or observe (did you mean automatic?)",
-        "config.yaml:14:7: clusters.main.failover.salvage: is neither true nor false"
+        "config.yaml:12:7: clusters.main.failover.max_data_loss: the value is not a size (got '16"
+        " potatoes'); write a number with its unit, such as 64kB, 16MB, 1GB, or 0",
+        "config.yaml:13:7: clusters.main.failover.mode: this is not an allowed value (got"
+        " 'automatc'); write automatic, manual or observe (did you mean automatic?)",
+        "config.yaml:14:7: clusters.main.failover.salvage: the value is neither true nor false"
         " (got 'perhaps'); write true or false",
-        "config.yaml:15:5: clusters.main.rejoin: is not an allowed value (got 'never');"
-        " write auto or manual",
+        "config.yaml:15:5: clusters.main.rejoin: this is not an allowed value (got 'never'); write"
+        " auto or manual",
     ]
 
 
@@ -78,15 +78,16 @@ def ladder(rung):
         ("- a\n", "must be a mapping at the top level; write clusters:"),
         ("clusters: {}\n", "has too few entries (got a mapping); write at least 1"),
         (SHORT.replace("main:\n    nodes:", "nodes:").replace("\n    ", "\n  "),
-         "clusters: has no name for this cluster; write main: below it"),
+         "clusters: this cluster has no name; write main: below clusters:"),
         (SHORT.replace("clusters:\n", "").replace("\n  ", "\n").replace("  main", "main"),
-         "main: belongs to a cluster; write clusters: above it"),
+         "main: this key belongs inside a cluster; write clusters: above it"),
         (SHORT.replace("clusters:\n  main:\n    nodes:", "nodes:").replace("\n    ", "\n"),
-         "nodes: belongs to a cluster; write clusters: and main: above it"),
+         "nodes: this key belongs inside a cluster; write clusters: and main: above it"),
         (SHORT.replace("12}", "12, port: 5433}"), "port: unknown key; write postgres: {p"),
         (SHORT + "    mode: observe\n", "unknown key; write failover: {mode: ...}"),
         (SHORT + "fencing: {ladder: [stop]}\n", "write fencing below the cluster's name, indented"),
-        (SHORT + "    transport:\n", ".transport: has no value; write a value, or remove the key"),
+        (SHORT + "    transport:\n",
+            ".transport: this key has no value; write a value, or remove the key"),
         (SHORT + "    detection: {interval: 5M}\n", "is not a duration (got '5M')"),
         (SHORT + "    detection: {fast_path: maybe}\n", "(got 'maybe'); write true or false"),
         (SHORT + "    detection: {failures: 010}\n", "write 10, without a leading zero"),
@@ -103,53 +104,65 @@ def ladder(rung):
         (SHORT.replace("/data", "/data\n      become: {a: 1}"), "is not a list (got a mapping)"),
         (SHORT.replace("/data", "/data\n      become: [su, 'a b']"),
          "contains whitespace or a shell metacharacter"),
-        ("clusters: {main: {nodes: {}}}\n", "nodes: has too few entries"),
-        (SHORT.replace("host: 192.0.2.12", "priority: 3"), "nodes.pg2.host: is missing"),
+        ("clusters: {main: {nodes: {}}}\n", "nodes: the list has too few entries"),
+        (SHORT.replace("host: 192.0.2.12", "priority: 3"), "nodes.pg2.host: this key is missing"),
         (SHORT.replace("192.0.2.12", "192.0.2.12:5433"), "includes a port (got '192.0.2.12:5433')"),
         (SHORT.replace("192.0.2.12", "[2001:db8::1]:5433"),
          "is not a valid address (got '[2001:db8::1]:5"),
         (SHORT.replace("192.0.2.12", "10"), "is not text (got 10); write it in quotes"),
-        (SHORT.replace("pg2:", "PG 2:"), "nodes.PG 2: is not a valid node name"),
+        (SHORT.replace("pg2:", "PG 2:"), "nodes.PG 2: the value is not a valid node name"),
         (
             SHORT.replace("pg1", "pg-1").replace("pg2", "pg_1")
             + "    replication: {user: replicator}\n",
-            "nodes.pg_1: would share the replication slot pg_1 with pg-1; write another name",
+            "nodes.pg_1: this node would share the replication slot pg_1 with pg-1; write another"
+            " name",
         ),
         (SHORT.replace("12}", "12, priority: high}"), "write a whole number, or never"),
         (SHORT.replace("12}", "12, priority: -1}"), "write a number from 0 to 1000000, or never"),
         (SHORT.replace("12}", "12, postgres: {prot: 1}}"), "nodes.pg2.postgres.prot: unknown key"),
         (SHORT.replace("/data", "data"), "is not an absolute path (got 'data')"),
         (SHORT + ladder("agent"),
-         "ladder.1: is not a fencing method (got 'agent'); write stop, {agent:"),
+         "ladder.1: this entry is not a fencing method (got 'agent'); write stop, {agent:"),
         (SHORT + ladder("{}"),
-         "ladder.1: must be exactly one fencing method (got a mapping); write stop, {agent:"),
-        (SHORT + ladder("[{command: {argv: [/x]}}]"), "ladder.1: is not a fencing method (got"),
-        (SHORT + ladder("3"), "ladder.1: is not a fencing method (got 3); write stop, {agent:"),
-        (SHORT + ladder("quorum"), "ladder.1: is not supported: it would show that"),
-        (SHORT + ladder("{dead_man: {ttl: 1s}}"), "ttl: is too short (got '1s'); write 3s to"),
-        (SHORT + ladder("{dead_man: {ttl: 1min}}"), "ttl: is too long (got '1min'); write 3s to"),
+         "ladder.1: each entry must be exactly one fencing method (got a mapping); write stop,"
+         " {agent:"),
+        (SHORT + ladder("[{command: {argv: [/x]}}]"),
+            "ladder.1: this entry is not a fencing method (got"),
+        (SHORT + ladder("3"),
+            "ladder.1: this entry is not a fencing method (got 3); write stop, {agent:"),
+        (SHORT + ladder("quorum"), "ladder.1: quorum is not supported: it would show that"),
+        (SHORT + ladder("{dead_man: {ttl: 1s}}"),
+            "ttl: the duration is too short (got '1s'); write a duration from 3s to"),
+        (SHORT + ladder("{dead_man: {ttl: 1min}}"),
+            "ttl: the duration is too long (got '1min'); write a duration from 3s to"),
         (SHORT + ladder("{dead_man: {ttl: 5}}"),
-         "ladder.1.dead_man.ttl: is not a duration (got 5)"),
+         "ladder.1.dead_man.ttl: the value is not a duration (got 5)"),
         (SHORT + ladder("{dead_man: {tll: 5s}}"), "tll: unknown key; did you mean ttl?"),
-        (SHORT + ladder("{dead_man: {standbys: []}}"), "dead_man.standbys: has too few entries"),
+        (SHORT + ladder("{dead_man: {standbys: []}}"),
+            "dead_man.standbys: the list has too few entries"),
         (SHORT + ladder("{dead_man: {standbys: [pg7]}}"),
          "standbys: there is no node of that name (got 'pg7'); write any of pg1, pg2"),
         (SHORT + ladder("{dead_man: {}}, {command: {argv: [/bin/true]}}"),
-         "ladder.1: must be last in the list"),
+         "ladder.1: dead_man must be last in the list"),
         (SHORT + ladder("{dead_man: {}}").replace("stop, ", ""),
-         "ladder.0: cannot stop PostgreSQL on a reachable host"),
+         "ladder.0: dead_man cannot stop PostgreSQL on a reachable host"),
         (SHORT.replace("12}", "12, priority: never}") + ladder("{dead_man: {}}"),
-         "ladder.1: has no failover candidate"),
+         "ladder.1: dead_man needs a standby that can be promoted, but"),
         (SHORT + ladder("{agnt: {path: /a}}"), "ladder.1.agnt: unknown key; did you mean"),
         (SHORT + ladder("{agent: {pth: /a}}"), "pth: unknown key; did you mean path"),
-        (SHORT + ladder("{agent: {path: a}}"), "ladder.1.agent.path: is not an absolute path"),
+        (SHORT + ladder("{agent: {path: a}}"),
+            "ladder.1.agent.path: the value is not an absolute path"),
         (SHORT + ladder("{agent: {path: /a, options: {password: S3cret}}}"),
-         "options: contains the secret password; write secrets: {password: {file: /path}}"),
+         "options: this section contains the secret password; write secrets: {password: {file:"
+         " /path}}"),
         (SHORT + ladder("{agent: {path: /a, secrets: {password: S3cret}}}"),
-         "secrets.password: must name the source of the password, not its value; write {file:"),
+         "secrets.password: this key must name the source of the password, not its value; write"
+         " {file:"),
         (SHORT + ladder("{agent: {path: /a, options: {action: reboot}}}"),
-         "options.action: is not an allowed fence agent option; write a name from the agent's"),
-        (SHORT + ladder("{command: {argv: []}}"), "ladder.1.command.argv: has too few entries"),
+         "options.action: this is not an allowed fence agent option; write a name from the"
+         " agent's"),
+        (SHORT + ladder("{command: {argv: []}}"),
+            "ladder.1.command.argv: the list has too few entries"),
         (SHORT + "    fencing: {ladder: []}\n", "is empty (got []); write [stop]"),
         (SHORT + "    fencing: {require: best_effort}\n", "is not available in this version"),
         (SHORT + "    synchronous: maybe\n", "managed"),
@@ -158,25 +171,27 @@ def ladder(rung):
         (SHORT + "    redirect: haproxy\n",
          "is not a list (got 'haproxy'); write a list, such as [a, b]"),
         (SHORT + redirect("{}"),
-         "redirect.0: must be exactly one redirect target (got a mapping); write {haproxy:"),
-        (SHORT + redirect("{haproxy: {}}"), "redirect.0.haproxy.backend: is missing"),
+         "redirect.0: each entry must be exactly one redirect target (got a mapping); write"
+         " {haproxy:"),
+        (SHORT + redirect("{haproxy: {}}"), "redirect.0.haproxy.backend: this key is missing"),
         (SHORT + redirect("{haproxy: {backend: a}}"),
-         "must have exactly one address (got a mapping); write socket"),
+         "must have exactly one address (got a mapping); write either socket"),
         (SHORT + redirect("{haproxy: {backend: a b, host: h}}"),
-         "backend: is not a valid HAProxy name"),
+         "backend: the value is not a valid HAProxy name"),
         (SHORT + redirect("{haproxy: {backend: a, host: h, servers: {pg3: x}}}"),
-         "haproxy.servers.pg3: is not a node of this cluster; write pg1 or pg2"),
+         "haproxy.servers.pg3: this is not a node of this cluster; write pg1 or pg2"),
         (SHORT.replace("192.0.2.12", "db2")
          + redirect("{haproxy: {backend: a, host: h, server: x}}"),
-         "redirect.0.haproxy.addresses: has no IP address for pg2 (got db2)"),
+         "redirect.0.haproxy.addresses: this redirect target has no IP address for pg2 (got db2)"),
         (SHORT + redirect("{haproxy: {backend: a, host: h}}, {haproxy: {backend: b, host: h}}"),
-         "redirect.1.name: is already used by another target (got haproxy); write a unique name"),
+         "redirect.1.name: this name is already used by another redirect target (got haproxy);"
+         " write a unique name"),
         (SHORT + redirect("{pgbouncer: {host: h, file: /f, databases: {a: password=x}}}"),
          "databases contains a password"),
         (SHORT + redirect("{pgbouncer: {host: h, file: /f, databases: {a: host=x}}}"),
          "databases contains a host or a port"),
         (SHORT + redirect("{pgbouncer: {host: h, file: /f, databases: {}}}"),
-         "databases: has too few entries"),
+         "databases: the list has too few entries"),
         (SHORT + redirect("{pgbouncer: {host: h, file: /f, databases: {a: ''}, password: S3cret}}"),
          "must name the source of the password, not its value"),
         (SHORT + redirect("{virtual_ip: {address: 192.0.2.100, interface: eth0}}"),
@@ -186,9 +201,10 @@ def ladder(rung):
         (SHORT + redirect("{virtual_ip: {address: 192.0.2.100/24, interface: 'a b'}}"),
          "is not a network interface"),
         (SHORT + redirect("{dns: {server: h, zone: z, record: r, key: {name: k}}}"),
-         "secret: is missing"),
-        (SHORT + redirect("{command: {argv: []}}"), "redirect.0.command.argv: has too few entries"),
-        (SHORT + leadership("kind: etcd"), "leadership: has no endpoints"),
+         "secret: this key is missing"),
+        (SHORT + redirect("{command: {argv: []}}"),
+            "redirect.0.command.argv: the list has too few entries"),
+        (SHORT + leadership("kind: etcd"), "leadership: this section has no endpoints"),
         (SHORT + leadership("kind: consul"), "leadership.kind"),
         (SHORT + leadership("ttl: 5s"), "has no effect with kind: none"),
         (SHORT + leadership("kind: etcd, endpoints: ['https://a:2379', b]"),
@@ -198,9 +214,10 @@ def ladder(rung):
         (SHORT + leadership(f"{ETCD}, ttl: 3s"), "is too short (got 3s)"),
         (SHORT + leadership(f"{ETCD}, ttl: 1min"), "is too long (got 60s)"),
         (SHORT + leadership(f"{ETCD}, ttl: 4500ms"), "has a fraction of a second (got 4.5s)"),
-        (SHORT + leadership(f"{ETCD}, user: failoverd"), "user: requires password_file"),
-        (SHORT + leadership(f"{ETCD}, cert_file: /etc/hostname"), "cert_file: requires key_file"),
-        (SHORT + leadership(f"{ETCD}, prefix: failoverd"), "is not a key prefix"),
+        (SHORT + leadership(f"{ETCD}, user: failoverd"), "user: this key requires password_file"),
+        (SHORT + leadership(f"{ETCD}, cert_file: /etc/hostname"),
+            "cert_file: this key requires key_file"),
+        (SHORT + leadership(f"{ETCD}, prefix: failoverd"), "is not an etcd key prefix"),
         (SHORT
          + leadership("kind: etcd, endpoints: ['http://127.0.0.1:2379'], ca_file: /etc/passwd"),
          "has no effect with http://"),
@@ -224,13 +241,14 @@ def test_invalid_setting_gives_one_specific_error(tmp_path, text, expected):
     [
         ("clusters:\n\tmain: 1\n", "config.yaml:2:1: invalid YAML: found character '\\t'"),
         ("clusters: {\n", "config.yaml:2:1: invalid YAML"),
-        ("clusters: 1\n---\nclusters: 2\n", "config.yaml:2:1: invalid YAML: a second document"),
-        ("clusters: *main\n", "config.yaml:1:11: invalid YAML: an alias (*)"),
-        ("a:\n  b: \0\n", "config.yaml:2:6: contains the character #x0000"),
+        ("clusters: 1\n---\nclusters: 2\n",
+            "config.yaml:2:1: invalid YAML: a second YAML document"),
+        ("clusters: *main\n", "config.yaml:1:11: invalid YAML: this YAML alias (*)"),
+        ("a:\n  b: \0\n", "config.yaml:2:6: the file contains the character #x0000"),
         ("[" * 500, "is nested too deeply"),
-        ("clusters: &x [*x]\n", "clusters.0: contains itself"),
-        ("? [a, b]\n: 1\n", "config.yaml:1:3: has a list or a mapping as a key"),
-        ("clusters: !!python/object:os.system x\n", "has a tag (!)"),
+        ("clusters: &x [*x]\n", "clusters.0: this value contains itself"),
+        ("? [a, b]\n: 1\n", "config.yaml:1:3: this section has a list or a mapping as a key"),
+        ("clusters: !!python/object:os.system x\n", "has a YAML tag (!)"),
         ("a: &a [1,1,1,1,1,1,1,1,1,1]\n"
          + "".join(f"{k}: &{k} [{','.join([f'*{j}'] * 10)}]\n"
                    for j, k in zip("abcdef", "bcdefg", strict=True)),
@@ -245,7 +263,9 @@ def test_invalid_or_unsupported_yaml_is_reported_with_location(tmp_path, text, e
 def test_non_utf8_file_is_reported_at_first_invalid_byte(tmp_path):
     file = tmp_path / "config.yaml"
     file.write_bytes(b"clusters:\n  m\xe4in: 1\n")
-    assert told(file) == ["config.yaml:2:4: contains invalid UTF-8; write the file in UTF-8"]
+    assert told(file) == [
+        "config.yaml:2:4: the file contains invalid UTF-8; write the file in UTF-8"
+    ]
 
 
 def test_yaml_boolean_words_are_valid_names(tmp_path):
@@ -258,15 +278,19 @@ def test_yaml_boolean_words_are_valid_names(tmp_path):
 
 def test_oversized_or_deeply_nested_file_gives_one_error(tmp_path):
     long = SHORT + "#" * (4 << 20)
-    assert errors_of(tmp_path, long) == ["config.yaml: is larger than 4MB; write a smaller file"]
+    assert errors_of(tmp_path, long) == [
+        "config.yaml: the file is larger than 4MB; write a smaller file"
+    ]
     deep = f"clusters: {'[' * 1000}{']' * 1000}\ndaemon: {{control_socket: {tmp_path}/socket}}\n"
-    expected = "config.yaml:1:1: is nested too deeply; write fewer levels"
+    expected = "config.yaml:1:1: the YAML is nested too deeply; write fewer levels"
     assert errors_of(tmp_path, deep) == [expected]
     assert socket_path(str(tmp_path / "config.yaml"), None) == f"{tmp_path}/socket"
 
 
 def test_missing_file_is_reported(tmp_path):
-    assert told(tmp_path / "no.yaml") == ["no.yaml: cannot be read: No such file or directory"]
+    assert told(tmp_path / "no.yaml") == [
+        "no.yaml: the file cannot be read: No such file or directory"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -454,4 +478,4 @@ def test_control_characters_in_a_key_are_escaped(tmp_path):
     file.write_text(SHORT.replace("pg2:", r'"pg\n\e2":'))
     with pytest.raises(ConfigurationErrors) as raised:
         load(file, check_files=False)
-    assert r"nodes.pg\n\x1b2: is not a valid node name" in str(raised.value)
+    assert r"nodes.pg\n\x1b2: the value is not a valid node name" in str(raised.value)

@@ -56,7 +56,7 @@ def test_own_keys_win_and_then_the_first_merged_mapping(tmp_path, seed):
 
 def test_error_in_a_merged_key_points_at_the_line_that_has_it(tmp_path):
     messages = errors(tmp_path, TWO_CLUSTERS.replace("5433", "many"))
-    assert [message.partition(": is not")[0] for message in messages] == [
+    assert [message.partition(": the value is not")[0] for message in messages] == [
         "config.yaml:4:7: clusters.first.postgres.port",
         "config.yaml:4:7: clusters.second.postgres.port",
     ]
@@ -70,15 +70,15 @@ def test_error_in_an_overriding_key_points_at_the_override(tmp_path):
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("a:\n  <<: base\n", ":2:3: a.<<: can only merge mappings; write <<: *NAME"),
-        ("a:\n  <<:\n", ":2:3: a.<<: can only merge mappings"),
-        ("a:\n  <<: [{b: 1}, [c]]\n", ":2:3: a.<<: can only merge mappings"),
-        ("a:\n  <<: !x {b: 1}\n", ":2:3: a.<<: can only merge mappings"),
-        ("a:\n  <<: {}\n  <<: {}\n", ":3:3: a.<<: is written twice (first on line 2)"),
-        ("a:\n  <<: {b: 1,\n    b: 2}\n", ":3:5: a.b: is written twice (first on line 2)"),
-        ("a: &a\n  <<: *a\n", ":2:3: a.<<: contains itself"),
-        ("a: &a\n  b:\n    <<: *a\n", ":3:5: a.b.<<: contains itself"),
-        ("a:\n  <<: &x {b: {<<: *x}}\n", "a.b.b: contains itself"),
+        ("a:\n  <<: base\n", ":2:3: a.<<: only mappings can be merged; write <<: *NAME"),
+        ("a:\n  <<:\n", ":2:3: a.<<: only mappings can be merged"),
+        ("a:\n  <<: [{b: 1}, [c]]\n", ":2:3: a.<<: only mappings can be merged"),
+        ("a:\n  <<: !x {b: 1}\n", ":2:3: a.<<: only mappings can be merged"),
+        ("a:\n  <<: {}\n  <<: {}\n", ":3:3: a.<<: this key is written twice (first on line 2)"),
+        ("a:\n  <<: {b: 1,\n    b: 2}\n", ":3:5: a.b: this key is written twice (first on line 2)"),
+        ("a: &a\n  <<: *a\n", ":2:3: a.<<: this value contains itself"),
+        ("a: &a\n  b:\n    <<: *a\n", ":3:5: a.b.<<: this value contains itself"),
+        ("a:\n  <<: &x {b: {<<: *x}}\n", "a.b.b: this value contains itself"),
     ],
 )
 def test_invalid_merge_is_reported_with_its_position(tmp_path, text, expected):

@@ -32,11 +32,13 @@ def test_name_that_would_need_quoting_or_be_truncated_is_refused(tmp_path, name)
 
 def test_names_that_differ_only_in_case_are_refused(tmp_path):
     (message,) = told(named(tmp_path, "db1", "DB1"), check_files=False)
-    assert message.startswith("config.yaml:5:7: clusters.main.nodes.DB1: differs from db1 only in")
+    assert message.startswith(
+        "config.yaml:5:7: clusters.main.nodes.DB1: this node name differs from db1 only in"
+    )
 
 
 def test_names_with_the_same_slot_are_refused_if_failoverd_creates_slots(tmp_path):
     load(named(tmp_path, "db.a", "DB-A"), check_files=False)
     file = named(tmp_path, "db.a", "DB-A", "    replication: {user: replicator}\n")
     (message,) = told(file, check_files=False)
-    assert "DB-A: would share the replication slot db_a with db.a" in message
+    assert "DB-A: this node would share the replication slot db_a with db.a" in message

@@ -73,8 +73,8 @@ def test_cli_prints_dry_run_as_numbered_steps():
 
     output = CliRunner().invoke(shown).output
     assert "pg2 would take over" in output
-    assert "  pg3 is also eligible, but pg2 comes first by name" in output
-    assert "1. pg1 is stopped and can then only start as a standby;" in output
+    assert "  pg3 is also eligible, but pg2 comes first in alphabetical order" in output
+    assert "1. pg1 is stopped, and can then only start as a standby;" in output
     assert output.endswith("Nothing was done.\n")
 
 

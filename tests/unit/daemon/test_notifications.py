@@ -284,7 +284,7 @@ def test_truncated_spool_file_is_skipped(tmp_path):
     [
         ({"webhook": {"url": "ftp://x"}}, "is not an HTTP URL; write a URL such as https://"),
         ({"webhook": {"url": "http://hooks..example/x"}}, "has an invalid host or port"),
-        ({"webhook": {}}, "must have exactly one URL; write url or url_secret"),
+        ({"webhook": {}}, "must have exactly one URL; write either url or url_secret"),
         ({}, "must be exactly one notification target; write {webhook"),
         ("pagerduty", "is not a notification target; write {webhook"),
     ],

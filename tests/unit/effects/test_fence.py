@@ -70,7 +70,7 @@ def answer(dead_man):
 def test_dead_man_rung_is_void_if_this_process_never_armed_it():
     failure = answer(None)
     assert failure.goes is AfterNoProof.VOID
-    assert "its dead-man switch was not armed" in str(failure)
+    assert "the node's dead-man switch was not armed" in str(failure)
 
 
 @pytest.mark.parametrize(

@@ -76,10 +76,10 @@ def test_missing_optional_field_takes_its_default():
     [
         ({TAG: "Look", "outcome": "ok", "color": 1}, r"\$: Look has no color"),
         ({TAG: "Look", "outcome": "fine"}, r"\$\.outcome: 'fine' is not a valid Outcome"),
-        ({TAG: "Look", "began_at": "1"}, r"\$\.began_at: float expected, not str"),
-        ({TAG: "Look", "began_at": True}, r"\$\.began_at: float expected, not bool"),
-        ({TAG: "Machine"}, r"\$: Look expected, not 'Machine'"),
-        ([], r"\$: an object expected, not list"),
+        ({TAG: "Look", "began_at": "1"}, r"\$\.began_at: expected float, not str"),
+        ({TAG: "Look", "began_at": True}, r"\$\.began_at: expected float, not bool"),
+        ({TAG: "Machine"}, r"\$: expected Look, not 'Machine'"),
+        ([], r"\$: expected an object, not list"),
     ],
 )
 def test_decode_error_names_the_json_path(data, message):

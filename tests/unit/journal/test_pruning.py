@@ -215,7 +215,7 @@ async def test_damaged_history_raises_alert_and_journal_continues_in_new_file(tm
     await all_upkeep(again)
     (aside,) = again.older_files()
     assert alerts == [
-        f"the journal was damaged and continues in a new file; the old one is {aside}"
+        f"the journal was damaged, so failoverd started a new file; the old one is {aside}"
     ]
     assert aside.name == "journal-damaged-1.sqlite3"
     await keep(again, Story().all_well(), "other")

@@ -195,7 +195,7 @@ async def test_moving_damaged_journal_aside_allows_a_fresh_start(written, tmp_pa
     directory.mkdir(mode=0o700)
     file = directory / "journal.sqlite3"
     file.write_bytes(whole[: len(whole) // 2])
-    with pytest.raises(JournalCorrupt, match="move the file aside and start again"):
+    with pytest.raises(JournalCorrupt, match="move the file aside and start failoverd again"):
         Journal(directory)
     file.rename(directory / "journal.damaged")
     journal = Journal(directory)

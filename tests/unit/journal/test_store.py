@@ -149,7 +149,7 @@ async def test_append_times_out_when_disk_hangs(journal, monkeypatch):
     monkeypatch.setattr(journal_module, "DEADLINE_S", 0.05)
     hangs = threading.Event()
     journal._write_thread.submit(hangs.wait)
-    with pytest.raises(JournalFailed, match="no answer in"):
+    with pytest.raises(JournalFailed, match="did not respond in"):
         await keep(journal, Story().all_well())
     hangs.set()
     await asyncio.get_running_loop().run_in_executor(journal._write_thread, lambda: None)
@@ -250,7 +250,9 @@ async def test_machine_with_wrong_checksum_is_rejected(tmp_path):
     await keep(journal, Story().all_well())
     journal.close()
     execute(journal, "UPDATE machines SET machine = replace(machine, 'pg1', 'pg2')")
-    with pytest.raises(JournalCorrupt, match=r"the checksum of cluster main is wrong.*by hand"):
+    with pytest.raises(
+        JournalCorrupt, match=r"the checksum of the stored state of cluster main is wrong.*by hand"
+    ):
         Journal(tmp_path)
 
 

@@ -120,7 +120,7 @@ def test_giving_up_quotes_the_server_log_everywhere():
 @pytest.mark.parametrize(
     ("gate", "held_by", "warning"),
     [
-        (GateState.CLOSED, "start_gate", "its start gate was last seen closed"),
+        (GateState.CLOSED, "start_gate", "the start gate on that host was closed"),
         (GateState.NONE, "nothing", "it can start as a second primary when its host boots"),
     ],
 )

@@ -53,7 +53,7 @@ async def test_fence_decision_names_its_diagnosis_and_rule(journal):
     assert begun.diagnosis == "crashed"
     assert begun.calls == "after_two_looks"
     assert "demoted" in begun.ruled_out
-    assert begun.rule == "Two probes confirmed it, 0.27 s apart (minimum 0.15 s)."
+    assert begun.rule == "Two probes confirmed the failure, 0.27 s apart (minimum 0.15 s)."
 
 
 async def test_replay_reports_a_decision_that_now_differs(journal):
@@ -157,4 +157,4 @@ async def test_false_alarm_is_explained_under_its_own_id(tmp_path):
 def test_text_gives_only_reasons_that_are_specific_to_a_step():
     text = explanation.text("main", 1, [replay(item) for item in decisions() if item.epoch])
     reasons = [line.partition("why:")[2].strip() for line in text.splitlines() if "  why:" in line]
-    assert reasons == ["Two probes confirmed it, 0.27 s apart (minimum 0.15 s)."]
+    assert reasons == ["Two probes confirmed the failure, 0.27 s apart (minimum 0.15 s)."]

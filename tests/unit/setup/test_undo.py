@@ -76,7 +76,7 @@ def test_undo_succeeds_despite_overlapping_changes_and_deleted_or_edited_files(t
     (tmp_path / "config.yaml").write_text(f"{CONFIG.format(tmp_path)}# mine\n")
     result = undo(tmp_path)
     assert result.exit_code == 0, result.output
-    assert "it was edited since setup wrote it" in result.output
+    assert "the file was edited after setup wrote it" in result.output
     assert [file.name for file in tmp_path.iterdir()] == ["config.yaml"]
 
 

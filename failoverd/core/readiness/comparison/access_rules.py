@@ -71,9 +71,10 @@ def access_differences(pair: Pair) -> Iterator[Difference]:
             "invalid" if primary.invalid_lines else "valid",
             "invalid",
             Consequence.FAILURE,
-            "it keeps older rules, which cannot be compared, and would not start again",
+            "the standby still uses older rules, which cannot be compared, and it would fail to"
+            " restart",
             (_edit(pair, "hba_file", "correct that line"),),
-            summary=f"line {standby.invalid_lines[0]} of its pg_hba.conf is invalid",
+            summary=f"line {standby.invalid_lines[0]} of the standby's pg_hba.conf is invalid",
         )
     if primary.rules != standby.rules:
         yield from _RuleComparison(pair, primary, standby).differences()
@@ -91,20 +92,28 @@ class _Harm:
 
 def _harm(admitting: AccessRule, instead: AccessRule | None) -> _Harm | None:
     if instead is None or instead.method == "reject":
-        return _Harm(Consequence.FAILURE, "they could not log in after a failover", instead)
+        return _Harm(
+            Consequence.FAILURE, "those clients could not log in after a failover", instead
+        )
     asks_no_more = instead.method == "trust" or (
         admitting.method in _PASSWORD_METHODS and instead.method in ("md5", "password")
     )
     if instead.method == admitting.method or asks_no_more:
         added = dict(set(instead.options) - set(admitting.options))
         if "clientcert" in added:
-            return _Harm(Consequence.FAILURE, "they would need a client certificate", instead)
+            return _Harm(
+                Consequence.FAILURE, "those clients would need a client certificate", instead
+            )
         if not added and (asks_no_more or len(instead.options) == len(admitting.options)):
             return None
-        return _Harm(Consequence.WARNING, "they would be authenticated with other options", instead)
+        return _Harm(
+            Consequence.WARNING, "those clients would be authenticated with other options", instead
+        )
     if admitting.method in _PASSWORD_METHODS and instead.method in _PASSWORD_METHODS:
         return _Harm(Consequence.WARNING, "roles with MD5 passwords could not log in", instead)
-    return _Harm(Consequence.FAILURE, f"they would have to log in with {instead.method}", instead)
+    return _Harm(
+        Consequence.FAILURE, f"those clients would have to log in with {instead.method}", instead
+    )
 
 
 def _address_range(address: str) -> range | None:
@@ -163,25 +172,33 @@ class _RuleComparison:
             elif difference.primary == difference.standby:
                 continue
             elif self._is_for_the_cluster(rule):
-                reason = "it admits only failoverd or replication between the nodes"
+                reason = "this rule admits only failoverd, or replication between the nodes"
                 yield replace(difference, consequence=Consequence.EXPECTED, effect=reason)
             else:
                 yield difference
         if on_primary == on_standby and not harms:
-            yield Difference("pg_hba:order", "one order of the rules", "another order")
+            yield Difference("pg_hba:order", "one order of the rules", "the primary's rule order")
 
     def _harmful(self, difference: Difference, rule: AccessRule, harm: _Harm) -> Difference:
         text = rule_text(rule)
-        summary = f"its pg_hba.conf has no rule for clients that the primary admits by `{text}`"
-        fix = _edit(self._pair, "hba_file", "add that rule in the same place as on the primary")
+        summary = (
+            f"the standby's pg_hba.conf has no rule for clients that the primary admits by `{text}`"
+        )
+        fix = _edit(
+            self._pair,
+            "hba_file",
+            "add that pg_hba.conf rule in the same position as on the primary",
+        )
         if harm.instead is not None:
             instead = rule_text(harm.instead)
             summary = (
-                f"its pg_hba.conf applies `{instead}` to clients that the primary admits by"
-                f" `{text}`"
+                f"the standby's pg_hba.conf applies `{instead}` to clients that the primary admits"
+                f" by `{text}`"
             )
             difference = replace(difference, primary=text, standby=instead)
-            fix = _edit(self._pair, "hba_file", "make the rules match the primary's")
+            fix = _edit(
+                self._pair, "hba_file", "make the standby's pg_hba.conf rules match the primary's"
+            )
         elif HIDDEN not in text and self._can_append(rule):
             fix = _append(self._pair, "hba_file", text)
         return replace(
@@ -276,7 +293,7 @@ class _RuleComparison:
             if is_unchanged or (replicates and self._node_of(instead.address)):
                 continue
             if (harm := _harm(admitting, instead)) is not None:
-                effect = f"if they connect from {instead.address}, {harm.effect}"
+                effect = f"if the clients connect from {instead.address}, {harm.effect}"
                 yield admitting, _Harm(Consequence.WARNING, effect, instead)
 
     def _first_rules(self, mask: int) -> tuple[AccessRule | None, AccessRule | None]:
@@ -406,7 +423,7 @@ def user_map_differences(pair: Pair) -> Iterator[Difference]:
                 Consequence.FAILURE,
                 "that user could not log in after a failover",
                 (_append(pair, "ident_file", text),),
-                summary=f"its pg_ident.conf lacks the primary's line `{text}`",
+                summary=f"the standby's pg_ident.conf lacks the primary's line `{text}`",
             )
 
 

@@ -31,7 +31,7 @@ def compare(pair: Pair) -> Comparison:
     nodes_by_gap: dict[tuple[str, str], list[str]] = {}
     for node, server in servers.items():
         if missing := list(_missing_parts(server)):
-            reason = server.host_problem or "that could not be read"
+            reason = server.host_problem or "where the data could not be read"
             nodes_by_gap.setdefault((listed(missing), reason), []).append(node)
     return Comparison(
         pair.primary_name,
@@ -47,8 +47,8 @@ def compare(pair: Pair) -> Comparison:
 def _missing_parts(server: Description) -> Iterator[str]:
     hidden = sum(setting.running is None for setting in server.settings.values())
     is_collected = {
-        f"{hidden} settings that failoverd's session overrides": not hidden,
-        "the settings after a restart": knows_files(server.settings.values()),
+        f"{hidden} settings whose server-wide values failoverd's own session hides": not hidden,
+        "the settings that would apply after a restart": knows_files(server.settings.values()),
         "pg_hba.conf": server.access is not None,
         "pg_ident.conf": server.user_maps is not None,
         "libraries": Resource.LIBRARY in server.installed,

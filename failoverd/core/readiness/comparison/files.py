@@ -10,9 +10,9 @@ from failoverd.core.readiness.fixes import here
 from failoverd.text import listed
 
 _NOUNS = {
-    Resource.LIBRARY: ("library", "sessions or functions that load it would fail"),
-    Resource.LOCALE: ("locale", "databases or columns that use it could not be read"),
-    Resource.TEXT_SEARCH: ("text search file", "dictionaries that use it would fail"),
+    Resource.LIBRARY: ("library", "sessions or functions that load this library would fail"),
+    Resource.LOCALE: ("locale", "databases or columns that use this locale could not be read"),
+    Resource.TEXT_SEARCH: ("text search file", "dictionaries that use this file would fail"),
 }
 
 
@@ -30,7 +30,7 @@ def resource_differences(pair: Pair) -> Iterator[Difference]:
                 yield Difference(key, "installed", ABSENT)
             else:
                 fix = here(f"install the {noun} {name} on {pair.standby_name}")
-                summary = f"the {noun} {name} is in use, but is not installed on it"
+                summary = f"the {noun} {name} is in use, but is not installed on the standby"
                 failure = Consequence.FAILURE
                 yield Difference(key, "installed", ABSENT, failure, effect, (fix,), summary=summary)
 
@@ -47,13 +47,13 @@ def tablespace_differences(pair: Pair) -> Iterator[Difference]:
                 wanted.location,
                 f"{actual.location} (missing)",
                 Consequence.FAILURE,
-                "its tables could not be read",
+                "the tables in this tablespace could not be read",
                 (here(f"mount or restore {actual.location} on {pair.standby_name}"),),
                 summary=f"the directory {actual.location} of tablespace {name} is missing",
             )
         elif wanted.location != actual.location:
             fix = here(f"move tablespace {name} to {wanted.location} on {pair.standby_name}")
-            effect = "base backups would be restored to another directory"
+            effect = "base backups would restore this tablespace to another directory"
             yield Difference(
                 key, wanted.location, actual.location, Consequence.WARNING, effect, (fix,)
             )
@@ -70,9 +70,9 @@ def tls_differences(pair: Pair) -> Iterator[Difference]:
             "readable",
             "missing or unreadable",
             Consequence.FAILURE,
-            "it would not start again",
+            "the server would fail to restart",
             (here(f"restore the file that {setting} names on {node}"),),
-            summary=f"it cannot read its {setting}",
+            summary=f"the server cannot read its {setting}",
         )
     if primary.certificate is None or standby.certificate is None:
         return
@@ -86,9 +86,14 @@ def tls_differences(pair: Pair) -> Iterator[Difference]:
             "one list" if primary.revocations else ABSENT,
             "another list" if standby.revocations else ABSENT,
             Consequence.WARNING,
-            "other client certificates would count as revoked",
-            (here(f"copy the ssl_crl_file of {pair.primary_name} to {node}, and reload it"),),
-            summary="its ssl_crl_file differs from the primary's",
+            "the two servers would treat different client certificates as revoked",
+            (
+                here(
+                    f"copy the ssl_crl_file of {pair.primary_name} to {node}, and reload PostgreSQL"
+                    " there"
+                ),
+            ),
+            summary="the standby's ssl_crl_file differs from the primary's",
         )
 
 
@@ -104,29 +109,41 @@ def _authority_difference(
         "tls:ssl_ca_file",
         *values,
         Consequence.FAILURE,
-        "clients with a certificate from there could not log in",
-        (here(f"copy the ssl_ca_file of {pair.primary_name} to {pair.standby_name}, and reload"),),
-        summary="its ssl_ca_file lacks a certificate authority that the primary trusts",
+        "clients with a certificate from that authority could not log in",
+        (
+            here(
+                f"copy the ssl_ca_file of {pair.primary_name} to {pair.standby_name}, and reload"
+                " PostgreSQL there"
+            ),
+        ),
+        summary="the standby's ssl_ca_file lacks a certificate authority that the primary trusts",
     )
 
 
 def _certificate_differences(
     pair: Pair, primary: Certificate, standby: Certificate
 ) -> Iterator[Difference]:
-    reissue = here(f"issue a certificate like the primary's for {pair.standby_name}, and reload")
+    reissue = here(
+        f"issue a certificate like the primary's for {pair.standby_name}, and reload PostgreSQL"
+        " there"
+    )
     if primary.issuer != standby.issuer:
         issuers = ("tls:issuer", primary.issuer, standby.issuer)
         if primary.is_self_signed and standby.is_self_signed:
-            yield Difference(*issuers, Consequence.EXPECTED, "each node signed its own certificate")
+            yield Difference(
+                *issuers, Consequence.EXPECTED, "each node has its own self-signed certificate"
+            )
         else:
-            effect = "clients that verify the certificate might not trust it"
+            effect = "clients that verify the server's certificate might not trust its issuer"
             yield Difference(*issuers, Consequence.WARNING, effect, (reissue,))
     if primary.names == standby.names:
         return
     names = ("tls:names", ", ".join(sorted(primary.names)), ", ".join(sorted(standby.names)))
     lacking = _uncovered_names(pair, pair.primary_name, primary, standby)
     if not lacking:
-        yield Difference(*names, Consequence.EXPECTED, "each certificate names its own node")
+        yield Difference(
+            *names, Consequence.EXPECTED, "each certificate is issued for the name of its own node"
+        )
         return
     # If the standby's certificate has unmatched names too, all of them may just be aliases of the
     # two hosts, so the difference is less certain to do harm.
@@ -137,9 +154,10 @@ def _certificate_differences(
     yield Difference(
         *names,
         Consequence.WARNING if has_others else Consequence.FAILURE,
-        "clients that verify that name could not connect",
+        "clients that verify that host name could not connect",
         (reissue,),
-        summary=f"its certificate is not valid for {listed(lacking)}, unlike the primary's",
+        summary=f"the standby's certificate is not valid for {listed(lacking)}, unlike the"
+        " primary's",
     )
 
 

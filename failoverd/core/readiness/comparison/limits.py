@@ -40,14 +40,14 @@ def _judge(pair: Pair, name: str, limit: int) -> tuple[Consequence, str]:
 
     if name in ("processes", "LimitNPROCSoft", "TasksMax"):
         if limit < number("max_connections") + _BACKGROUND_PROCESSES:
-            return Consequence.FAILURE, "it could not start a process for every connection"
+            return Consequence.FAILURE, "the standby could not start a process for every connection"
     elif name in ("file_size", "LimitFSIZESoft"):
         if limit < _SEGMENT_BYTES:
             return Consequence.FAILURE, "writes to large tables would fail"
     elif name in ("address_space", "data_size", "LimitASSoft", "MemoryMax"):
         if name != "data_size" and limit < number("shared_buffers") * _BLOCK_BYTES:
-            return Consequence.FAILURE, "that is less memory than shared_buffers"
-        return Consequence.WARNING, "it might run out of memory under the primary's load"
+            return Consequence.FAILURE, "this limit allows less memory than shared_buffers needs"
+        return Consequence.WARNING, "the standby might run out of memory under the primary's load"
     elif name in ("cpu_time", "LimitCPUSoft"):
-        return Consequence.FAILURE, "the kernel would kill its long-running processes"
+        return Consequence.FAILURE, "the kernel would kill the standby's long-running processes"
     return _HARMLESS

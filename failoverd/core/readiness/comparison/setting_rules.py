@@ -13,18 +13,18 @@ from dataclasses import dataclass
 from failoverd.core.readiness.comparison.difference import Consequence
 
 EXPECTED: tuple[tuple[str, str], ...] = (
-    ("cluster_name port application_name", "it identifies the node or the session"),
+    ("cluster_name port application_name", "this setting identifies the node or the session"),
     ("data_directory config_file hba_file ident_file external_pid_file",
-     "each node may keep its files in another place"),
+     "each node may keep its files in a different place"),
     ("ssl_cert_file ssl_key_file ssl_ca_file ssl_crl_file",
-     "the contents of the files are compared instead"),
+     "the paths may differ, because the contents of the files are compared instead"),
     ("primary_conninfo primary_slot_name in_hot_standby transaction_read_only",
-     "it follows from the node's role"),
+     "this setting follows from the node's role"),
     ("synchronous_standby_names synchronized_standby_slots",
-     "it names the other nodes, and has a check of its own"),
+     "this setting names the other nodes, and a separate check covers it"),
     ("server_version_num shared_memory_size shared_memory_size_in_huge_pages num_os_semaphores"
      " transaction_isolation transaction_deferrable",
-     "it is derived from other settings"),
+     "this setting is derived from other settings"),
 )  # fmt: skip
 """The settings that normally differ between a primary and a standby.
 
@@ -139,12 +139,12 @@ _TABLE: tuple[tuple[str, Rule], ...] = (
     *((names, Rule(Consequence.EXPECTED, reason)) for names, reason in EXPECTED),
     ("datestyle intervalstyle timezone timezone_abbreviations bytea_output xmlbinary xmloption"
      " extra_float_digits client_encoding",
-     _failure("applications would read and write values in another format")),
+     _failure("applications would read and write values in a different format")),
     ("search_path standard_conforming_strings backslash_quote array_nulls transform_null_equals"
      " default_text_search_config default_transaction_isolation default_table_access_method"
      " default_tablespace session_replication_role row_security lo_compat_privileges"
      " event_triggers gin_fuzzy_search_limit restrict_nonsystem_relation_kind exit_on_error",
-     _failure("the same statements would behave differently")),
+     _failure("the same SQL statements would behave differently")),
     ("default_transaction_read_only",
      _failure("applications could not write", _standby_has("on"))),
     ("statement_timeout lock_timeout transaction_timeout idle_session_timeout"
@@ -156,13 +156,14 @@ _TABLE: tuple[tuple[str, Rule], ...] = (
     ("ssl", _failure("clients that require TLS could not connect", _standby_has("off"))),
     ("ssl_min_protocol_version ssl_max_protocol_version ssl_ciphers ssl_tls13_ciphers",
      _warning("some TLS clients might be unable to connect")),
-    ("lc_monetary lc_numeric lc_time", _warning("money and to_char would use another format")),
+    ("lc_monetary lc_numeric lc_time", _warning(
+        "money values and to_char would use a different format")),
     ("listen_addresses",
-     _failure("it listens on fewer addresses than the primary", _has_fewer_addresses)),
+     _failure("the standby listens on fewer addresses than the primary", _has_fewer_addresses)),
     ("listen_addresses",
      Rule(Consequence.EXPECTED, "each node listens on its own addresses", _has_own_addresses)),
     ("listen_addresses",
-     _warning("clients that use another address could not connect",
+     _warning("clients that use an address on which only the primary listens could not connect",
               lambda primary, standby: not _listens_everywhere(standby) and (
                   _listens_everywhere(primary)
                   or len(list_items(standby)) < len(list_items(primary))))),
@@ -179,9 +180,10 @@ _TABLE: tuple[tuple[str, Rule], ...] = (
     ("track_commit_timestamp",
      _failure("queries for commit timestamps would fail", _standby_has("off"))),
     ("max_logical_replication_workers max_replication_slots max_active_replication_origins",
-     _failure("replication that needs them would stop", _standby_has("0"))),
+     _failure(
+         "replication that needs these workers, slots or origins would stop", _standby_has("0"))),
     ("max_logical_replication_workers max_replication_slots max_active_replication_origins",
-     _warning("there might be too few for all subscriptions and slots", _lower)),
+     _warning("this limit might be too low for all subscriptions and slots", _lower)),
     (" ".join(sorted(MUST_NOT_BE_LOWER)),
      _failure("a standby with a lower value stops replaying WAL", _lower)),
     ("fsync synchronous_commit full_page_writes wal_sync_method data_sync_retry data_checksums"
@@ -220,4 +222,4 @@ def rule_for_custom(name: str, primary: str, standby: str) -> Rule:
         return UNREMARKABLE
     if not standby:
         return _failure("queries that read this setting would fail")
-    return _warning("queries that read this setting would get another value")
+    return _warning("queries that read this setting would get a different value")

@@ -110,8 +110,13 @@ def _fix(pair: Pair, name: str, primary: Setting, standby: Setting, wanted: str)
     if primary.after_restart is not None and primary.after_restart == standby.after_restart:
         outdated = pair.primary_name if standby.running == standby.after_restart else node
         if standby.needs_restart:
-            return here(f"restart PostgreSQL on {outdated}", f"its files already change {name}")
-        return as_postgres(outdated, psql(RELOAD), f"its files already change {name}")
+            return here(
+                f"restart PostgreSQL on {outdated}",
+                f"its configuration files already have the new value of {name}",
+            )
+        return as_postgres(
+            outdated, psql(RELOAD), f"its configuration files already have the new value of {name}"
+        )
     if primary.is_secret and wanted:
         return here(f"copy {name} from the configuration of {pair.primary_name} to that of {node}")
     if name in ("listen_addresses", "data_checksums") or (name in _QUOTED_LISTS and not wanted):

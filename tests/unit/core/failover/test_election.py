@@ -349,7 +349,7 @@ def test_tie_prefers_direct_standby_over_cascading_standby():
 def test_node_order_does_not_affect_election():
     backwards = dict(reversed(TRIO.nodes.items()))
     assert elected(policy=replace(TRIO, nodes=backwards)).candidate == PG2
-    assert elected().refused == {PG3: "is also eligible, but pg2 comes first by name"}
+    assert elected().refused == {PG3: "is also eligible, but pg2 comes first in alphabetical order"}
 
 
 def test_delayed_standby_is_elected_only_as_last_resort():
@@ -368,7 +368,7 @@ def test_paused_replay_rejects_standby_only_if_settings_are_too_low():
     below = cut_off(replay_paused=True, limits=(("max_connections", 100),))
     election = elected(below, gone(), memory=memory)
     assert election.candidate is None
-    assert "max_connections is 100, but 200 on the primary" in election.refused[PG2]
+    assert "max_connections is 100 on this standby, but 200 on the primary" in election.refused[PG2]
 
 
 def test_restarted_standby_is_eligible_once_replay_stops_advancing():

@@ -383,7 +383,9 @@ def test_unfence_abandons_failover_without_fence_proof():
     daemon = crashed().answered(Fence, FAILED)
     assert isinstance(daemon.state, Blocked)
     daemon.told(OperatorUnfences("me", PG1))
-    assert daemon.state == Reverting(PG1, True, None, "me asked to unfence pg1")
+    assert daemon.state == Reverting(
+        PG1, True, None, "me asked to unfence pg1 and restart it as the primary"
+    )
     assert Unfence(PG1, daemon.machine.epoch) in daemon.asks
 
 
@@ -394,7 +396,7 @@ def test_failed_unfence_blocks_with_advice():
         daemon.answered(Unfence, FAILED).wakes(5)
     assert isinstance(daemon.state, Blocked)
     assert daemon.state.advice == (
-        "check its server log for the cause, then: failoverd unfence pg1"
+        "check the primary's server log for the cause, then: failoverd unfence pg1"
     )
 
 

@@ -208,7 +208,7 @@ def test_preview_reports_uncalibrated_host():
     story = Story().all_well()
     memory = replace(story.machine.memory, calibrations={})
     story.machine = replace(story.machine, memory=memory)
-    assert "has not yet found its PostgreSQL processes on its host" in obstacles(story)
+    assert "has not yet found the server's PostgreSQL processes on its host" in obstacles(story)
 
 
 def test_preview_reports_unreachable_host():
@@ -227,7 +227,7 @@ def test_preview_ignores_unreachable_host_with_fence_agent():
 
 
 def test_preview_reports_cooldown():
-    assert "the cooldown blocks automatic failover" in obstacles(failover())
+    assert "the cooldown after the last failover blocks automatic failover" in obstacles(failover())
     assert preview_of(failover()).commands == ("failoverd ack",)
 
 

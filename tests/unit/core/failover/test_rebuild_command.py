@@ -54,7 +54,7 @@ def refusal(daemon, command=REBUILD):
     [
         (OperatorRebuilds("ann", PG1, in_place=True), "pg1 is the primary"),
         (OperatorRebuilds("ann", NodeName("pg9")), "pg9"),
-        (replace(REBUILD, source=PG2), "cannot be copied from itself"),
+        (replace(REBUILD, source=PG2), "cannot be the source of the copy"),
         (replace(REBUILD, source=NodeName("pg9")), "--from: unknown node"),
         (replace(REBUILD, source=PG3), "pg3 is not a streaming standby"),
         (replace(REBUILD, cancel=True), "pg2 is not being rebuilt"),

@@ -302,7 +302,7 @@ def test_drill_switches_over_and_back():
     confirmed(daemon.froze({PG1: HERE}))
     daemon.machine = replace(daemon.machine, jobs={}, saved={})
     daemon.sees(healthy(timeline=3), streaming(timeline=3))
-    assert daemon.machine.plan_ended == "The drill is over: pg1 is the primary again."
+    assert daemon.machine.plan_ended == "The switchover drill is over: pg1 is the primary again."
     assert daemon.machine.scheduled is None
 
 

@@ -188,7 +188,7 @@ BROKEN = [
     ("configuration", of_host(PG2, mistake="syntax error", mistake_at="/a b.conf:7"), FAIL,
      "would fail to restart: syntax error", "sed -i '7s/^/# /' '/a b.conf'"),
     ("extensions", of_host(PG2, missing_extensions=("app.postgis",)), FAIL, "app.postgis",
-     "the primary's packages"),
+     "the packages that only the primary has"),
     ("unreplicated_data", of_host(PG1, inventory=UNLOGGED), WARN, "public.baskets (in shop)",
      "alter table public.baskets set logged"),
     ("unreplicated_data", of_host(PG1, inventory=UNINSPECTED), WARN, "could not be inspected",
@@ -207,9 +207,10 @@ BROKEN = [
     ("host_utilities", of_host(PG1, head_reads_ahead=True), FAIL, "head -c", "coreutils"),
     ("host_utilities", of_host(PG1, syncs_everything=True), WARN, "every file system", "sync"),
     ("shared_memory", of_host(PG1, loses_memory_of="pg"), WARN, "RemoveIPC", "enable-linger pg"),
-    ("other_manager", remembers(other_managers={PG2: "patroni"}), FAIL, "patroni runs on it",
+    ("other_manager", remembers(other_managers={PG2: "patroni"}), FAIL, "patroni runs on this node",
      "disable --now patroni"),
-    ("other_manager", remembers(other_managers={PG2: "pacemakerd"}), FAIL, "pacemakerd runs on it",
+    ("other_manager", remembers(other_managers={PG2: "pacemakerd"}), FAIL,
+        "pacemakerd runs on this node",
      "unrelated_managers: [pacemakerd]"),
     ("privileges", of_server(PG1, privileges=frozenset()), FAIL, "pg_monitor",
      'GRANT pg_monitor TO "failoverd";'),
@@ -222,10 +223,10 @@ BROKEN = [
     ("max_wal_senders", setting(PG2, "max_replication_slots", "0"), WARN, "slots is 0", "= 3"),
     ("hot_standby", setting(PG1, "hot_standby", "off"), WARN, "never promoted", "hot_standby = on"),
     ("allow_alter_system", lambda s: IMMUTABLE(setting(PG2, "allow_alter_system", "off")(s)), FAIL,
-     "cannot repoint", "chattr -i"),
+     "cannot point this node at", "chattr -i"),
     ("settings_writable", IMMUTABLE, FAIL, "is immutable", "chattr -i -a /data/postgresql.auto"),
     ("settings_writable", rehearsed(PG1, write_obstacle=WriteObstacle.FAILED, write_error="full"),
-     WARN, "(full): after a failover it could not rejoin", "df /data"),
+     WARN, "(full): after a failover this node could not rejoin", "df /data"),
     ("settings_writable", of_host(PG2, knows_rehearsal=False), UNKNOWN, "too old", ""),
     ("server_start", rehearsed(PG1, start_problems=("no key",)), WARN, "would fail: no key", "pg1"),
     ("server_start", rehearsed(PG1, start_timeout="8s"), WARN, "TimeoutStartSec=8s", "Sec=0"),
@@ -271,7 +272,8 @@ BROKEN = [
      FAIL, "(::9) uses the application_name pg2", "pg_stat_replication"),
     ("lag", policy(max_data_loss_bytes=-1), WARN, "from the primary's disk", "flush_lag"),
     ("lag", policy(max_data_loss_bytes=-1, salvage=False), FAIL, "max_data_loss", "network"),
-    ("equal_settings", sees(PG2, limits=(("max_connections", 50),)), FAIL, "shut it down",
+    ("equal_settings", sees(PG2, limits=(("max_connections", 50),)), FAIL,
+        "shut down if it were promoted",
      "max_connections = 100"),
     ("equal_settings", sees(PG2, limits=(("max_connections", 200),)), WARN, "would not start",
      "on pg1"),
@@ -312,7 +314,7 @@ BROKEN = [
      "action=status"),
     ("fence_rungs",
      lambda s: no_host(PG1, Outcome.TIMED_OUT, "")(finds(rungs={PG1: (AGENT_TIMEOUT,)})(s)), FAIL,
-     "it cannot be fenced", "action=status"),
+     "this node cannot be fenced", "action=status"),
     ("leadership", whole(shared=standing(failing="no answer", others=("b",))),
      FAIL, "etcd is unavailable, so a failed primary would not be replaced: no answer",
      "endpoint health"),
@@ -327,7 +329,8 @@ BROKEN = [
     ("dead_man", unarmed(max_unseen_writes_s=4.0), WARN, "not armed", "{max_unseen_writes: 10s}"),
     ("dead_man", unarmed(max_unseen_writes_s=10.0), WARN, "not armed", "max_data_loss: 4098MB"),
     ("dead_man", unarmed(max_data_loss_bytes=0), WARN, "not armed", "synchronous: managed"),
-    ("dead_man", whole(dead_man="it is being armed", dead_man_pending=True), UNKNOWN, "about", ""),
+    ("dead_man", whole(dead_man=
+        "the switch is being armed", dead_man_pending=True), UNKNOWN, "about", ""),
     ("dead_man", whole(dead_man="no standby streams"), FAIL, "no standby streams", "that cause"),
     ("redirect", target(Outcome.UNKNOWN), FAIL, "cannot be queried", "redirect"),
     ("redirect", target(Outcome.OK, PG2), FAIL, "points at pg2, not at pg1", "redirect"),
@@ -342,14 +345,15 @@ BROKEN = [
      "1 bytes",
      "enlarge"),
     ("host_program", of_host(PG1, program_outdated=True), WARN, "from another release",
-     "failoverd setup   # updates it; to print it: failoverd host-program pg1"),
+     "failoverd setup   # this updates the helper program; to print it instead: failoverd"
+     " host-program pg1"),
     ("reload", finds(own=DaemonHostReadiness(not_in_force="/c was changed")), WARN, "was changed",
      "failoverd reload"),
     ("own_certificates", finds(own=DaemonHostReadiness(certificates=(certificate(1),))), FAIL,
-     "/etc/etcd.crt expires in 24 h", "replace that file"),
+     "/etc/etcd.crt expires in 24 h", "replace that certificate file"),
     ("own_certificates",
      finds(own=DaemonHostReadiness(certificates=(certificate(-1, is_needed=False),))), WARN,
-     "/etc/etcd.crt has expired", "replace that file"),
+     "/etc/etcd.crt has expired", "replace that certificate file"),
     ("start_gate", of_host(PG1, start_gate=GateStatus()), WARN, "too old to restart",
      "failoverd setup --start-gate"),
     ("start_gate", of_host(PG2, start_gate=NO_GATE), WARN, "not installed: if this node is",
@@ -394,7 +398,9 @@ def test_fenced_server_gets_no_advice_to_start_it():
 def test_follower_daemon_refers_to_the_leader():
     others = standing(leader="monitor1", others=("monitor1",))
     survey = replace(healthy(), shared=others, obstacles=("it waits",), commands=("failoverd ack",))
-    assert advice(survey) == {"failover_possible": "failoverd check   # on the leader, monitor1"}
+    assert advice(survey) == {
+        "failover_possible": "failoverd check   # run this on the leader, monitor1"
+    }
 
 
 def test_unreachable_old_primary_is_not_reported_as_stopped():
@@ -482,7 +488,7 @@ def test_fix_names_its_host_and_user():
 @pytest.mark.parametrize(
     ("shared", "message"),
     [
-        (None, "configured to run alone"),
+        (None, "no leader election is configured"),
         (
             standing(leads=True, others=("b",)),
             "this daemon is the leader; b could take over",

@@ -61,7 +61,7 @@ def test_failed_login_is_a_failure_only_if_commits_would_hang():
     assert login_of_pg3(quorum(trio())).verdict is Verdict.PASS
     with_fallback = login_of_pg3(login_fails(PG3, OWN)(quorum(trio())))
     assert with_fallback.verdict is Verdict.WARN
-    assert "would switch it to the `replication` role" in with_fallback.sentence
+    assert "would make the standby log in as the `replication` role" in with_fallback.sentence
     asynchronous = login_of_pg3(login_fails(PG3, OWN, ROLE)(trio()))
     assert asynchronous.verdict is Verdict.WARN
     assert "could not follow" in asynchronous.sentence
@@ -75,4 +75,6 @@ def test_login_to_a_node_that_is_down_or_never_promoted_is_not_reported():
     nodes = {**survey.policy.nodes, PG2: replace(survey.policy.nodes[PG2], never=True)}
     assert login_of_pg3(policy(nodes=nodes)(survey)).verdict is Verdict.PASS
     servers = {name: survey.found.servers[name] for name in (PG1, PG3)}
-    assert login_of_pg3(finds(servers=servers)(survey)).sentence.startswith("it logged in to pg1 ")
+    assert login_of_pg3(finds(servers=servers)(survey)).sentence.startswith(
+        "this node logged in to pg1 "
+    )

@@ -51,7 +51,8 @@ def test_not_armed_by_default():
     assert daemon.asked(ArmDeadMan) == []
     assert daemon.machine.dead_man is None
     assert (
-        why_not_armed(daemon.machine, daemon.now, daemon.policy) == "fencing.ladder has no dead_man"
+        why_not_armed(daemon.machine, daemon.now, daemon.policy)
+        == "fencing.ladder has no dead_man method"
     )
 
 
@@ -291,8 +292,10 @@ def test_rearmed_minutes_after_write_burst_as_announced():
     for _ in range(7):
         daemon.sees(well(lsn=HERE + (30 << 20)), streaming(-(30 << 20)))
     reason = why_not_armed(daemon.machine, daemon.now, daemon.policy)
-    assert "up to 227 MB could be lost" in reason
-    assert "is 16 MB; the switch is armed again after 4 min of low write activity" in reason
+    assert "up to 227 MB of WAL could be lost" in reason
+    assert (
+        "is 16 MB; the dead-man switch is armed again after 4 min of low write activity" in reason
+    )
     daemon.answered(DisarmDeadMan, DeadManDisarmed(WORDS))
     for _ in range(4):
         daemon.sees(well(lsn=HERE + (30 << 20)), streaming(-(30 << 20)), after=60.0)

@@ -94,7 +94,10 @@ def lag_failure(standby, history, primary=None, **limit):
 def test_lag_in_bytes_counts_wal_that_is_received_but_not_replayed():
     standby = streaming(replayed_lsn=Lsn(HERE - 2000))
     assert lag_failure(standby, [(1, 0)], max_lag_bytes=2000) == ""
-    assert lag_failure(standby, [(1, 0)], max_lag_bytes=1999) == "the lag is 2000 bytes"
+    assert (
+        lag_failure(standby, [(1, 0)], max_lag_bytes=1999)
+        == "the standby's replication lag is 2000 bytes, above the requested limit"
+    )
 
 
 def test_lag_in_time_is_zero_on_an_idle_primary():
@@ -104,16 +107,25 @@ def test_lag_in_time_is_zero_on_an_idle_primary():
 def test_lag_in_time_starts_with_the_first_write_after_an_idle_period():
     standby, history = streaming(lag=100, replay_lag_s=3600.0), [(3600, 100), (2, 0)]
     assert lag_failure(standby, history, max_lag_ms=5000) == ""
-    assert lag_failure(standby, history, max_lag_ms=1000) == "the lag is 2000 ms"
+    assert (
+        lag_failure(standby, history, max_lag_ms=1000)
+        == "the standby's replication lag is 2000 ms, above the requested limit"
+    )
 
 
 def test_lag_older_than_the_history_is_the_age_of_the_last_commit():
     standby = streaming(lag=100, replay_lag_s=60.0)
-    assert lag_failure(standby, [(1, 0)], max_lag_ms=5000) == "the lag is 60000 ms"
+    assert (
+        lag_failure(standby, [(1, 0)], max_lag_ms=5000)
+        == "the standby's replication lag is 60000 ms, above the requested limit"
+    )
 
 
 @pytest.mark.parametrize("limit", [{"max_lag_ms": 10**6}, {"max_lag_bytes": 10**9}])
 def test_unknown_lag_fails(limit):
-    assert lag_failure(cut_off(), [(1, 0)], **limit) == "the lag is unknown"
-    assert lag_failure(streaming(), [], **limit) == "the lag is unknown"
-    assert lag_failure(streaming(), [(1, 0)], dead(), **limit) == "the lag is unknown"
+    assert lag_failure(cut_off(), [(1, 0)], **limit) == "the standby's replication lag is unknown"
+    assert lag_failure(streaming(), [], **limit) == "the standby's replication lag is unknown"
+    assert (
+        lag_failure(streaming(), [(1, 0)], dead(), **limit)
+        == "the standby's replication lag is unknown"
+    )

@@ -87,7 +87,9 @@ def test_standby_leaves_above_the_limit_and_returns_after_5_s_within_half_of_it(
     reads = Reads()
     assert reads.lags(4, seconds=20) == {PG2}
     assert reads.lags(5) == {PG1}
-    assert reads.pool.excluded == {PG2: "the lag is 5.0 s, above 4 s"}
+    assert reads.pool.excluded == {
+        PG2: "the standby's replication lag is 5.0 s, above the limit of 4 s"
+    }
     assert reads.lags(3, seconds=20) == {PG1}
     assert reads.lags(2, seconds=4) == {PG1}
     assert reads.lags(2) == {PG2}

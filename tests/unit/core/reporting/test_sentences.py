@@ -141,7 +141,7 @@ def test_failed_restart_of_primary_is_not_reported_as_reverted():
     reverting = Reverting(PG1, restart=True, then=None, why="me asked to unfence pg1", retry_at=AT)
     message = state_change_text(replace(well, state=reverting), well, None)
     assert message == (
-        "pg1 could not be started again. To do: check its server log for the cause, then:"
+        "pg1 could not be started again. To do: check the primary's server log for the cause, then:"
         " failoverd unfence pg1"
     )
     restarted = replace(well, state=replace(reverting, guard_owed=False))

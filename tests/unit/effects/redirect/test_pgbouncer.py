@@ -38,7 +38,7 @@ async def test_file_is_written_even_if_console_is_down(home):
     file = home / "databases.ini"
     result = await led(bouncer(file))
     assert isinstance(result, EffectFailed)
-    assert "cannot connect to its admin console" in result.evidence.sentence
+    assert "cannot connect to PgBouncer's admin console" in result.evidence.sentence
     assert file.read_text() == (
         f"{pgbouncer.MARK}\n[databases]\n"
         "app = host=192.0.2.12 port=5432 dbname=app pool_size=20\n"

@@ -24,7 +24,7 @@ async def test_address_is_not_added_if_old_host_keeps_it():
     hosts = {PG1: FakeHost(PG1, has=True, keeps=True), PG2: FakeHost(PG2)}
     result = await led(VIP, hosts)
     assert isinstance(result, EffectFailed)
-    assert "could not remove the address from pg1: it is still here" in result.evidence.sentence
+    assert "could not remove the virtual IP from pg1: it is still here" in result.evidence.sentence
     assert not hosts[PG2].has
 
 
