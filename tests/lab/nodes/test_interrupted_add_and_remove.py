@@ -27,9 +27,8 @@ ADD, REMOVE = "add pg3 --yes", "remove pg3 --yes"
 
 
 def run_while_restarting_daemon(operator, command):
-    """Run a command. Start the daemon again if it dies, as systemd would, and say if it did."""
+    """Run a command, and start the daemon again if it dies, as systemd would."""
     monitor, process = operator.monitor, operator.starts(command)
-    first = monitor.daemons[-1]
 
     def is_over():
         if monitor.daemons[-1].exit_status is not None:
@@ -39,14 +38,14 @@ def run_while_restarting_daemon(operator, command):
     monitor.wait_until(is_over, 200, f"{command} has ended")
     output = process.communicate()[0]
     assert "Traceback" not in output, output
-    return output, monitor.daemons[-1] is not first
+    return process.returncode, output
 
 
 def at_call(operator, words, number, *, kills_daemon):
     victim = operator.monitor.daemons[-1].pid if kills_daemon else 0
     command = f"{python_tree.PYTHON} /tmp/interrupted.py {number} {victim} {words}"
-    output, _ = run_while_restarting_daemon(operator, command)
-    return interrupted_command.KILLED in output
+    status, output = run_while_restarting_daemon(operator, command)
+    return interrupted_command.KILLED in output, status
 
 
 def at_journal_write(operator, words, number):
@@ -57,12 +56,12 @@ def at_journal_write(operator, words, number):
     )
     traced = ["cat", f"/proc/{pid}/status"]
     operator.sees(lambda: "TracerPid:\t0" not in monitor.run(traced, check=False).stdout, "strace")
-    run_while_restarting_daemon(operator, f"failoverd {words}")
+    status, _ = run_while_restarting_daemon(operator, f"failoverd {words}")
     signal_all(monitor, "strace", signal.SIGKILL)
     strace.communicate(timeout=10)
     if monitor.daemons[-1].exit_status is not None:
         monitor.start_daemon()
-    return monitor.daemons[-1].pid != pid
+    return monitor.daemons[-1].pid != pid, status
 
 
 INTERRUPTIONS = {
@@ -70,6 +69,7 @@ INTERRUPTIONS = {
     "daemon": lambda *point: at_call(*point, kills_daemon=True),
     "journal": at_journal_write,
 }
+"""Each runs a command, and returns whether the step was reached and the command's exit status."""
 
 
 @pytest.mark.parametrize("kind", INTERRUPTIONS)
@@ -86,24 +86,29 @@ def test_rerun_finishes_add_and_remove_after_a_kill_at_every_step(lab, kind):
     until = time.monotonic() + float(os.environ.get("EVERY_STEP_SECONDS", "inf"))
     first = int(os.environ.get("EVERY_STEP_FROM", "0")) + 1
     for number in itertools.count(first, int(os.environ.get("EVERY_STEP_STRIDE", "1"))):
-        in_add = interrupt(operator, ADD, number)
+        in_add, add_status = interrupt(operator, ADD, number)
         operator.sees(operator.status, "the daemon answers")
-        operator.runs(f"failoverd {ADD}")
+        if add_status != 0:  # A command that reports success must not need a rerun.
+            operator.runs(f"failoverd {ADD}")
         assert pg3.sql("select status from pg_stat_wal_receiver") == "streaming"
         assert slots(pg1) == ["pg2", "pg3"]
         assert list((pg3.home / ".failoverd/gate").rglob("main"))
 
-        in_remove = interrupt(operator, REMOVE, number)
+        in_remove, remove_status = interrupt(operator, REMOVE, number)
         operator.sees(operator.status, "the daemon answers")
-        rerun = operator.types(f"failoverd {REMOVE}")
-        assert rerun.returncode == 0 or "there is no node pg3" in rerun.stderr, rerun
+        if remove_status != 0:
+            rerun = operator.types(f"failoverd {REMOVE}")
+            assert rerun.returncode == 0 or "there is no node pg3" in rerun.stderr, rerun
         assert (slots(pg1), our_files(pg3), pg3.postmaster) == (["pg2"], [], None)
         assert [file.read_text() for file in files] == before
         assert list(operator.status()["nodes"]) == ["pg1", "pg2"]
         assert not (lab.monitor.etc / "unfinished.json").exists()
         assert "pg3" not in (lab.monitor.etc / "setup.json").read_text()
         shutil.rmtree(pg3.data)
-        sys.stdout.write(f"{kind} {number}: in add {in_add}, in remove {in_remove}\n")
+        sys.stdout.write(
+            f"{kind} {number}: in add {in_add} (exit status {add_status}),"
+            f" in remove {in_remove} (exit status {remove_status})\n"
+        )
         assert number > 3 or (in_add and in_remove)
         if not (in_add or in_remove) or time.monotonic() > until:
             break
