@@ -149,15 +149,16 @@ def _why_fence_is_pending(name: str, node: NodeStatus) -> str:
     fence = f"To stop it first: failoverd fence {name}"
     if node["up"] and node["role"] == "primary" and "system_identifier" not in node["changed"]:
         return f"{name} accepts writes. {fence}"
-    is_held = node.get("fence_confirmed") or node["held_by"] == "start_gate"
+    # A closed start gate is not enough. It can be bypassed, and the daemon would no longer notice.
+    is_confirmed = node["job"] == "owed_guard" and node.get("fence_confirmed")
     is_pending = node["job"] in ("owed_fence", "superseded", "owed_guard")
-    if not is_pending or (node["job"] == "owed_guard" and is_held and node["host"] != "ok"):
+    if not is_pending or (is_confirmed and node["host"] != "ok"):
         return ""
     if node["host"] == "ok":
         advice = fence if node["job"] == "superseded" else "Try again once it has been stopped."
         return f"{name} is a former primary that could start as a primary again. {advice}"
     return (
-        f"{name} is a former primary that failoverd could not stop, so it would accept writes if"
+        f"{name} is a former primary that failoverd could not stop, so it might accept writes if"
         " its host came back. If it is off for good, confirm that first:\n"
         f'  failoverd confirm-fenced {shell_word(name)} --reason "..."'
     )
