@@ -17,6 +17,9 @@ from failoverd.text import as_sentence, visible
 DAEMON_RETURNS_WITHIN_S = 120.0
 """How long to wait for a daemon that has stopped responding, as it does while it restarts."""
 
+SLOW_POLL_S = 1.0
+"""The polling interval during a long copy. The daemon updates the progress once a second."""
+
 LINE_EVERY_S = 10.0
 """How often the progress is printed if the output is not a terminal."""
 
@@ -43,12 +46,19 @@ def follow_copy(obj: Context, node: str, *, is_rebuild: bool = False) -> Status:
             if obj.timeout_s and time.monotonic() - began >= obj.timeout_s:  # noqa: TID251
                 display.end_line()
                 fail("Still in progress. To follow it: failoverd status --watch", EXIT_TIMED_OUT)
-            time.sleep(POLL_S / 2)
+            time.sleep(_poll_s(status["nodes"][node]))
     except KeyboardInterrupt:
         display.say("The daemon continues the copy. To follow it: failoverd status --watch")
         raise
     finally:
         display.end_line()
+
+
+def _poll_s(node: NodeStatus) -> float:
+    """Return the time until the next poll. It is short only when the copy may be about to end."""
+    progress = node.get("progress")
+    remaining_s = None if progress is None else progress["remaining_s"]
+    return SLOW_POLL_S if remaining_s is not None and remaining_s > 5 else POLL_S / 2
 
 
 def _status_despite_restart(obj: Context, display: _Display) -> Status:

@@ -244,10 +244,13 @@ def _create(addition: _Addition) -> None:
     edit.write(session.local, session.record)
     session.unfinished.keep(name, _COPYING)
     _copy(addition, is_running=False)
-    # The start gate needs no separate installation if a systemd unit starts the server, because the
-    # gate then registers itself at the first start.
-    if addition.members[0].host.health_port or not future.server.unit:
+    if addition.members[0].host.health_port:
         _install_after_start(addition, edit.cluster)
+    elif not future.server.unit:
+        # The start gate registers the new data directory when a systemd unit first runs it. Without
+        # a unit, its step is repeated to do that.
+        session.carry_out(_gate_steps(addition, edit.cluster, future), addition.shells)
+        _remind_of_start_script(addition, edit.cluster, future)
 
 
 def _refuse_unless_daemon_copies(session: Session) -> None:
