@@ -426,7 +426,7 @@ async def test_killed_rejoin_leaves_the_node_unwritable_and_can_be_resumed(pair,
 
 @pytest.mark.campaign
 async def test_copy_killed_right_after_it_locked_out_the_server_is_completed(pair):
-    """The old data is intact, but has the mode with which no server starts on it."""
+    """The old data is intact, but its directory has a mode that PostgreSQL refuses to start on."""
     postgres.kill(pair.old)
     await fence(pair.old)
     pair.promote()

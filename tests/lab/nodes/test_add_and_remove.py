@@ -131,7 +131,8 @@ def test_setup_creates_standby_in_place_of_default_cluster_only_after_a_question
     pg1.wait_for_systemd()
     operator.sees(lambda: pg1.show("ActiveState", "lab.target") == "active", "pg1 has booted")
     assert pg1.show("ActiveState") == "inactive"
-    pg2.sql("alter system reset primary_conninfo")  # Unused since the promotion, and not setup's.
+    # This setting has been unused since pg2's promotion, and `setup` did not write it.
+    pg2.sql("alter system reset primary_conninfo")
     assert "kept" not in operator.runs("failoverd setup --undo --yes")
     assert (our_files(pg2), list(lab.monitor.etc.iterdir())) == ([], [])
 

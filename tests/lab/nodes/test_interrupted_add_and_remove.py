@@ -69,7 +69,10 @@ INTERRUPTIONS = {
     "daemon": lambda *point: at_call(*point, kills_daemon=True),
     "journal": at_journal_write,
 }
-"""Each runs a command, and returns whether the step was reached and the command's exit status."""
+"""The ways to interrupt a command.
+
+Each function runs the command, and returns whether the kill point was reached and the exit status.
+"""
 
 
 @pytest.mark.parametrize("kind", INTERRUPTIONS)
