@@ -10,7 +10,6 @@ import yaml
 from bench import patroni
 from bench.patroni_site import PatroniSite
 from tests.lab.harness.booted_cluster import FailoverdSite
-from tests.lab.harness.cluster import would_work
 from tests.lab.harness.health_checks import PatroniStyleProxy, status_of
 from tests.lab.harness.ledger import ApplicationHost
 from tests.lab.harness.monitor import CLUSTER
@@ -104,7 +103,7 @@ def test_haproxy_follows_a_crash_after_patroni_has_been_replaced(lab):
     file.write_text(yaml.safe_dump(document))
     reload, check = manual("failoverd reload").splitlines()
     succeed_on(monitor, reload)
-    site.wait(lambda: would_work(lab), "a failover would work")
+    FailoverdSite.wait_until_protected(site)
     status, output = type_on(monitor, check)
     (lab.directory / "check.txt").write_text(output)
     assert status == 0, output
