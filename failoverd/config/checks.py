@@ -121,7 +121,8 @@ def _check_health_ports(configuration: models.Configuration) -> Iterator[Problem
             if node not in cluster.nodes:
                 yield (
                     at,
-                    f"is not a node of this cluster; write {' or '.join(sorted(cluster.nodes))}",
+                    "this is not a node of this cluster; write"
+                    f" {' or '.join(sorted(cluster.nodes))}",
                 )
             elif owner != f"{name}.{node}":
                 yield at, f"this is also the port of {owner} (got {port}); write another port"
@@ -131,9 +132,9 @@ def _check_client_certificate(sql: models.Sql) -> Iterator[tuple[str, str]]:
     """Yield the key and message of each conflict in the monitoring role's TLS settings."""
     if sql.sslcert is None:
         if sql.sslkey is not None:
-            yield "sslkey", "requires sslcert; write both, or neither"
+            yield "sslkey", "this key requires sslcert; write both, or neither"
     elif sql.sslkey is None:
-        yield "sslcert", "requires sslkey; write both, or neither"
+        yield "sslcert", "this key requires sslkey; write both, or neither"
     elif sql.sslmode == "disable":
         yield (
             "sslcert",

@@ -439,7 +439,7 @@ def _why_not_started(state: Reverting, *, barred: bool) -> tuple[str, str]:
             f" then: failoverd unfence {state.primary}"
         )
     error = f" ({state.start_error})" if state.start_error else ""
-    return f"it failed to start{error}", start_by_hand_advice(state.primary)
+    return f"the server failed to start{error}", start_by_hand_advice(state.primary)
 
 
 def paused(

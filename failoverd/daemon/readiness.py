@@ -197,7 +197,7 @@ async def _trial(node: Node, rung: AnyRung, within_s: float) -> RungTrial:
     if state is PowerState.UNKNOWN:
         last_line = run.output.strip().rsplit("\n", 1)[-1] or "no output"
         return RungTrial(rung.name, False, last_line)
-    return RungTrial(rung.name, True, f"it reports that the host is {state}")
+    return RungTrial(rung.name, True, f"the fence agent reports that the host is {state}")
 
 
 _WHY_NOT_TESTED = {

@@ -138,7 +138,7 @@ async def unfence(effect: Unfence, context: EffectContext) -> Unfenced:
     await _unguard(attempt, context.limits.fence_s, mode=StopMode.FAST, fast_seconds="5")
     facts = await attempt.look("not_started")
     if facts.system_identifier != context.memory.system_identifier:
-        why = f"its data directory belongs to another cluster ({facts.system_identifier})"
+        why = f"the node's data directory belongs to another cluster ({facts.system_identifier})"
         raise attempt.not_done(why, "not_started")
     if not facts.processes:
         limit_s = context.limits.start_s + START_GRACE_S

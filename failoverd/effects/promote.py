@@ -294,7 +294,7 @@ async def _why_pending(attempt: Attempt, session: SqlSession) -> NotDone:
     first = await session.row(BACKLOG, timeout_s=timeout_s)
     await asyncio.sleep(RATE_SAMPLE_S)
     second = await session.row(BACKLOG, timeout_s=timeout_s)
-    sentence = "it is still a standby"
+    sentence = "the server is still a standby"
     if not (first.ok and second.ok) or second.row["at"] is None:
         return attempt.not_done(sentence, "pending")
     replayed_bytes = first.row["left"] - second.row["left"]

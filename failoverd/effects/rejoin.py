@@ -111,12 +111,18 @@ async def _status(attempt: Attempt, effect: Rejoin) -> HostAnswer:
     status = await attempt.ask("rejoin_status", STATUS_LIMIT_S)
     if effect.rebuild is not None:
         if effect.rebuild.cancelled and not status.done:
-            why = f"it was cancelled, but may still be running, because {failure_text(status)}"
+            why = (
+                "the rebuild was cancelled, but may still be running, because"
+                f" {failure_text(status)}"
+            )
             raise _failed(attempt, effect, why)
         if effect.attempt == 0 and not status.done:
             raise _failed(attempt, effect, failure_text(status), REBUILD_REFUSED)
         if status.done and "request" not in status.fields:
-            why = "the program installed on its host is too old. To update it: failoverd setup"
+            why = (
+                "failoverd's helper program on the node's host is too old. To update it: failoverd"
+                " setup"
+            )
             raise _failed(attempt, effect, why, REBUILD_REFUSED)
     return attempt.done(status, "no_answer")
 
@@ -246,7 +252,9 @@ async def _start(attempt: Attempt, effect: Rejoin, *, again: bool = False) -> Re
         **copy_arguments(node, node.replication, source.node, request, again=again),
     )
     if request is None and started.exit_status == HostExit.NO_DATA_DIR:
-        advice = f"To fill it with a new copy: failoverd rebuild {shell_word(node.name)}"
+        advice = (
+            f"To fill the data directory with a new copy: failoverd rebuild {shell_word(node.name)}"
+        )
         raise _failed(attempt, effect, f"{failure_text(started)}. {advice}")
     refusals = {HostExit.ALIVE} if request is None else REFUSALS
     if started.outcome is Outcome.OK and started.exit_status in refusals:
@@ -263,9 +271,11 @@ async def _why_source_is_not_ready(source: Attempt, ready: HostAnswer) -> str:
     retained_from = ready.field("retained_from") or "0/0"
     answer = await source.select(HAS_REPLAYED, retained_from)
     if not answer.ok:
-        return f"it does not respond ({answer.look.outcome.words})"
+        return f"the source of the copy does not respond ({answer.look.outcome.words})"
     return (
-        "" if answer.row["has_replayed"] else f"it has not replayed WAL up to {retained_from} yet"
+        ""
+        if answer.row["has_replayed"]
+        else f"the source of the copy has not replayed WAL up to {retained_from} yet"
     )
 
 
@@ -299,7 +309,10 @@ async def _wait_for_streaming(
     is_busy = status.field("replay_busy") == "yes"
     has_stalled = idle_s > (limits.stall_s if is_busy else min(limits.stall_s, STREAMS_WITHIN_S))
     if status.number("seconds") is not None and _seconds(status) > limits.rejoin_s:
-        why = f"its WAL replay did not finish within {limits.rejoin_s:.0f} s (limits.rejoin)"
+        why = (
+            f"the standby's WAL replay did not finish within {limits.rejoin_s:.0f} s"
+            " (limits.rejoin)"
+        )
         raise attempt.not_done(f"{effect.node} is not streaming yet: {why}")
     if status.field("replay_position") and _seconds(status) > STREAMS_WITHIN_S:
         await _require_login(attempt)
@@ -373,7 +386,7 @@ def rejoin_text(method: str, kept: str, note: str = "") -> str:
     if not kept:
         return how
     is_wal = all(path.rpartition("/")[2].startswith("wal-") for path in kept.split(", "))
-    what = "The WAL that only it had" if is_wal else "Its old data directory"
+    what = "The WAL that no other node had" if is_wal else "Its old data directory"
     return f"{how}. {what} is kept in {kept}; remove it when it is no longer needed"
 
 

@@ -339,7 +339,7 @@ class _WalCopy:
     def _limit_text(self) -> str:
         """Describe how far the copy got within `limits.salvage`, and how to let it finish."""
         limits, source, candidate = self._context.limits, self._source.name, self._candidate.name
-        reached = f"Salvage reached its time limit of {span(limits.salvage_s)}"
+        reached = f"Copying the missing WAL reached its time limit of {span(limits.salvage_s)}"
         throttled = " or raise failover.salvage_rate" if limits.salvage_bytes_s else ""
         copied, total = self._copied_bytes, self._stop - self._from
         if not copied:
@@ -352,9 +352,9 @@ class _WalCopy:
         return (
             f"{reached} after copying {size(copied)} of {size(total)} from {source}. {candidate}"
             f" keeps that WAL, up to {Lsn(self._at)}, and the other {size(total - copied)} would"
-            f" take about {span(needed_s - limits.salvage_s)} more. To let such a salvage finish,"
-            f" set limits.salvage to {math.ceil(needed_s * LIMIT_MARGIN)}s{throttled}, then:"
-            " failoverd reload"
+            f" take about {span(needed_s - limits.salvage_s)} more. To let such a copy finish, set"
+            f" limits.salvage to {math.ceil(needed_s * LIMIT_MARGIN)}s{throttled}, then: failoverd"
+            " reload"
         )
 
     def _success(self, end: WalEnd) -> Salvaged:

@@ -44,9 +44,13 @@ async def drop_unused_slots(attempt: Attempt, slot: str, upstream: NodeName | No
         limit_s = context.limits.freeze_s
         answer = await attempt.at(holder).act_now("drop_slots", limit_s, slots=" ".join(unused))
         if not answer.done:
-            notes.append(f"its unused slot {', '.join(unused)} on {holder} could not be dropped")
+            notes.append(
+                f"the unused replication slot {', '.join(unused)} on {holder} could not be dropped"
+            )
         elif dropped := answer.fields.get("dropped"):
-            notes.append(f"its unused slot {', '.join(dropped)} on {holder} was dropped")
+            notes.append(
+                f"the unused replication slot {', '.join(dropped)} on {holder} was dropped"
+            )
     return "; ".join(notes)
 
 

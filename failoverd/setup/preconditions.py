@@ -59,5 +59,7 @@ def _problems(pending: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[
     for steps, results in zip(groups, in_parallel(check, groups), strict=True):
         for step, (status, output) in zip(steps, results, strict=True):
             if status != 0:
-                for line in output.splitlines() or [f"its check exited with status {status}"]:
+                for line in output.splitlines() or [
+                    f"the check for this step exited with status {status}"
+                ]:
                     yield step, visible(line.strip())

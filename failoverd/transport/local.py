@@ -74,7 +74,7 @@ async def run_program(
     except TimeoutError:
         return FinishedProgram(None, f"timed out after {timeout_s:g} s and was killed")
     except (OSError, ValueError) as error:
-        return FinishedProgram(None, f"it could not be run: {error}")
+        return FinishedProgram(None, f"the program could not be run: {error}")
     for secret in hidden:
         if len(secret) >= SHORTEST_SECRET:
             output = output.replace(secret, "***")

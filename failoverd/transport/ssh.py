@@ -500,7 +500,7 @@ async def read_host_key(host: str, port: int) -> asyncssh.SSHKey:
     except (OSError, ValueError, asyncssh.Error) as error:
         raise ValueError(ssh_outcome(error).words) from error
     if key is None:
-        raise ValueError("it presented no host key")
+        raise ValueError("the SSH server presented no host key")
     return key
 
 

@@ -625,7 +625,7 @@ def identity(survey: Survey, node: NodeName) -> Check | None:
     expected = survey.memory.system_identifier
     if expected is not None and server.system_identifier != expected:
         if node == survey.primary and survey.to_do:
-            upgraded = "only if the whole cluster was upgraded or rebuilt"
+            upgraded = "only if you upgraded or rebuilt the whole cluster"
             return fails(
                 f"this node belongs to another cluster ({server.system_identifier}, not"
                 f" {expected})",
@@ -639,7 +639,7 @@ def identity(survey: Survey, node: NodeName) -> Check | None:
             ),
             here(
                 f"failoverd accept {shell_word(node)}",
-                "if the whole cluster was upgraded or rebuilt",
+                "run this only if you upgraded or rebuilt the whole cluster",
             ),
         )
     if node not in survey.memory.calibrations:

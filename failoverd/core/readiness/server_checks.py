@@ -222,7 +222,11 @@ def long_readers(survey: Survey, node: NodeName, server: ServerReadiness) -> Che
     if reader is None or reader.seconds < LONG_READER_S:
         return passes("this standby has no long-running queries")
     session = f"session {reader.pid} of {reader.user} ({reader.application or 'unnamed'})"
-    outcome = "and only a superuser can terminate it" if reader.superuser else "then terminate it"
+    outcome = (
+        "and only a superuser can terminate that session"
+        if reader.superuser
+        else "then terminate it"
+    )
     return warns(
         f"{session} has been running a query for {span(reader.seconds)}: a failover to this node"
         f" may have to wait for it, {outcome}",

@@ -170,7 +170,7 @@ def slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | No
                 primary,
                 "max_slot_wal_keep_size",
                 f"'{max(1024, (slot.retained_bytes or 0) >> 19)}MB'",
-                "if the primary's WAL disk has that much room",
+                "do this only if the primary's WAL disk has that much room",
             ),
         )
     return passes(f"{primary} retains the WAL that this standby needs (slot {name})")
@@ -229,7 +229,7 @@ def _unused_slots(survey: Survey, node: NodeName) -> Check | None:
         as_postgres(
             node,
             psql(f"select pg_drop_replication_slot({sql_literal(slot.name)})"),
-            "if the slot is no longer needed",
+            "do this only if the slot is no longer needed",
         ),
     )
 

@@ -397,7 +397,7 @@ class OfHost:
     def judged(self, survey: Survey, node: NodeName) -> Check | None:
         host = survey.found.hosts.get(node)
         if host is None:
-            return not_known("its host did not respond over SSH")
+            return not_known("the node's host did not respond over SSH")
         return self.judge(survey, node, host)
 
 

@@ -43,13 +43,13 @@ def _fixes(node: NodeName, inventory: Inventory) -> Iterator[Fix]:
     for subscription in inventory.of_kind(UnreplicatedKind.SUBSCRIPTION)[:MOST_NAMED]:
         name = sql_identifier(subscription.name)
         change = f"alter subscription {name} set (synchronous_commit = 'on')"
-        note = "and use a synchronous standby"
+        note = "also give the subscriber a synchronous standby"
         yield as_postgres(node, psql_in(subscription.database, change), note)
     for database in inventory.of_kind(UnreplicatedKind.UNINSPECTED_DATABASE)[:MOST_NAMED]:
         yield as_postgres(
             node,
             psql_in(database.name, LIST_UNLOGGED),
-            "to list this database's unlogged tables yourself",
+            "this lists the unlogged tables of the database that failoverd could not inspect",
         )
 
 

@@ -199,7 +199,7 @@ def _after_poll(machine: Machine, plan: RollingRestart, now: Now, policy: Policy
         )
         return _stop_rolling_restart(machine, plan, silent, now)
     return _stop_rolling_restart(
-        machine, plan, plan.failure or f"it timed out while {waiting_for}", now
+        machine, plan, plan.failure or f"the step timed out while {waiting_for}", now
     )
 
 

@@ -54,7 +54,7 @@ def event_text(event: events.Event) -> str:
             return "failoverd is stopping."
         case events.ClockSet(by_s=by_s):
             jumped = f"jumped {'forward' if by_s > 0 else 'back'} by {span(abs(by_s))}"
-            cause = "it was set, or the host was suspended" if by_s > 0 else "it was set"
+            cause = "the clock was set, or the host was suspended" if by_s > 0 else "it was set"
             return (
                 f"The clock of the failoverd host {jumped} ({cause}). The remaining time of pauses,"
                 " maintenance and the cooldown is unchanged."
@@ -73,7 +73,7 @@ def event_text(event: events.Event) -> str:
             return _command_text(event)
 
 
-_OVERRULED = "A standby that lacks synchronous commits may be promoted"
+_OVERRULED = "A standby may be promoted even if it lacks synchronous commits"
 
 
 def _command_text(command: events.ClusterCommand) -> str:
@@ -162,7 +162,7 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
             primary = after.memory.primary or "the primary"
             text = f"{describe(primary, diagnosis)}{primary_message(after)}."
             text += (
-                " It has refused connections for longer than detection.busy_limit."
+                " The primary has refused connections for longer than detection.busy_limit."
                 if overdue
                 else ""
             )
@@ -251,7 +251,7 @@ def primary_message(machine: Machine) -> str:
         message = f"replaying {facts.recovering}"
     elif other := other_cluster_at(machine.memory, report):
         ours = machine.memory.system_identifier
-        message = f"another cluster is in its place: system identifier {other}, not {ours}"
+        message = f"another cluster answers at its address: system identifier {other}, not {ours}"
     message = machine.view.journal_failing or message
     return f" ({' '.join(message.split())})" if message else ""
 
@@ -369,7 +369,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "timeline": "the timeline",
     "version": "the server version",
     "seen_healthy": "that the primary was healthy",
-    "highest_epoch": "the highest incident number on the hosts",
+    "highest_epoch": "the highest incident number stored on the hosts",
     "calibrations": "that a server's processes are visible on its host",
     "standby_timelines": "a standby's timeline",
     "inventory": "which data is not replicated",
@@ -425,14 +425,16 @@ def _node_lines(report: NodeReport, at: Instant) -> list[str]:
     if report.cause is not Cause.BEAT:
         lines.append(f"probed {_CAUSES[report.cause]}")
     if report.our_fault:
-        lines.append("failoverd itself was delayed, so this probe proves nothing")
+        lines.append(
+            "failoverd itself was delayed, so this probe is not evidence against the server"
+        )
     return lines
 
 
 _CAUSES: Mapping[Cause, str] = {
     Cause.SESSION_DIED: "because the persistent session ended",
     Cause.SECOND_LOOK: "a second time to confirm the failure",
-    Cause.DOUBT: "because the primary is suspect",
+    Cause.DOUBT: "because the primary may have failed",
     Cause.NEW_PRIMARY: "because the primary changed",
 }
 _UNTRIED = Outcome.NOT_TRIED

@@ -113,7 +113,7 @@ class Haproxy(RedirectTarget):
         why = (
             "HAProxy's own check reports it down"
             if server.admitted
-            else "it is in maintenance mode in HAProxy"
+            else "the server is in maintenance mode in HAProxy"
         )
         return frozenset(), f"{where} accepts no connections: {why}"
 

@@ -161,8 +161,8 @@ def test_expiry_of_the_client_certificate_is_monitored(tmp_path):
 @pytest.mark.parametrize(
     ("sql", "expected"),
     [
-        ("sslcert: DIR/client.crt", "sql.sslcert: requires sslkey"),
-        ("sslkey: DIR/client.pem", "sql.sslkey: requires sslcert"),
+        ("sslcert: DIR/client.crt", "sql.sslcert: this key requires sslkey"),
+        ("sslkey: DIR/client.pem", "sql.sslkey: this key requires sslcert"),
         ("sslcert: DIR/client.crt, sslkey: DIR/client.pem, sslmode: disable", "has no effect"),
         ("sslcert: DIR/missing, sslkey: DIR/client.pem", "missing cannot be read"),
         ("sslcert: DIR/client.crt, sslkey: DIR/client.crt", "is accessible to other users"),

@@ -66,9 +66,10 @@ def test_killed_primary_is_fenced_before_second_poll(lab):
     # If the kill happens during a scheduled poll, that poll is the first probe.
     assert first in ("because the persistent session ended", "on schedule"), causes
     # A probe that still finds some server processes is repeated immediately.
-    assert last in ("a second time to confirm the failure", "because the primary is suspect"), (
-        causes
-    )
+    assert last in (
+        "a second time to confirm the failure",
+        "because the primary may have failed",
+    ), causes
     assert causes.count("on schedule") <= 1, causes
     w.ledger.wait_for(600)
     assert w.ledger.check(w.pg2).lost == ()

@@ -54,7 +54,7 @@ def test_rebuilt_cascading_standby_leaves_no_slot_even_if_its_name_is_taken_on_t
     pg1, pg2 = lab.pair(synchronous=False)
     pg3 = with_third(lab, pg2, "pg2")
     w = planned(lab, servers=(pg1, pg2, pg3), rate=20)
-    assert "its unused slot pg2 on pg2 was dropped" in rebuilt(w, "pg3")
+    assert "the unused replication slot pg2 on pg2 was dropped" in rebuilt(w, "pg3")
     wait_until_all_stream(w)
     assert set(pg1.sql(SLOTS).split(", ")) == {"pg2 true", "pg3 true"}
     assert pg2.sql(SLOTS) == ""

@@ -143,7 +143,7 @@ def test_old_primary_without_room_for_two_copies_is_rebuilt_in_place_only_on_com
     assert "failoverd rebuild pg1 --in-place" in w.status()["nodes"]["pg1"]["job_detail"]
     shell(pg1, f"test -d {DATA_DIR}/base")
     kept = re.search(
-        r"The WAL that only it had is kept in (\S+);", rebuilt(w, "pg1", "--in-place")
+        r"The WAL that no other node had is kept in (\S+);", rebuilt(w, "pg1", "--in-place")
     )[1]
     first = shell(pg1, f"ls {kept} | head -n 1")
     commits = shell(pg1, f"{pg1.bin_dir}/pg_waldump -p {kept} -r Transaction -x {xid} {first} || :")

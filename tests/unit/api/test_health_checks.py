@@ -64,7 +64,10 @@ async def test_one_source_cannot_hold_all_connections(cluster):
 
 @pytest.mark.parametrize(
     ("ports", "message"),
-    [("pg1: 8001, pg9: 8002", "pg9: is not a node"), ("pg1: 8001, pg2: 8001", "port of main.pg1")],
+    [
+        ("pg1: 8001, pg9: 8002", "pg9: this is not a node"),
+        ("pg1: 8001, pg2: 8001", "port of main.pg1"),
+    ],
 )
 def test_port_of_an_unknown_node_or_of_two_nodes_is_rejected(tmp_path, ports, message):
     file = tmp_path / "config.yaml"

@@ -112,10 +112,12 @@ def _fix(pair: Pair, name: str, primary: Setting, standby: Setting, wanted: str)
         if standby.needs_restart:
             return here(
                 f"restart PostgreSQL on {outdated}",
-                f"its configuration files already have the new value of {name}",
+                f"the server's configuration files already have the new value of {name}",
             )
         return as_postgres(
-            outdated, psql(RELOAD), f"its configuration files already have the new value of {name}"
+            outdated,
+            psql(RELOAD),
+            f"the server's configuration files already have the new value of {name}",
         )
     if primary.is_secret and wanted:
         return here(f"copy {name} from the configuration of {pair.primary_name} to that of {node}")

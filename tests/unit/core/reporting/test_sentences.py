@@ -233,7 +233,7 @@ def test_round_with_fault_on_daemon_side_is_marked():
     report = replace(NodeReport(PG1), held=Look(Outcome.TIMED_OUT), our_fault=True)
     assert (
         observations(report)[-1]
-        == "pg1: failoverd itself was delayed, so this probe proves nothing"
+        == "pg1: failoverd itself was delayed, so this probe is not evidence against the server"
     )
 
 
