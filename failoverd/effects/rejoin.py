@@ -1,9 +1,9 @@
-"""Make a fenced, rebuilt or new node a standby. It is done when both servers report streaming.
+"""Turn a fenced, rebuilt or new node into a standby that streams from the primary.
 
-Each call takes one step and returns promptly. Long-running work is done on the host
-(host_program/rewind_or_copy.sh), so it continues while the daemon restarts. Later calls poll its
-progress. If the primary changes, a finished copy is pointed at the new one, and a copy that has
-lost its source starts again.
+The rejoin is done when both servers report that it streams. Each call takes one step and returns
+promptly. Long-running work is done on the host (host_program/rewind_or_copy.sh), so it continues
+while the daemon restarts. Later calls poll its progress. If the primary changes, a finished copy is
+pointed at the new one, and a copy that has lost its source starts again.
 """
 
 from __future__ import annotations
@@ -49,10 +49,13 @@ replay.
 
 STARTS_WITHIN_S = 10
 INTERRUPTIONS = 3
-"""How often a copy is started again after it has lost its connection to the same primary."""
+"""How many times a base backup is retried after losing its connection to the same primary."""
 
 LAST_STEPS_S, LAST_STEPS_POLL_S = 2.0, 0.1
-"""How long one call waits for the short steps that follow a copy, and how often it polls them."""
+"""How long to keep polling, and at what interval, once a rejoin is nearly finished.
+
+Its last steps, such as starting the server, are too short to wait for the next regular poll.
+"""
 
 HAS_REPLAYED = "select pg_last_wal_replay_lsn() >= $1::text::pg_lsn as has_replayed"
 
@@ -175,7 +178,7 @@ def _failed(attempt: Attempt, effect: Rejoin, why: str, reason: str = "") -> Not
 
 
 def _host_failure(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> NotDone:
-    """Return the exception for a failure that the process on the host has recorded."""
+    """Return the exception to raise for a rejoin or rebuild that has failed on the node's host."""
     why, rebuild = status.field("failure"), f"failoverd rebuild {shell_word(effect.node)}"
     if status.field("cause") == "no_room":
         why += f". To delete its old data first: {rebuild} --in-place"
@@ -219,7 +222,7 @@ def _in_progress(
 
 
 async def _start(attempt: Attempt, effect: Rejoin, *, again: bool = False) -> Rejoining:
-    """Prepare the primary, and start the process on the node's host.
+    """Start a rejoin or rebuild: create the node's slot on the primary, then start the host's job.
 
     `again` forces a new base backup, because the previous method did not lead to streaming.
     """
@@ -263,7 +266,7 @@ async def _start(attempt: Attempt, effect: Rejoin, *, again: bool = False) -> Re
 
 
 async def _why_source_is_not_ready(source: Attempt, ready: HostAnswer) -> str:
-    """Return why a standby cannot be copied yet, or "" if it can.
+    """Return why the standby named by `rebuild --from` cannot be copied yet, or "" if it can.
 
     The copy will stream from the primary, whose slot retains WAL only from a certain position on.
     The standby must have replayed that far, or the WAL in between could be gone.
@@ -333,7 +336,10 @@ async def _wait_for_streaming(
 
 
 async def _require_login(attempt: Attempt) -> None:
-    """Raise NotDone if the server refuses the daemon, which could then never see it streaming."""
+    """Raise NotDone if failoverd cannot connect to the rejoining standby.
+
+    Without a connection, failoverd could never see the standby streaming, and would wait forever.
+    """
     look = (await attempt.select(RECEIVES)).look
     if look.outcome in (Outcome.REFUSED, Outcome.MISCONFIGURED):
         raise attempt.not_done(

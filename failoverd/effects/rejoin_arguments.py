@@ -18,7 +18,11 @@ def following_arguments(
     secret: str | None,
     slot: str,
 ) -> dict[str, str]:
-    """Return the arguments that describe the primary. `ready` is the reply of its host."""
+    """Return the host program arguments that tell a rejoining node how to follow the primary.
+
+    `ready` is the reply in which the primary's host has reported its timeline, size and
+    tablespaces.
+    """
     options = replication_options(replication, primary.upstream_host, primary.address.port)
     # PostgreSQL 17 and later need dbname to synchronize failover slots.
     standby_options = {**options, "dbname": replication.database, "application_name": node.name}
@@ -53,9 +57,10 @@ def copy_arguments(
     *,
     again: bool,
 ) -> dict[str, str]:
-    """Return the arguments that choose how a full copy is made.
+    """Return the host program arguments that say how to make a full copy of the cluster.
 
-    `again` means that the previous method has left a server that does not stream.
+    `again` means that an earlier attempt produced a standby that does not stream. The restore
+    command is then skipped in favor of pg_basebackup.
     """
     rate = None if request is None else request.max_rate_bytes
     restores = bool(node.copy.restore_argv) and (request is None or request.may_restore)

@@ -1,4 +1,4 @@
-"""Keep a change of roles from leaving replication slots that no node uses.
+"""Drop the replication slots that a failover or switchover has left unused.
 
 An unused slot retains WAL until the disk is full. Only a physical slot that served a node of this
 cluster is dropped, only while it is inactive, and only if no other node may need it.
@@ -28,10 +28,10 @@ def slot_for_rejoin(context: EffectContext, node: NodeName) -> str:
 
 
 async def drop_unused_slots(attempt: Attempt, slot: str, upstream: NodeName | None) -> str:
-    """Drop the slots that the attempt's node no longer uses, and return a note on what was done.
+    """Drop the slots that a node used to stream from on other servers, and describe the result.
 
     The node now uses `slot` on `upstream`, which is None if the node has become the primary. A
-    failure is only noted, because replication works regardless.
+    failure is only reported in the description, because replication works regardless.
     """
     context, node = attempt.context, attempt.name
     notes: list[str] = []
@@ -60,7 +60,7 @@ def _unused_on(
     server, used = context.view.server(holder), _used_on(context, holder, node)
     if server is None or context.memory.is_of_another_cluster(server):
         return []
-    # If another node's slot is unknown, only the slot that is named after this node is safe.
+    # If some standby's slot name is unknown, only the slot named after this node is safe to drop.
     return [
         slot.name
         for slot in server.slots
@@ -71,7 +71,10 @@ def _unused_on(
 
 
 def _used_on(context: EffectContext, holder: NodeName, but: NodeName) -> set[str | None]:
-    """Return the slots of the other standbys that follow `holder`, with None for an unknown one."""
+    """Return the names of the slots on the server `holder` that other standbys may be using.
+
+    The node `but` is left out. None in the result stands for a standby whose slot name is unknown.
+    """
     memory = context.memory
     used: set[str | None] = set()
     for name in context.nodes.keys() - {holder, but, memory.primary}:

@@ -144,10 +144,13 @@ MIB = 1024 * 1024
 class Replay:
     position: Lsn
     since: Instant
-    """When this position was first seen."""
+    """When the standby was first seen at its current replay position."""
     seen_at: Instant
     restarted: bool = False
-    """Whether the standby has had no receiver since it started, and replays only its local WAL."""
+    """Whether the standby's WAL receiver has not run since it started.
+
+    Such a standby replays only the WAL that is on its own disk.
+    """
     rate: float = 0.0
     """The replay rate in bytes per second, measured when the position last advanced."""
 
@@ -208,9 +211,9 @@ class Doubt:
     """The evidence collected during consecutive rounds in which the primary did not answer."""
 
     since: Instant
-    """When the first failed round began."""
+    """When the first round of probes that the primary did not answer began."""
     began_at: Instant
-    """When the latest failed round began."""
+    """When the latest round of probes that the primary did not answer began."""
     previous_began_at: Instant | None = None
     previous_positions: Mapping[NodeName, Lsn] = field(default_factory=dict[NodeName, Lsn])
     positions: Mapping[NodeName, Lsn] = field(default_factory=dict[NodeName, Lsn])
@@ -221,9 +224,9 @@ class Doubt:
 
     @property
     def heard_after(self) -> Instant:
-        """Return the cutoff time: only later messages to a standby show that the primary is alive.
+        """Return the time after which a message to a standby shows that the primary is alive.
 
-        The cutoff is the start of the previous failed round of probes, or of the current one if it
+        This cutoff is the start of the previous failed round of probes, or of the current one if it
         is the first. The primary's last answer to us would be too early a cutoff. A busy primary
         always sends more WAL after that answer, so it would seem alive even after a crash.
         """
@@ -254,7 +257,10 @@ class Memory:
     slots_owed: tuple[Slot, ...] = ()
     """The previous primary's slots, which still have to be created on the current one."""
     required: tuple[tuple[str, int], ...] = ()
-    """The primary's settings that must not be lower on a standby."""
+    """The primary's values of settings, such as `max_connections`, that limit a standby.
+
+    A standby with a lower value cannot replay the primary's WAL.
+    """
     other_managers: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     """The other failover manager (such as Patroni) last seen running on each node's host."""
     promise: SyncGuarantee | None = None
@@ -264,21 +270,24 @@ class Memory:
     )
     """Where each server is installed. This is remembered because a dead server cannot be asked."""
     moved: Mapping[NodeName, Installation] = field(default_factory=dict[NodeName, Installation])
-    """Nodes whose data directory has changed. No action runs there until an operator accepts it."""
+    """Nodes whose data directory has changed, each with its new paths.
+
+    failoverd takes no action on such a node until an operator runs `failoverd accept`.
+    """
     forked: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
-    """Nodes whose history differs from the primary's on the same timeline, each with the evidence.
+    """Nodes whose WAL conflicts with the primary's on the same timeline, each with the evidence.
 
     They are not promoted, repointed or rejoined automatically, and can rejoin only by a full copy.
     """
     inventory: Inventory = field(default_factory=Inventory)
-    """The primary's data that replication does not carry, as last collected."""
+    """The primary's objects that physical replication does not carry, such as unlogged tables."""
     # The remaining fields are runtime observations; see `OF_ONE_PROCESS`.
     primary_since: Instant = Instant(0.0)
-    """When this node became the primary. Probes that began earlier are ignored."""
+    """When the current primary became the primary. Probes that began earlier are ignored."""
     primary_lsn: Lsn | None = None
     """The primary's highest known WAL position, from SQL or from its control file."""
     primary_lsn_at: Instant | None = None
-    """When that position was seen. None if it came from an earlier process or the control file."""
+    """When the primary's WAL position was last read over SQL, or None if that time is unknown."""
     peak_wal_rate: float = 0.0
     """The recent peak WAL rate in bytes per second. It carries over to a new primary."""
     last_alive_at: Instant | None = None
@@ -293,11 +302,15 @@ class Memory:
     shutting_down_since: Instant | None = None
     """Since when the primary has answered only that it is shutting down."""
     blinded: bool = False
-    """Whether the last round was invalid because of a problem on our side."""
+    """Whether the last round of probes was discarded because of a problem in the daemon itself."""
     seen_since: Instant = Instant(0.0)
-    """When the last gap in our observation of the primary that exceeded the threshold ended."""
+    """When failoverd last resumed observing the primary after a long interruption.
+
+    An interruption is long if it exceeds the failure threshold. Time before this point does not
+    count toward how long a problem has lasted.
+    """
     thawed_at: Mapping[NodeName, Instant] = field(default_factory=dict[NodeName, Instant])
-    """When each standby was thawed. Probes that began earlier may still show it frozen."""
+    """When each detached standby was reattached. Older probes may still show it as detached."""
 
     def name_on_primary(self, node: NodeName) -> str:
         """Return the application_name under which a standby appears on the primary."""
@@ -455,10 +468,10 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
 
 
 RATE_HALVES_S = 60.0
-"""The half-life of the peak WAL rate.
+"""The half-life with which the remembered peak WAL rate decays.
 
 The peak is measured over about a second but applied to much longer periods, so without decay a
-short burst would overstate the possible loss.
+short burst would overstate the possible data loss.
 """
 
 
@@ -649,9 +662,9 @@ def _next_doubt(memory: Memory, primary: NodeReport, view: ClusterView) -> Doubt
 
 
 def calibrated_host(memory: Memory, report: NodeReport) -> HostFacts | None:
-    """Return this round's facts from the node's host, or None if they cannot be trusted.
+    """Return what this round's probe found on the node's host, or None if it is unreliable.
 
-    They are trusted only if the host probe has seen this server running before.
+    A host probe is trusted only if it has seen this server running before.
     """
     facts = report.host.facts
     if not report.host.look.ok or facts is None or not report.host_of_now:
@@ -690,7 +703,10 @@ def without_process_fields(memory: Memory) -> Memory:
 
 
 NO_MATTER = 16_384.0
-"""A negligible WAL rate in bytes per second: under the default `max_data_loss` in ten minutes."""
+"""A WAL rate, in bytes per second, that is too low to affect a failover decision.
+
+At this rate, ten minutes of writes stay under the default `max_data_loss`.
+"""
 
 
 def capped_wal_rate(rate: float) -> float:

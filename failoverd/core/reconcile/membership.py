@@ -1,8 +1,8 @@
 """Forget what is known about nodes that were removed from the configuration.
 
-A node that is later added under the same name may be another machine, so it must earn its place as
-a failover candidate again. The record that a node was fenced or replaced is kept, because the same
-machine may come back with its old data (rule 9).
+A node that is later added under the same name may be a different host, so it must be checked again
+before it can be promoted. The record that a node was fenced or replaced is kept, because the same
+host may come back with its old data (rule 9).
 """
 
 from __future__ import annotations

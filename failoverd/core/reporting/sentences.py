@@ -46,7 +46,7 @@ def with_advice(statement: str, advice: str) -> str:
 
 # Events.
 def event_text(event: events.Event) -> str:
-    """Describe an effect's result or an operator's command. Return "" for a plain poll."""
+    """Describe an action's result or an operator's command for the log. Return "" for a poll."""
     match event:
         case events.Replied():
             return _result_text(event)
@@ -150,7 +150,10 @@ def _result_text(reply: events.Replied) -> str:
 
 # States.
 def state_change_text(before: Machine, after: Machine, election: Election | None) -> str:
-    """Describe the state that was entered. `election` is the one held in this step, if any."""
+    """Describe the state that the cluster has just entered, for the log and the reports.
+
+    `election` is the choice of the standby to promote, if that has just been made.
+    """
     match after.state:
         case states.Starting(resuming=True):
             return "A failover was interrupted. Probing every node before resuming it."
@@ -257,7 +260,7 @@ def primary_message(machine: Machine) -> str:
 
 
 _SHORT_ERRORS = {Outcome.REFUSED: "connection refused", Outcome.TIMED_OUT: "timeout"}
-"""The usual names of outcomes whose detail adds nothing to them."""
+"""Short texts for the probe failures whose detailed error message adds no information."""
 
 
 def _error_text(look: Look) -> str:
@@ -265,9 +268,9 @@ def _error_text(look: Look) -> str:
 
 
 def shows_reason(state: states.Fencing) -> bool:
-    """Return whether the description of a state should include the reason for entering it.
+    """Return whether the message about fencing the primary should say why it is being fenced.
 
-    An ordinary switchover needs none.
+    The reason is left out in an ordinary switchover, where it is obvious.
     """
     return state.incident.trigger is not events.Trigger.SWITCHOVER or state.retires is not None
 
