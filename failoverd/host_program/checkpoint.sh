@@ -7,8 +7,8 @@ verb_checkpoint_now() {
 	exec 9<&-
 	read_now
 	until=$((NOW + FD_seconds * 100))
-	said=$(echo checkpoint | sql "$FD_seconds") ||
-		not_done not_done "the checkpoint did not complete within $FD_seconds s: $(complaint "$said")"
+	output=$(echo checkpoint | sql "$FD_seconds") ||
+		not_done not_done "the checkpoint did not complete within $FD_seconds s: $(complaint "$output")"
 	least=$(count_unarchived) left=$least
 	read_now
 	patience=$((NOW + 1500))

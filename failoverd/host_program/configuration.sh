@@ -50,7 +50,7 @@ may_be_set() {
 	[ -e "$4" ] || set -- "$1" "$2" "$3"
 	line="^[[:space:]]*(include|$1)"
 	shift
-	said=$(grep -h -i -E "$line" "$@" 2>/dev/null)
-	case $?:$said in 1: | "0:include_dir = 'conf.d'"*) ;; *) return 0 ;; esac
-	case $said in *"$LINE_END"*) ;; *) return 1 ;; esac
+	output=$(grep -h -i -E "$line" "$@" 2>/dev/null)
+	case $?:$output in 1: | "0:include_dir = 'conf.d'"*) ;; *) return 0 ;; esac
+	case $output in *"$LINE_END"*) ;; *) return 1 ;; esac
 }

@@ -24,9 +24,9 @@ verb_databases() {
 	check_expiry
 	take_epoch
 	new=$FD_file.failoverd
-	said=$({
+	output=$({
 		printf '%s' "$FD_lines" >"$new" && chmod 644 "$new" && sync "$new" &&
 			mv -f "$new" "$FD_file" && sync "${FD_file%/*}"
-	} 2>&1) || not_done not_written "$FD_file cannot be written as $(id -un): $(first_line "$said")"
+	} 2>&1) || not_done not_written "$FD_file cannot be written as $(id -un): $(first_line "$output")"
 	finish 0 written ""
 }

@@ -160,7 +160,7 @@ verb_dead_man_arm() {
 	read_guard
 	[ "$GUARD" = none ] || not_done not_armed "$DATA contains standby.signal, so the server may not be running as a primary"
 	query not_armed 'select pg_is_in_recovery()'
-	[ "$said" = f ] || not_done not_armed "the server is in recovery"
+	[ "$output" = f ] || not_done not_armed "the server is in recovery"
 	read_gate
 	revoke_permit
 	exec 9<&- # unlock the data directory for other actions
@@ -325,6 +325,6 @@ verb_dead_man_marker() {
 	query not_read "select 'replayed=' || (pg_is_in_recovery() and exists (select from pg_stat_activity
 		where backend_type = 'startup' and wait_event = 'RecoveryRetrieveRetryInterval'));
 		select 'marked=' || ($(count_markers "$FD_arming"));"
-	printf '%s\n' "$said"
+	printf '%s\n' "$output"
 	finish 0 read ""
 }

@@ -63,8 +63,8 @@ read_end() {
 		WAL_END=$BYTES
 		;;
 	*'error in WAL record at '*)
-		SAID=${1#*error in WAL record at }
-		read_position "${SAID%%:*}"
+		MESSAGE=${1#*error in WAL record at }
+		read_position "${MESSAGE%%:*}"
 		LAST_RECORD=$BYTES WINDOW=$DATA/pg_wal
 		find_last && read_record_end
 		;;
@@ -104,17 +104,17 @@ verb_diverged() {
 	[ -z "$FD_until" ] || set -- "$@" -e "$FD_until"
 	counted=$(timeout -k 1 "${FD_seconds%.*}" "$FD_bin_dir/pg_waldump" "$@" 2>&1 | count_commits)
 	printf '%s\n' "$counted" | grep -v '^said='
-	said=$(printf '%s\n' "$counted" | sed -n 's/^said=//p')
-	if [ -n "$FD_until" ] && [ -z "$said" ]; then
+	output=$(printf '%s\n' "$counted" | sed -n 's/^said=//p')
+	if [ -n "$FD_until" ] && [ -z "$output" ]; then
 		say end "$FD_until"
-	elif read_end "$said"; then
+	elif read_end "$output"; then
 		name_position "$WAL_END"
 		say end "$POSITION"
 	else
 		complete=no # pg_waldump was interrupted, or the end is unknown
 	fi
 	say complete "$complete"
-	say waldump_said "$said"
+	say waldump_said "$output"
 	say command "$(waldump_words)"
 	finish 0 counted ""
 }

@@ -17,7 +17,7 @@ verb_upstream() {
 			         where name in ('primary_conninfo', 'primary_slot_name') and setting is not null
 			           and sourcefile not like '%/postgresql.auto.conf'
 			         order by name, seqno desc) as below;"
-	printf '%s\n' "$said"
+	printf '%s\n' "$output"
 	! is_frozen || say frozen yes
 	for name in primary_conninfo primary_slot_name; do
 		! read_own_setting "$name" || say "saved_${name}_b64" "$(printf '%s' "$OWN_SETTING" | base64 | tr -d '\n')"
@@ -36,7 +36,7 @@ verb_slots() {
 			  select (pg_create_physical_replication_slot(name, true)).slot_name
 			    from unnest(string_to_array('$FD_slots', ' ')) as wanted(name)
 			   where not exists (select from pg_replication_slots s where s.slot_name = name)) as made;"
-	printf '%s\n' "$said" | grep '^slot='
+	printf '%s\n' "$output" | grep '^slot='
 	finish 0 made ""
 }
 
@@ -45,7 +45,7 @@ verb_drop_slots() {
 	may_act
 	query not_dropped "select 'dropped=' || slot_name || pg_drop_replication_slot(slot_name) from pg_replication_slots
 			 where slot_type = 'physical' and not active and slot_name = any(string_to_array('$FD_slots', ' '));"
-	printf '%s\n' "$said" | grep '^dropped='
+	printf '%s\n' "$output" | grep '^dropped='
 	finish 0 dropped ""
 }
 
@@ -55,7 +55,7 @@ verb_follow() {
 	need base64
 	may_act
 	query not_told 'select pg_is_in_recovery()'
-	[ "$said" = t ] || not_done not_told "the server is not in recovery"
+	[ "$output" = t ] || not_done not_told "the server is not in recovery"
 	lines=$(
 		{ restored primary_conninfo && restored primary_slot_name; } || exit 1
 		restored max_standby_archive_delay
@@ -63,7 +63,7 @@ verb_follow() {
 		true
 	) || cannot "the request names no server to replicate from"
 	write_settings "$lines" || not_done not_told "postgresql.auto.conf cannot be written"
-	said=$(reload true) || not_done not_told "$(complaint "$said")"
+	output=$(reload true) || not_done not_told "$(complaint "$output")"
 	finish 0 told ""
 }
 
@@ -76,11 +76,11 @@ verb_synchronous() {
 	! read_own_setting "$before" || before=$(set_to "$before" "$OWN_SETTING")
 	write_settings "$(set_to synchronous_standby_names "$names")" ||
 		not_done not_set "postgresql.auto.conf cannot be written"
-	said=$(reload echo "select error from pg_file_settings where name = 'synchronous_standby_names' and error is not null") ||
-		not_done not_set "$(complaint "$said")"
-	[ -z "$said" ] || {
+	output=$(reload echo "select error from pg_file_settings where name = 'synchronous_standby_names' and error is not null") ||
+		not_done not_set "$(complaint "$output")"
+	[ -z "$output" ] || {
 		write_settings "$before"
-		not_done not_set "$names: $said"
+		not_done not_set "$names: $output"
 	}
 	finish 0 set ""
 }

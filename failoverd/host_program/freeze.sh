@@ -38,22 +38,22 @@ max_standby_streaming_delay = '0'"
 			(select ('x' || substr(max(name collate \"C\"), 1, 8))::bit(32)::int from pg_ls_dir('pg_wal') as name
 			  where name ~ '^[0-9A-F]{24}\$')) where pg_is_in_recovery();
 		$RELOAD"
-	told=$(reload stands_still 0.002 0.005 0.01 0.02 0.02 0.02 0.02 0.05 0.05) ||
-		not_done not_frozen "$(complaint "$told")"
-	case $told in
+	query_output=$(reload stands_still 0.002 0.005 0.01 0.02 0.02 0.02 0.02 0.05 0.05) ||
+		not_done not_frozen "$(complaint "$query_output")"
+	case $query_output in
 	unwritten) not_done not_frozen "postgresql.auto.conf cannot be written" ;;
 	timeline=*position=*) ;;
 	timeline=*)
 		scan
 		each_process end_receiver
-		said=$(stands_still 0.01 0.02 0.05 0.05 0.1 0.1 0.1 0.1 0.1 0.2 0.2 0.2 0.2 0.2 0.4 0.4 0.4 | sql) ||
-			not_done not_frozen "$(complaint "$said")"
-		[ -n "$said" ] || not_done not_frozen "the standby's WAL receiver did not stop within 3 s"
-		told=$told$LINE_END$said
+		output=$(stands_still 0.01 0.02 0.05 0.05 0.1 0.1 0.1 0.1 0.1 0.2 0.2 0.2 0.2 0.2 0.4 0.4 0.4 | sql) ||
+			not_done not_frozen "$(complaint "$output")"
+		[ -n "$output" ] || not_done not_frozen "the standby's WAL receiver did not stop within 3 s"
+		query_output=$query_output$LINE_END$output
 		;;
 	*) not_done not_frozen "the server is not in recovery" ;;
 	esac
-	printf '%s\n' "$told"
+	printf '%s\n' "$query_output"
 	say_boot
 	finish 0 frozen ""
 }
@@ -84,6 +84,6 @@ verb_thaw() {
 			restored primary_slot_name
 	) || cannot "the request lacks some of the replication settings to restore"
 	write_settings "$lines" || not_done not_thawed "postgresql.auto.conf cannot be written"
-	said=$(reload true) || not_done not_thawed "$(complaint "$said")"
+	output=$(reload true) || not_done not_thawed "$(complaint "$output")"
 	finish 0 thawed ""
 }

@@ -145,20 +145,20 @@ case " $VERBS " in *" ${FD_verb-} "*) ;; *) refuse "this operation is not allowe
 # server.
 for name in $PINNED; do
 	case "$name $FD_verb" in 'port reach' | 'port virtual_ip') continue ;; esac
-	eval "told=\${FD_$name-} pinned=\$PINNED_$name"
+	eval "requested=\${FD_$name-} pinned=\$PINNED_$name"
 	# shellcheck disable=SC2154 # assigned by eval
 	# The daemon detects these two again each time, so ignore its values instead of refusing.
-	case $name in debian_cluster | service) told= ;; esac
+	case $name in debian_cluster | service) requested= ;; esac
 	# A changed restore command must not keep the node from being copied by other means.
-	[ "$name" != copy_command ] || told=
-	[ "$told" = "$pinned" ] || [ -z "$told" ] || refuse "$name differs from the value installed on this host"
+	[ "$name" != copy_command ] || requested=
+	[ "$requested" = "$pinned" ] || [ -z "$requested" ] || refuse "$name differs from the value installed on this host"
 	eval "FD_$name=\$pinned"
 done
 for name in address interface; do
 	[ "$FD_verb" = virtual_ip ] || break # `readiness` only inspects the address
-	eval "told=\${FD_$name-} among=\$AMONG_$name"
+	eval "requested=\${FD_$name-} among=\$AMONG_$name"
 	# shellcheck disable=SC2154
-	case " $among " in *" $told "*) ;; *) [ -z "$told" ] || refuse "$name differs from the value installed on this host" ;; esac
+	case " $among " in *" $requested "*) ;; *) [ -z "$requested" ] || refuse "$name differs from the value installed on this host" ;; esac
 done
 # These lines are written to postgresql.auto.conf, so allow only the two expected settings.
 while IFS= read -r line; do

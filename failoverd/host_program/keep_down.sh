@@ -64,8 +64,8 @@ release_service() {
 	{ read -r how word <"$KEPT_DOWN"; } 2>/dev/null
 	case ${how-} in
 	unmask | enable)
-		[ -z "$UNIT" ] || said=$(unit "$how" 10) || {
-			SAID="systemctl $how $UNIT: $(first_line "$said")"
+		[ -z "$UNIT" ] || output=$(unit "$how" 10) || {
+			MESSAGE="systemctl $how $UNIT: $(first_line "$output")"
 			return 1
 		}
 		;;
@@ -73,7 +73,7 @@ release_service() {
 		START_CONF=/etc/postgresql/$FD_debian_cluster/start.conf
 		! grep -q '^disabled' "$START_CONF" 2>/dev/null ||
 			{ printf '%s\n' "$word" >"$START_CONF"; } 2>/dev/null || {
-			SAID="$START_CONF is set to disabled and cannot be written"
+			MESSAGE="$START_CONF is set to disabled and cannot be written"
 			return 1
 		}
 		;;

@@ -21,20 +21,20 @@ find_data_dir() {
 # Read the control file. Retry on a checksum warning, because a running server may be writing it.
 read_control() {
 	for _ in 1 2 3; do
-		said=$(timeout -k 1 5 "$FD_bin_dir/pg_controldata" -D "$DATA" 2>&1) ||
-			cannot "pg_controldata: $(first_line "$said")"
-		case $said in *WARNING* | *' warning: '*) continue ;; esac # lower case since PostgreSQL 17
+		output=$(timeout -k 1 5 "$FD_bin_dir/pg_controldata" -D "$DATA" 2>&1) ||
+			cannot "pg_controldata: $(first_line "$output")"
+		case $output in *WARNING* | *' warning: '*) continue ;; esac # lower case since PostgreSQL 17
 		parse_control
 		return 0
 	done
-	cannot "pg_controldata: $(printf '%s\n' "$said" | grep -i -m 1 'warning: ')"
+	cannot "pg_controldata: $(printf '%s\n' "$output" | grep -i -m 1 'warning: ')"
 }
 
 parse_control() {
-	CONTROL_OUTPUT=$said
+	CONTROL_OUTPUT=$output
 	SYSTEM_IDENTIFIER='' CONTROL_STATE='' CONTROL_TIMELINE='' CHECKPOINT_LSN='' WAL_SEGMENT='' WAL_BLOCK=''
 	IFS=$LINE_END
-	for line in $said; do
+	for line in $output; do
 		case $line in Database* | Latest*[Dn]:* | *WAL*) ;; *) continue ;; esac
 		value=${line#*:}
 		value=${value#"${value%%[! ]*}"}
@@ -245,9 +245,9 @@ read_server_started() {
 	if [ "$life" = "$REMEMBERED_LIFE" ]; then
 		SERVER_STARTED=$REMEMBERED_START
 	elif [ "$PID_FILE_STATUS" = ready ] && is_in_scan "$PID_FILE_PID"; then
-		told=$(echo 'select floor(extract(epoch from pg_postmaster_start_time()))::bigint' | sql 0.3) && is_number "$told" || return 0
-		SERVER_STARTED=$told
-		{ mkdir -p "$HOST_STATE" && echo "$told $life $OWN_ADDRESSES" >"$MEMORY.new" && mv -f "$MEMORY.new" "$MEMORY"; } 2>/dev/null || :
+		query_output=$(echo 'select floor(extract(epoch from pg_postmaster_start_time()))::bigint' | sql 0.3) && is_number "$query_output" || return 0
+		SERVER_STARTED=$query_output
+		{ mkdir -p "$HOST_STATE" && echo "$query_output $life $OWN_ADDRESSES" >"$MEMORY.new" && mv -f "$MEMORY.new" "$MEMORY"; } 2>/dev/null || :
 	fi
 }
 

@@ -23,17 +23,17 @@ inspect_next_start() {
 	START_PROBLEM='' PENDING='' NEXT_VERSION='' NEXT_LIMITS=''
 	find_configuration
 	# shellcheck disable=SC2086 # split the command prefix into words
-	if ! said=$(timeout -k 1 5 $FD_become "$FD_bin_dir/postgres" -C port -D "$CONFIG_DIR" -c config_file="$CONFIG_FILE" \
+	if ! output=$(timeout -k 1 5 $FD_become "$FD_bin_dir/postgres" -C port -D "$CONFIG_DIR" -c config_file="$CONFIG_FILE" \
 		-c data_directory="$DATA" 2>&1 </dev/null 9<&-); then
-		said=$(first_line "$said")
-		START_PROBLEM="the server's configuration has an error: ${said#*:  }"
+		output=$(first_line "$output")
+		START_PROBLEM="the server's configuration has an error: ${output#*:  }"
 		return 0
 	fi
 	may_change=$STANDBY_LIMITS
-	if find_postmaster && said=$(printf '%s\n' "$FIND_PENDING" | sql); then
-		PENDING=$(printf '%s\n' "$said" | sed -n 's/^pending=//p')
-		START_PROBLEM=$(printf '%s\n' "$said" | sed -n 's/^hba_error=/pg_hba.conf has an error in /p')
-		running=$(printf '%s\n' "$said" | sed -n 's/^running=//p')
+	if find_postmaster && output=$(printf '%s\n' "$FIND_PENDING" | sql); then
+		PENDING=$(printf '%s\n' "$output" | sed -n 's/^pending=//p')
+		START_PROBLEM=$(printf '%s\n' "$output" | sed -n 's/^hba_error=/pg_hba.conf has an error in /p')
+		running=$(printf '%s\n' "$output" | sed -n 's/^running=//p')
 		installed=$(timeout -k 1 5 "$FD_bin_dir/postgres" -V 2>/dev/null </dev/null 9<&-)
 		installed=${installed#*) }
 		[ "$installed" = "$running" ] || NEXT_VERSION=$installed

@@ -207,12 +207,12 @@ sql() {
 	return "$answered"
 }
 
-# query VERDICT SQL: run SQL and store its output in `said`. On failure, exit with VERDICT.
-query() { said=$(printf '%s\n' "$2" | sql 10) || not_done "$1" "$(complaint "$said")"; }
+# query VERDICT SQL: run SQL and store its output in `output`. On failure, exit with VERDICT.
+query() { output=$(printf '%s\n' "$2" | sql 10) || not_done "$1" "$(complaint "$output")"; }
 
 # complaint TEXT: print the first error in the output of `sql`, or else its last line.
 complaint() {
-	said=$(printf '%s\n' "$1" | grep -m 1 -E '^psql:.*(ERROR|FATAL|error)') || said=$(printf '%s\n' "$1" | tail -n 1)
-	case $said in 'psql:<stdin>:'* | 'psql: '*) said=${said#*: } ;; esac
-	printf 'psql: %s' "$said"
+	output=$(printf '%s\n' "$1" | grep -m 1 -E '^psql:.*(ERROR|FATAL|error)') || output=$(printf '%s\n' "$1" | tail -n 1)
+	case $output in 'psql:<stdin>:'* | 'psql: '*) output=${output#*: } ;; esac
+	printf 'psql: %s' "$output"
 }

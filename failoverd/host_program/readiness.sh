@@ -46,10 +46,10 @@ say_unit() {
 	done
 	unset IFS
 	[ "$ME" != 0 ] && command -v sudo >/dev/null 2>&1 || return 0
-	if said=$(timeout -k 1 3 sudo -n -l systemctl stop "$UNIT" 2>&1 >/dev/null); then
+	if output=$(timeout -k 1 3 sudo -n -l systemctl stop "$UNIT" 2>&1 >/dev/null); then
 		say sudo yes
 	else
-		say sudo no sudo_error "${said##*"$LINE_END"}"
+		say sudo no sudo_error "${output##*"$LINE_END"}"
 	fi
 }
 
@@ -97,8 +97,8 @@ say_epoch_kept() {
 }
 
 say_local_sql() {
-	said=$(echo 'select 1' | sql)
-	[ "$said" = 1 ] || say local_sql "$(complaint "$said")"
+	output=$(echo 'select 1' | sql)
+	[ "$output" = 1 ] || say local_sql "$(complaint "$output")"
 }
 
 # Report a configuration error that would block a reload. On a standby, also report the exit status
@@ -106,22 +106,22 @@ say_local_sql() {
 # ends. The command runs in the data directory, as it would under the server. Source: PostgreSQL
 # documentation, "Archive Recovery". Fail if the server cannot be queried.
 say_settings() {
-	said=$(printf '%s\n' "$FIND_MISTAKE" \
+	output=$(printf '%s\n' "$FIND_MISTAKE" \
 		"select current_setting('restore_command') where pg_is_in_recovery() and current_setting('restore_command') <> ''" |
 		sql) || return 1
-	case $said in mistake=*)
-		printf '%s\n' "$said" | sed 2q
-		said=$(printf '%s\n' "$said" | sed 1,2d)
+	case $output in mistake=*)
+		printf '%s\n' "$output" | sed 2q
+		output=$(printf '%s\n' "$output" | sed 1,2d)
 		;;
 	esac
-	[ -n "$said" ] || return 0
-	said=$(printf '%s\n' "$said" | sed 's/%p/failoverd.tried/g; s/%f/7FFFFFFF.history/g; s/%r/000000010000000000000001/g; s/%%/%/g')
+	[ -n "$output" ] || return 0
+	output=$(printf '%s\n' "$output" | sed 's/%p/failoverd.tried/g; s/%f/7FFFFFFF.history/g; s/%r/000000010000000000000001/g; s/%%/%/g')
 	{ read -r pid <"$FD_data_dir/postmaster.pid"; } 2>/dev/null || return 0
 	path=$(tr '\0' '\n' <"/proc/$pid/environ" 2>/dev/null | sed -n 's/^PATH=//p')
 	(
 		cd "$FD_data_dir" || exit 0
 		# shellcheck disable=SC2086 # split the command prefix into words
-		timeout -k 1 3 $FD_become env PATH="${path:-$PATH}" sh -c "$said" >/dev/null 2>&1 </dev/null
+		timeout -k 1 3 $FD_become env PATH="${path:-$PATH}" sh -c "$output" >/dev/null 2>&1 </dev/null
 		ended=$?
 		rm -f failoverd.tried
 		case $ended in 124 | 137) ;; *) say restore_command_ends "$ended" ;; esac

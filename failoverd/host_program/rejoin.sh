@@ -231,9 +231,9 @@ verb_rejoin_source() {
 	query not_ready "select not pg_is_in_recovery(),
 		('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int,
 		(select count(*) from pg_tablespace where pg_tablespace_location(oid) like '/%') where not pg_is_in_recovery()"
-	tablespaces=${said##*|} timeline=${said%|*}
+	tablespaces=${output##*|} timeline=${output%|*}
 	timeline=${timeline#*|}
-	[ "${said%%|*}" = t ] || not_done not_ready "the server is not a primary yet"
+	[ "${output%%|*}" = t ] || not_done not_ready "the server is not a primary yet"
 	make_slot
 	if [ "$CONTROL_TIMELINE" != "$timeline" ]; then
 		echo checkpoint | sql 20 >/dev/null
@@ -252,9 +252,9 @@ verb_rejoin_source() {
 
 # say_tablespaces SIZE: report OID:KILOBYTES:PATH for each tablespace. SIZE is an SQL expression.
 say_tablespaces() {
-	said=$(printf '%s\n' "select 'location=' || oid || ':' || $1 || ':' || pg_tablespace_location(oid) from pg_tablespace
+	output=$(printf '%s\n' "select 'location=' || oid || ':' || $1 || ':' || pg_tablespace_location(oid) from pg_tablespace
 		where pg_tablespace_location(oid) like '/%' and strpos(pg_tablespace_location(oid), chr(10)) = 0" | sql 5) &&
-		printf '%s\n' "$said"
+		printf '%s\n' "$output"
 }
 
 # Make sure that FD_slot exists and retains WAL, and report from where. A slot that has lost its WAL,
@@ -266,7 +266,7 @@ make_slot() {
 		select pg_create_physical_replication_slot('$FD_slot', true)
 			where not exists (select from pg_replication_slots where slot_name = '$FD_slot');
 		select restart_lsn from pg_replication_slots where slot_name = '$FD_slot'"
-	say retained_from "${said##*"$LINE_END"}"
+	say retained_from "${output##*"$LINE_END"}"
 }
 
 # Report where each earlier timeline ended, as TIMELINE:LSN. Source:

@@ -251,7 +251,7 @@ is_followed() {
 can_rewind() {
 	{ [ -n "$FORK" ] && ! keeps_old_data_inside; } || return 1
 	read_control
-	printf '%s\n' "$said" | grep -q -E '^(wal_log_hints setting: *on|Data page checksum version: *[1-9])'
+	printf '%s\n' "$output" | grep -q -E '^(wal_log_hints setting: *on|Data page checksum version: *[1-9])'
 }
 
 rewind_or_copy() {

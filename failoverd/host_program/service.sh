@@ -13,9 +13,9 @@ find_unit() {
 # Succeed if UNIT is an umbrella for other units, like Debian's postgresql.service, or if it runs a
 # different server.
 runs_others() {
-	told=$(timeout -k 1 3 systemctl show -p Type -p ConsistsOf -p MainPID "$UNIT" 2>/dev/null </dev/null 9<&-)
-	case $told in *Type=oneshot*) case $told in *ConsistsOf=[a-zA-Z0-9]*) return 0 ;; esac ;; esac
-	pid=${told#*MainPID=}
+	unit_properties=$(timeout -k 1 3 systemctl show -p Type -p ConsistsOf -p MainPID "$UNIT" 2>/dev/null </dev/null 9<&-)
+	case $unit_properties in *Type=oneshot*) case $unit_properties in *ConsistsOf=[a-zA-Z0-9]*) return 0 ;; esac ;; esac
+	pid=${unit_properties#*MainPID=}
 	pid=${pid%%"$LINE_END"*}
 	{ is_number "$pid" && read -r name <"/proc/$pid/comm"; } 2>/dev/null || return 1
 	# shellcheck disable=SC3013 # as in works_here
@@ -34,17 +34,17 @@ unit() {
 # goes to a file, so that a server that it starts does not hold our pipe open. It does not inherit
 # the lock either.
 run_command() {
-	said_file=$HOST_STATE/said
+	output_file=$HOST_STATE/said
 	seconds=$1 away=${3-}
 	IFS=$LINE_END
 	# shellcheck disable=SC2086 # one word per line
 	set -- $2
 	unset IFS
-	{ true >"$said_file"; } 2>/dev/null || said_file=/dev/null
+	{ true >"$output_file"; } 2>/dev/null || output_file=/dev/null
 	# shellcheck disable=SC2086 # may be empty
-	timeout -k 1 "$seconds" $away "$@" >"$said_file" 2>&1 </dev/null 9<&-
+	timeout -k 1 "$seconds" $away "$@" >"$output_file" 2>&1 </dev/null 9<&-
 	ended=$?
-	[ "$ended" = 0 ] || SAID="$1 exited with status $ended: $(tail -n 1 "$said_file" 2>/dev/null)"
+	[ "$ended" = 0 ] || MESSAGE="$1 exited with status $ended: $(tail -n 1 "$output_file" 2>/dev/null)"
 	return "$ended"
 }
 
@@ -56,24 +56,24 @@ service_stops() {
 	if [ -n "$FD_stop_command" ]; then
 		run_command "$FD_command_seconds" "$FD_stop_command"
 	elif [ -n "$UNIT" ]; then
-		SAID=$(unit stop "$FD_fast_seconds")
+		MESSAGE=$(unit stop "$FD_fast_seconds")
 	else
 		return 1
 	fi
 }
 
-# Start the server. On failure, SAID holds the reason if one is known.
+# Start the server. On failure, MESSAGE holds the reason if one is known.
 start_service() {
-	SAID=
+	MESSAGE=
 	find_unit
 	release_service || return 1
 	if [ -n "$FD_start_command" ]; then
 		run_command "$FD_command_seconds" "$FD_start_command" setsid
-	elif [ -n "$UNIT" ] && SAID=$(unit start "$FD_start_seconds"); then
+	elif [ -n "$UNIT" ] && MESSAGE=$(unit start "$FD_start_seconds"); then
 		return 0
 	elif [ -n "$UNIT" ] && read_gate && { [ -n "$FD_service" ] || [ "$GATE_STATE" != none ]; }; then
 		# The fallbacks below would bypass the unit, and the start gate with it.
-		SAID="systemctl start $UNIT: $(first_line "$SAID")"
+		MESSAGE="systemctl start $UNIT: $(first_line "$MESSAGE")"
 		return 1
 	elif [ -n "$FD_debian_cluster" ]; then
 		# Debian keeps the configuration in /etc/postgresql, where pg_ctl would not find it.
@@ -140,8 +140,8 @@ new_log_errors() {
 
 why_not_started() {
 	words=$(new_log_errors)
-	printf '%s' "${SAID:-${words:-see its log}}"
+	printf '%s' "${MESSAGE:-${words:-see its log}}"
 	# Errors before the logging collector starts go only to the journal, which we may not read.
 	[ -n "$words" ] || [ -z "${UNIT-}" ] || printf '%s' "; for its output, run as root: journalctl -u $UNIT"
-	[ -z "$SAID" ] || [ -z "$words" ] || printf '; %s' "$words"
+	[ -z "$MESSAGE" ] || [ -z "$words" ] || printf '; %s' "$words"
 }

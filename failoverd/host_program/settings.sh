@@ -83,24 +83,24 @@ NEW_SETTINGS=
 # returns after 1.5 s, by which time every process has reloaded. NEW_SETTINGS, if set, are written
 # first, while psql starts.
 reload() {
-	told=$({
+	query_output=$({
 		[ -z "$NEW_SETTINGS" ] || write_settings "$NEW_SETTINGS" || printf '%s\n' '\echo unwritten' '\quit'
 		printf '%s\n' "$FIND_MISTAKE" '\if :is_mistaken' '\quit' '\endif' "$RELOAD" && "$@"
 	} | sql)
 	ended=$?
-	case $told in
+	case $query_output in
 	mistake=*)
 		lend_configuration || {
-			printf 'psql: error: the server cannot reload its configuration because of an error in %s: %s\n' "${told#*mistake_at=}" \
-				"$(first_line "${told#mistake=}")"
+			printf 'psql: error: the server cannot reload its configuration because of an error in %s: %s\n' "${query_output#*mistake_at=}" \
+				"$(first_line "${query_output#mistake=}")"
 			return 1
 		}
-		told=$({ printf '%s\n' "$RELOAD" && "$@"; } | sql)
+		query_output=$({ printf '%s\n' "$RELOAD" && "$@"; } | sql)
 		ended=$?
 		wait "$RETURNS"
 		;;
 	esac
-	[ -z "$told" ] || printf '%s\n' "$told"
+	[ -z "$query_output" ] || printf '%s\n' "$query_output"
 	return "$ended"
 }
 

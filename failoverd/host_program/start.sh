@@ -14,7 +14,7 @@ permit_or_finish() {
 # Start the server with this host's usual method, detached from the SSH session. If a start is
 # already waiting at the gate, the permit releases it. Requires note_log.
 start_and_finish() {
-	SAID=
+	MESSAGE=
 	read_gate
 	if [ "$START_WAS_WAITING" = yes ] || start_service; then
 		# A unit can report success before the postmaster has written its PID file.

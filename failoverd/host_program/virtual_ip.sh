@@ -71,12 +71,12 @@ remove_address() {
 	for address in $HERE; do
 		dependents=$(dependents_of "$address")
 		if [ -z "$dependents" ]; then
-			said=$(as_root ip addr del "$address" dev "$FD_interface")
+			output=$(as_root ip addr del "$address" dev "$FD_interface")
 		elif as_root sysctl -w "$(promotion_setting 1)" >/dev/null; then
-			said=$(as_root ip addr del "$address" dev "$FD_interface")
+			output=$(as_root ip addr del "$address" dev "$FD_interface")
 			as_root sysctl -w "$(promotion_setting 0)" >/dev/null
 		elif may_restore "$dependents"; then
-			said=$(as_root ip addr del "$address" dev "$FD_interface") || continue
+			output=$(as_root ip addr del "$address" dev "$FD_interface") || continue
 			printf '%s\n' "$dependents" | while read -r arguments; do
 				# shellcheck disable=SC2086 # split the arguments into words
 				as_root ip addr add $arguments dev "$FD_interface" >/dev/null || say not_restored "$arguments"
@@ -130,8 +130,8 @@ say_obstacles() {
 # packets received" and, with -D, "100% packet loss".
 announce() {
 	for source in -s -S; do # Habets uses -s for something else
-		said=$(as_root arping -U -c 2 -w 3 -I "$FD_interface" "$source" "${FD_address%/*}" "${FD_address%/*}")
-		case $said in *'Sent '[1-9]* | *[1-9]' packets transmitted'*) return 0 ;; esac
+		output=$(as_root arping -U -c 2 -w 3 -I "$FD_interface" "$source" "${FD_address%/*}" "${FD_address%/*}")
+		case $output in *'Sent '[1-9]* | *[1-9]' packets transmitted'*) return 0 ;; esac
 	done
 	return 1
 }
@@ -139,12 +139,12 @@ announce() {
 # Succeed if another host on this network answers for the address (RFC 5227). Exit with an error if
 # that cannot be determined.
 somebody_answers() {
-	said=$(as_root arping -D -c 2 -w 3 -I "$FD_interface" "${FD_address%/*}")
-	case $said in
+	output=$(as_root arping -D -c 2 -w 3 -I "$FD_interface" "${FD_address%/*}")
+	case $output in
 	*'Received 0 response'* | *[!0-9]'100% packet loss'*) return 1 ;;
 	*'reply from'* | *'Received '[1-9]* | *'% packet loss'*) return 0 ;;
 	esac
-	cannot "arping cannot check whether ${FD_address%/*} is in use: $(last_line "$said")"
+	cannot "arping cannot check whether ${FD_address%/*} is in use: $(last_line "$output")"
 }
 
 last_line() { printf '%s\n' "$1" | sed -n '$p'; }
@@ -166,11 +166,11 @@ verb_virtual_ip() {
 	SYSTEM_IDENTIFIER=$FD_system_identifier
 	check_expiry
 	take_epoch
-	said=''
+	output=''
 	case $FD_mode in
 	remove)
 		! is_here || remove_address
-		! is_here || not_done not_removed "$HERE is still on the interface: $(last_line "$said")"
+		! is_here || not_done not_removed "$HERE is still on the interface: $(last_line "$output")"
 		rm -f "$not_announced"
 		finish 0 absent ""
 		;;
@@ -178,10 +178,10 @@ verb_virtual_ip() {
 		if ! is_here; then
 			[ "$FD_ask" = no ] || ! somebody_answers || not_done taken "another host on this network is using ${FD_address%/*}"
 			{ : >"$not_announced"; } 2>/dev/null
-			said=$(as_root ip addr add "$FD_address" dev "$FD_interface")
+			output=$(as_root ip addr add "$FD_address" dev "$FD_interface")
 		fi
-		is_here || not_done not_added "$FD_address could not be added: $(last_line "$said")"
-		announce || not_done not_announced "$FD_address could not be announced by ARP: $(last_line "$said")"
+		is_here || not_done not_added "$FD_address could not be added: $(last_line "$output")"
+		announce || not_done not_announced "$FD_address could not be announced by ARP: $(last_line "$output")"
 		rm -f "$not_announced"
 		finish 0 here ""
 		;;

@@ -167,28 +167,28 @@ waldump() {
 read_window() {
 	from=$1
 	while :; do
-		SAID=$(waldump "$from" -r "$NEVER_WRITTEN" 2>&1 >/dev/null)
-		told=$?
-		case $told in 124 | 137) UNREAD="pg_waldump did not finish within $FD_seconds s" && return 1 ;; esac
-		case $SAID in *'could not find a valid record after'*) ;; *) break ;; esac
+		MESSAGE=$(waldump "$from" -r "$NEVER_WRITTEN" 2>&1 >/dev/null)
+		exit_status=$?
+		case $exit_status in 124 | 137) UNREAD="pg_waldump did not finish within $FD_seconds s" && return 1 ;; esac
+		case $MESSAGE in *'could not find a valid record after'*) ;; *) break ;; esac
 		# The start is inside a long record or past the end, so retry from further back.
 		from=$(((from - 1) / WAL_SEGMENT * WAL_SEGMENT))
 		if [ "$from" -lt "$((FIRST * WAL_SEGMENT))" ]; then
 			UNREAD="no WAL record was found before the start position" && return 1
 		fi
 	done
-	case $SAID in
-	*'error in WAL record at '*) SAID=${SAID#*error in WAL record at } ;;
+	case $MESSAGE in
+	*'error in WAL record at '*) MESSAGE=${MESSAGE#*error in WAL record at } ;;
 	*'could not read'*', read '*' of '* | *'could not find file'* | *'No such file'* | '' | 'pg_waldump: first record is after '*)
 		# The WAL is valid up to the last available byte, so take the last record that is printed.
-		SAID=$(waldump "$from" 2>/dev/null | tail -n 1)
-		SAID=${SAID##*lsn: }
-		SAID=${SAID%%,*}:
+		MESSAGE=$(waldump "$from" 2>/dev/null | tail -n 1)
+		MESSAGE=${MESSAGE##*lsn: }
+		MESSAGE=${MESSAGE%%,*}:
 		;;
-	*) UNREAD="pg_waldump: $(printf '%s\n' "$SAID" | grep -m 1 -v 'first record is after')" && return 1 ;;
+	*) UNREAD="pg_waldump: $(printf '%s\n' "$MESSAGE" | grep -m 1 -v 'first record is after')" && return 1 ;;
 	esac
-	is_lsn "${SAID%%:*}" || { UNREAD="cannot parse the output of pg_waldump" && return 1; }
-	read_position "${SAID%%:*}"
+	is_lsn "${MESSAGE%%:*}" || { UNREAD="cannot parse the output of pg_waldump" && return 1; }
+	read_position "${MESSAGE%%:*}"
 	LAST_RECORD=$BYTES
 	read_record_end
 }
@@ -197,9 +197,9 @@ read_window() {
 # LAST_RECORD. The exact end is needed to tell what a standby lacks: a lagging walsender sends whole
 # pages, so the standby's position can be inside a record.
 read_record_end() {
-	case $SAID in
+	case $MESSAGE in
 	*'invalid record length at '* | *'incorrect prev-link '*' at '*)
-		next=${SAID##* at }
+		next=${MESSAGE##* at }
 		next=${next%%[!0-9A-Fa-f/]*}
 		if is_lsn "$next"; then
 			read_position "$next"
@@ -260,9 +260,9 @@ find_wal_end() {
 	open_window "$FIRST" || { UNREAD="cannot create a temporary directory" && return 1; }
 	if [ "$((seek / WAL_SEGMENT))" -gt "$LAST" ]; then seek=$((LAST * WAL_SEGMENT)); fi
 	read_window "$seek"
-	told=$?
+	exit_status=$?
 	close_window
-	return "$told"
+	return "$exit_status"
 }
 
 say_wal_end() {

@@ -7,11 +7,11 @@ BATCH_BYTES=67108864 BATCH_CS=100 # the most WAL, and the longest time, that one
 # its WAL. Set ARCHIVES to t if it archives received WAL (archive_mode = always).
 may_receive() {
 	name_frozen_slot
-	said=$(echo "select pg_is_in_recovery() and current_setting('primary_slot_name') = '$FROZEN_SLOT'
+	output=$(echo "select pg_is_in_recovery() and current_setting('primary_slot_name') = '$FROZEN_SLOT'
 		and not exists (select from pg_stat_wal_receiver), current_setting('archive_mode') = 'always'" | sql) ||
-		REFUSED=$(complaint "$said")
-	ARCHIVES=${said#*|}
-	[ -n "$REFUSED" ] || [ "${said%|*}" = t ] ||
+		REFUSED=$(complaint "$output")
+	ARCHIVES=${output#*|}
+	[ -n "$REFUSED" ] || [ "${output%|*}" = t ] ||
 		REFUSED="the server cannot receive the copied WAL: it is not in recovery, was not detached for incident $FD_epoch, or is still streaming"
 	[ -z "$REFUSED" ]
 }
@@ -74,18 +74,18 @@ take() {
 		read_bytes "$2"
 	fi 2>/dev/null >"$INCOMING.$1"
 	arrived=$(stat -c %s "$INCOMING.$1" 2>/dev/null)
-	told=$(read_bytes 64 2>/dev/null)
+	expected_sum=$(read_bytes 64 2>/dev/null)
 	REFUSED="only ${arrived:-0} of $2 bytes were received and written"
 	[ "$arrived" = "$2" ] || return 1
-	told=${told##* }
-	case $told in *[!0-9a-f]*) told= ;; esac
-	BATCH="$BATCH $1:$2:$told"
+	expected_sum=${expected_sum##* }
+	case $expected_sum in *[!0-9a-f]*) expected_sum= ;; esac
+	BATCH="$BATCH $1:$2:$expected_sum"
 }
 
-# read_piece PIECE: set RECEIVED, arrived and told to the fields of an entry of BATCH, and ASIDE to
+# read_piece PIECE: set RECEIVED, arrived and expected_sum to the fields of an entry of BATCH, and ASIDE to
 # its file.
 read_piece() {
-	RECEIVED=${1%%:*} arrived=${1#*:} told=${1##*:}
+	RECEIVED=${1%%:*} arrived=${1#*:} expected_sum=${1##*:}
 	arrived=${arrived%:*} ASIDE=$INCOMING.$RECEIVED
 }
 
@@ -95,7 +95,7 @@ put() {
 	for batch_entry; do
 		read_piece "$batch_entry"
 		sum=$($CHECKSUM <"$ASIDE")
-		{ [ -n "$sum" ] && [ "${sum%% *}" = "$told" ]; } ||
+		{ [ -n "$sum" ] && [ "${sum%% *}" = "$expected_sum" ]; } ||
 			not_received "the checksum of the received WAL does not match" wrong_sum
 		[ "$arrived" != "$WAL_SEGMENT" ] || prepare_segment "$ASIDE" 2>/dev/null || not_written
 	done
