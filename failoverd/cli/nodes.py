@@ -109,7 +109,7 @@ def _why_starting(status: Status) -> str:
 
 @contextlib.contextmanager
 def _fast_imports() -> Iterator[None]:
-    """Keep the garbage collector from scanning what is imported, now and when the program exits."""
+    """Speed up imports and program exit by hiding imported objects from the garbage collector."""
     gc.disable()
     try:
         yield

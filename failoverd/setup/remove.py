@@ -49,8 +49,11 @@ class _Removal:
     """The remaining nodes on which PostgreSQL is running, with the primary first."""
     status: Status
     notes: Notes
-    """The node's `addresses`, application `names`, `slots` and `server`, and its `followers`,
-    which are the nodes that stream from it."""
+    """Facts about the node, saved on disk so that an interrupted removal can be resumed.
+
+    They are its `addresses`, application `names`, replication `slots`, `server` details, and
+    `followers`, which are the standbys that stream from it.
+    """
 
     @property
     def is_former_primary(self) -> bool:
@@ -429,9 +432,10 @@ def _why_still_used(status: Status, name: str, *, is_reachable: bool) -> str:
 
 
 def _why_not_repointed(status: Status, name: str, followers: Sequence[str]) -> str:
-    """Return which of the node's former followers runs, but does not stream from another node.
+    """Describe a standby that has yet to switch from the removed node to another upstream.
 
-    The node must stay in the configuration until then, or the daemon would not repoint them.
+    Return "" if every running standby has switched. The removed node must stay in the configuration
+    until then, or the daemon would not repoint its standbys.
     """
     for follower in followers:
         node = status["nodes"].get(follower)

@@ -108,7 +108,7 @@ class Writer(Protocol):
 
 
 Exchange = Callable[[bytes, Writer, Reader], Awaitable[str]]
-"""A function that sends the program and any data, and returns the program's text output."""
+"""A function that sends a shell program and any data to a host, and returns its text output."""
 
 ANSWER_LIMIT = 4 * 1024 * 1024
 """Maximum size of a reply. The largest replies include a megabyte of WAL."""
@@ -170,7 +170,7 @@ async def _forward(count: int, stdout: Reader, take: Take) -> None:
 
 
 async def _forward_to_verdict(stdout: Reader, take: Take) -> bytes:
-    """Pass the output to the callback `take` up to the `verdict=` line, and return the rest.
+    """Pass the host program's output to `take` up to the `verdict=` line, and return the rest.
 
     Returns empty bytes if that line is missing, which means that the output was cut off.
     """
@@ -217,9 +217,10 @@ async def write_stream(
 async def _feed(
     program: bytes, stdin: Writer, blocks: AsyncIterator[bytes], begun: asyncio.Event
 ) -> None:
-    """Send the program, and then the data once the program has begun.
+    """Send the shell program to the host, and send its input data only once it is running.
 
-    BusyBox's `head`, which reads the program, would also consume data that is sent earlier.
+    The host reads the program with `head`. BusyBox's `head` reads ahead, so it would swallow data
+    that is sent earlier.
     """
     try:
         stdin.write(program)

@@ -109,9 +109,9 @@ CIPHERS = "^aes128-gcm@openssh.com,aes256-gcm@openssh.com"
 """Ciphers to prefer, because they halve the time needed to copy WAL."""
 
 RENEWED_AFTER_S = 600.0
-"""The age at which a connection is replaced, as its DNS name or key may have changed.
+"""The age at which an SSH connection is replaced, as the host's address or key may have changed.
 
-Connections are replaced only by the readiness probe, which does not run during an incident.
+Connections are replaced only by the periodic readiness checks, which do not run during an incident.
 """
 
 SESSIONS_AT_ONCE = 6
@@ -183,9 +183,10 @@ This must stay below 1 s, the margin by which the shell's timeout on the host ex
 
 
 class _ShellAhead:
-    """A shell opened in advance that waits for a program, and exits if it gets none.
+    """An SSH shell that is opened in advance, so that the next command starts sooner.
 
-    It is abandoned after `timeout_s` if it cannot be opened or does not exit.
+    The shell waits for a program, and exits if it gets none. It is abandoned after `timeout_s` if
+    it cannot be opened or does not exit.
     """
 
     def __init__(
