@@ -126,7 +126,7 @@ class PollSchedule:
         due = (
             soon - self._host_at >= self._budget.host_look_every_s
             or name not in machine.memory.calibrations
-            or _is_back(machine, name)
+            or _is_fenced_but_streaming(machine, name)
             or (soon - self._host_at >= DOWN_HOST_EVERY_S and _may_be_down(machine, name))
         )
         host = not calm or (due and self._budget.may_look(now))
@@ -180,7 +180,7 @@ def _may_be_down(machine: Machine, name: NodeName) -> bool:
     return not (report.heard or is_fenced or name in machine.memory.maintenance)
 
 
-def _is_back(machine: Machine, name: NodeName) -> bool:
+def _is_fenced_but_streaming(machine: Machine, name: NodeName) -> bool:
     """Return whether a fenced node is streaming from a primary again.
 
     Its host must then be probed, to see whether the standby.signal and marker file that failoverd
@@ -247,7 +247,7 @@ class LoopLag:
     def __enter__(self) -> None:
         self._active_probes += 1
         if self._timer is None:
-            self._wait()
+            self._set_timer()
 
     def __exit__(self, *_: object) -> None:
         self._active_probes -= 1
@@ -267,13 +267,13 @@ class LoopLag:
             worst = max(worst, lag)
         return worst
 
-    def _wait(self) -> None:
+    def _set_timer(self) -> None:
         self._expected = Instant(monotonic() + TICK_S)
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
 
     def _tick(self) -> None:
         self._note(self._expected)
-        self._wait()
+        self._set_timer()
 
     def _note(self, expected: Instant) -> None:
         moment = monotonic()

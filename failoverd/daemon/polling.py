@@ -88,7 +88,7 @@ class TargetLooks:
 
 
 @dataclass(slots=True)
-class _Watch:
+class _NodePolling:
     """The polling state of one node."""
 
     probe: NodeProbe
@@ -126,7 +126,7 @@ class Polling:
         self._unflushed: set[NodeName] = set()
         self._flush_timer: asyncio.TimerHandle | None = None
         self._reports: dict[NodeName, NodeReport] = {}
-        self._watches: dict[NodeName, _Watch] = {}
+        self._watches: dict[NodeName, _NodePolling] = {}
         self._doubt = False
         self._hastened: Instant | None = None
 
@@ -144,7 +144,7 @@ class Polling:
                 node.addresses,
                 is_left_out=node.is_left_out,
             )
-            self._watches[name] = _Watch(probe, PollSchedule(self._shared.pace))
+            self._watches[name] = _NodePolling(probe, PollSchedule(self._shared.pace))
         return [group.create_task(self._watch(name)) for name in self._watches]
 
     async def close(self) -> None:
@@ -218,7 +218,7 @@ class Polling:
             self._in_flight.add(name)
             with lag:
                 report = await watch.probe.round(
-                    attention, self._raise_doubt, lag.worst_since, cause
+                    attention, self._probe_standbys_now, lag.worst_since, cause
                 )
             self._in_flight.discard(name)
             self._handle_report(report)
@@ -262,7 +262,7 @@ class Polling:
         self._unflushed.clear()
         self._on_poll(dict(self._reports))
 
-    def _raise_doubt(self) -> None:
+    def _probe_standbys_now(self) -> None:
         """Probe the standbys and their hosts now, because the primary is slow to answer."""
         if self._doubt:
             return

@@ -239,7 +239,7 @@ DIGITS = 18
 LONGEST_S = 1e10
 """The largest number of seconds that is accepted in a host's reply. It exceeds any real uptime."""
 
-_QUOTED = "line_b64="
+_LOG_LINE_PREFIX = "line_b64="
 _SECRET = ("restore_", "saved_", "secret_")
 _DATA = ("pages_b64=",)
 
@@ -378,7 +378,7 @@ class Call:
         shown = (
             f"{key}={value.replace(chr(10), ' ')}"
             for key, value in sorted(self.arguments.items())
-            if value and not _secret(key) and not key.endswith("_seconds")
+            if value and not _is_secret(key) and not key.endswith("_seconds")
         )
         return " ".join((self.verb, *shown))
 
@@ -423,15 +423,15 @@ class Call:
 
 def _readable(line: str) -> str:
     """Decode a base64-encoded server log line for display. Other lines are unchanged."""
-    if not line.startswith(_QUOTED):
+    if not line.startswith(_LOG_LINE_PREFIX):
         return line
     try:
-        return base64.b64decode(line.removeprefix(_QUOTED)).decode(errors="replace")
+        return base64.b64decode(line.removeprefix(_LOG_LINE_PREFIX)).decode(errors="replace")
     except ValueError:
         return line
 
 
-def _secret(key: str) -> bool:
+def _is_secret(key: str) -> bool:
     return key.startswith(_SECRET)
 
 
@@ -448,7 +448,7 @@ _CUT_OFF: Mapping[int | None, Outcome] = {
 
 
 def _is_hidden(line: str) -> bool:
-    return _secret(line) or line.startswith(("nonce=", *_DATA))
+    return _is_secret(line) or line.startswith(("nonce=", *_DATA))
 
 
 def _fields(lines: Sequence[str]) -> dict[str, tuple[str, ...]]:
@@ -468,15 +468,15 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
         pid = answer.field("postmaster_pid")
         checkpoint = answer.field("checkpoint_lsn")
         guard_epoch = answer.field("guard_epoch")
-        state = _present(answer, "control_state")
+        state = _required_field(answer, "control_state")
         is_known_state = state in ControlState.__members__.values()
         return HostFacts(
             seen_at=seen_at,
-            boot_id=_present(answer, "boot_id"),
+            boot_id=_required_field(answer, "boot_id"),
             uptime_s=answer.seconds("uptime"),
-            user=_present(answer, "user"),
-            directory_identity=_present(answer, "directory_identity"),
-            system_identifier=SystemIdentifier(_present(answer, "system_identifier")),
+            user=_required_field(answer, "user"),
+            directory_identity=_required_field(answer, "directory_identity"),
+            system_identifier=SystemIdentifier(_required_field(answer, "system_identifier")),
             control_state=ControlState(state) if is_known_state else ControlState.UNKNOWN,
             control_timeline=Timeline(int(answer.field("control_timeline"))),
             checkpoint_lsn=Lsn.parse(checkpoint) if checkpoint else None,
@@ -500,7 +500,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
         return None
 
 
-def _present(answer: HostAnswer, name: str) -> str:
+def _required_field(answer: HostAnswer, name: str) -> str:
     value = answer.field(name)
     if not value:
         raise ValueError(name)

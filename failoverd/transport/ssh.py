@@ -514,7 +514,7 @@ def replace_host_key(file: Path, host: str, port: int, key: asyncssh.SSHKey) -> 
     file.touch()
     named = host if port == 22 else f"[{host}]:{port}"
     lines = file.read_text(errors="surrogateescape").splitlines()
-    kept = [rest for line in lines if (rest := _without(line, named)) is not None]
+    kept = [rest for line in lines if (rest := _remove_host_from_line(line, named)) is not None]
     kept.append(f"{named} {key.export_public_key().decode().strip()}")
     new = file.with_name(f"{file.name}.new")
     new.write_text("\n".join(kept) + "\n", errors="surrogateescape")
@@ -524,7 +524,7 @@ def replace_host_key(file: Path, host: str, port: int, key: asyncssh.SSHKey) -> 
     new.replace(file)
 
 
-def _without(line: str, host: str) -> str | None:
+def _remove_host_from_line(line: str, host: str) -> str | None:
     """Remove `host` from a known hosts line. Return None if the line names no other host."""
     names, _, key = line.partition(" ")
     if not key or line.startswith(("#", "@")):
