@@ -313,7 +313,8 @@ def _job_after(reply: Replied, job: NodeJob, now: Now) -> NodeJob | None:
         case effects.Quarantine(), Job.OWED_GUARD, results.Quarantined():
             return NodeJob(Job.QUARANTINED, job.epoch)
         case effects.Quarantine(), Job.OWED_GUARD, _:
-            return _with_retry(job, now, URGENT_RETRY_S)
+            # An operator's confirmation that the node is off remains valid.
+            return replace(_with_retry(job, now, URGENT_RETRY_S), told=job.told)
         case effects.KeepDown(), (Job.QUARANTINED | Job.OWED_FENCE), results.KeptDown():
             return replace(job, told=True)
         case effects.KeepDown(), (Job.QUARANTINED | Job.OWED_FENCE), _:

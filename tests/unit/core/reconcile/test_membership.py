@@ -12,10 +12,12 @@ from failoverd.core.failover.preconditions import trial_election
 from failoverd.core.state import effects
 from failoverd.core.state.events import Observed, OperatorVouches
 from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.results import EffectFailed
 from tests.support.builders import (
     PAIR,
     PG1,
     PG2,
+    WORDS,
     cut_off,
     gone,
     healthy,
@@ -69,3 +71,14 @@ def test_pending_fence_of_a_former_primary_can_be_confirmed_only_while_it_is_sil
     job = daemon.machine.jobs[PG2]
     assert (job.job, job.told) == (Job.OWED_GUARD, True)
     assert daemon.machine.memory.primary == PG1
+
+
+@pytest.mark.parametrize("is_confirmed", [True, False])
+def test_failed_attempt_to_stop_a_former_primary_keeps_the_confirmation(is_confirmed):
+    daemon = watching().sees(healthy(), gone())
+    daemon.machine = daemon.machine.with_job(PG2, NodeJob(Job.OWED_GUARD, Epoch(1)))
+    if is_confirmed:
+        daemon.told(OperatorVouches("me", PG2, "it was unplugged"))
+    daemon.sees(healthy(), gone()).answered(effects.Quarantine, EffectFailed("no_answer", WORDS))
+    job = daemon.machine.jobs[PG2]
+    assert (job.attempt, job.told) == (1, is_confirmed)
