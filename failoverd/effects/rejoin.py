@@ -74,7 +74,7 @@ select exists (select from pg_stat_replication
  where not pg_is_in_recovery()
 """
 
-DOING = {
+PHASE_TEXTS = {
     "begun": "inspecting its data directory",
     "recovering": "running crash recovery",
     "rehearsing": "testing whether pg_rewind would succeed",
@@ -100,17 +100,19 @@ async def rejoin(effect: Rejoin, context: EffectContext) -> Rejoining | Rejoined
     until = context.monotonic() + LAST_STEPS_S
     while True:
         attempt = Attempt(context, effect.node, REJOIN_FAILED, effect.epoch)
-        status = await _status(attempt, effect)
+        status = await _rejoin_status(attempt, effect)
         result = await _next_step(attempt, effect, status)
         phase = status.field("phase")
-        is_nearly_done = phase in ("replacing", "starting", "started") and _seconds(status) < 3
+        is_nearly_done = (
+            phase in ("replacing", "starting", "started") and _seconds_in_phase(status) < 3
+        )
         is_waiting = effect.begun and isinstance(result, Rejoining) and result.begun
         if not (is_nearly_done and is_waiting) or context.monotonic() > until:
             return result
         await asyncio.sleep(LAST_STEPS_POLL_S)
 
 
-async def _status(attempt: Attempt, effect: Rejoin) -> HostAnswer:
+async def _rejoin_status(attempt: Attempt, effect: Rejoin) -> HostAnswer:
     status = await attempt.ask("rejoin_status", STATUS_LIMIT_S)
     if effect.rebuild is not None:
         if effect.rebuild.cancelled and not status.done:
@@ -135,7 +137,7 @@ async def _next_step(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> Re
     cancelled = request is not None and request.cancelled
     is_ours = status.field("request") == ("" if request is None else str(request.number))
     same_primary = status.field("source") == effect.primary
-    is_about_to_run = is_ours and phase == "begun" and _seconds(status) < STARTS_WITHIN_S
+    is_about_to_run = is_ours and phase == "begun" and _seconds_in_phase(status) < STARTS_WITHIN_S
     if status.field("running") == "yes" or (is_about_to_run and same_primary):
         # A copy from a primary that has been replaced may hang, and could not be used.
         lost_source = not same_primary and status.field("copied_from") == status.field("source")
@@ -167,7 +169,7 @@ async def _next_step(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> Re
         )
         if status.field("damaged") or not may_retry:
             raise _host_failure(attempt, effect, status)
-    return await _start(attempt, effect)
+    return await _start_on_host(attempt, effect)
 
 
 def _failed(attempt: Attempt, effect: Rejoin, why: str, reason: str = "") -> NotDone:
@@ -194,7 +196,7 @@ def _host_failure(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> NotDo
     return NotDone(replace(failed.result, damaged=damaged))
 
 
-def _seconds(answer: HostAnswer) -> int:
+def _seconds_in_phase(answer: HostAnswer) -> int:
     """Return how many seconds a rejoin has spent in its current phase.
 
     If the host did not report that, return a value that is past the timeout.
@@ -207,7 +209,7 @@ def _in_progress(
     attempt: Attempt, effect: Rejoin, status: HostAnswer, *, begun: bool = True
 ) -> Rejoining:
     phase = status.field("phase")
-    activity, progress = DOING.get(phase, phase), None
+    activity, progress = PHASE_TEXTS.get(phase, phase), None
     if phase == "copying" and status.field("copied_from"):
         activity += f" from {status.field('copied_from')}"
     if position := status.field("replay_position"):
@@ -221,7 +223,7 @@ def _in_progress(
     return Rejoining(begun, attempt.evidence(f"{effect.node} is {doing}: {activity}"), progress)
 
 
-async def _start(attempt: Attempt, effect: Rejoin, *, again: bool = False) -> Rejoining:
+async def _start_on_host(attempt: Attempt, effect: Rejoin, *, again: bool = False) -> Rejoining:
     """Start a rejoin or rebuild: create the node's slot on the primary, then start the host's job.
 
     `again` forces a new base backup, because the previous method did not lead to streaming.
@@ -307,19 +309,21 @@ async def _wait_for_streaming(
     if await _both_ends_stream(attempt, effect.primary):
         return await _finish(attempt, effect)
     idle_s = status.number("replay_idle_seconds")
-    idle_s = _seconds(status) if idle_s is None else idle_s
+    idle_s = _seconds_in_phase(status) if idle_s is None else idle_s
     limits = attempt.context.limits
     is_busy = status.field("replay_busy") == "yes"
     has_stalled = idle_s > (limits.stall_s if is_busy else min(limits.stall_s, STREAMS_WITHIN_S))
-    if status.number("seconds") is not None and _seconds(status) > limits.rejoin_s:
+    if status.number("seconds") is not None and _seconds_in_phase(status) > limits.rejoin_s:
         why = (
             f"the standby's WAL replay did not finish within {limits.rejoin_s:.0f} s"
             " (limits.rejoin)"
         )
         raise attempt.not_done(f"{effect.node} is not streaming yet: {why}")
-    if status.field("replay_position") and _seconds(status) > STREAMS_WITHIN_S:
+    if status.field("replay_position") and _seconds_in_phase(status) > STREAMS_WITHIN_S:
         await _require_login(attempt)
-    lacks_wal = None if _seconds(status) < 1 else await missing_wal(attempt, effect.primary)
+    lacks_wal = (
+        None if _seconds_in_phase(status) < 1 else await missing_wal(attempt, effect.primary)
+    )
     if not has_stalled and lacks_wal is None:
         return _in_progress(attempt, effect, status)
     is_cancelled = effect.rebuild is not None and effect.rebuild.cancelled
@@ -332,7 +336,7 @@ async def _wait_for_streaming(
             f"{effect.node} was rebuilt from a base backup but is not streaming from"
             f" {effect.primary}{why}"
         )
-    return await _start(attempt, effect, again=True)
+    return await _start_on_host(attempt, effect, again=True)
 
 
 async def _require_login(attempt: Attempt) -> None:
@@ -388,7 +392,7 @@ def rejoin_text(method: str, kept: str, note: str = "") -> str:
 
     `note` explains why the restore command was not used.
     """
-    how = HOW.get(method, "it was started as a standby") + (note and f" ({note})")
+    how = METHOD_TEXTS.get(method, "it was started as a standby") + (note and f" ({note})")
     if not kept:
         return how
     is_wal = all(path.rpartition("/")[2].startswith("wal-") for path in kept.split(", "))
@@ -396,7 +400,7 @@ def rejoin_text(method: str, kept: str, note: str = "") -> str:
     return f"{how}. {what} is kept in {kept}; remove it when it is no longer needed"
 
 
-HOW = {
+METHOD_TEXTS = {
     "follow": "no rewind was needed",
     "rewind": "it was rewound",
     "copy": "it was rebuilt from a base backup",

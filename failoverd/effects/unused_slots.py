@@ -38,7 +38,7 @@ async def drop_unused_slots(attempt: Attempt, slot: str, upstream: NodeName | No
     own = {slot, slot_name(node), context.memory.custom_slots.get(node, slot)}
     for holder in sorted(context.nodes.keys() - {node}):
         names = own - ({slot} if holder == upstream else set())
-        unused = _unused_on(context, holder, node, names)
+        unused = _unused_slots_on(context, holder, node, names)
         if not unused:
             continue
         limit_s = context.limits.freeze_s
@@ -54,10 +54,10 @@ async def drop_unused_slots(attempt: Attempt, slot: str, upstream: NodeName | No
     return "; ".join(notes)
 
 
-def _unused_on(
+def _unused_slots_on(
     context: EffectContext, holder: NodeName, node: NodeName, names: Collection[str]
 ) -> list[str]:
-    server, used = context.view.server(holder), _used_on(context, holder, node)
+    server, used = context.view.server(holder), _slots_in_use_on(context, holder, node)
     if server is None or context.memory.is_of_another_cluster(server):
         return []
     # If some standby's slot name is unknown, only the slot named after this node is safe to drop.
@@ -70,7 +70,7 @@ def _unused_on(
     ]
 
 
-def _used_on(context: EffectContext, holder: NodeName, but: NodeName) -> set[str | None]:
+def _slots_in_use_on(context: EffectContext, holder: NodeName, but: NodeName) -> set[str | None]:
     """Return the names of the slots on the server `holder` that other standbys may be using.
 
     The node `but` is left out. None in the result stands for a standby whose slot name is unknown.

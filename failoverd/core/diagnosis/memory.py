@@ -527,7 +527,7 @@ def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy:
     # Silence is counted from our first probe at the earliest.
     alive_at = primary.began_at if memory.last_alive_at is None else memory.last_alive_at
     if memory.blinded or memory.doubt is not None:
-        memory = _forget_before_blindness(memory, primary, alive_at, policy)
+        memory = _reset_timers_after_gap(memory, primary, alive_at, policy)
     signs_of_life = _signs_of_life(memory, primary, view, policy)
     heard_at = max([alive_at, *signs_of_life])
     shutting_down = not primary.held.ok and primary.fresh.outcome is Outcome.SHUTTING_DOWN
@@ -539,7 +539,7 @@ def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy:
         if doubt is None or doubt.began_at != primary.began_at:
             # A sign of life invalidates the rounds that failed before it.
             void = doubt is not None and alive_at < heard_at >= doubt.began_at
-            rounds, doubt = 1 if void else rounds + 1, _next_doubt(memory, primary, view)
+            rounds, doubt = 1 if void else rounds + 1, _add_failed_round(memory, primary, view)
         if alive_at > primary.began_at or any(at >= primary.began_at for at in signs_of_life):
             rounds = 0
     return replace(
@@ -551,7 +551,7 @@ def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy:
     )
 
 
-def _forget_before_blindness(
+def _reset_timers_after_gap(
     memory: Memory, primary: NodeReport, alive_at: Instant, policy: Policy
 ) -> Memory:
     """Restart the failure timers after this daemon could not probe for a long time.
@@ -635,7 +635,7 @@ def streams_directly(report: NodeReport, primary: NodeName, policy: Policy) -> b
     )
 
 
-def _next_doubt(memory: Memory, primary: NodeReport, view: ClusterView) -> Doubt:
+def _add_failed_round(memory: Memory, primary: NodeReport, view: ClusterView) -> Doubt:
     """Add one more failed round of probes to the evidence that the primary is down."""
     positions = {
         report.name: report.server.received_lsn

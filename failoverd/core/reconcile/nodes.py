@@ -124,12 +124,14 @@ def leads_standbys(machine: Machine) -> bool:
     whose reconfiguration has failed several times.
     """
     jobs = (job for n, job in machine.jobs.items() if machine.view.report(n).answers)
-    in_progress = any(job.job in AT_ONCE and job.attempt < AT_ONCE_TRIES for job in jobs)
+    in_progress = any(
+        job.job in AT_ONCE and job.attempt < MAX_ATTEMPTS_BEFORE_PAUSE for job in jobs
+    )
     return in_progress or bool(machine.saved.keys() - machine.jobs.keys())
 
 
 AT_ONCE = frozenset({Job.DETACHED, Job.REPOINTING, Job.EQUIPPING, Job.OWED_THAW})
-AT_ONCE_TRIES = 3
+MAX_ATTEMPTS_BEFORE_PAUSE = 3
 
 
 def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
@@ -296,14 +298,18 @@ def rejoin_effects(machine: Machine) -> Iterator[effects.Rejoin]:
     primary = machine.memory.primary
     for node, job in sorted(machine.jobs.items()):
         due = job.job is Job.REJOINING and job.retry_at is None and node != primary
-        if due and primary is not None and not (machine.other_writers or _must_wait(machine, node)):
+        if (
+            due
+            and primary is not None
+            and not (machine.other_writers or _rebuild_must_wait(machine, node))
+        ):
             copied = job.rebuild is not None or needs_full_copy(machine, node)
             yield effects.Rejoin(
                 node, primary, machine.epoch, job.begun, job.attempt, copied, job.rebuild
             )
 
 
-def _must_wait(machine: Machine, node: NodeName) -> bool:
+def _rebuild_must_wait(machine: Machine, node: NodeName) -> bool:
     """Return whether a rebuild must wait for the node to leave `synchronous_standby_names`.
 
     Stopping the node earlier could make commits hang. This applies only to `synchronous: managed`.

@@ -160,7 +160,7 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
         case states.Starting():
             return "Probing every node."
         case states.Watching():
-            return _watching(before, after)
+            return _watching_text(before, after)
         case states.Suspect(diagnosis=diagnosis, would=would, overdue=overdue):
             primary = after.memory.primary or "the primary"
             text = f"{describe(primary, diagnosis)}{primary_message(after)}."
@@ -172,11 +172,11 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
             but = after.other_managers_text or "failover.mode is not automatic"
             return f"{text} failoverd would {would}, but {but}." if would else text
         case states.Fencing() as state:
-            return _fencing(state)
+            return _fencing_text(state)
         case states.Electing() as state:
-            return _electing(before, state)
+            return _electing_text(before, state)
         case states.Salvaging() as state:
-            return _salvaging(state, election)
+            return _salvaging_text(state, election)
         case states.Promoting() as state:
             loss = "No data is lost" if state.loss.nothing else capital(state.loss.sentence)
             return f"Promoting {state.candidate}. {qualified(loss, after.left_behind)}."
@@ -184,9 +184,9 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
             return f"Checking that {state.candidate} accepts writes."
         case states.Settling() as state:
             text = f"Redirecting applications and standbys to {state.primary}."
-            return text + _outage(before, after)
+            return text + _outage_text(before, after)
         case states.Reverting() as state:
-            return _reverting(state)
+            return _reverting_text(state)
         case states.Paused(by=by):
             # If this step requested the pause, the same line has already named the operator.
             paused = "Paused" if before.paused_by is None else f"Paused by {by}"
@@ -196,7 +196,7 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
             return f"Needs you: {f'{fault}; ' if fault else ''}{as_sentence(state.why)}"
 
 
-def _salvaging(state: states.Salvaging, election: Election | None) -> str:
+def _salvaging_text(state: states.Salvaging, election: Election | None) -> str:
     """Describe copying missing WAL to the chosen standby, and how far behind that standby is.
 
     The lag is not called a loss, since the copy may recover it.
@@ -208,7 +208,7 @@ def _salvaging(state: states.Salvaging, election: Election | None) -> str:
     return f"{elected} It {behind} {size(state.loss.lost_bytes)} of WAL behind the old primary."
 
 
-def _outage(before: Machine, after: Machine) -> str:
+def _outage_text(before: Machine, after: Machine) -> str:
     """Describe a switchover's outage, from the stop request to the new primary's first commit."""
     if before.stopping_since is None or isinstance(before.state, states.Settling):
         return ""
@@ -275,7 +275,7 @@ def shows_reason(state: states.Fencing) -> bool:
     return state.incident.trigger is not events.Trigger.SWITCHOVER or state.retires is not None
 
 
-def _fencing(state: states.Fencing) -> str:
+def _fencing_text(state: states.Fencing) -> str:
     planned = state.incident.trigger is events.Trigger.SWITCHOVER
     kind = "Switching over" if planned else "Failing over"
     action = f"{'stopping' if planned else 'fencing'} {state.primary}"
@@ -302,13 +302,13 @@ def misdirected_text(before: Machine, after: Machine) -> str:
     return " ".join(sentences)
 
 
-def _watching(before: Machine, after: Machine) -> str:
+def _watching_text(before: Machine, after: Machine) -> str:
     primary = after.memory.primary
     if primary is None:
         return "The primary is not known yet."
     match before.state:
         case states.Reverting() as state:
-            return _reverted(state, after)
+            return _reverted_text(state, after)
         case states.Suspect():
             return f"{primary} has recovered."
         case states.Settling() if after.targets_to_redirect:
@@ -318,7 +318,7 @@ def _watching(before: Machine, after: Machine) -> str:
             return f"{primary} is the primary, on timeline {after.memory.timeline}."
 
 
-def _reverted(state: states.Reverting, after: Machine) -> str:
+def _reverted_text(state: states.Reverting, after: Machine) -> str:
     """Describe the result of undoing a failover, including what could not be undone.
 
     An old primary that does not start needs an operator. Everything else is retried.
@@ -337,7 +337,7 @@ def _reverted(state: states.Reverting, after: Machine) -> str:
     return f"{state.primary} is still the primary. All changes were undone."
 
 
-def _electing(before: Machine, state: states.Electing) -> str:
+def _electing_text(before: Machine, state: states.Electing) -> str:
     """Describe the stage in which standbys are detached so that their positions can be compared."""
     waits_for = sorted({*state.standbys} - {*state.frozen} - {*state.failed})
     if not isinstance(before.state, states.Electing) or before.state is state:
@@ -348,7 +348,7 @@ def _electing(before: Machine, state: states.Electing) -> str:
     return f"Reading the WAL position of {listed(waits_for)} again, because it had the most WAL."
 
 
-def _reverting(state: states.Reverting) -> str:
+def _reverting_text(state: states.Reverting) -> str:
     if state.has_successor:
         return (
             f"{state.primary} stays stopped, because another node was promoted outside this daemon"
@@ -423,8 +423,8 @@ def _node_lines(report: NodeReport, at: Instant) -> list[str]:
     ]
     lines = [_probe_line(what, look, at) for what, look in looks if look.outcome is not _UNTRIED]
     if report.server is not None:
-        lines.append(f"{_server(report.server)}, {_age(report.server.seen_at, at)}")
-    lines += _host(report.host, at)
+        lines.append(f"{_server_line(report.server)}, {_age(report.server.seen_at, at)}")
+    lines += _host_lines(report.host, at)
     if report.cause is not Cause.BEAT:
         lines.append(f"probed {_CAUSES[report.cause]}")
     if report.our_fault:
@@ -454,7 +454,7 @@ def _age(seen_at: Instant, at: Instant) -> str:
     return f"{max(0.0, at - seen_at):.2f} s earlier"
 
 
-def _server(server: ServerFacts) -> str:
+def _server_line(server: ServerFacts) -> str:
     if not server.in_recovery:
         return f"accepts writes on timeline {server.timeline}, at {server.written_lsn}"
     upstream = "not streaming"
@@ -466,7 +466,7 @@ def _server(server: ServerFacts) -> str:
     return f"standby, received up to {server.received_lsn}, {upstream}"
 
 
-def _host(host: HostReport, at: Instant) -> list[str]:
+def _host_lines(host: HostReport, at: Instant) -> list[str]:
     if host.look.outcome is _UNTRIED:
         return []
     facts = host.facts
