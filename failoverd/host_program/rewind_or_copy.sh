@@ -46,6 +46,9 @@ verb_rejoin_run() {
 		METHOD=rewind
 	elif [ -e "$WORK/spoiled" ] || [ "$FD_method" = copy ]; then
 		make_full_copy
+	elif [ -n "$COPY_STAGE" ] && is_barred; then
+		# An interrupted copy has left the mode with which no server starts, even for crash recovery.
+		make_full_copy
 	else
 		find_end
 		if is_followed; then METHOD=follow; else rewind_or_copy; fi
