@@ -253,7 +253,7 @@ class Memory:
     slots: tuple[Slot, ...] = ()
     """The primary's replication slots, as last observed."""
     custom_slots: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
-    """Each standby's primary_slot_name, unless it has none or the one named after the node."""
+    """The `primary_slot_name` of each standby whose slot is not simply named after the node."""
     slots_owed: tuple[Slot, ...] = ()
     """The previous primary's slots, which still have to be created on the current one."""
     required: tuple[tuple[str, int], ...] = ()

@@ -148,7 +148,10 @@ class HostReadiness:
     tools: Mapping[str, str] = field(default_factory=dict[str, str])
     """The version string of each program, by name. Empty if the program is missing."""
     tools_stamp: str = ""
-    """A value that changes when one of these programs or the installed libraries change."""
+    """A value that changes whenever the host's PostgreSQL programs or libraries change.
+
+    As long as it stays the same, the programs need not be run again to get their versions.
+    """
     data_free_bytes: int | None = None
     wal_free_bytes: int | None = None
     local_sql: str = ""

@@ -166,10 +166,10 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
 
 
 def _remember_custom_slots(machine: Machine, policy: Policy) -> Machine:
-    """Record the standbys' own slot names, which a stopped or detached server cannot report.
+    """Remember the standbys' custom slot names, which a stopped or detached server cannot report.
 
-    The record of a node with a pending job stays unchanged, because the job may need it until the
-    end, and may itself have changed the setting.
+    The stored name is not updated while a node is being rejoined or repointed. That work may still
+    need the name, and may itself have changed the setting.
     """
     memory = machine.memory
     slots = dict(memory.custom_slots)
