@@ -1,0 +1,72 @@
+"""Measure the write outage of `failoverd restart`, compared with a switchover. Requires root.
+
+One cluster runs a switchover, a rolling restart that raises max_connections and one that lowers it,
+in turn.
+
+    python -m bench.restart [--trials 5] [--write docs/performance.md]
+"""
+
+from __future__ import annotations
+
+import argparse
+import statistics
+import tempfile
+from pathlib import Path
+
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.dying import NEVER_TOO_SOON
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.planned import all_stream, of, planned
+from tests.lab.harness.rolling import ROLLS_WITHIN_S, gaps, set_everywhere
+
+OPERATIONS = (("switchover", "100"), ("restart", "150"), ("restart", "100"))
+"""Each command, with the value of max_connections that it applies."""
+REPLICATION = {"asynchronous": {}, "`synchronous: managed`": {"synchronous": "managed"}}
+HEAD = """\
+| replication | trials | switchover | restart with a switchover | restart in place |
+|---|---|---|---|---|"""
+BEGIN, END = "<!-- restart: begin -->", "<!-- restart: end -->"
+
+
+def outage_s(w: Watched, command: str, max_connections: str) -> float:
+    """Return the longest gap between commits. Check that it is the only one and lost nothing."""
+    w.wait(lambda: all_stream(w) and not w.status()["switchover_obstacles"], 120, "all is calm")
+    set_everywhere(w.lab.servers, max_connections=max_connections)
+    ledger = w.lab.app.start_ledger(w.lab.servers, rate=100, write_timeout_s=60)
+    w.lab.monitor.failoverd(command, "--yes", timeout_s=ROLLS_WITHIN_S)
+    ledger.wait_for(20)
+    account = ledger.check(of(w, w.status()["primary"]), enough=20)
+    assert (account.lost, gaps(ledger)) == ((), 1), account
+    return account.outage_ms / 1000
+
+
+def row(replication: str, trials: int) -> str:
+    with (
+        tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
+        Lab.start(Path(directory)) as lab,
+    ):
+        w = planned(lab, failover=NEVER_TOO_SOON, **REPLICATION[replication])
+        w.ledger.stop()
+        rounds = [[outage_s(w, *operation) for operation in OPERATIONS] for _ in range(trials)]
+    columns = zip(*rounds, strict=True)
+    figures = (f"{statistics.median(times):.2f} / {max(times):.2f}" for times in columns)
+    return f"| {replication} | {trials} | {' | '.join(figures)} |"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--trials", type=int, default=5)
+    parser.add_argument("--write", type=Path)
+    options = parser.parse_args()
+    rows = []
+    for replication in REPLICATION:
+        rows.append(row(replication, options.trials))
+        print(rows[-1], flush=True)
+    if options.write is not None:
+        before, _, rest = options.write.read_text().partition(BEGIN)
+        table = "\n".join([HEAD, *rows])
+        options.write.write_text(f"{before}{BEGIN}\n{table}\n{END}{rest.partition(END)[2]}")
+
+
+if __name__ == "__main__":
+    main()
