@@ -263,6 +263,16 @@ def _is_probed(machine: Machine, plan: RollingRestart, node: NodeName) -> bool:
     return machine.view.report(node).began_at > plan.since
 
 
+def _is_primary_fine(machine: Machine) -> bool:
+    is_watching = isinstance(machine.state, Watching)
+    return machine.memory.primary is not None and is_watching and machine.diagnosis in FINE
+
+
+def awaits_next_poll(machine: Machine, plan: RollingRestart) -> bool:
+    """Return whether the primary is healthy, but has not been probed in the current step yet."""
+    return _is_primary_fine(machine) and not _is_probed(machine, plan, machine.primary_report.name)
+
+
 def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     """Return what the rolling restart is waiting for, or "" if its current step is done."""
     node = plan.node
@@ -279,10 +289,8 @@ def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
             return "the switchover is in progress"
         case _:
             pass
-    primary = machine.memory.primary
-    is_fine = isinstance(machine.state, Watching) and machine.diagnosis in FINE
-    if primary is None or not is_fine or not _is_probed(machine, plan, primary):
-        return "failoverd is checking that the primary is healthy"
+    if not _is_primary_fine(machine) or awaits_next_poll(machine, plan):
+        return "the primary is not confirmed to be healthy"
     if plan.step is RollingStep.WAITING:
         return _why_node_cannot_stop(machine, plan, policy)
     if plan.step is RollingStep.VERIFYING:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.policy import Policy
-from failoverd.core.reconcile.rolling_restart import why_waiting
+from failoverd.core.reconcile.rolling_restart import awaits_next_poll, why_waiting
 from failoverd.core.state import events
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.rolling_restart import (
@@ -51,7 +51,8 @@ def step_detail(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     """
     if plan.step is RollingStep.RESTARTING:
         return plan.failure
-    return why_waiting(machine, plan, policy) if plan.step in _STEPS_THAT_WAIT else ""
+    has_detail = plan.step in _STEPS_THAT_WAIT and not awaits_next_poll(machine, plan)
+    return why_waiting(machine, plan, policy) if has_detail else ""
 
 
 def resume_command(request: RestartRequest) -> str:

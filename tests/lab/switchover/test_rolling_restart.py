@@ -154,6 +154,19 @@ def test_primary_that_does_not_start_in_place_is_replaced(lab):
 
 
 @pytest.mark.campaign
+def test_only_server_of_a_cluster_is_restarted_in_place(lab):
+    pg1 = lab.database_host("pg1", "192.0.2.11")
+    pg1.initdb_primary()
+    monitor = lab.monitor
+    monitor.write_config([pg1])
+    monitor.start_daemon()
+    monitor.wait_for_state("watching", 60)
+    pg1.configure({"max_connections": "150"})
+    monitor.failoverd("restart", "--if-pending", "--yes", timeout_s=ROLLS_WITHIN_S)
+    assert (pg1.sql("show max_connections"), pg1.in_recovery) == ("150", False)
+
+
+@pytest.mark.campaign
 def test_clients_of_pgbouncer_see_no_error_while_the_primary_restarts_in_place(lab):
     poolers = []
 

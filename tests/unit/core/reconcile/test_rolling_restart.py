@@ -9,6 +9,7 @@ import pytest
 from failoverd.core.facts.cluster import ControlState, Outcome, TargetName, WallTime
 from failoverd.core.failover.restart_plan import STEP_LIMIT_S, plan_restart
 from failoverd.core.policy import NodePolicy, TargetPolicy
+from failoverd.core.reporting.rolling_restart import step_detail
 from failoverd.core.state.effects import Checkpoint, CloseTarget, Redirect, StopAndStart
 from failoverd.core.state.events import (
     OperatorCancelsRestart,
@@ -102,6 +103,16 @@ def stopping_primary(daemon):
 def test_order_depends_on_the_direction_of_the_change(value, order, successors):
     plan = planned(cluster(THREE), **dict.fromkeys(THREE.nodes, changed(max_connections=value)))
     assert (plan.remaining, plan.successors) == (order, successors)
+
+
+def test_progress_mentions_the_primary_only_if_it_is_in_doubt():
+    def detail():
+        return step_detail(daemon.machine, daemon.machine.rolling_restart, daemon.policy)
+
+    daemon = cluster().told(OperatorRestarts("ann", EVERYTHING))
+    assert detail() == ""
+    daemon.sees(gone(), STANDBY)
+    assert "primary" in detail()
 
 
 def test_if_pending_selects_changed_settings_and_new_versions():
