@@ -5,7 +5,7 @@ comparison, it then sends as many bytes through `ssh a cat | ssh b cat`. A last 
 daemon's memory in a large salvage, and needs twice that size in free disk space. Requires root.
 
     python -m bench.salvage [--trials 3] [--megabytes 0,1,16,64,256,1024] [--large-megabytes 10240]
-                            [--write docs/performance.md]
+                            [--reconnect-ms 20] [--write docs/performance.md]
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from bench.failover import COMMITS_A_SECOND
@@ -27,6 +28,7 @@ from tests.lab.harness.lab import Lab
 from tests.lab.harness.server import DATA_DIR, HOME, DatabaseHost
 
 LIMIT_S = 3600
+RECONNECT_MS = 20
 MEGABYTE = 1024 * 1024
 BEGIN, END = "<!-- salvage: begin -->", "<!-- salvage: end -->"
 
@@ -43,7 +45,7 @@ class Trial:
     """The time to copy as many bytes from the old primary with `ssh a cat | ssh b cat`."""
 
 
-def trial(megabytes: int, *, is_large: bool = False) -> Trial:
+def trial(megabytes: int, *, is_large: bool = False, reconnect_ms: int = RECONNECT_MS) -> Trial:
     """Salvage this much WAL. A large trial uses WAL that is quick to write, and skips the pipe."""
     with (
         tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
@@ -51,6 +53,11 @@ def trial(megabytes: int, *, is_large: bool = False) -> Trial:
     ):
         limits = {"salvage": f"{LIMIT_S}s"}
         w = watched(lab, synchronous=False, rate=COMMITS_A_SECOND, limits=limits)
+        if reconnect_ms != RECONNECT_MS:
+            w.ledger.stop()
+            w.ledger = lab.app.start_ledger(
+                lab.servers, rate=COMMITS_A_SECOND, reconnect_pause_s=reconnect_ms / 1000
+            )
         if megabytes:
             _fall_behind(w, megabytes, fill_quickly if is_large else fill)
         w.pg1.kill9_all()
@@ -141,15 +148,20 @@ def main() -> None:
     parser.add_argument("--trials", type=int, default=3)
     parser.add_argument("--megabytes", default="0,1,16,64,256,1024")
     parser.add_argument("--large-megabytes", type=int, default=10240, help="0 skips that trial")
+    parser.add_argument(
+        "--reconnect-ms", type=int, default=RECONNECT_MS,
+        help="the application's pause between logins, which compete with the salvage for CPU time",
+    )  # fmt: skip
     parser.add_argument("--write", type=Path)
     options = parser.parse_args()
     print(HEAD, flush=True)
-    rows = []
+    rows, measure = [], partial(trial, reconnect_ms=options.reconnect_ms)
     for megabytes in map(int, filter(None, options.megabytes.split(","))):
-        rows.append(row(megabytes, [trial(megabytes) for _ in range(options.trials)]))
+        rows.append(row(megabytes, [measure(megabytes) for _ in range(options.trials)]))
         print(rows[-1], flush=True)
     if options.large_megabytes:
-        rows.append(row(options.large_megabytes, [trial(options.large_megabytes, is_large=True)]))
+        large = measure(options.large_megabytes, is_large=True)
+        rows.append(row(options.large_megabytes, [large]))
         print(rows[-1], flush=True)
     if options.write is not None:
         caption = "Times are in seconds. Measured with `make bench-salvage`."

@@ -31,8 +31,7 @@ from failoverd.effects.context import (
 )
 from failoverd.effects.received_wal import find_damage, replay_position, was_seen_replayed
 from failoverd.text import size, span
-from failoverd.transport.bounded_reader import read_bounded_stream
-from failoverd.transport.host import BLOCK, HostAnswer, HostExit, write_stream
+from failoverd.transport.host import BLOCK, HostAnswer, HostExit, read_stream, write_stream
 
 CHUNK = 16 * 1024 * 1024
 BUFFERED_BYTES = 4 * 1024 * 1024
@@ -287,7 +286,7 @@ class _WalCopy:
 
     async def _send(self, part: Mapping[str, str], blocks: asyncio.Queue[bytes]) -> HostAnswer:
         """Stream WAL from the source into `blocks`, waiting whenever the queue is full."""
-        exchange = partial(read_bounded_stream, take=blocks.put)
+        exchange = partial(read_stream, take=blocks.put)
         answer = await self._source.call("wal_send", part, max(1.0, self._left_s), exchange)
         await blocks.put(b"")
         self._log_call(answer)

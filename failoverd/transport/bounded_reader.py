@@ -13,27 +13,16 @@ from __future__ import annotations
 
 import asyncio
 import sys
-
-from failoverd.transport.host import ANSWER_LIMIT, Reader, Take, Writer, read_stream
-
-
-async def read_bounded_stream(program: bytes, stdin: Writer, stdout: Reader, take: Take) -> str:
-    """Pass a program's data to `take` as `read_stream` does, and make the host wait for `take`."""
-    return await read_stream(program, stdin, BoundedReader(stdout), take)
+from collections.abc import Awaitable, Callable
 
 
 class BoundedReader:
     """Reads a session's output. It fetches more only when its buffer cannot satisfy a read."""
 
-    def __init__(self, session_output: Reader) -> None:
-        self._session_output = session_output
+    def __init__(self, read: Callable[[int], Awaitable[bytes]], line_limit: int) -> None:
+        """Wrap the function `read`, which returns up to that many bytes, or none at the end."""
+        self._read, self._line_limit = read, line_limit
         self._buffer = bytearray()
-
-    async def read(self, n: int = sys.maxsize, /) -> bytes:
-        """Return up to `n` bytes, or none at the end of the output."""
-        if not self._buffer:
-            await self._fetch()
-        return self._take(n)
 
     async def readexactly(self, n: int, /) -> bytes:
         """Return `n` bytes. Raises IncompleteReadError with the rest if the output ends first."""
@@ -43,17 +32,17 @@ class BoundedReader:
         return self._take(n)
 
     async def readline(self) -> bytes:
-        """Return the next line. A line that is longer than any valid reply is returned in parts."""
+        """Return the next line. A line that exceeds the limit may be returned in parts."""
         searched = 0
         while (newline := self._buffer.find(b"\n", searched)) < 0:
             searched = len(self._buffer)
-            if searched >= ANSWER_LIMIT or not await self._fetch():
+            if searched > self._line_limit or not await self._fetch():
                 return self._take(searched)
         return self._take(newline + 1)
 
     async def _fetch(self) -> bool:
         """Wait for output and buffer all that has arrived. Return False at the end."""
-        arrived = await self._session_output.read(sys.maxsize)
+        arrived = await self._read(sys.maxsize)
         self._buffer += arrived
         return bool(arrived)
 

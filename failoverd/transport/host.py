@@ -5,7 +5,7 @@ program, which reads the data from file descriptor 3.
 
 The program announces output data with a line `data=COUNT`, where COUNT is the size in bytes. If
 COUNT is omitted, the data ends before the line that starts with `verdict=`. Data is read only as
-fast as it is consumed, so only one block is in memory at a time.
+fast as it is consumed, so only a few megabytes are in memory at a time.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ from failoverd.core.facts.cluster import (
     Timeline,
 )
 from failoverd.host_program.program import program
+from failoverd.transport.bounded_reader import BoundedReader
 from failoverd.transport.error_outcomes import Failure
 from failoverd.transport.postgres import Monotonic
 
@@ -94,8 +95,6 @@ class HostExit(enum.IntEnum):
 class Reader(Protocol):
     async def read(self, n: int = -1, /) -> bytes: ...
 
-    async def readexactly(self, n: int, /) -> bytes: ...
-
     async def readline(self) -> bytes: ...
 
 
@@ -143,33 +142,34 @@ async def read_stream(program: bytes, stdin: Writer, stdout: Reader, take: Take)
     stdin.write(program)
     await stdin.drain()
     stdin.write_eof()
+    output = BoundedReader(stdout.read, LINES_LIMIT)
     lines: list[bytes] = []
-    while line := await stdout.readline():
+    while line := await output.readline():
         lines.append(line)
         if sum(map(len, lines)) > LINES_LIMIT:
             break
         if line == b"data=\n":
-            lines.append(await _forward_to_verdict(stdout, take))
+            lines.append(await _forward_to_verdict(output, take))
         elif line.startswith(b"data="):
-            await _forward(int(line.removeprefix(b"data=")), stdout, take)
+            await _forward(int(line.removeprefix(b"data=")), output, take)
     return b"".join(lines).decode(errors="replace")
 
 
-async def _forward(count: int, stdout: Reader, take: Take) -> None:
+async def _forward(count: int, output: BoundedReader, take: Take) -> None:
     """Pass `count` bytes of output to the callback `take`.
 
     Full blocks are used, because they are cheaper than many small ones.
     """
     while count:
         try:
-            block = await stdout.readexactly(min(BLOCK, count))
+            block = await output.readexactly(min(BLOCK, count))
         except asyncio.IncompleteReadError:
             return
         count -= len(block)
         await take(block)
 
 
-async def _forward_to_verdict(stdout: Reader, take: Take) -> bytes:
+async def _forward_to_verdict(output: BoundedReader, take: Take) -> bytes:
     """Pass the host program's output to `take` up to the `verdict=` line, and return the rest.
 
     Returns empty bytes if that line is missing, which means that the output was cut off.
@@ -179,7 +179,7 @@ async def _forward_to_verdict(stdout: Reader, take: Take) -> bytes:
     held = b""
     try:
         while True:
-            block = await stdout.readexactly(BLOCK)
+            block = await output.readexactly(BLOCK)
             if held:
                 await take(held)
             held = block

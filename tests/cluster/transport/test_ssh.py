@@ -12,6 +12,7 @@ import socket
 import subprocess
 import tracemalloc
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import asyncssh
@@ -23,7 +24,7 @@ from failoverd.config.models import Ssh
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.demo import postgres
 from failoverd.transport import ssh
-from failoverd.transport.host import Priority
+from failoverd.transport.host import Priority, read_stream
 from failoverd.transport.ssh import SshAddress, SshHost
 from tests.cluster.harness import servers
 from tests.support.waiting import until
@@ -469,6 +470,29 @@ async def test_large_output_before_the_answer_uses_bounded_memory(keys, connect)
         stop_sshd(sshd)
     assert answer.outcome is Outcome.OK, answer.run.output
     assert peak_bytes < 50_000_000
+
+
+@needs_sshd
+async def test_slow_consumer_of_a_stream_slows_the_host_instead_of_filling_memory(keys, connect):
+    size = 48 * 1024 * 1024
+    stream = f"cat >/dev/null; echo data={size}; head -c {size} /dev/zero"
+    sshd = start_sshd(keys, f"ForceCommand {stream}")
+    taken = []
+
+    async def take_slowly(block):
+        await asyncio.sleep(0.005)
+        taken.append(len(block))
+
+    host = connect(keys.address(sshd.port))
+    tracemalloc.start()
+    try:
+        await host.call("wal_send", {}, timeout_s=120, data=partial(read_stream, take=take_slowly))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+        stop_sshd(sshd)
+    assert sum(taken) == size
+    assert peak_bytes < size / 2
 
 
 @needs_sshd

@@ -20,7 +20,6 @@ from dataclasses import dataclass
 import asyncpg
 
 FAILURES = (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError, OSError)
-PAUSE_S = 0.02
 WHERE = """
 select not pg_is_in_recovery() and current_setting('transaction_read_only') = 'off' as writable,
        case when pg_is_in_recovery() then 0
@@ -42,6 +41,7 @@ class Settings:
     rate: float | None
     connect_timeout_s: float
     write_timeout_s: float
+    reconnect_pause_s: float = 0.02
 
 
 class Log:
@@ -111,7 +111,7 @@ async def write_for_ever(settings: Settings, ids: itertools.count[int], log: Log
             if session is None:
                 session = await find_writable(settings)
             if session is None:
-                await asyncio.sleep(PAUSE_S)
+                await asyncio.sleep(settings.reconnect_pause_s)
                 continue
             number = next(ids)
             try:

@@ -216,6 +216,7 @@ class ApplicationHost(Host):
         writers: int = 1,
         connect_timeout_s: float = 0.5,
         write_timeout_s: float = 1.0,
+        reconnect_pause_s: float = Settings.reconnect_pause_s,
     ) -> Ledger:
         """Start the application and wait for its first commit.
 
@@ -234,6 +235,7 @@ class ApplicationHost(Host):
             rate=rate,
             connect_timeout_s=connect_timeout_s,
             write_timeout_s=write_timeout_s,
+            reconnect_pause_s=reconnect_pause_s,
         )
         ledger = Ledger(self, self.home, number, settings)
         self.ledgers.append(ledger)

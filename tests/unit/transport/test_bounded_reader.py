@@ -2,19 +2,17 @@
 
 import asyncio
 import random
-from types import SimpleNamespace
 
 import pytest
 
 from failoverd.transport.bounded_reader import BoundedReader
-from failoverd.transport.host import ANSWER_LIMIT
 
 
 def reader_of(parts):
     async def read(_):
         return parts.pop(0) if parts else b""
 
-    return BoundedReader(SimpleNamespace(read=read))
+    return BoundedReader(read, line_limit=25)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -36,4 +34,4 @@ async def test_output_that_ends_early_is_returned_in_the_error():
 
 
 async def test_endless_line_is_not_buffered_whole():
-    assert len(await reader_of([b"x" * (ANSWER_LIMIT // 2)] * 5).readline()) == ANSWER_LIMIT
+    assert len(await reader_of([b"x" * 10] * 100).readline()) == 30
