@@ -82,7 +82,7 @@ claim() {
 # Set WATCHER, HAS_SESSION and BEAT_AGE from the heartbeat. If the watcher is not working, fail and set
 # WHY_NOT.
 watcher_lives() {
-	WATCHER='' HAS_SESSION=no BEAT_AGE='' WHY_NOT='its process has not started'
+	WATCHER='' HAS_SESSION=no BEAT_AGE='' WHY_NOT='its background process has not started'
 	{ read -r WATCHER began beat HAS_SESSION _ <"$DEAD_MAN/beat.$ARMING"; } 2>/dev/null || return 1
 	WHY_NOT="its process $WATCHER has exited"
 	is_number "$WATCHER" && is_number "$beat" && read_stat "/proc/$WATCHER" || return 1
@@ -90,7 +90,7 @@ watcher_lives() {
 	read_started "$WATCHER" && [ "$began" = "$STARTED" ] || return 1
 	read_now
 	BEAT_AGE=$((NOW - beat))
-	WHY_NOT="its process $WATCHER has written no heartbeat for $BEAT_AGE centiseconds"
+	WHY_NOT="its background process $WATCHER has written no heartbeat for $BEAT_AGE centiseconds"
 	[ "$BEAT_AGE" -le "$BEAT_LIMIT" ] || return 1
 	WHY_NOT=
 }

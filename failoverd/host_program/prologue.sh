@@ -74,8 +74,8 @@ is_number() {
 
 say begin "$FD_nonce" # the daemon ignores any login shell output before this line
 cd / || cannot "cannot change to the root directory"
-[ "$FD_verb" = installation ] || is_number "$FD_port" || cannot "no port was given"
-is_number "$FD_fast_seconds" || cannot "fast_seconds is not a number"
+[ "$FD_verb" = installation ] || is_number "$FD_port" || cannot "the request has no port"
+is_number "$FD_fast_seconds" || cannot "the argument fast_seconds is not a number"
 need timeout readlink stat sed id grep head tr sleep
 
 # Set ME to our user ID. Read it from /proc, because starting `id` would slow down a failover.
