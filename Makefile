@@ -124,6 +124,10 @@ long-run: .venv/ready ## FAULTS=200 of those scenarios in random order on one cl
 bench-add: .venv/ready ## time `failoverd add` against a plain pg_basebackup; updates docs/performance.md (root)
 	$(BIN)/python -m bench.add --write docs/performance.md
 
+.PHONY: bench-restart
+bench-restart: .venv/ready ## compare the write outage of `failoverd restart` with a switchover's; updates docs/performance.md (root)
+	$(BIN)/python -m bench.restart --trials $(or $(TRIALS),5) --write docs/performance.md
+
 .PHONY: bench-idle
 bench-idle: .venv/ready ## measure the CPU cost of monitoring a healthy cluster, compared with Patroni (root)
 	$(BIN)/python -m bench.idle
