@@ -498,7 +498,7 @@ async def sign_of_life(attempt: Attempt, *, off: bool) -> str | None:
     if is_primary:
         return "a primary is still responding at the node's address"
     if receivers is not None:
-        return f"WAL is still streaming from it to {receivers}"
+        return f"WAL is still streaming from the node to {receivers}"
     return "the node's host is still responding or could not be probed" if host_is_up else None
 
 
