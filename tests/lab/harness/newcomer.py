@@ -94,6 +94,8 @@ class Newcomer:
         pg1.initdb_primary()
         pg1.sql(f"drop owned by {MONITOR_ROLE}; drop role {MONITOR_ROLE}")
         (pg1.data / "pg_hba.conf").write_text(DEBIANS_HBA)
+        # With Debian's layout, pg1 reads a copy in /etc, while pg2 is cloned from the file above.
+        pg1.run(["tee", pg1.sql("show hba_file")], user="postgres", input=DEBIANS_HBA)
         pg1.reload()
         pg2.clone_from(pg1)
 
