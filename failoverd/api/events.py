@@ -108,12 +108,14 @@ async def event_stream_response(request: web.Request) -> web.StreamResponse:
     response = web.StreamResponse(
         headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"}
     )
+    last = request.headers.get("Last-Event-ID", "")
+    last_id = int(last) if last.isdecimal() and len(last) < LONGEST_NUMBER else 0
+    # Nothing is awaited between reading these and registering, so no event is sent twice.
+    missed_events = live.recent(last_id) if last_id else []
     with contextlib.suppress(ConnectionError), live.listening() as queue:
         await response.prepare(request)
         await response.write(f"retry: {RETRY_MS}\n\n".encode())
-        last = request.headers.get("Last-Event-ID", "")
-        last_id = int(last) if last.isdecimal() and len(last) < LONGEST_NUMBER else 0
-        for missed in live.recent(last_id) if last_id else ():
+        for missed in missed_events:
             await response.write(_as_event(missed))
         while True:
             try:
