@@ -25,6 +25,7 @@ from failoverd.config.policy import node_settings
 from failoverd.core.state.rolling_restart import PROGRAM_LEASE_S, ProgramOutcome
 from failoverd.setup.hosts import Logins, SetupError, Shell, logged_in
 from failoverd.setup.record import Record
+from failoverd.setup.record_scope import scope_of
 from failoverd.text import visible
 
 REPORT_EVERY_S = PROGRAM_LEASE_S / 3
@@ -154,8 +155,9 @@ def _ssh_targets(obj: Context, user: str | None) -> dict[str, str]:
     nodes = obj.status()["nodes"]
     targets = {name: node["address"].rpartition(":")[0] for name, node in nodes.items()}
     with contextlib.suppress(SetupError):
-        made = Record(Shell(""), str(Path(obj.config).parent)).made
-        targets |= {entry["node"]: entry["target"] for entry in made if entry["target"]}
+        file = Path(obj.config)
+        record = Record(Shell(""), str(file.parent), scope_of(file, obj.cluster))
+        targets = {name: record.target_of(name) or address for name, address in targets.items()}
     if user is not None:
         targets = {name: f"{user}@{target.rpartition('@')[2]}" for name, target in targets.items()}
     return targets | dict.fromkeys(_local_nodes(obj), "")

@@ -54,6 +54,7 @@ from failoverd.setup.plan import (
 )
 from failoverd.setup.preconditions import refuse_impossible
 from failoverd.setup.record import Record, Unfinished
+from failoverd.setup.record_scope import scope_of
 from failoverd.setup.steps import Step
 from failoverd.setup.yaml_edit import with_additions
 from failoverd.text import listed, they
@@ -133,7 +134,8 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
     """
     existing = _existing_cluster(wanted)
     imported = [read_other(file.read_text(errors="replace"), str(file)) for file in wanted.before]
-    record = Record(this_machine(wanted.file.parent), str(wanted.file.parent))
+    scope = scope_of(wanted.file, existing[0] if existing else wanted.cluster or "main")
+    record = Record(this_machine(wanted.file.parent), str(wanted.file.parent), scope)
     managers: list[str] = []
     with logged_in() as logins:
         servers, to_add = _discover_members(wanted, existing, imported, logins, record)

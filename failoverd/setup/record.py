@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pydantic import TypeAdapter
 
 from failoverd.setup.hosts import SetupError, Shell
+from failoverd.setup.record_scope import Scope
 from failoverd.setup.steps import Step, checksum, new_file
 
 Entry = dict[str, str]
@@ -69,24 +70,25 @@ def arguments_of(entry: Mapping[str, str]) -> dict[str, str]:
 def _identity(entry: Mapping[str, str]) -> tuple[str, ...]:
     """Return the key that identifies a recorded change, so that a newer version replaces it.
 
-    The key is normally the node and the title. For pg_hba.conf, the rules in the title are ignored,
-    because they change when nodes are added or removed.
+    The key is normally the cluster, the node and the title. For pg_hba.conf, the rules in the title
+    are ignored, because they change when nodes are added or removed.
     """
-    arguments = arguments_of(entry)
+    arguments, host = arguments_of(entry), (entry.get("cluster", ""), entry["node"])
     if "rules" in arguments:
-        return entry["node"], entry["title"].splitlines()[0], arguments.get("from", "")
-    return entry["node"], entry["title"]
+        return *host, entry["title"].splitlines()[0], arguments.get("from", "")
+    return *host, entry["title"]
 
 
 class Record:
     """The list of changes that `setup` and `add` have made, stored so that they can be undone.
 
     Only its owner can read the file. An entry is identified by its node and its step's title. If
-    you reword a title, add the old one to EARLIER_TITLES.
+    you reword a title, add the old one to EARLIER_TITLES. Lookups by node see only the changes of
+    the cluster that `scope` selects.
     """
 
-    def __init__(self, local: Shell, folder: str) -> None:
-        self.local, self.folder = local, folder
+    def __init__(self, local: Shell, folder: str, scope: Scope | None = None) -> None:
+        self.local, self.folder, self._scope = local, folder, scope or Scope()
         self._path = f"{folder}/setup.json"
         try:
             stored = _ENTRIES.validate_json(read_file(local, self._path) or "[]")
@@ -126,8 +128,11 @@ class Record:
         nodes = {entry["node"] for entry in entries}
         for entry in self.made:
             entry.pop("daemon_stopped", None)
-            if entry["node"] in nodes:
-                entry.pop("node_removed", None)
+        earlier = [e for e in self.made if e["node"] in nodes and self._scope.includes(e)]
+        for entry in (*earlier, *entries):
+            entry.pop("node_removed", None)
+            if entry["node"] and self._scope.cluster:
+                entry["cluster"] = self._scope.cluster
         self._extend(entries)
         self._write()
 
@@ -154,16 +159,15 @@ class Record:
         self._write()
 
     def has_made(self, node: str, path: str) -> bool:
-        return any(
-            (entry["node"], entry["title"].split(":")[0]) == (node, path) for entry in self.made
-        )
+        return any(entry["title"].split(":")[0] == path for entry in self.on_host_of(node))
 
     def on_host_of(self, node: str) -> list[Entry]:
         """Return the changes that were recorded for a node's host, oldest first.
 
         PostgreSQL roles are left out, because they belong to the whole cluster.
         """
-        return [entry for entry in self.made if entry["node"] == node and not entry["on"]]
+        on_hosts = (entry for entry in self.made if not entry["on"])
+        return [e for e in on_hosts if e["node"] == node and self._scope.includes(e)]
 
     def target_of(self, node: str) -> str:
         """Return the SSH destination by which the operator last reached a node, or ""."""

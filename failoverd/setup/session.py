@@ -19,6 +19,7 @@ from failoverd.setup.config_edit import ConfigEdit, read_configuration
 from failoverd.setup.findings import Found, Member
 from failoverd.setup.hosts import Logins, SetupError, Shell, in_parallel, logged_in, this_machine
 from failoverd.setup.record import Record, Unfinished
+from failoverd.setup.record_scope import scope_of
 from failoverd.setup.steps import Step
 
 
@@ -93,7 +94,8 @@ def open_session(file: Path, cluster: str | None, daemon: DaemonLink) -> Iterato
     """
     configuration, folder = read_configuration(file, cluster), str(file.parent)
     local = this_machine(file.parent)
-    record, unfinished = Record(local, folder), Unfinished(local, folder, configuration.name)
+    record = Record(local, folder, scope_of(file, configuration.name))
+    unfinished = Unfinished(local, folder, configuration.name)
     with logged_in() as logins:
         yield Session(configuration, local, record, unfinished, logins, daemon)
 
