@@ -105,7 +105,6 @@ def test_haproxy_follows_a_crash_after_patroni_has_been_replaced(lab):
     succeed_on(monitor, reload)
     FailoverdSite.wait_until_protected(site)
     status, output = type_on(monitor, check)
-    (lab.directory / "check.txt").write_text(output)
     assert status == 0, output
     assert "start_gate" not in output
     site.wait_until_protected()
