@@ -45,7 +45,7 @@ from failoverd.observability.headline import (
     what_happened,
     what_happened_to,
 )
-from failoverd.observability.recent import FAILED, WRITE
+from failoverd.observability.recent_samples import FAILED, WRITE
 from failoverd.text import capital, size, span
 
 WIDTH = 320

@@ -13,8 +13,8 @@ from failoverd.api.events import LIVE, EventStream, event_stream_response
 from failoverd.api.page import POLICY, ClusterOnPage, incident_page, page
 from failoverd.api.server import LARGEST_BYTES
 from failoverd.observability.documents import RecentSeries, Status
+from failoverd.observability.history import Incidents
 from failoverd.observability.incident_report import Number
-from failoverd.observability.incidents import Incidents
 from failoverd.text import visible
 
 DIGITS = 18

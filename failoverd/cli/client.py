@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from failoverd.config.certificates import verifying_context
-from failoverd.config.places import CONTROL_SOCKET, own_socket
+from failoverd.config.default_paths import CONTROL_SOCKET, own_socket
 
 DEFAULT_CONFIG = "/etc/failoverd/config.yaml"
 

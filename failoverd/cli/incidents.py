@@ -21,7 +21,7 @@ from failoverd.text import visible
 
 if TYPE_CHECKING:
     from failoverd.config.models import Configuration
-    from failoverd.observability.incidents import IncidentReader
+    from failoverd.observability.history import IncidentReader
 
 LISTED = 100
 """Maximum number of failovers that the daemon lists."""
@@ -81,7 +81,7 @@ def _incidents(obj: Context) -> Generator[_FromDaemon | _FromJournal]:
         return
     from failoverd.journal.reader import read_only
     from failoverd.journal.schema import JournalError
-    from failoverd.observability.incidents import IncidentReader
+    from failoverd.observability.history import IncidentReader
 
     names, directory = list(configuration.clusters), configuration.daemon.state_dir
     if obj.wanted is None and len(names) > 1:

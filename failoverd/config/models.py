@@ -29,7 +29,7 @@ from pydantic import (
 from pydantic.fields import FieldInfo
 
 from failoverd.config.connection_string import ConnectionStringError, parse_connection_string
-from failoverd.config.places import CONTROL_SOCKET, STATE_DIR
+from failoverd.config.default_paths import CONTROL_SOCKET, STATE_DIR
 from failoverd.core.facts.dead_man import (
     FIRES_WITHIN_S,
     FROZEN_WITHIN_S,

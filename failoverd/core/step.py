@@ -1,6 +1,6 @@
 """The entry point of the decision logic: `step` processes one event.
 
-A step has four phases: record the observation or reply (effect_answers.py), update the background
+A step has four phases: record the observation or reply (effect_results.py), update the background
 jobs (reconcile/), choose the next state (transitions.py), and list the effects to run
 (wanted_effects.py).
 """
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from failoverd.core.effect_answers import is_awaited, record_answer, resume_due, wake_at
+from failoverd.core.effect_results import is_awaited, record_answer, resume_due, wake_at
 from failoverd.core.facts.cluster import Instant, Now
 from failoverd.core.failover.operator_commands import apply_command
 from failoverd.core.failover.power_off import settle_power_off
@@ -17,13 +17,13 @@ from failoverd.core.failover.redirection import update_targets
 from failoverd.core.failover.switchover import note_switchover, update_schedule
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import update_dead_man
-from failoverd.core.reconcile.gates import update_gates
 from failoverd.core.reconcile.membership import forget_removed_nodes
 from failoverd.core.reconcile.nodes import update_node_jobs, update_rejoins
 from failoverd.core.reconcile.rebuilds import forget_old_results
 from failoverd.core.reconcile.restarts import update_restarts
 from failoverd.core.reconcile.rolling_restart import update_rolling_restart
 from failoverd.core.reconcile.split_brain import update_split_brain
+from failoverd.core.reconcile.start_gates import update_gates
 from failoverd.core.reconcile.sync_standbys import update_sync_standbys
 from failoverd.core.state import events
 from failoverd.core.state.effects import Effect

@@ -13,7 +13,6 @@ from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.failover.redirection import close_effects, redirect_effects
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import arm_effects, disarm_effects, standbys_counted_on
-from failoverd.core.reconcile.gates import gate_effects
 from failoverd.core.reconcile.nodes import (
     node_job_effects,
     pending_thaws,
@@ -27,6 +26,7 @@ from failoverd.core.reconcile.rolling_restart import (
     rolling_restart_effects,
 )
 from failoverd.core.reconcile.split_brain import measure_divergence_effects
+from failoverd.core.reconcile.start_gates import gate_effects
 from failoverd.core.state import effects, states
 from failoverd.core.state.machine import Machine, mode_of
 

@@ -39,10 +39,10 @@ from failoverd.core.readiness.survey import Check, DaemonHostReadiness, Verdict
 from failoverd.core.reconcile.nodes import pending_thaws
 from failoverd.core.reporting.journal_entry import incident_of_step
 from failoverd.core.reporting.sentences import state_sentence
+from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.events import Command, OperatorRestarts, OperatorSwitchover, Order
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.restart import restore_machine
 from failoverd.core.state.states import Blocked, Starting, StateName, name_of
 from failoverd.daemon.audit_log import Audit
 from failoverd.daemon.cluster_tasks import ClusterTasks, Work, start_times
@@ -70,9 +70,9 @@ from failoverd.observability.documents import (
     Status,
 )
 from failoverd.observability.headline import job_state
-from failoverd.observability.incidents import Incidents
+from failoverd.observability.history import Incidents
 from failoverd.observability.metrics import Metrics, exposition
-from failoverd.observability.recent import RecentHours
+from failoverd.observability.recent_samples import RecentHours
 from failoverd.observability.rolling_restart import restart_plan_document
 from failoverd.observability.status_document import changes as changed_checks
 from failoverd.observability.status_document import readiness_document, status_document

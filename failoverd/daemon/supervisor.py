@@ -28,6 +28,7 @@ from failoverd.core.facts.dead_man import HOLD_S, HostClockReading, Phase
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Policy
+from failoverd.core.state.daemon_restart import follower_machine, take_over_machine
 from failoverd.core.state.events import (
     Command,
     DaemonStops,
@@ -37,7 +38,6 @@ from failoverd.core.state.events import (
     Replied,
 )
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.restart import follower_machine, take_over_machine
 from failoverd.core.state.rolling_restart import NextStart
 from failoverd.core.state.states import Salvaging, Starting, Watching
 from failoverd.core.wanted_effects import effects_ahead

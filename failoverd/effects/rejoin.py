@@ -30,7 +30,7 @@ from failoverd.effects.context import (
     NotDone,
     failure_text,
 )
-from failoverd.effects.drain import drain_logical_slots
+from failoverd.effects.drain_logical_slots import drain_logical_slots
 from failoverd.effects.rejoin_arguments import copy_arguments, following_arguments, limit_arguments
 from failoverd.effects.repoint import missing_wal
 from failoverd.effects.unused_slots import drop_unused_slots, slot_for_rejoin

@@ -27,7 +27,7 @@ _FIRST = (
     "dead_man",
     "last_error",
     "status",
-    "reach",
+    "probe_peer",
 )
 """The *.sh files that are placed first in the assembled shell program.
 
@@ -123,7 +123,7 @@ def _pieces() -> tuple[Sequence[tuple[str, str]], Mapping[str, frozenset[str]]]:
 def _texts() -> tuple[str, ...]:
     texts = {file.stem: file.read_text() for file in sorted(Path(__file__).parent.glob("*.sh"))}
     del texts["installed"], texts["standalone_gate"]
-    first = [texts.pop(name) for name in (*_FIRST, "dispatch_looks")]
+    first = [texts.pop(name) for name in (*_FIRST, "dispatch_probes")]
     last = texts.pop("dispatch")
     return (*first, *texts.values(), last)
 

@@ -65,7 +65,7 @@ from failoverd.core.transitions import declared_transitions
 from failoverd.observability.documents import EndToEndStatus, ReadersStatus
 from failoverd.observability.incident_report import UNDER_WAY
 from failoverd.observability.log import DROPPED
-from failoverd.observability.ongoing import Ongoing
+from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.status_document import lag_bytes, role_of
 
 BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.3, 0.5, 0.75, 1, 2, 5, 10, 30, 60, 120, 300)

@@ -58,7 +58,7 @@ from failoverd.observability.documents import (
     TargetStatus,
 )
 from failoverd.observability.headline import headline
-from failoverd.observability.ongoing import Ongoing
+from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.rolling_restart import rolling_restart_status
 
 STALE_AFTER_POLLS = 3

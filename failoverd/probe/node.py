@@ -23,12 +23,12 @@ from failoverd.core.facts.cluster import (
     Outcome,
     ServerFacts,
 )
+from failoverd.fast_replace import replace
 from failoverd.probe.server import SqlProbe, SqlRound
 from failoverd.transport.addresses import NodeAddresses
 from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
 from failoverd.transport.host import Host, HostAnswer, host_facts
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession
-from failoverd.values import replace
 
 ROUND_TRIP_S = 1.0
 """Extra time allowed for the network round trip to a host."""

@@ -29,8 +29,8 @@ from failoverd.core.facts.cluster import (
     SystemIdentifier,
     Timeline,
 )
+from failoverd.fast_replace import replace
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
-from failoverd.values import replace
 
 STATUS = r"""
 select (select system_identifier::text from pg_control_system()) as system_identifier,

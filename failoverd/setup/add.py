@@ -20,7 +20,6 @@ from failoverd.effects.redirect.haproxy import parse_servers
 from failoverd.observability.documents import Status
 from failoverd.setup import health_responder, requirements, steps
 from failoverd.setup.addresses import with_measured_addresses
-from failoverd.setup.carry_out import describe_plan, read_password, read_secrets, what_is_left
 from failoverd.setup.config_edit import ConfigEdit
 from failoverd.setup.findings import Found, Member, free_name, is_name, known_addresses
 from failoverd.setup.hosts import SetupError, Shell
@@ -34,6 +33,7 @@ from failoverd.setup.plan import (
     with_recorded_rules,
 )
 from failoverd.setup.preconditions import refuse_impossible
+from failoverd.setup.run_steps import describe_plan, read_password, read_secrets, what_is_left
 from failoverd.setup.session import (
     Session,
     member_on,

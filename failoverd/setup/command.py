@@ -17,14 +17,6 @@ from failoverd.config.policy import USUAL_PASSWORD_FILE
 from failoverd.core.policy import Mode
 from failoverd.setup import auto_recovery, health_responder, start_gate, steps
 from failoverd.setup.addresses import resolved, with_measured_addresses
-from failoverd.setup.carry_out import (
-    carry_out,
-    describe_plan,
-    look_at,
-    read_password,
-    read_secrets,
-    what_is_left,
-)
 from failoverd.setup.config_edit import read_configuration
 from failoverd.setup.findings import (
     Found,
@@ -55,6 +47,14 @@ from failoverd.setup.plan import (
 from failoverd.setup.preconditions import refuse_impossible
 from failoverd.setup.record import Record, Unfinished
 from failoverd.setup.record_scope import scope_of
+from failoverd.setup.run_steps import (
+    carry_out,
+    describe_plan,
+    look_at,
+    read_password,
+    read_secrets,
+    what_is_left,
+)
 from failoverd.setup.steps import Step
 from failoverd.setup.yaml_edit import with_additions
 from failoverd.text import listed, they

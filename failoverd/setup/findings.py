@@ -33,7 +33,7 @@ class Server:
     """The systemd unit, or "" if no unit is known to start the server."""
     debian_cluster: str = ""
     sql: Mapping[str, Any] = field(default_factory=dict)
-    """The server's role, settings and replication state, as queried by `look.sh`."""
+    """The server's role, settings and replication state, as queried by `inspect_host.sh`."""
     trouble: str = ""
     """The reason why the server cannot be set up, or "" if it can."""
     pid: str = ""

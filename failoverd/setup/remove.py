@@ -17,11 +17,11 @@ from failoverd.core.facts.cluster import slot_name
 from failoverd.observability.documents import NodeStatus, Status
 from failoverd.setup import steps
 from failoverd.setup.addresses import resolved
-from failoverd.setup.carry_out import describe_plan
 from failoverd.setup.findings import Found, Member, known_addresses
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.setup.preconditions import refuse_impossible
 from failoverd.setup.record import Entry, Notes, arguments_of
+from failoverd.setup.run_steps import describe_plan
 from failoverd.setup.session import (
     Session,
     member_on,

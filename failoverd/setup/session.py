@@ -14,12 +14,12 @@ from failoverd.config.models import Cluster
 from failoverd.config.policy import node_settings
 from failoverd.observability.documents import Status
 from failoverd.setup import health_responder
-from failoverd.setup.carry_out import carry_out_together, look_at
 from failoverd.setup.config_edit import ConfigEdit, read_configuration
 from failoverd.setup.findings import Found, Member
 from failoverd.setup.hosts import Logins, SetupError, Shell, in_parallel, logged_in, this_machine
 from failoverd.setup.record import Record, Unfinished
 from failoverd.setup.record_scope import scope_of
+from failoverd.setup.run_steps import carry_out_together, look_at
 from failoverd.setup.steps import Step
 
 

@@ -13,11 +13,11 @@ import click
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
 from failoverd.config.models import Configuration, Daemon
-from failoverd.setup.carry_out import look_at
 from failoverd.setup.findings import Server
 from failoverd.setup.hosts import SetupError, Shell, in_parallel, logged_in, this_machine
 from failoverd.setup.plan import REPLICATION
 from failoverd.setup.record import Entry, Record, arguments_of
+from failoverd.setup.run_steps import look_at
 from failoverd.setup.steps import TO_DO, Step
 from failoverd.text import listed, sql_literal, they
 

@@ -33,7 +33,7 @@ from failoverd.effects.fence import variables
 from failoverd.host_program.program import NEWER_ARGUMENTS, names, source, verbs
 from failoverd.journal.schema import older_file
 from failoverd.observability import log
-from failoverd.observability.incidents import Incidents
+from failoverd.observability.history import Incidents
 from failoverd.observability.log import fields_of, message_id
 from failoverd.observability.metrics import exposition
 from failoverd.observability.status_document import readiness_document, status_document

@@ -14,9 +14,9 @@ from failoverd.core.facts.cluster import FROZEN_SLOT, ClusterView, Instant, Now
 from failoverd.core.leadership import Term
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.journal_entry import JournalEntry
+from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.events import Event
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.restart import restore_machine
 from failoverd.core.state.states import Blocked, BlockReason, Starting
 from failoverd.daemon.etcd_records import (
     SharedIncidentLog,
@@ -30,7 +30,7 @@ from failoverd.daemon.notifications import Spool
 from failoverd.journal.codec import dumps, loads
 from failoverd.journal.records import Record
 from failoverd.journal.store import Journal
-from failoverd.observability.incidents import Incidents
+from failoverd.observability.history import Incidents
 from failoverd.transport.etcd import KeyValue
 from tests.compatibility.stored_shape import stored_examples
 from tests.support.written import block

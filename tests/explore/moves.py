@@ -8,6 +8,7 @@ from dataclasses import replace
 from failoverd.core.facts.cluster import GateState, Instant, NodeName, WalLoss, WallTime
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import arming_to_renew
+from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.effects import Fence, Salvage
 from failoverd.core.state.events import (
     OperatorAcknowledges,
@@ -25,7 +26,6 @@ from failoverd.core.state.events import (
     Replied,
     Trigger,
 )
-from failoverd.core.state.restart import restore_machine
 from failoverd.core.state.results import EffectFailed, Salvaged
 from tests.explore.effects import performed
 from tests.explore.fences import half_fenced

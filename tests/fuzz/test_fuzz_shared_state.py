@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from failoverd.core.facts.cluster import Instant
+from failoverd.core.state.daemon_restart import follower_machine, restore_machine, take_over_machine
 from failoverd.core.state.effects import Promote
 from failoverd.core.state.events import DeadlinePassed, Observed
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.restart import follower_machine, restore_machine, take_over_machine
 from failoverd.daemon.etcd_records import read_shared
 from failoverd.journal.codec import RecordError, dumps
 from failoverd.transport.etcd import KeyValue

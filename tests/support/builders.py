@@ -36,10 +36,10 @@ from failoverd.core.facts.cluster import (
     WallTime,
 )
 from failoverd.core.policy import NodePolicy, Policy
+from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.effects import Effect, Fence, Freeze, MeasureDivergence, ReadSettings
 from failoverd.core.state.events import Command, DeadlinePassed, Event, Observed, Replied
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.restart import restore_machine
 from failoverd.core.state.results import (
     EffectFailed,
     Fenced,

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from failoverd.core.facts.cluster import Evidence, GateState
 from failoverd.core.state.effects import ArmDeadMan, Confirm, Fence, Promote, Salvage
 from failoverd.core.state.results import Fenced, NotConfigured, Promoted
+from failoverd.fast_replace import replace
 from failoverd.journal.store import Journal
 from failoverd.observability.metrics import Metrics
 from failoverd.observability.status_document import status_document
-from failoverd.values import replace
 from tests.support.builders import HERE, PG2, WORDS, proof
 from tests.support.dead_man import armed_by
 from tests.support.failover_stages import CONFIRMED

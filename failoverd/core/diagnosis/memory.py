@@ -47,8 +47,8 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.sync_guarantee import ManagedStandbys, SyncGuarantee, update_guarantee
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.policy import Policy
+from failoverd.fast_replace import replace
 from failoverd.text import size, span
-from failoverd.values import replace
 
 
 @dataclass(frozen=True, slots=True)

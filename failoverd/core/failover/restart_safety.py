@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 
 from failoverd.core.diagnosis.diagnosis import SHUT_DOWN
-from failoverd.core.diagnosis.forks import UNFLUSHED_BYTES
+from failoverd.core.diagnosis.restored_primary import UNFLUSHED_BYTES
 from failoverd.core.facts.cluster import (
     GateState,
     Guard,

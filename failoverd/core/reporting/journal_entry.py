@@ -11,8 +11,8 @@ import operator
 from dataclasses import dataclass, field, fields, replace
 
 from failoverd.core.diagnosis.diagnosis import diagnose
-from failoverd.core.diagnosis.forks import fork_advice, rewound_bytes
 from failoverd.core.diagnosis.memory import NO_MATTER, OF_ONE_PROCESS, Memory, capped_wal_rate
+from failoverd.core.diagnosis.restored_primary import fork_advice, rewound_bytes
 from failoverd.core.facts.cluster import (
     CommandRun,
     Epoch,

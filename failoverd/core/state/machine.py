@@ -1,7 +1,7 @@
 """The cluster state (`Machine`): everything that failoverd knows about one cluster.
 
 All of it is durable except the latest probe results and the monotonic timestamps. It is journaled
-before any action runs, and a restarted daemon resumes from it (restart.py).
+before any action runs, and a restarted daemon resumes from it (daemon_restart.py).
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis, diagnose
-from failoverd.core.diagnosis.forks import detect_forks, forks_after_adopting
 from failoverd.core.diagnosis.impostors import detect_impostor
 from failoverd.core.diagnosis.memory import (
     Memory,
@@ -18,6 +17,7 @@ from failoverd.core.diagnosis.memory import (
     without_process_fields,
     writable_servers,
 )
+from failoverd.core.diagnosis.restored_primary import detect_forks, forks_after_adopting
 from failoverd.core.facts.cluster import (
     FROZEN_SLOT,
     ClusterView,
@@ -74,8 +74,8 @@ from failoverd.core.state.states import (
     State,
     Watching,
 )
+from failoverd.fast_replace import replace
 from failoverd.text import listed
-from failoverd.values import replace
 
 
 @dataclass(frozen=True)

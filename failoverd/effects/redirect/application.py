@@ -16,7 +16,7 @@ from failoverd.core.facts.cluster import SPOKE, NodeName
 from failoverd.core.readiness.end_to_end import Reach, Verification
 from failoverd.effects.context import EffectContext
 from failoverd.effects.redirect.arrival import arrival, shown, visit_node
-from failoverd.transport.client import ClientLogin, Visit, visit
+from failoverd.transport.application_connection import ClientLogin, Visit, visit
 
 
 @dataclass(frozen=True, slots=True)

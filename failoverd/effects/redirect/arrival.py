@@ -5,7 +5,7 @@ from __future__ import annotations
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.readiness.end_to_end import Reach, Verification
 from failoverd.effects.context import EffectContext
-from failoverd.transport.client import ClientLogin, Visit, visit
+from failoverd.transport.application_connection import ClientLogin, Visit, visit
 
 CONNECT_S = 3.0
 

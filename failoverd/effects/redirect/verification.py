@@ -24,7 +24,12 @@ from failoverd.effects.redirect.haproxy import Haproxy
 from failoverd.effects.redirect.pgbouncer import PgBouncer
 from failoverd.effects.redirect.virtual_ip import VirtualIp
 from failoverd.text import listed
-from failoverd.transport.client import ClientLogin, Visit, accepts_connections, visit
+from failoverd.transport.application_connection import (
+    ClientLogin,
+    Visit,
+    accepts_connections,
+    visit,
+)
 from failoverd.transport.dns import DnsFailed, NameServer, addresses, name_servers
 
 LIMIT_S = 6.5

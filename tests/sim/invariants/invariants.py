@@ -11,6 +11,7 @@ from dataclasses import replace
 from failoverd.core.facts.cluster import ClusterView, Instant, NodeName
 from failoverd.core.leadership import split_owner
 from failoverd.core.policy import Choice, Mode
+from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.effects import (
     DisarmDeadMan,
     Effect,
@@ -22,7 +23,6 @@ from failoverd.core.state.effects import (
 )
 from failoverd.core.state.events import Observed, OperatorAcknowledges, OperatorFailover
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.restart import restore_machine
 from failoverd.core.state.states import Confirming, Fencing, Paused, Settling, name_of
 from failoverd.core.wanted_effects import wanted_effects
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone

@@ -9,10 +9,10 @@ from dataclasses import replace
 from failoverd.core.facts.cluster import ClusterView, Instant, NodeName, Now, WallTime
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Policy
+from failoverd.core.state.daemon_restart import restore_machine, take_over_machine
 from failoverd.core.state.effects import Effect, Salvage
 from failoverd.core.state.events import Command, DaemonStops, DeadlinePassed, Event, Replied
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.restart import restore_machine, take_over_machine
 from failoverd.core.state.results import Result
 from failoverd.daemon.journaled_machine import (
     JOURNAL_RETRY_S,

@@ -21,9 +21,9 @@ from failoverd.core.facts.cluster import (
     Outcome,
 )
 from failoverd.core.leadership import BEAT_S, should_step_down
+from failoverd.core.state.daemon_restart import follower_machine
 from failoverd.core.state.events import Observed
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.restart import follower_machine
 from failoverd.daemon.etcd_records import (
     PeerReports,
     ReportSchedule,

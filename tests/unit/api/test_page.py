@@ -24,7 +24,7 @@ from failoverd.core.state.events import Replied
 from failoverd.core.state.results import EffectFailed
 from failoverd.core.wanted_effects import effects_of_state
 from failoverd.observability import incident_report as report
-from failoverd.observability.recent import WRITE, RecentHours
+from failoverd.observability.recent_samples import WRITE, RecentHours
 from tests.support.scripted_failover import Story, failover
 from tests.support.status_source import Source, shown
 

@@ -18,7 +18,7 @@ from failoverd.journal.pruning import LOG_BYTES, ROOM_BYTES, Bounds
 from failoverd.journal.records import Basis, Record, replay
 from failoverd.journal.schema import EACH_END, KEPT_INCIDENTS, JournalFailed
 from failoverd.journal.store import Journal
-from failoverd.observability.incidents import Incidents
+from failoverd.observability.history import Incidents
 from tests.support.journal_files import KEPT, in_a_file_system
 from tests.support.journal_records import all_upkeep, keep, records_of, without_view
 from tests.support.large_journal import MANY, fill

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from failoverd.core.facts.cluster import Instant, Now, WallTime
+from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.events import OperatorSwitchover, Replied
-from failoverd.core.state.restart import restore_machine
 from failoverd.core.state.results import EffectFailed
 from failoverd.core.state.states import Promoting, StateName, name_of
 from failoverd.core.wanted_effects import effects_of_state

@@ -16,7 +16,7 @@ from failoverd.core.state.results import EffectFailed
 from failoverd.core.state.states import Fencing
 from failoverd.observability.headline import history_row, node_columns, node_row
 from failoverd.observability.incident_report import markdown, summary
-from failoverd.observability.recent import RecentHours
+from failoverd.observability.recent_samples import RecentHours
 from tests.support.builders import HERE, PAIR, PG1, PG2, gone, healthy, sender, streaming
 from tests.support.reported import reported
 from tests.support.unattended import detached_standby, primary, standby

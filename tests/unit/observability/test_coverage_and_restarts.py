@@ -13,7 +13,7 @@ from failoverd.core.state.effects import Restart
 from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
 from failoverd.daemon.notifications import restart_notices
 from failoverd.observability import log
-from failoverd.observability.incidents import Incidents
+from failoverd.observability.history import Incidents
 from tests.support.builders import PAIR, WORDS
 from tests.support.reported import reported
 from tests.support.unattended import (

@@ -18,7 +18,7 @@ from failoverd.cli.status import frame, status_screen
 from failoverd.core.facts.cluster import Instant, WallTime
 from failoverd.observability import incident_report as report
 from failoverd.observability import log
-from failoverd.observability.recent import RecentHours
+from failoverd.observability.recent_samples import RecentHours
 from failoverd.observability.status_document import status_document
 from tests.support.scripted_failover import POLICY, failover
 

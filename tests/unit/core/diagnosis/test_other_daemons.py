@@ -9,9 +9,9 @@ import pytest
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import ClusterView, DaemonReport, Instant, Lsn
 from failoverd.core.reporting.sentences import observation_lines
+from failoverd.core.state.daemon_restart import follower_machine, take_over_machine
 from failoverd.core.state.effects import Fence, Promote
 from failoverd.core.state.events import Observed, OperatorPause
-from failoverd.core.state.restart import follower_machine, take_over_machine
 from failoverd.core.state.states import Fencing, Starting, Suspect, Watching
 from failoverd.daemon.journaled_machine import (
     EffectsToStart,

@@ -10,7 +10,7 @@ import pytest
 from failoverd.core.diagnosis.memory import NO_MATTER
 from failoverd.core.facts.cluster import Instant
 from failoverd.core.reporting.journal_entry import durable_change
-from failoverd.core.state.restart import restore_machine
+from failoverd.core.state.daemon_restart import restore_machine
 from tests.support.builders import HERE, gone, healthy, streaming, watching
 from tests.support.salvage import MEGABYTE
 

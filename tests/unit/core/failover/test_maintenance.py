@@ -13,10 +13,10 @@ from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.survey import Verdict
 from failoverd.core.reporting.advice import command_to_unblock
 from failoverd.core.reporting.journal_entry import journal_entry
+from failoverd.core.state.daemon_restart import follower_machine, take_over_machine
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, SetSynchronous
 from failoverd.core.state.events import DeadlinePassed, OperatorMaintains, OperatorPause
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.restart import follower_machine, take_over_machine
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Paused
 from failoverd.journal.codec import dumps, loads
 from failoverd.observability.status_document import status_document

@@ -8,13 +8,13 @@ import pytest
 
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.failover.preconditions import cooldown_remaining_s
+from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.events import (
     DeadlinePassed,
     OperatorMaintains,
     OperatorPause,
     OperatorSwitchover,
 )
-from failoverd.core.state.restart import restore_machine
 from failoverd.core.state.states import Paused
 from failoverd.daemon.journaled_machine import (
     JournaledMachine,

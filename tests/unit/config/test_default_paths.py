@@ -7,7 +7,7 @@ import os
 import pytest
 
 from failoverd.cli.client import socket_path
-from failoverd.config import places
+from failoverd.config import default_paths
 from failoverd.config.load import load
 from failoverd.daemon.single_instance import WatchedAlready, WatchedClusters
 from tests.support.config_files import SHORT
@@ -45,8 +45,8 @@ def test_configured_paths_override_per_user_defaults(tmp_path, user_state_dir):
 
 
 def test_directory_can_be_created_if_an_ancestor_is_writable(tmp_path):
-    assert places.may_make(tmp_path / "a" / "b")
-    assert places.may_make(tmp_path)
+    assert default_paths.may_make(tmp_path / "a" / "b")
+    assert default_paths.may_make(tmp_path)
 
 
 def test_second_daemon_for_same_cluster_is_refused(tmp_path):

@@ -18,7 +18,7 @@ from failoverd.setup.record import Record, read_file
 from failoverd.setup.steps import DONE, TO_DO, Step
 
 _INSPECTION_SCRIPTS = [
-    Path(__file__).parent / name for name in ("steps/server.sh", "steps/sshd.sh", "look.sh")
+    Path(__file__).parent / name for name in ("steps/server.sh", "steps/sshd.sh", "inspect_host.sh")
 ]
 
 

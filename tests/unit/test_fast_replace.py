@@ -4,7 +4,7 @@ import pytest
 
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import NOT_TRIED, Look, Outcome
-from failoverd.values import replace
+from failoverd.fast_replace import replace
 
 
 @pytest.mark.parametrize(

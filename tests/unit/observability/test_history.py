@@ -7,7 +7,7 @@ import json
 from failoverd.core.reporting.journal_entry import incident_of_step
 from failoverd.journal.records import Record
 from failoverd.journal.store import Journal
-from failoverd.observability.incidents import Incidents
+from failoverd.observability.history import Incidents
 from tests.support.scripted_failover import Story, failover
 
 

@@ -29,10 +29,10 @@ from failoverd.core.failover.preconditions import needs_newer_look, retry_at
 from failoverd.core.failover.salvage import GONE
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import lose_dead_man, request_anew
-from failoverd.core.reconcile.gates import record_gate
 from failoverd.core.reconcile.nodes import diverged
 from failoverd.core.reconcile.rebuilds import record_rejoin
 from failoverd.core.reconcile.restarts import record_restart
+from failoverd.core.reconcile.start_gates import record_gate
 from failoverd.core.state import effects, results, states
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.events import Replied
