@@ -447,7 +447,7 @@ def _protection(status: Status) -> str:
     armed = dead_man and ("armed" if dead_man["armed"] else f"not armed: {dead_man['why']}")
     facts = {
         "Dead-man switch": armed or "not configured",
-        "Cooldown": f"ends in {span(cooldown_s)}, or with `failoverd ack`"
+        "Cooldown": f"ends in {span(cooldown_s)} (to end it now: `failoverd ack`)"
         if cooldown_s
         else "none",
     }

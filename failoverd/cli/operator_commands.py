@@ -291,7 +291,7 @@ def adopt(obj: Context, node: str) -> None:
     help="Allow this failover to lose up to this much WAL, such as 64MB, instead of max_data_loss.",
 )
 @overrule_option
-@click.option("--reason", help="The reason for --overrule-synchronous.")
+@click.option("--reason", help="With --overrule-synchronous: why you accept losing commits.")
 @click.option("--dry-run", is_flag=True, help="Show each step and command without running it.")
 @follows(120.0)
 @yes_option

@@ -70,8 +70,8 @@ class Program:
         """Run the `--run` command on a node, and return why it failed, or "" if it succeeded."""
         if node not in self.shells:
             return (
-                "the --run command was not confirmed for this node, because the node needed no"
-                " restart when the plan was shown"
+                "the command was not run, because this node was not in the restart plan that you"
+                " confirmed (it needed no restart at that time)"
             )
         variables = {"FAILOVERD_CLUSTER": self.obj.cluster, "FAILOVERD_NODE": node}
         words = ["env", *(f"{name}={value}" for name, value in variables.items()), "sh", "-c"]

@@ -36,8 +36,8 @@ END_S = 60
     "--auto-recovery/--no-auto-recovery",
     default=None,
     help="Add the settings for recovery without an operator. They include the dead-man switch,"
-    " which stops an isolated primary. With --yes, they are by default added only to a new"
-    " configuration.",
+    " which stops an isolated primary. With --yes, a new configuration gets these settings by"
+    " default, and an existing one only if you pass this option.",
 )
 @click.option(
     "--start-gate/--no-start-gate",

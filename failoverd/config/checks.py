@@ -43,7 +43,7 @@ def check_targets(name: str, cluster: models.Cluster) -> Iterator[Problem]:
                 )
                 yield (
                     (*at, "pgbouncer", "readers"),
-                    f"{problem}; write readers under another redirect target",
+                    f"{problem}; move `readers` to a redirect target that is not PgBouncer",
                 )
 
 

@@ -707,7 +707,7 @@ class Haproxy(Section):
             )
         if self.readers is not None and self.readers.backend == self.backend:
             raise WrongValueError(
-                _SAME_AS_WRITES.format("backend"), "write another one under readers"
+                _SAME_AS_WRITES.format("backend"), "write another backend under readers"
             )
         return self
 
@@ -779,7 +779,9 @@ class PgBouncer(Section):
     def _check_readers(self) -> Self:
         reads = None if self.readers is None else self.for_reads(self.readers)
         if reads is not None and reads.file == self.file:
-            raise WrongValueError(_SAME_AS_WRITES.format("file"), "write another one under readers")
+            raise WrongValueError(
+                _SAME_AS_WRITES.format("file"), "write another file under readers"
+            )
         if reads is not None and reads.databases.keys() & self.databases.keys():
             raise WrongValueError(
                 _SAME_AS_WRITES.format("database name"), "write another suffix under readers"
@@ -855,7 +857,7 @@ class Dns(Section):
     def _check_readers(self) -> Self:
         if self.readers is not None and (self.readers.record or "").lower() == self.record.lower():
             raise WrongValueError(
-                _SAME_AS_WRITES.format("record"), "write another one under readers"
+                _SAME_AS_WRITES.format("record"), "write another record under readers"
             )
         return self
 
@@ -1375,7 +1377,7 @@ class Rung(OneOf):
 
 _REFUSED_RUNGS = {
     "quorum": "quorum is not supported: it would show that commits on the old primary hang,"
-    " but not that the server has stopped"
+    " but a fencing method must prove that the server has stopped"
 }
 
 

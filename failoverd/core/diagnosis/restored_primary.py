@@ -75,7 +75,7 @@ def forks_after_adopting(
     if primary not in memory.forked:
         return memory.forked
     why = (
-        f"may have WAL that {primary} lacks, because that WAL was written after a server was"
+        f"may have WAL that {primary} lacks, because their WAL histories diverged when a server was"
         " restored to an earlier state"
     )
     return {node: why for node in nodes if node not in memory.forked}

@@ -395,8 +395,9 @@ def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Po
         return "there is no writable primary to follow. For details: failoverd status"
     if other_cluster_at(machine.memory, report):
         return (
-            f"{node} holds another cluster, which failoverd never overwrites. Stop that server, and"
-            " restore the node's own data directory or copy the primary with pg_basebackup"
+            f"{node} holds another cluster's data, which failoverd never overwrites. Stop that"
+            " server, and restore the node's own data directory or copy the primary with"
+            " pg_basebackup"
         )
     if report.writable:
         return f"{node} accepts writes. Stop it first: failoverd fence {node}"
@@ -558,8 +559,8 @@ def _refuse_off_since(machine: Machine, command: events.OperatorVouches) -> str 
     if command.off_since is None or seen_at is None or seen_at - command.off_since < MINUTE_S:
         return None
     return (
-        f"failoverd saw {command.node} accept writes {span(seen_at - command.off_since)} later than"
-        " the time given with --off-since"
+        f"the time given with --off-since is too early: failoverd saw {command.node} accept writes"
+        f" {span(seen_at - command.off_since)} after that time"
     )
 
 
@@ -751,7 +752,7 @@ def _confirm_fence(
         return replace(machine, incident=incident), after_proof(fencing, proof, machine, policy)
     why = describe(node, Diagnosis.UNREACHABLE)
     if is_displaced(machine):
-        why = f"another cluster's server has taken the place of {node}"
+        why = f"a server of another cluster now answers at the address of {node}"
     fencing = Fencing(incident, node, StopMode.IMMEDIATE, machine.standbys(policy), why)
     return machine, replace(fencing, confirmed=replace(proof, epoch=incident.epoch))
 

@@ -62,8 +62,8 @@ def plan_restart(
     if lowered and command.request.program_digest:
         return (
             f"the restart lowers {lowered} on {primary}, so {primary} must be restarted before its"
-            " standbys, without a switchover. Do that first, in a restart without --run: failoverd"
-            " restart --if-pending"
+            " standbys, without a switchover, which --run does not support. Apply the setting"
+            " first, in a restart without --run: failoverd restart --if-pending"
         )
     refusals = (
         _why_node_not_restartable(machine, command, node, policy) for node in plan.remaining

@@ -47,7 +47,7 @@ class DownCause(enum.StrEnum):
     def text(self) -> str:
         """Return the reason as operators read it, worded to follow "because"."""
         if self is DownCause.REQUESTED:
-            return "a start of the server was requested and needs failoverd's permission"
+            return "PostgreSQL is waiting for failoverd's permission to start"
         return self.value
 
 

@@ -63,7 +63,7 @@ def redirect_to_node(survey: Survey, node: NodeName) -> Check | None:
     return (
         _judge(problems)
         if problems
-        else passes("found no obstacle to routing clients to this node")
+        else passes("no problem was found that would prevent routing clients to this node")
     )
 
 

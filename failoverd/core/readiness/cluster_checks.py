@@ -167,7 +167,10 @@ def dead_man(survey: Survey) -> Check | None:
     if survey.dead_man is None:
         return None
     if survey.dead_man and survey.obstacles:
-        return not_known("the dead-man switch is armed only while a failover is possible")
+        return not_known(
+            "no failover is possible now, and the dead-man switch is armed only while a failover"
+            " is possible"
+        )
     if not survey.dead_man:
         return passes(f"the dead-man switch is armed{_cost_of_dead_man(survey)}")
     if survey.dead_man_pending:
@@ -178,8 +181,8 @@ def dead_man(survey: Survey) -> Check | None:
     return fails(
         message,
         here(
-            "fix that cause; failoverd then arms the dead-man switch, which stops an isolated"
-            " primary"
+            "fix the problem named above; failoverd then arms the dead-man switch, which stops an"
+            " isolated primary"
         ),
     )
 
@@ -190,7 +193,7 @@ def _cost_of_dead_man(survey: Survey) -> str:
         period = span(stops_within_s(policy))
         return f"; an isolated asynchronous primary can lose its last {period} of commits"
     return (
-        f"; up to {size(lost)} of WAL may be lost before the switch stops the primary"
+        f"; up to {size(lost)} of WAL may be lost before it stops an isolated primary"
         if lost
         else ""
     )
@@ -369,8 +372,9 @@ def rto(survey: Survey) -> Check | None:
     if late:
         fix = here(
             "failoverd check --all",
-            "this shows the time of each failover step; shorten the longest (detection.failures,"
-            " limits, the timeout in fencing.ladder), or raise failover.rto",
+            "this shows how long each failover step can take; shorten the slowest step (lower"
+            " detection.failures, a value in `limits` or a timeout in fencing.ladder), or raise"
+            " failover.rto",
         )
         return fails(
             f"an outage may last longer than failover.rto ({wanted:g} s): {listed(late)}", fix

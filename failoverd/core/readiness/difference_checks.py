@@ -75,7 +75,10 @@ def _shared_memory_differences(survey: Survey, node: NodeName) -> Iterator[Diffe
             fix = alter_system(node, name, str(needed), restart=True)
         elif value > needed:
             consequence = Consequence.WARNING
-            effect = "after a failover to this node, the old primary would not start as its standby"
+            effect = (
+                "after a failover to this node, the old primary would not start as its standby,"
+                " because a standby must not have a lower value than its primary"
+            )
             fix = alter_system(primary, name, str(value), restart=True)
         else:
             continue

@@ -71,8 +71,8 @@ def access_differences(pair: Pair) -> Iterator[Difference]:
             "invalid" if primary.invalid_lines else "valid",
             "invalid",
             Consequence.FAILURE,
-            "the standby still uses older rules, which cannot be compared, and it would fail to"
-            " restart",
+            "the standby would fail to restart; until then it uses the last valid rules that it"
+            " loaded, which failoverd cannot read or compare",
             (_edit(pair, "hba_file", "correct that line"),),
             summary=f"line {standby.invalid_lines[0]} of the standby's pg_hba.conf is invalid",
         )
@@ -177,7 +177,12 @@ class _RuleComparison:
             else:
                 yield difference
         if on_primary == on_standby and not harms:
-            yield Difference("pg_hba:order", "one order of the rules", "the primary's rule order")
+            yield Difference(
+                "pg_hba:order",
+                "the primary's rule order",
+                "a different order",
+                summary="the standby's pg_hba.conf has the primary's rules in a different order",
+            )
 
     def _harmful(self, difference: Difference, rule: AccessRule, harm: _Harm) -> Difference:
         text = rule_text(rule)

@@ -47,7 +47,7 @@ def compare(pair: Pair) -> Comparison:
 def _missing_parts(server: Description) -> Iterator[str]:
     hidden = sum(setting.running is None for setting in server.settings.values())
     is_collected = {
-        f"{hidden} settings whose server-wide values failoverd's own session hides": not hidden,
+        f"{hidden} settings that are overridden in failoverd's own session": not hidden,
         "the settings that would apply after a restart": knows_files(server.settings.values()),
         "pg_hba.conf": server.access is not None,
         "pg_ident.conf": server.user_maps is not None,

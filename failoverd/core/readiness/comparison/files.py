@@ -53,7 +53,7 @@ def tablespace_differences(pair: Pair) -> Iterator[Difference]:
             )
         elif wanted.location != actual.location:
             fix = here(f"move tablespace {name} to {wanted.location} on {pair.standby_name}")
-            effect = "base backups would restore this tablespace to another directory"
+            effect = "base backups of the standby would record a different path for this tablespace"
             yield Difference(
                 key, wanted.location, actual.location, Consequence.WARNING, effect, (fix,)
             )

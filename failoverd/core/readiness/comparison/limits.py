@@ -49,5 +49,5 @@ def _judge(pair: Pair, name: str, limit: int) -> tuple[Consequence, str]:
             return Consequence.FAILURE, "this limit allows less memory than shared_buffers needs"
         return Consequence.WARNING, "the standby might run out of memory under the primary's load"
     elif name in ("cpu_time", "LimitCPUSoft"):
-        return Consequence.FAILURE, "the kernel would kill the standby's long-running processes"
+        return Consequence.FAILURE, "the kernel would kill any process that exceeds this CPU time"
     return _HARMLESS

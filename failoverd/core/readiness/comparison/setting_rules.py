@@ -19,7 +19,7 @@ EXPECTED: tuple[tuple[str, str], ...] = (
     ("ssl_cert_file ssl_key_file ssl_ca_file ssl_crl_file",
      "the paths may differ, because the contents of the files are compared instead"),
     ("primary_conninfo primary_slot_name in_hot_standby transaction_read_only",
-     "this setting follows from the node's role"),
+     "this setting depends on whether the node is the primary or a standby"),
     ("synchronous_standby_names synchronized_standby_slots",
      "this setting names the other nodes, and a separate check covers it"),
     ("server_version_num shared_memory_size shared_memory_size_in_huge_pages num_os_semaphores"
@@ -183,7 +183,7 @@ _TABLE: tuple[tuple[str, Rule], ...] = (
      _failure(
          "replication that needs these workers, slots or origins would stop", _standby_has("0"))),
     ("max_logical_replication_workers max_replication_slots max_active_replication_origins",
-     _warning("this limit might be too low for all subscriptions and slots", _lower)),
+     _warning("the subscriptions or slots in use might exceed this limit", _lower)),
     (" ".join(sorted(MUST_NOT_BE_LOWER)),
      _failure("a standby with a lower value stops replaying WAL", _lower)),
     ("fsync synchronous_commit full_page_writes wal_sync_method data_sync_retry data_checksums"

@@ -331,7 +331,7 @@ BROKEN = [
     ("dead_man", unarmed(max_data_loss_bytes=0), WARN, "not armed", "synchronous: managed"),
     ("dead_man", whole(dead_man=
         "the switch is being armed", dead_man_pending=True), UNKNOWN, "about", ""),
-    ("dead_man", whole(dead_man="no standby streams"), FAIL, "no standby streams", "that cause"),
+    ("dead_man", whole(dead_man="no standby streams"), FAIL, "no standby streams", "then arms"),
     ("redirect", target(Outcome.UNKNOWN), FAIL, "cannot be queried", "redirect"),
     ("redirect", target(Outcome.OK, PG2), FAIL, "points at pg2, not at pg1", "redirect"),
     ("unknown_walsenders", sees(PG1, senders=(STALE,)), WARN, "cdc from 198.51.100.7",
