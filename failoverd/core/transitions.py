@@ -429,7 +429,7 @@ def _why_not_started(state: Reverting, *, barred: bool) -> tuple[str, str]:
     if state.has_successor:
         return "another node was promoted outside this daemon and is now down", (
             "start the promoted node. If it is permanently lost, give up the data that only that"
-            f" node had: failoverd unfence {state.primary}"
+            f" node had and restart the old primary: failoverd unfence {state.primary}"
         )
     if barred:
         return "another server accepts writes or may be taking over", ""

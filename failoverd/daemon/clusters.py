@@ -575,7 +575,7 @@ class Clusters:
             return
         if outcome is RenewalResult.ACKNOWLEDGED:
             log.logger().info(
-                "the primary's host acknowledges the renewals of the dead-man switch again",
+                "renewing the dead-man switch on the primary's host works again",
                 cluster=cluster,
             )
         else:

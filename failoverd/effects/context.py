@@ -493,7 +493,10 @@ class RedirectAttempt:
         try:
             expires = str(int((probe.seconds("uptime") + ACT_LIFETIME_S) * 100))
         except ValueError:
-            raise RedirectFailed("the host did not report its clock") from None
+            raise RedirectFailed(
+                "the host did not report its uptime, which failoverd needs to set a deadline for"
+                " the action"
+            ) from None
         return {
             "system_identifier": self.context.memory.system_identifier or "",
             "owner": self.context.owner,

@@ -183,7 +183,8 @@ def _why_skip(rung: AnyRung, effect: Fence, attempt: Attempt) -> str:
     time_left_s = _time_before_dead_man_s(attempt)
     too_late = time_left_s is not None and time_left_s <= 0
     return effect.keep_power_on or (
-        "no time is left for this fencing method, because the dead-man switch must be checked now"
+        "no time is left for this fencing method, because the dead-man switch must be checked now,"
+        " before it disarms itself"
         if too_late
         else ""
     )
@@ -210,6 +211,7 @@ async def _try_rung_in_time(rung: AnyRung, effect: Fence, attempt: Attempt) -> F
     except TimeoutError:
         raise NoProof(
             "this fencing method was cancelled, to leave time to check the dead-man switch"
+            " before it disarms itself"
         ) from None
 
 
@@ -432,11 +434,15 @@ def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
     if calibration.is_of(facts):
         return
     if facts.boot_id != calibration.boot_id:
-        raise NoProof("the node's host was rebooted since the server was last seen running there")
+        raise NoProof(
+            "the node's host was rebooted since the server was last seen running there, so"
+            " failoverd cannot be sure that it would see the server's processes"
+        )
     if facts.user != calibration.user:
         raise NoProof(
-            f"failoverd now logs in to the node's host as {facts.user}, but as {calibration.user}"
-            " when it last saw the server running"
+            f"failoverd now logs in to the node's host as {facts.user}, but logged in as"
+            f" {calibration.user} when it last saw the server running, so it may not see the"
+            " server's processes"
         )
     raise NoProof(
         "the server's data directory has been replaced since the server was last seen running"
@@ -747,6 +753,7 @@ async def _detached_since(arming: Arming, attempt: Attempt) -> Mapping[NodeName,
         if context.boottime() >= deadline:
             raise NoProof(
                 f"{problem}, which may keep the dead-man switch from stopping the old primary"
+                " (the switch does not fire while a standby still follows that primary)"
             )
         await asyncio.sleep(LOOK_EVERY_S)
 
@@ -810,10 +817,14 @@ async def _proof_of_expiry(
     if problem:
         raise NoProof(
             f"{problem}, which may have kept the dead-man switch from stopping the old primary"
+            " (the switch does not fire while a standby still follows that primary)"
         )
     now = attempt.context.boottime()
     if not expiry.holds(now):
-        raise _dead_man_unusable("the node's dead-man switch is about to disarm itself")
+        raise _dead_man_unusable(
+            "the node's dead-man switch is about to disarm itself, so failoverd can no longer rely"
+            " on it to stop the node"
+        )
     standbys = listed(sorted(arming.standbys))
     sentence = (
         f"the node's dead-man switch has stopped it, after no contact with failoverd or {standbys}"

@@ -48,7 +48,9 @@ async def keep_down(effect: KeepDown, context: EffectContext) -> KeptDown:
     limit_s = context.limits.fence_s + SYSTEMCTL_S
     answer = attempt.done(await attempt.act("keep_down", await attempt.look(), limit_s))
     method, problem = answer.field("kept_down"), answer.field("reason")
-    how = method or f"only by its standby.signal, because {problem}"
+    how = (
+        method or f"only its standby.signal keeps it from starting as a primary, because {problem}"
+    )
     return KeptDown(attempt.evidence(f"{effect.node} is kept stopped ({how})"))
 
 
@@ -113,7 +115,7 @@ async def _unguard(attempt: Attempt, limit_s: float, **extra: str) -> str:
         return f"{attempt.name} had no standby.signal from failoverd to remove"
     if facts.guard_epoch is not None and facts.guard_epoch > attempt.epoch:
         raise attempt.not_done(
-            "a later failover has restricted the server to starting as a standby"
+            "the server's standby.signal was written by a later failover, so it was not removed"
         )
     # Our standby.signal is marked with the number of the failover that wrote it, which may be lower
     # than the current number.

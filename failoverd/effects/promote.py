@@ -216,7 +216,7 @@ async def _ask_until_promoted(effect: Promote, attempt: Attempt, session: SqlSes
             raise attempt.not_done(why)
         elif answer.ok and answer.row["asked"] is None and not accepted:
             runs.add_sql(
-                node.name, "pg_promote, if its preconditions hold", answer.look, "not safe"
+                node.name, "pg_promote, unless the standby has changed", answer.look, "not safe"
             )
             why = (
                 f"{node.name} has changed since it was chosen (identity, WAL position, slot or"

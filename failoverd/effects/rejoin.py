@@ -276,11 +276,11 @@ async def _why_source_is_not_ready(source: Attempt, ready: HostAnswer) -> str:
     retained_from = ready.field("retained_from") or "0/0"
     answer = await source.select(HAS_REPLAYED, retained_from)
     if not answer.ok:
-        return f"the source of the copy does not respond ({answer.look.outcome.words})"
+        return f"the standby to copy from does not respond ({answer.look.outcome.words})"
     return (
         ""
         if answer.row["has_replayed"]
-        else f"the source of the copy has not replayed WAL up to {retained_from} yet"
+        else f"the standby to copy from has not replayed WAL up to {retained_from} yet"
     )
 
 
@@ -295,7 +295,8 @@ async def _act(attempt: Attempt, verb: str, **arguments: str) -> HostAnswer:
             return answer
     attempt.done(await attempt.ask("rejoin_status", STATUS_LIMIT_S), "no_answer")
     if attempt.name not in context.clocks:
-        raise attempt.not_done("its host did not report its clock", "no_answer")
+        why = "its host did not report its uptime, which failoverd needs to set a deadline"
+        raise attempt.not_done(why, "no_answer")
     return await attempt.act(verb, context.clocks[attempt.name], timeout_s, **arguments)
 
 

@@ -94,7 +94,9 @@ def _check_disk(effect: Restart, other: Attempt, disk: HostAnswer) -> None:
     if disk.field("guard") == Guard.NONE:
         raise other.not_done(f"{name} has no standby.signal, so it may have been promoted")
     if newer := disk.field("newer_timeline"):
-        raise other.not_done(f"{name} has seen the later timeline {newer}, so a node was promoted")
+        raise other.not_done(
+            f"{name} has seen the later timeline {newer}, so a node was promoted in the meantime"
+        )
     if disk.field("already_frozen") == "yes" and name not in effect.frozen:
         raise other.not_done(
             f"{name} was detached from the primary by another failoverd, which may promote it"

@@ -152,7 +152,8 @@ class _WalCopy:
         candidate_wal = self._candidate_wal or await self._read_unreplayed(end)
         if candidate_wal.end.end < end.end:
             short = (
-                f"{self._candidate.name}'s WAL ends at {candidate_wal.end.end}, not at {end.end}"
+                f"{self._candidate.name}'s WAL ends at {candidate_wal.end.end}, not at {end.end},"
+                " so the copy is incomplete"
             )
             raise _CopyFailed(short, may_retry=True)
 

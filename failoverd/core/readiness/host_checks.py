@@ -323,7 +323,7 @@ def shared_memory(survey: Survey, node: NodeName, host: HostReadiness) -> Check 
     return warns(
         f"systemd removes PostgreSQL's shared memory when {owner}'s last session ends (RemoveIPC),"
         " and PostgreSQL then refuses new connections; failoverd keeps a login open to prevent"
-        " this",
+        " this, but only while it is running and connected",
         as_root(node, f"loginctl enable-linger {shell_word(owner)}"),
     )
 
@@ -394,7 +394,7 @@ def _fenced_node_result(survey: Survey, node: NodeName) -> Check:
     """Return the check result for a fenced node, with advice on how to bring it back safely."""
     if node == survey.primary:
         return fails(
-            "a failover from this node is in progress: do not start it manually",
+            "a failover away from this node is in progress: do not start it manually",
             here(
                 survey.to_do
                 or "leave it stopped: failoverd will start it again, as a standby or as the primary"

@@ -90,7 +90,7 @@ def logind(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
 
 MISREPORTED_AS_OFF = {
     "fence_vmware_rest": "a suspended machine",
-    "fence_virsh": "a machine in an unrecognized state",
+    "fence_virsh": "a virtual machine in an unrecognized state",
 }
 """The fence agents that can report a machine as off although it may resume, and when they do.
 

@@ -77,7 +77,7 @@ def _write_problem(
         ),
         WriteObstacle.IMMUTABLE: ("is immutable or append-only", f"chattr -i -a {file}", ""),
         WriteObstacle.MOUNTED: ("is a mount point", f"umount {file}",
-            "copy the file's contents first"),
+            "save a copy of the file first, because unmounting it hides its contents"),
         WriteObstacle.FAILED: (
             f"cannot be replaced ({rehearsal.write_error or 'no reason was given'})",
             f"df {directory}; ls -ld {directory}",
@@ -287,7 +287,7 @@ def _peer_name(survey: Survey, node: NodeName, trial: LoginTrial) -> str:
 
 def _passed(survey: Survey, node: NodeName, trials: Sequence[LoginTrial], how: str) -> Check:
     if not trials:
-        return not_known("no login to another server could be tried")
+        return not_known("failoverd could not test a login from this node to another server")
     for trial in trials:
         if trial.outcome is LoginOutcome.BUSY:
             return not_known(

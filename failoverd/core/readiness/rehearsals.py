@@ -47,7 +47,7 @@ _REDIRECT = Rehearsal(
 )
 _DEAD_MAN = Rehearsal(
     "failoverd arms the dead-man switch in normal operation, and checks that logind would not kill"
-    " it at logout.",
+    " the switch's process when failoverd's SSH session ends.",
     ("dead_man", "logind"),
 )
 

@@ -243,7 +243,10 @@ def other_failoverd(survey: Survey, node: NodeName, server: ServerReadiness) -> 
         return passes("no other failoverd monitors this node")
     where = " and ".join(server.other_daemons)
     if survey.shared is not None and len(server.other_daemons) <= len(survey.shared.others):
-        return passes(f"failoverd also monitors this node from {where}, and only the leader acts")
+        return passes(
+            f"failoverd also monitors this node from {where}, and only the leader acts"
+            " (the daemons elect one through etcd)"
+        )
     if not survey.found.own.in_daemon:
         return warns(
             f"failoverd monitors this node from {where}", here("failoverd status", "on that host")

@@ -291,7 +291,8 @@ def primary_conninfo(survey: Survey, node: NodeName, server: ServerReadiness) ->
             alter_system(node, "recovery_target_timeline", "'latest'", restart=True),
         )
     return passes(
-        f"this standby is configured to follow {facts.upstream_host} as {server.own_name}"
+        f"this standby is configured to follow {facts.upstream_host} with application_name"
+        f" {server.own_name}"
     )
 
 
@@ -316,7 +317,8 @@ def _replicates_elsewhere(
     # This is only a warning: the other network may work too, but only a failover would show it.
     return warns(
         f"{own} replicates from {upstream}, and neither address is in failoverd's configuration:"
-        " after a failover the standbys would connect to the new primary over another network",
+        " after a failover the standbys would connect to the new primary over another network,"
+        " using the address in its `host` setting",
         here(
             f"nodes: {{{primary}: {{replication_host: {upstream}}},"
             f" {node}: {{replication_host: {own}}}}}",
@@ -361,7 +363,10 @@ def synchronous(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
     others = [name for name in survey.policy.nodes if name not in (node, survey.primary)]
     matching = [name for name in others if required.covers(name)]
     if len(matching) >= required.count:
-        return passes(f"as the primary this node would wait for {' or '.join(sorted(matching))}")
+        return passes(
+            f"if this node became the primary, its commits would wait for"
+            f" {' or '.join(sorted(matching))}"
+        )
     return warns(
         "if this node became the primary, its commits would hang: synchronous_standby_names is"
         f" {setting!r}, and too few of its standbys would match",

@@ -199,8 +199,8 @@ def _why_loss_too_large(machine: Machine, policy: Policy, election: Election) ->
             return ""
         quiet_s = RATE_HALVES_S * math.log2(lost / limit) if limit else 0.0
         later = (
-            f"; the dead-man switch is armed again after {math.ceil(quiet_s / 60)} min of low write"
-            " activity"
+            f"; the dead-man switch will be armed again after {math.ceil(quiet_s / 60)} min of low"
+            " write activity"
         )
         return (
             f"at the recent peak WAL rate of {machine.memory.primary}, up to {size(lost)} of WAL"

@@ -149,7 +149,7 @@ def _why_restart(machine: Machine, node: NodeName, now: Now, policy: Policy) -> 
     if cause is not DownCause.CRASHED or (restart and restart.phase is RestartPhase.FAILED):
         return cause.text
     if policy.on_crash is OnCrash.RESTART:
-        return f"{cause.text} and failover.on_crash is restart"
+        return f"{cause.text} and failover.on_crash is set to restart"
     # Right after a crash, the diagnosis is unclear until the standbys have noticed it too.
     obstacle = why_restart_instead(machine, now, policy) if machine.diagnosis in SEEN_DEAD else ""
     return f"{cause.text} and {obstacle}" if obstacle else ""

@@ -193,7 +193,7 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
     if loses_data and state.returns_to is None and machine.memory.primary:
         old = events.OperatorUnfences("", machine.memory.primary)
         if machine.primary_report.host.look.ok and command_refusal(machine, old, policy) is None:
-            return f"{as_command(old)}, which loses no data; or: {command}"
+            return f"{as_command(old)}, which loses no data; or, accepting data loss: {command}"
     untouched = state.returns_to is None and not machine.frozen_elsewhere
     if untouched and isinstance(event, events.OperatorVouches):
         return f"make sure that {event.node} is off and stays off, then: {command}"

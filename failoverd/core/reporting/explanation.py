@@ -67,8 +67,8 @@ RULES: Mapping[StateName, str] = {
     StateName.REVERTING: "No standby could be promoted, so every change is undone.",
     StateName.PAUSED: "While paused, failoverd monitors the cluster but takes no action.",
     StateName.BLOCKED: (
-        "failoverd continues when you follow its advice, the primary recovers, or the cause goes"
-        " away."
+        "failoverd is blocked. It continues when you follow its advice, the primary recovers, or"
+        " the cause goes away."
     ),
 }
 """The rule that applies in each state, as shown by `failoverd explain` and in the docs."""
@@ -174,7 +174,7 @@ def _measurements_text(diagnosis: Diagnosis, machine: Machine, now: Now, policy:
     """Describe the measurements and limits that decide whether a diagnosis leads to a failover."""
     since = machine.state.since if isinstance(machine.state, (Suspect, Blocked)) else now.monotonic
     lasted = f"The condition has lasted {span(now.monotonic - since)}"
-    limit = f"may last {span(policy.recovery_limit_s)} (detection.recovery_limit)"
+    limit = f"may last up to {span(policy.recovery_limit_s)} (detection.recovery_limit)"
     match ROW_OF[diagnosis].fails_over:
         case FailsOver.NEVER:
             return "This alone does not trigger a failover"

@@ -112,7 +112,10 @@ def _command_text(command: events.ClusterCommand) -> str:
         case events.OperatorCancels(by=by):
             return f"{by} cancelled the scheduled switchover or drill."
         case events.OperatorAcknowledges(by=by):
-            return f"{by} acknowledged the last failover, so another one is allowed immediately."
+            return (
+                f"{by} acknowledged the last failover, so another one is allowed immediately,"
+                " without waiting for the cooldown."
+            )
 
 
 def _rejoin_command_text(command: events.OperatorRejoins | events.OperatorRebuilds) -> str:
@@ -372,8 +375,8 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "timeline": "the timeline",
     "version": "the server version",
     "seen_healthy": "that the primary was healthy",
-    "highest_epoch": "the highest incident number stored on the hosts",
-    "calibrations": "that a server's processes are visible on its host",
+    "highest_epoch": "the number of the latest failover that is recorded on the database hosts",
+    "calibrations": "that failoverd can see a server's PostgreSQL processes over SSH",
     "standby_timelines": "a standby's timeline",
     "inventory": "which data is not replicated",
     "forked": "which nodes have WAL that conflicts with the primary's",
@@ -429,7 +432,7 @@ def _node_lines(report: NodeReport, at: Instant) -> list[str]:
         lines.append(f"probed {_CAUSES[report.cause]}")
     if report.our_fault:
         lines.append(
-            "failoverd itself was delayed, so this probe is not evidence against the server"
+            "failoverd itself was delayed, so this probe does not count as a failure of the server"
         )
     return lines
 

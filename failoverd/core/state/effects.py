@@ -400,7 +400,7 @@ WANTED: Mapping[type[Effect], str] = {
     MeasureDivergence: "count the commits that only {node} has",
     Rejoin: "rejoin {node} as a standby",
     Checkpoint: "run a checkpoint on {node}",
-    SetGate: "change whether {node} needs failoverd's permission to start",
+    SetGate: "open or close the start gate, which can keep {node} from starting as a primary",
     Restart: "start {node}",
     StopAndStart: "restart {node}",
 }

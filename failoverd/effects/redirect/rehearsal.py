@@ -144,8 +144,9 @@ async def _lagging_name_servers(target: DnsName) -> Problems:
         if not dns.is_older(serial, newest):
             return []
         sentence = (
-            f"{server} has version {serial} of the zone, while {zone.server} has {newest}, so it"
-            " may keep the old primary's address after a failover"
+            f"{server} has version {serial} of the zone, while {zone.server} has {newest}: the"
+            " first name server is out of date, so it may keep the old primary's address after a"
+            " failover"
         )
         fix = here(
             f"make {zone.server} send NOTIFY to that name server, and allow zone transfers to it"

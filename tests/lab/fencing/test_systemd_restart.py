@@ -95,8 +95,8 @@ def test_guard_survives_reboot_if_unit_cannot_be_masked(lab):
     w.wait_until_failed_over(40)
     assert_kept_down(
         w,
-        "only by its standby.signal, because systemctl mask postgresql-lab: sudo: a"
-        " password is required",
+        "only its standby.signal keeps it from starting as a primary, because systemctl mask"
+        " postgresql-lab: sudo: a password is required",
     )
     boot_id = w.pg1.run(["cat", "/proc/sys/kernel/random/boot_id"]).stdout
     w.pg1.reboot(lab.network)

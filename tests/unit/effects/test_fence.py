@@ -89,6 +89,7 @@ def test_dead_man_rung_has_no_proof_while_named_standby_is_unreachable(monkeypat
     assert (
         str(failure)
         == "pg2 is not responding, which may keep the dead-man switch from stopping the old primary"
+        " (the switch does not fire while a standby still follows that primary)"
     )
 
 

@@ -294,7 +294,8 @@ def test_rearmed_minutes_after_write_burst_as_announced():
     reason = why_not_armed(daemon.machine, daemon.now, daemon.policy)
     assert "up to 227 MB of WAL could be lost" in reason
     assert (
-        "is 16 MB; the dead-man switch is armed again after 4 min of low write activity" in reason
+        "is 16 MB; the dead-man switch will be armed again after 4 min of low write activity"
+        in reason
     )
     daemon.answered(DisarmDeadMan, DeadManDisarmed(WORDS))
     for _ in range(4):

@@ -87,7 +87,8 @@ CONFIRMED = Confirmed(Timeline(2), Lsn(5), True, (), "", DONE)
         (OperatorFailover(Trigger.COMMAND, "alice"), "alice requested a failover."),
         (
             OperatorAcknowledges("alice"),
-            "alice acknowledged the last failover, so another one is allowed immediately.",
+            "alice acknowledged the last failover, so another one is allowed immediately, without"
+            " waiting for the cooldown.",
         ),
     ],
 )
@@ -233,7 +234,8 @@ def test_round_with_fault_on_daemon_side_is_marked():
     report = replace(NodeReport(PG1), held=Look(Outcome.TIMED_OUT), our_fault=True)
     assert (
         observations(report)[-1]
-        == "pg1: failoverd itself was delayed, so this probe is not evidence against the server"
+        == "pg1: failoverd itself was delayed, so this probe does not count as a failure of the"
+        " server"
     )
 
 
