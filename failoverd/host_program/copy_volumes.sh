@@ -70,13 +70,13 @@ add_tablespace() {
 	fi
 	# The node has no link to this directory, so data in it may belong to another, running server.
 	[ ! -d "$2" ] || each_entry "$2" is_not_tablespace_data ||
-		rejoin_failed "the tablespace directory $2 has data that $PLACE does not link to. Move that data away first"
+		rejoin_failed "the tablespace directory $2 has data, but $PLACE/pg_tblspc does not link to it, so the data may belong to another server. Move that data away first"
 	add_volume "$1" "$(readlink -f "$2" || printf '%s' "$2")"
 }
 
 # add_volume NAME PATH: create the volume and its area if necessary, and add it to VOLUMES.
 add_volume() {
-	case $2 in /?*) ;; *) rejoin_failed "the directory of the volume $1 cannot be found: ${2:-its link is broken}" ;; esac
+	case $2 in /?*) ;; *) rejoin_failed "a data, WAL or tablespace directory ($1) cannot be found: ${2:-its symbolic link is broken}" ;; esac
 	{ { [ -d "$2" ] || { mkdir -p "$2" && owned "$2"; }; } && [ -w "$2" ]; } 2>/dev/null ||
 		rejoin_failed "$2 cannot be written. As root on that host, run: install -d -o $OWNER_NAME -m 700 $(in_quotes "$2")"
 	side=inside area=$2/pgsql_tmp.failoverd

@@ -151,7 +151,7 @@ verb_dead_man_arm() {
 		is_number "$number" || cannot "the arguments sent, ttl and hold must be numbers of centiseconds"
 	done
 	case $FD_nonce in '' | *[!0-9A-Za-z]*) cannot "the request's random ID (nonce) cannot be used as a file name" ;; esac
-	{ [ -n "$FD_standbys" ] && [ -n "$FD_program" ]; } || cannot "the request lacks the standby names or the code of the dead-man switch"
+	{ [ -n "$FD_standbys" ] && [ -n "$FD_program" ]; } || cannot "the request lacks the standby names or the script that runs the dead-man switch"
 	! is_killed_at_logout || not_done not_armed "logind would kill the process of the dead-man switch when failoverd logs out (KillUserProcesses)"
 	may_act
 	scan
@@ -271,8 +271,8 @@ nothing_to_disarm() {
 }
 
 describe_lost_watcher() {
-	printf "%s%s" "the dead-man switch lost its state directory, but its process $LOST is still running: it stops the server" \
-		" if no standby responds, and otherwise exits a minute after its last renewal"
+	printf "%s%s" "the dead-man switch lost its state directory, but its process $LOST is still running. That process will stop PostgreSQL" \
+		" if no standby responds, and will otherwise exit a minute after failoverd last renewed the switch"
 }
 
 # Report the state of the switch. This needs no epoch and changes nothing.

@@ -61,7 +61,7 @@ check_standby_limits() {
 		limit_label=${STANDBY_LIMITS#*"${next_limit%:*}":}
 		needed=$(control_value "${limit_label%%[!a-z_]*} setting")
 		if is_number "$needed" && is_number "${next_limit#*:}" && [ "${next_limit#*:}" -lt "$needed" ]; then
-			refuse_restart "${next_limit%:*} would be ${next_limit#*:}, but the standby needs at least $needed to replay its primary's WAL"
+			refuse_restart "${next_limit%:*} would be ${next_limit#*:} after the restart, but the standby needs at least $needed to replay its primary's WAL"
 		fi
 	done
 }
@@ -72,7 +72,7 @@ check_standby_limits() {
 # program if the daemon has died in the meantime.
 verb_stop_and_start() {
 	need setsid ln
-	is_number "$FD_since" || cannot "the request does not say which restart it belongs to"
+	is_number "$FD_since" || cannot "the argument since, which identifies the restart, is not a number"
 	may_act scan
 	[ -z "$OTHER_MANAGER" ] || finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server"
 	last_restart=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.restart

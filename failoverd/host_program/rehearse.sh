@@ -200,7 +200,7 @@ say_lowered_limits() {
 		required=${required##* }
 		next_setting "${pair%:*}"
 		! is_number "$VALUE" || ! is_number "$required" || [ "$VALUE" -ge "$required" ] ||
-			say start_problem "${pair%:*} would be $VALUE, which is less than the primary's $required"
+			say start_problem "${pair%:*} would be $VALUE after a restart, which is less than the primary's $required"
 	done
 }
 

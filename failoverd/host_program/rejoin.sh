@@ -104,7 +104,7 @@ verb_rejoin_status() {
 # the arguments that describe this node and are passed on to the process.
 verb_rejoin_start() {
 	need setsid flock mkdir du df tail tr cp mv ln find sync rm chown date kill
-	[ -n "$FD_program" ] || cannot "the request lacks the code that performs the rejoin"
+	[ -n "$FD_program" ] || cannot "the request lacks the script that performs the rejoin"
 	case $FD_method in auto | copy) ;; *) cannot "unknown rejoin method: $FD_method" ;; esac
 	[ -z "$FD_in_place" ] || [ -n "$FD_request" ] || cannot "data may be deleted only for a rebuild that an operator requested"
 	find_work
@@ -209,7 +209,7 @@ verb_rejoin_finish() {
 	[ -e "$DATA/standby.signal" ] || not_done not_finished "there is no standby.signal in $DATA"
 	[ "$(echo 'select pg_is_in_recovery()' | sql)" = t ] || not_done not_finished "the server is not in recovery"
 	{ rm -f "$DATA/failoverd.guard" && sync "$DATA"; } || not_done not_finished "failoverd.guard could not be removed"
-	restore_own_wal_command || not_done not_finished "the node's own restore_command could not be put back"
+	restore_own_wal_command || not_done not_finished "the node's original restore_command could not be restored after the rejoin"
 	say method "$METHOD" kept "$KEPT" copied_from "$COPY_FROM" note "$REJOIN_NOTE"
 	! load_volumes || remove_staging
 	# Remove files by name, because the directory may also hold data that an earlier rejoin has kept.

@@ -15,7 +15,7 @@ read_any_newer_timeline() {
 }
 
 check_standby_restart() {
-	[ "$GUARD" = foreign ] || refuse_restart "$DATA has no standby.signal, or only one that failoverd created"
+	[ "$GUARD" = foreign ] || refuse_restart "the server is not configured as a standby: $DATA has no standby.signal, or only one that failoverd created to fence it"
 	if may_be_set recovery_target; then
 		for setting in recovery_target recovery_target_lsn recovery_target_name recovery_target_time recovery_target_xid; do
 			[ -z "$(configured "$setting")" ] || refuse_restart "$setting is set, so the standby could promote itself"
@@ -31,7 +31,7 @@ check_standby_restart() {
 check_primary_restart() {
 	[ "$GUARD" = none ] || refuse_restart "$DATA contains standby.signal"
 	read_any_newer_timeline
-	[ -z "$NEWER" ] || refuse_restart "the server's data directory shows the later timeline $NEWER"
+	[ -z "$NEWER" ] || refuse_restart "the server's data directory shows the later timeline $NEWER, but failoverd expected timeline $FD_timeline"
 	is_lsn "$FD_until" || return 0
 	read_position "$CHECKPOINT_LSN"
 	checkpoint=$BYTES

@@ -161,7 +161,7 @@ put_one_aside() {
 
 put_back() {
 	[ ! -d "$WORK/saved" ] || each_own_file "$WORK/saved" move_into "$1" ||
-		rejoin_failed "the node's own files cannot be moved back from $WORK/saved to $1"
+		rejoin_failed "the node-specific files that were set aside for the rejoin cannot be moved back from $WORK/saved to $1"
 }
 
 as_owner() {

@@ -132,7 +132,7 @@ verb_settings() {
 	OWN_SETTINGS=$(own_settings "$FROZEN_SETTINGS")
 	if is_frozen; then
 		say already_frozen yes
-		not_done already_frozen "the standby is already detached, so its original settings cannot be read"
+		not_done already_frozen "a failover has already detached the standby from its primary, so its original settings cannot be read"
 	fi
 	IFS='|'
 	for name in $FROZEN_SETTINGS; do

@@ -736,7 +736,9 @@ def decoding(path: Path, where: str, version: int) -> Generator[None]:
     """Raise JournalCorrupt for a record from a newer version or one that fails to decode."""
     if version > VERSION:
         why = f"{where} was written by a newer version of failoverd ({version})"
-        raise JournalCorrupt(f"{path}: {why}: start that version, or restore this file")
+        raise JournalCorrupt(
+            f"{path}: {why}. Start that version, or restore this file from a pre-upgrade backup"
+        )
     try:
         yield
     except (RecordError, ValueError) as error:

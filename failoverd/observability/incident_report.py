@@ -354,8 +354,9 @@ def next_steps(head: IncidentSummary, records: Told) -> list[str]:
             return [*filter(None, steps)]
         case IncidentOutcome.CANCELLED if any(entry.undo_incomplete for _, entry in records):
             return [
-                "When the failover was cancelled, the cluster was not yet back in its earlier"
-                " state. Run `failoverd status` to see what is still pending."
+                "The failover was cancelled, but at that time the cluster was not yet back in its"
+                " earlier state: some changes may still have to be undone. Run `failoverd status`"
+                " to see what is still pending."
             ]
         case IncidentOutcome.CANCELLED:
             return [f"No action is needed: all changes were undone, and {old} was not replaced."]

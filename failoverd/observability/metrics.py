@@ -548,7 +548,8 @@ METRICS = (
     Metric(
         "failoverd_state_transitions_total", "counter", ("from_state", "to_state", "trigger"),
         "Changes of the cluster's state since the journal was created. The `trigger` label names"
-        " what started the failover, or the operator's command; otherwise it is `automatic`.",
+        " the cause: what started the failover, or which command an operator ran. For all other"
+        " changes it is `automatic`.",
         lambda cluster: {**_TRANSITIONS, **cluster.transitions}.items(),
     ),
     Metric(
@@ -588,8 +589,8 @@ METRICS = (
     ),
     Metric(
         "failoverd_covered", "gauge", ("fault",),
-        "1 if a `crash` of the primary, or its `host_loss`, would now end in a failover or a"
-        " restart without an operator.",
+        "1 if failoverd could now recover from this fault without an operator, by a failover or a"
+        " restart. The fault is `crash` (the primary crashes) or `host_loss` (its host is lost).",
         _covered,
     ),
     Metric(
@@ -716,8 +717,8 @@ METRICS = (
     ),
     Metric(
         "failoverd_node_job", "gauge", ("node", "job"),
-        "1 for the action that is pending on the node, such as a rejoin (docs/recovery.md); `ok`"
-        " if there is none.",
+        "1 if the action in the `job` label, such as a rejoin, is pending on the node"
+        " (docs/recovery.md). If no action is pending, the series with `job` = `ok` is 1.",
         _jobs,
     ),
     Metric(

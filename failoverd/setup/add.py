@@ -103,7 +103,9 @@ def add_node(session: Session, request: AddRequest) -> None:
     job = status["nodes"][name]["job"] if status and name in status["nodes"] else "ok"
     is_copying = session.unfinished.of(name) == _COPYING and name in cluster.nodes
     if job == "rejoining" or (is_copying and (job != "ok" or isinstance(standby, str))):
-        click.echo(f"{name} was prepared earlier. Continuing with its copy.")
+        click.echo(
+            f"An earlier `failoverd add` prepared {name}. Continuing to copy the data to it."
+        )
         _copy(addition, is_running=job == "rejoining")
         _install_after_start(addition, cluster)
     elif isinstance(standby, Member):
@@ -260,7 +262,7 @@ def _refuse_unless_daemon_copies(session: Session) -> None:
             f" password_file: ...}}` to {session.configuration.file}, and run `failoverd setup`,"
             " which creates the role."
         )
-    status = session.daemon.require("the daemon makes the copy")
+    status = session.daemon.require("it copies the primary's data to the new standby")
     if status["paused_by"] is not None:
         raise SetupError(
             "failoverd is paused, so it cannot copy the data. To resume: failoverd resume"

@@ -163,8 +163,9 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
     status = _run_check(record.local, wanted.file)
     if status and managers:
         wanted.say(
-            f"\nSetup is complete. The check failover_possible fails, and the exit status is"
-            f" {status}, until failoverd has taken over from {listed(managers)}."
+            f"\nSetup is complete. Until failoverd has taken over from {listed(managers)}, the"
+            " readiness check failover_possible is expected to fail, so this command exits with"
+            f" status {status}."
         )
     if not (to_add or _has_service(record.local)):
         click.echo(f"\nStart it: failoverd -c {shlex.quote(str(wanted.file))} run")
@@ -448,9 +449,9 @@ def _should_gate(wanted: Wanted, draft: Draft, servers: Sequence[Member]) -> boo
         return True
     wanted.say(
         "\n"
-        "The start gate, which keeps a replaced primary from starting, is not installed. Passing"
-        " only --yes does not add it to an existing installation (docs/start-gate.md). To install"
-        " it:\n"
+        "The start gate, which keeps a replaced primary from starting, is not installed. With"
+        " --yes, setup adds it to an existing installation only if you ask for it"
+        " (docs/start-gate.md). To install it:\n"
         "  failoverd setup --start-gate"
     )
     return False

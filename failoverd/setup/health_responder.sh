@@ -62,7 +62,7 @@ read_request() {
 	while :; do
 		case $request in *"$LF$CR$LF"* | *"$LF$LF"*) break ;; esac
 		[ "${#request}" -lt "$MAX_REQUEST_BYTES" ] || reject 'the request is too large'
-		[ "$((reads += 1))" -le "$MAX_READS" ] || reject 'the request arrived in too many pieces'
+		[ "$((reads += 1))" -le "$MAX_READS" ] || reject 'the request was split into too many network packets'
 		part=$(dd bs="$((MAX_REQUEST_BYTES - ${#request}))" count=1 && echo .) 2>/dev/null
 		case $part in '' | .) reject 'the request is incomplete' ;; esac
 		request=$request${part%.}

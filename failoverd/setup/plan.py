@@ -144,7 +144,8 @@ def refuse(members: Sequence[Member], has_made: Callable[[str, str], bool]) -> N
         ):
             raise SetupError(
                 f"{member.host.program} on {member.name} is already set up for another server"
-                f" ({member.host.watched}). Set up a second server by hand: docs/install.md"
+                f" ({member.host.watched}). Setup handles only one server per host, so set up this"
+                " one by hand: docs/install.md"
             )
         if not member.host.machine.seen_from:
             raise SetupError(

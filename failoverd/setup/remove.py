@@ -85,7 +85,7 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
     otherwise 0. The callback `confirm` shows the plan, and exits the program if the operator
     declines. Raises SetupError.
     """
-    status = session.daemon.require("the daemon must stop relying on the node first")
+    status = session.daemon.require("it has to take the node out of service before the removal")
     _refuse_if_not_removable(status, name)
     removal, missing = _inspect(session, name, status)
     edit, shells = session.configuration.without_node(name), removal.shells
@@ -133,7 +133,8 @@ def _refuse_if_not_removable(status: Status, name: str) -> None:
     node, blocked = status["nodes"].get(name), status["blocked"]
     if name == status["primary"] and blocked is not None:
         raise SetupError(
-            f"refused: {name} is still the primary, and removing it does not prove that it is off."
+            f"refused: {name} is still the primary, and removing it from the configuration"
+            " would not prove that it has stopped accepting writes."
             f"\nFinish the failover first: {blocked['command'] or blocked['advice']}"
         )
     if name == status["primary"]:
@@ -179,11 +180,14 @@ def _refuse_to_strand_followers(removal: _Removal, *, stops_server: bool) -> Non
     advice = f"First set primary_conninfo on {followers} to the address of {status['primary']}."
     if name in status["nodes"] and status["mode"] != "observe":
         if status["paused_by"] is not None:
-            advice = "failoverd repoints no standby while it is paused. To resume: failoverd resume"
+            advice = (
+                "failoverd is paused, so it cannot point standbys at the primary. To resume:"
+                " failoverd resume"
+            )
         else:
             advice = (
-                f"This command cannot stop the server on {name}. Stop it yourself, and failoverd"
-                f" points {followers} at {status['primary']}. Then try again."
+                f"This command cannot stop the server on {name}. Stop it yourself, wait until"
+                f" failoverd has pointed {followers} at {status['primary']}, then try again."
             )
     raise SetupError(f"refused: {followers} would be left streaming from {name}.\n{advice}")
 
@@ -395,8 +399,8 @@ def _consequences(removal: _Removal) -> Iterator[str]:
         yield f"{follower} streams from {name}, and will be pointed at {status['primary']}."
     if _daemon_manages_synchronous(removal) and status["nodes"][name]["synchronous"]:
         yield (
-            f"Commits will no longer wait for {name}. If too few standbys remain, commits will wait"
-            " for fewer of them."
+            f"Commits will no longer wait for {name}. If too few standbys remain, failoverd will"
+            " lower the number of synchronous standbys that a commit waits for."
         )
     if len(status["nodes"]) == 2:
         yield f"WARNING: {status['primary']} will be the only node, so no failover is possible."
@@ -424,7 +428,10 @@ def _why_still_used(status: Status, name: str, *, is_reachable: bool) -> str:
     if node is None:
         return ""
     if node["maintenance"] is None:
-        raise SetupError(f"the maintenance of {name} has ended. Run the same command again.")
+        raise SetupError(
+            f"{name} must stay in maintenance while it is being removed, but its maintenance has"
+            " ended. Run the same command again."
+        )
     for target, pool in status.get("readers", {}).items():
         if name in pool["nodes"] and pool["wanted"] is not None and not pool["error"]:
             return f"{target} still sends reads to {name}"

@@ -323,9 +323,9 @@ def _server_problems(needs: Requirements, new: EmptyHost) -> Iterator[str]:
     is_started = source.server.debian_cluster or (source.server.unit and new.host.has_systemd)
     if not (needs.is_in_data_dir(sql["config_file"]) or is_started):
         yield (
-            f"{source.name} keeps {sql['config_file']} outside its data directory, and no systemd"
-            " unit shows how its server is started. Create the standby by hand, then run `add`"
-            " again to monitor it."
+            f"{source.name} keeps {sql['config_file']} outside its data directory, and there is no"
+            " systemd unit that failoverd could copy to start the new standby in the same way."
+            " Create the standby by hand, then run `failoverd add` again to monitor it."
         )
 
 

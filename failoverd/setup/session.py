@@ -139,7 +139,8 @@ def running_members(
     if len(primaries) != 1 or expected not in (None, primaries[0]):
         why = missing.get(expected or "") or "; ".join(missing.values())
         raise SetupError(
-            f"the cluster must have exactly one primary that you can log in to{why and f': {why}'}"
+            "this command needs the cluster to have exactly one primary, and needs to log in to"
+            f" that primary's host{why and f': {why}'}"
             "\nNothing was changed. For its state: failoverd status"
         )
     return members, missing
