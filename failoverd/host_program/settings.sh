@@ -113,7 +113,7 @@ lend_configuration() {
 		where source = 'configuration file' and sourcefile not like '%/postgresql.auto.conf'" | sql) || return 1
 	lent=$(first_line "$in_force")
 	{
-		printf '%s\n' "$in_force" | sed '1s/.*/# by failoverd, for a moment: what was in force. Yours is the one with .failoverd/' >"$lent.new" &&
+		printf '%s\n' "$in_force" | sed '1s/.*/# A temporary copy of the active settings, written by failoverd. The original has the suffix .failoverd./' >"$lent.new" &&
 			owned "$lent.new" && ln -f "$lent" "$lent.failoverd"
 	} 2>/dev/null || {
 		rm -f "$lent.new" 2>/dev/null
