@@ -94,7 +94,7 @@ def _describe_type_error(detail: Mapping[str, Any], got: Any, context: Any) -> t
         case "list_type" | "tuple_type":
             return "the value is not a list", "write a list, such as [a, b]"
         case "too_short":
-            return "the list has too few entries", f"write at least {context['min_length']}"
+            return "the value has too few entries", f"write at least {context['min_length']}"
         case _:
             return str(detail["msg"]), "write a valid value"
 

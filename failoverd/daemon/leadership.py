@@ -406,7 +406,7 @@ class EtcdLeadership(Leadership):
             changed = 0 if stored is None else stored.changed
             if changed == expected:
                 raise EtcdFailed(
-                    "etcd rejected a conditional write, although the conditions were met"
+                    "a conditional write was rejected, although its conditions were met"
                 )
             # Only the leader can have changed the key, so an earlier write that timed out has
             # succeeded.

@@ -132,7 +132,7 @@ async def promote(effect: Promote, context: EffectContext) -> Promoted:
     node, runs = attempt.node, attempt.runs
     if effect.proof.epoch != effect.epoch:
         why = (
-            "the old primary was verified as stopped during an earlier failover, but not during"
+            "the old primary was verified as stopped during another failover, but not during"
             " this one"
         )
         raise attempt.not_done(why, "stale_proof")

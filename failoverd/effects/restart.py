@@ -95,7 +95,7 @@ def _check_disk(effect: Restart, other: Attempt, disk: HostAnswer) -> None:
         raise other.not_done(f"{name} has no standby.signal, so it may have been promoted")
     if newer := disk.field("newer_timeline"):
         raise other.not_done(
-            f"{name} has seen the later timeline {newer}, so a node was promoted in the meantime"
+            f"{name} has seen the later timeline {newer}, so a node may have been promoted"
         )
     if disk.field("already_frozen") == "yes" and name not in effect.frozen:
         raise other.not_done(

@@ -106,7 +106,7 @@ class Journal(JournalReader):
                 await asyncio.wrap_future(begin())
         except TimeoutError:
             raise JournalFailed(
-                f"{self.path}: the journal's disk did not respond in {DEADLINE_S:g} s"
+                f"{self.path}: the journal did not respond in {DEADLINE_S:g} s"
             ) from None
         except (sqlite3.Error, OSError, RecordError, RuntimeError) as error:
             raise JournalFailed(f"{self.path}: {error}") from error

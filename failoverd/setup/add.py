@@ -336,7 +336,7 @@ def _install_after_start(addition: _Addition, cluster: Cluster) -> None:
 def _confirm_plan(addition: _Addition, introduction: str, plan: Sequence[Step]) -> None:
     refuse_impossible([*plan, addition.session.record.step], addition.shells)
     notes = [
-        f"{node} was skipped ({why}). When it is back, run: failoverd setup"
+        f"{node} will be skipped ({why}). When it is back, run: failoverd setup"
         for node, why in addition.missing.items()
     ]
     lines = [introduction, *describe_plan(plan, addition.shells), *notes]

@@ -99,8 +99,8 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
     _refuse_to_strand_followers(removal, stops_server=bool(stop))
     refuse_impossible([*plan, session.record.step], shells)
     skipped = [
-        f"{node} was skipped ({why}). It may still have a replication slot or a pg_hba.conf rule"
-        f" for {name}."
+        f"{node} will be skipped ({why}). It may still have a replication slot or a pg_hba.conf"
+        f" rule for {name}."
         for node, why in missing.items()
     ]
     lines = [*describe_plan(plan, shells), *_consequences(removal), *skipped]
@@ -389,8 +389,8 @@ def _consequences(removal: _Removal) -> Iterator[str]:
         yield ""
     if removal.is_former_primary and isinstance(removal.host, Found):
         yield (
-            f"{name} is a former primary that has been fenced. Its standby.signal and any start"
-            " gate stay in place, so that it does not start as a primary."
+            f"{name} may hold the data of a former primary, so its standby.signal and start gate"
+            " stay in place, if it has them."
         )
     if name not in status["nodes"]:
         return

@@ -135,7 +135,7 @@ class EtcdClient:
         request = {"TTL": str(max(1, round(ttl_s)))}
         answer = await self._request("lease/grant", request, limit_s)
         if not answer.id:  # ID 0 means no lease, so keys attached to it would never expire
-            raise EtcdFailed("etcd's response has an invalid field: ID")
+            raise EtcdFailed("the response has an invalid field: ID")
         return GrantedLease(answer.id, float(answer.ttl))
 
     async def keep_alive(self, lease: int, limit_s: float) -> float:
@@ -252,7 +252,7 @@ class EtcdClient:
         request = {"name": self._section.user, "password": secret}
         answer = await self._post(url, "auth/authenticate", request)
         if not answer.token or not answer.token.isascii() or not answer.token.isprintable():
-            raise _Unavailable("etcd's response has an invalid field: token")
+            raise _Unavailable("the response has an invalid field: token")
         self._token = answer.token
         return await self._post(url, path, body)
 
@@ -313,7 +313,7 @@ def _parse_response(status: int, content: bytes) -> _Answer:
             return _Answer.model_validate(answer)
         except ValidationError as invalid:
             location = ".".join(map(str, invalid.errors()[0]["loc"]))
-            raise EtcdFailed(f"etcd's response has an invalid field: {location}") from None
+            raise EtcdFailed(f"the response has an invalid field: {location}") from None
     message = _printable(answer.get("message") or answer.get("error") or status)
     code = answer.get("code", answer.get("grpc_code"))
     if code == UNAUTHENTICATED or "invalid auth token" in message:

@@ -228,7 +228,7 @@ def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, reques
     given_up = () if machine.incident is None else machine.incident.given_up
     is_pending = node in machine.promotion_requested and not has_primary_role(machine, node)
     if is_pending or node in given_up:
-        return f"{node} was sent a promotion request, which may still take effect"
+        return f"{node} was sent a promotion request"
     if job is not None and job.job not in _JOBS_OF_A_RUNNING_SERVER:
         return f"{node} must first rejoin as a standby"
     return ""

@@ -332,7 +332,7 @@ def leadership(survey: Survey) -> Check | None:
     """With several daemons, one is the leader and another could take over."""
     shared = survey.shared
     if shared is None:
-        return passes("this is the only failoverd daemon: no leader election is configured")
+        return passes("no leader election is configured, so this daemon acts alone")
     if shared.failing and shared.state_unreadable:
         fix = here(
             "failoverd --version",

@@ -115,9 +115,9 @@ def _extension_differences(survey: Survey, node: NodeName) -> Iterator[Differenc
             "in use",
             ABSENT,
             Consequence.FAILURE,
-            "anything that uses the extension would fail after the standby's promotion",
+            "anything that uses the extension fails while this node is the primary",
             (as_root(node, packages, "then install the packages that only the primary has"),),
-            summary=f"the extension {name} is in use, but is not installed on the standby",
+            summary=f"the extension {name} is in use, but is not installed on this node",
             check="extensions",
         )
 
@@ -165,7 +165,7 @@ def equal_settings(survey: Survey, node: NodeName) -> Check | None:
         return None
     differences = harmful_differences(survey, node, "equal_settings")
     return report(node, differences) or passes(
-        "no limit, such as max_connections, is lower than on the primary"
+        "max_connections and the other limits that a standby must match are high enough"
     )
 
 
@@ -180,7 +180,7 @@ def collations(survey: Survey, node: NodeName, _: ServerReadiness) -> Check | No
 
 def extensions(survey: Survey, node: NodeName, _: HostReadiness) -> Check | None:
     """Each node has the files of every extension in use."""
-    complete = passes("the standby has the files of every extension that is in use")
+    complete = passes("this node has the files of every extension that is in use")
     return report(node, harmful_differences(survey, node, "extensions")) or complete
 
 

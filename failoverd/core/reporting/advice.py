@@ -141,7 +141,7 @@ def command_to_unblock(machine: Machine, policy: Policy) -> str:
 
 _COMMAND_EFFECTS: Mapping[type, str] = {
     events.OperatorAcknowledges: "lets a standby take over",
-    events.OperatorVouches: "lets the failover continue without the old primary",
+    events.OperatorVouches: "lets the failover continue without that node",
     events.OperatorFailover: "lets a standby take over",
     events.OperatorMaintains: "lets that standby take over",
     events.OperatorUnfences: "restarts that node as the primary",

@@ -257,7 +257,7 @@ def primary_message(machine: Machine) -> str:
         message = f"replaying {facts.recovering}"
     elif other := other_cluster_at(machine.memory, report):
         ours = machine.memory.system_identifier
-        message = f"another cluster answers at its address: system identifier {other}, not {ours}"
+        message = f"another cluster has taken its place: system identifier {other}, not {ours}"
     message = machine.view.journal_failing or message
     return f" ({' '.join(message.split())})" if message else ""
 

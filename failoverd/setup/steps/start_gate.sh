@@ -59,7 +59,7 @@ take_back() {
 		systemctl daemon-reload
 	fi
 	[ -e "$path" ] || return 0
-	case $last_start in *,) keep "a start script calls $path: remove that line, then run failoverd setup --undo again" ;; esac
+	case $last_start in *,) keep "a start script calls $path: remove that line, then try again" ;; esac
 	! caller=$(grep -rlsF "$path" /etc/systemd/system) || keep "the start gate script is still used by $caller"
 	is_our_script || keep "the start gate script has changed since setup created it"
 	rm "$path"
