@@ -141,7 +141,7 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "critical", "cluster": "main", "reason": "no_fence_proof"}
             exp_annotations:
-              summary: "main: failoverd is blocked (no_fence_proof)"
+              summary: "main: failoverd is blocked and needs an operator (reason: no_fence_proof)"
               description: "failoverd cannot continue safely without an operator. Run `failoverd status` for the reason and the command that resolves it."
               runbook_url: "docs/recovery.md#failoverdblocked"
   - name: a primary that is suspect for a minute
@@ -167,7 +167,7 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "warning", "cluster": "main", "trigger": "automatic", "outcome": "succeeded"}
             exp_annotations:
-              summary: "main: a standby was promoted to primary (automatic)"
+              summary: "main: a standby was promoted to primary (trigger: automatic)"
               description: "Run `failoverd report` for the cause, any data loss and the remaining steps."
               runbook_url: "docs/recovery.md#failoverdfailoverhappened"
   - name: a failover that was taken back

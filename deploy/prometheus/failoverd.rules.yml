@@ -34,7 +34,7 @@ groups:
         for: 10s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: failoverd is blocked ({{ $labels.reason }})"
+          summary: "{{ $labels.cluster }}: failoverd is blocked and needs an operator (reason: {{ $labels.reason }})"
           description: >-
             failoverd cannot continue safely without an operator. Run `failoverd status` for the
             reason and the command that resolves it.
@@ -68,7 +68,7 @@ groups:
         expr: increase(failoverd_failovers_total{outcome="succeeded",trigger!="switchover"}[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }}: a standby was promoted to primary ({{ $labels.trigger }})"
+          summary: "{{ $labels.cluster }}: a standby was promoted to primary (trigger: {{ $labels.trigger }})"
           description: >-
             Run `failoverd report` for the cause, any data loss and the remaining steps.
           runbook_url: docs/recovery.md#failoverdfailoverhappened

@@ -493,7 +493,9 @@ def read_routing_notes(status: Status) -> list[str]:
             is_fallback = pool["fallback"] and pool["wanted"] == pool["nodes"]
             why = ", the primary, because no standby can serve reads" if is_fallback else ""
             notes.append(f"Reads through {name} go to {nodes}{why}.")
-        notes += [f"Not to {node}: {reason}." for node, reason in pool["excluded"].items()]
+        notes += [
+            f"{node} is excluded from reads: {reason}." for node, reason in pool["excluded"].items()
+        ]
     return notes
 
 

@@ -439,7 +439,10 @@ def _loss_steps(records: Told, old: str) -> list[str]:
         return []
     if loss.proven:
         return [f"Inform the owners of the data: {loss.sentence}."]
-    return [f"The loss is an estimate. This report is updated once the disk of {old} is readable."]
+    return [
+        f"The amount of data lost is an estimate. This report is updated once the disk of {old} is"
+        " readable."
+    ]
 
 
 _STATES_WITH_REASON = frozenset({StateName.BLOCKED, StateName.REVERTING})

@@ -870,7 +870,10 @@ def _text(metric: Metric, cluster: ClusterMetrics) -> str:
 
 
 def _lines(name: str, labels: Labels, samples: tuple[tuple[Labels, Value], ...]) -> list[str]:
-    """Return a metric's Prometheus text, split wherever the cluster's name must be inserted."""
+    """Format a metric in Prometheus's text format, as fragments without the cluster's name.
+
+    The caller joins the fragments with that name, which gives each line its `cluster` label.
+    """
     parts = [""]
     for values, value in samples:
         parts[-1] += f'{name}{{cluster="'
@@ -888,7 +891,11 @@ It is used for metrics with many lines, which rarely differ between scrapes or b
 
 @lru_cache(64)
 def _histogram_lines(name: str, counts: tuple[int, ...], total_s: float) -> list[str]:
-    """Return a histogram's Prometheus text, split wherever the labels must be inserted."""
+    """Format a histogram in Prometheus's text format, as a list of fragments without labels.
+
+    The caller joins the fragments with the labels of one series, such as `{cluster="main"`.
+    Histograms with the same values can therefore share the cached fragments.
+    """
     cumulative = [*map(_number, itertools.accumulate(counts))]
     lines = _HISTOGRAM % (*cumulative, cumulative[-1], _number(total_s))
     return lines.replace("NAME", name).split("SERIES")

@@ -400,7 +400,7 @@ def changed_identity(memory: Memory, report: NodeReport) -> Mapping[str, str]:
     if report.host.look.code == HOST_KEY:
         changed[HOST_KEY] = "the node's SSH host key has changed"
     if server is not None and memory.is_of_another_cluster(server):
-        system = f"{server.system_identifier}, not {memory.system_identifier}"
+        system = f"system identifier {server.system_identifier}, not {memory.system_identifier}"
         changed["system_identifier"] = f"the server belongs to another cluster ({system})"
     if moved is not None:
         old_dir = memory.installations[report.name].data_dir

@@ -372,10 +372,14 @@ class Installation:
     debian_cluster: str = ""
 
     def __str__(self) -> str:
-        run_by = self.debian_cluster or self.service
+        managed_as = ""
+        if self.debian_cluster:
+            managed_as = f", Debian cluster {self.debian_cluster} (see pg_lsclusters)"
+        elif self.service:
+            managed_as = f", run by the systemd unit {self.service}"
         return (
             f"port {self.port}, data in {self.data_dir}, binaries in {self.bin_dir}, socket in"
-            f" {self.socket_dir}{f', run as {run_by}' if run_by else ''}"
+            f" {self.socket_dir}{managed_as}"
         )
 
 

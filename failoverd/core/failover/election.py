@@ -69,7 +69,7 @@ def eligible_position(
     if detached is None:
         return "could not be detached from the old primary"
     if detached.timeline and detached.timeline != memory.timeline:
-        return f"is on timeline {detached.timeline}, not {memory.timeline}"
+        return f"is on timeline {detached.timeline}, not {memory.timeline} like the old primary"
     return detached.position
 
 
@@ -98,14 +98,14 @@ def _why_ineligible(server: ServerFacts, report: NodeReport, memory: Memory) -> 
     if not server.in_recovery:
         return "is not a standby: it accepts writes"
     if server.system_identifier != memory.system_identifier:
-        return f"belongs to another cluster ({server.system_identifier})"
+        return f"belongs to another cluster (system identifier {server.system_identifier})"
     if server.version // 10000 != memory.version // 10000:
         return f"runs PostgreSQL {server.version // 10000}, not {memory.version // 10000}"
     timeline = memory.standby_timelines.get(report.name)
     if timeline is None:
         return "was never seen streaming from this cluster"
     if timeline != memory.timeline:
-        return f"follows timeline {timeline}, not {memory.timeline}"
+        return f"follows timeline {timeline}, not {memory.timeline} like the primary"
     return _why_it_would_stop(server, memory)
 
 
@@ -407,13 +407,13 @@ def _why_loss_too_large(
         return _why_lag_or_time_too_large(max(0, memory.primary_lsn - position), memory, terms)
     if loss.lost_bytes > terms.max_loss_bytes:
         return (
-            f"would lose too much data: {loss.sentence}; max_data_loss is"
+            f"would lose too much data: {loss.sentence}; the limit set by max_data_loss is"
             f" {size(terms.max_loss_bytes)}"
         )
     if loss.proven or terms.loss_accepted:
         return None
     if terms.max_loss_bytes == 0:
-        return f"may lose data, and max_data_loss is 0: {loss.sentence}"
+        return f"may lose data, and max_data_loss is 0, which allows no loss: {loss.sentence}"
     return f"may lose any amount of data: {loss.sentence}" if memory.primary_lsn is None else None
 
 
@@ -426,7 +426,7 @@ def _why_lag_or_time_too_large(lag_bytes: int, memory: Memory, terms: ElectionTe
     if lag_bytes > terms.max_loss_bytes:
         return (
             f"would lose too much data: it was {size(lag_bytes)} behind the primary at the last"
-            f" contact; max_data_loss is {size(terms.max_loss_bytes)}"
+            f" contact; the limit set by max_data_loss is {size(terms.max_loss_bytes)}"
         )
     if terms.max_unseen_s is None or terms.unseen_accepted or terms.loss_accepted:
         return None
@@ -436,7 +436,7 @@ def _why_lag_or_time_too_large(lag_bytes: int, memory: Memory, terms: ElectionTe
     period = "an unknown time" if unseen_s is None else span(unseen_s)
     return (
         f"may lose whatever the primary wrote while it was unreachable for {period};"
-        f" max_unseen_writes is {span(terms.max_unseen_s)}"
+        f" the longest such period allowed by max_unseen_writes is {span(terms.max_unseen_s)}"
     )
 
 

@@ -318,7 +318,7 @@ def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Poli
         )
     if is_new and others:
         return (
-            f"{node} belongs to another cluster ({server.system_identifier}), and"
+            f"{node} belongs to another cluster (system identifier {server.system_identifier}), and"
             f" {they(others, 'still accepts', 'still accept')} writes for the monitored cluster"
             " and must be stopped first"
         )

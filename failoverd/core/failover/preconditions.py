@@ -172,12 +172,18 @@ def why_restart_instead(machine: Machine, now: Now, policy: Policy) -> str:
 def _refused_by_rate_limit(machine: Machine, now: Now, policy: Policy) -> Blocked | None:
     remaining = cooldown_remaining_s(machine, now, policy)
     if remaining > 0:
-        why = f"the last failover was less than {span(policy.cooldown_s)} ago (failover.cooldown)"
+        why = (
+            f"the last failover was less than {span(policy.cooldown_s)} ago, too recently for"
+            " another automatic one (failover.cooldown)"
+        )
         blocked = block(BlockReason.COOLDOWN, why, now, "failoverd ack")
         return replace(blocked, retry_at=in_seconds(now, remaining))
     count = _failovers_in_last_day(machine, now)
     if count >= policy.max_per_day:
-        why = f"there were {count} automatic failovers in the last 24 h (failover.max_per_day)"
+        why = (
+            f"there were {count} automatic failovers in the last 24 h, so the daily limit"
+            " (failover.max_per_day) is reached"
+        )
         return block(BlockReason.TOO_MANY_FAILOVERS, why, now, "failoverd ack")
     return None
 
@@ -446,7 +452,8 @@ def blocking_rules(machine: Machine, now: Now, policy: Policy) -> Iterator[tuple
     count = _failovers_in_last_day(machine, now)
     if count >= policy.max_per_day:
         failovers = "was 1 failover" if count == 1 else f"were {count} failovers"
-        yield f"there {failovers} in the last 24 h (to allow more: failoverd ack)", "failoverd ack"
+        limit = f"there {failovers} in the last 24 h, so the daily limit is reached"
+        yield f"{limit} (to allow more: failoverd ack)", "failoverd ack"
 
 
 def _failovers_in_last_day(machine: Machine, now: Now) -> int:

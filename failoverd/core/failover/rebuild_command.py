@@ -97,7 +97,7 @@ def _why_commits_would_hang(machine: Machine, node: NodeName, policy: Policy) ->
     return (
         f"commits on {machine.memory.primary} wait for {node} (synchronous_standby_names ="
         f" '{server.synchronous_standby_names}') and would hang during the copy. Change that"
-        " setting first, or set synchronous: managed"
+        " setting first, or set synchronous: managed so that failoverd adjusts it"
     )
 
 

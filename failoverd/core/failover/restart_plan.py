@@ -104,7 +104,10 @@ def _why_cluster_not_ready(machine: Machine, request: RestartRequest, policy: Po
         cause = machine.other_managers_text or "failover.mode is observe"
         return f"{cause}, so failoverd only monitors"
     if machine.scheduled is not None:
-        return "a switchover or drill is pending. To cancel it: failoverd switchover --cancel"
+        return (
+            "a switchover or drill (a switchover and back) is pending. To cancel it: failoverd"
+            " switchover --cancel"
+        )
     if primary is None or machine.diagnosis is None:
         return "the primary is not known yet"
     if machine.diagnosis not in FINE:
@@ -274,7 +277,7 @@ def why_no_switchover_to(machine: Machine, node: NodeName, policy: Policy) -> st
     return (
         f"after a switchover, commits on {node} would hang while {primary} is down"
         f" (synchronous_standby_names = '{setting}' on {node}). Change that setting first, or set"
-        " synchronous: managed"
+        " synchronous: managed so that failoverd adjusts it"
     )
 
 

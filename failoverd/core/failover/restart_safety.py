@@ -216,7 +216,7 @@ def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, reques
     if mode is Mode.OBSERVE or (mode is Mode.MANUAL and not requested):
         return machine.other_managers_text or f"failover.mode is {policy.mode}"
     if not (policy.restart or requested):
-        return "failover.restart is false"
+        return "failover.restart is false, which turns automatic restarts off"
     if facts is None:
         return f"the host of {node} has not responded"
     if facts.start_gate is GateState.UNSUPPORTED:

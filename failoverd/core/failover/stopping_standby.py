@@ -20,7 +20,7 @@ def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str
         setting = f"synchronous_standby_names = '{server.synchronous_standby_names}'"
         return (
             f"commits on {primary} wait for {node} ({setting}) and would hang. Change that setting"
-            " first, or set synchronous: managed"
+            " first, or set synchronous: managed so that failoverd adjusts it"
         )
     if job is not None and job.job is Job.REJOINING:
         return f"{node} is rejoining as a standby"
@@ -29,8 +29,8 @@ def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str
     dead_man = machine.dead_man
     if dead_man is not None and node in dead_man.standbys:
         return (
-            f"the dead-man switch on {primary} still relies on {node}, and could stop the primary"
-            " if that standby went down"
+            f"the dead-man switch on {primary}, which stops an isolated primary, still relies on"
+            f" contact with {node}, and could stop the primary if that standby went down"
         )
     if policy.synchronous_managed and _is_synchronous_candidate(machine, node):
         return f"{node} is being taken out of synchronous_standby_names"

@@ -80,12 +80,14 @@ def _candidate_obstacles(machine: Machine, to: NodeName | None, policy: Policy) 
     assert server is not None  # Otherwise it would not have been elected.
     end, received, backlog = machine.memory.primary_lsn, server.received_lsn, backlog_bytes(server)
     lag = None if end is None or received is None else end - received
-    behind = "lag unknown" if lag is None else size(lag)
+    behind = (
+        "may be too far behind (lag unknown)" if lag is None else f"is too far behind ({size(lag)})"
+    )
     conditions = {
         f"{name} does not stream from {primary}": name not in direct,
         f"{name} is not ready yet (see failoverd status)": name in machine.jobs,
         f"the host of {name} is unreachable": not machine.view.report(name).host.look.ok,
-        f"{name} is too far behind ({behind})": lag is None or lag > max_lag,
+        f"{name} {behind}": lag is None or lag > max_lag,
         f"{name} still has {size(backlog)} of WAL to replay": lag is not None
         and lag <= max_lag < backlog,
     }
@@ -111,7 +113,9 @@ def refuse_switchover(machine: Machine, command: OperatorSwitchover, policy: Pol
     if machine.scheduled is not None:
         drill = machine.scheduled.home
         conflict = (
-            "a drill is already in progress" if drill else "a switchover is already scheduled"
+            "a drill (a switchover and back) is already in progress"
+            if drill
+            else "a switchover is already scheduled"
         )
         return f"{conflict}. To cancel it: failoverd switchover --cancel"
     if command.at is not None:

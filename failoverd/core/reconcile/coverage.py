@@ -87,11 +87,15 @@ def _on_host_loss(machine: Machine, now: Now, policy: Policy) -> Response:
     obstacles: list[str] = []
     if policy.dead_man is not None:
         why = why_not_to_count_on(machine, now, policy)
-        obstacles.append(why and f"the dead-man switch is not armed: {why}")
+        unarmed = "the dead-man switch, which stops an isolated primary, is not armed"
+        obstacles.append(why and f"{unarmed}: {why}")
     if policy.fences_without_host:
         why = why_not_power_off(None, machine, policy)
         obstacles.append(why and f"the host would not be powered off: {why}")
     if "" in obstacles:
         return Response(Action.FAILOVER, election.candidate)
-    why = "; ".join(obstacles) or "fencing.ladder has no dead-man switch or fence agent"
+    why = "; ".join(obstacles) or (
+        "an unreachable primary could not be stopped, since fencing.ladder has no dead-man switch"
+        " or fence agent"
+    )
     return Response(Action.WAIT, why=why)

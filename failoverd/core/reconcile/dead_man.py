@@ -175,8 +175,8 @@ def wanted_standbys(
     gate = machine.gates.get(machine.primary_report.name)
     if gate is not None and not gate.holds:
         return (
-            f"the start gate does not yet keep {machine.memory.primary} from starting as a primary"
-            " after a reboot"
+            "the start gate (failoverd's check before the PostgreSQL service starts) does not yet"
+            f" keep {machine.memory.primary} from starting as a primary after a reboot"
         )
     election = trial_election(None, machine, policy)
     if election.candidate is None:
@@ -204,19 +204,23 @@ def _why_loss_too_large(machine: Machine, policy: Policy, election: Election) ->
         )
         return (
             f"at the recent peak WAL rate of {machine.memory.primary}, up to {size(lost)} of WAL"
-            " could be lost before an isolated primary stops itself, and max_data_loss is"
-            f" {size(limit)}{later if limit else ''}"
+            " could be lost before an isolated primary stops itself, and the limit set by"
+            f" max_data_loss is {size(limit)}{later if limit else ''}"
         )
     if election.loss is not None and election.loss.proven:
         return ""
     if stops_within_s(policy) > policy.max_unseen_writes_s:
         return (
             f"an isolated primary may accept writes for {span(stops_within_s(policy))} before it"
-            f" stops itself, and max_unseen_writes is {span(policy.max_unseen_writes_s)}"
+            " stops itself, and the longest such period allowed by max_unseen_writes is"
+            f" {span(policy.max_unseen_writes_s)}"
         )
     # Half the limit leaves time to disarm the switch before a growing lag exceeds all of it.
     if lost > limit // 2:
-        return f"{election.candidate} lags by {size(lost)}, more than half of max_data_loss"
+        return (
+            f"the standby {election.candidate} lags by {size(lost)}, more than half of the"
+            f" {size(limit)} that a failover may lose (max_data_loss)"
+        )
     return ""
 
 
@@ -453,11 +457,15 @@ def is_same_server_run(armed_for: ServerRun, server: ServerFacts | None) -> bool
 
 
 # Messages.
+_PURPOSE = "Its purpose is to stop the primary if that host is isolated."
+_DISARMED = "It no longer stops PostgreSQL if that host is isolated."
+
+
 def dead_man_change_text(before: Machine, after: Machine) -> str:
     """Describe how the dead-man switch changed between two cluster states, or return ""."""
     old, new = before.dead_man, after.dead_man
     if new is None:
-        return "" if old is None else f"The dead-man switch on {old.node} is disarmed."
+        return "" if old is None else f"The dead-man switch on {old.node} is disarmed. {_DISARMED}"
     if old is not None and (old.phase, old.standbys, old.node) == (
         new.phase, new.standbys, new.node,
     ):  # fmt: skip
@@ -465,7 +473,7 @@ def dead_man_change_text(before: Machine, after: Machine) -> str:
     standbys = listed(sorted(new.standbys))
     match new.phase:
         case Phase.ASKED:
-            return f"Arming the dead-man switch on {new.node}."
+            return f"Arming the dead-man switch on {new.node}. {_PURPOSE}"
         case Phase.ARMED:
             return (
                 f"The dead-man switch on {new.node} is armed: it stops {new.node} after"
@@ -474,6 +482,6 @@ def dead_man_change_text(before: Machine, after: Machine) -> str:
         case Phase.INHERITED:
             return ""
         case Phase.LOST:
-            return f"The dead-man switch on {new.node} stopped working: {new.why}."
+            return f"The dead-man switch on {new.node} stopped working: {new.why}. {_PURPOSE}"
         case Phase.DISARMING:
-            return f"Disarming the dead-man switch on {new.node}: {new.why}."
+            return f"Disarming the dead-man switch on {new.node}: {new.why}. {_PURPOSE}"

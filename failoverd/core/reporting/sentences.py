@@ -57,7 +57,7 @@ def event_text(event: events.Event) -> str:
             cause = "the clock was set, or the host was suspended" if by_s > 0 else "it was set"
             return (
                 f"The clock of the failoverd host {jumped} ({cause}). The remaining time of pauses,"
-                " maintenance and the cooldown is unchanged."
+                " maintenance and the cooldown between failovers is unchanged."
             )
         case events.Progressed(done_bytes=done, of_bytes=of):
             return f"Copying the missing WAL: {size(done)} of {size(of)}."
@@ -168,7 +168,8 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
             primary = after.memory.primary or "the primary"
             text = f"{describe(primary, diagnosis)}{primary_message(after)}."
             text += (
-                " The primary has refused connections for longer than detection.busy_limit."
+                " The primary has refused connections for longer than detection.busy_limit, the"
+                " time after which failoverd raises an alert."
                 if overdue
                 else ""
             )
@@ -252,7 +253,7 @@ def primary_message(machine: Machine) -> str:
     message = next((_error_text(look) for look in looks if not look.ok and look.detail), "")
     facts = report.host.facts
     if machine.diagnosis is Diagnosis.CRASHED and facts is not None and facts.dead_man == FIRED:
-        message = "its dead-man switch stopped it"
+        message = "its dead-man switch, which stops an isolated primary, stopped it"
     elif machine.diagnosis is Diagnosis.RECOVERING and facts is not None and facts.recovering:
         message = f"replaying {facts.recovering}"
     elif other := other_cluster_at(machine.memory, report):
@@ -362,7 +363,7 @@ def _reverting_text(state: states.Reverting) -> str:
             f"{state.primary} stays stopped, because WAL that it wrote is missing from its disk:"
             f" {as_sentence(state.why)}"
         )
-    text = f"Reverting to {state.primary}: {as_sentence(state.why)}"
+    text = f"Reverting to {state.primary} as the primary: {as_sentence(state.why)}"
     if not state.guard_owed:
         return f"{text} Restoring the settings of its standbys."
     return f"{text} Restarting it." if state.restart else text
