@@ -168,4 +168,4 @@ def _skipped_check_lines(
             if (result["node"], result["sentence"]) == (node, sentence)
         ]
         where = f"{cluster}/{node}" if node else cluster
-        yield f"?     {where}: {sentence}: {', '.join(names)}"
+        yield f"?     {where}: {sentence}; checks without a result: {', '.join(names)}"

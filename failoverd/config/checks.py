@@ -210,7 +210,7 @@ def _check_dead_man(name: str, cluster: models.Cluster) -> Iterator[Problem]:
         if not any(other.stop is not None for other in ladder):
             message = (
                 "dead_man cannot stop PostgreSQL on a reachable host, and fencing.ladder has no"
-                " stop method"
+                " stop method, which does that over SSH"
             )
             yield at, f"{message}; write stop before it"
         candidates = [

@@ -64,7 +64,9 @@ _PASSWORD_HINT = "-- Set the password separately, to keep it out of files: \\pas
 _COMMENTS = {
     "pg_signal_backend": ("-- Allows terminating non-superuser sessions that delay a promotion:",),
     "pg_checkpoint": ("-- Allows a checkpoint, so that the old primary can be rewound at once:",),
-    "synchronous_standby_names": ("-- For synchronous: managed:",),
+    "synchronous_standby_names": (
+        "-- Allows failoverd to change synchronous_standby_names (for synchronous: managed):",
+    ),
 }
 
 

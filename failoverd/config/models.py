@@ -1364,7 +1364,7 @@ class Rung(OneOf):
         words = written if isinstance(written, list | dict) else [written]
         for word, reason in _REFUSED_RUNGS.items():
             if word in words:
-                raise WrongValueError(reason, cls.INSTEAD)
+                raise WrongValueError(reason, f"{cls.INSTEAD} instead (docs/fencing.md)")
         if isinstance(written, dict):  # `- dead_man:` with nothing below it
             return {kind: {} if keys is None else keys for kind, keys in written.items()}
         return {"stop": {}} if written == "stop" else written
@@ -1376,8 +1376,9 @@ class Rung(OneOf):
 
 
 _REFUSED_RUNGS = {
-    "quorum": "quorum is not supported: it would show that commits on the old primary hang,"
-    " but a fencing method must prove that the server has stopped"
+    "quorum": "quorum is not supported as a fencing method. Cutting the old primary off from its"
+    " synchronous standbys only makes its commits hang. A fencing method must prove that the server"
+    " has stopped"
 }
 
 

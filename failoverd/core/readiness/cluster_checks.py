@@ -10,7 +10,11 @@ from failoverd.core.failover.preconditions import stops_within_s
 from failoverd.core.policy import Mode
 from failoverd.core.readiness.fixes import Fix, as_postgres, here
 from failoverd.core.readiness.host_checks import judge_certificate
-from failoverd.core.readiness.recovery_time import USUAL_MAX_LAG_MB, unseen_writes_to_allow_s
+from failoverd.core.readiness.recovery_time import (
+    MEANING,
+    USUAL_MAX_LAG_MB,
+    unseen_writes_to_allow_s,
+)
 from failoverd.core.readiness.survey import (
     Check,
     OfCluster,
@@ -136,7 +140,9 @@ def fence_rungs(survey: Survey, node: NodeName) -> Check | None:
     if [trial.rung for trial in failed] == ["stop"] and len(trials) == 1:
         return not_known(failed[0].sentence)  # The ssh_login or identity check has the fix.
     if not failed:
-        return passes("; ".join(f"{trial.rung}: {trial.sentence}" for trial in trials))
+        return passes(
+            "; ".join(f"fencing method {trial.rung}: {trial.sentence}" for trial in trials)
+        )
     failures = "; ".join(f"{trial.rung}: {trial.sentence}" for trial in failed)
     fix = here(
         "first fix the failures of the `ssh_login` and `identity` checks"
@@ -162,28 +168,27 @@ def _try_stop(survey: Survey, node: NodeName) -> list[RungTrial]:
     return [RungTrial("stop", works, message)]
 
 
+_DEAD_MAN = "the dead-man switch, which makes an isolated primary stop itself,"
+
+
 def dead_man(survey: Survey) -> Check | None:
     """The dead-man switch is armed, if `fencing.ladder` has one."""
     if survey.dead_man is None:
         return None
     if survey.dead_man and survey.obstacles:
         return not_known(
-            "no failover is possible now, and the dead-man switch is armed only while a failover"
-            " is possible"
+            f"no failover is possible now, and {_DEAD_MAN} is armed only while one is possible"
         )
     if not survey.dead_man:
-        return passes(f"the dead-man switch is armed{_cost_of_dead_man(survey)}")
+        return passes(f"{_DEAD_MAN} is armed{_cost_of_dead_man(survey)}")
     if survey.dead_man_pending:
-        return not_known("the dead-man switch is about to be armed")
-    message = f"the dead-man switch is not armed: {survey.dead_man}"
+        return not_known(f"{_DEAD_MAN} is about to be armed")
+    message = f"{_DEAD_MAN} is not armed: {survey.dead_man}"
     if _limits_prevent_arming(survey):
         return warns(message, *_loss_limit_fixes(survey))
     return fails(
         message,
-        here(
-            "fix the problem named above; failoverd then arms the dead-man switch, which stops an"
-            " isolated primary"
-        ),
+        here("fix the problem named above; failoverd then arms the dead-man switch"),
     )
 
 
@@ -193,7 +198,7 @@ def _cost_of_dead_man(survey: Survey) -> str:
         period = span(stops_within_s(policy))
         return f"; an isolated asynchronous primary can lose its last {period} of commits"
     return (
-        f"; up to {size(lost)} of WAL may be lost before it stops an isolated primary"
+        f"; up to {size(lost)} of WAL may be lost before the switch stops an isolated primary"
         if lost
         else ""
     )
@@ -208,7 +213,10 @@ def _limits_prevent_arming(survey: Survey) -> bool:
     return is_too_short or lost > policy.max_data_loss_bytes // 2
 
 
-_BY_SETUP = "or: failoverd setup --auto-recovery"
+_BY_SETUP = here(
+    "failoverd setup --auto-recovery",
+    "or run this instead, which writes the settings for automatic recovery (docs/install.md)",
+)
 
 
 def _loss_limit_fixes(survey: Survey) -> tuple[Fix, ...]:
@@ -222,12 +230,16 @@ def _loss_limit_fixes(survey: Survey) -> tuple[Fix, ...]:
             ),
         )
     seconds = unseen_writes_to_allow_s(policy)
-    cost = f"an isolated asynchronous primary can then lose its last {seconds} s of commits"
+    cost = (
+        f"an isolated asynchronous primary can then lose its last {seconds} s of commits"
+        " (max_unseen_writes)"
+    )
     if policy.max_unseen_writes_s is None:
         limits = f"max_unseen_writes: {seconds}s, max_data_loss: {USUAL_MAX_LAG_MB}MB"
         if policy.max_data_loss_bytes > USUAL_MAX_LAG_MB << 20:
             limits = f"max_unseen_writes: {seconds}s"
-        return (here(f"failover: {{{limits}}}", f"{cost}, plus the standby's lag; {_BY_SETUP}"),)
+        lag = "A failover can also lose the standby's lag, up to max_data_loss."
+        return (here(f"failover: {{{limits}}}", f"{cost}. {lag}"), _BY_SETUP)
     if policy.max_unseen_writes_s < seconds:
         return (here(f"failover: {{max_unseen_writes: {seconds}s}}", cost),)
     needed_mb = 2 * (survey.dead_man_loss_bytes >> 20) + 2
@@ -252,13 +264,18 @@ def redirect(survey: Survey) -> Check | None:
             problems.append(f"{name} cannot be queried: {report.sentence or report.look.detail}")
         elif not report.leads_to(survey.primary):
             where = listed(sorted(report.points_at))
-            problems.append(f"{name} points at {where}, not at {survey.primary}")
+            wanted = (
+                f"not at {survey.primary}, the primary"
+                if survey.primary
+                else "but the primary is unknown"
+            )
+            problems.append(f"{name} points at {where}, {wanted}")
     if problems:
         return fails(
             "; ".join(problems),
             here("correct the `redirect` section or the target (docs/redirect.md)"),
         )
-    return passes("all redirect targets point at the primary")
+    return passes("all redirect targets, such as proxies or virtual IPs, point at the primary")
 
 
 def state_dir(survey: Survey) -> Check | None:
@@ -276,9 +293,12 @@ def state_dir(survey: Survey) -> Check | None:
         )
     if survey.view.journal_failing:
         return fails(
-            "failoverd cannot write its journal and will not act until it can:"
+            "failoverd will not act, even to fail over, until it can record its actions again:"
             f" {survey.view.journal_failing}",
-            fix,
+            here(
+                f"df -h {shell_word(own.state_dir)}",
+                "if this file system is full, free some space on it; otherwise fix the error above",
+            ),
         )
     if own.damaged_journal:
         return warns(
@@ -323,7 +343,9 @@ def _own_certificate(certificate: OwnCertificate, now: WallTime) -> Check:
         f"ls -l {shell_word(certificate.file)}",
         "replace that certificate file; failoverd needs no restart",
     )
-    check = judge_certificate(certificate.file, certificate.ends_at - now, renew)
+    check = judge_certificate(
+        f"the TLS certificate in {certificate.file}", certificate.ends_at - now, renew
+    )
     optional = check.verdict is Verdict.FAIL and not certificate.is_needed
     return warns(check.sentence, renew) if optional else check
 
@@ -342,7 +364,11 @@ def leadership(survey: Survey) -> Check | None:
     if shared.failing:
         return fails(
             f"etcd is unavailable, so a failed primary would not be replaced: {shared.failing}",
-            here("etcdctl endpoint health", "PostgreSQL keeps running: docs/several-daemons.md"),
+            here(
+                "etcdctl endpoint health",
+                "this shows whether etcd responds; see docs/several-daemons.md. PostgreSQL keeps"
+                " running without etcd.",
+            ),
         )
     if not shared.leads and not shared.leader:
         fix = here(
@@ -368,7 +394,9 @@ def rto(survey: Survey) -> Check | None:
         for objective in survey.objectives
         if objective.worst_s is not None
     ]
-    late = [f"{goal.fault} ({worst_s:.1f} s)" for goal, worst_s in covered if worst_s > wanted]
+    late = [
+        f"{worst_s:.1f} s if {MEANING[goal.fault]}" for goal, worst_s in covered if worst_s > wanted
+    ]
     if late:
         fix = here(
             "failoverd check --all",
@@ -377,7 +405,9 @@ def rto(survey: Survey) -> Check | None:
             " failover.rto",
         )
         return fails(
-            f"an outage may last longer than failover.rto ({wanted:g} s): {listed(late)}", fix
+            f"an outage may last longer than failover.rto ({wanted:g} s), the longest acceptable"
+            f" outage. It can last {'; '.join(late)}",
+            fix,
         )
     return passes(
         f"every fault that is handled automatically causes an outage of at most {wanted:g} s"
@@ -391,7 +421,7 @@ def not_covered(survey: Survey) -> Check | None:
     gaps = [objective for objective in survey.objectives if objective.worst_s is None]
     unfenced = [objective for objective in gaps if not objective.chosen]
     if unfenced and survey.means.dead_man_off:
-        return not_known("the dead-man switch is not armed")
+        return not_known(f"{_DEAD_MAN} is not armed")
     if unfenced and unfenced[0].by:
         return warns(
             f"if the primary's host is lost or isolated, {unfenced[0].why}",
@@ -418,7 +448,7 @@ def not_covered(survey: Survey) -> Check | None:
     if gaps:
         return passes(
             "these faults need an operator, because they are not handled automatically:"
-            f" {listed(gap.fault for gap in gaps)}"
+            f" {'; '.join(MEANING[gap.fault] for gap in gaps)}"
         )
     return passes("every kind of fault is handled automatically")
 

@@ -293,7 +293,8 @@ def other_manager(survey: Survey, node: NodeName) -> Check | None:
         as_root(
             node,
             f"systemctl disable --now {_unit_of(manager)}",
-            "or failover.mode: observe",
+            "this disables that manager; or set failover.mode: observe, so that failoverd only"
+            " monitors",
         ),
     )
 
@@ -387,7 +388,10 @@ def sql(survey: Survey, node: NodeName) -> Check | None:
 def _holds_other_cluster(survey: Survey, node: NodeName, identifier: str) -> Check:
     restore = f"restore the data directory of {node}, or copy the primary with pg_basebackup"
     fix = survey.to_do if node == survey.primary and survey.to_do else restore
-    return fails(f"this node's data directory belongs to another cluster ({identifier})", here(fix))
+    return fails(
+        f"this node's data directory belongs to another cluster (system identifier {identifier})",
+        here(fix),
+    )
 
 
 def _fenced_node_result(survey: Survey, node: NodeName) -> Check:
@@ -578,7 +582,8 @@ def sudo(survey: Survey, node: NodeName) -> Check | None:
     if look.code == BECOME:
         user = survey.found.logins[node].user if node in survey.found.logins else "SSH_USER"
         return fails(
-            f"the postgres.become command was refused: {look.detail}",
+            "failoverd cannot switch to the owner of the data directory, because the"
+            f" postgres.become command was refused: {look.detail}",
             allow_sudo_without_terminal(node, user)
             if _NEEDS_TERMINAL in look.detail
             else allow_become(node, user),
@@ -627,12 +632,13 @@ def identity(survey: Survey, node: NodeName) -> Check | None:
         if node == survey.primary and survey.to_do:
             upgraded = "only if you upgraded or rebuilt the whole cluster"
             return fails(
-                f"this node belongs to another cluster ({server.system_identifier}, not"
-                f" {expected})",
+                f"this node belongs to another cluster (system identifier"
+                f" {server.system_identifier}, not {expected})",
                 here(survey.to_do, f"or, {upgraded}: failoverd accept {shell_word(node)}"),
             )
         return fails(
-            f"this node belongs to another cluster ({server.system_identifier}, not {expected})",
+            f"this node belongs to another cluster (system identifier {server.system_identifier},"
+            f" not {expected})",
             here(
                 f"set the host of {node} to a node of this cluster, or rebuild the server with"
                 " pg_basebackup"
@@ -667,7 +673,7 @@ def installation(survey: Survey, node: NodeName) -> Check | None:
             " failoverd will not act on this node until you accept the change",
             here(f"failoverd accept {shell_word(node)}"),
         )
-    return passes(f"detected: {recorded}")
+    return passes(f"this node's PostgreSQL installation was detected: {recorded}")
 
 
 def node_address(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
@@ -750,7 +756,9 @@ def certificate(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
     if server.certificate_ends_at is None:
         return None
     fix = as_postgres(node, psql(RELOAD), "after renewing ssl_cert_file")
-    return judge_certificate("its certificate", server.certificate_ends_at - survey.at, fix)
+    return judge_certificate(
+        "the server's TLS certificate", server.certificate_ends_at - survey.at, fix
+    )
 
 
 def judge_certificate(subject: str, left_s: float, fix: Fix) -> Check:

@@ -21,7 +21,8 @@ from failoverd.text import shell_word
 INSTALL_GATE = "failoverd setup --start-gate"
 _RISK = (
     "if this node is replaced as the primary while its host is down, it can accept writes again"
-    " when the host boots"
+    " when the host boots. The start gate, a script that runs before PostgreSQL starts, is meant"
+    " to prevent that"
 )
 
 
@@ -32,7 +33,10 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
     """
     gate = host.start_gate
     if gate is None:
-        return not_known("the node's host did not report the state of the start gate")
+        return not_known(
+            "the node's host did not report the state of the start gate, the script that keeps a"
+            " replaced primary from starting"
+        )
     if gate.is_attached:
         return passes(
             "the unit or script that starts PostgreSQL runs the start gate, which keeps a replaced"
@@ -73,13 +77,15 @@ def logind(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
         return None
     if not host.kills_processes_of:
         return passes(
-            "the dead-man switch's process keeps running after failoverd's SSH session ends"
+            "logind would not kill the dead-man switch, the process that stops an isolated"
+            " primary, when failoverd's SSH session ends"
         )
     user, folder = host.kills_processes_of, "/etc/systemd/logind.conf.d"
     setting = shell_word(f"KillExcludeUsers=root {user}")
     return warns(
         f"logind kills the processes of {user} at logout (KillUserProcesses), so the dead-man"
-        " switch cannot be armed on this node",
+        " switch cannot be armed on this node. That switch is a background process that stops"
+        " PostgreSQL if this node is the primary and becomes isolated",
         as_root(
             node,
             f"mkdir -p {folder} && printf '%s\\n' '[Login]' {setting} > {folder}/failoverd.conf"
@@ -110,7 +116,8 @@ def fence_agent(survey: Survey) -> Check | None:
         if agent in MISREPORTED_AS_OFF:
             return warns(
                 f"{agent} reports {MISREPORTED_AS_OFF[agent]} as off: if such a machine resumes,"
-                " the replaced primary on it accepts writes again, even with a start gate",
+                " the replaced primary on it accepts writes again. The start gate cannot prevent"
+                " that, because it runs only when PostgreSQL starts",
                 here(
                     "never suspend these machines, or fence with a `command` that checks the"
                     " exact power state (docs/fencing.md)"

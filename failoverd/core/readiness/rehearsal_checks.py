@@ -176,7 +176,7 @@ def _consequence(survey: Survey, node: NodeName, trial: LoginTrial) -> str:
     if _can_follow(survey, node, trial.server):
         return (
             "after a failover, failoverd would make the standby log in as the `replication` role"
-            " instead"
+            " instead (replication.user in failoverd's configuration)"
         )
     return "the standby could not follow that node after a failover"
 

@@ -249,7 +249,8 @@ def other_failoverd(survey: Survey, node: NodeName, server: ServerReadiness) -> 
         )
     if not survey.found.own.in_daemon:
         return warns(
-            f"failoverd monitors this node from {where}", here("failoverd status", "on that host")
+            f"failoverd monitors this node from {where}, but these checks ran without that daemon",
+            here("failoverd status", "run this on that host"),
         )
     if survey.policy.mode == "observe":
         return passes(f"another failoverd monitors this node from {where}")

@@ -281,7 +281,8 @@ def primary_conninfo(survey: Survey, node: NodeName, server: ServerReadiness) ->
         )
     if server.own_name != node:
         return warns(
-            f"this standby's application_name is {server.own_name}, not {node}",
+            f"this standby's application_name is {server.own_name}, not {node}, which is its name"
+            " in failoverd's configuration",
             _name_in_conninfo(node),
         )
     if server.settings.get("recovery_target_timeline", "latest") != "latest":
@@ -316,9 +317,9 @@ def _replicates_elsewhere(
     own = seen.pop()
     # This is only a warning: the other network may work too, but only a failover would show it.
     return warns(
-        f"{own} replicates from {upstream}, and neither address is in failoverd's configuration:"
-        " after a failover the standbys would connect to the new primary over another network,"
-        " using the address in its `host` setting",
+        f"the standby at {own} replicates from {upstream}, and neither address is in failoverd's"
+        " configuration: after a failover the standbys would connect to the new primary over"
+        " another network, using the address in its `host` setting",
         here(
             f"nodes: {{{primary}: {{replication_host: {upstream}}},"
             f" {node}: {{replication_host: {own}}}}}",
@@ -338,7 +339,10 @@ def _as_standby(survey: Survey, node: NodeName) -> Check | None:
     if node != survey.primary:
         return None
     if survey.policy.can_rejoin:
-        return passes("after a failover this node rejoins with the credentials in `replication`")
+        return passes(
+            "after a failover this node rejoins with the credentials in the `replication` section"
+            " of failoverd's configuration"
+        )
     return warns(
         "after a failover this node could not rejoin as a standby: failoverd has no replication"
         " credentials",
@@ -401,8 +405,14 @@ def _check_primary_setting(survey: Survey, node: NodeName, setting: str) -> Chec
             ),
         )
     if len(matching) == required.count:
-        return passes(f"commits wait for {setting!r}, and hang if one of those standbys stops")
-    return passes(f"commits wait for {setting!r}")
+        return passes(
+            f"commits wait for {setting!r} (synchronous_standby_names), and hang if one of those"
+            " standbys stops"
+        )
+    return passes(
+        f"commits wait for {setting!r} (synchronous_standby_names), and more of those standbys are"
+        " streaming than a commit needs"
+    )
 
 
 ROWS: tuple[Row, ...] = (

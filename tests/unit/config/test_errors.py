@@ -130,7 +130,7 @@ def ladder(rung):
             "ladder.1: this entry is not a fencing method (got"),
         (SHORT + ladder("3"),
             "ladder.1: this entry is not a fencing method (got 3); write stop, {agent:"),
-        (SHORT + ladder("quorum"), "ladder.1: quorum is not supported: it would show that"),
+        (SHORT + ladder("quorum"), "ladder.1: quorum is not supported as a fencing method"),
         (SHORT + ladder("{dead_man: {ttl: 1s}}"),
             "ttl: the duration is too short (got '1s'); write a duration from 3s to"),
         (SHORT + ladder("{dead_man: {ttl: 1min}}"),

@@ -100,7 +100,10 @@ def tls_differences(pair: Pair) -> Iterator[Difference]:
 def _authority_difference(
     pair: Pair, primary: frozenset[str], standby: frozenset[str]
 ) -> Difference:
-    values = f"authorities: {len(primary)}", f"{len(standby)}, shared: {len(primary & standby)}"
+    values = (
+        f"{len(primary)} trusted CA(s)",
+        f"{len(standby)} trusted CA(s) ({len(primary & standby)} in common)",
+    )
     rules = () if pair.primary.access is None else pair.primary.access.rules
     verifies = any(rule.method == "cert" or "clientcert" in dict(rule.options) for rule in rules)
     if primary <= standby or not verifies:

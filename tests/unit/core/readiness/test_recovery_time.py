@@ -13,6 +13,7 @@ from failoverd.core.facts.cluster import ClusterView, WallTime
 from failoverd.core.policy import Choice, Mode, OnCrash, StepLimits
 from failoverd.core.readiness.cluster_checks import rto
 from failoverd.core.readiness.recovery_time import (
+    MEANING,
     Backlog,
     FailoverTiming,
     Fault,
@@ -153,7 +154,7 @@ def test_rto_applies_only_to_covered_faults():
         WallTime(0.0), ClusterView({}), Memory(), POLICY, means=means, objectives=result
     )
     judged = rto(survey)
-    late = {fault for fault in Fault if f"{fault} (" in judged.sentence}
+    late = {fault for fault in Fault if f" s if {MEANING[fault]}" in judged.sentence}
     assert late == {Fault.HANG, Fault.STOP}
     assert rto(replace(survey, means=replace(means, rto_s=None))) is None
 
