@@ -53,7 +53,10 @@ class Context:
             fail(str(error), EXIT_TIMED_OUT)
         if method == "POST" and isinstance(self.daemon, Remote) and status in NO_ACTS:
             reason = "the daemon does not accept remote commands, or does not know this command"
-            fail(f"refused by {self.daemon.url}: {reason}; see daemon.token_file")
+            fail(
+                f"refused by {self.daemon.url}: {reason}; see daemon.token_file, which must be set"
+                " in the daemon's configuration to allow remote commands"
+            )
         if status >= HTTP_FAILED:
             fail(f"the daemon failed to handle the request (HTTP {status}); see its log")
         return status, answer

@@ -184,7 +184,7 @@ def _latest(rows: list[IncidentWithTimeline]) -> str:
     """Return the ID of the newest incident, skipping false alarms and restarts of standbys."""
     major = [row for row in rows if row["outcome"] not in ("false_alarm", "standby_restarted")]
     if not major:
-        latest = f" Latest event: failoverd report {rows[0]['id']}" if rows else ""
+        latest = f" To see the latest event: failoverd report {rows[0]['id']}" if rows else ""
         fail(f"No failover yet.{latest}")
     return str(major[0]["id"])
 

@@ -228,8 +228,18 @@ def reload_configuration(obj: Context) -> None:
 @click.option("--version", "major", type=click.IntRange(13, 19), default=17,
               help="Major version of PostgreSQL.")  # fmt: skip
 @click.option("--user", default="failoverd", help="Name of the monitoring role.")
-@click.option("--managed", is_flag=True, help="Add the grants for `synchronous: managed`.")
-@click.option("--replication", metavar="ROLE", help="Add the role for `replication: {user: ROLE}`.")
+@click.option(
+    "--managed",
+    is_flag=True,
+    help="Add the grants that failoverd needs to set"
+    " synchronous_standby_names (`synchronous: managed`).",
+)
+@click.option(
+    "--replication",
+    metavar="ROLE",
+    help="Also create ROLE, which an old primary uses"
+    " to rejoin as a standby (`replication: {user: ROLE}`).",
+)
 @click.option("--password-file", type=click.Path(path_type=Path), help="Set the role's password"
               " from this file. The SQL contains only its hash.")  # fmt: skip
 def grants(

@@ -132,7 +132,9 @@ def _overrule_fields(reason: str | None) -> dict[str, Any]:
 @click.argument("node")
 @click.option("--reason", required=True, help="Why you are sure that NODE cannot accept writes.")
 @click.option(
-    "--accept-loss", help="WAL loss to accept, such as 64MB. failoverd status shows the amount."
+    "--accept-loss",
+    help="Allow the failover to lose up to this much WAL, such as 64MB. failoverd status shows"
+    " the amount.",
 )
 @click.option("--off-since", help="When NODE went down, if known: 03:12 or 2026-05-01T03:12.")
 @overrule_option
@@ -237,7 +239,7 @@ It exceeds the time that a promotion can take, or fencing with an unresponsive f
 @click.pass_obj
 def fence(obj: Context, node: str) -> None:
     """Stop NODE, which must not be the primary, and keep it stopped until it rejoins."""
-    obj.confirm(f"About to stop PostgreSQL on {node} of {obj.cluster} and keep it stopped.")
+    obj.confirm(f"About to stop PostgreSQL on {node} of cluster {obj.cluster} and keep it stopped.")
     message = f"Accepted: stopping {node}."
     _act_between_attempts(obj, "fence", {"node": node}, message)
 
@@ -258,7 +260,7 @@ def fence(obj: Context, node: str) -> None:
 @click.pass_obj
 def unfence(obj: Context, node: str) -> None:
     """Abandon a failover and restart NODE, the old primary."""
-    obj.confirm(f"About to restart {node} of {obj.cluster} as the primary.")
+    obj.confirm(f"About to restart {node} of cluster {obj.cluster} as the primary.")
     message = f"Accepted: restarting {node} as the primary."
     _act_between_attempts(obj, "unfence", {"node": node}, message)
     after = obj.follow(was_reverted)
@@ -276,8 +278,8 @@ def unfence(obj: Context, node: str) -> None:
 def adopt(obj: Context, node: str) -> None:
     """Accept the writable NODE as the primary, for example after a restore or an upgrade."""
     obj.confirm(
-        f"About to adopt {node} as the primary of {obj.cluster}. Writes that exist only on another"
-        f" server will be lost.\nIf {node} was reinitialized or upgraded, failoverd stops"
+        f"About to adopt {node} as the primary of cluster {obj.cluster}. Writes that exist only on"
+        f" another server will be lost.\nIf {node} was reinitialized or upgraded, failoverd stops"
         " monitoring the previous cluster."
     )
     message = f"{node} is now the primary."
@@ -288,7 +290,8 @@ def adopt(obj: Context, node: str) -> None:
 @click.option("--to", help="Standby to promote.")
 @click.option(
     "--accept-loss",
-    help="Allow this failover to lose up to this much WAL, such as 64MB, instead of max_data_loss.",
+    help="Allow this failover to lose up to this much WAL, such as 64MB. This overrides the"
+    " configured limit, max_data_loss.",
 )
 @overrule_option
 @click.option("--reason", help="With --overrule-synchronous: why you accept losing commits.")
@@ -317,7 +320,7 @@ def failover(
     if dry_run:
         tell_dry_run(obj, body)
     target = to or "the best standby"
-    obj.confirm(f"About to stop {old} of {obj.cluster} and promote {target}.")
+    obj.confirm(f"About to stop {old} of cluster {obj.cluster} and promote {target}.")
     accepted_at = time.monotonic()  # noqa: TID251 - CLI timing
     obj.act("failover", body, f"Accepted: failing over to {target}.")
     _follow_failover(obj, old, over_since(accepted_at))
@@ -414,7 +417,7 @@ def switchover(
     target = to or "the best standby"
     when = "" if at is None else f", starting at {at}"
     warn_of_unreplicated_data(obj)
-    obj.confirm(f"About to stop {old} of {obj.cluster} and promote {target}{when}.")
+    obj.confirm(f"About to stop {old} of cluster {obj.cluster} and promote {target}{when}.")
     if at is not None:
         obj.act("switchover", body, "Scheduled. To cancel it: failoverd switchover --cancel")
         return
@@ -431,7 +434,9 @@ def drill(obj: Context, *, to: str | None) -> None:
     """Switch over and back, and report how long writes were unavailable."""
     before, home = obj.with_primary()
     warn_of_unreplicated_data(obj)
-    obj.confirm(f"About to switch {obj.cluster} over from {home} to a standby, and back again.")
+    obj.confirm(
+        f"About to switch cluster {obj.cluster} over from {home} to a standby, and back again."
+    )
     obj.act(
         "switchover",
         {"to": to, "drill": True},
@@ -441,7 +446,7 @@ def drill(obj: Context, *, to: str | None) -> None:
     for number in range(before["epoch"] + 1, after["epoch"] + 1):
         _print_incident_result(obj, number)
     if after["primary"] != home:
-        fail(f"{after['primary']} is the primary: {after['plan_ended']}")
+        fail(f"{after['primary']} is the primary, not {home}: {after['plan_ended']}")
     click.echo(after["plan_ended"])
 
 
@@ -453,7 +458,7 @@ def drill(obj: Context, *, to: str | None) -> None:
 def rejoin(obj: Context, node: str) -> None:
     """Make NODE a standby of the current primary, by pg_rewind or a new base backup."""
     obj.confirm(
-        f"About to make {node} of {obj.cluster} a standby of the current primary.\n"
+        f"About to make {node} of cluster {obj.cluster} a standby of the current primary.\n"
         "Any WAL that no other node has will be saved next to its data directory."
     )
     obj.act("rejoin", {"node": node}, f"Accepted: rejoining {node}.")
@@ -638,7 +643,7 @@ def _print_pause(status: Status) -> None:
         click.echo(status["sentence"])
         return
     until = clock_time(status["paused_until"])
-    click.echo(f"Failovers of {status['cluster']} are suspended until {until}.")
+    click.echo(f"Failovers of cluster {status['cluster']} are suspended until {until}.")
     click.echo("To end the maintenance sooner: failoverd maintenance off")
 
 
@@ -709,7 +714,10 @@ def accept(obj: Context, node: str) -> None:
         fail(f"refused: unknown node {node!r}; the nodes are {listed(nodes)}")
     changed = nodes[node]["changed"]
     if not changed:
-        fail(f"refused: the identity of {node} has not changed")
+        fail(
+            f"refused: the identity of {node} has not changed (its SSH host key, data directory and"
+            " system identifier), so there is nothing to accept"
+        )
     while changed:
         click.echo("\n".join(f"{node}: {sentence}." for sentence in changed.values()))
         if HOST_KEY in changed:

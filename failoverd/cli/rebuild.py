@@ -37,7 +37,8 @@ def copy_options(command: Callable[..., None]) -> Callable[..., None]:
         "max_rate_bytes",
         metavar="SIZE",
         callback=_rate,
-        help="Maximum amount to copy per second, such as 50MB [rebuild.max_rate].",
+        help="Maximum amount to copy per second, such as 50MB [default: the setting"
+        " rebuild.max_rate].",
     )
     return source(rate(command))
 
@@ -93,7 +94,7 @@ def rebuild(
     if cancel:
         obj.act("rebuild", {"node": node, "cancel": True}, f"Cancelling the rebuild of {node}.")
         result = follow_copy(obj, node, is_rebuild=True)["nodes"][node]["last_rebuild"]
-        click.echo(visible(as_sentence(result["sentence"])) if result else "It has ended.")
+        click.echo(visible(as_sentence(result["sentence"])) if result else "The rebuild has ended.")
         return
     status, primary = obj.with_primary()
     # For an invalid node, skip the question and let the daemon refuse the command.
@@ -104,7 +105,8 @@ def rebuild(
             else "Its old data is kept until you remove it."
         )
         obj.confirm(
-            f"About to stop {node} of {obj.cluster} and replace its data with a new copy.\n"
+            f"About to stop {node} of cluster {obj.cluster} and replace its data with a new"
+            " copy.\n"
             f"{old_data} It cannot be promoted until it streams again."
         )
     start_rebuild(obj, node, source, in_place=in_place, max_rate_bytes=max_rate_bytes)

@@ -169,7 +169,8 @@ def _confirmation_text(obj: Context, plan: RestartPlan) -> str:
         "in_place": "Writes will pause once, while the primary restarts.",
     }
     return (
-        f"About to restart {listed(plan['nodes'])} of {obj.cluster}. {writes[plan['primary_by']]}"
+        f"About to restart {listed(plan['nodes'])} of cluster {obj.cluster}."
+        f" {writes[plan['primary_by']]}"
     )
 
 

@@ -48,7 +48,8 @@ END_S = 60
 )
 @click.option("--health-port", type=click.IntRange(1, 65535), metavar="PORT", help="Answer"
               " Patroni-compatible health checks on this port of each host, usually 8008. This"
-              " also installs the start gate.")  # fmt: skip
+              " also installs the start gate, a script that keeps a replaced primary from"
+              " starting.")  # fmt: skip
 @click.option("--port", type=int, help="Select the server by port, if a host runs several.")
 @click.option("--data-dir", help="Select the server by data directory, if a host runs several.")
 @click.option("--print", "to_print", is_flag=True, help="Print the commands for the hosts instead"
@@ -80,7 +81,11 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
     file = Path(obj.config).absolute()
     wanted = Wanted(file=file, cluster=obj.wanted, **typed)
     if wanted.health_port is not None and wanted.start_gate is False:
-        fail("--health-port requires the start gate: leave out --no-start-gate", EXIT_USAGE)
+        fail(
+            "--health-port requires the start gate, a script that keeps a replaced primary from"
+            " starting: leave out --no-start-gate",
+            EXIT_USAGE,
+        )
     obj.yes = wanted.yes
 
     def agreed(text: str) -> None:

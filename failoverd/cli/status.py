@@ -52,6 +52,7 @@ def status_screen(status: Status) -> str:
     dead_man = status["dead_man"]
     if dead_man and not dead_man["armed"] and dead_man["why"] not in then:
         lines.append(f"The dead-man switch is not armed: {dead_man['why']}.")
+        lines.append("When armed, it stops an isolated primary so that a standby can take over.")
     lines += _readiness(status.get("readiness"))
     return visible("\n".join([*lines, leadership] if leadership else lines))
 
@@ -141,7 +142,7 @@ def _changed_node_lines(status: Status) -> list[str]:
     """
     return [
         f"  {name}: {' and '.join(changed.values())}. failoverd will not act on this node. If that"
-        f" change is intended: failoverd accept {shell_word(name)}"
+        f" change is intended, run: failoverd accept {shell_word(name)}"
         for name, node in status["nodes"].items()
         if (changed := node.get("changed"))
     ]

@@ -361,7 +361,7 @@ class Clusters:
         if self._stopping or self._tasks.group is None:
             return "the daemon is not running or is shutting down; nothing was changed"
         if configuration.daemon != self._configuration.daemon:
-            return "changes to the daemon section need a restart; nothing was changed"
+            return "changes to the daemon section need a restart of failoverd; nothing was changed"
         readded = ", ".join(sorted(self._leaving.keys() & configuration.clusters.keys()))
         if readded:
             return (
@@ -575,11 +575,17 @@ class Clusters:
             return
         if outcome is RenewalResult.ACKNOWLEDGED:
             log.logger().info(
-                "renewing the dead-man switch on the primary's host works again",
+                "failoverd can renew the dead-man switch again (a process on the primary's host"
+                " that stops PostgreSQL if the host is isolated)",
                 cluster=cluster,
             )
         else:
-            log.logger().warning(f"a dead-man switch renewal was {outcome}: {why}", cluster=cluster)
+            log.logger().warning(
+                "failoverd tried to renew the dead-man switch (a process on the primary's host"
+                " that stops PostgreSQL if the host is isolated), but the request was"
+                f" {outcome}: {why}",
+                cluster=cluster,
+            )
 
 
 def _readiness(monitor: ReadinessMonitor) -> Readiness:
@@ -682,7 +688,10 @@ def unfinished_jobs(machine: Machine) -> Iterator[str]:
             yield f"{node} (detached from its primary)"
     if machine.dead_man is not None:
         node = machine.dead_man.node
-        yield f"{node} (its dead-man switch may be armed, and disarms itself within minutes)"
+        yield (
+            f"{node} (its dead-man switch may be armed, and disarms itself within minutes; until"
+            " then it can stop PostgreSQL if the node is isolated)"
+        )
 
 
 def cluster_setup(

@@ -131,7 +131,13 @@ def _steps(
     yield _step("elect", new, "is chosen if it still has the most WAL")
     if policy.salvage:
         does = "receives any missing WAL from the old primary's disk"
-        yield _step("salvage", new, does, f"host program on {old}: wal_end, wal_send")
+        yield _step(
+            "salvage",
+            new,
+            does,
+            f"failoverd's helper program on {old} finds the end of the WAL (wal_end) and sends the"
+            " missing part (wal_send)",
+        )
     emptied = [f"alter system set {SETTING} = ''"] if policy.synchronous_managed else []
     slot = f"{FROZEN_SLOT}{incident.epoch}"
     promotion = on_one_line(
@@ -167,11 +173,13 @@ def _steps(
 
 def _describe_fence_method(name: str, node: Node, incident: Incident) -> str:
     if name != "stop":
-        return f"{name}, as configured in fencing.ladder"
+        return f"the fencing method {name}, as configured in fencing.ladder"
     data = node.arguments.get("data_dir", "the data directory")
     return (
-        f"host program on {node.name}: stop mode={stop_mode(incident)} epoch={incident.epoch}"
-        f" (standby.signal and failoverd.guard in {data}; SIGQUIT, then SIGKILL to its processes)"
+        f"failoverd's helper program on {node.name}: stop mode={stop_mode(incident)}"
+        f" epoch={incident.epoch} (the number of this failover). It writes standby.signal and"
+        f" failoverd.guard in {data} to prevent a start as a primary. It may send SIGQUIT, then"
+        " SIGKILL to the server's processes"
     )
 
 

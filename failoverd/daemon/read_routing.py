@@ -184,7 +184,7 @@ class ReadRouting:
             route.applied = nodes
             if answer != before or earlier_error:
                 excluded = {} if route.pool is None else route.pool.excluded
-                reasons = "".join(f" Not {node}: {why}." for node, why in excluded.items())
+                reasons = "".join(f" {node} is excluded: {why}." for node, why in excluded.items())
                 log.logger().info(
                     f"Reads through {name} go to {_listed(nodes)}.{reasons}", cluster=cluster
                 )

@@ -202,8 +202,8 @@ async def _trial(node: Node, rung: AnyRung, within_s: float) -> RungTrial:
 
 _WHY_NOT_TESTED = {
     "command": "custom command, not tested",
-    "dead_man": "see dead_man",
-    "stop": "see ssh_login",
+    "dead_man": "covered by the separate check dead_man",
+    "stop": "covered by the separate check ssh_login",
 }
 
 

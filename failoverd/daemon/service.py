@@ -236,7 +236,8 @@ class Service:
             return
         if self._clusters.in_procedure:
             log.logger().warning(
-                "waiting for the failover in progress to finish; a second signal stops immediately"
+                "waiting for the failover in progress to finish before shutting down; a second"
+                " signal stops failoverd immediately"
             )
         self._clusters.request_stop()
 
@@ -254,7 +255,8 @@ class Service:
         names = self._clusters.clusters()
         if len(names) != 1:
             log.logger().error(
-                "SIGUSR1 is ignored with several clusters; run: failoverd failover --cluster NAME"
+                "SIGUSR1 is ignored with several clusters, because it cannot say which one to fail"
+                " over; run: failoverd failover --cluster NAME"
             )
             return
         command = OperatorFailover(Trigger.SIGNAL, "SIGUSR1")

@@ -313,9 +313,10 @@ class Supervisor:
         is_leader_stopping = self._stopping and self._journaled.leads
         if is_leader_stopping and (armed := self.machine.dead_man) is not None and armed.marker:
             log.logger().warning(
-                f"The dead-man switch on {armed.node} stays armed for {span(HOLD_S)}, so that a"
-                " restarted failoverd can still rely on it. Do not stop the standbys during that"
-                f" time, or the switch may stop {armed.node}.",
+                f"The dead-man switch on {armed.node} stops PostgreSQL if that host is isolated."
+                f" It stays armed for {span(HOLD_S)}, so that a restarted failoverd can still rely"
+                " on it. Do not stop the standbys during that time, or the switch may stop"
+                f" {armed.node}.",
                 cluster=self.name,
             )
         if not (is_leader_stopping and self._disarm_pending):
@@ -420,7 +421,7 @@ class Supervisor:
                 )
             return JournalWritten(f"the journal cannot be written: {error}", clock.monotonic())
         if failing:
-            log.logger().warning("the journal can be written again", cluster=self.name)
+            log.logger().warning("failoverd's journal can be written again", cluster=self.name)
         return JournalWritten("", clock.monotonic())
 
     def _on_report(self, report: NodeReport) -> None:

@@ -226,7 +226,7 @@ def _warm_up(narration: Narration, writer: Writer) -> None:
     narration.tell()
     say(
         f"The cluster is healthy, with {len(writer.acknowledged)} commits acknowledged so far. "
-        f"If the primary died now, failoverd would: {status['outlook']['would']}."
+        f"If the primary died now, failoverd would {status['outlook']['would']}."
     )
 
 

@@ -124,7 +124,10 @@ def _inspect(session: Session, request: AddRequest) -> _Addition:
     if status is not None:
         refuse_unless_leading(status)
     if cluster.transport == "local":
-        raise SetupError("`add` needs `transport: ssh`, and this cluster has `transport: local`")
+        raise SetupError(
+            "`add` needs `transport: ssh`, and this cluster has `transport: local`, with which"
+            " failoverd runs commands only on its own machine"
+        )
     target = session.target_of(request.host) if request.host in cluster.nodes else request.host
     click.echo(f"Inspecting {listed(dict.fromkeys([request.host, *cluster.nodes]))} ...")
     hosts = session.inspect([target, *map(session.target_of, cluster.nodes)])
@@ -171,8 +174,8 @@ def _adopt(addition: _Addition, standby: Member) -> None:
     if standby.is_primary:
         raise SetupError(
             f"the server on {addition.request.host} belongs to this cluster and accepts writes, as"
-            f" does {addition.members[0].name}, so there are two primaries. Stop it at once."
-            " Nothing was changed."
+            f" does {addition.members[0].name}, so there are two primaries. Stop the server on"
+            f" {addition.request.host} at once. Nothing was changed."
         )
     *members, standby = with_measured_addresses([*addition.members, standby])
     edit = _plan_config_edit(addition, standby, with_paths=False)
@@ -235,7 +238,7 @@ def _create(addition: _Addition) -> None:
     introduction = (
         f"\n{name} becomes a standby. failoverd copies"
         f" {size(sum(needs.sizes.values()))} from {addition.source.name},\ncreates the replication"
-        f" slot {slot_name(name)} on {members[0].name}, and starts it."
+        f" slot {slot_name(name)} on {members[0].name}, and starts PostgreSQL on {name}."
     )
     _confirm_plan(addition, introduction, [*pending, *edit.steps(f"the node {name}")])
     if move_aside and not addition.request.may_move_aside(listed(empty.default_clusters)):
@@ -370,7 +373,8 @@ def _plan_config_edit(addition: _Addition, member: Member, *, with_paths: bool) 
         if wrong := sorted(differing.keys() & written & {"data_dir", "bin_dir", "port"}):
             raise SetupError(
                 f"{edit.file} sets {section}.{wrong[0]} of {name}, but it must be"
-                f" {differing[wrong[0]]}. Correct or remove that key. Nothing was changed."
+                f" {differing[wrong[0]]} to match the server. Correct or remove that key. Nothing"
+                " was changed."
             )
         if differing := {k: v for k, v in differing.items() if k not in written}:
             keys[section] = differing

@@ -57,7 +57,7 @@ def explanation(settings: Settings) -> str:
         lines += [
             "    With asynchronous replication, an isolated primary can lose the commits of its",
             f"    last {failover['max_unseen_writes']}, plus the standby's lag at that time"
-            f" (at most {failover.get('max_data_loss', 'max_data_loss')}).",
+            f" (at most {failover.get('max_data_loss', 'the configured max_data_loss')}).",
         ]
     elif "fencing" in settings:
         lines.append("    Your limits on data loss stay as they are.")

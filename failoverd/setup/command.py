@@ -164,8 +164,8 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
     if status and managers:
         wanted.say(
             f"\nSetup is complete. Until failoverd has taken over from {listed(managers)}, the"
-            " readiness check failover_possible is expected to fail, so this command exits with"
-            f" status {status}."
+            " readiness check failover_possible is expected to fail, because failoverd only"
+            f" observes. For that reason, this command exits with status {status}."
         )
     if not (to_add or _has_service(record.local)):
         click.echo(f"\nStart it: failoverd -c {shlex.quote(str(wanted.file))} run")

@@ -279,7 +279,10 @@ def members(chosen: Sequence[tuple[Found, Server]]) -> tuple[Member, ...]:
         listed = ", ".join(
             f"{host.target}: {server.sql['system_identifier']}" for host, server in chosen
         )
-        raise SetupError(f"the system identifiers differ ({listed}): list the hosts of one cluster")
+        raise SetupError(
+            f"the system identifiers differ ({listed}), so these servers belong to different"
+            " clusters: list the hosts of one cluster"
+        )
     primaries = [host.target for host, server in chosen if not server.sql["in_recovery"]]
     if len(primaries) > 1:
         raise SetupError(

@@ -113,7 +113,7 @@ def responder_steps(
             raise SetupError(
                 f"--health-port requires that a systemd unit starts PostgreSQL on"
                 f" {gate.member.name}. Name that unit in postgres.service, or let the daemon serve"
-                " the checks (docs/load-balancers.md). Nothing was changed."
+                " the health checks (docs/load-balancers.md). Nothing was changed."
             )
     yield _role(members[0], password)
     for gate in gates:

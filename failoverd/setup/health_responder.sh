@@ -308,9 +308,9 @@ query_local_server() {
 # Pass the primary check only for a server that was started through the start gate. Any other server
 # could be an old primary that has been replaced.
 check_primary() {
-	[ -e "$gate_file" ] || fail 'the start gate is not installed; run failoverd setup again'
+	[ -e "$gate_file" ] || fail 'the start gate is not installed, so a replaced primary could start; run failoverd setup again'
 	[ "$SERVER_PID" != 0 ] || fail 'PostgreSQL is starting or stopping'
-	is_in_unit "$SERVER_PID" || fail 'PostgreSQL was started outside its systemd unit, which bypasses the start gate'
+	is_in_unit "$SERVER_PID" || fail 'PostgreSQL was started outside its systemd unit, which bypasses the start gate (the check that it has not been replaced as primary)'
 	pass
 }
 

@@ -152,7 +152,7 @@ def _why_fence_is_pending(name: str, node: NodeStatus) -> str:
     """Return why the node could still accept writes after its removal, or "" if it could not."""
     fence = f"To stop it first: failoverd fence {name}"
     if node["up"] and node["role"] == "primary" and "system_identifier" not in node["changed"]:
-        return f"{name} accepts writes. {fence}"
+        return f"{name} accepts writes, although it is not the cluster's primary. {fence}"
     # A closed start gate is not enough. It can be bypassed, and the daemon would no longer notice.
     is_confirmed = node["job"] == "owed_guard" and node.get("fence_confirmed")
     is_pending = node["job"] in ("owed_fence", "superseded", "owed_guard")
@@ -390,11 +390,15 @@ def _consequences(removal: _Removal) -> Iterator[str]:
     if removal.is_former_primary and isinstance(removal.host, Found):
         yield (
             f"{name} may hold the data of a former primary, so its standby.signal and start gate"
-            " stay in place, if it has them."
+            " stay in place, if it has them. The start gate is a script that keeps a replaced"
+            " primary from starting."
         )
     if name not in status["nodes"]:
         return
-    yield f"failoverd stops using {name} for failovers, reads and the dead-man switch."
+    yield (
+        f"failoverd will no longer promote {name} or send reads to it. The dead-man switch, which"
+        f" stops an isolated primary, will no longer rely on {name}."
+    )
     for follower in _followers(removal.notes["addresses"], removal.members, status, name):
         yield f"{follower} streams from {name}, and will be pointed at {status['primary']}."
     if _daemon_manages_synchronous(removal) and status["nodes"][name]["synchronous"]:

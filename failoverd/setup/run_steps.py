@@ -76,7 +76,7 @@ def what_is_left(plan: Sequence[Step], shells: Mapping[str, Shell]) -> list[Step
             if status not in (DONE, TO_DO):
                 where = node or "this machine"
                 raise SetupError(
-                    f"cannot check a step on {where}: {step.title}: {reason} ({status})"
+                    f"cannot check a step on {where}: {step.title}: {reason} (exit status {status})"
                 )
             if status == TO_DO:
                 pending.append(step)

@@ -141,7 +141,7 @@ def running_members(
         raise SetupError(
             "this command needs the cluster to have exactly one primary, and needs to log in to"
             f" that primary's host{why and f': {why}'}"
-            "\nNothing was changed. For its state: failoverd status"
+            "\nNothing was changed. For the cluster's state: failoverd status"
         )
     return members, missing
 

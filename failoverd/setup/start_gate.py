@@ -76,8 +76,14 @@ class StartGate:
         """
         line, name = self.line_for_start_script, self.member.name
         if line and "patroni" in self.member.host.managers and not self.postgres.start_command:
-            return f"\nOn {name}, the start gate has no effect while Patroni starts PostgreSQL."
-        request = f"On {name}, the script that starts PostgreSQL must run this line first:"
+            return (
+                f"\nOn {name}, the start gate has no effect while Patroni starts PostgreSQL. The"
+                " gate is a script that keeps a replaced primary from starting."
+            )
+        request = (
+            "The line below keeps a replaced primary from starting.\n"
+            f"On {name}, the script that starts PostgreSQL must run this line first:"
+        )
         return line and f"\n{request}\n  {line}"
 
     @property

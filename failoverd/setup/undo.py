@@ -139,7 +139,7 @@ def _refuse_partial_undo(
     if request.cluster is not None and clusters and list(clusters) != [request.cluster]:
         raise PartialUndoError(
             f"--undo removes everything that setup made, and {request.file} has"
-            f" {listed(clusters)}, not only {request.cluster}. Nothing was removed."
+            f" the clusters {listed(clusters)}, not only {request.cluster}. Nothing was removed."
         )
     current = [entry for entry in record.made if entry["node"] and "node_removed" not in entry]
     nodes = {name: entry["node"] for entry in current for name in (entry["target"], entry["node"])}

@@ -59,7 +59,8 @@ def test_reinstalled_standby_is_unused_until_accepted(lab):
     refused = monitor.failoverd("accept", "pg1", "--yes", check=False)
     assert (refused.returncode, refused.stderr) == (
         1,
-        "refused: the identity of pg1 has not changed\n",
+        "refused: the identity of pg1 has not changed (its SSH host key, data directory and"
+        " system identifier), so there is nothing to accept\n",
     )
     output = monitor.run(
         [*python_tree.failoverd_command(), "accept", "pg2", "--yes"], env=python_tree.ENVIRONMENT
