@@ -46,7 +46,8 @@ async def confirm(effect: Confirm, context: EffectContext) -> Confirmed:
         if isinstance(result, Confirmed):
             return result
         if context.monotonic() >= deadline:
-            raise attempt.not_done(f"{effect.candidate} was promoted, but {result}")
+            why = f"the promotion of {effect.candidate} is not confirmed, because {result}"
+            raise attempt.not_done(why)
         await asyncio.sleep(RETRY_S)
 
 
@@ -57,9 +58,10 @@ async def _check_primary(effect: Confirm, attempt: Attempt, session: SqlSession)
     if not role.ok:
         return f"the server is not responding ({role.look.outcome.words}: {role.look.detail})"
     if role.row["in_recovery"]:
-        return "the server is still a standby"
+        return "the server reports that it is a standby"
     if role.row["system_identifier"] != context.memory.system_identifier:
-        return f"the server belongs to another cluster ({role.row['system_identifier']})"
+        identifier = role.row["system_identifier"]
+        return f"the server belongs to another cluster (system identifier {identifier})"
     timeline = Timeline(role.row["timeline"])
     if timeline <= effect.old_timeline:
         return f"the server has not switched to a new timeline (it is on timeline {timeline})"

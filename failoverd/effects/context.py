@@ -442,7 +442,9 @@ def failure_text(answer: HostAnswer) -> str:
         last_line = answer.run.output.strip().rpartition("\n")[2]
         detail = f": {last_line}" if last_line and answer.outcome is Outcome.MISCONFIGURED else ""
         return f"the node's host did not respond ({answer.outcome.words}){detail}"
-    return answer.field("reason") or f"exit status {answer.exit_status}"
+    return answer.field("reason") or (
+        f"failoverd's helper program on the host ended with exit status {answer.exit_status}"
+    )
 
 
 OUTPUT_LIMIT = 4096

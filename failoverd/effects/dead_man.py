@@ -61,7 +61,9 @@ async def disarm(effect: DisarmDeadMan, context: EffectContext) -> DeadManDisarm
     if answer.done and answer.field("verdict") != "not_armed":
         clock = host_clock_reading(answer, asked_at, context.monotonic())
         if clock is None:
-            raise attempt.not_done("the host did not report its clock")
+            raise attempt.not_done(
+                "the host did not report its clock, which failoverd needs to set a deadline"
+            )
         answer = await attempt.act("dead_man_disarm", clock, DISARM_LIMIT_S)
     if answer.done:
         return DeadManDisarmed(attempt.evidence(f"{effect.node}'s dead-man switch is disarmed"))

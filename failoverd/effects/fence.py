@@ -183,8 +183,8 @@ def _why_skip(rung: AnyRung, effect: Fence, attempt: Attempt) -> str:
     time_left_s = _time_before_dead_man_s(attempt)
     too_late = time_left_s is not None and time_left_s <= 0
     return effect.keep_power_on or (
-        "no time is left for this fencing method, because the dead-man switch must be checked now,"
-        " before it disarms itself"
+        "no time is left for this fencing method, because the dead-man switch (which stops an"
+        " isolated primary) must be checked now, before it disarms itself"
         if too_late
         else ""
     )
@@ -211,7 +211,7 @@ async def _try_rung_in_time(rung: AnyRung, effect: Fence, attempt: Attempt) -> F
     except TimeoutError:
         raise NoProof(
             "this fencing method was cancelled, to leave time to check the dead-man switch"
-            " before it disarms itself"
+            " (which stops an isolated primary) before it disarms itself"
         ) from None
 
 
@@ -384,7 +384,7 @@ async def _verify_stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
     clean = facts.control_state is ControlState.SHUT_DOWN
     state = "no PostgreSQL processes remain, and it can now only start as a standby"
     if runs_as_standby:
-        state = "the server was restarted as a standby"
+        state = "the server was restarted as a standby, so it accepts no writes"
     sentence = f"{state} (control file state: '{facts.control_state}')"
     return FenceProof(
         kind=ProofKind.STOPPED,
@@ -426,7 +426,10 @@ def _check_same_server(facts: HostFacts, attempt: Attempt) -> None:
     """
     memory = attempt.context.memory
     if facts.system_identifier != memory.system_identifier:
-        other = f"the node's data directory belongs to another cluster ({facts.system_identifier})"
+        other = (
+            "the node's data directory belongs to another cluster"
+            f" (system identifier {facts.system_identifier})"
+        )
         raise NoProof(other, AfterNoProof.NO_FURTHER)
     calibration = memory.calibrations.get(attempt.name)
     if calibration is None:
@@ -614,7 +617,7 @@ async def own_command(rung: OwnCommand, effect: Fence, attempt: Attempt) -> Fenc
     evidence = await sign_of_life(attempt, off=False)
     if evidence is not None:
         raise NoProof(f"the command {rung.argv[0]} succeeded, but {evidence}")
-    sentence = f"{name} is off according to {rung.argv[0]} (exit status 0)"
+    sentence = f"{name} is off according to {rung.argv[0]}, its fencing command (exit status 0)"
     return outside_proof(ProofKind.VOUCHED, attempt, began, sentence)
 
 
@@ -644,6 +647,10 @@ That check looks for signs of life, and runs during the end of the wait so that 
 REPLAYED_WITHIN_S = 5.0
 """How long one fencing attempt waits for a detached standby to replay all of its WAL."""
 
+NOT_ARMED = (
+    "the node's dead-man switch was not armed, so failoverd cannot rely on the node to stop itself"
+)
+
 IS_DETACHED = """
 select pg_is_in_recovery() and current_setting('primary_slot_name') = $1
        and (select system_identifier::text from pg_control_system()) = $2
@@ -666,12 +673,15 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
         # Monotonic time stands still during a suspend, which can only make this later.
         renewed_until = Instant(context.boottime() - (context.monotonic() - arming.inherited_at))
     else:
-        raise _dead_man_unusable("the node's dead-man switch was not armed")
+        raise _dead_man_unusable(NOT_ARMED)
     if context.memory.primary != attempt.name:
-        raise _dead_man_unusable("the node's dead-man switch was not armed")
+        raise _dead_man_unusable(NOT_ARMED)
     last_seen = _watched_postmaster(arming, attempt)
     if last_seen is None:
-        raise _dead_man_unusable("the server was restarted after its dead-man switch was armed")
+        raise _dead_man_unusable(
+            "the server was restarted after its dead-man switch was armed, so failoverd cannot rely"
+            " on that switch to stop it"
+        )
     frozen = await _detached_since(arming, attempt)
     expiry = window(dead_man, last_seen, frozen)
     if arming.marker and (expiry is None or expiry.opens(context.boottime()) is None):
@@ -680,7 +690,8 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
     opens = None if expiry is None else expiry.opens(context.boottime())
     if expiry is None or opens is None:
         raise _dead_man_unusable(
-            "the node's dead-man switch was last renewed too long ago and may have disarmed itself"
+            "the node's dead-man switch was last renewed too long ago and may have disarmed itself,"
+            " so failoverd cannot rely on it to stop the node"
         )
     await _wait_for_expiry(opens, effect, attempt)
     return await _proof_of_expiry(arming, renewed_until, expiry, attempt)
@@ -706,12 +717,13 @@ async def _check_markers(arming: Arming, attempt: Attempt) -> None:
         if not replayed:
             why = "the standby is still replaying WAL" if answer.done else failure_text(answer)
             return (
-                f"could not check on {standby.name} that the dead-man switch was still armed: {why}"
+                f"could not check on {standby.name} that the dead-man switch, which stops an"
+                f" isolated primary, was still armed: {why}"
             )
         if answer.field("marked") != "1":
             return (
                 f"the WAL that {standby.name} received shows that the dead-man switch had been"
-                " disarmed"
+                " disarmed, so that switch may not have stopped the old primary"
             )
         return ""
 
@@ -800,7 +812,10 @@ async def _wait_for_expiry(opens: Instant, effect: Fence, attempt: Attempt) -> N
         if is_primary and effect.mode is not StopMode.FAST:
             raise Alive(f"{attempt.name} is responding again")
         if answer.done:
-            raise NoProof("the node's host is responding again")
+            raise NoProof(
+                "the node's host is responding again, so failoverd stopped waiting for the node to"
+                " stop itself"
+            )
     evidence, _ = await asyncio.gather(
         sign_of_life(attempt, off=False),
         asyncio.sleep(max(0.0, opens - context.boottime())),
@@ -828,6 +843,6 @@ async def _proof_of_expiry(
     standbys = listed(sorted(arming.standbys))
     sentence = (
         f"the node's dead-man switch has stopped it, after no contact with failoverd or {standbys}"
-        f" for {span(now - renewed_until)}"
+        f" for {span(now - renewed_until)} (the switch is a watchdog process on the node's host)"
     )
     return outside_proof(ProofKind.DEAD_MAN_EXPIRED, attempt, attempt.context.monotonic(), sentence)

@@ -85,7 +85,10 @@ async def retire(effect: Retire, context: EffectContext) -> Retired:
     timeline = str(effect.timeline)
     answer = await attempt.act("retire", facts, context.limits.fence_s, timeline=timeline)
     if not answer.done:
-        why = f"{node} was asked to promote and could not be stopped: {failure_text(answer)}"
+        why = (
+            f"{node} was asked to promote, and failoverd could not verify that it is now a stopped"
+            f" standby: {failure_text(answer)}"
+        )
         fence_advice = (
             f"make sure that {node} is stopped and stays stopped, then:"
             f' failoverd confirm-fenced {node} --reason "..."'
@@ -140,7 +143,10 @@ async def unfence(effect: Unfence, context: EffectContext) -> Unfenced:
     await _unguard(attempt, context.limits.fence_s, mode=StopMode.FAST, fast_seconds="5")
     facts = await attempt.look("not_started")
     if facts.system_identifier != context.memory.system_identifier:
-        why = f"the node's data directory belongs to another cluster ({facts.system_identifier})"
+        why = (
+            "the node's data directory belongs to another cluster"
+            f" (system identifier {facts.system_identifier})"
+        )
         raise attempt.not_done(why, "not_started")
     if not facts.processes:
         limit_s = context.limits.start_s + START_GRACE_S
@@ -186,7 +192,7 @@ async def _wait_until_writable(attempt: Attempt) -> Unfenced:
         if context.monotonic() >= deadline:
             runs.add_sql(node.name, ROLE, role.look, f"in_recovery={role.row.get('in_recovery')}")
             if first_segment and (segment := await _segment_in_recovery(attempt)) > first_segment:
-                sentence = f"{node.name} is still in crash recovery, and has reached {segment}"
+                sentence = f"{node.name} is still in crash recovery, now at WAL file {segment}"
                 raise attempt.not_done(sentence, REPLAYING)
             sentence = f"{node.name} was started but does not accept writes"
             raise attempt.not_done(sentence, "not_writable")

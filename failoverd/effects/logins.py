@@ -125,7 +125,7 @@ def _parse_trial(login: TrialLogin, status: str, output: str, cluster: str) -> L
         outcome, error = login_outcome(output), login_error(output) or f"exit status {status}"
         return replace(trial, outcome=outcome, error=error, seen_from=refused_address(output))
     if row[1] != cluster:
-        error = f"a server of another cluster ({row[1]}) answers at that address"
+        error = f"a server of another cluster (system identifier {row[1]}) answers at that address"
         return replace(trial, outcome=LoginOutcome.OTHER_CLUSTER, error=error)
     if login.purpose is LoginPurpose.REWIND and row[2] != "t":
         error = "the role may not call the functions that pg_rewind needs"

@@ -15,6 +15,6 @@ async def accepts_our_writes(attempt: Attempt) -> bool:
     expected = attempt.context.memory.system_identifier
     if not answer.ok or expected in (None, answer.row["system_identifier"]):
         return True
-    output = f"another cluster ({answer.row['system_identifier']})"
+    output = f"another cluster (system identifier {answer.row['system_identifier']})"
     attempt.runs.add_sql(attempt.name, IDENTIFIER, answer.look, output)
     return False

@@ -174,7 +174,7 @@ async def _checkpoint(attempt: Attempt) -> str:
     opened, session = await connect(node.address, context.monotonic, context.poll_timeout_s)
     if session is None:
         runs.add_sql(node.name, "connect", opened)
-        raise attempt.not_done(f"checkpoint: {opened.outcome}")
+        raise attempt.not_done(f"could not connect to run a checkpoint ({opened.outcome.words})")
     try:
         done = await session.run(CHECKPOINT, timeout_s=CHECKPOINT_S)
     finally:

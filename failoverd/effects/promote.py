@@ -219,8 +219,8 @@ async def _ask_until_promoted(effect: Promote, attempt: Attempt, session: SqlSes
                 node.name, "pg_promote, unless the standby has changed", answer.look, "not safe"
             )
             why = (
-                f"{node.name} has changed since it was chosen (identity, WAL position, slot or"
-                " upstream), so it was not promoted"
+                f"{node.name} was not promoted, because its system identifier, WAL position,"
+                " replication slot or upstream has changed since it was chosen for promotion"
             )
             raise attempt.not_done(why, "refused")
         if answer.ok and answer.row["asked"] is not None and not accepted:

@@ -155,7 +155,10 @@ async def _next_step(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> Re
         if streams:
             return await _finish(attempt, effect)
         if streams is None:
-            sentence = f"{effect.node} or {effect.primary} timed out reporting replication status"
+            sentence = (
+                f"it is not yet known whether {effect.node} is streaming, because {effect.node} or"
+                f" {effect.primary} timed out reporting replication status"
+            )
             return Rejoining(effect.begun, attempt.evidence(sentence))
     if cancelled:
         is_untouched = not is_ours or bool(status.field("untouched"))
@@ -234,15 +237,17 @@ async def _start_on_host(attempt: Attempt, effect: Rejoin, *, again: bool = Fals
     primary, slot = attempt.at(effect.primary), slot_for_rejoin(context, node.name)
     ready = await primary.act_now("rejoin_source", SOURCE_LIMIT_S, slot=slot)
     if not ready.done:
-        sentence = f"{node.name} is waiting for {effect.primary}: {failure_text(ready)}"
+        sentence = (
+            f"{node.name} is waiting for {effect.primary} before it can become a standby:"
+            f" {failure_text(ready)}"
+        )
         return Rejoining(False, attempt.evidence(sentence))
     source = primary if request is None or request.source is None else attempt.at(request.source)
     if source.name not in context.nodes:
         raise _failed(attempt, effect, f"{source.name} is no longer in the configuration")
     if source.name != effect.primary and (why := await _why_source_is_not_ready(source, ready)):
-        return Rejoining(
-            False, attempt.evidence(f"{node.name} is waiting for {source.name}: {why}")
-        )
+        sentence = f"{node.name} is waiting for {source.name} before it can be rebuilt: {why}"
+        return Rejoining(False, attempt.evidence(sentence))
     try:
         secret = password(node.replication)
     except SecretMissing as error:
@@ -317,7 +322,7 @@ async def _wait_for_streaming(
     if status.number("seconds") is not None and _seconds_in_phase(status) > limits.rejoin_s:
         why = (
             f"the standby's WAL replay did not finish within {limits.rejoin_s:.0f} s"
-            " (limits.rejoin)"
+            " (the time limit set by limits.rejoin)"
         )
         raise attempt.not_done(f"{effect.node} is not streaming yet: {why}")
     if status.field("replay_position") and _seconds_in_phase(status) > STREAMS_WITHIN_S:

@@ -32,7 +32,12 @@ async def set_gate(effect: SetGate, context: EffectContext) -> GateSet:
     answer = attempt.done(await attempt.act_now("gate", context.limits.freeze_s, mode=state))
     if answer.field("verdict") != state:
         raise attempt.not_done("the node's start gate is no longer installed")
-    return GateSet(attempt.evidence(f"The start gate of {effect.node} is {state}"))
+    rule = "only with" if effect.closed else "without"
+    sentence = (
+        f"The start gate of {effect.node} is {state}: this script now lets PostgreSQL start as a"
+        f" primary {rule} failoverd's permission"
+    )
+    return GateSet(attempt.evidence(sentence))
 
 
 async def restart(effect: Restart, context: EffectContext) -> Restarted:

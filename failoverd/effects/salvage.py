@@ -199,7 +199,10 @@ class _WalCopy:
         try:
             await self._copy_all(source)
         except _CopyFailed as failed:
-            message = f"{self._candidate.name} is missing WAL up to {source.end.end}: {failed}"
+            message = (
+                f"{self._candidate.name} is missing WAL up to {source.end.end}, and copying it"
+                f" failed: {failed}"
+            )
             raise _CopyFailed(message, may_retry=True) from None
 
     async def _copy_all(self, source: WalOnDisk) -> None:
@@ -340,7 +343,9 @@ class _WalCopy:
         """Describe how far the copy got within `limits.salvage`, and how to let it finish."""
         limits, source, candidate = self._context.limits, self._source.name, self._candidate.name
         reached = f"Copying the missing WAL reached its time limit of {span(limits.salvage_s)}"
-        throttled = " or raise failover.salvage_rate" if limits.salvage_bytes_s else ""
+        throttled = (
+            " or raise the rate limit failover.salvage_rate" if limits.salvage_bytes_s else ""
+        )
         copied, total = self._copied_bytes, self._stop - self._from
         if not copied:
             missing = f"{size(total)} of WAL" if total else "WAL"

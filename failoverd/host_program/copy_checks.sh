@@ -192,7 +192,7 @@ find_history_problem() {
 	cannot() { report_problem "$1"; }
 	DATA=$1
 	read_control
-	[ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || report_problem "the copy belongs to another cluster ($SYSTEM_IDENTIFIER)"
+	[ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || report_problem "the copy belongs to another cluster (system identifier $SYSTEM_IDENTIFIER)"
 	START_TIMELINE=$CONTROL_TIMELINE START_LSN=$(control_value "Latest checkpoint's REDO location")
 	if [ -f "$1/backup_label" ]; then
 		START_TIMELINE=$(sed -n 's/^START TIMELINE: //p' "$1/backup_label")

@@ -152,7 +152,7 @@ verb_dead_man_arm() {
 	done
 	case $FD_nonce in '' | *[!0-9A-Za-z]*) cannot "the request's random ID (nonce) cannot be used as a file name" ;; esac
 	{ [ -n "$FD_standbys" ] && [ -n "$FD_program" ]; } || cannot "the request lacks the standby names or the script that runs the dead-man switch"
-	! is_killed_at_logout || not_done not_armed "logind would kill the process of the dead-man switch when failoverd logs out (KillUserProcesses)"
+	! is_killed_at_logout || not_done not_armed "logind would kill the process of the dead-man switch when failoverd logs out, because its setting KillUserProcesses is on"
 	may_act
 	scan
 	find_postmaster || not_done not_armed "no postmaster is running"
@@ -237,9 +237,17 @@ verb_dead_man_renew() {
 	watcher_lives || lives=no
 	read_arming || : # reread: it may have ended before the renewal was written
 	say_armed
-	[ -z "$ENDED" ] || not_done "$ENDED" "the dead-man switch is no longer armed ($ENDED)"
+	[ -z "$ENDED" ] || not_done "$ENDED" "the dead-man switch is no longer armed: $(how_it_ended)"
 	[ "$lives" = yes ] || not_done not_watching "the dead-man switch is not working: $WHY_NOT"
 	finish 0 renewed ""
+}
+
+how_it_ended() {
+	case $ENDED in
+	fired) echo "it has fired, which stops the server" ;;
+	disarmed) echo "it was disarmed" ;;
+	*) echo "it is firing or being disarmed at this moment" ;;
+	esac
 }
 
 # Disarm the switch. Exit status 0 guarantees that it will not fire. Without FD_arming, disarm
@@ -261,7 +269,7 @@ verb_dead_man_disarm() {
 	case $ENDED in
 	disarmed) finish 0 disarmed "" ;;
 	'') not_done not_disarmed "cannot write to $DEAD_MAN" ;;
-	*) not_done fired "the dead-man switch has fired" ;;
+	*) not_done fired "the dead-man switch has fired, which stops the server" ;;
 	esac
 }
 

@@ -42,7 +42,7 @@ verb_installation() {
 	*) [ -n "$FD_port" ] || chosen=$last ;;
 	esac
 	{ [ -n "$chosen" ] && is_postmaster "$chosen"; } ||
-		not_done not_found "no server is running on port ${FD_port:-5432}, only on$ports: set postgres: {port: N}"
+		not_done not_found "no server is running on port ${FD_port:-5432}, only on$ports. Set the right port in failoverd's configuration, as postgres: {port: N}"
 	say data_dir "$FOUND_DATA"
 	say bin_dir "${FOUND_PROGRAM%/*}"
 	say port "$FOUND_PORT"

@@ -24,7 +24,7 @@ is_count() {
 # the script. LENGTH is empty if no data follows the script.
 read_request() {
 	request=$1
-	[ -z "$BECOME" ] || case $request in "$BECOME "*) request=${request#"$BECOME "} ;; *) refuse "the request does not start with $BECOME" ;; esac
+	[ -z "$BECOME" ] || case $request in "$BECOME "*) request=${request#"$BECOME "} ;; *) refuse "the request does not start with the expected command, $BECOME" ;; esac
 	case $request in 'timeout -k 2 '*' sh -'*) ;; *) refuse "not a failoverd request" ;; esac
 	request=${request#timeout -k 2 }
 	LIMIT=${request%% *} LENGTH=
@@ -151,14 +151,14 @@ for name in $PINNED; do
 	case $name in debian_cluster | service) requested= ;; esac
 	# A changed restore command must not keep the node from being copied by other means.
 	[ "$name" != copy_command ] || requested=
-	[ "$requested" = "$pinned" ] || [ -z "$requested" ] || refuse "$name differs from the value installed on this host"
+	[ "$requested" = "$pinned" ] || [ -z "$requested" ] || refuse "the requested $name differs from the value installed on this host"
 	eval "FD_$name=\$pinned"
 done
 for name in address interface; do
 	[ "$FD_verb" = virtual_ip ] || break # `readiness` only inspects the address
 	eval "requested=\${FD_$name-} among=\$AMONG_$name"
 	# shellcheck disable=SC2154
-	case " $among " in *" $requested "*) ;; *) [ -z "$requested" ] || refuse "$name differs from the value installed on this host" ;; esac
+	case " $among " in *" $requested "*) ;; *) [ -z "$requested" ] || refuse "the requested $name differs from the value installed on this host" ;; esac
 done
 # These lines are written to postgresql.auto.conf, so allow only the two expected settings.
 while IFS= read -r line; do

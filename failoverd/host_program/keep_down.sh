@@ -23,7 +23,7 @@ keep_service_down() {
 	elif [ -n "$UNIT" ]; then
 		keep_unit_down
 	else
-		LACK="the server has no systemd service or writable start.conf that failoverd could disable, so it can still be started, but only as a standby"
+		LACK="the server has no systemd service or writable start.conf that failoverd could disable"
 	fi
 }
 

@@ -9,7 +9,7 @@ verb_log() {
 	) || file=
 	if [ -z "$file" ] || [ ! -f "$file" ] || [ ! -r "$file" ]; then
 		say readable no
-		finish 0 not_readable "the server log is not readable: ${file:-the server reports no log file (logging_collector is off; set server_log)}"
+		finish 0 not_readable "the server log is not readable: ${file:-the server reports no log file (logging_collector is off; set server_log in the failoverd configuration to the path of the log)}"
 	fi
 	size=$(stat -L -c %s "$file") || cannot "cannot stat $file"
 	say size "$size"

@@ -4,7 +4,7 @@
 check_identity() {
 	find_data_dir
 	{ [ -n "$FD_system_identifier" ] && [ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ]; } ||
-		finish "$EXIT_WRONG_CLUSTER" wrong_cluster "$DATA has system identifier $SYSTEM_IDENTIFIER, not $FD_system_identifier"
+		finish "$EXIT_WRONG_CLUSTER" wrong_cluster "$DATA has system identifier $SYSTEM_IDENTIFIER, not $FD_system_identifier, which is that of the monitored cluster"
 }
 
 check_expiry() {
@@ -21,7 +21,7 @@ take_lock() {
 	need flock
 	[ -r "$DATA" ] || cannot "$DATA is not readable as $(id -un)"
 	exec 9<"$DATA"
-	lock_within 2 9 || not_done busy "another action on $DATA is in progress"
+	lock_within 2 9 || not_done busy "another failoverd action on $DATA is in progress"
 }
 
 # Set TERM_OF to an owner's leadership term. An owner is either a single daemon, written GROUP (term

@@ -139,8 +139,8 @@ flush_ahead() {
 # why_stopped SUBJECT: explain STOPPED_FOR.
 why_stopped() {
 	case $STOPPED_FOR in
-	stall) echo "$1 made no progress for $FD_stall s (limits.stall)" ;;
-	limit) echo "$1 did not finish within $FD_limit s (limits.rejoin)" ;;
+	stall) echo "$1 made no progress for $FD_stall s (the time limit set by limits.stall)" ;;
+	limit) echo "$1 did not finish within $FD_limit s (the time limit set by limits.rejoin)" ;;
 	*) echo "$1 was cancelled" ;;
 	esac
 }

@@ -142,7 +142,7 @@ verb_rejoin_start() {
 # Succeed if no server runs here that could be a primary. Otherwise set PROBLEM. Call `scan` first.
 may_be_stopped() {
 	[ -n "$PROCESSES" ] || return 0
-	PROBLEM="the server accepts writes and must be stopped first (failoverd fence)"
+	PROBLEM="the server accepts writes and must be stopped first, with the command failoverd fence"
 	case $(echo 'select pg_is_in_recovery()' | sql) in t) return 0 ;; f) return 1 ;; esac
 	PROBLEM="a server is running on $DATA, and is not known to be a standby. Stop it first"
 	[ -z "$FD_request" ] || [ -e "$DATA/standby.signal" ]
@@ -208,7 +208,7 @@ verb_rejoin_finish() {
 	read_rejoin
 	[ -e "$DATA/standby.signal" ] || not_done not_finished "there is no standby.signal in $DATA"
 	[ "$(echo 'select pg_is_in_recovery()' | sql)" = t ] || not_done not_finished "the server is not in recovery"
-	{ rm -f "$DATA/failoverd.guard" && sync "$DATA"; } || not_done not_finished "failoverd.guard could not be removed"
+	{ rm -f "$DATA/failoverd.guard" && sync "$DATA"; } || not_done not_finished "failoverd's marker file $DATA/failoverd.guard could not be removed"
 	restore_own_wal_command || not_done not_finished "the node's original restore_command could not be restored after the rejoin"
 	say method "$METHOD" kept "$KEPT" copied_from "$COPY_FROM" note "$REJOIN_NOTE"
 	! load_volumes || remove_staging

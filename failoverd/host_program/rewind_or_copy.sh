@@ -76,7 +76,7 @@ rejoin_failed() {
 # Call before each change to the data directory. Check that it belongs to this cluster, lock it, and
 # check that no later incident has acted on this host.
 lock_and_check() {
-	[ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || rejoin_failed "$DATA belongs to another cluster ($SYSTEM_IDENTIFIER)"
+	[ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || rejoin_failed "$DATA belongs to another cluster (system identifier $SYSTEM_IDENTIFIER)"
 	exec 9<"$DATA"
 	lock_within 30 9 || rejoin_failed "another action on $DATA is in progress"
 	read_epoch
@@ -204,7 +204,7 @@ find_end() {
 	fail_if_stopped "its crash recovery"
 	read_control
 	case $END in *[!0-9A-F/]* | '') rejoin_failed "the server did not report the end of its WAL: $(first_line "$END")" ;; esac
-	[ "$CONTROL_STATE" = 'shut down in recovery' ] || rejoin_failed "the server did not shut down cleanly ($CONTROL_STATE)"
+	[ "$CONTROL_STATE" = 'shut down in recovery' ] || rejoin_failed "the server did not shut down cleanly (control file state: $CONTROL_STATE)"
 }
 
 stop_recovery() {

@@ -65,7 +65,7 @@ verb_stop() {
 		under_guard=yes
 	elif [ "$FD_mode" = dead_only ] && postmaster_lives; then
 		facts
-		finish "$EXIT_ALIVE" alive "PostgreSQL is running again"
+		finish "$EXIT_ALIVE" alive "PostgreSQL is running again on the primary's host, so failoverd did not stop it"
 	fi
 	guard_or_finish scan # scan again: a server started before the guard existed can write
 	[ "$under_guard" = no ] || stopped_under_guard

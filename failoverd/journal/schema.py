@@ -291,7 +291,9 @@ def _migrate(path: Path) -> None:
     with contextlib.closing(_open(path, "ro")) as db:  # Read-only leaves SQLite's log untouched.
         (version,) = db.execute("PRAGMA user_version").fetchone()
     if version > SCHEMA_VERSION:
-        raise JournalFailed(f"{path} was written by a newer version of failoverd ({version})")
+        raise JournalFailed(
+            f"{path} was written by a newer version of failoverd (journal schema {version})"
+        )
     if version == SCHEMA_VERSION:
         return
     with contextlib.closing(_open(path)) as db:
@@ -735,7 +737,7 @@ class History:
 def decoding(path: Path, where: str, version: int) -> Generator[None]:
     """Raise JournalCorrupt for a record from a newer version or one that fails to decode."""
     if version > VERSION:
-        why = f"{where} was written by a newer version of failoverd ({version})"
+        why = f"{where} was written by a newer version of failoverd (record format {version})"
         raise JournalCorrupt(
             f"{path}: {why}. Start that version, or restore this file from a pre-upgrade backup"
         )

@@ -194,7 +194,11 @@ async def _forward_to_verdict(output: BoundedReader, take: Take) -> bytes:
 async def write_stream(
     program: bytes, stdin: Writer, stdout: Reader, blocks: AsyncIterator[bytes], hear: Hear
 ) -> str:
-    """Run the program with `blocks` as its input data and return its output."""
+    """Send a script to a shell on a database host, then stream data to it, and return its output.
+
+    The parameter `program` is the script, and `blocks` yields the data, such as WAL. The callback
+    `hear` gets each line of output as it arrives. Progress lines are left out of the result.
+    """
     begun = asyncio.Event()
     feeding = asyncio.create_task(_feed(program, stdin, blocks, begun))
     try:

@@ -81,7 +81,7 @@ async def verify_application(
         if result.started_us is None:
             errors.append(f"{subject} to {shown(endpoint)} fails: {result.error}")
         elif result.in_recovery and application.skips_standbys:
-            errors.append(f"{shown(endpoint)} leads to a standby")
+            errors.append(f"{shown(endpoint)} leads to a standby, not to the primary")
         else:
             arrived = arrival(f"{subject} to {shown(endpoint)}", result, direct, primary, context)
             if arrived.reach is Reach.FAILED:

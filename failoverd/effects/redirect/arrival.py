@@ -48,7 +48,8 @@ def arrival(
     if result.started_us is None:
         if result.outcome in NOT_SERVED and direct.ok:
             return Verification(Reach.FAILED, f"{subject} reaches no server: {result.error}")
-        return Verification(Reach.UNVERIFIED, f"{subject} from failoverd's host: {result.error}")
+        detail = f"{subject} from failoverd's host fails: {result.error}"
+        return Verification(Reach.UNVERIFIED, detail)
     if not direct.ok:
         detail = (
             f"{subject} reaches a server, but {node} does not answer directly, so it is unknown"

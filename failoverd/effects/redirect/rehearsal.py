@@ -195,8 +195,8 @@ async def _haproxy_servers(
 
     def check(node: NodeName) -> Problems:
         sentence = (
-            f"HAProxy's server {target.servers[node]} is at {shown(actual[node])}, but {node} is at"
-            f" {shown(target.addresses[node])}"
+            f"HAProxy's server {target.servers[node]} is at {shown(actual[node])}, but the node"
+            f" {node} is at {shown(target.addresses[node])}"
         )
         fix = here(f"correct that server in HAProxy, or set `addresses` for {node}")
         is_other_node = any(

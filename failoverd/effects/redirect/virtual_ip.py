@@ -27,7 +27,9 @@ def _has_address(answer: HostAnswer) -> bool:
 def _failure_text(answer: HostAnswer) -> str:
     if answer.outcome is not Outcome.OK:
         return f"the node's host did not respond ({answer.outcome.words})"
-    return answer.field("reason") or f"exit status {answer.exit_status}"
+    return answer.field("reason") or (
+        f"failoverd's helper program on the host ended with exit status {answer.exit_status}"
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,7 +66,8 @@ def test_salvage_at_its_limit_reports_its_progress_and_a_limit_that_suffices(lab
     report = re.compile(
         r"time limit of 12 s after copying (\d+) MB of 15\d MB from pg1\. pg2 keeps that WAL, up to"
         r" \S+, and the other \d+ MB would take about .*? more\. To let such a copy finish, set"
-        r" limits\.salvage to (\d+s) or raise failover\.salvage_rate, then: failoverd reload"
+        r" limits\.salvage to (\d+s) or raise the rate limit failover\.salvage_rate, then:"
+        r" failoverd reload"
     )
     copied, limit = w.wait(
         lambda: report.search(w.status()["sentence"]), 90, "it is reported"

@@ -81,7 +81,8 @@ def test_copy_fails_only_when_it_stalls_or_exceeds_the_configured_limit(lab):
 
     reconfigure(w, limits={**limits, "rejoin": "5s"}, rejoin="manual")
     failed = rebuild(w, "pg2", "--max-rate", "1MB")
-    assert "pg_basebackup did not finish within 5 s (limits.rejoin)" in failed.stderr
+    expected = "pg_basebackup did not finish within 5 s (the time limit set by limits.rejoin)"
+    assert expected in failed.stderr
 
 
 def test_stalled_crash_recovery_and_rewind_fail_and_a_slow_rewind_finishes(lab):

@@ -208,7 +208,8 @@ def test_wrong_haproxy_server_is_reported_before_and_after_a_failover(lab):
     target = balancer.target(endpoint=f"{balancer.ADDRESS}:{PORT}")
     w = coming_by(lab, Way("proxy", balancer.ADDRESS), [target], prepare=prepare)
     expected = (
-        "fail: haproxy: HAProxy's server pg2 is at 192.0.2.11:5432, but pg2 is at 192.0.2.12:5432"
+        "fail: haproxy: HAProxy's server pg2 is at 192.0.2.11:5432, but the node pg2 is at"
+        " 192.0.2.12:5432"
     )
     assert complaints(lab)["redirect_to_node", "pg2"].startswith(expected)
     w.daemon.stop()

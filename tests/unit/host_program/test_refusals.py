@@ -66,4 +66,5 @@ async def test_check_shows_the_reason_even_if_syslog_is_not_running(program):
     look, _ = await look_at_host_readiness(host, {"data_dir": "/elsewhere"}, monotonic, wall, 10)
     survey = readiness.no_host(PG1, look.outcome, look.detail, look.code)(readiness.healthy())
     (check,) = (check for check in readiness.checks_of(survey, "ssh_login") if check.node == PG1)
-    assert "(refused: data_dir differs from the value installed on this host)" in check.sentence
+    expected = "(refused: the requested data_dir differs from the value installed on this host)"
+    assert expected in check.sentence

@@ -278,7 +278,7 @@ def test_file_of_newer_version_is_rejected_and_left_unchanged(tmp_path):
     other = sqlite3.connect(tmp_path / "journal.sqlite3")
     other.execute("PRAGMA user_version = 99")
     other.close()
-    with pytest.raises(JournalFailed, match=r"newer version of failoverd \(99\)"):
+    with pytest.raises(JournalFailed, match=r"newer version of failoverd \(journal schema 99\)"):
         Journal(tmp_path)
     other = sqlite3.connect(tmp_path / "journal.sqlite3")
     assert other.execute("PRAGMA user_version").fetchone() == (99,)
