@@ -122,7 +122,9 @@ def read_shared(stored: KeyValue | None) -> SharedMachine:
         machine.split_brain,
     )
     if not all(0 <= counter < HIGHEST for counter in counters):
-        raise RecordError("the cluster state in etcd has a counter that is out of range")
+        raise RecordError(
+            "the cluster state in etcd is corrupt: it has a counter that is out of range"
+        )
     held = TermRecord(document.group, Term(document.terms_from))
     return SharedMachine(stored.changed, held, machine, stored.value)
 

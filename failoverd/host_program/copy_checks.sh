@@ -27,7 +27,7 @@ find_destination() {
 		[ ! -d "$PLACE" ] || each_entry "$PLACE" may_precede_a_copy ||
 			finish "$EXIT_WRONG_CLUSTER" wrong_cluster "$PLACE is neither empty nor a data directory: it contains ${entry##*/}"
 	fi
-	[ -n "$FD_system_identifier" ] || cannot "no system identifier was given"
+	[ -n "$FD_system_identifier" ] || cannot "internal error: the daemon's request has no system identifier"
 	DATA=$PLACE SYSTEM_IDENTIFIER=$FD_system_identifier CONTROL_STATE=''
 	# shellcheck disable=SC2086 # split the command prefix into words
 	OWNER=$($FD_become id -u) GROUP=$($FD_become id -g) OWNER_NAME=$($FD_become id -un)

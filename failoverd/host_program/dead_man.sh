@@ -137,7 +137,7 @@ lock_dead_man() {
 }
 
 refuse_older_epoch() {
-	is_number "$FD_epoch" || finish "$EXIT_STALE_EPOCH" stale_epoch "the request has no incident number"
+	is_number "$FD_epoch" || finish "$EXIT_STALE_EPOCH" stale_epoch "internal error: the daemon's request has no incident number"
 	[ "$FD_epoch" -ge "$ARMED_EPOCH" ] ||
 		finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has armed the dead-man switch (incident $ARMED_EPOCH; this is incident $FD_epoch)"
 }
@@ -151,7 +151,7 @@ verb_dead_man_arm() {
 		is_number "$number" || cannot "the arguments sent, ttl and hold must be numbers of centiseconds"
 	done
 	case $FD_nonce in '' | *[!0-9A-Za-z]*) cannot "the request's random ID (nonce) cannot be used as a file name" ;; esac
-	{ [ -n "$FD_standbys" ] && [ -n "$FD_program" ]; } || cannot "the request lacks the standby names or the script that runs the dead-man switch"
+	{ [ -n "$FD_standbys" ] && [ -n "$FD_program" ]; } || cannot "internal error: the daemon's request lacks the standby names or the script that runs the dead-man switch"
 	! is_killed_at_logout || not_done not_armed "logind would kill the process of the dead-man switch when failoverd logs out, because its setting KillUserProcesses is on"
 	may_act
 	scan
@@ -328,7 +328,7 @@ count_markers() { printf "select count(*) from pg_class where relname = '%s%s'\n
 # FD_arming, and whether it has replayed all its WAL. The startup process waits for
 # RecoveryRetrieveRetryInterval only when it has found no more WAL. Changes nothing.
 verb_dead_man_marker() {
-	case $FD_arming in '' | *[!0-9A-Za-z]*) cannot "the request has no valid ID of an armed dead-man switch" ;; esac
+	case $FD_arming in '' | *[!0-9A-Za-z]*) cannot "internal error: the daemon's request has no valid ID of an armed dead-man switch" ;; esac
 	check_identity
 	query not_read "select 'replayed=' || (pg_is_in_recovery() and exists (select from pg_stat_activity
 		where backend_type = 'startup' and wait_event = 'RecoveryRetrieveRetryInterval'));

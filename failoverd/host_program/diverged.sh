@@ -8,7 +8,7 @@ is_lsn() {
 # history file. Source: src/backend/access/transam/timeline.c.
 verb_history() {
 	check_identity
-	is_number "$FD_timeline" || cannot "the request has no timeline"
+	is_number "$FD_timeline" || cannot "internal error: the daemon's request has no timeline"
 	if [ "$FD_timeline" -gt 1 ]; then
 		file=$DATA/pg_wal/$(printf '%08X' "$FD_timeline").history
 		[ -r "$file" ] || cannot "$file is missing or not readable"
@@ -77,8 +77,8 @@ read_end() {
 verb_diverged() {
 	need awk
 	check_identity
-	is_number "$FD_timeline" || cannot "the request has no timeline"
-	is_lsn "$FD_start" || cannot "the request has no WAL start position"
+	is_number "$FD_timeline" || cannot "internal error: the daemon's request has no timeline"
+	is_lsn "$FD_start" || cannot "internal error: the daemon's request has no WAL start position"
 	[ -x "$FD_bin_dir/pg_waldump" ] || cannot "$FD_bin_dir/pg_waldump is missing on this host"
 	find_oldest
 	start=$FD_start complete=yes

@@ -82,7 +82,7 @@ verb_thaw() {
 	lines=$(
 		restored primary_conninfo && restored max_standby_archive_delay && restored max_standby_streaming_delay &&
 			restored primary_slot_name
-	) || cannot "the request lacks some of the replication settings to restore"
+	) || cannot "internal error: the daemon's request lacks some of the replication settings to restore"
 	write_settings "$lines" || not_done not_thawed "postgresql.auto.conf cannot be written"
 	output=$(reload true) || not_done not_thawed "$(complaint "$output")"
 	finish 0 thawed ""

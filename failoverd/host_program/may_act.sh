@@ -11,7 +11,7 @@ check_expiry() {
 	read_boot
 	read_now
 	[ "$FD_boot_id" = "$BOOT_ID" ] || finish "$EXIT_EXPIRED" expired "the host has rebooted since it was last probed"
-	is_number "$FD_expires" || finish "$EXIT_EXPIRED" expired "the request has no expiry time"
+	is_number "$FD_expires" || finish "$EXIT_EXPIRED" expired "internal error: the daemon's request has no expiry time"
 	[ "$NOW" -le "$FD_expires" ] || finish "$EXIT_EXPIRED" expired "the request arrived too late and was not executed"
 }
 
@@ -82,7 +82,7 @@ read_epoch_in() {
 # take_epoch [COMMAND]: refuse an older epoch, or an older term of the same epoch. Store a newer one
 # durably outside the data directory. COMMAND runs concurrently with the disk write.
 take_epoch() {
-	is_number "$FD_epoch" || finish "$EXIT_STALE_EPOCH" stale_epoch "no incident number was given"
+	is_number "$FD_epoch" || finish "$EXIT_STALE_EPOCH" stale_epoch "internal error: the daemon's request has no incident number"
 	read_epoch
 	[ "$FD_epoch" -ge "$SEEN_EPOCH" ] ||
 		finish "$EXIT_STALE_EPOCH" stale_epoch "another failoverd has since acted on this host (incident $SEEN_EPOCH; this is incident $FD_epoch)"

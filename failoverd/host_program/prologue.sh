@@ -74,7 +74,7 @@ is_number() {
 
 say begin "$FD_nonce" # the daemon ignores any login shell output before this line
 cd / || cannot "cannot change to the root directory"
-[ "$FD_verb" = installation ] || is_number "$FD_port" || cannot "the request has no port"
+[ "$FD_verb" = installation ] || is_number "$FD_port" || cannot "internal error: the daemon's request has no port"
 is_number "$FD_fast_seconds" || cannot "the argument fast_seconds is not a number"
 need timeout readlink stat sed id grep head tr sleep
 

@@ -104,7 +104,7 @@ verb_rejoin_status() {
 # the arguments that describe this node and are passed on to the process.
 verb_rejoin_start() {
 	need setsid flock mkdir du df tail tr cp mv ln find sync rm chown date kill
-	[ -n "$FD_program" ] || cannot "the request lacks the script that performs the rejoin"
+	[ -n "$FD_program" ] || cannot "internal error: the daemon's request lacks the script that performs the rejoin"
 	case $FD_method in auto | copy) ;; *) cannot "unknown rejoin method: $FD_method" ;; esac
 	[ -z "$FD_in_place" ] || [ -n "$FD_request" ] || cannot "data may be deleted only for a rebuild that an operator requested"
 	find_work
@@ -151,7 +151,7 @@ may_be_stopped() {
 # Ask the background process to stop copying. It does so within seconds, and keeps the old data.
 verb_rejoin_cancel() {
 	need sync mkdir mv
-	[ -n "$FD_system_identifier" ] || cannot "no system identifier was given"
+	[ -n "$FD_system_identifier" ] || cannot "internal error: the daemon's request has no system identifier"
 	find_work
 	SYSTEM_IDENTIFIER=$FD_system_identifier
 	check_expiry

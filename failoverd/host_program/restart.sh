@@ -57,7 +57,7 @@ check_not_held_down() {
 # FD_mode is the role: primary or standby.
 verb_restart() {
 	need setsid
-	is_number "$FD_timeline" || cannot "no timeline was given"
+	is_number "$FD_timeline" || cannot "internal error: the daemon's request has no timeline"
 	may_act scan
 	[ -z "$OTHER_MANAGER" ] || finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server"
 	! find_postmaster || finish 0 running ""
@@ -78,7 +78,7 @@ verb_restart() {
 
 # Report whether this server can have been promoted beyond FD_timeline. Changes nothing.
 verb_standby_status() {
-	is_number "$FD_timeline" || cannot "no timeline was given"
+	is_number "$FD_timeline" || cannot "internal error: the daemon's request has no timeline"
 	check_identity
 	read_guard
 	read_any_newer_timeline

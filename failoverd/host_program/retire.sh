@@ -4,7 +4,7 @@
 # gone.
 
 verb_retire() {
-	is_number "$FD_timeline" || cannot "no timeline was given"
+	is_number "$FD_timeline" || cannot "internal error: the daemon's request has no timeline"
 	need ls
 	may_act
 	scan

@@ -151,7 +151,7 @@ last_line() { printf '%s\n' "$1" | sed -n '$p'; }
 
 verb_virtual_ip() {
 	need ip arping
-	case $FD_address in [0-9]*/[0-9]*) ;; *) cannot "the request has no virtual IP address" ;; esac
+	case $FD_address in [0-9]*/[0-9]*) ;; *) cannot "internal error: the daemon's request has no virtual IP address" ;; esac
 	is_here
 	read_boot
 	find_host_state

@@ -246,7 +246,7 @@ find_wal_end() {
 	UNREAD='' NEWER=''
 	[ -x "$FD_bin_dir/pg_waldump" ] || UNREAD="$FD_bin_dir/pg_waldump is missing on this host"
 	is_number "$WAL_SEGMENT" && is_number "$WAL_BLOCK" || UNREAD="pg_controldata reported no WAL segment size"
-	is_number "$FD_timeline" && is_lsn "$FD_start" || UNREAD="the request has no timeline or no WAL position"
+	is_number "$FD_timeline" && is_lsn "$FD_start" || UNREAD="internal error: the daemon's request has no timeline or no WAL position"
 	[ -z "$UNREAD" ] || return 1
 	read_newer_timeline
 	[ -z "$NEWER" ] || { UNREAD="the server has since moved to timeline $NEWER" && return 1; }
@@ -424,7 +424,7 @@ pack_pieces() {
 verb_wal_send() {
 	need dd sha256sum
 	check_identity
-	{ is_number "$FD_timeline" && is_number "$FD_count" && is_lsn "$FD_start"; } || cannot "the request lacks the timeline, WAL start position or byte count"
+	{ is_number "$FD_timeline" && is_number "$FD_count" && is_lsn "$FD_start"; } || cannot "internal error: the daemon's request lacks the timeline, WAL start position or byte count"
 	read_history || not_done unread "the history of timeline $FD_timeline is missing"
 	find_checksum
 	read_position "$FD_start"

@@ -137,8 +137,14 @@ class Outcome(enum.StrEnum):
     @property
     def words(self) -> str:
         """Return the outcome as it is written in messages."""
-        return self.replace("_", " ")
+        return _OUTCOME_WORDS.get(self, self.replace("_", " "))
 
+
+_OUTCOME_WORDS = {
+    Outcome.REFUSED: "connection refused",
+    Outcome.LOST: "connection lost",
+    Outcome.OUR_FAULT: "an error on failoverd's side",
+}
 
 HOST_KEY = "host_key"
 """Failure code: the SSH host key does not match the known one."""

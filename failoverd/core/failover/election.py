@@ -280,10 +280,10 @@ class ElectionTerms:
     curable: bool = False
     """Whether the WAL that the chosen standby lacks may be copied from the old primary's disk."""
     max_unseen_s: float | None = None
-    """The longest time that the old primary may have kept writing after it was last seen.
+    """The operator's limit on how long the old primary may have written after it was last seen.
 
-    This is `max_unseen_writes`. If it is set, `max_loss_bytes` limits only the standby's lag at the
-    last contact with the primary.
+    It comes from the key `max_unseen_writes`. If it is set, those unseen writes are limited by time
+    alone, and `max_loss_bytes` limits only the standby's lag at the last contact with the primary.
     """
     stops_within_s: float | None = None
     """The longest time that an isolated primary can write before its dead-man switch kills it."""

@@ -104,7 +104,8 @@ def test_guard_removal_is_retried_after_lost_reply(lab):
     w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "ok", 30, "no job is pending")
     assert unguarded(w.pg1)
     message = (
-        "Could not allow pg1 to start as a primary again: the node's host did not respond (lost)"
+        "Could not allow pg1 to start as a primary again: the node's host did not respond"
+        " (connection lost)"
     )
     assert message in w.daemon.log_text
     assert not w.pg1.run(["ls", "/opt/own"]).stdout.count("answer_is_lost")

@@ -114,7 +114,7 @@ def sudo_refuses(w: Watched) -> None:
 
 
 FAILURES = {
-    "sshd refuses": Failure(stop_sshd, "the node's host did not respond (refused)"),
+    "sshd refuses": Failure(stop_sshd, "the node's host did not respond (connection refused)"),
     "the key is revoked": Failure(revoke_key, "the node's host did not respond (misconfigured)"),
     "the host key has changed": Failure(
         change_host_key, "the node's host did not respond (misconfigured)"

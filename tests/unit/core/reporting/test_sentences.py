@@ -189,7 +189,7 @@ def observations(report, at=10.0):
 def test_each_probe_shows_its_own_age():
     report = replace(dead(PG1, 1, 9.0), held=look(Outcome.LOST, 4.0))
     lines = observations(report)
-    assert lines[0] == "pg1: persistent session: lost, 5.99 s earlier"
+    assert lines[0] == "pg1: persistent session: connection lost, 5.99 s earlier"
     assert lines[1] == "pg1: new connection: connection refused, 0.99 s earlier"
 
 
@@ -220,7 +220,7 @@ def test_unreadable_receiver_is_reported_as_missing_privilege():
 def test_failed_host_probe_shows_reason():
     silent = HostReport(look(Outcome.LOST, 9.0, "no banner\nin 1 s"))
     (line,) = observations(NodeReport(PG1, host=silent))
-    assert line == "pg1: host: lost (no banner in 1 s), 0.99 s earlier"
+    assert line == "pg1: host: connection lost (no banner in 1 s), 0.99 s earlier"
     (line,) = observations(NodeReport(PG1, host=HostReport(look(Outcome.TIMED_OUT, 9.0))))
     assert line == "pg1: host: timeout, 0.99 s earlier"
 
