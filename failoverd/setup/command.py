@@ -429,7 +429,7 @@ def _draft(
         wanted.say(
             f"failoverd will {'fail over only on your command' if manual else 'only observe'} until"
             " applications can be redirected. Set that up (docs/redirect.md), then remove"
-            f" `failover: {{mode: {mode}}}`."
+            f" `mode: {mode}` from the `failover` section."
         )
     text = configuration_text(servers, folder, name, observe=observe, manual=manual)
     return Draft(wanted.file, text, name, cluster_of(text), exists=False)

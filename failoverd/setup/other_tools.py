@@ -39,7 +39,7 @@ def hand_over(tool: str) -> str:
     stop = _STOP.get(tool, f"  stop {tool} on every node, standbys first, and keep it stopped")
     return (
         f"{tool} stays in control, and failoverd only observes. To switch to failoverd later:\n"
-        f"{stop}\nThen remove `failover: {{mode: observe}}` from the configuration, and:\n"
+        f"{stop}\nThen remove `mode: observe` from the `failover` section, and run:\n"
         "  failoverd reload\n  failoverd check"
     )
 

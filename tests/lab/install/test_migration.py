@@ -177,7 +177,10 @@ def replace_manager(operator, program, *, primary, standby):
         host.run(["kill", *(str(process.pid) for process in host.processes(program))])
         operator.sees(lambda host=host: not host.processes(program), f"{program} has ended")
     assert (standby.in_recovery, primary.in_recovery) == (True, False)
-    operator.types("sed -i '/^ *failover: {mode: observe}$/d' /etc/failoverd/config.yaml")
+    file = lab.monitor.etc / "config.yaml"
+    document = yaml.safe_load(file.read_text())
+    assert document["clusters"]["main"]["failover"].pop("mode") == "observe"
+    file.write_text(yaml.safe_dump(document))
     operator.types("failoverd reload")
     operator.sees(lambda: would_work(lab), "a failover would work")
     primary.kill9_postmaster()
