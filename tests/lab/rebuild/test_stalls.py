@@ -9,7 +9,7 @@ import pytest
 
 from failoverd.core.transitions import REVERTS
 from tests.lab.harness.held_back import hold_back
-from tests.lab.harness.planned import all_stream, planned, wait_until_all_stream
+from tests.lab.harness.planned import all_stream, is_over, planned, wait_until_all_stream
 from tests.lab.harness.rebuilding import (
     base_backups,
     rebuild,
@@ -153,8 +153,10 @@ def test_slow_crash_recovery_of_a_restarted_primary_is_not_interrupted(lab):
         90,
         "the next retry is over 6 s away",
     )
+    # The command comes first, because the failover would continue as soon as the host answers.
+    lab.monitor.failoverd("unfence", "pg1", "--yes", "--no-wait")
     lab.heal()
-    lab.monitor.failoverd("unfence", "pg1", "--yes", "--timeout", "300", timeout_s=330)
+    w.wait(lambda: is_over(w.status()), 300, "pg1 has recovered")
     assert w.daemon.log_text.count("is still in crash recovery") > REVERTS
     assert pg1.server_log_text.count("redo starts at") == 1
     assert not pg1.in_recovery
