@@ -176,6 +176,7 @@ def replace_manager(operator, program, *, primary, standby):
     for host in (standby, primary):
         host.run(["kill", *(str(process.pid) for process in host.processes(program))])
         operator.sees(lambda host=host: not host.processes(program), f"{program} has ended")
+        getattr(host, program).communicate(timeout=60)
     assert (standby.in_recovery, primary.in_recovery) == (True, False)
     file = lab.monitor.etc / "config.yaml"
     document = yaml.safe_load(file.read_text())
