@@ -223,6 +223,10 @@ def _limit_conflicts(
     A standby stops replaying if a setting such as `max_connections` is lower than on its primary.
     The plan is simulated node by node, with the values that each node will have after its restart.
     """
+    if plan.done and plan.request.program_digest:
+        # The --run command may have changed these settings on the nodes that are done. It has yet
+        # to do the same on the others, so their files do not show their future values.
+        return
     limits = {node: _running_limits(machine, node) for node in policy.nodes}
     for node in plan.remaining:
         limits[node] = {**limits[node], **dict(starts.get(node, NextStart()).limits)}

@@ -151,6 +151,16 @@ def test_run_option_is_refused_if_the_primary_must_be_restarted_first():
     assert "without --run" in planned(cluster(), WITH_PROGRAM, pg1=changed(max_connections=50))
 
 
+def test_restart_resumes_after_its_program_has_raised_a_setting_on_the_standby():
+    raised = streaming(limits=(("max_connections", 150), LIMITS[1]))
+    daemon = cluster(second=raised)
+    assert "would be 100 on pg1 but 150" in planned(daemon, WITH_PROGRAM)
+    stopped = replace(planned(cluster(), WITH_PROGRAM), step=RollingStep.STOPPED)
+    stopped = replace(stopped, remaining=(PG1,), done=(PG2,))
+    daemon.machine = replace(daemon.machine, rolling_restart=stopped)
+    assert planned(daemon, WITH_PROGRAM).remaining == (PG1,)
+
+
 def test_standby_is_in_maintenance_only_until_it_has_been_started():
     daemon = restarting_standby()
     assert set(daemon.machine.memory.maintenance) == {PG2}
