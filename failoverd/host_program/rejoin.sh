@@ -210,6 +210,8 @@ verb_rejoin_finish() {
 	[ "$(echo 'select pg_is_in_recovery()' | sql)" = t ] || not_done not_finished "the server is not in recovery"
 	{ rm -f "$DATA/failoverd.guard" && sync "$DATA"; } || not_done not_finished "failoverd's marker file $DATA/failoverd.guard could not be removed"
 	restore_own_wal_command || not_done not_finished "the node's original restore_command could not be restored after the rejoin"
+	# A repeated call, after a lost reply, finds no state file. The kept data is still there to list.
+	[ -n "$PHASE" ] || each_entry "$WORK" list_if_kept
 	say method "$METHOD" kept "$KEPT" copied_from "$COPY_FROM" note "$REJOIN_NOTE"
 	! load_volumes || remove_staging
 	# Remove files by name, because the directory may also hold data that an earlier rejoin has kept.
@@ -221,6 +223,8 @@ verb_rejoin_finish() {
 	rmdir "$WORK/saved" "$WORK" 2>/dev/null
 	finish 0 finished ""
 }
+
+list_if_kept() { case ${1##*/} in old-* | wal-*) KEPT=$KEPT${KEPT:+, }$1 ;; esac; }
 
 # Prepare the new primary as the source. Its control file must show the new timeline, because
 # pg_rewind reads it, and FD_slot retains the WAL from now on. The daemon retries until this
