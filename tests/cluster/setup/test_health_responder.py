@@ -112,7 +112,7 @@ def test_stalled_stream_is_not_mistaken_for_an_idle_primary(primary, standby):
     os.kill(int(postgres.sql(primary, "select pid from pg_stat_replication")), signal.SIGSTOP)
     postgres.sql(primary, "create table t ()")
     wait_for_status(standby, "/replica?lag=300ms", 503)
-    assert answer(standby, "/replica?lag=300ms")[1].endswith(" ms")
+    assert " ms, above" in answer(standby, "/replica?lag=300ms")[1]
 
 
 def counting_programs(server):
