@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import io
 import json
+import os
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -15,12 +17,14 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 BEFORE = "466497b76a74e91a7f8e4931b05e7f10841e9358"
 """The commit of version 0.1.0. Update it with each release."""
+BEFORE_LEASE = "c6c250d950635a71e288970909f04aa2d5689eba"
+"""The last commit whose `setup` installed a dead-man switch without the primary's lease."""
 
 
-def package_before() -> Path:
+def package_before(commit: str = BEFORE) -> Path:
     """Return the previous release's directory, or skip the test if git history is missing."""
     try:
-        return release_before()
+        return release_before(commit)
     except NoHistoryError as missing:
         pytest.skip(str(missing))
 
@@ -29,20 +33,25 @@ class NoHistoryError(Exception):
     """This checkout does not contain the previous release's commit."""
 
 
-def release_before() -> Path:
+def release_before(commit: str = BEFORE) -> Path:
     """Extract the previous release, and return the directory to put first in PYTHONPATH."""
-    place = ROOT / ".cache" / "release-before" / BEFORE[:12]
+    place = ROOT / ".cache" / "release-before" / commit[:12]
     if place.is_dir():
         return place
     packed = subprocess.run(
-        ["git", "-C", str(ROOT), "archive", BEFORE, "failoverd"], capture_output=True, check=False
+        ["git", "-C", str(ROOT), "archive", commit, "failoverd"], capture_output=True, check=False
     )
     if packed.returncode:
-        raise NoHistoryError(f"git has no {BEFORE[:12]} here: {packed.stderr.decode().strip()}")
-    new = place.with_suffix(".new")
+        raise NoHistoryError(f"git has no {commit[:12]} here: {packed.stderr.decode().strip()}")
+    new = place.with_suffix(f".{os.getpid()}")
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
         archive.extractall(new, filter="data")
-    new.rename(place)
+    try:
+        new.rename(place)
+    except OSError:
+        if not place.is_dir():
+            raise
+        shutil.rmtree(new)  # A test that runs in parallel was faster.
     return place
 
 

@@ -190,6 +190,12 @@ class Site:
                 host.power_on(self.lab.network)
                 self._record_power()
 
+    def shut_down(self, host: PoweredHost) -> None:
+        """Shut the host down in an orderly way, which is the first half of a reboot."""
+        host.run(["systemctl", "poweroff"], check=False)
+        self.wait(lambda: host.has_halted, f"{host.name} has shut down")
+        self.power_off(host)
+
     def _record_power(self) -> None:
         is_usable = self.monitor.is_on and any(server.is_on for server in self.servers)
         self._unusable.append((time.time(), not is_usable))
@@ -207,8 +213,11 @@ class Site:
 
     def isolate(self, server: PoweredServer) -> None:
         """Cut the server off from every host but that of the second client."""
-        others = [host for host in (*self.hosts, self.application.host) if host is not server]
-        self.lab.network.isolate(server, others)
+        others = [host for host in self.hosts if host.is_on and host is not server]
+        self.lab.network.isolate(server, [*others, self.application.host])
+        for host in self.hosts:
+            if not host.is_on:
+                self.lab.drop(host, server)
         self.isolated.add(server)
 
     def heal(self) -> None:
@@ -319,6 +328,10 @@ class Site:
         stored = set(map(int, rows.split()))
         return [commit for commit in commits if commit.id not in stored]
 
+    def assert_nothing_lost(self) -> None:
+        lost = self.lost_commits(self.application) + self.lost_commits(self.second_client)
+        assert not lost, f"lost commits: {len(lost)}, first {lost[0]}"
+
     def unusable_s(self, start: float, end: float) -> float:
         """Return the seconds from `start` to `end` in which no failover manager could have helped.
 
@@ -374,6 +387,7 @@ class FailoverdSite(Site):
         standbys: int = 1,
         kind: type[PoweredServer] = DebianServer,
         settings: Mapping[str, Any] | None = None,
+        setup_options: Sequence[str] = (),
     ) -> Self:
         """Return a protected cluster with running clients.
 
@@ -381,7 +395,7 @@ class FailoverdSite(Site):
         """
         site = cls(lab, standbys, kind)
         site.create_cluster()
-        site.run_setup()
+        site.run_setup(*setup_options)
         if settings:
             site.reconfigure(settings)
         site.start_clients()
@@ -404,6 +418,10 @@ class FailoverdSite(Site):
     def run_setup(self, *options: str) -> None:
         """Run `failoverd setup` as root on a monitor that has only root's own SSH login."""
         self.prepare_login()
+        self.repeat_setup(*options)
+
+    def repeat_setup(self, *options: str) -> None:
+        """Run `failoverd setup`, and keep what is already on the monitor."""
         names = [server.name for server in self.servers]
         result = self.monitor.failoverd(
             "setup",

@@ -6,7 +6,8 @@ are dropped by the receiving host's filter, so the sender sees only a bad networ
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Iterator, Sequence
 
 from tests.lab.harness.host import Host, start_init, stop_init
 from tests.lab.harness.machine import run
@@ -119,6 +120,28 @@ class Network:
         """Drop all packets between two hosts, in both directions."""
         self.drop(one, other)
         self.drop(other, one)
+
+    def limit_rate(self, source: Host, target: Host, rate: str) -> None:
+        """Limit what `source` sends to `target`, and nothing else, to a rate such as `8mbit`."""
+        match = f"match ip dst {target.address}"
+        commands = (
+            "qdisc add dev eth0 root handle 1: htb",
+            f"class add dev eth0 parent 1: classid 1:1 htb rate {rate}",
+            f"filter add dev eth0 parent 1: protocol ip u32 {match} flowid 1:1",
+        )
+        source.run_in_network(["tc", "-batch", "-"], input="\n".join(commands) + "\n")
+
+    def remove_rate_limit(self, source: Host) -> None:
+        source.run_in_network(["tc", "qdisc", "del", "dev", "eth0", "root"])
+
+    @contextlib.contextmanager
+    def blackout(self, hosts: Sequence[Host]) -> Iterator[None]:
+        """Forward no packets from or to these hosts. Their links stay up."""
+        self._ip(*(f"link set {_cable(host)} nomaster" for host in hosts))
+        try:
+            yield
+        finally:
+            self._ip(*(f"link set {_cable(host)} master br0" for host in hosts))
 
     def dropped(self, target: Host) -> int:
         """Return how many packets to `target` the current rules have dropped."""

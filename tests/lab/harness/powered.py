@@ -8,10 +8,12 @@ memory, so writes that were never synced are not lost.
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 import subprocess
 import time
 import uuid
+from collections.abc import Iterator
 from pathlib import Path
 from typing import ClassVar
 
@@ -97,6 +99,10 @@ class PoweredHost(BootedHost):
     def _enter_as(self, init_pid: int) -> None:
         super()._enter_as(init_pid)
         self._enter.append("--time")
+
+    @property
+    def has_halted(self) -> bool:
+        return self._init.poll() is not None
 
     def power_off(self, network: Network) -> None:
         """Cut the power."""
@@ -201,6 +207,42 @@ class DebianServer(PoweredServer, DebianHost):
         self.path("/etc/postgresql/15/main/start.conf").write_text(
             "auto\n" if enabled else "manual\n"
         )
+
+
+class Ext4Server(DebianServer):
+    """Has /var/lib/postgresql on an ext4 file system, which can stall or turn read-only."""
+
+    def _install(self) -> None:
+        super()._install()
+        image = self.home / "disk.img"
+        run(["truncate", "-s", "400M", image])
+        run(["mkfs.ext4", "-q", "-F", image])
+        run(["mount", "-o", "loop,errors=remount-ro", image, self.home])
+        self.home.chmod(0o755)
+        give_to_postgres(self.home)
+
+    def stop(self) -> None:
+        super().stop()
+        run(["umount", "-q", "-l", self.home], check=False)
+
+    def _loop_device(self) -> str:
+        """Return the disk's name. Fail if it is not mounted, to spare the machine's own disk."""
+        source = run(["findmnt", "-no", "SOURCE", "--mountpoint", self.home]).stdout.split()[-1]
+        assert source.startswith("/dev/loop"), source
+        return Path(source).name
+
+    def cause_disk_error(self) -> None:
+        trigger = Path("/sys/fs/ext4", self._loop_device(), "trigger_fs_error")
+        trigger.write_text("the lab's error\n")
+
+    @contextlib.contextmanager
+    def disk_stalled(self) -> Iterator[None]:
+        self._loop_device()
+        run(["fsfreeze", "--freeze", self.home])
+        try:
+            yield
+        finally:
+            run(["fsfreeze", "--unfreeze", self.home])
 
 
 class PgdgServer(PoweredServer):

@@ -1,0 +1,87 @@
+"""A healthy primary is not stopped while it can reach the daemon or an attached standby."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.powered import Ext4Server
+from tests.lab.harness.safeguards import (
+    load_table,
+    primary_unharmed,
+    refuse_ssh,
+    remove_daemon,
+    suspended,
+)
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(400)]
+
+FILL_DEV_SHM = "mount -o remount,size=16M /dev/shm; cat /dev/zero >/dev/shm/export.tmp; df /dev/shm"
+
+
+@pytest.mark.parametrize(
+    "absence", [pytest.param("daemon_stopped", marks=pytest.mark.campaign), "monitor_off"]
+)
+def test_primary_survives_a_bulk_load_without_the_daemon(lab, absence):
+    """The standby needs about four seconds to receive 20 MB, and never stops streaming."""
+    site = FailoverdSite.build(lab)
+    primary, (standby,) = site.primary, site.standbys
+    lab.network.limit_rate(primary, standby, "40mbit")
+    with primary_unharmed(site, then_s=10):
+        remove_daemon(site, absence)
+    with primary_unharmed(site, then_s=15):
+        load_table(primary, megabytes=20)
+
+
+@pytest.mark.campaign
+def test_primary_survives_a_standby_restart_while_it_refuses_ssh(lab):
+    site = FailoverdSite.build(lab)
+    primary, (standby,) = site.primary, site.standbys
+    with primary_unharmed(site, then_s=10):
+        refuse_ssh(site, primary)
+    assert site.status()["state"] == "watching"
+    with primary_unharmed(site, then_s=10):
+        with primary_unharmed(site, then_s=5):
+            standby.systemctl("stop", standby.service)
+        standby.systemctl("start", standby.service)
+    site.assert_nothing_lost()
+
+
+@pytest.mark.campaign
+def test_primary_survives_a_full_dev_shm(lab):
+    site = FailoverdSite.build(lab)
+    with primary_unharmed(site, then_s=25):
+        assert "100%" in site.primary.run(["sh", "-c", FILL_DEV_SHM]).stdout
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize(("outage_s", "rounds"), [(2, 1), (4.5, 5)])
+def test_primary_survives_a_network_outage_shorter_than_the_ttl(lab, outage_s, rounds):
+    """The outcome depends on the time since the last renewal, so each round begins later."""
+    site = FailoverdSite.build(lab)
+    for number in range(rounds):
+        time.sleep(0.2 * number)
+        with primary_unharmed(site, then_s=10), lab.network.blackout(site.hosts):
+            time.sleep(outage_s)
+        site.wait_until_protected()
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("stall_s", [2, 5])
+def test_primary_survives_a_stall_of_its_whole_host(lab, stall_s):
+    """During the longer stall a failover begins, which is then reverted."""
+    site = FailoverdSite.build(lab)
+    with primary_unharmed(site, then_s=15), suspended(site.primary):
+        time.sleep(stall_s)
+    site.wait_until_protected()
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("node", ["pg1", "pg2"], ids=["primary", "standby"])
+def test_primary_survives_a_stalled_disk(lab, node):
+    site = FailoverdSite.build(lab, kind=Ext4Server)
+    with primary_unharmed(site, then_s=10), site.server(node).disk_stalled():
+        time.sleep(15)
+    site.wait_until_protected()

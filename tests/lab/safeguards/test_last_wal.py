@@ -1,0 +1,70 @@
+"""A primary that shuts down or loses its disk hands over its last WAL, and does so in time."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.machine import run
+from tests.lab.harness.powered import Ext4Server
+from tests.lab.harness.safeguards import has_loaded_table, load_table
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(500)]
+
+WAL_BYTES = 100_000_000
+
+
+def test_shutdown_of_the_host_sends_all_wal_to_a_lagging_standby(lab):
+    """A clean shutdown waits until the standby has all WAL, which takes about 20 s here."""
+    site = FailoverdSite.build(lab)
+    primary, (standby,) = site.primary, site.standbys
+    lab.network.limit_rate(primary, standby, "8mbit")
+    load_table(primary, megabytes=25)
+    time.sleep(4)
+
+    logged = len(primary.server_log_text)
+    site.shut_down(primary)
+    assert "LOG:  database system is shut down" in primary.server_log_text[logged:]
+    site.wait_for_writes()
+    site.assert_nothing_lost()
+    assert has_loaded_table(site.primary)
+
+
+@pytest.mark.parametrize("has_lag", [True, False], ids=["lag", "no_lag"])
+def test_no_commit_is_lost_when_the_primarys_disk_turns_read_only(lab, has_lag):
+    site = FailoverdSite.build(lab, kind=Ext4Server)
+    primary, (standby,) = site.primary, site.standbys
+    if has_lag:
+        lab.network.limit_rate(primary, standby, "8mbit")
+    load_table(primary, megabytes=10)
+    time.sleep(3)
+
+    primary.cause_disk_error()
+    site.wait(lambda: primary.postmaster is None, "PostgreSQL panics and exits", 60)
+    site.wait_for_writes(75)
+    site.assert_never_two_primaries()
+    site.assert_nothing_lost()
+    assert has_loaded_table(site.primary)
+
+
+@pytest.mark.parametrize("record_bytes", [1_000_000, 1000], ids=["large_records", "small_records"])
+def test_full_disk_during_the_cooldown_causes_a_timely_failover(lab, record_bytes):
+    """The restart that is tried first reads the last record, for which pg_waldump prints 3 MB."""
+    site = FailoverdSite.build(lab, settings={"rejoin_delay": "0s"})
+    site.kill_postmasters(site.primary)
+    site.wait_until_protected()
+    primary = site.primary
+
+    run(["mount", "-o", "remount,size=300M", primary.home])
+    primary.run(["sh", "-c", "cat /dev/zero >/var/lib/postgresql/dump"], check=False)
+    write_wal = (
+        f"select count(pg_logical_emit_message(true, 'x', repeat('x', {record_bytes})))"
+        f" from generate_series(1, {WAL_BYTES // record_bytes})"
+    )
+    primary.run(["psql", "-X", "-c", write_wal], user="postgres", check=False)
+    site.wait(lambda: primary.postmaster is None, "PostgreSQL panics and exits", 30)
+
+    site.wait_for_writes(40)
+    site.assert_never_two_primaries()

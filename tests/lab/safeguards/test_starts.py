@@ -1,0 +1,182 @@
+"""A primary that was not replaced starts again, with or without the daemon."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.powered import SERVER_LOG
+from tests.lab.harness.safeguards import (
+    DAEMON_ABSENCES,
+    has_marker,
+    is_armed,
+    is_gate_open,
+    override_gate,
+    primary_unharmed,
+    refuse_ssh,
+    remove_daemon,
+    request_restart,
+)
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(500)]
+
+STARTS_WITHIN_S = 5
+BOOTS_WITHIN_S = 30
+
+
+def assert_same_primary_serves(site, primary, within_s):
+    """Wait for writes, and then for longer than a lease that nobody extends would last."""
+    site.wait_until_recovered(within_s)
+    assert site.primary is primary
+    with primary_unharmed(site, then_s=10):
+        site.assert_nothing_lost()
+
+
+@pytest.mark.parametrize(
+    "absence", [pytest.param("daemon_stopped", marks=pytest.mark.campaign), "monitor_off"]
+)
+def test_primary_restarts_without_the_daemon(lab, absence):
+    site = FailoverdSite.build(lab)
+    primary = site.primary
+    remove_daemon(site, absence)
+    primary.systemctl("restart", primary.service)
+    assert_same_primary_serves(site, primary, 10)
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("absence", DAEMON_ABSENCES)
+def test_primary_reboots_without_the_daemon(lab, absence):
+    site = FailoverdSite.build(lab)
+    primary = site.primary
+    remove_daemon(site, absence)
+    site.shut_down(primary)
+    site.power_on(primary)
+    assert_same_primary_serves(site, primary, BOOTS_WITHIN_S)
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("absence", DAEMON_ABSENCES)
+@pytest.mark.parametrize("with_standby", [False, True], ids=["alone", "with_standby"])
+def test_primary_returns_from_a_power_cut_without_the_daemon(lab, absence, with_standby):
+    site = FailoverdSite.build(lab)
+    primary = site.primary
+    hosts = site.servers if with_standby else [primary]
+    remove_daemon(site, absence)
+    site.power_off(*hosts)
+    site.power_on(*hosts)
+    assert_same_primary_serves(site, primary, BOOTS_WITHIN_S)
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("lost", ["monitor", "standby"])
+def test_primary_stopped_by_the_switch_starts_soon_after_the_partition_heals(lab, lost):
+    """The lost host prevents a failover. The remaining one has to permit the start."""
+    site = FailoverdSite.build(lab)
+    primary, (standby,) = site.primary, site.standbys
+    site.isolate(primary)
+    site.power_off(site.monitor if lost == "monitor" else standby)
+    site.wait(lambda: primary.postmaster is None, "the switch stops the primary", 20)
+    site.assert_holds(lambda: primary.postmaster is None, 5, "the isolated primary stays down")
+    site.heal()
+    site.wait(lambda: primary.postmaster, "the primary is starting", STARTS_WITHIN_S)
+    assert_same_primary_serves(site, primary, 15)
+
+
+@pytest.mark.campaign
+def test_primary_serves_again_when_monitor_and_standby_are_lost_and_the_monitor_returns(lab):
+    site = FailoverdSite.build(lab)
+    site.power_off(site.monitor, *site.standbys)
+    time.sleep(10)
+    site.power_on(site.monitor)
+    site.wait_for_writes(60)
+    site.assert_never_two_primaries()
+
+
+@pytest.mark.campaign
+def test_restart_of_primary_and_daemon_together_causes_no_failover(lab):
+    site = FailoverdSite.build(lab)
+    primary = site.primary
+    site.monitor.systemctl("stop", "failoverd")
+    request_restart(site, primary)
+    guard = primary.data / "failoverd.guard"
+    site.assert_holds(lambda: not guard.exists(), 8, "the primary is not fenced")
+    site.monitor.systemctl("start", "failoverd")
+    site.wait_until_protected()
+    assert (site.primary, site.promotions()) == (primary, [])
+
+
+@pytest.mark.campaign
+def test_primary_restarts_after_refusing_ssh_for_over_a_minute(lab):
+    site = FailoverdSite.build(lab)
+    primary, (standby,) = site.primary, site.standbys
+    with primary_unharmed(site, then_s=70):
+        refuse_ssh(site, primary)
+    assert is_armed(site) == has_marker(standby)
+    request_restart(site, primary)
+    site.wait_for_writes(45)
+    site.assert_never_two_primaries()
+
+
+@pytest.mark.campaign
+def test_operator_can_start_the_primary_after_failoverd_gave_up(lab):
+    site = FailoverdSite.build(lab)
+    primary, (standby,) = site.primary, site.standbys
+    standby.systemctl("stop", standby.service)  # This rules out a failover.
+    site.wait(lambda: not is_armed(site), "the switch is disarmed")
+    settings = primary.data / "postgresql.auto.conf"
+    working = settings.read_text()
+    settings.write_text(f"{working}shared_preload_libraries = 'no_such_library'\n")
+    site.kill_postmasters(primary)
+    site.wait(
+        lambda: any("stopped trying" in record["event"] for record in site.log_records()),
+        "failoverd gives up",
+    )
+
+    settings.write_text(working)
+    primary.systemctl("start", primary.service)
+    site.wait_for_writes(30)
+
+
+@pytest.mark.campaign
+def test_override_soon_after_the_daemon_stopped_restores_writes_or_fails(lab):
+    site = FailoverdSite.build(lab)
+    primary = site.primary
+    site.monitor.systemctl("stop", "failoverd")
+    primary.run(["systemctl", "restart", primary.service], check=False)
+    if override_gate(primary).returncode == 0:
+        site.wait_for_writes(5)
+        assert site.primary is primary
+
+
+@pytest.mark.campaign
+def test_restart_after_log_rotation_causes_no_failover(lab):
+    site = FailoverdSite.build(lab)
+    primary = site.primary
+    primary.run(["sh", "-ec", 'cp "$0" "$0.1"; : >"$0"', SERVER_LOG])
+    primary.systemctl("restart", primary.service)
+    assert_same_primary_serves(site, primary, 15)
+
+
+@pytest.mark.campaign
+def test_primary_that_is_off_when_a_pause_expires_returns_as_the_primary(lab):
+    site = FailoverdSite.build(lab)
+    primary = site.primary
+    site.monitor.failoverd("pause", "--for", "8s")
+    site.wait(lambda: is_gate_open(primary), "the gate is open", 30)
+    site.shut_down(primary)
+    site.wait(lambda: site.status()["state"] != "paused", "the pause expires", 30)
+    time.sleep(5)
+    site.power_on(primary)
+    assert_same_primary_serves(site, primary, 60)
+
+
+@pytest.mark.campaign
+def test_primary_restarts_after_a_pause_and_a_stop_of_the_daemon(lab):
+    site = FailoverdSite.build(lab)
+    primary = site.primary
+    site.monitor.failoverd("pause")
+    site.monitor.systemctl("stop", "failoverd")
+    primary.systemctl("restart", primary.service)
+    assert_same_primary_serves(site, primary, 10)
