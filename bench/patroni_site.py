@@ -8,7 +8,7 @@ from typing import ClassVar, Self
 import yaml
 
 from bench import patroni
-from tests.lab.harness.booted_cluster import RECOVERY_S, Site
+from tests.lab.harness.booted_cluster import HAS_SYNCHRONOUS_STANDBY, RECOVERY_S, Site
 from tests.lab.harness.lab import MONITOR_ADDRESS, Lab
 from tests.lab.harness.powered import PgdgServer
 from tests.lab.harness.store import CLIENT_PORT
@@ -48,15 +48,21 @@ class PatroniServer(PgdgServer):
 
 
 class PatroniSite(Site):
+    monitor_unit = "lab-etcd"
+
     @classmethod
-    def build(cls, lab: Lab) -> Self:
-        site = cls(lab, 1, PatroniServer)
+    def build(
+        cls, lab: Lab, *, standbys: int = 1, synchronous: bool = False, fastest: bool = False
+    ) -> Self:
+        """Return a cluster with running clients. `fastest` replaces the default timing."""
+        site = cls(lab, standbys, PatroniServer)
         site.create_cluster()
         unit = ETCD_UNIT.format(etcd=shutil.which("etcd"), url=ETCD_URL)
         site.monitor.path("/etc/systemd/system/lab-etcd.service").write_text(unit)
         site.monitor.systemctl("enable", "--quiet", "--now", "lab-etcd")
+        bootstrap = {"dcs": {"synchronous_mode": synchronous, **(patroni.TUNED if fastest else {})}}
         for server in site.servers:
-            settings = {**patroni.configuration(server, ETCD_URL), "bootstrap": {"dcs": {}}}
+            settings = {**patroni.configuration(server, ETCD_URL), "bootstrap": bootstrap}
             server.path("/etc/patroni.yaml").write_text(yaml.safe_dump(settings))
             server.systemctl("disable", "--quiet", "--now", server.service)
             server.systemctl("enable", "--quiet", "--now", "patroni")
@@ -64,6 +70,8 @@ class PatroniSite(Site):
             site.wait(lambda s=server, p=path: patroni.answers(s, p), f"Patroni runs {server.name}")
         site.start_clients()
         site.wait_until_recovered()
+        if synchronous:
+            site.primary.wait_for_sql(HAS_SYNCHRONOUS_STANDBY, "t", RECOVERY_S)
         return site
 
     def wait_until_protected(self, timeout_s: float = RECOVERY_S) -> None:

@@ -33,7 +33,6 @@ POLL_PERIOD_S = {FAILOVERD: 1, PATRONI: 10}
 """The manager's polling period. Each fault is injected at a random moment within it."""
 AFTERMATH_S = 5
 """How long the clients keep running after the application can write again."""
-BEGIN, END = "<!-- unattended: begin -->", "<!-- unattended: end -->"
 Results = Mapping[tuple[int, str], Sequence[Outcome | None]]
 """The trials by scenario number and manager. None means that the cluster did not recover."""
 
@@ -120,12 +119,13 @@ def table(scenarios: Sequence[Scenario], results: Results, trials: int, labs: in
     return "\n".join([*lines, "", f"{counts}, on {os.cpu_count()} cores."])
 
 
-def write(page: Path, text: str) -> None:
-    before, _, rest = page.read_text().partition(BEGIN)
-    _, found, after = rest.partition(END)
+def write(page: Path, text: str, section: str = "unattended") -> None:
+    begin, end = f"<!-- {section}: begin -->", f"<!-- {section}: end -->"
+    before, _, rest = page.read_text().partition(begin)
+    _, found, after = rest.partition(end)
     if not found:
-        sys.exit(f"{page} has no section between {BEGIN} and {END}")
-    page.write_text(f"{before}{BEGIN}\n{text}\n{END}{after}")
+        sys.exit(f"{page} has no section between {begin} and {end}")
+    page.write_text(f"{before}{begin}\n{text}\n{end}{after}")
 
 
 def main() -> int:

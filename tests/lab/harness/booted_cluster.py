@@ -121,6 +121,8 @@ class Site:
     """The hosts, the clients and the faults. A subclass adds the failover manager."""
 
     monitor_kind: ClassVar[type[PoweredMonitor]] = PoweredMonitor
+    monitor_unit: ClassVar[str] = "failoverd"
+    """The systemd unit that the failover manager runs on the monitor."""
     application: Client
     second_client: Client
 
@@ -405,15 +407,9 @@ class FailoverdSite(Site):
     def prepare_login(self) -> None:
         """Leave the monitor with root's own SSH login, and nothing of failoverd's."""
         _compile_failoverd()
-        script = "umask 077; mkdir -p /root/.ssh; cat >/root/.ssh/$0"
-        for name in ("id_ed25519", "known_hosts"):
-            self.monitor.run(
-                ["sh", "-ec", script, name], input=(self.monitor.etc / name).read_text()
-            )
+        self.monitor.give_login_to_root(self.servers)
         for file in self.monitor.etc.iterdir():
             file.unlink()
-        aliases = "".join(f"Host {s.name}\n  HostName {s.address}\n" for s in self.servers)
-        self.monitor.run(["sh", "-ec", script, "config"], input=aliases)
 
     def run_setup(self, *options: str) -> None:
         """Run `failoverd setup` as root on a monitor that has only root's own SSH login."""

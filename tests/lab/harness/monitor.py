@@ -35,6 +35,12 @@ CONFIG = "/etc/failoverd/config.yaml"
 CONTROL_SOCKET = "/run/failoverd/control.sock"
 STATE_DIR = "/var/lib/failoverd"
 LISTEN_ADDRESS, LISTEN_PORT = "127.0.0.1", 9187
+DAEMON_SECTION = {
+    "listen": f"{LISTEN_ADDRESS}:{LISTEN_PORT}",
+    "control_socket": CONTROL_SOCKET,
+    "state_dir": STATE_DIR,
+    "log": {"format": "json", "level": "info"},
+}
 FETCH = Path(__file__).with_name("fetch.py")
 # This runs inside any wrapper, so it records failoverd's pid rather than strace's.
 RECORD_PID = 'echo $$ >/run/failoverd/daemon.pid; exec "$@"'
@@ -162,6 +168,14 @@ class Monitor(Host):
         known_hosts = self.etc / "known_hosts"
         known_hosts.write_text(known_hosts.read_text() + host.known_hosts_line)
 
+    def give_login_to_root(self, servers: Iterable[DatabaseHost]) -> None:
+        """Copy the SSH key and known hosts to root, who can then log in to the servers by name."""
+        files = {name: (self.etc / name).read_text() for name in ("id_ed25519", "known_hosts")}
+        files["config"] = "".join(f"Host {s.name}\n  HostName {s.address}\n" for s in servers)
+        script = "umask 077; mkdir -p /root/.ssh; cat >/root/.ssh/$0"
+        for name, text in files.items():
+            self.run(["sh", "-ec", script, name], input=text)
+
     # Configuration
 
     @property
@@ -185,18 +199,12 @@ class Monitor(Host):
         `failover={"cooldown": "0s"}`. `daemon` is merged into the daemon section in the same way.
         `more` maps the names of additional clusters to their servers; they get the same sections.
         """
-        own = {
-            "listen": f"{LISTEN_ADDRESS}:{LISTEN_PORT}",
-            "control_socket": CONTROL_SOCKET,
-            "state_dir": STATE_DIR,
-            "log": {"format": "json", "level": "info"},
-        }
         document = {
             "clusters": {
                 name: merged(_cluster(nodes), cluster)
                 for name, nodes in {CLUSTER: servers, **(more or {})}.items()
             },
-            "daemon": merged(own, daemon or {}),
+            "daemon": merged(DAEMON_SECTION, daemon or {}),
         }
         self._private(file, yaml.safe_dump(document, sort_keys=False))
         return f"/etc/failoverd/{file}"

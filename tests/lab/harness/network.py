@@ -69,6 +69,12 @@ class Network:
         for other in others:
             self.drop(host, other)
 
+    def drop_only(self, target: Host, sources: Sequence[Host]) -> None:
+        """Atomically replace the rules of `target` with ones that drop all packets of `sources`."""
+        rules = [f"add rule inet lab input ip saddr {s.address} counter drop\n" for s in sources]
+        script = "".join(["flush chain inet lab input\n", *rules])
+        target.run_in_network(["nft", "-f", "-"], input=script)
+
     def cable_command(self, host: Host) -> list[str]:
         """Return a command that sets the host's link state when `up` or `down` is appended."""
         enter = ["nsenter", "--target", str(self._init.pid), "--net", "--"]

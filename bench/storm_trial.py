@@ -1,0 +1,203 @@
+"""Plays one storm on a booted cluster, judges the outcome and saves the evidence."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import re
+import signal
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+
+from tests.lab.harness.booted_cluster import FailoverdSite, Site
+from tests.lab.harness.machine import run
+from tests.lab.harness.powered import PoweredServer
+from tests.lab.unattended import storms
+from tests.lab.unattended.storms import APPLICATION, MONITOR, STORM_S, Damage, Fault, Kind
+
+WRITES_WITHIN_S = 120
+STREAMS_WITHIN_S = 240
+"""failoverd rejoins an old primary after 60 s, and retries a failed rejoin after 120 s."""
+PATRONI_STREAMS_WITHIN_S = 45
+"""By default Patroni never rewinds an old primary that diverged, so a longer wait is in vain."""
+AFTERMATH_S = 3
+"""How long the clients keep running after the recovery, to expose a second primary."""
+GAP_S = 0.5
+"""The shortest time between two commits that the timeline shows."""
+SERVER_LOG_LINE = re.compile(r"^(\S+ \S+) UTC (.*)$", re.MULTILINE)
+RELEVANT_JOURNAL_ENTRY = re.compile("failoverd|postgres|patroni", re.IGNORECASE)
+# Every SSH login leaves several lines, and so does every attempt of a client on a starting server.
+NOISE = re.compile("[Ss]ession.*[Uu]ser postgres|FATAL:  the database system is|DETAIL:")
+Event = tuple[float, str, str]
+"""A wall-clock time, a source and a message."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    seconds_without_write: list[int]
+    streaming_after_s: float | None
+    """The time from the repair until all nodes streamed from one primary. None means never."""
+    stale: int
+    """Commits that an old primary acknowledged after a promotion was requested."""
+    lost: int | None
+    """The application's commits that the final primary lacks. None if there is no primary."""
+    lost_by_second_client: int | None
+    promotions: int
+    late_s: float
+    """The most by which a fault started or ended later than scheduled."""
+
+
+class Trial:
+    def __init__(self, site: Site, faults: Sequence[Fault]) -> None:
+        self._site, self._faults = site, faults
+        self._standbys = len(site.standbys)
+        hosts = [site.monitor, site.primary, *site.standbys]
+        self._hosts = dict(zip(storms.host_roles(self._standbys), hosts, strict=True))
+        self._began = 0.0
+        self._events: list[Event] = []
+
+    def run(self) -> Outcome:
+        site = self._site
+        self._began = began = time.time()
+        late_s = self._play()
+        lost = lost_by_second_client = streaming_after_s = None
+        if _succeeds(site.wait_for_writes, WRITES_WITHIN_S):
+            is_ours = isinstance(site, FailoverdSite)
+            timeout_s = STREAMS_WITHIN_S if is_ours else PATRONI_STREAMS_WITHIN_S
+            if _succeeds(site.wait_until_recovered, timeout_s):
+                streaming_after_s = time.time() - began - STORM_S
+            time.sleep(AFTERMATH_S)
+            lost = len(site.lost_commits(site.application, began))
+            lost_by_second_client = len(site.lost_commits(site.second_client, began))
+        commit_times_s = [commit.at - began for commit in site.application.commits_since(began)]
+        return Outcome(
+            seconds_without_write=storms.seconds_without_write(commit_times_s),
+            streaming_after_s=streaming_after_s,
+            stale=len(site.stale_commits(began)),
+            lost=lost,
+            lost_by_second_client=lost_by_second_client,
+            promotions=sum(at > began for at, _ in site.promotions()),
+            late_s=late_s,
+        )
+
+    def _play(self) -> float:
+        """Inject and repair the faults, and return the longest delay in doing so."""
+        before, late_s = Damage(), 0.0
+        for at_s in storms.moments(self._faults):
+            time.sleep(max(0.0, self._began + at_s - time.time()))
+            late_s = max(late_s, time.time() - self._began - at_s)
+            for fault in self._faults:
+                if at_s in (fault.start_s, fault.end_s):
+                    self._record(fault, "BEGIN" if at_s == fault.start_s else "END")
+                if fault.kind is Kind.POSTMASTER_KILL and at_s == fault.start_s:
+                    _kill_postmaster(self._hosts[fault.hosts[0]])
+            damage = storms.damage_at(self._faults, at_s, self._standbys)
+            self._apply(before, damage)
+            before = damage
+        return late_s
+
+    def _record(self, fault: Fault, edge: str) -> None:
+        names = " - ".join(self._hosts[role].name for role in fault.hosts)
+        self._events.append((time.time(), "FAULT", f"{edge} {fault.kind}: {names}"))
+
+    def _apply(self, before: Damage, damage: Damage) -> None:
+        site = self._site
+        booting = before.without_power - damage.without_power
+        site.power_off(*(self._hosts[role] for role in damage.without_power))
+        site.power_on(*(self._hosts[role] for role in booting))
+        hosts = {**self._hosts, APPLICATION: site.application.host}
+        for role in hosts.keys() - damage.without_power:
+            unreachable = damage.unreachable_from(role)
+            # A host boots with an empty packet filter. Until here, its peers' filters cut it off.
+            if unreachable != (set() if role in booting else before.unreachable_from(role)):
+                site.lab.network.drop_only(hosts[role], [hosts[other] for other in unreachable])
+        was_stopped = before.is_daemon_stopped and MONITOR not in booting
+        if site.monitor.is_on and damage.is_daemon_stopped != was_stopped:
+            verb = "stop" if damage.is_daemon_stopped else "start"
+            command = ["systemctl", verb, "--no-block", site.monitor_unit]
+            site.wait(
+                lambda: site.monitor.run(command, check=False).returncode == 0,
+                "systemd on the monitor answers",
+                30,
+            )
+
+    def save_evidence(self, directory: Path) -> None:
+        """Write each log since the storm began, and timeline.txt, which merges them."""
+        site = self._site
+        logs = {"faults": self._events, "application": list(self._application_events())}
+        for host in site.hosts:
+            logs[f"{host.name}-journal"] = list(self._journal_events(host))
+        for server in site.servers:
+            logs[f"{server.name}-postgresql"] = [
+                (datetime.fromisoformat(f"{stamp}+00:00").timestamp(), server.name, message)
+                for stamp, message in SERVER_LOG_LINE.findall(server.server_log_text)
+            ]
+        if isinstance(site, FailoverdSite):
+            records = [r for r in site.log_records() if _time_of(r) >= self._began]
+            text = "".join(f"{json.dumps(record)}\n" for record in records)
+            (directory / "failoverd.jsonl").write_text(text)
+            logs["failoverd"] = [(_time_of(r), "failoverd", r["event"]) for r in records]
+            (directory / "status.txt").write_text(site.monitor.failoverd_output("status"))
+        for name, events in logs.items():
+            (directory / f"{name}.txt").write_text(self._format(events))
+        merged = [
+            event
+            for name, events in logs.items()
+            for event in events
+            if not name.endswith("-journal") or RELEVANT_JOURNAL_ENTRY.search(event[1] + event[2])
+            if not NOISE.search(event[2])
+        ]
+        roles = ", ".join(f"{role} = {host.name}" for role, host in self._hosts.items())
+        heading = f"Seconds since the storm began, at Unix time {self._began:.3f}. {roles}.\n"
+        (directory / "timeline.txt").write_text(heading + self._format(merged))
+
+    def _format(self, events: Sequence[Event]) -> str:
+        return "".join(
+            f"{at - self._began:7.2f} {source}: {message}\n"
+            for at, source, message in sorted(events, key=lambda event: event[0])
+            if at >= self._began
+        )
+
+    def _application_events(self) -> Iterator[Event]:
+        commits = self._site.application.commits
+        for last, first in itertools.pairwise(commits):
+            if first.at - last.at >= GAP_S and first.at > self._began:
+                yield max(last.at, self._began), "APPLICATION", f"last commit, on {last.node}"
+                gap = f"{first.at - last.at:.1f} s"
+                yield first.at, "APPLICATION", f"commits on {first.node} after {gap}"
+        yield commits[-1].at, "APPLICATION", f"final commit, on {commits[-1].node}"
+
+    def _journal_events(self, host) -> Iterator[Event]:
+        command = ["journalctl", "--directory", host.path("/var/log/journal"), "--output=json"]
+        for line in run([*command, "--all"], check=False).stdout.splitlines():
+            entry = json.loads(line)
+            source = f"{host.name} {entry.get('SYSLOG_IDENTIFIER')}"
+            if "failoverd" in entry.get("_SYSTEMD_UNIT", ""):
+                source += f" ({entry['_SYSTEMD_UNIT']})"
+            yield int(entry["__REALTIME_TIMESTAMP"]) / 1e6, source, str(entry.get("MESSAGE"))
+
+
+def _time_of(record) -> float:
+    return datetime.fromisoformat(record["timestamp"]).timestamp()
+
+
+def _succeeds(wait, timeout_s: float) -> bool:
+    try:
+        wait(timeout_s)
+    except AssertionError as error:
+        if not str(error).startswith("not within"):
+            raise
+        return False
+    return True
+
+
+def _kill_postmaster(server: PoweredServer) -> None:
+    postmaster = server.postmaster if server.is_on else None
+    if postmaster is not None:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(postmaster.outer_pid, signal.SIGKILL)

@@ -1,0 +1,270 @@
+"""Measures the seconds without a write in storms of overlapping faults, for failoverd and Patroni.
+
+    python -m bench.storms [--seeds 20] [--first 1] [--labs 4] [--write FILE]
+    python -m bench.storms --seeds 100 --first 101 --mix --without-patroni
+
+tests/lab/unattended/storms.py defines a storm. Needs root.
+
+Each storm leaves its logs, a merged timeline.txt and result.json in a directory of its own. A storm
+that has a result is not played again, so the same command resumes an interrupted run. The default
+directory is named after failoverd's source code, so a change to the code starts afresh.
+
+No setting is shortened. A cluster is reused for another storm if all its nodes stream again and,
+for failoverd, no failover has ever begun on it. No storm therefore inherits a cooldown or a used-up
+max_per_day. After a failover, the verdict takes at least the 60 s of rejoin_delay.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import hashlib
+import json
+import multiprocessing
+import os
+import random
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Mapping, MutableSequence, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from bench import patroni
+from bench.patroni_site import PatroniSite
+from bench.storm_trial import Outcome, Trial
+from bench.unattended import FAILOVERD, PATRONI, POLL_PERIOD_S, write
+from tests.lab.harness.booted_cluster import FailoverdSite, Site
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.python_tree import CHECKOUT
+from tests.lab.unattended.storms import STORM_S, schedule
+
+MIX = ((1, False), (2, False), (1, True), (2, True))
+"""The number of standbys and whether replication is synchronous, indexed by the seed modulo 4."""
+LOOKAHEAD = 8
+"""How far a lab looks ahead for a storm that fits its cluster. Both tools thus advance together."""
+
+
+@dataclass(frozen=True, slots=True)
+class Cluster:
+    tool: str
+    standbys: int
+    is_synchronous: bool
+
+    @property
+    def layout(self) -> str:
+        return f"{self.standbys + 1}-nodes-{'sync' if self.is_synchronous else 'async'}"
+
+    def build(self, lab: Lab) -> Site:
+        if self.tool == PATRONI:
+            return PatroniSite.build(lab, standbys=self.standbys, synchronous=self.is_synchronous)
+        settings = {"synchronous": "managed"} if self.is_synchronous else None
+        return FailoverdSite.build(lab, standbys=self.standbys, settings=settings)
+
+
+@dataclass(frozen=True, slots=True)
+class Storm:
+    seed: int
+    cluster: Cluster
+    run_directory: Path
+
+    @property
+    def directory(self) -> Path:
+        name = f"{self.seed:03}-{self.cluster.tool.lower()}-{self.cluster.layout}"
+        return self.run_directory / name
+
+    def saved_outcome(self) -> Outcome | None:
+        file = self.directory / "result.json"
+        return Outcome(**json.loads(file.read_text())) if file.exists() else None
+
+    def play(self, site: Site) -> Outcome:
+        self.directory.mkdir(parents=True, exist_ok=True)
+        time.sleep(2 + random.uniform(0, POLL_PERIOD_S[self.cluster.tool]))
+        trial = Trial(site, schedule(self.seed, self.cluster.standbys))
+        try:
+            outcome = trial.run()
+        finally:
+            trial.save_evidence(self.directory)
+        unfinished = self.directory / "result.new"
+        unfinished.write_text(json.dumps(asdict(outcome)) + "\n")
+        unfinished.rename(self.directory / "result.json")
+        return outcome
+
+    def describe(self, outcome: Outcome) -> str:
+        after_s = outcome.streaming_after_s
+        facts = [
+            f"{len(outcome.seconds_without_write):2} s without a write",
+            "NOT ALL STREAMING" if after_s is None else f"all streaming after {after_s:.0f} s",
+            f"TWO PRIMARIES ({outcome.stale} commits)" if outcome.stale else "one primary",
+            "NO WRITES"
+            if outcome.lost is None
+            else f"lost commits {outcome.lost} / {outcome.lost_by_second_client}",
+            f"promotions {outcome.promotions}",
+            f"faults up to {outcome.late_s:.1f} s late",
+        ]
+        return f"seed {self.seed:3} {self.cluster.tool:9} {self.cluster.layout}: {', '.join(facts)}"
+
+    def has_failed(self, outcome: Outcome) -> bool:
+        has_loss = bool(outcome.lost or outcome.lost_by_second_client)
+        return (
+            outcome.streaming_after_s is None
+            or outcome.stale > 0
+            or (self.cluster.is_synchronous and has_loss)
+        )
+
+
+def is_reusable(site: Site, outcome: Outcome) -> bool:
+    """Return whether the cluster is as good as new, and wait until it is ready for a fault."""
+    if outcome.streaming_after_s is None or outcome.stale:
+        return False
+    if isinstance(site, FailoverdSite) and any(
+        record.get("state") == "fencing" for record in site.log_records()
+    ):
+        return False
+    try:
+        site.wait_until_protected(30)
+    except AssertionError:
+        return False
+    return True
+
+
+def take_storm(pending: MutableSequence[Storm], lock, cluster: Cluster | None) -> Storm | None:
+    """Remove and return the next storm, or the next one for `cluster` if that is given."""
+    with lock:
+        for index, storm in enumerate(pending[:LOOKAHEAD]):
+            if cluster in (None, storm.cluster):
+                return pending.pop(index)
+    return None
+
+
+def run_lab(pending: MutableSequence[Storm], pending_lock, build_lock) -> None:
+    """Play storms until none is pending. A storm in which the lab itself fails has no result."""
+    while storm := take_storm(pending, pending_lock, None):
+        try:
+            with (
+                tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
+                Lab.start(Path(directory)) as lab,
+            ):
+                with build_lock:  # Building takes a whole core.
+                    site = storm.cluster.build(lab)
+                while storm:
+                    outcome = storm.play(site)
+                    print(storm.describe(outcome), flush=True)
+                    if not is_reusable(site, outcome):
+                        break
+                    storm = take_storm(pending, pending_lock, storm.cluster)
+        except Exception:  # noqa: BLE001 - the other storms are still worth playing
+            print(f"The lab failed in {storm}:\n{traceback.format_exc()}", file=sys.stderr)
+
+
+def run_storms(storms: Sequence[Storm], labs: int) -> None:
+    context = multiprocessing.get_context("spawn")
+    with context.Manager() as manager, ProcessPoolExecutor(labs, context) as pool:
+        shared = manager.list(storms), manager.Lock(), manager.Lock()
+        for future in [pool.submit(run_lab, *shared) for _ in range(min(labs, len(storms)))]:
+            future.result()
+
+
+def summary(outcomes: Mapping[Storm, Outcome], tools: Sequence[str], labs: int) -> str:
+    """Return a table of the seeds that every tool has completed, so that the sums compare."""
+    by_tool = {
+        tool: {storm.seed: o for storm, o in outcomes.items() if storm.cluster.tool == tool}
+        for tool in tools
+    }
+    seeds = set.intersection(*map(set, by_tool.values()))
+    if not seeds:
+        return "No seed was completed."
+    lines = [
+        "| tool | storms | seconds without a write | seconds with a write | all nodes streamed"
+        " again | two primaries | lost commits |",
+        "|---|---|---|---|---|---|---|",
+    ]
+    down_s = {}
+    for tool in tools:
+        results = [by_tool[tool][seed] for seed in seeds]
+        down_s[tool] = sum(len(outcome.seconds_without_write) for outcome in results)
+        cells = (
+            tool,
+            len(results),
+            down_s[tool],
+            f"{100 - 100 * down_s[tool] / (STORM_S * len(results)):.0f} %",
+            sum(outcome.streaming_after_s is not None for outcome in results),
+            sum(outcome.stale > 0 for outcome in results),
+            sum(outcome.lost or 0 for outcome in results),
+        )
+        lines.append(f"| {' | '.join(map(str, cells))} |")
+    lines.append("")
+    if down_s.get(PATRONI):
+        ratio = down_s[FAILOVERD] / down_s[PATRONI]
+        lines.append(f"failoverd's seconds without a write are {ratio:.2f} of Patroni's.")
+    layouts = ", ".join(sorted({storm.cluster.layout for storm in outcomes}))
+    lines.append(
+        f"Seeds: {min(seeds)} to {max(seeds)}. Clusters: {layouts}."
+        f" Labs running at once: {labs}, on {os.cpu_count()} cores."
+    )
+    return "\n".join(lines)
+
+
+def default_directory() -> Path:
+    digest = hashlib.sha256()
+    for file in sorted((CHECKOUT / "failoverd").rglob("*")):
+        if file.suffix in (".py", ".sh"):
+            digest.update(file.read_bytes())
+    return CHECKOUT / ".cache/storms" / digest.hexdigest()[:12]
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--seeds", type=int, default=20, help="how many seeds to play")
+    parser.add_argument("--first", type=int, default=1, help="the first seed")
+    parser.add_argument("--labs", type=int, default=4, help="how many storms run at once")
+    parser.add_argument("--without-patroni", action="store_true")
+    parser.add_argument("--standbys", type=int, choices=(1, 2), default=1)
+    parser.add_argument("--synchronous", action="store_true", help="use `synchronous: managed`")
+    parser.add_argument("--mix", action="store_true", help="vary those two options by seed")
+    parser.add_argument("--directory", type=Path, help="where to keep results and logs")
+    parser.add_argument("--write", type=Path, help="the page whose section on storms to update")
+    options = parser.parse_args()
+    if min(options.seeds, options.labs) < 1:
+        parser.error("--seeds and --labs must be at least 1")
+    if options.mix and (options.synchronous or options.standbys != 1):
+        parser.error("--mix chooses --standbys and --synchronous itself")
+    if not options.without_patroni and not patroni.is_installed():
+        parser.error("Patroni could not be installed. Pass --without-patroni to go on without it.")
+    return options
+
+
+def main() -> int:
+    options = parse_options()
+    tools = [FAILOVERD] if options.without_patroni else [FAILOVERD, PATRONI]
+    directory = (options.directory or default_directory()).resolve()
+    layouts = MIX if options.mix else [(options.standbys, options.synchronous)]
+    storms = [
+        Storm(seed, Cluster(tool, *layouts[seed % len(layouts)]), directory)
+        for seed in range(options.first, options.first + options.seeds)
+        for tool in tools
+    ]
+    print(f"Results and logs: {directory}", flush=True)
+    for storm in storms:
+        if outcome := storm.saved_outcome():
+            print(f"{storm.describe(outcome)} (earlier run)", flush=True)
+    with contextlib.suppress(KeyboardInterrupt):
+        run_storms([storm for storm in storms if not storm.saved_outcome()], options.labs)
+    outcomes = {storm: outcome for storm in storms if (outcome := storm.saved_outcome())}
+    text = summary(outcomes, tools, options.labs)
+    print(text)
+    if missing := len(storms) - len(outcomes):
+        print(f"Storms without a result: {missing}. Repeat the command to play them.")
+        return 1
+    if options.write is not None:
+        write(options.write, text, section="storms-mix" if options.mix else "storms")
+    ours = [storm for storm in storms if storm.cluster.tool == FAILOVERD]
+    return int(any(storm.has_failed(outcomes[storm]) for storm in ours))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

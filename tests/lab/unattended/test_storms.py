@@ -1,0 +1,61 @@
+"""The schedule of a storm. These tests need no lab."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from tests.lab.unattended.storms import (
+    DURATIONS_S,
+    STORM_S,
+    Damage,
+    Fault,
+    Kind,
+    damage_at,
+    host_roles,
+    moments,
+    schedule,
+    seconds_without_write,
+)
+
+
+def test_seed_determines_the_storm():
+    assert schedule(1, standbys=1) == schedule(1, standbys=1) != schedule(2, standbys=1)
+
+
+@pytest.mark.parametrize("standbys", [1, 2])
+def test_storm_has_six_faults_and_ends_repaired(standbys):
+    for seed in range(200):
+        faults = schedule(seed, standbys)
+        assert len(faults) == 6
+        assert moments(faults)[-1] == STORM_S
+        assert damage_at(faults, STORM_S, standbys) == Damage()
+        for fault in faults:
+            durations_s = (0,) if fault.kind is Kind.POSTMASTER_KILL else DURATIONS_S
+            assert fault.end_s == STORM_S or round(fault.end_s - fault.start_s, 1) in durations_s
+
+
+def test_power_loss_is_twice_as_likely_and_hits_every_host():
+    faults = [fault for seed in range(1000) for fault in schedule(seed, standbys=2)]
+    for kind, count in Counter(fault.kind for fault in faults).items():
+        assert count == pytest.approx(2000 if kind is Kind.POWER_LOSS else 1000, rel=0.1)
+    assert {f.hosts[0] for f in faults if f.kind is Kind.POWER_LOSS} == set(host_roles(2))
+
+
+def test_overlapping_faults_last_until_the_last_one_ends():
+    faults = [
+        Fault(Kind.ISOLATION, ("primary",), 0, 10),
+        Fault(Kind.LINK_CUT, ("monitor", "primary"), 5, 20),
+        Fault(Kind.POWER_LOSS, ("monitor",), 1, 4),
+        Fault(Kind.POWER_LOSS, ("monitor",), 2, 8),
+    ]
+    during, after = (damage_at(faults, at_s, standbys=1) for at_s in (4, 10))
+    assert during.unreachable_from("primary") == {"monitor", "standby1", "application"}
+    assert after.unreachable_from("primary") == {"monitor"}
+    assert (during.without_power, after.without_power) == ({"monitor"}, set())
+
+
+def test_second_counts_as_lost_only_if_it_has_no_commit():
+    commit_times_s = [-0.5, 1.0, 2.99, *range(5, 70)]
+    assert seconds_without_write(commit_times_s) == [0, 3, 4]
