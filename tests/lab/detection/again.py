@@ -29,8 +29,8 @@ class Again:
 
     def _repeat(self, w: Watched) -> None:
         try:
-            # The daemon exits when the lab stops, after which there is nothing to act on.
-            while not self._over.is_set() and w.daemon.exit_status is None:
+            # A lab that has stopped has no servers, and there is nothing left to act on.
+            while not self._over.is_set() and w.lab.servers:
                 self._act(w, self._over.wait)
         except Exception as error:  # noqa: BLE001  # `end` raises it in the test's thread
             self._failed.append(error)

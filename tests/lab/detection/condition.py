@@ -46,5 +46,14 @@ class Condition:
     """The text to expect in the log instead of the diagnosis."""
     roles_change: bool = False
     """Whether the condition itself promotes or demotes a node, so standby.signal is not checked."""
+    stops_primary: bool = False
+    """Whether pg1's postmaster ends even without a failover, so that the condition is not harmless.
+
+    Either the condition stops it, or it isolates the host and a dead-man switch must.
+    """
+    needs_daemon: bool = False
+    """Whether the condition acts on the daemon's process, which must therefore be running."""
+    is_slow: bool = False
+    """Whether `begin` and `end` together take more than a few seconds."""
     note: str = ""
     """A short remark for tried.md."""

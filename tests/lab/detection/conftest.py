@@ -7,12 +7,10 @@ from pathlib import Path
 import pytest
 
 from tests.lab.detection.condition import Condition
+from tests.lab.detection.trial import COMMITS_A_SECOND
 from tests.lab.harness.cluster import Watched, watched, would_work
 from tests.lab.harness.lab import Lab, make_synchronous
 from tests.lab.harness.replaying import every_decision_comes_out_the_same
-
-COMMITS_A_SECOND = 50
-"""A commit rate that shows that the primary accepts writes, without loading the machine."""
 
 
 class Pairs:

@@ -45,6 +45,7 @@ LOST = (
         sections={"failover": {"mode": "manual"}},
         serves=False,
         note="mode: manual",
+        stops_primary=True,
     ),
     Condition(
         "the primary is demoted by hand",
@@ -54,6 +55,7 @@ LOST = (
         serves=False,
         roles_change=True,
         also=PASSING,
+        stops_primary=True,
     ),
     Condition(
         "the standby is promoted by hand while the primary runs",

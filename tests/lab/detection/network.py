@@ -15,6 +15,7 @@ from tests.lab.harness.cluster import Watched
 from tests.lab.harness.server import PORT, SOCKET_DIR
 
 SSH = 22
+FENCING = '"state": "fencing"'
 MOVED_TO = 5433
 ANY_BUT_HEALTHY = frozenset({"partitioned", "unclear", "half_hung", "hung", "blind"})
 
@@ -92,9 +93,9 @@ def lose_packets(w: Watched) -> None:
 
 def go_on_for_half_a_minute_and_heal(w: Watched) -> None:
     """Let the condition last for about 20 s more, measured in commits, then end it."""
-    begun = w.failovers_begun()
+    begun = w.daemon.log_text.count(FENCING)
     w.ledger.wait_for(50 * 21, 60)
-    assert w.failovers_begun() == begun
+    assert w.daemon.log_text.count(FENCING) == begun
     heal(w)
 
 
@@ -136,6 +137,7 @@ NETWORK: tuple[Condition, ...] = (
         heal,
         serves=False,
         note="it receives only the daemon's test write, every 10 s",
+        is_slow=True,
     ),
     Condition(
         "the cluster is idle, and only the monitor is cut off from the primary",
@@ -144,6 +146,7 @@ NETWORK: tuple[Condition, ...] = (
         heal,
         serves=False,
         note="an idle stream proves nothing, so the standby's host probes the primary",
+        is_slow=True,
     ),
     Condition(
         "a firewall drops packets to the PostgreSQL port",
@@ -202,6 +205,7 @@ NETWORK: tuple[Condition, ...] = (
         also=frozenset({"stopped"}),
         serves=False,
         note="its processes run, but nothing listens on the configured port",
+        stops_primary=True,
     ),
     Condition(
         "the monitor is cut off from the primary",
@@ -304,6 +308,7 @@ NETWORK: tuple[Condition, ...] = (
         prepare=install_pooler,
         serves=False,
         note="the pooler still responds: configure PostgreSQL's port, not the pooler's",
+        stops_primary=True,
     ),
     Condition(
         "a link loses 30 % of all packets both ways",
@@ -311,6 +316,7 @@ NETWORK: tuple[Condition, ...] = (
         lose_packets,
         go_on_for_half_a_minute_and_heal,
         also=ANY_BUT_HEALTHY,
+        is_slow=True,
     ),
     Condition(
         "the primary repeatedly stalls for 1.5 s",

@@ -35,24 +35,30 @@ OURS: tuple[Condition, ...] = (
         "healthy",
         sleep_and_wake,
         also=frozenset({"blind"}),
+        needs_daemon=True,
+        is_slow=True,
     ),
     Condition(
         "the daemon's host is suspended for longer than the threshold",
         "healthy",
         suspend_and_resume,
         also=frozenset({"blind"}),
+        needs_daemon=True,
+        is_slow=True,
     ),
     Condition(
         "the daemon's clock jumps forward by 36 hours",
         "healthy",
         stepped("+36h"),
         own=True,
+        needs_daemon=True,
     ),
     Condition(
         "the daemon's clock jumps backward by 36 hours",
         "healthy",
         stepped("-36h"),
         own=True,
+        needs_daemon=True,
     ),
     Condition(
         "the monitor's network cable is pulled",
@@ -71,6 +77,7 @@ OURS: tuple[Condition, ...] = (
         "blind",
         run_out,
         get_them_back,
+        needs_daemon=True,
     ),
     Condition(
         "the state directory is full",
@@ -81,6 +88,7 @@ OURS: tuple[Condition, ...] = (
         own=True,
         said="the journal cannot be written; all actions are suspended",
         note="from the first failed journal write; the status reports it and no action is taken",
+        needs_daemon=True,
     ),
     Condition(
         "the daemon's host is overloaded, and the daemon has the lowest priority",
@@ -88,6 +96,7 @@ OURS: tuple[Condition, ...] = (
         OVERLOAD.begin,
         OVERLOAD.end,
         also=frozenset({"blind"}),
+        needs_daemon=True,
     ),
     Condition(
         "the standby's host is unreachable",
@@ -100,5 +109,6 @@ OURS: tuple[Condition, ...] = (
         "blind",
         be_alone,
         heal,
+        stops_primary=True,
     ),
 )

@@ -156,6 +156,7 @@ REFUSING = (
         also=PASSING,
         serves=False,
         detail=READS,
+        stops_primary=True,
     ),
     Condition(
         "a fast shutdown never completes",
@@ -244,6 +245,7 @@ REFUSING = (
         WORKING_CROWD.end,
         also=STRAINED,
         serves=False,
+        is_slow=True,
     ),
     Condition(
         "checkpoints run continuously under bulk load",
@@ -293,6 +295,7 @@ REFUSING = (
         restart("fast"),
         also=PASSING,
         own=True,
+        stops_primary=True,
     ),
     Condition(
         "the server is restarted in immediate mode",
@@ -300,5 +303,6 @@ REFUSING = (
         restart("immediate"),
         also=PASSING,
         own=True,
+        stops_primary=True,
     ),
 )

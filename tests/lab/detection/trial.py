@@ -15,6 +15,8 @@ ROOT = Path(__file__).parents[3]
 RESULTS = ROOT / ".cache" / "detection"
 THRESHOLD_S = 3.0
 """The default failure threshold: three failed polls, one second apart."""
+COMMITS_A_SECOND = 50
+"""A commit rate that shows that the primary accepts writes, without loading the machine."""
 REACHED_S = 45.0
 FAILED_OVER_S = 60.0
 

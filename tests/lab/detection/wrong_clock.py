@@ -19,6 +19,7 @@ def library() -> str:
 
 def begin_with_a_clock_that_can_be_stepped(w: Watched) -> None:
     """Restart the daemon under libfaketime."""
+    was_ready = would_work(w.lab)
     w.daemon.stop()
     step(w, "+0")
     monitor = w.lab.monitor
@@ -30,7 +31,8 @@ def begin_with_a_clock_that_can_be_stepped(w: Watched) -> None:
     ]
     w.daemon = monitor.start_daemon(wrapper=["env", *variables])
     monitor.wait_ready(20)
-    monitor.wait_until(lambda: would_work(w.lab), 15, "a failover would work")
+    if was_ready:
+        monitor.wait_until(lambda: would_work(w.lab), 15, "a failover would work")
 
 
 def step(w: Watched, by: str) -> None:

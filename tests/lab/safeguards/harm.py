@@ -1,0 +1,161 @@
+"""Causes a harmless condition of the detection tests on a pair that `failoverd setup` protects.
+
+The database hosts boot with systemd, and have their settings in the data directory, where the
+conditions expect them. The daemon runs as a plain process, which some conditions manipulate.
+"""
+
+from __future__ import annotations
+
+import enum
+import os
+import random
+import time
+from dataclasses import dataclass
+
+import yaml
+
+from tests.lab.detection.catalog import CONDITIONS
+from tests.lab.detection.condition import Condition, nothing
+from tests.lab.detection.trial import COMMITS_A_SECOND
+from tests.lab.harness import python_tree
+from tests.lab.harness.cluster import Watched, wait_until_it_would_work
+from tests.lab.harness.host import UNPRIVILEGED_ID
+from tests.lab.harness.lab import Lab, make_synchronous
+from tests.lab.harness.monitor import CLUSTER, DAEMON_SECTION, merged
+from tests.lab.harness.powered import PgdgServer
+from tests.lab.harness.safeguards import SSH_PORT, is_gate_open, postmaster_pid
+
+HOLD_S = 12
+"""Longer than a renewal (7 s) and a witness's answer (3 s) keep a lease alive together."""
+AFTERMATH_S = 2
+LAG_RATE, LAG_MEGABYTES = "8mbit", 16
+"""The standby needs longer than `HOLD_S` to receive that much at that rate."""
+WRITE_WAL = f"""
+set synchronous_commit = local;
+select count(pg_logical_emit_message(true, 'lag', repeat('x', 1000)))
+  from generate_series(1, {LAG_MEGABYTES * 1000});
+"""
+LAG_BYTES = "select pg_current_wal_lsn() - flush_lsn from pg_stat_replication"
+# This is a table of its own, because `Lab.heal` empties the lab's, and conditions call it.
+REFUSE_SSH = f"""
+add table inet no_ssh
+add chain inet no_ssh input {{ type filter hook input priority 0; }}
+add rule inet no_ssh input tcp dport {SSH_PORT} reject with tcp reset
+"""
+
+
+class DaemonState(enum.StrEnum):
+    RUNNING = "daemon running"
+    STOPPED = "daemon stopped"
+    WITHOUT_SSH = "without SSH"
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    condition: Condition
+    daemon: DaemonState
+    has_lag: bool
+
+    def __str__(self) -> str:
+        return f"{self.condition.name}; {self.daemon}; {'with' if self.has_lag else 'no'} lag"
+
+
+CASES = tuple(
+    Case(condition, daemon, has_lag)
+    for condition in CONDITIONS
+    if not condition.fails_over and not condition.stops_primary
+    for daemon in DaemonState
+    if daemon is not DaemonState.STOPPED or not condition.needs_daemon
+    for has_lag in (False, True)
+)
+
+
+def sample(seed: str) -> tuple[Case, Case]:
+    """Return two cases that can run in turn on one ordinary pair, within a minute in total."""
+    generator = random.Random(seed)
+    cases = [
+        case
+        for case in CASES
+        if case.condition.prepare is nothing
+        and not (case.condition.sections or case.condition.own or case.condition.is_slow)
+    ]
+    first = generator.choice(cases)
+    others = [c for c in cases if c.daemon is first.daemon and c.condition is not first.condition]
+    return first, generator.choice(others)
+
+
+def protected_pair(lab: Lab, case: Case) -> Watched:
+    """Set a pair up, wait until its switch is armed, and put the daemon into the case's state."""
+    condition, monitor = case.condition, lab.monitor
+    pg1 = lab.database_host("pg1", "192.0.2.11", PgdgServer)
+    pg2 = lab.database_host("pg2", "192.0.2.12", PgdgServer)
+    pg1.initdb_primary()
+    pg2.clone_from(pg1, slot="pg2")
+    if condition.synchronous:
+        make_synchronous(pg1, "pg2")
+    condition.prepare(lab)
+    _run_setup(lab, condition)
+    daemon = monitor.start_daemon()
+    wait_until_it_would_work(lab)
+    w = Watched(lab, pg1, pg2, daemon, lab.app.start_ledger([pg1, pg2], rate=COMMITS_A_SECOND))
+    w.wait(lambda: w.status()["dead_man"]["armed"], 60, "the switch is armed")
+    w.wait(lambda: not is_gate_open(pg1), 30, "the gate is closed")
+    if case.daemon is DaemonState.STOPPED:
+        assert daemon.stop() == 0
+    elif case.daemon is DaemonState.WITHOUT_SSH:
+        for server in lab.servers:
+            server.run_in_network(["nft", "-f", "-"], input=REFUSE_SSH)
+    return w
+
+
+def _run_setup(lab: Lab, condition: Condition) -> None:
+    """Run setup as root, and hand its files to the daemon's user.
+
+    The lab's monitoring role and its password are kept, since conditions refer to them.
+    """
+    monitor = lab.monitor
+    known_hosts = (monitor.etc / "known_hosts").read_text()
+    monitor.give_login_to_root(lab.servers)
+    for name in ("id_ed25519", "id_ed25519.pub", "known_hosts"):
+        (monitor.etc / name).unlink()
+    command = [*python_tree.failoverd_command(), "setup", "--yes", "--applications", "direct"]
+    command += [server.name for server in lab.servers]
+    result = monitor.run(command, check=False, timeout_s=300, env=python_tree.ENVIRONMENT)
+    (lab.directory / "setup.txt").write_text(result.stdout + result.stderr)
+    file = monitor.etc / "config.yaml"
+    # Setup exits with 1 if a readiness check fails, which is the purpose of some preparations.
+    is_prepared = condition.prepare is not nothing and file.exists()
+    assert result.returncode == 0 or is_prepared, result.stdout + result.stderr
+    changes = {"clusters": {CLUSTER: condition.sections}, "daemon": DAEMON_SECTION}
+    file.write_text(yaml.safe_dump(merged(yaml.safe_load(file.read_text()), changes)))
+    with (monitor.etc / "known_hosts").open("a") as trusted:
+        trusted.write(known_hosts)
+    for directory in (monitor.etc, monitor.state):
+        for path in (directory, *directory.rglob("*")):
+            os.chown(path, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
+
+
+def assert_harmless(w: Watched, case: Case) -> None:
+    """Cause the condition, hold it and end it. Fail if the primary's postmaster has changed."""
+    pid = postmaster_pid(w.pg1)
+    assert pid is not None
+
+    def hold(seconds: float, phase: str) -> None:
+        began = time.monotonic()
+        while (elapsed_s := time.monotonic() - began) < seconds:
+            assert postmaster_pid(w.pg1) == pid, f"stopped {elapsed_s:.1f} s {phase}: {case}"
+            time.sleep(0.2)
+
+    if case.has_lag:
+        w.lab.network.limit_rate(w.pg1, w.pg2, LAG_RATE)
+        w.pg1.sql(WRITE_WAL)
+        assert int(w.pg1.sql(LAG_BYTES)) > LAG_MEGABYTES * 10**6 / 2
+    case.condition.begin(w)
+    try:
+        hold(HOLD_S, "into the condition")
+    finally:
+        case.condition.end(w)
+    if case.has_lag:
+        w.lab.network.remove_rate_limit(w.pg1)
+    hold(AFTERMATH_S, "after the condition")
+    assert case.condition.roles_change or (w.pg2.data / "standby.signal").exists(), case

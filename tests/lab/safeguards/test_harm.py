@@ -1,0 +1,44 @@
+"""No harmless condition of the detection tests makes a safeguard stop the primary.
+
+`make harm` tries every case. `make lab` tries a sample that is seeded by the commit, or by the
+environment variable HARM_SEED.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import time
+
+import pytest
+
+from tests.lab.harness.python_tree import CHECKOUT
+from tests.lab.safeguards.harm import CASES, assert_harmless, protected_pair, sample
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(300)]
+
+LAST_CASE_STARTS_WITHIN_S = 40
+"""On a slow machine the sample omits its second case, to end within a minute."""
+
+
+def commit_id() -> str:
+    command = ["git", "-C", CHECKOUT, "rev-parse", "HEAD"]
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("case", CASES, ids=str)
+def test_postmaster_survives_harmless_condition(lab, case):
+    assert_harmless(protected_pair(lab, case), case)
+
+
+def test_postmaster_survives_a_sample_of_harmless_conditions(lab):
+    began = time.monotonic()
+    seed = os.environ.get("HARM_SEED") or commit_id()
+    first, second = sample(seed)
+    print(f"HARM_SEED={seed}\n{first}\n{second}")  # noqa: T201
+    w = protected_pair(lab, first)
+    assert_harmless(w, first)
+    if time.monotonic() - began < LAST_CASE_STARTS_WITHIN_S:
+        w.pg2.wait_until_streaming()
+        assert_harmless(w, second)
