@@ -1,130 +1,246 @@
-"""Measure the total CPU that all hosts use to monitor a healthy pair. Requires root.
+"""Measure the CPU that all hosts together use while a healthy pair is idle. Requires root.
 
-The pair runs unmonitored, then with failoverd, then with Patroni and etcd. The figures are
-shares of one core. The last column is the CPU time of `failoverd check`, without the command's own
-process. That is an upper bound for the comparison and the rehearsals that the daemon runs hourly.
+Four pairs on hosts that really boot are measured over the same period: one that nobody monitors,
+one as `failoverd setup` leaves it, and two under Patroni with one etcd. Of those, one polls every
+second, as failoverd does, and one has the default settings, which poll every 10 s.
 
-    python -m bench.idle [--seconds 300] [--only failoverd]
+Every process counts, including systemd, sshd and PostgreSQL. The figures are shares of one core.
 
-To compare two commits, run this in both checkouts at the same time, so that they see the same load.
+    python -m bench.idle [--seconds 300] [--only failoverd] [--write FILE]
+
+The table's last column is the CPU time of `failoverd check`, without the command's own process.
+That is an upper bound for the comparison and the rehearsals that the daemon runs hourly. A
+breakdown by host and process follows the table.
 """
 
 from __future__ import annotations
 
 import argparse
+import multiprocessing
 import os
+import re
 import tempfile
+import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from bench import patroni
-from tests.lab.harness.cluster import wait_until_it_would_work
+from bench.patroni_site import PatroniSite
+from bench.unattended import FAILOVERD, PATRONI, write
+from tests.lab.harness.booted_cluster import FailoverdSite, Site
 from tests.lab.harness.host import Host
 from tests.lab.harness.lab import Lab
-from tests.lab.harness.server import HOME, DatabaseHost
+from tests.lab.harness.powered import DebianServer
+from tests.lab.harness.safeguards import WATCHER_TITLES, is_armed
+from tests.lab.harness.server import DatabaseHost
 
 TICKS = os.sysconf("SC_CLK_TCK")
 SETTLED_S = 20
 """How long to wait for the initial checks after startup to finish."""
 CHECKS = 3
+SMALLEST_SHARE = 0.0001
+"""The breakdown omits processes that use less of a core."""
+NOBODY = "nobody"
+FASTEST_PATRONI, DEFAULT_PATRONI = f"{PATRONI}, `loop_wait: 1`", f"{PATRONI}, default settings"
 COLUMNS = ON_MONITOR, ON_DATABASE_HOSTS, POSTGRES = ("monitor host", "database hosts", "PostgreSQL")
 
 
-def unmonitored(lab: Lab) -> Sequence[Host]:
-    return lab.pair(synchronous=False)
+class Consumer(NamedTuple):
+    column: str
+    host: str
+    process: str
+    is_children: bool
+    """Whether this is the time of the process's children that have exited, rather than its own."""
 
 
-def by_failoverd(lab: Lab, **detection: str) -> Sequence[Host]:
-    servers = lab.pair(synchronous=False)
-    lab.monitor.write_config(servers, detection=detection)
-    lab.monitor.start_daemon()
-    wait_until_it_would_work(lab)
-    return [lab.monitor, *servers]
+@dataclass(frozen=True, slots=True)
+class Measurement:
+    shares: Mapping[Consumer, float]
+    check_s: float | None
+
+    @property
+    def total(self) -> float:
+        return sum(self.shares.values())
 
 
-def with_dead_man(lab: Lab) -> Sequence[Host]:
-    """Monitor the pair with a dead-man switch and an installed host program, as `setup` does."""
-    servers = lab.pair(synchronous=False)
-    lab.monitor.write_config(servers, fencing={"ladder": ["stop", {"dead_man": {}}]})
-    for server in servers:
-        program = server.home / "failoverd-host"
-        program.write_text(lab.monitor.failoverd("host-program", server.name).stdout)
-        program.chmod(0o755)
-        (server.home / ".ssh/authorized_keys").write_text(
-            f'restrict,command="{HOME}/failoverd-host" {lab.monitor.public_key}'
-        )
-    lab.monitor.start_daemon()
-    wait_until_it_would_work(lab)
-    return [lab.monitor, *servers]
+def unmonitored(lab: Lab) -> Site:
+    site = Site(lab, 1, DebianServer)
+    site.create_cluster()
+    site.start_clients()
+    return site
 
 
-SETUPS: Mapping[str, Callable[[Lab], Sequence[Host]]] = {
-    "nobody": unmonitored,
-    "failoverd": by_failoverd,
-    "failoverd, `fresh_interval: 10s`": lambda lab: by_failoverd(lab, fresh_interval="10s"),
-    "failoverd, dead-man switch": with_dead_man,
-    "Patroni, with one etcd": patroni.managed_pair,
+SETUPS: Mapping[str, Callable[[Lab], Site]] = {
+    NOBODY: unmonitored,
+    FAILOVERD: FailoverdSite.build,
+    FASTEST_PATRONI: lambda lab: PatroniSite.build(lab, fastest=True),
+    DEFAULT_PATRONI: PatroniSite.build,
+    "failoverd, `fresh_interval: 10s`": lambda lab: FailoverdSite.build(
+        lab, settings={"detection": {"fresh_interval": "10s"}}
+    ),
 }
 
 
-def cpu_s(hosts: Sequence[Host]) -> Counter[str]:
-    """Return CPU seconds by column, including reaped children. Orphans count towards init."""
-    seconds: Counter[str] = Counter()
+def process_title(name: str, command: str) -> str:
+    """Return a name that tells apart the kinds of PostgreSQL, sshd, shell and Python processes."""
+    if any(title in command for title in WATCHER_TITLES):
+        return "watcher"
+    if name == "postgres":
+        title = re.match(r"postgres: \S+: (\w+)", command)
+        return f"postgres: {title[1]}" if title else "postmaster"
+    if name == "sshd":
+        return "sshd listener" if "listener" in command else "sshd session"
+    module = re.search(r"python\S* -m (\w+)", command)
+    return module[1] if module else name
+
+
+def cpu_by_consumer_s(hosts: Sequence[Host]) -> Counter[Consumer]:
+    """Return the CPU seconds used so far. Orphans that have exited count as children of init."""
+    seconds: Counter[Consumer] = Counter()
     for host in hosts:
-        running = [(process.outer_pid, process.name) for process in host.processes()]
+        running = [(p.outer_pid, p.name, p.command) for p in host.processes()]
         place = ON_DATABASE_HOSTS if isinstance(host, DatabaseHost) else ON_MONITOR
-        for outer_pid, name in [(host.init_pid, "init"), *running]:
-            seconds[POSTGRES if name == "postgres" else place] += _process_cpu_s(outer_pid)
+        for outer_pid, name, command in [(host.init_pid, "init", ""), *running]:
+            column, title = POSTGRES if name == "postgres" else place, process_title(name, command)
+            own_s, children_s = _process_cpu_s(outer_pid)
+            seconds[Consumer(column, host.name, title, is_children=False)] += own_s
+            seconds[Consumer(column, host.name, title, is_children=True)] += children_s
     return seconds
 
 
-def _process_cpu_s(pid: int) -> float:
+def cpu_s(hosts: Sequence[Host]) -> Counter[str]:
+    """Return the CPU seconds used so far, by column."""
+    seconds: Counter[str] = Counter()
+    for consumer, used_s in cpu_by_consumer_s(hosts).items():
+        seconds[consumer.column] += used_s
+    return seconds
+
+
+def _process_cpu_s(pid: int) -> tuple[float, float]:
+    """Return the CPU time of the process and that of its reaped children. See proc(5)."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
     except (FileNotFoundError, ProcessLookupError):
-        return 0.0  # It has just exited.
-    return sum(map(int, stat[11:15])) / TICKS  # with children: see proc(5)
+        return 0.0, 0.0  # It has just exited.
+    return sum(map(int, stat[11:13])) / TICKS, sum(map(int, stat[13:15])) / TICKS
 
 
-def measure(hosts: Sequence[Host], work: Callable[[], object]) -> tuple[Counter[str], float]:
+def cpu_during(hosts: Sequence[Host], work: Callable[[], object]) -> tuple[Counter, float]:
     """Return the CPU seconds that the hosts use during `work`, and how long it takes."""
-    before, began = cpu_s(hosts), time.monotonic()
+    before, began = cpu_by_consumer_s(hosts), time.monotonic()
     work()
-    return cpu_s(hosts) - before, time.monotonic() - began
+    used_s = cpu_by_consumer_s(hosts)
+    # Negative entries must stay. A process that exits moves all its time to its parent's children.
+    used_s.subtract(before)
+    return used_s, time.monotonic() - began
 
 
-def row(watcher: str, seconds: float) -> str:
-    with (
-        tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
-        Lab.start(Path(directory)) as lab,
-    ):
-        hosts = SETUPS[watcher](lab)
-        time.sleep(SETTLED_S)
-        used_s, elapsed_s = measure(hosts, lambda: time.sleep(seconds))
-        idle_share, check = used_s.total() / elapsed_s, "-"
-        if watcher.startswith("failoverd"):
-            checks_s, checking_s = measure(
-                hosts, lambda: [lab.monitor.failoverd("check", check=False) for _ in range(CHECKS)]
-            )
-            check = f"{(checks_s.total() - idle_share * checking_s) / CHECKS:.2f} s"
-    shares = [*(used_s[column] / elapsed_s for column in COLUMNS), idle_share]
-    return f"| {watcher} | {' | '.join(f'{100 * share:.2f} %' for share in shares)} | {check} |"
+def measure(setup: str, seconds: float, build_lock, barrier) -> Measurement:
+    try:
+        with (
+            tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
+            Lab.start(Path(directory)) as lab,
+        ):
+            with build_lock:
+                site = SETUPS[setup](lab)
+            site.application.stop()
+            site.second_client.stop()
+            barrier.wait()
+            time.sleep(SETTLED_S)
+            used_s, elapsed_s = cpu_during(site.hosts, lambda: time.sleep(seconds))
+            barrier.wait()
+            check_s = None
+            if isinstance(site, FailoverdSite):
+                assert is_armed(site), site.evidence()
+                check_s = cpu_of_check_s(site, used_s.total() / elapsed_s)
+    except BaseException:
+        barrier.abort()
+        raise
+    return Measurement({consumer: s / elapsed_s for consumer, s in used_s.items()}, check_s)
+
+
+def cpu_of_check_s(site: FailoverdSite, idle_share: float) -> float:
+    used_s, elapsed_s = cpu_during(
+        site.hosts, lambda: [site.monitor.failoverd("check", check=False) for _ in range(CHECKS)]
+    )
+    return (used_s.total() - idle_share * elapsed_s) / CHECKS
+
+
+def measure_together(setups: Sequence[str], seconds: float) -> dict[str, Measurement]:
+    context = multiprocessing.get_context("spawn")
+    with context.Manager() as manager, ProcessPoolExecutor(len(setups), context) as pool:
+        shared = manager.Lock(), manager.Barrier(len(setups))
+        futures = {setup: pool.submit(measure, setup, seconds, *shared) for setup in setups}
+        # Report the pair that failed, rather than one whose wait at the barrier was cut short.
+        for future in futures.values():
+            if not isinstance(future.exception(), threading.BrokenBarrierError):
+                future.result()
+        return {setup: future.result() for setup, future in futures.items()}
+
+
+def _percent(share: float) -> str:
+    return f"{100 * share:.2f} %"
+
+
+def _table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    first, *others = (f"| {' | '.join(cells)} |" for cells in (header, *rows))
+    return "\n".join([first, f"{'|---' * len(header)}|", *others])
+
+
+def summary(measurements: Mapping[str, Measurement], seconds: float) -> str:
+    rows = []
+    for setup, measurement in measurements.items():
+        shares = [
+            sum(share for consumer, share in measurement.shares.items() if consumer.column == name)
+            for name in COLUMNS
+        ]
+        check = "-" if measurement.check_s is None else f"{measurement.check_s:.2f} s"
+        rows.append([setup, *map(_percent, [*shares, measurement.total]), check])
+    return (
+        _table(("watched by", *COLUMNS, "total", "one `check`"), rows)
+        + f"\n\nOne trial of {seconds:g} s with `make bench-idle`, all pairs at the same time,"
+        f" on {os.cpu_count()} cores."
+    )
+
+
+def breakdown(measurement: Measurement) -> str:
+    shares: dict[tuple[str, str], list[float]] = {}
+    for consumer, share in measurement.shares.items():
+        shares.setdefault((consumer.host, consumer.process), [0, 0])[consumer.is_children] += share
+    rows = [
+        [*names, *map(_percent, parts)]
+        for names, parts in sorted(shares.items(), key=lambda item: -sum(item[1]))
+        if max(map(abs, parts)) >= SMALLEST_SHARE
+    ]
+    return _table(("host", "process", "itself", "its exited children"), rows)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument(
         "--seconds", type=float, default=300, help="a pair has one readiness probe every 150 s"
     )
     parser.add_argument("--only", choices=list(SETUPS), action="append", help="measure this row")
+    parser.add_argument("--write", type=Path, help="the page whose section on idle cost to update")
     options = parser.parse_args()
-    header = ("watched by", *COLUMNS, "total", "one `check`")
-    print(f"| {' | '.join(header)} |\n{'|---' * len(header)}|", flush=True)
-    for watcher in options.only or SETUPS:
-        if not watcher.startswith("Patroni") or patroni.is_installed():
-            print(row(watcher, options.seconds), flush=True)
+    usual = NOBODY, FAILOVERD, FASTEST_PATRONI, DEFAULT_PATRONI
+    setups = list(dict.fromkeys(options.only or usual))
+    if any(PATRONI in setup for setup in setups) and not patroni.is_installed():
+        parser.error("Patroni could not be installed. Choose the other rows with --only.")
+    measurements = measure_together(setups, options.seconds)
+    text = summary(measurements, options.seconds)
+    print(text)
+    for setup, measurement in measurements.items():
+        print(f"\nWatched by {setup}:\n\n{breakdown(measurement)}")
+    if options.write is not None:
+        write(options.write, text, section="idle")
 
 
 if __name__ == "__main__":
