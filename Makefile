@@ -116,14 +116,26 @@ bench-unattended: .venv/ready ## only the 13 unattended scenarios, against Patro
 unattended: .venv/ready ## all unattended scenarios and their variants, on hosts that really boot (root)
 	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m lab tests/lab/unattended
 
-.PHONY: safeguards
+.PHONY: safeguards harm
 safeguards: .venv/ready ## check that the start gate and the dead-man switch cause no outage and no second primary (root; LABS=3, ONLY=words)
 	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m lab tests/lab/safeguards --ignore=tests/lab/safeguards/test_harm.py \
 	  $(if $(ONLY),-k '$(ONLY)')
 
+harm: .venv/ready ## check that no harmless condition of `make detection` stops a protected primary (root; LABS=3, ONLY=words)
+	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m campaign tests/lab/safeguards/test_harm.py $(if $(ONLY),-k '$(ONLY)')
+
 long-run: .venv/ready ## FAULTS=200 of those scenarios in random order on one cluster; resumes where it stopped (root; SEED, MINUTES)
 	$(BIN)/python -m tests.lab.unattended.long_run --faults $(or $(FAULTS),200) --seed $(or $(SEED),1) \
 	  $(if $(MINUTES),--minutes $(MINUTES)) --directory $(or $(DIRECTORY),.cache/long-run)
+
+.PHONY: bench-storms bench-storms-mix
+bench-storms: .venv/ready ## seconds without a write under overlapping faults, against Patroni; resumable; updates docs/performance.md (root; SEEDS=20, FIRST, LABS=4)
+	$(BIN)/python -m bench.storms --seeds $(or $(SEEDS),20) --first $(or $(FIRST),1) --labs $(or $(LABS),4) \
+	  --write docs/performance.md
+
+bench-storms-mix: .venv/ready ## the same for failoverd alone, on 100 other seeds, also with three nodes and synchronous replication (root)
+	$(BIN)/python -m bench.storms --mix --without-patroni --seeds $(or $(SEEDS),100) --first $(or $(FIRST),101) \
+	  --labs $(or $(LABS),4) --write docs/performance.md
 
 .PHONY: bench-add
 bench-add: .venv/ready ## time `failoverd add` against a plain pg_basebackup; updates docs/performance.md (root)
@@ -134,8 +146,8 @@ bench-restart: .venv/ready ## compare the write outage of `failoverd restart` wi
 	$(BIN)/python -m bench.restart --trials $(or $(TRIALS),5) --write docs/performance.md
 
 .PHONY: bench-idle
-bench-idle: .venv/ready ## measure the CPU cost of monitoring a healthy cluster, compared with Patroni (root)
-	$(BIN)/python -m bench.idle
+bench-idle: .venv/ready ## measure the CPU cost of monitoring a healthy cluster, compared with Patroni; updates docs/performance.md (root)
+	$(BIN)/python -m bench.idle --write docs/performance.md
 
 .PHONY: bench-health
 bench-health: .venv/ready ## response time and CPU cost of health checks, beside Patroni's; updates docs/performance.md (root)
@@ -159,7 +171,7 @@ bench-once: .venv/ready # smoke test of the failover benchmark with one trial; w
 
 lab-long: .venv/ready ## run the slow tests that `make lab` omits (root)
 	./tests/lab/install-browser
-	$(BIN)/pytest -m campaign tests --ignore=tests/lab/detection
+	$(BIN)/pytest -m campaign tests --ignore=tests/lab/detection --ignore=tests/lab/safeguards/test_harm.py
 	$(BIN)/pytest -n 0 -m lab tests/lab/daemon/page_in_a_browser.py
 
 versions: .venv/ready ## test each PostgreSQL major version (downloaded once), each Python version and a newer etcd (root)
