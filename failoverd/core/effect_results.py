@@ -34,6 +34,7 @@ from failoverd.core.reconcile.rebuilds import record_rejoin
 from failoverd.core.reconcile.restarts import record_restart
 from failoverd.core.reconcile.start_gates import record_gate
 from failoverd.core.state import effects, results, states
+from failoverd.core.state.effect_traits import Awaited, traits_of
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.events import Replied
 from failoverd.core.state.jobs import Job, LossToMeasure, NodeJob, TargetJob, job_after_proof
@@ -71,7 +72,7 @@ def record_answer(machine: Machine, reply: Replied, now: Now) -> Machine:
     This updates the background job that requested the action, and the failover if it is waiting for
     this result.
     """
-    record_job = RECORDER_BY_EFFECT.get(type(reply.effect), _record_node_job)
+    record_job = RECORDER_BY_EFFECT[type(reply.effect)]
     machine = record_job(machine, reply, reply.effect, now)
     return _record_failover_result(machine, reply, now) if is_awaited(reply, machine) else machine
 
@@ -83,19 +84,18 @@ def is_awaited(reply: Replied, machine: Machine) -> bool:
     exception: it starts during fencing, and its result still counts during the election. That
     result is ignored if the standby has been reattached in the meantime.
     """
-    match reply.effect:
-        case effects.MeasureDivergence() | effects.SetGate() | effects.Restart():
-            return False
-        case effects.ReadSettings(epoch=epoch) | effects.Freeze(epoch=epoch) if (
-            reply.visit != machine.visit
-        ):
-            return (
-                epoch == machine.epoch
-                and reply.visit >= machine.freezes_from
-                and isinstance(machine.state, (states.Fencing, states.Electing))
-            )
-        case _:
-            return reply.visit == machine.visit
+    awaited = traits_of(reply.effect).awaited
+    if awaited is Awaited.BY_JOB:
+        return False
+    if reply.visit == machine.visit:
+        return True
+    return (
+        awaited is Awaited.UNTIL_ELECTION
+        and isinstance(reply.effect, effects.OnNode)
+        and reply.effect.epoch == machine.epoch
+        and reply.visit >= machine.freezes_from
+        and isinstance(machine.state, (states.Fencing, states.Electing))
+    )
 
 
 def _record_failover_result(machine: Machine, reply: Replied, now: Now) -> Machine:
@@ -377,6 +377,11 @@ def _mark_attached(machine: Machine, node: NodeName, now: Now) -> Machine:
     return replace(machine.without_freeze(node), memory=memory)
 
 
+def _record_nothing(machine: Machine, *_: object) -> Machine:
+    """Leave the result to the state or the rolling restart that requested the effect."""
+    return machine
+
+
 RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now], Machine]] = {
     effects.Fence: _record_fence,
     effects.Freeze: _record_freeze,
@@ -391,6 +396,19 @@ RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now],
     effects.SetGate: record_gate,
     effects.Restart: record_restart,
     effects.Rejoin: record_rejoin,
+    effects.Unguard: _record_node_job,
+    effects.Unfence: _record_node_job,
+    effects.Quarantine: _record_node_job,
+    effects.KeepDown: _record_node_job,
+    effects.Repoint: _record_node_job,
+    effects.PreparePrimary: _record_node_job,
+    effects.ReadSettings: _record_nothing,
+    effects.Salvage: _record_nothing,
+    effects.Promote: _record_nothing,
+    effects.CloseTarget: _record_nothing,
+    effects.Retire: _record_nothing,
+    effects.Checkpoint: _record_nothing,
+    effects.StopAndStart: _record_nothing,
 }
 """For each type of action, the function that records its result in the cluster state."""
 

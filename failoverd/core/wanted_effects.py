@@ -28,6 +28,7 @@ from failoverd.core.reconcile.rolling_restart import (
 from failoverd.core.reconcile.split_brain import measure_divergence_effects
 from failoverd.core.reconcile.start_gates import gate_effects
 from failoverd.core.state import effects, states
+from failoverd.core.state.effect_traits import Starts, traits_of
 from failoverd.core.state.machine import Machine, mode_of
 
 
@@ -56,7 +57,7 @@ def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ..
 
 def awaits_power_off(effect: effects.Effect, machine: Machine) -> bool:
     """Return whether the action would start a server on a host with a pending power-off."""
-    starts = isinstance(effect, (effects.Rejoin, effects.Unfence))
+    starts = traits_of(effect).starts is not Starts.NEVER
     return starts and effects.node_of(effect) in machine.powering_off
 
 

@@ -11,10 +11,11 @@ from dataclasses import replace
 
 from failoverd import clock
 from failoverd.core.facts.cluster import Evidence, Instant
-from failoverd.core.state.effects import Effect, Restart, Salvage, StopAndStart, Unfence, node_of
+from failoverd.core.state.effect_traits import Starts, effect_queue, traits_of
+from failoverd.core.state.effects import Effect, Salvage, node_of
 from failoverd.core.state.events import Progressed, Replied
 from failoverd.core.state.results import EffectFailed, Result
-from failoverd.daemon.journaled_machine import EffectsToStart, effect_queue
+from failoverd.daemon.journaled_machine import EffectsToStart
 from failoverd.effects.context import JUST_NOW_S, EffectContext
 from failoverd.effects.perform import perform
 from failoverd.effects.planned_restart import longest_restart_s
@@ -136,10 +137,11 @@ class EffectRunner:
 
 
 def _longest_s(effect: Effect, context: EffectContext) -> float:
-    if isinstance(effect, StopAndStart):
-        return longest_restart_s(effect.node, context) + 2 * EFFECT_GRACE_S
+    starts = traits_of(effect).starts
+    if starts is Starts.AFTER_STOP:
+        return longest_restart_s(node_of(effect), context) + 2 * EFFECT_GRACE_S
     limits = context.limits
     rungs_s = sum(rung.limit_s for rung in context.nodes[node_of(effect)].rungs)
-    starts_s = limits.start_s if isinstance(effect, (Unfence, Restart)) else 0.0
+    starts_s = limits.start_s if starts is Starts.AND_WAITS else 0.0
     steps = (limits.fence_s, limits.salvage_s, limits.promote_s + starts_s)
     return max(*steps, limits.confirm_s, limits.checkpoint_s) + rungs_s + EFFECT_GRACE_S

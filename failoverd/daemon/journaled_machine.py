@@ -16,22 +16,8 @@ from dataclasses import dataclass, replace
 from failoverd.core.facts.cluster import Epoch, Instant, Now
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.journal_entry import JournalEntry, incident_of_step, journal_entry
-from failoverd.core.state.effects import (
-    ArmDeadMan,
-    CloseTarget,
-    DisarmDeadMan,
-    Effect,
-    Freeze,
-    ReadSettings,
-    Redirect,
-    Rejoin,
-    Repoint,
-    Restart,
-    SetGate,
-    SetSynchronous,
-    StopAndStart,
-    Thaw,
-)
+from failoverd.core.state.effect_traits import effect_queue
+from failoverd.core.state.effects import Effect
 from failoverd.core.state.events import ClockSet, DeadlinePassed, Event, Observed, Replied
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import Result
@@ -47,32 +33,6 @@ CLOCK_WAS_SET_S = 1.0
 
 Smaller differences from the monotonic clock are attributed to gradual adjustment by NTP.
 """
-
-
-def effect_queue(effect: Effect) -> str | None:
-    """Return the name of the queue in which this action must wait, or None if it needs none.
-
-    Actions in one queue run in order. This prevents, for example, that the action which reattaches
-    a standby to its primary overtakes the earlier action which detaches it. Likewise, a proxy is
-    not reopened before it was closed, and the later of two setting changes wins.
-    """
-    match effect:
-        case ReadSettings(node=node) | Freeze(node=node) | Thaw(node=node) | Repoint(node=node):
-            return f"settings of {node}"
-        case ArmDeadMan(node=node) | DisarmDeadMan(node=node):
-            return f"dead-man of {node}"
-        case SetSynchronous(node=node):
-            return f"synchronous standbys of {node}"
-        case SetGate(node=node):
-            return f"start gate of {node}"
-        case Restart(node=node) | StopAndStart(node=node):
-            return f"server of {node}"
-        case Rejoin(node=node):
-            return f"rejoin of {node}"
-        case Redirect(target=target) | CloseTarget(target=target):
-            return f"target {target}"
-        case _:
-            return None
 
 
 @dataclass(frozen=True, slots=True)

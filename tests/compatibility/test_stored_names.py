@@ -7,8 +7,10 @@ import json
 import typing
 from pathlib import Path
 
+from failoverd.core.effect_results import RECORDER_BY_EFFECT
 from failoverd.core.reporting.explanation import RULES
-from failoverd.core.state.effects import WANTED, Effect
+from failoverd.core.state.effect_traits import TRAITS
+from failoverd.core.state.effects import Effect
 from failoverd.core.state.events import Command
 from failoverd.core.state.results import ANSWERS, Result
 from failoverd.core.state.states import State, StateName, name_of
@@ -91,7 +93,9 @@ def test_renamed_class_and_field_use_their_stored_names(monkeypatch):
 def test_every_result_effect_command_and_state_has_an_external_name():
     assert set(ANSWERS) == set(typing.get_args(Result))
     assert set(ANSWERS.values()) >= set(FIRST_RELEASE["answers"])
-    assert set(WANTED) == set(PERFORMED_BY) == set(typing.get_args(Effect))
+    assert (
+        set(TRAITS) == set(RECORDER_BY_EFFECT) == set(PERFORMED_BY) == set(typing.get_args(Effect))
+    )
     assert set(ACTS) == set(typing.get_args(Command))
     assert set(ACTS.values()) >= set(FIRST_RELEASE["acts"])
     assert {name_of(kind) for kind in typing.get_args(State)} == set(StateName) == set(RULES)

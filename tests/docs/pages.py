@@ -12,7 +12,7 @@ from failoverd.core.readiness.recovery_time import MEANING
 from failoverd.core.readiness.rehearsals import REHEARSALS, Rehearsal
 from failoverd.core.readiness.server_checks import SETTINGS
 from failoverd.core.reporting.explanation import RULES
-from failoverd.core.state.effects import WANTED
+from failoverd.core.state.effect_traits import TRAITS
 from failoverd.core.state.states import StateName
 from tests.docs.configuration_page import page as configuration
 from tests.docs.manual import completion, manual
@@ -54,7 +54,7 @@ def rehearsals() -> str:
     """Return a table of the actions, with their rehearsals and the checks that report them."""
     actions: dict[Rehearsal, list[str]] = {}
     for effect, rehearsal in REHEARSALS.items():
-        actions.setdefault(rehearsal, []).append(WANTED[effect].format(node="a node"))
+        actions.setdefault(rehearsal, []).append(TRAITS[effect].description.format(node="a node"))
     lines = ["| action | rehearsal | checks |", "|---|---|---|"]
     for rehearsal, names in actions.items():
         checks = ", ".join(f"`{check}`" for check in rehearsal.checks)

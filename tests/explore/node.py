@@ -15,6 +15,7 @@ from failoverd.core.facts.cluster import (
     WallTime,
 )
 from failoverd.core.policy import Policy
+from failoverd.core.state.effect_traits import effect_queue
 from failoverd.core.state.effects import (
     Effect,
     Fence,
@@ -28,7 +29,6 @@ from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Watching
 from failoverd.core.step import step
-from failoverd.daemon.journaled_machine import effect_queue
 from tests.explore.effects import performed
 from tests.explore.probes import view_of
 from tests.explore.world import World, beginning

@@ -27,6 +27,7 @@ from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.failover.election import Election
 from failoverd.core.reporting.rolling_restart import restart_command_text
 from failoverd.core.state import effects, events, results, states
+from failoverd.core.state.effect_traits import traits_of
 from failoverd.core.state.jobs import Job, start_by_hand_advice
 from failoverd.core.state.machine import Machine
 from failoverd.text import as_sentence, capital, listed, on_one_line, size, span, they
@@ -145,7 +146,7 @@ def _result_text(reply: events.Replied) -> str:
         case results.DeadManArmed() | results.DeadManDisarmed():
             return ""  # dead_man_change_text reports these.
         case results.EffectFailed(advice=advice):
-            wanted = effects.WANTED[type(reply.effect)].format(node=node)
+            wanted = traits_of(reply.effect).description.format(node=node)
             return with_advice(f"Could not {wanted}: {as_sentence(evidence)}", as_sentence(advice))
         case _:
             return as_sentence(evidence)

@@ -8,7 +8,6 @@ after a crash.
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import (
@@ -375,36 +374,6 @@ Effect = (
     | Restart
     | StopAndStart
 )
-
-WANTED: Mapping[type[Effect], str] = {
-    Fence: "make sure that {node} is stopped",
-    ReadSettings: "read the settings of {node}",
-    Freeze: "detach {node} from the old primary",
-    Thaw: "restore the replication settings of {node}",
-    Salvage: "copy the missing WAL to {node}",
-    MeasureLoss: "measure the data loss on {node}",
-    Promote: "promote {node}",
-    Confirm: "verify that {node} accepts writes",
-    Redirect: "redirect applications to {node}",
-    CloseTarget: "block application traffic to {node}",
-    Unguard: "allow {node} to start as a primary again",
-    Unfence: "restart {node}",
-    Quarantine: "stop {node}",
-    Repoint: "point {node} at the new primary",
-    PreparePrimary: "prepare {node} as the new primary",
-    Retire: "stop {node}",
-    SetSynchronous: "change the synchronous standbys of {node}",
-    ArmDeadMan: "arm the dead-man switch on {node}",
-    DisarmDeadMan: "disarm the dead-man switch on {node}",
-    KeepDown: "keep the PostgreSQL service on {node} stopped",
-    MeasureDivergence: "count the commits that only {node} has",
-    Rejoin: "rejoin {node} as a standby",
-    Checkpoint: "run a checkpoint on {node}",
-    SetGate: "open or close the start gate, which can keep {node} from starting as a primary",
-    Restart: "start {node}",
-    StopAndStart: "restart {node}",
-}
-"""A description of each action, worded to follow "could not" in an error message."""
 
 
 def node_of(effect: Effect) -> NodeName:

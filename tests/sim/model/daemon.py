@@ -10,6 +10,7 @@ from failoverd.core.facts.cluster import ClusterView, Instant, NodeName, Now, Wa
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Policy
 from failoverd.core.state.daemon_restart import restore_machine, take_over_machine
+from failoverd.core.state.effect_traits import effect_queue
 from failoverd.core.state.effects import Effect, Salvage
 from failoverd.core.state.events import Command, DaemonStops, DeadlinePassed, Event, Replied
 from failoverd.core.state.machine import Machine
@@ -20,7 +21,6 @@ from failoverd.daemon.journaled_machine import (
     JournaledMachine,
     JournalWritten,
     StepDone,
-    effect_queue,
 )
 from failoverd.effects.salvage import nothing_missing
 from failoverd.journal.codec import dumps, loads
