@@ -21,15 +21,16 @@ from failoverd.core.facts.cluster import (
     is_due,
     next_retry,
 )
-from failoverd.core.facts.dead_man import FIRED, Arming, Phase
+from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.facts.sync_guarantee import SyncChange
 from failoverd.core.failover.power_off import record_power_off
 from failoverd.core.failover.preconditions import needs_newer_look, retry_at
 from failoverd.core.failover.salvage import GONE
 from failoverd.core.policy import Policy
-from failoverd.core.reconcile.dead_man import lose_dead_man, request_anew
+from failoverd.core.reconcile.dead_man import lose_dead_man, record_dead_man
 from failoverd.core.reconcile.nodes import diverged
+from failoverd.core.reconcile.primary_record import record_primary_record
 from failoverd.core.reconcile.rebuilds import record_rejoin
 from failoverd.core.reconcile.restarts import record_restart
 from failoverd.core.reconcile.start_gates import record_gate
@@ -39,7 +40,7 @@ from failoverd.core.state.effects import Effect
 from failoverd.core.state.events import Replied
 from failoverd.core.state.jobs import Job, LossToMeasure, NodeJob, TargetJob, job_after_proof
 from failoverd.core.state.machine import Machine, without_known_loss
-from failoverd.core.state.recovery import Gate
+from failoverd.core.state.recovery import Gate, PrimaryRecord
 
 RETRY_S = 10.0
 
@@ -58,12 +59,6 @@ This is twice the default `wal_retrieve_retry_interval`, plus 2 s.
 
 LONGEST_LOSS_RETRY_S = 600.0
 LONGEST_DIVERGENCE_RETRY_S = 300.0
-
-MAX_DISARM_ATTEMPTS = 7
-"""The maximum number of attempts to disarm a dead-man switch.
-
-By the last attempt, the switch has either disarmed itself or fired.
-"""
 
 
 def record_answer(machine: Machine, reply: Replied, now: Now) -> Machine:
@@ -115,6 +110,7 @@ def _record_failover_result(machine: Machine, reply: Replied, now: Now) -> Machi
         case effects.Checkpoint(), results.Checkpointed(inventory=inventory) if inventory:
             return replace(machine, memory=replace(machine.memory, inventory=inventory))
         case effects.Freeze(node=node), results.FrozenAt(frozen):
+            frozen = replace(frozen, at=now.monotonic)
             return replace(machine, frozen={**machine.frozen, node: frozen})
         case effects.Salvage(candidate=node), results.NotSalvaged(damaged_at=Lsn() as end) if (
             node in machine.frozen
@@ -227,37 +223,6 @@ def _record_synchronous(
     is_set = isinstance(reply.result, results.SynchronousSet)
     at = in_seconds(now, RETRY_S if is_set else URGENT_RETRY_S)
     return replace(machine, synchronous=replace(change, attempt=change.attempt + 1, retry_at=at))
-
-
-def _record_dead_man(
-    machine: Machine, reply: Replied, effect: effects.ArmDeadMan | effects.DisarmDeadMan, now: Now
-) -> Machine:
-    arming = machine.dead_man
-    if arming is None or arming.number != effect.number:
-        return machine
-    match reply.result, arming.phase:
-        case results.DeadManArmed(
-            name=name, armed_for=armed_for, reading=reading, marked=marked
-        ), Phase.ASKED:
-            armed = replace(arming, phase=Phase.ARMED, failed=0, why="")
-            armed = replace(armed, name=name, armed_for=armed_for, reading=reading)
-            armed = replace(armed, marker=name if marked and arming.gated else "")
-            return replace(machine, dead_man=armed)
-        case results.DeadManDisarmed(), Phase.DISARMING:
-            return replace(machine, dead_man=None)
-        case results.EffectFailed() as failed, Phase.ASKED | Phase.DISARMING as phase:
-            # Do not retry on a former primary: its switch expires soon anyway, and retrying would
-            # delay other work.
-            max_attempts = MAX_DISARM_ATTEMPTS if arming.node == machine.memory.primary else 1
-            finished = (
-                failed.reason in (FIRED, results.STALE_EPOCH) or arming.failed + 1 >= max_attempts
-            )
-            if phase is Phase.DISARMING and finished:
-                return replace(machine, dead_man=None)
-            failed_arming = replace(arming, failed=arming.failed + 1, why=failed.evidence.sentence)
-            return request_anew(machine, failed_arming, in_seconds(now, RETRY_S))
-        case _:
-            return machine
 
 
 def _record_fence(machine: Machine, reply: Replied, effect: effects.Fence, now: Now) -> Machine:
@@ -391,9 +356,10 @@ RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now],
     effects.MeasureDivergence: _record_divergence,
     effects.Redirect: _record_redirection,
     effects.SetSynchronous: _record_synchronous,
-    effects.ArmDeadMan: _record_dead_man,
-    effects.DisarmDeadMan: _record_dead_man,
+    effects.ArmDeadMan: record_dead_man,
+    effects.DisarmDeadMan: record_dead_man,
     effects.SetGate: record_gate,
+    effects.WriteRecord: record_primary_record,
     effects.Restart: record_restart,
     effects.Rejoin: record_rejoin,
     effects.Unguard: _record_node_job,
@@ -413,7 +379,9 @@ RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now],
 """For each type of action, the function that records its result in the cluster state."""
 
 # Pending work that has a `retry_at` field.
-Retried = TypeVar("Retried", TargetJob, DivergenceCount, SyncChange, LossToMeasure, Arming, Gate)
+Retried = TypeVar(
+    "Retried", TargetJob, DivergenceCount, SyncChange, LossToMeasure, Arming, Gate, PrimaryRecord
+)
 
 
 def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
@@ -460,6 +428,7 @@ def _retry_times(machine: Machine) -> list[Instant]:
         machine.synchronous,
         machine.unmeasured,
         machine.dead_man,
+        machine.primary_record,
     )
     times += [pending.retry_at for pending in others if pending is not None]
     times += [pending.until for pending in machine.powering_off.values()]
@@ -484,6 +453,8 @@ def resume_due(machine: Machine, now: Now) -> Machine:
         synchronous=machine.synchronous and _without_expired_timer(machine.synchronous, now),
         unmeasured=machine.unmeasured and _without_expired_timer(machine.unmeasured, now),
         dead_man=machine.dead_man and _without_expired_timer(machine.dead_man, now),
+        primary_record=machine.primary_record
+        and _without_expired_timer(machine.primary_record, now),
         gates={node: _without_expired_timer(gate, now) for node, gate in machine.gates.items()},
         powering_off={
             node: pending

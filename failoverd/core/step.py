@@ -19,6 +19,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import update_dead_man
 from failoverd.core.reconcile.membership import forget_removed_nodes
 from failoverd.core.reconcile.nodes import update_node_jobs, update_rejoins
+from failoverd.core.reconcile.primary_record import update_primary_record
 from failoverd.core.reconcile.rebuilds import forget_old_results
 from failoverd.core.reconcile.restarts import update_restarts
 from failoverd.core.reconcile.rolling_restart import update_rolling_restart
@@ -98,4 +99,4 @@ def decide(machine: Machine, event: events.Event, now: Now, policy: Policy) -> M
     machine = enter_state(machine, state, now)
     machine = note_switchover(before, machine, now)
     machine = update_dead_man(machine, event, now, policy)
-    return update_gates(machine, now, policy)
+    return update_primary_record(update_gates(machine, now, policy), policy)

@@ -37,6 +37,7 @@ from failoverd.core.failover.fence_proof import (
     is_expired,
     is_valid,
     more_advanced_standbys,
+    predates_freeze,
     resume_fence,
     resume_incident,
     was_started_under_guard,
@@ -291,6 +292,9 @@ def electing(
             pass
     if set(state.standbys) - set(state.frozen) - set(state.failed):
         return state
+    if predates_freeze(state, machine):
+        why = f"{state.proof.node} could have restarted before its standbys were detached"
+        return fence_again(state.proof.node, machine, policy, why)
     election = final_election(machine.incident, machine, policy, state.proof, state.frozen)
     to_retry = more_advanced_standbys(state, election, machine, policy)
     if to_retry:

@@ -19,6 +19,7 @@ from failoverd.core.reconcile.nodes import (
     rejoin_effects,
     thaw_effects,
 )
+from failoverd.core.reconcile.primary_record import primary_record_effects
 from failoverd.core.reconcile.restarts import restart_effects
 from failoverd.core.reconcile.rolling_restart import (
     awaits_program,
@@ -44,6 +45,7 @@ def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ..
         *(() if observing else restart_effects(machine)),
         *(() if observing else rolling_restart_effects(machine)),
         *(effect for effect in gate_effects(machine) if not (observing and effect.closed)),
+        *(() if observing else primary_record_effects(machine)),
         *measure_divergence_effects(machine),
     )
     return tuple(

@@ -574,17 +574,10 @@ class Clusters:
         if outcome is before:
             return
         if outcome is RenewalResult.ACKNOWLEDGED:
-            log.logger().info(
-                "failoverd can renew the dead-man switch again (a process on the primary's host"
-                " that stops PostgreSQL if the host is isolated)",
-                cluster=cluster,
-            )
+            log.logger().info("The dead-man switch is being renewed again.", cluster=cluster)
         else:
             log.logger().warning(
-                "failoverd tried to renew the dead-man switch (a process on the primary's host"
-                " that stops PostgreSQL if the host is isolated), but the request was"
-                f" {outcome}: {why}",
-                cluster=cluster,
+                f"A renewal of the dead-man switch was {outcome}: {why}", cluster=cluster
             )
 
 

@@ -1,46 +1,50 @@
 """Renews the dead-man switch on the primary's host once a second, in a separate task.
 
-The switch is a process that kills PostgreSQL if the primary becomes isolated. A renewal makes no
-decision, so it does not wait for a poll and is not journaled.
+A renewal makes no decision, so it does not wait for a poll and is not journaled. It travels over
+SQL, and over SSH whenever that is not acknowledged. An older host program is renewed only over SSH.
 
-Each renewal carries the time of the host's last reply, and the switch counts its timeout from that
-time. If the host's replies stop reaching the daemon, further renewals therefore do not postpone the
-kill, however late they arrive.
+Each renewal carries a time that the host has just reported, and counts from then. Once the host's
+replies stop, nothing that the daemon sends can therefore postpone the expiry.
 """
 
 from __future__ import annotations
 
 import asyncio
 import enum
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
 
 from failoverd import clock
 from failoverd.core.facts.cluster import Instant, Outcome
 from failoverd.core.facts.dead_man import (
     Arming,
-    DeadMan,
     HostClockReading,
-    after_answer,
+    Renewals,
+    after_acknowledgment,
     after_request,
-    provable_dead_man,
-    renewals_of,
+    after_unwatched_answer,
+    is_watcher_missing,
     sent_by_host_clock,
 )
 from failoverd.core.reconcile.dead_man import arming_to_renew
 from failoverd.core.state.events import DeadManLost
 from failoverd.daemon.poll_schedule import sleep_until_beat
 from failoverd.daemon.polling import WatchedCluster
+from failoverd.effects import lease_session
 from failoverd.effects.context import (
     ACT_LIFETIME_S,
     Node,
     failure_text,
     host_clock_reading,
 )
-from failoverd.effects.dead_man import centiseconds, server_run
+from failoverd.effects.dead_man import centiseconds
 from failoverd.transport.host import HostAnswer, HostExit
+from failoverd.transport.postgres import SqlSession, connect
 
 RENEW_EVERY_S = 1.0
 RENEW_LIMIT_S = 2.0
+FRESH_S = 1.5
+"""How old an acknowledgment over SQL, or a reading of the host's clock, may be to be used."""
 
 
 class RenewalResult(enum.StrEnum):
@@ -63,81 +67,155 @@ class DeadManRenewal:
         self._watched = watched
         self._on_lost = on_lost
         self._on_result = on_result
-        self._state: DeadMan | None = None
-
-    @property
-    def dead_man(self) -> DeadMan | None:
-        """Return the dead-man switch, provided that this process armed it and it is still armed."""
-        arming = self._watched.machine.dead_man
-        return provable_dead_man(self._state_for(arming), arming)
+        self.renewals = Renewals()
+        self._session: tuple[Node, SqlSession] | None = None
+        self._sql_acknowledged_at = Instant(-FRESH_S)
+        self._clock: tuple[Node, HostClockReading] | None = None
+        self._failed_at: Instant | None = None
+        """When the first renewal since the last acknowledgment went unanswered."""
+        self._names: frozenset[str] = frozenset()
+        """The ID of the switch that `renewals.unwatched_since` is about."""
 
     async def run(self) -> None:
         """Keep renewing the dead-man switch until the task is cancelled."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._repeat(self._renew_over_sql))
+                group.create_task(self._repeat(self._renew_over_ssh))
+        finally:
+            self._close_session()
+
+    async def _repeat(self, renew: Callable[[Arming, Node], Awaitable[None]]) -> None:
         while True:
-            watched = self._watched
-            if watched.machine.dead_man is None:
+            began_at, arming = clock.monotonic(), self._arming
+            if self._watched.machine.dead_man is None:
+                self._close_session()
+            if arming is not None:
+                if arming.names != self._names:
+                    self._names = arming.names
+                    self.renewals = replace(self.renewals, unwatched_since=None)
+                await renew(arming, self._watched.nodes[arming.node])
+            if clock.monotonic() - began_at < RENEW_EVERY_S:
                 await sleep_until_beat(RENEW_EVERY_S)
-                continue
-            next_renewal_at = clock.monotonic() + RENEW_EVERY_S
-            may_act = watched.leadership.may_act()
-            state = self._state_for(arming_to_renew(watched.machine) if may_act else None)
-            if state is not None and state.arming.node in watched.nodes:
-                await self._renew(state)
-            await asyncio.sleep(max(0.0, next_renewal_at - clock.monotonic()))
 
-    def _state_for(self, arming: Arming | None) -> DeadMan | None:
-        state = renewals_of(self._state, arming)
-        self._state = self._state if state is None else state
-        return state
+    @property
+    def _arming(self) -> Arming | None:
+        """Return the switch that may be renewed at this moment."""
+        watched = self._watched
+        arming = arming_to_renew(watched.machine)
+        may_renew = arming is not None and arming.node in watched.nodes
+        return arming if may_renew and watched.leadership.may_act() else None
 
-    async def _renew(self, state: DeadMan) -> None:
-        claimed, node = state.latest, self._watched.nodes[state.arming.node]
-        self._state = after_request(state)
+    def _note_request(self, node: Node, stamped_at: Instant) -> bool:
+        """Count a renewal as sent, or return False if a failover has begun in the meantime."""
+        arming = self._arming
+        if arming is None or arming.node != node.name:
+            return False
+        self.renewals = after_request(self.renewals, stamped_at)
+        return True
+
+    async def _renew_over_sql(self, arming: Arming, node: Node) -> None:
+        session = await self._open_session(node) if arming.lease else None
+        if session is None:
+            return
         asked_at = clock.boottime()
-        answer = await node.host.call(
-            "dead_man_renew", self._arguments(state, node, asked_at), timeout_s=RENEW_LIMIT_S
-        )
-        answered_at = clock.boottime()
-        if self._state.arming.name == state.arming.name:
-            latest = host_clock_reading(answer, asked_at, answered_at)
-            self._handle_answer(self._state, claimed, answer, latest)
+        has_answered, report = await lease_session.read_watcher(session, RENEW_LIMIT_S)
+        if report is not None and self._note_request(node, clock.boottime()):
+            await lease_session.renew(session, arming.epoch, report, RENEW_LIMIT_S)
+        if report is None or report.is_stalled or report.name not in arming.names:
+            if has_answered:
+                self._note_unwatched(arming, asked_at)
+        elif report.is_renewed:
+            self._sql_acknowledged_at = clock.boottime()
+            self._note_acknowledged(arming, asked_at)
+        else:  # It runs, but the last renewals have not reached it.
+            self.renewals, self._failed_at = replace(self.renewals, unwatched_since=None), None
 
-    def _arguments(self, state: DeadMan, node: Node, now: Instant) -> dict[str, str]:
-        """Build the arguments of the host command that renews the dead-man switch.
+    async def _open_session(self, node: Node) -> SqlSession | None:
+        if self._session is None or self._session[0] is not node or not self._session[1].usable:
+            self._close_session()
+            _, session = await connect(node.address, clock.monotonic, RENEW_LIMIT_S)
+            self._session = None if session is None else (node, session)
+        return None if self._session is None else self._session[1]
 
-        They include the time at which the request expires, estimated conservatively on the host's
-        own clock.
-        """
-        claimed, epoch = state.latest, str(state.arming.epoch)
-        expires_at = Instant(now + ACT_LIFETIME_S)
-        expires = sent_by_host_clock(claimed.uptime_s, claimed.answered_at, expires_at)
+    def _close_session(self) -> None:
+        if self._session is not None:
+            self._session[1].terminate()
+        self._session = None
+
+    async def _renew_over_ssh(self, arming: Arming, node: Node) -> None:
+        if arming.lease and clock.boottime() - self._sql_acknowledged_at < FRESH_S:
+            return
+        answer = None if self._reading(node) else await self._call(node, "dead_man_status", {})
+        reading = self._reading(node)
+        if reading is not None:
+            if not self._note_request(node, reading.answered_at):
+                return
+            answer = await self._call(node, "dead_man_renew", self._arguments(arming, reading))
+        if answer is None:
+            return
+        if answer.done and reading is not None and answer.field("arming") in arming.names:
+            self._note_acknowledged(arming, reading.asked_at)
+        elif answer.outcome is Outcome.OK and (answer.done or answer.exit_status in _LOST_STATUSES):
+            self._note_lost(
+                arming, "the host no longer has it" if answer.done else failure_text(answer)
+            )
+        elif clock.boottime() - self._sql_acknowledged_at >= FRESH_S:
+            self._report(arming, RenewalResult.UNANSWERED, failure_text(answer))
+            report = self._watched.machine.view.report(node.name)
+            # The poll must be later than the failure, or a host that was just lost would count.
+            self._failed_at = self._failed_at or clock.monotonic()
+            if report.writable and report.began_at > self._failed_at:
+                self._note_unwatched(arming, clock.boottime())
+
+    def _reading(self, node: Node) -> HostClockReading | None:
+        if self._clock is None or self._clock[0] is not node:
+            return None
+        reading = self._clock[1]
+        return reading if clock.boottime() - reading.answered_at < FRESH_S else None
+
+    async def _call(self, node: Node, verb: str, arguments: dict[str, str]) -> HostAnswer:
+        identifier = self._watched.machine.memory.system_identifier or ""
+        arguments = {**node.arguments, "system_identifier": identifier, **arguments}
+        asked_at = clock.boottime()
+        answer = await node.host.call(verb, arguments, timeout_s=RENEW_LIMIT_S)
+        reading = host_clock_reading(answer, asked_at, clock.boottime()) if answer.done else None
+        self._clock = None if reading is None else (node, reading)
+        return answer
+
+    def _arguments(self, arming: Arming, reading: HostClockReading) -> dict[str, str]:
+        """Build the arguments of a renewal, with a cautious estimate of when it expires."""
+        expires_at = Instant(clock.boottime() + ACT_LIFETIME_S)
         return {
-            **node.arguments,
-            "system_identifier": self._watched.machine.memory.system_identifier or "",
             "owner": self._watched.leadership.owner,
-            "epoch": epoch,
-            "arming": state.arming.name,
-            "boot_id": claimed.boot_id,
-            "expires": str(expires),
-            "sent": centiseconds(claimed.uptime_s),
+            "epoch": str(arming.epoch),
+            "arming": min(arming.names, default=self.renewals.acknowledged),
+            "boot_id": reading.boot_id,
+            "expires": str(sent_by_host_clock(reading.uptime_s, reading.answered_at, expires_at)),
+            "sent": centiseconds(reading.uptime_s),
         }
 
-    def _handle_answer(
-        self,
-        state: DeadMan,
-        claimed: HostClockReading,
-        answer: HostAnswer,
-        latest: HostClockReading | None,
-    ) -> None:
-        if answer.done and latest is not None and server_run(answer) == state.arming.armed_for:
-            self._state = after_answer(state, claimed, latest)
-            self._on_result(RenewalResult.ACKNOWLEDGED, "")
-        elif answer.outcome is Outcome.OK and answer.exit_status in _SWITCH_LOST_STATUSES:
-            self._on_result(RenewalResult.REFUSED, failure_text(answer))
-            self._on_lost(DeadManLost(state.arming.name, failure_text(answer)))
-        else:
-            self._on_result(RenewalResult.UNANSWERED, failure_text(answer))
+    def _note_acknowledged(self, arming: Arming, at: Instant) -> None:
+        self.renewals = after_acknowledgment(self.renewals, min(arming.names), at)
+        self._failed_at = None
+        self._report(arming, RenewalResult.ACKNOWLEDGED, "")
+
+    def _note_unwatched(self, arming: Arming, at: Instant) -> None:
+        if arming.can_prove and arming.names == self._names:
+            self.renewals = after_unwatched_answer(self.renewals, at)
+            if is_watcher_missing(self.renewals, at):
+                self._note_lost(arming, "its watcher is not seen running")
+
+    def _note_lost(self, arming: Arming, why: str) -> None:
+        self._report(arming, RenewalResult.REFUSED, why)
+        for name in arming.names:
+            self._on_lost(DeadManLost(name, why))
+
+    def _report(self, arming: Arming, result: RenewalResult, why: str) -> None:
+        current = self._watched.machine.dead_man
+        if arming.can_prove and current is not None and current.names == arming.names:
+            self._on_result(result, why)
 
 
-_SWITCH_LOST_STATUSES = (HostExit.NOT_DONE, HostExit.STALE_EPOCH)
+_LOST_STATUSES = (HostExit.NOT_DONE, HostExit.STALE_EPOCH)
 """Exit statuses meaning that the switch is no longer running or belongs to another daemon."""

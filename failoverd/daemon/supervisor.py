@@ -24,10 +24,11 @@ from failoverd.core.facts.cluster import (
     NodeReport,
     TargetName,
 )
-from failoverd.core.facts.dead_man import HOLD_S, HostClockReading, Phase
+from failoverd.core.facts.dead_man import HostClockReading, Phase
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.dead_man import stays_armed_on_stop
 from failoverd.core.state.daemon_restart import follower_machine, take_over_machine
 from failoverd.core.state.events import (
     Command,
@@ -63,18 +64,20 @@ from failoverd.daemon.polling import Polling, TargetLooks
 from failoverd.daemon.read_routing import Readers, ReadRouting
 from failoverd.effects.context import Attempt, EffectContext, Node, RedirectTarget, WalOnDisk
 from failoverd.effects.planned_restart import read_next_starts
+from failoverd.effects.primary_record import login_stamp
 from failoverd.effects.redirect.application import Application
 from failoverd.effects.wal_consumers import Consumer, find_consumers
 from failoverd.journal.records import Record
 from failoverd.journal.schema import JournalFailed
 from failoverd.observability import log
-from failoverd.text import span
 
-LET_GO_WITHIN_S = 5.0
+LET_GO_WITHIN_S = 8.0
 """How long a stopping daemon waits for the dead-man switch to be disarmed.
 
 If that time runs out, the switch later disarms itself.
 """
+
+LOGIN_STAMP_EVERY_S = 10.0
 
 WATCHED_NO_MORE = "the cluster is no longer monitored; nothing was done"
 
@@ -152,6 +155,7 @@ class Supervisor:
         self._wal: dict[NodeName, WalOnDisk] = {}
         self.surveyed_inventory: Callable[[], Inventory | None] = lambda: None
         """A callback that returns the primary's unreplicated data from the last readiness probe."""
+        self._login_stamp, self._login_stamp_due = "", 0.0
         self._stopping = False
         self._stopped = False
         self._pending_setup: ClusterSetup | None = None
@@ -208,6 +212,7 @@ class Supervisor:
                     pending.policy, pending.nodes, pending.targets,
                 )  # fmt: skip
                 self._readers, self._application = pending.readers, pending.application
+                self._login_stamp_due = 0.0
             self.leadership.use_nodes({name: node.host for name, node in self.policy.nodes.items()})
             async with asyncio.TaskGroup() as group:
                 background = [*self._polling.begin(group), *self._target_probes.begin(group)]
@@ -310,16 +315,7 @@ class Supervisor:
 
     async def _disarm_on_stop(self, group: asyncio.TaskGroup) -> None:
         """Disarm the dead-man switch on shutdown, because no daemon would renew it."""
-        is_leader_stopping = self._stopping and self._journaled.leads
-        if is_leader_stopping and (armed := self.machine.dead_man) is not None and armed.marker:
-            log.logger().warning(
-                f"The dead-man switch on {armed.node} stops PostgreSQL if that host is isolated."
-                f" It stays armed for {span(HOLD_S)}, so that a restarted failoverd can still rely"
-                " on it. Do not stop the standbys during that time, or the switch may stop"
-                f" {armed.node}.",
-                cluster=self.name,
-            )
-        if not (is_leader_stopping and self._disarm_pending):
+        if not (self._stopping and self._journaled.leads and self._disarm_pending):
             return
         if not await self._step(DaemonStops(), group):
             return
@@ -339,9 +335,7 @@ class Supervisor:
         After a failed attempt to disarm it, this is False.
         """
         armed = self.machine.dead_man
-        # A switch with a marker (a replicated view that shows it is running) stays armed for the
-        # next daemon.
-        if armed is None or armed.marker:
+        if armed is None or stays_armed_on_stop(self.machine):
             return False
         return not (armed.phase is Phase.DISARMING and armed.failed)
 
@@ -437,11 +431,22 @@ class Supervisor:
     def _on_poll(self, reports: Mapping[NodeName, NodeReport]) -> None:
         our_fault = all(report.our_fault for report in reports.values())
         view = ClusterView(
-            reports, our_fault, self._journaled.journal_failing, self.leadership.others
+            reports,
+            our_fault,
+            self._journaled.journal_failing,
+            self.leadership.others,
+            self._current_login_stamp(),
         )
         inventory = self.surveyed_inventory()
         changed = None if inventory == self.machine.memory.inventory else inventory
         self._queue.put_nowait(Observed(view, self._target_probes.seen, changed))
+
+    def _current_login_stamp(self) -> str:
+        """Return the stamp of the replication login, whose password file may have been replaced."""
+        if clock.monotonic() >= self._login_stamp_due:
+            self._login_stamp = login_stamp(self.nodes) or self._login_stamp
+            self._login_stamp_due = clock.monotonic() + LOGIN_STAMP_EVERY_S
+        return self._login_stamp
 
     def _effect_context(self) -> EffectContext:
         return EffectContext(
@@ -456,7 +461,7 @@ class Supervisor:
             clocks=self._clocks,
             targets=self._targets,
             cluster=self.name,
-            dead_man=self._renewals.dead_man,
+            renewals=self._renewals.renewals,
             arming=self.machine.dead_man,
             frozen_at=self._frozen_at,
             wal=self._wal,

@@ -29,7 +29,7 @@ from failoverd.core.facts.cluster import (
     Timeline,
     WalEnd,
 )
-from failoverd.core.facts.dead_man import Arming, DeadMan, HostClockReading
+from failoverd.core.facts.dead_man import Arming, HostClockReading, Renewals
 from failoverd.core.policy import StepLimits
 from failoverd.core.readiness.survey import Login
 from failoverd.core.state.effects import Redirect
@@ -187,8 +187,8 @@ class EffectContext:
     targets: Mapping[TargetName, RedirectTarget] = field(default_factory=dict)
     """The redirect targets, through which applications reach the primary."""
     cluster: str = ""
-    dead_man: DeadMan | None = None
-    """The dead-man switch armed on the primary's host, with its sent and acknowledged renewals."""
+    renewals: Renewals = field(default_factory=Renewals)
+    """The renewals of the dead-man switch that this process has sent."""
     frozen_at: dict[tuple[NodeName, Epoch], Instant] = field(default_factory=dict)
     """When each detached standby confirmed that it was detached, by node and failover number.
 

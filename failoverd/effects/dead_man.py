@@ -5,16 +5,22 @@ daemon/dead_man_renewal.py renews it.
 
 from __future__ import annotations
 
+import asyncio
+
+from failoverd.core.facts.cluster import MARKER_SLOT, Outcome
 from failoverd.core.facts.dead_man import FIRED, HOLD_S, HostClockReading, ServerRun
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan
 from failoverd.core.state.results import STALE_EPOCH, DeadManArmed, DeadManDisarmed
+from failoverd.effects import lease_session
 from failoverd.effects.context import (
     Attempt,
     EffectContext,
     failure_text,
     host_clock_reading,
 )
+from failoverd.effects.primary_record import record_arguments
 from failoverd.transport.host import HostAnswer, HostExit
+from failoverd.transport.postgres import connect
 
 ARM_LIMIT_S = 10.0
 """The timeout for arming the dead-man switch.
@@ -23,6 +29,8 @@ The host waits up to 4 s for its lock, and up to 3 s for the switch's watcher pr
 """
 
 DISARM_LIMIT_S = 2.0
+RELEASE_LIMIT_S = 2.5
+"""How long to wait for a release over SQL. The watcher reads requests once a second."""
 
 
 async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
@@ -33,6 +41,11 @@ async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
     attempt = Attempt(context, effect.node, "not_armed", effect.epoch)
     asked_at = context.boottime()
     facts = await attempt.look()
+    if facts.recorded_timeline is None:  # An older host program polls the standbys by name.
+        names = sorted({context.memory.name_on_primary(name) for name in effect.standbys})
+        arguments = {"standbys": "\n".join(names)}
+    else:
+        arguments = await _lease_arguments(effect, attempt)
     reading = HostClockReading(facts.boot_id, facts.uptime_s, asked_at, context.boottime())
     answer = await attempt.act(
         "dead_man_arm",
@@ -41,19 +54,40 @@ async def arm(effect: ArmDeadMan, context: EffectContext) -> DeadManArmed:
         sent=centiseconds(facts.uptime_s),
         ttl=centiseconds(effect.ttl_s),
         hold=centiseconds(HOLD_S),
-        standbys="\n".join(sorted({context.memory.name_on_primary(n) for n in effect.standbys})),
+        **arguments,
     )
     armed_for = server_run(answer)
     if not answer.done or armed_for is None:
         reason = STALE_EPOCH if answer.exit_status == HostExit.STALE_EPOCH else ""
         raise attempt.not_done(failure_text(answer), reason)
-    sentence = f"The dead-man switch is watching the postmaster, process {armed_for.postmaster_pid}"
+    witnesses = None
+    if answer.field("lease"):
+        witnesses = effect.standbys.intersection(answer.fields.get("witness", ()))
+        if not witnesses:
+            raise attempt.not_done("the host named no witness")
+    sentence = "; ".join(
+        (f"Armed the dead-man switch on {effect.node}", *answer.fields.get("refused", ()))
+    )
     name, marked = answer.field("arming"), answer.field("marked") == "1"
-    return DeadManArmed(name, armed_for, reading, attempt.evidence(sentence), marked)
+    supervised = answer.field("supervised") == "yes"
+    evidence = attempt.evidence(sentence)
+    return DeadManArmed(name, armed_for, reading, evidence, marked, witnesses, supervised)
+
+
+async def _lease_arguments(effect: ArmDeadMan, attempt: Attempt) -> dict[str, str]:
+    context = attempt.context
+    peers = context.nodes.keys() - {effect.node}
+    servers = filter(None, map(context.view.server, effect.standbys))
+    outdated = {MARKER_SLOT + marker for server in servers for marker in server.markers}
+    return {
+        **await record_arguments(attempt, context.memory.timeline, peers),
+        "witnesses": " ".join(sorted(effect.standbys)),
+        "slots": " ".join(sorted(outdated)),
+    }
 
 
 async def disarm(effect: DisarmDeadMan, context: EffectContext) -> DeadManDisarmed:
-    """Disarm the dead-man switch. Raises NotDone if that fails or it has already fired."""
+    """Disarm the dead-man switch over SSH, or else over SQL. Raises NotDone if both fail."""
     attempt = Attempt(context, effect.node, "not_disarmed", effect.epoch)
     asked_at = context.monotonic()
     # This operation does not read the data directory, whose disk may be hung.
@@ -65,12 +99,33 @@ async def disarm(effect: DisarmDeadMan, context: EffectContext) -> DeadManDisarm
                 "the host did not report its clock, which failoverd needs to set a deadline"
             )
         answer = await attempt.act("dead_man_disarm", clock, DISARM_LIMIT_S)
-    if answer.done:
+    if answer.done or (answer.outcome is not Outcome.OK and await _release_over_sql(attempt)):
         return DeadManDisarmed(attempt.evidence(f"{effect.node}'s dead-man switch is disarmed"))
     reason = FIRED if answer.field("verdict") == FIRED else ""
     if answer.exit_status == HostExit.STALE_EPOCH:
         reason = STALE_EPOCH
     raise attempt.not_done(failure_text(answer), reason)
+
+
+async def _release_over_sql(attempt: Attempt) -> bool:
+    """Ask the watcher's session to release the lease, and return whether it has confirmed that."""
+    context = attempt.context
+    if not context.view.report(attempt.name).writable:
+        return False
+    deadline = context.monotonic() + RELEASE_LIMIT_S
+    _, session = await connect(attempt.node.address, context.monotonic, DISARM_LIMIT_S)
+    if session is None:
+        return False
+    try:
+        while context.monotonic() < deadline and context.may_act():
+            _, report = await lease_session.read_watcher(session, DISARM_LIMIT_S)
+            if report is None or report.name == lease_session.RELEASED:
+                return report is not None
+            await lease_session.request_release(session, attempt.epoch, report, DISARM_LIMIT_S)
+            await asyncio.sleep(0.1)
+    finally:
+        await session.close()
+    return False
 
 
 def server_run(answer: HostAnswer) -> ServerRun | None:

@@ -7,10 +7,9 @@ commands that an operator can run instead.
 from __future__ import annotations
 
 import asyncio
-import enum
 import math
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import assert_never
 
@@ -23,26 +22,12 @@ from failoverd.core.facts.cluster import (
     FenceProof,
     Guard,
     HostFacts,
-    Instant,
     NodeName,
-    Outcome,
     ProofKind,
     RungTried,
     WalEnd,
 )
-from failoverd.core.facts.dead_man import (
-    FIRES_WITHIN_S,
-    FROZEN_WITHIN_S,
-    HOLD_MARGIN_S,
-    HOLD_S,
-    Arming,
-    ExpiryWindow,
-    ServerRun,
-    marked_window,
-    window,
-)
-from failoverd.core.leadership import frozen_slot
-from failoverd.core.reconcile.dead_man import is_same_server_run
+from failoverd.core.facts.dead_man import FIRES_WITHIN_S, FROZEN_WITHIN_S, watched_until
 from failoverd.core.state.effects import Fence, StopMode
 from failoverd.core.state.results import DEAD_MAN_VOID, STALE_EPOCH, Fenced, StillAlive
 from failoverd.effects.context import (
@@ -57,42 +42,19 @@ from failoverd.effects.context import (
     failure_text,
     wal_on_disk,
 )
+from failoverd.effects.dead_man_proof import dead_man_expired
+from failoverd.effects.fence_evidence import (
+    AfterNoProof,
+    Alive,
+    NoProof,
+    outside_proof,
+    sign_of_life,
+    skip_probe,
+)
 from failoverd.effects.wal_consumers import consumer_arguments, disconnected_text, find_consumers
-from failoverd.text import listed, span, they
 from failoverd.transport.fence_agent import PowerState, act, power
 from failoverd.transport.host import HostAnswer, HostExit, host_facts
 from failoverd.transport.local import run_program
-
-
-class AfterNoProof(enum.StrEnum):
-    """What to do next after one fencing method has failed."""
-
-    ON = "on"
-    """Try the next configured fencing method."""
-    NUMBERED_ANEW = "numbered anew"
-    """Stop fencing, because another daemon has acted on the host in this or a later failover."""
-    VOID = "void"
-    """Stop fencing, because the dead-man switch can no longer show that the server has stopped.
-
-    Waiting longer would not change that.
-    """
-    NO_FURTHER = "no further"
-    """Stop, because the server must not be fenced.
-
-    It belongs to another cluster, is a genuine standby, or is managed by another tool.
-    """
-
-
-class NoProof(Exception):  # noqa: N818  # named after the outcome
-    """Raised when a fencing method cannot prove that the node is stopped."""
-
-    def __init__(self, why: str, goes: AfterNoProof = AfterNoProof.ON) -> None:
-        super().__init__(why)
-        self.goes = goes
-
-
-class Alive(Exception):  # noqa: N818  # named after the outcome
-    """Raised when the last probe before fencing finds the node alive, so it is left running."""
 
 
 def advice(node: Node) -> str:
@@ -196,10 +158,10 @@ def _time_before_dead_man_s(attempt: Attempt) -> float | None:
     A switch that is not renewed eventually disarms itself, and then proves nothing. Return None if
     no such deadline applies.
     """
-    context, dead_man = attempt.context, attempt.context.dead_man
-    if dead_man is None or dead_man.arming.node != attempt.name or dead_man.arming.marker:
+    context, arming = attempt.context, attempt.context.arming
+    if arming is None or not arming.can_prove or arming.node != attempt.name or arming.marker:
         return None
-    left_s = dead_man.acknowledged_at + HOLD_S - HOLD_MARGIN_S - context.boottime()
+    left_s = watched_until(arming, context.renewals) - context.boottime()
     return left_s - FROZEN_WITHIN_S - FIRES_WITHIN_S if left_s > FIRES_WITHIN_S else None
 
 
@@ -375,7 +337,7 @@ async def _verify_stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
     _check_same_server(facts, attempt)
     is_primary, streaming = await asyncio.gather(
         attempt.answers_as_primary(),
-        _skip_probe() if runs_as_standby else _still_streaming(attempt),
+        skip_probe() if runs_as_standby else _still_streaming(attempt),
     )
     if is_primary:
         raise NoProof("a primary is still responding at the node's address")
@@ -476,94 +438,6 @@ async def _still_streaming(primary: Attempt) -> str | None:
 
 # The fencing methods that stop the node from outside, without reading its control file.
 
-HOST_PROBE_S = 0.5
-SAMPLE_INTERVAL_S = 0.4
-"""The time between two samples of a standby's WAL receiver.
-
-If the receiver advances between them, the old primary is still sending WAL.
-"""
-
-RECEIVED = """
-select pg_last_wal_receive_lsn()::text as received, max(last_msg_receipt_time)::text as heard,
-       max(sender_host) as host, max(sender_port) as port
-  from pg_stat_wal_receiver
-"""
-
-
-async def sign_of_life(attempt: Attempt, *, off: bool) -> str | None:
-    """Return a description of any evidence that the node is still running, or None.
-
-    This check exists because a fence agent or command may be wrong, or may have been given the
-    address of another host.
-
-    The parameter `off` is true if the host is supposed to be powered off. Any response from the
-    host then counts as evidence too.
-    """
-    is_primary, receivers, host_is_up = await asyncio.gather(
-        attempt.answers_as_primary(),
-        _active_receivers(attempt),
-        _host_answers(attempt) if off else _skip_probe(),
-    )
-    if is_primary:
-        return "a primary is still responding at the node's address"
-    if receivers is not None:
-        return f"WAL is still streaming from the node to {receivers}"
-    return "the node's host is still responding or could not be probed" if host_is_up else None
-
-
-async def _skip_probe() -> None:
-    """Do nothing, in place of a probe that is not needed."""
-
-
-async def _host_answers(attempt: Attempt) -> bool:
-    """Return whether the host may still be powered on.
-
-    A refused connection shows that it is on. A host that was not probed is assumed to be on.
-    """
-    answer = await attempt.ask("status", HOST_PROBE_S)
-    not_silent = answer.outcome in (Outcome.REFUSED, Outcome.MISCONFIGURED, Outcome.NOT_TRIED)
-    return not_silent or answer.exit_status is not None
-
-
-async def _active_receivers(attempt: Attempt) -> str | None:
-    first = await _received_from(attempt)
-    await asyncio.sleep(SAMPLE_INTERVAL_S)
-    second = await _received_from(attempt)
-    moved = [name for name, sample in second.items() if name in first and first[name] != sample]
-    for name in moved:
-        samples = f"{first[name]}, then {second[name]}"
-        label = f"received LSN and last message time on {name}"
-        attempt.runs.done.append(CommandRun(attempt.name, label, samples, 0.0))
-    return listed(moved) if moved else None
-
-
-async def _received_from(primary: Attempt) -> dict[str, tuple[object, object]]:
-    """Return the received LSN and last message time of each standby of the old primary.
-
-    A standby is included unless it has reported no message time or is known to stream from another
-    node.
-    """
-    nodes = [node for name, node in primary.context.nodes.items() if name != primary.name]
-    return {
-        name: (answer.row["received"], answer.row["heard"])
-        for name, answer in (await primary.of_others(lambda other: other.select(RECEIVED))).items()
-        if answer.ok and answer.row["heard"] is not None
-        if not any(node.is_at(answer.row["host"], answer.row["port"]) for node in nodes)
-    }
-
-
-def outside_proof(kind: ProofKind, attempt: Attempt, at: Instant, sentence: str) -> FenceProof:
-    """Build the evidence for a node that was fenced without access to its data directory."""
-    return FenceProof(
-        kind=kind,
-        node=attempt.name,
-        epoch=attempt.epoch,
-        proved_at=at,
-        control_state=ControlState.UNKNOWN,
-        shutdown_checkpoint=None,
-        evidence=Evidence(sentence),
-    )
-
 
 async def power_off(rung: Agent, attempt: Attempt) -> FenceProof:
     """Power off the host with a fence agent, and return the evidence that it is off.
@@ -632,217 +506,3 @@ def variables(effect: Fence, context: EffectContext, node: Node) -> dict[str, st
         "FAILOVERD_EPOCH": str(effect.epoch),
         "FAILOVERD_ATTEMPT": str(effect.attempt),
     }
-
-
-# The fencing method `dead_man`.
-
-LOOK_EVERY_S = 0.1
-LOOK_AT_HOST_S = 0.5
-BEFORE_IT_OPENS_S = 0.7
-"""How long before the dead-man switch must have fired to start the last check of the primary.
-
-That check looks for signs of life, and runs during the end of the wait so that it adds no delay.
-"""
-
-REPLAYED_WITHIN_S = 5.0
-"""How long one fencing attempt waits for a detached standby to replay all of its WAL."""
-
-NOT_ARMED = (
-    "the node's dead-man switch was not armed, so failoverd cannot rely on the node to stop itself"
-)
-
-IS_DETACHED = """
-select pg_is_in_recovery() and current_setting('primary_slot_name') = $1
-       and (select system_identifier::text from pg_control_system()) = $2
-       and not exists (select from pg_stat_wal_receiver) as frozen
-"""
-
-
-async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
-    """Wait until the dead-man switch must have stopped the old primary, and return the evidence.
-
-    This needs no reply from the host. It rests on two facts: the standbys that the switch queries
-    are detached and cannot have answered it, and enough time has passed for the switch to notice
-    and kill the server. core/facts/dead_man.py computes that time. Raises Alive or NoProof.
-    """
-    context = attempt.context
-    dead_man, arming = context.dead_man, context.arming
-    if dead_man is not None:
-        arming, renewed_until = dead_man.arming, dead_man.sent_at
-    elif arming is not None and arming.inherited_at is not None:
-        # Monotonic time stands still during a suspend, which can only make this later.
-        renewed_until = Instant(context.boottime() - (context.monotonic() - arming.inherited_at))
-    else:
-        raise _dead_man_unusable(NOT_ARMED)
-    if context.memory.primary != attempt.name:
-        raise _dead_man_unusable(NOT_ARMED)
-    last_seen = _watched_postmaster(arming, attempt)
-    if last_seen is None:
-        raise _dead_man_unusable(
-            "the server was restarted after its dead-man switch was armed, so failoverd cannot rely"
-            " on that switch to stop it"
-        )
-    frozen = await _detached_since(arming, attempt)
-    expiry = window(dead_man, last_seen, frozen)
-    if arming.marker and (expiry is None or expiry.opens(context.boottime()) is None):
-        await _check_markers(arming, attempt)
-        expiry = marked_window(arming, renewed_until, frozen)
-    opens = None if expiry is None else expiry.opens(context.boottime())
-    if expiry is None or opens is None:
-        raise _dead_man_unusable(
-            "the node's dead-man switch was last renewed too long ago and may have disarmed itself,"
-            " so failoverd cannot rely on it to stop the node"
-        )
-    await _wait_for_expiry(opens, effect, attempt)
-    return await _proof_of_expiry(arming, renewed_until, expiry, attempt)
-
-
-async def _check_markers(arming: Arming, attempt: Attempt) -> None:
-    """Check on the standbys that the primary's dead-man switch was still running.
-
-    While the switch runs, it keeps a marker row in a system catalog. Each standby that the switch
-    queries must have replayed all the WAL it received, and must still have that row. Raises NoProof
-    otherwise.
-    """
-
-    async def check(standby: Attempt) -> str:
-        deadline = standby.context.monotonic() + REPLAYED_WITHIN_S
-        while True:
-            answer = await standby.call("dead_man_marker", {"arming": arming.marker}, LOOK_LIMIT_S)
-            replayed = answer.done and answer.field("replayed") == "true"
-            if replayed or not answer.done or standby.context.monotonic() >= deadline:
-                break
-            await asyncio.sleep(LOOK_EVERY_S)
-        standby.runs.add(answer)
-        if not replayed:
-            why = "the standby is still replaying WAL" if answer.done else failure_text(answer)
-            return (
-                f"could not check on {standby.name} that the dead-man switch, which stops an"
-                f" isolated primary, was still armed: {why}"
-            )
-        if answer.field("marked") != "1":
-            return (
-                f"the WAL that {standby.name} received shows that the dead-man switch had been"
-                " disarmed, so that switch may not have stopped the old primary"
-            )
-        return ""
-
-    for problem in await asyncio.gather(*map(check, map(attempt.at, sorted(arming.standbys)))):
-        if problem:
-            raise NoProof(problem)
-
-
-def _dead_man_unusable(why: str) -> NoProof:
-    return NoProof(why, AfterNoProof.VOID)
-
-
-def _watched_postmaster(arming: Arming, attempt: Attempt) -> ServerRun | None:
-    """Return the postmaster that the dead-man switch watches, or None if it may have restarted."""
-    context, node = attempt.context, attempt.name
-    calibration, armed_for = context.memory.calibrations.get(node), arming.armed_for
-    if calibration is None or armed_for is None or calibration.boot_id != armed_for.boot_id:
-        return None
-    server = context.view.report(node).last_server
-    return armed_for if is_same_server_run(armed_for, server) else None
-
-
-async def _detached_since(arming: Arming, attempt: Attempt) -> Mapping[NodeName, Instant]:
-    """Wait until all standbys that the dead-man switch queries are detached from the primary.
-
-    Return the time at which each one was seen detached.
-    """
-    context = attempt.context
-    deadline = context.boottime() + FROZEN_WITHIN_S
-    while True:
-        asked_at = context.boottime()
-        problem = await _undetached_standby(arming, attempt)
-        if not problem:
-            # If this process detached the standby, use the time at which the standby confirmed it.
-            return {
-                name: context.frozen_at.get((name, attempt.epoch), asked_at)
-                for name in arming.standbys
-            }
-        if context.boottime() >= deadline:
-            raise NoProof(
-                f"{problem}, which may keep the dead-man switch from stopping the old primary"
-                " (the switch does not fire while a standby still follows that primary)"
-            )
-        await asyncio.sleep(LOOK_EVERY_S)
-
-
-async def _undetached_standby(arming: Arming, attempt: Attempt) -> str:
-    """Describe a standby that could still respond to the dead-man switch.
-
-    Returns an empty string if all of them are reachable and detached.
-    """
-    context = attempt.context
-    slot = frozen_slot(attempt.epoch, context.owner)
-    nodes = [context.nodes[name] for name in sorted(arming.standbys) if name in context.nodes]
-    removed = sorted(arming.standbys - context.nodes.keys())
-    if removed:
-        return f"{they(removed, 'is', 'are')} no longer in the configuration"
-    identifier = context.memory.system_identifier
-    answers = await asyncio.gather(
-        *(attempt.at(node.name).select(IS_DETACHED, slot, identifier) for node in nodes)
-    )
-    for node, answer in zip(nodes, answers, strict=True):
-        if not answer.ok:
-            return f"{node.name} is not responding"
-        if not answer.row["frozen"]:
-            return f"{node.name} is not detached from the old primary"
-    for node, answer in zip(nodes, answers, strict=True):
-        attempt.runs.add_sql(node.name, IS_DETACHED, answer.look, "frozen=True")
-    return ""
-
-
-async def _wait_for_expiry(opens: Instant, effect: Fence, attempt: Attempt) -> None:
-    """Wait until the dead-man switch must have stopped the server.
-
-    The parameter `opens` is that time. Raises NoProof if the host responds in the meantime, because
-    another fencing method can then be used.
-    """
-    context = attempt.context
-    unlogged = replace(attempt, runs=CommandLog())
-    while (left_s := opens - BEFORE_IT_OPENS_S - context.boottime()) > 0:
-        is_primary, answer, _ = await asyncio.gather(
-            unlogged.answers_as_primary(),
-            unlogged.ask("status", LOOK_AT_HOST_S),
-            asyncio.sleep(min(left_s, LOOK_AT_HOST_S)),
-        )
-        if is_primary and effect.mode is not StopMode.FAST:
-            raise Alive(f"{attempt.name} is responding again")
-        if answer.done:
-            raise NoProof(
-                "the node's host is responding again, so failoverd stopped waiting for the node to"
-                " stop itself"
-            )
-    evidence, _ = await asyncio.gather(
-        sign_of_life(attempt, off=False),
-        asyncio.sleep(max(0.0, opens - context.boottime())),
-    )
-    if evidence is not None:
-        raise NoProof(f"the node's dead-man switch should have stopped it, but {evidence}")
-
-
-async def _proof_of_expiry(
-    arming: Arming, renewed_until: Instant, expiry: ExpiryWindow, attempt: Attempt
-) -> FenceProof:
-    """Return the evidence that the dead-man switch has fired, after rechecking the standbys."""
-    problem = await _undetached_standby(arming, attempt)
-    if problem:
-        raise NoProof(
-            f"{problem}, which may have kept the dead-man switch from stopping the old primary"
-            " (the switch does not fire while a standby still follows that primary)"
-        )
-    now = attempt.context.boottime()
-    if not expiry.holds(now):
-        raise _dead_man_unusable(
-            "the node's dead-man switch is about to disarm itself, so failoverd can no longer rely"
-            " on it to stop the node"
-        )
-    standbys = listed(sorted(arming.standbys))
-    sentence = (
-        f"the node's dead-man switch has stopped it, after no contact with failoverd or {standbys}"
-        f" for {span(now - renewed_until)} (the switch is a watchdog process on the node's host)"
-    )
-    return outside_proof(ProofKind.DEAD_MAN_EXPIRED, attempt, attempt.context.monotonic(), sentence)

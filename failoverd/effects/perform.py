@@ -24,6 +24,7 @@ from failoverd.effects.guard import keep_down, quarantine, retire, unfence, ungu
 from failoverd.effects.measure_loss import measure, measure_divergence
 from failoverd.effects.planned_restart import stop_and_start
 from failoverd.effects.prepare_primary import prepare_primary, set_synchronous
+from failoverd.effects.primary_record import write_record
 from failoverd.effects.promote import promote
 from failoverd.effects.redirect.redirect import close_target, redirect
 from failoverd.effects.rejoin import checkpoint, rejoin
@@ -75,6 +76,7 @@ PERFORMED_BY: Mapping[type[effects.Effect], Callable[[Any, EffectContext], Await
     effects.MeasureDivergence: measure_divergence,
     effects.SetSynchronous: set_synchronous,
     effects.SetGate: set_gate,
+    effects.WriteRecord: write_record,
     effects.Restart: restart,
     effects.StopAndStart: stop_and_start,
 }

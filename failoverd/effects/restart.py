@@ -29,14 +29,13 @@ async def set_gate(effect: SetGate, context: EffectContext) -> GateSet:
     """Open or close a node's start gate, and store that durably on its host."""
     attempt = Attempt(context, effect.node, "gate_not_set", effect.epoch)
     state = GateState.CLOSED if effect.closed else GateState.OPEN
-    answer = attempt.done(await attempt.act_now("gate", context.limits.freeze_s, mode=state))
+    facts = context.view.report(effect.node).host.facts
+    knows_boots = facts is not None and facts.recorded_timeline is not None
+    mode = "open_this_boot" if effect.this_boot and knows_boots else state
+    answer = attempt.done(await attempt.act_now("gate", context.limits.freeze_s, mode=mode))
     if answer.field("verdict") != state:
         raise attempt.not_done("the node's start gate is no longer installed")
-    rule = "only with" if effect.closed else "without"
-    sentence = (
-        f"The start gate of {effect.node} is {state}: this script now lets PostgreSQL start as a"
-        f" primary {rule} failoverd's permission"
-    )
+    sentence = f"The start gate of {effect.node} is {state}"
     return GateSet(attempt.evidence(sentence))
 
 

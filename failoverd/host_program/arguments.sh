@@ -25,7 +25,7 @@ made_of 'a-z0-9_' ask method mode packer slot verb
 made_of 'a-z0-9_ ' forward slots
 made_of 'a-z_ -' unrelated_managers
 made_of 'A-Za-z0-9_.-' arming boot_id nonce
-made_of 'A-Za-z0-9_. -' incident owner
+made_of 'A-Za-z0-9_. -' incident owner witnesses
 made_of 'A-Za-z0-9_.@:-' copy_from interface source
 made_of 'A-Za-z0-9+/=' names_b64 restore_primary_conninfo_b64 restore_primary_slot_name_b64 \
 	restore_max_standby_archive_delay_b64 restore_max_standby_streaming_delay_b64

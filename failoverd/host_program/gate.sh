@@ -9,8 +9,11 @@ read_gate() {
 	find_host_state
 	GATE=$HOST_STATE/gate/$SYSTEM_IDENTIFIER$DATA GATE_STATE=none
 	[ ! -d "$GATE" ] || GATE_STATE=open
-	[ ! -e "$GATE/closed" ] || GATE_STATE=closed
+	[ ! -e "$GATE/closed" ] || [ -e "$GATE/open.${BOOT_ID-}" ] || GATE_STATE=closed
 }
+
+# The gate script of an older release knows neither the watcher nor an opening for one boot.
+gate_knows_lease() { [ -e "$GATE/knows_lease" ]; }
 
 # Set REQUEST_PID, and succeed if a start of the server has waited at the gate since this host
 # booted.
@@ -32,8 +35,10 @@ read_start_requested() {
 grant_permit() {
 	[ "$GATE_STATE" = closed ] || return 0
 	read_now
-	{ rm -f "$GATE/permit" && ln -s "$BOOT_ID,$((NOW + PERMIT_CS))" "$GATE/permit"; } 2>/dev/null
+	write_permit "$((NOW + PERMIT_CS))"
 }
+
+write_permit() { { ln -s "$BOOT_ID,$1" "$GATE/permit.$1" && mv -f "$GATE/permit.$1" "$GATE/permit"; } 2>/dev/null; }
 
 revoke_permit() { [ ! -L "$GATE/permit" ] || rm -f "$GATE/permit"; }
 
@@ -79,27 +84,47 @@ verb_gate_status() {
 	scan
 	read_gate
 	if is_gate_attached; then
-		say start_gate "$GATE_STATE" attached yes
+		find_lease
+		watcher_runs || WATCHER_UNIT=no
+		say start_gate "$GATE_STATE" attached yes current "$(! gate_knows_lease || echo yes)" \
+			lacks_watcher "$([ -z "$UNIT" ] || [ -n "$FD_start_command" ] || [ "$WATCHER_UNIT" = yes ] || echo yes)"
 		finish 0 seen ""
 	fi
 	say start_gate "$GATE_STATE" attached no unit "${UNIT-}"
 	finish 0 seen "$GATE_PROBLEM"
 }
 
-# Open or close the gate, as FD_mode says. The change is durable when this verb succeeds.
+# Set the gate to FD_mode: closed, open or open_this_boot. The change is durable when this verb
+# succeeds. A disk image with a gate that is open for one boot is safe to restore.
 verb_gate() {
 	may_act
 	read_gate
 	[ "$GATE_STATE" != none ] || finish 0 none ""
+	find_lease
+	[ "$FD_mode" != open_this_boot ] || gate_knows_lease || FD_mode=open
 	case $FD_mode in
 	closed)
-		revoke_permit
-		{ true >>"$GATE/closed" && sync_gate_path; } 2>/dev/null || not_done not_closed "cannot write to $GATE"
+		[ "$GATE_STATE" = closed ] || revoke_permit
+		close_gate || not_done not_closed "cannot write to $GATE"
+		[ ! -e "$DATA/standby.signal" ] || { true >>"$LEASE/responder/standby"; } 2>/dev/null || :
+		finish 0 closed ""
 		;;
-	open) { rm -f "$GATE/closed" && sync "$GATE"; } 2>/dev/null || not_done not_opened "cannot write to $GATE" ;;
+	open | open_this_boot) release_lease || not_done not_opened "the dead-man switch could not be disarmed" ;;
 	*) cannot "unknown state for the start gate: $FD_mode" ;;
 	esac
-	finish 0 "$FD_mode" ""
+	if [ "$FD_mode" = open ]; then
+		rm -f "$GATE/closed" "$LEASE/responder/standby" && sync "$GATE"
+	else
+		close_gate && true >>"$GATE/open.$BOOT_ID"
+	fi 2>/dev/null || not_done not_opened "cannot write to $GATE"
+	finish 0 open ""
+}
+
+close_gate() {
+	set +f
+	rm -f "$GATE"/open.*
+	set -f
+	{ true >>"$GATE/closed" && sync_gate_path; } 2>/dev/null
 }
 
 # Sync the file `closed` and all directories above it. They may be new too, and a power cut must not

@@ -24,6 +24,7 @@ _FIRST = (
     "observe",
     "may_act",
     "gate",
+    "lease",
     "dead_man",
     "last_error",
     "status",
@@ -50,14 +51,17 @@ NEWER_ARGUMENTS = frozenset(
         "in_place",
         "locations",
         "packer",
+        "peers",
         "rate",
         "request",
         "restore",
+        "role",
         "secret_logins",
         "stall",
         "tools_stamp",
         "unrelated_managers",
         "wal_location",
+        "witnesses",
     }
 )
 """The arguments that the shell program of release 0.1.0 does not know, and would refuse.
@@ -217,5 +221,7 @@ def installed(
 
 
 def start_gate() -> str:
-    """Return the text of failoverd-start-gate, which is the same on every host."""
-    return (Path(__file__).parent / "standalone_gate.sh").read_text()
+    """Return the text of failoverd-start-gate and its watcher, which is the same on every host."""
+    gate = (Path(__file__).parent / "standalone_gate.sh").read_text()
+    # Without the digest, the text changes only when the gate or the watcher does.
+    return gate + source_for("dead_man_watch").replace(digest(), "")

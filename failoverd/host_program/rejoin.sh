@@ -120,6 +120,7 @@ verb_rejoin_start() {
 	[ -z "$OTHER_MANAGER" ] ||
 		finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server and would conflict with failoverd"
 	may_be_stopped || finish "$EXIT_ALIVE" alive "$PROBLEM"
+	forget_lease
 	read_rejoin
 	if [ "$REJOIN_CAUSE/$REJOIN_REQUEST/$REJOIN_SOURCE" = "interrupted/$FD_request/$FD_source" ]; then
 		REJOIN_TRIES=$((REJOIN_TRIES + 1))

@@ -2,12 +2,14 @@
 # failoverd-start-gate: keep a primary that may have been replaced from starting.
 #
 # Run it before PostgreSQL starts, and start the server only if it exits with status 0. While
-# failoverd has closed the gate, a server may start as a primary only with a single-use permit from
-# failoverd. Standbys and restores always pass. See docs/start-gate.md.
+# failoverd has closed the gate, a server may start as a primary only with a single-use permit. That
+# comes from failoverd, or from the watcher once every other node has answered as a standby. Standbys
+# and restores always pass. With --watch, this script is the watcher. See docs/dead-man.md.
 #
 # failoverd keeps the gate's state in STATE_DIR/gate/SYSTEM_IDENTIFIER/DATA_DIR. The small files are
 # symbolic links, which are written atomically and need no free disk block:
 #   closed    an empty file that exists while the gate is closed
+#   open.BOOT_ID  an empty file that opens a closed gate until the host reboots
 #   permit    BOOT_ID,EXPIRY, in centiseconds since boot
 #   request   BOOT_ID,PID of a start that is waiting for a permit, or that has given up waiting
 #   passed    BOOT_ID,TIME,CALLER of the last start that passed
@@ -15,11 +17,10 @@ set -uf
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 umask 077
 
-USAGE='usage: failoverd-start-gate [--state-dir DIR] [--unit UNIT] [--register | --override] DATA_DIR'
+USAGE='usage: failoverd-start-gate [--state-dir DIR] [--unit UNIT] [--register | --override | --release | --watch] DATA_DIR'
 WAIT_CS=2000
 NOTICE_CS=300
 OVERRIDE_CS=6000
-RECOVERY_CS=360000
 
 log() { printf 'failoverd-start-gate: %s\n' "$1" >&2; }
 
@@ -54,14 +55,18 @@ run_as_owner() {
 	fi
 }
 
-# Set GATE. The first eight bytes of pg_control are the system identifier.
-find_gate() {
+find_state() {
 	state=$STATE_DIR
 	if [ -z "$state" ]; then
 		home=$({ getent passwd "$OWNER" || grep "^$OWNER:" /etc/passwd; } 2>/dev/null | cut -d : -f 6)
 		state=$home/.failoverd
 	fi
 	[ -d "${state%/*}/" ] || hold "the directory ${state%/*} does not exist. Is its file system mounted?"
+	LEASE=$state/lease$DATA
+}
+
+# Set GATE. The first eight bytes of pg_control are the system identifier.
+find_gate() {
 	identifier=$(od -A n -N 8 -t u8 "$DATA/global/pg_control" | tr -d ' ')
 	case $identifier in '' | *[!0-9]*) hold "cannot read $DATA/global/pg_control." ;; esac
 	GATE=$state/gate/$identifier$DATA
@@ -73,9 +78,29 @@ use_permit() {
 	[ "${permit%,*}" = "$BOOT_ID" ] && [ "$NOW" -le "${permit#*,}" ]
 }
 
+is_recovering() { [ -e "$DATA/standby.signal" ] || [ -e "$DATA/recovery.signal" ]; }
+
 may_start() {
-	[ -e "$DATA/standby.signal" ] || [ -e "$DATA/recovery.signal" ] || [ ! -e "$GATE/closed" ] ||
-		{ [ -L "$GATE/permit" ] && use_permit; }
+	is_recovering || [ ! -e "$GATE/closed" ] || [ -e "$GATE/open.$BOOT_ID" ] || { [ -L "$GATE/permit" ] && use_permit; }
+}
+
+register() { mkdir -p "$GATE" && { [ -e "$GATE/knows_lease" ] || true >>"$GATE/knows_lease"; }; }
+
+# Pass an event to the watcher. This does not block if none is running.
+tell_watcher() {
+	for place in "/dev/shm/failoverd-lease.$(id -u)" "$state/run"; do
+		# shellcheck disable=SC3067 # dash, bash, ksh and busybox have -O
+		[ ! -O "$place" ] || [ ! -p "$place$DATA/events" ] || echo "$1" 1<>"$place$DATA/events"
+	done
+}
+
+run_watcher() { "$SELF" --state-dir "$state" "--$1" "$DATA"; }
+
+# Without a unit, nothing else starts the watcher at boot. A second watcher exits at once. systemd
+# would kill a process that ExecStartPre leaves behind.
+ensure_watcher() {
+	[ -n "$UNIT" ] || [ ! -e "$LEASE/record" ] ||
+		(setsid "$SELF" --state-dir "$state" --watch "$DATA" </dev/null >/dev/null 2>&1 3<&- 4<&- 5<&- 6<&- 7<&- 8<&- 9<&- &)
 }
 
 override_command() {
@@ -88,8 +113,10 @@ override_command() {
 wait_for_permit() {
 	trap 'rm -f "$GATE/request"; exit 1' HUP INT TERM # a cancelled start is no longer requested
 	write_link "$BOOT_ID,$$" request
+	ensure_watcher
+	tell_watcher requested
 	began=$NOW logged=no
-	while sleep 0.05 && read_clock; do
+	while sleep 0.02 && read_clock; do
 		if [ -e "$DATA/standby.signal" ]; then
 			rm -f "$GATE/request"
 			hold "not starting $DATA: failoverd has fenced this server. It can rejoin as a standby."
@@ -97,37 +124,27 @@ wait_for_permit() {
 		! may_start || return 0
 		if [ "$logged" = no ] && [ "$((NOW - began))" -ge "$NOTICE_CS" ]; then
 			logged=yes
-			log "waiting for failoverd to confirm that $DATA is still the primary."
-			log "If failoverd is unavailable and you are sure that no other node was promoted, run: $(override_command)"
+			log "waiting for failoverd or all other nodes to confirm that $DATA is still the primary."
+			log "If you are sure that no other node was promoted, run: $(override_command)"
 		fi
 		[ "$((NOW - began))" -lt "$WAIT_CS" ] || break
 	done
-	hold "not starting $DATA without failoverd's permission. failoverd will start it if it is still the primary."
+	hold "not starting $DATA yet. It will be started as soon as it is confirmed to be the primary."
 }
 
-# After an override the server runs without a dead-man switch, but the standbys still show the old
-# switch's marker, which failoverd would take as a fence proof. Wait for the server, then drop it.
-drop_markers() {
-	exec </dev/null >/dev/null 2>&1
-	trap '' HUP
-	began=$NOW
-	while [ -L "$GATE/permit" ]; do
-		sleep 0.1 && read_clock && [ "$((NOW - began))" -lt "$OVERRIDE_CS" ] || return
-	done
-	while sleep 0.1 && read_clock && [ "$((NOW - began))" -lt "$RECOVERY_CS" ] && [ -d "$DATA" ]; do
-		# The layout of postmaster.pid is in src/include/utils/pidfile.h.
-		{ read -r pid && read -r _ && read -r _ && read -r port && read -r socket && read -r _ &&
-			read -r _ && read -r status; } <"$DATA/postmaster.pid" || continue
-		[ "$status" = ready ] || continue
-		server=$(readlink "/proc/$pid/exe") || continue
-		"${server%/*}/psql" -X -w -h "$socket" -p "$port" -d postgres -v ON_ERROR_STOP=1 <<-'END' && return
-			set search_path = pg_catalog;
-			set synchronous_commit = local;
-			select format('drop view %s', oid::regclass) from pg_class where relpersistence = 't'
-			   and relkind = 'v' and starts_with(relname, 'failoverd_armed_') \gexec
-		END
-		sleep 5
-	done
+# A node that starts as a standby is not the primary until failoverd confirms it, even if someone
+# promotes it.
+note_recovery() {
+	[ ! -e "$LEASE/record" ] || run_watcher forget
+	[ ! -e "$GATE/closed" ] || [ ! -e "$DATA/standby.signal" ] || { true >>"$LEASE/responder/standby"; } 2>/dev/null || :
+}
+
+override() {
+	[ ! -e "$DATA/standby.signal" ] || hold "$DATA contains standby.signal, so it would start read-only. If no other node was\
+ promoted, stop the server, remove standby.signal and failoverd.guard from that directory, and run this command again."
+	register && run_watcher disarm && read_clock && write_link "$BOOT_ID,$((NOW + OVERRIDE_CS))" permit || exit 1
+	rm -f "$LEASE/responder/standby"
+	finish_override
 }
 
 # Release a start that is waiting, or else start the unit. Without a unit, the caller starts it.
@@ -143,12 +160,13 @@ parse_arguments() {
 		case $1 in
 		--state-dir) STATE_DIR=$2 && shift ;;
 		--unit) UNIT=$2 && shift ;;
-		--register | --override) ACTION=${1#--} ;;
+		--register | --override | --release | --watch | --disarm | --forget) ACTION=${1#--} ;;
 		*) break ;;
 		esac
 		shift
 	done
 	case $#:${1-} in 1:[!-]*) ;; *) log "$USAGE" && exit 2 ;; esac
+	while [ "$ACTION" = watch ] && [ ! -d "$1" ]; do sleep 1; done # a new standby has no data yet
 	{ DATA=$(readlink -f "$1") && [ -d "$DATA" ]; } || hold "the data directory $1 does not exist."
 }
 
@@ -164,27 +182,43 @@ if [ "$(id -u)" = 0 ] && [ "$OWNER" != root ]; then
 	[ "$ACTION" != override ] || finish_override
 	exit 0
 fi
-find_gate
+find_state
 
-# failoverd sets this variable to verify that a unit's command leads to the gate that it controls.
-if [ -n "${FAILOVERD_GATE_LOCATE-}" ]; then
-	printf '%s\n' "$GATE"
-	exit 0
-fi
+run_gate() {
+	find_gate
+	# failoverd sets this variable to verify that a unit's command leads to the gate that it controls.
+	if [ -n "${FAILOVERD_GATE_LOCATE-}" ]; then
+		printf '%s\n' "$GATE"
+		return
+	fi
+	read_clock
+	case $ACTION in
+	register) register ;;
+	override) override ;;
+	release) run_watcher disarm && rm -f "$GATE/closed" "$LEASE/responder/standby" && { [ ! -d "$GATE" ] || sync "$GATE"; } ;;
+	pass)
+		# A gate whose directory cannot be searched may be closed.
+		{ mkdir -p "$GATE" && [ -x "$GATE" ]; } || hold "cannot use $GATE."
+		register 2>/dev/null || :
+		may_start || wait_for_permit
+		rm -f "$GATE/request"
+		write_link "$BOOT_ID,$NOW,${UNIT:+unit}" passed 2>/dev/null || :
+		if is_recovering; then note_recovery; else tell_watcher passed; fi
+		return 0
+		;;
+	esac
+}
 
-read_clock
 case $ACTION in
-register) mkdir -p "$GATE" || exit 1 ;;
-override)
-	{ mkdir -p "$GATE" && write_link "$BOOT_ID,$((NOW + OVERRIDE_CS))" permit; } || exit 1
-	(drop_markers) &
-	finish_override
-	;;
-pass)
-	# A gate whose directory cannot be searched may be closed.
-	{ mkdir -p "$GATE" && [ -x "$GATE" ]; } || hold "cannot use $GATE."
-	may_start || wait_for_permit
-	rm -f "$GATE/request"
-	write_link "$BOOT_ID,$NOW,${UNIT:+unit}" passed 2>/dev/null || :
+watch) ;;
+disarm | forget) FD_mode=$ACTION ;;
+*)
+	run_gate
+	exit
 	;;
 esac
+
+# The rest of this file is the watcher.
+# shellcheck disable=SC2034 # used by the code that follows
+FD_verb=dead_man_watch FD_port=0 FD_data_dir=$DATA FD_state_dir=$state
+exec >/dev/null

@@ -7,6 +7,7 @@ START_WAS_WAITING=no
 
 permit_or_finish() {
 	read_gate
+	release_lease || not_done not_started "the dead-man switch could not be disarmed"
 	! is_start_waiting || START_WAS_WAITING=yes
 	grant_permit || not_done not_started "cannot record in $GATE that the server may start"
 }

@@ -8,6 +8,8 @@ facts() {
 	read_server_started
 	read_gate
 	read_start_requested
+	find_lease
+	read_recorded_timeline
 	read_unit_crashed
 	RECOVERING=
 	case $CONTROL_STATE in *recovery*) read_progress ;; esac
@@ -18,7 +20,8 @@ facts() {
 		checkpoint_lsn "$CHECKPOINT_LSN" postmaster_pid "$PID_FILE_PID" postmaster_started "$SERVER_STARTED" \
 		postmaster_status "$PID_FILE_STATUS" listener "$listener" guard "$GUARD" guard_epoch "$GUARD_EPOCH" \
 		guard_incident "$GUARD_INCIDENT" epoch "$SEEN_EPOCH" recovering "$RECOVERING" other_manager "$OTHER_MANAGER" \
-		start_gate "$GATE_STATE" start_requested "$START_REQUESTED" unit_crashed "$UNIT_CRASHED"
+		start_gate "$GATE_STATE" start_requested "$START_REQUESTED" unit_crashed "$UNIT_CRASHED" \
+		recorded_timeline "$RECORDED_TIMELINE"
 	say_processes
 }
 

@@ -162,6 +162,10 @@ waldump() {
 	timeout -k 1 "$FD_seconds" "$FD_bin_dir/pg_waldump" -p "$WINDOW" -s "$POSITION" "$@" "$SEGMENT" "$LAST_NAME"
 }
 
+# The line of a logical message can be megabytes long, and a shell's pattern matching takes
+# quadratic time.
+start_of_last_line() { tail -n 1 | cut -c 1-400; }
+
 # Set LAST_RECORD and WAL_END, in bytes, for the WAL in the window. On failure, UNREAD is the
 # reason.
 read_window() {
@@ -181,8 +185,8 @@ read_window() {
 	*'error in WAL record at '*) MESSAGE=${MESSAGE#*error in WAL record at } ;;
 	*'could not read'*', read '*' of '* | *'could not find file'* | *'No such file'* | '' | 'pg_waldump: first record is after '*)
 		# The WAL is valid up to the last available byte, so take the last record that is printed.
-		MESSAGE=$(waldump "$from" 2>/dev/null | tail -n 1)
-		MESSAGE=${MESSAGE##*lsn: }
+		MESSAGE=$(waldump "$from" 2>/dev/null | start_of_last_line)
+		MESSAGE=${MESSAGE#*lsn: }
 		MESSAGE=${MESSAGE%%,*}:
 		;;
 	*) UNREAD="pg_waldump: $(printf '%s\n' "$MESSAGE" | grep -m 1 -v 'first record is after')" && return 1 ;;
@@ -213,7 +217,7 @@ read_record_end() {
 		fi
 		;;
 	esac
-	record=$(waldump "$LAST_RECORD" -n 1 2>/dev/null)
+	record=$(waldump "$LAST_RECORD" -n 1 2>/dev/null | start_of_last_line)
 	left=${record#*len (rec/tot):*/}
 	left=${left%%,*}
 	left=${left##* }

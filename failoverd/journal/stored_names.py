@@ -38,17 +38,28 @@ FIELDS: Mapping[str, Mapping[str, str]] = {
 """Renamed fields, as `"ClassInCode": {"name_in_code": "stored_name"}`."""
 
 ADDED: Mapping[str, frozenset[str]] = {
-    "Arming": frozenset({"gated", "inherited_at", "marker"}),
+    "Arming": frozenset(
+        {"gated", "inherited_at", "lease", "marker", "refused", "since", "supervised"}
+    ),
     "Checkpointed": frozenset({"inventory"}),
-    "DeadManArmed": frozenset({"marked"}),
+    "ClusterView": frozenset({"login_stamp"}),
+    "DeadManArmed": frozenset({"marked", "supervised", "witnesses"}),
     "Doubt": frozenset({"stopped_at"}),
     "EffectFailed": frozenset({"damaged"}),
     "Fence": frozenset({"keep_power_on"}),
     "FenceProof": frozenset({"lacks_wal", "off_since"}),
     "Fencing": frozenset({"confirmed"}),
-    "Frozen": frozenset({"received"}),
+    "Frozen": frozenset({"at", "received"}),
+    "Gate": frozenset({"this_boot"}),
     "HostFacts": frozenset(
-        {"last_error", "postmaster_status", "start_gate", "start_requested", "unit_crashed"}
+        {
+            "last_error",
+            "postmaster_status",
+            "recorded_timeline",
+            "start_gate",
+            "start_requested",
+            "unit_crashed",
+        }
     ),
     "Incident": frozenset({"keep_power_on", "not_salvaged", "overrule_synchronous"}),
     "JournalEntry": frozenset(
@@ -67,7 +78,15 @@ ADDED: Mapping[str, frozenset[str]] = {
     ),
     "Look": frozenset({"code"}),
     "Machine": frozenset(
-        {"gates", "powering_off", "rebuilds", "restarts", "rolling_restart", "unproved_since"}
+        {
+            "gates",
+            "powering_off",
+            "primary_record",
+            "rebuilds",
+            "restarts",
+            "rolling_restart",
+            "unproved_since",
+        }
     ),
     "Memory": frozenset(
         {"custom_slots", "forked", "installations", "inventory", "maintenance", "moved"}
@@ -93,7 +112,8 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Rejoin": frozenset({"rebuild"}),
     "Rejoining": frozenset({"progress"}),
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
-    "ServerFacts": frozenset({"collations", "pending_restart", "settings_loaded"}),
+    "ServerFacts": frozenset({"collations", "markers", "pending_restart", "settings_loaded"}),
+    "SetGate": frozenset({"this_boot"}),
     "StepLimits": frozenset({"stall_s"}),
     "SyncGuarantee": frozenset({"impostor"}),
     "Suspect": frozenset({"counted"}),

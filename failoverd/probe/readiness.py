@@ -77,7 +77,9 @@ def gate_status(answer: HostAnswer) -> GateStatus | None:
     if not answer.done:
         return None
     is_attached = answer.field("attached") == "yes"
-    return GateStatus(answer.field("start_gate"), is_attached, answer.field("reason"))
+    is_current, lacks_watcher = (answer.field(key) == "yes" for key in ("current", "lacks_watcher"))
+    state, problem = answer.field("start_gate"), answer.field("reason")
+    return GateStatus(state, is_attached, problem, is_current, lacks_watcher)
 
 
 def host_readiness(

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from failoverd.core.facts.cluster import (
+    MARKER_SLOT,
     NOT_TRIED,
     TRIAL_LOGIN_NAME,
     Instant,
@@ -145,6 +146,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
     receiver = json.loads(row["receiver"]) if row["receiver"] else None
     upstream_host, upstream_port = _upstream(row["upstream"])
     readable = receiver is None or receiver["status"] is not None
+    slots = _slots(row["slots"])
     return ServerFacts(
         seen_at=seen_at,
         system_identifier=SystemIdentifier(row["system_identifier"]),
@@ -164,7 +166,8 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         receiver=_receiver(receiver) if readable else None,
         receiver_readable=readable,
         senders=_senders(row["senders"]),
-        slots=_slots(row["slots"]),
+        slots=tuple(slot for slot in slots if not slot.name.startswith(MARKER_SLOT)),
+        markers=_markers(slots),
         synchronous_standby_names=row["synchronous_standby_names"],
         sync_waiters=row["sync_waiters"],
         primary_slot_name=row["primary_slot_name"],
@@ -197,6 +200,11 @@ def _senders(text: str) -> tuple[Sender, ...]:
 
 def _slots(text: str) -> tuple[Slot, ...]:
     return () if text == "[]" else tuple(_slot(slot) for slot in json.loads(text))
+
+
+def _markers(slots: tuple[Slot, ...]) -> frozenset[str]:
+    names = (slot.name for slot in slots if slot.name.startswith(MARKER_SLOT))
+    return frozenset(name.removeprefix(MARKER_SLOT) for name in names)
 
 
 def _lsn(text: str | None) -> Lsn | None:

@@ -163,13 +163,15 @@ def _responder(gate: StartGate, port: int) -> Step:
         "bin_dir": server.bin_dir, "socket_dir": server.socket_dir, "port": str(server.port),
         "passfile": f"{HOST_FOLDER}/pgpass", "drain_file": f"{HOST_FOLDER}/noloadbalance",
         "cache_file": "/run/failoverd-health/role",
+        "standby_file": "/var/lib/failoverd-health/standby",
     }  # fmt: skip
     program = responder_program(
         {**variables, "role": ACCOUNT, "unit": f"{gate.unit}.service", "gate_file": gate.drop_in}
     )
     limits = {"total": MAX_CONNECTIONS, "per_source": MAX_CONNECTIONS_PER_SOURCE}
     arguments = {
-        **variables, "account": ACCOUNT, "address": address,
+        **variables, "account": ACCOUNT, "address": address, "server_owner": server.owner,
+        "data_dir": server.data_dir, "host_state": gate.state_dir,
         "path": path, "sum": checksum(program), "content": program,
         "socket_text": SOCKET.format(address=address, **limits),
         "service_text": SERVICE.format(path=path, account=ACCOUNT),

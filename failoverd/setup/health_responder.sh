@@ -4,6 +4,7 @@
 # `failoverd setup` prepends these variables:
 #   bin_dir, socket_dir, port   where to find psql and the local server
 #   role, passfile              the role for all queries, and its password for the upstream server
+#   standby_file                exists from a start as a standby until failoverd confirms a promotion
 #   unit, gate_file             the server's systemd unit, and the drop-in that runs the start gate
 #   cache_file                  where the last known role is kept; the lag goes into CACHE_FILE.lag
 #   drain_file                  a file that takes this standby out of the read pools while it exists
@@ -309,6 +310,7 @@ query_local_server() {
 # could be an old primary that has been replaced.
 check_primary() {
 	[ -e "$gate_file" ] || fail 'the start gate is not installed, so a replaced primary could start; run failoverd setup again'
+	[ ! -e "$standby_file" ] || fail 'this node was promoted, but failoverd has not confirmed it as the primary'
 	[ "$SERVER_PID" != 0 ] || fail 'PostgreSQL is starting or stopping'
 	is_in_unit "$SERVER_PID" || fail 'PostgreSQL was started outside its systemd unit, which bypasses the start gate (the check that it has not been replaced as primary)'
 	pass

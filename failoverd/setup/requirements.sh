@@ -55,5 +55,5 @@ say_file() { [ ! -f "$2" ] || say "$1" "$(stat -L -c '%a %U:%G' "$2") $(base64 <
 
 [ -n "$unit" ] || exit 0
 for file in $(systemctl show -p FragmentPath -p DropInPaths -p EnvironmentFiles "$unit" | cut -d = -f 2-); do
-	case $file in /run/* | */failoverd-start-gate.conf) ;; /*) say_file unit_file "$file" ;; esac
+	case $file in /run/* | */failoverd-start-gate.conf | */zz-failoverd-start-gate.conf) ;; /*) say_file unit_file "$file" ;; esac
 done

@@ -1,7 +1,8 @@
 """Builds the setup step that installs the start gate on a database host.
 
 The start gate is a script that runs before PostgreSQL starts, and keeps it from starting as a
-primary without permission. See docs/start-gate.md.
+primary without permission. The same script is the watcher, which gets a unit of its own. See
+docs/dead-man.md.
 """
 
 from __future__ import annotations
@@ -19,12 +20,36 @@ from failoverd.setup.steps import Step, checksum
 SCRIPT_NAME = "failoverd-start-gate"
 SYSTEM_FOLDER = "/usr/local/libexec"
 
+UNITS = "/etc/systemd/system"
+
+WATCHER_UNIT = """\
+[Unit]
+Description=failoverd's watcher for {unit}
+RequiresMountsFor={mounts}
+# A clean shutdown of PostgreSQL needs the watcher to reach the standbys until its end.
+After=network.target
+
+[Service]
+User={owner}
+Environment=FAILOVERD_WATCHER_UNIT=yes
+ExecStart={command}
+SyslogIdentifier=failoverd-watcher
+Restart=always
+RestartSec=200ms
+StartLimitInterval=0
+OOMScoreAdjust=-1000
+# A server that the watcher has started with postgres.start_command must outlive it.
+KillMode=process
+TimeoutStopSec=40
+
+[Install]
+WantedBy=multi-user.target"""
+
 COST = (
     "The start gate keeps a replaced primary from accepting writes when its host boots again.\n"
-    "Drawback: if the primary restarts while failoverd is unavailable, it waits until failoverd is"
-    " back\n"
+    "Drawback: a starting primary waits until failoverd or every other node confirms its role,\n"
     "or you run the override command that the gate logs. A bare `pg_ctl start` bypasses the gate.\n"
-    "See docs/start-gate.md."
+    "See docs/dead-man.md."
 )
 
 
@@ -88,16 +113,39 @@ class StartGate:
 
     @property
     def drop_in(self) -> str:
-        return f"/etc/systemd/system/{self.unit}.service.d/{SCRIPT_NAME}.conf"
+        """Return the drop-in's path. It sorts last, so that no other drop-in resets its lines."""
+        return f"{UNITS}/{self.unit}.service.d/zz-{SCRIPT_NAME}.conf"
+
+    @property
+    def state_dir(self) -> str:
+        return self.postgres.host_state_dir or f"{self.member.server.home}/.failoverd"
+
+    @property
+    def watcher_unit(self) -> str:
+        return f"failoverd-watcher-{self.unit.replace('@', '-')}.service"
 
     @property
     def drop_in_text(self) -> str:
-        server = self.member.server
-        state_dir = self.postgres.host_state_dir or f"{server.home}/.failoverd"
-        words = [*map(_command_word, self._command), "--unit %n", _command_word(server.data_dir)]
+        """Return the drop-in. The prefix + runs the gate outside the unit's sandbox."""
+        data_dir = self.member.server.data_dir
+        words = [*map(_command_word, self._command), "--unit %n", _command_word(data_dir)]
+        command = " ".join(words)
+        command = f'"+{command[1:]}' if command.startswith('"') else f"+{command}"
         return (
-            f"[Unit]\nRequiresMountsFor={_unit_word(state_dir)}\n\n"
-            f"[Service]\nExecStartPre={' '.join(words)}"
+            f"[Unit]\nRequiresMountsFor={_unit_word(self.state_dir)}\n"
+            f"Wants={self.watcher_unit}\nAfter={self.watcher_unit}\n\n"
+            f"[Service]\nExecStartPre={command}"
+        )
+
+    @property
+    def watcher_text(self) -> str:
+        server = self.member.server
+        words = [self.path, "--state-dir", self.state_dir, "--watch", server.data_dir]
+        return WATCHER_UNIT.format(
+            unit=self.unit,
+            mounts=f"{_unit_word(self.state_dir)} {_unit_word(server.data_dir)}",
+            owner=server.owner,
+            command=" ".join(map(_command_word, words)),
         )
 
     def step(self) -> Step:
@@ -107,6 +155,7 @@ class StartGate:
             "data_dir": server.data_dir, "state_dir": self.postgres.host_state_dir,
             "unit": self.unit, "drop_in": self.drop_in if self.unit else "",
             "drop_in_text": self.drop_in_text,
+            "watcher": self.watcher_unit if self.unit else "", "watcher_text": self.watcher_text,
         }  # fmt: skip
         to_paste = [
             f"# First, on failoverd's host: failoverd start-gate > {SCRIPT_NAME}",
@@ -114,11 +163,15 @@ class StartGate:
             shlex.join([*self._command, "--register", server.data_dir]),
         ]
         if self.unit:
+            older = shlex.quote(self.drop_in.replace("/zz-", "/"))
             to_paste[-1] += " &&"
             to_paste += [
                 f"printf '%s\\n' {shlex.quote(self.drop_in_text)} |",
-                f"install -D -m 644 /dev/stdin {shlex.quote(self.drop_in)}"
-                " && systemctl daemon-reload",
+                f"install -D -m 644 /dev/stdin {shlex.quote(self.drop_in)} &&",
+                f"printf '%s\\n' {shlex.quote(self.watcher_text)} |",
+                f"install -m 644 /dev/stdin {shlex.quote(f'{UNITS}/{self.watcher_unit}')} &&",
+                f"{{ [ ! -e {older} ] || : >{older}; }} && systemctl daemon-reload &&",
+                f"systemctl enable {self.watcher_unit} && systemctl restart {self.watcher_unit}",
             ]
         caller = f"a drop-in for {self.unit}" if self.unit else "a line in your start script"
         return Step(

@@ -472,6 +472,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
         pid = answer.field("postmaster_pid")
         checkpoint = answer.field("checkpoint_lsn")
         guard_epoch = answer.field("guard_epoch")
+        recorded = answer.field("recorded_timeline")
         state = _required_field(answer, "control_state")
         is_known_state = state in ControlState.__members__.values()
         return HostFacts(
@@ -499,6 +500,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             start_requested=answer.field("start_requested") == "yes",
             unit_crashed=answer.field("unit_crashed") == "yes",
             last_error=answer.field("last_error").strip(),
+            recorded_timeline=Timeline(int(recorded)) if recorded else None,
         )
     except (ValueError, LookupError):
         return None

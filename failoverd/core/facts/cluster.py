@@ -266,6 +266,8 @@ class ServerFacts:
     """When the monitoring session last loaded the configuration files."""
     pending_restart: tuple[str, ...] = ()
     """Settings that were changed, and take effect only after a restart."""
+    markers: frozenset[str] = frozenset()
+    """The IDs of the leases whose marker slots this server has. `slots` omits them."""
 
 
 class ControlState(enum.StrEnum):
@@ -333,7 +335,7 @@ class HostFacts:
     dead_man: str = ""
     """The status of the host's dead-man switch, or "" if none was armed since the host booted.
 
-    The values are `armed`, `disarmed`, `fired` and `claimed`.
+    The values are `armed`, `disarmed` and `fired`. An older host program also reports `claimed`.
     """
     other_manager: str = ""
     """Another failover manager on the host, such as Patroni. failoverd then only observes."""
@@ -349,6 +351,11 @@ class HostFacts:
     """Whether a standby is down and systemd saw its postmaster being killed or failing."""
     last_error: str = ""
     """If the server is down, the last FATAL or PANIC in its log, with its DETAIL and HINT."""
+    recorded_timeline: Timeline | None = None
+    """The timeline in the host's record of the confirmed primary, or 0 if it has no record.
+
+    It is None if the host program is too old to keep a record or a lease.
+    """
 
     @property
     def log_quote(self) -> str:
@@ -507,6 +514,8 @@ class ClusterView:
     """Why the journal cannot be written, or empty if it can. No action starts without it."""
     daemons: Mapping[str, DaemonReport] = field(default_factory=dict[str, DaemonReport])
     """The reports of the other live daemons, keyed by their identity."""
+    login_stamp: str = ""
+    """A value that changes whenever the nodes' replication login or addresses may have changed."""
 
     def report(self, name: NodeName) -> NodeReport:
         return self.nodes.get(name) or NodeReport(name)
@@ -605,10 +614,13 @@ FROZEN_SLOT = "failoverd_frozen_"
 The rest of the name is the number of that failover (its epoch).
 """
 
+MARKER_SLOT = "failoverd_armed_"
+"""The prefix of the replication slot that shows on a witness that the primary's lease is armed."""
+
 TRIAL_LOGIN_NAME = "failoverd rehearsal"
 """The `application_name` of the test connection that checks a replication login.
 
-During a rehearsal, one node makes such a connection to another.
+Nodes make such connections to each other during a rehearsal, and to ask whether a standby vouches.
 """
 
 SLOT_NAME = re.compile(r"[a-z0-9_]{1,63}")
@@ -649,6 +661,8 @@ class Frozen:
 
     In that case `position` is where the readable WAL ends, which is earlier.
     """
+    at: Instant | None = field(default=None, compare=False)
+    """When the daemon learned that the standby was detached."""
 
 
 @dataclass(frozen=True, slots=True)

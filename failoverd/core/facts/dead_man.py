@@ -1,25 +1,20 @@
-"""Track renewals of the dead-man switch, and compute when it has provably fired.
+"""Track renewals of the dead-man switch, and compute when it has provably fired (rule 21).
 
-The switch stops its server when it has not been renewed for its TTL and none of its named standbys
-answers it (host_program/dead_man_watcher.sh). The proof that it has fired, `dead_man_expired`, has
-two parts. Every named standby is reachable and has been detached from the primary by us, so none
-has answered since. And enough time has passed for the switch to query the standbys and kill the
-server.
+An armed primary holds a lease, which its host's watcher enforces (host_program/watcher.sh). The
+daemon renews it, and a witness can extend it briefly. Each grant counts from a time on the host's
+clock that precedes the answer, so it ends no later than its length after the daemon sent it, or
+after the witness was frozen. The proof is that every such grant has ended.
 
-Two renewals matter, and they may differ. A renewal may have arrived without being acknowledged, so
-the TTL counts from the last one *sent*. A renewal may also have been lost, so the time until the
-switch disarms itself counts from the last one *acknowledged*. Each renewal is timestamped with the
-host's last answer (`HostClockReading`). Renewals sent to a host that has stopped answering
-therefore extend nothing, however often they are sent and however late they arrive.
+The watcher may release the lease, but drops its marker from a witness first. So every witness must
+show the marker after it was frozen.
 
-All timestamps here use a clock that keeps running during suspend (CLOCK_BOOTTIME). On a clock that
-stops, 50 s since a renewal could really be an hour. Renewals are kept only in memory
-(daemon/dead_man_renewal.py).
+A watcher that has died enforces nothing. The proof therefore needs one of three kinds of evidence
+that it ran: systemd supervises it, this process got an acknowledgment recently, or the witnesses
+have replayed a temporary view that its session holds. The switch of an older host program is proved
+by the last two as well. It has no slots, and disarms itself only after HOLD_S.
 
-A new process knows nothing about the renewals, and the switch may have disarmed itself since. It
-can prove the fence only with a marker: a catalog row that exists while the watcher runs, on a host
-whose start gate is closed. If every named standby is detached, has replayed all its WAL and still
-shows the marker, the watcher was running when replication ended. That proof does not expire.
+All timestamps here use a clock that keeps running during suspend (CLOCK_BOOTTIME). Renewals are
+kept only in memory (daemon/dead_man_renewal.py).
 """
 
 from __future__ import annotations
@@ -41,11 +36,20 @@ This keeps a daemon that has died from causing an outage later.
 """
 
 HOLD_MARGIN_S = 10.0
-FIRES_WITHIN_S = 3.0
-"""The time that the dead-man switch needs to stop its server once it is due to fire.
 
-That is 1 s to poll the standbys, 1 s to kill the server, and 1 s of margin.
+UNWATCHED_LIMIT_S = 2.5
+"""How long a watcher may be missing, as while it reconnects, before its switch counts as lost."""
+
+FIRES_WITHIN_S = 3.0
+"""How long after its TTL the dead-man switch has stopped an isolated primary.
+
+That is 2 s by which a renewal outlasts the TTL, and 1 s to kill the server. The switch of an older
+host program needs the same time after the last standby has answered.
 """
+
+RENEWAL_SLACK_S = 2.0
+WITNESS_GRANT_S = 3.0
+EXPIRY_MARGIN_S = 2.0
 
 FROZEN_WITHIN_S = 5.0
 """The time allowed for detaching the standbys from the primary.
@@ -54,10 +58,7 @@ That is done while the fencing methods that come before the dead-man switch are 
 """
 
 ASKS_BYTES_S = 1024.0
-"""The WAL in bytes per second that the dead-man switch writes while it polls the standbys.
-
-It makes five queries per second, and each writes 100 to 200 bytes.
-"""
+"""The WAL in bytes per second that the switch of an older host program writes while it polls."""
 
 FIRED = "fired"
 """The status that a host reports after the switch has stopped its server."""
@@ -86,78 +87,50 @@ class ServerRun:
 
 
 @dataclass(frozen=True, slots=True)
-class DeadMan:
-    """A dead-man switch that this daemon process armed, and the times of its last renewals."""
+class Renewals:
+    """What this daemon process knows about its renewals of the dead-man switch."""
 
-    arming: Arming
-    armed_for: ServerRun
-    sent_at: Instant
-    """The latest time from which the switch may be counting its TTL.
+    sent_at: Instant = Instant(-math.inf)
+    """An upper bound on the timestamp of every renewal sent, even if none was acknowledged."""
+    acknowledged: str = ""
+    """The ID of the lease that the host last acknowledged."""
+    acknowledged_at: Instant = Instant(-math.inf)
+    """A lower bound on the timestamp of the last renewal that the host acknowledged."""
+    unwatched_since: Instant | None = None
+    """Since when the primary has been answering without a sign of its watcher."""
 
-    It is an upper bound on the timestamp of every renewal that was sent. Arming the switch counts
-    as the first renewal.
+
+def renewed_until(arming: Arming, renewals: Renewals, inherited_at: Instant | None) -> Instant:
+    """Return an upper bound on the timestamp of every renewal that any daemon has sent.
+
+    `inherited_at` is `Arming.inherited_at` on the clock of the renewals.
     """
-    acknowledged_at: Instant
-    """The earliest time from which the switch may be counting down to disarming itself.
+    armed_at = None if arming.reading is None else arming.reading.answered_at
+    return max(at for at in (renewals.sent_at, armed_at, inherited_at) if at is not None)
 
-    It is a lower bound on the timestamp of the last renewal that the host acknowledged.
+
+def expires_at(arming: Arming, renewed: Instant, frozen: Mapping[NodeName, Instant]) -> Instant:
+    """Return when the switch must have stopped the server, if it was armed and its watcher ran.
+
+    `frozen` maps every witness to a time by which it was frozen.
     """
-    latest: HostClockReading
-    """The last reading of the host's clock. The next renewal is sent with this timestamp."""
-
-
-@dataclass(frozen=True, slots=True)
-class ExpiryWindow:
-    """The period in which a dead-man switch can be proved to have stopped its server.
-
-    It lasts from `begin` to `end`, both excluded.
-    """
-
-    begin: Instant
-    end: Instant
-
-    def holds(self, now: Instant) -> bool:
-        return self.begin < now < self.end
-
-    def opens(self, now: Instant) -> Instant | None:
-        """Return the earliest time in this period that is not before `now`, or None."""
-        return max(self.begin, now) if self.begin < self.end and now < self.end else None
-
-
-def window(
-    dead_man: DeadMan | None, last_seen: ServerRun | None, frozen: Mapping[NodeName, Instant]
-) -> ExpiryWindow | None:
-    """Return the period in which the dead-man switch has provably stopped the primary, or None.
-
-    `last_seen` identifies the postmaster that was last seen on the primary. `frozen` maps each
-    reachable standby that we detached from the primary to the time of the last probe that showed it
-    detached.
-    """
-    if dead_man is None or last_seen is None or dead_man.armed_for != last_seen:
-        return None
-    standbys = dead_man.arming.standbys
-    if not standbys or not standbys <= frozen.keys():
-        return None
-    frozen_at = max(frozen[name] for name in standbys)
-    silent_from = max(dead_man.sent_at + dead_man.arming.ttl_s, frozen_at)
-    ends = dead_man.acknowledged_at + HOLD_S - HOLD_MARGIN_S
-    return ExpiryWindow(Instant(silent_from + FIRES_WITHIN_S), Instant(ends))
-
-
-def marked_window(
-    arming: Arming, renewed_until: Instant, frozen: Mapping[NodeName, Instant]
-) -> ExpiryWindow | None:
-    """Return the period in which an earlier daemon's dead-man switch must have fired, or None.
-
-    This needs the switch's marker, a replicated catalog row which shows that the switch was still
-    running when the standbys were detached. The switch therefore cannot have disarmed itself, and
-    the period has no end.
-    """
-    if not arming.marker or not arming.standbys or not arming.standbys <= frozen.keys():
-        return None
     frozen_at = max(frozen[name] for name in arming.standbys)
-    silent_from = max(renewed_until + arming.ttl_s, frozen_at)
-    return ExpiryWindow(Instant(silent_from + FIRES_WITHIN_S), Instant(math.inf))
+    if not arming.lease:
+        return Instant(max(renewed + arming.ttl_s, frozen_at) + FIRES_WITHIN_S)
+    granted_until = max(renewed + arming.ttl_s + RENEWAL_SLACK_S, frozen_at + WITNESS_GRANT_S)
+    return Instant(granted_until + EXPIRY_MARGIN_S)
+
+
+def watched_until(arming: Arming, renewals: Renewals) -> Instant:
+    """Return until when the watcher is taken to be running, without a look at its view."""
+    if arming.supervised:
+        return Instant(math.inf)
+    times = [] if arming.reading is None else [arming.reading.asked_at]
+    if renewals.acknowledged in arming.names:
+        times.append(renewals.acknowledged_at)
+    if not times or renewals.unwatched_since is not None:
+        return Instant(-math.inf)
+    return Instant(max(times) + HOLD_S - HOLD_MARGIN_S)
 
 
 def sent_by_host_clock(uptime_s: float, answered_at: Instant, now: Instant) -> int:
@@ -195,11 +168,7 @@ class Phase(enum.StrEnum):
     """The daemon can no longer rely on the switch to stop the primary. It may still be running."""
     DISARMING = "disarming"
     INHERITED = "inherited"
-    """An earlier daemon process armed the switch, and this process does not renew it.
-
-    The daemon can still rely on it, because a replicated catalog row (the marker) shows whether it
-    is running.
-    """
+    """An earlier daemon process armed the switch, and its marker shows whether it still is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,7 +180,7 @@ class Arming:
 
     node: NodeName
     standbys: frozenset[NodeName]
-    """The standbys that the dead-man switch polls. It does not fire while any of them answers."""
+    """The witnesses. The switch does not fire while any of them vouches for the primary."""
     ttl_s: float
     epoch: Epoch
     phase: Phase
@@ -236,15 +205,28 @@ class Arming:
     A closed gate keeps a server that the switch has killed from starting again as a primary.
     """
     marker: str = ""
-    """The name of the replicated view that shows that the switch is running, or "" if none.
+    """The switch's ID if another daemon process may rely on it, and otherwise "".
 
-    The name is cleared before the server is allowed to start again.
+    It is cleared before the daemon lets the server start again.
     """
     inherited_at: Instant | None = None
     """When this daemon process took over the switch from an earlier process.
 
     The earlier process cannot have renewed the switch after this time.
     """
+    lease: bool = False
+    """Whether the host keeps a lease, with marker slots. An older host program does not."""
+    supervised: bool = False
+    """Whether the server cannot run without the watcher, even after a restart or a reboot."""
+    refused: frozenset[NodeName] = frozenset()
+    """The standbys that should be witnesses, but did not answer the primary's host."""
+    since: Instant = Instant(0.0)
+    """When the host confirmed the switch. Earlier probes may lack its markers."""
+
+    @property
+    def names(self) -> frozenset[str]:
+        """The switch's ID as a set, which is empty until the host has confirmed the switch."""
+        return frozenset({self.name, self.marker}) - {""}
 
     @property
     def can_prove(self) -> bool:
@@ -252,38 +234,22 @@ class Arming:
         return self.phase in (Phase.ARMED, Phase.INHERITED)
 
 
-def renewals_of(dead_man: DeadMan | None, arming: Arming | None) -> DeadMan | None:
-    """Return the renewal times of a dead-man switch, or None if arming it is unconfirmed."""
-    if arming is None or not arming.name or arming.armed_for is None or arming.reading is None:
-        return None
-    if dead_man is not None and dead_man.arming.name == arming.name:
-        return dead_man
-    first = arming.reading
-    return DeadMan(arming, arming.armed_for, first.answered_at, first.asked_at, first)
+def after_request(renewals: Renewals, stamped_at: Instant) -> Renewals:
+    """Record that a renewal is being sent, whose timestamp is not later than `stamped_at`."""
+    return replace(renewals, sent_at=max(renewals.sent_at, stamped_at))
 
 
-def provable_dead_man(dead_man: DeadMan | None, arming: Arming | None) -> DeadMan | None:
-    """Return the dead-man switch if this daemon process armed it and it is still armed.
-
-    Only then do its renewal times show when it must have fired.
-    """
-    if arming is None or arming.phase is not Phase.ARMED:
-        return None
-    return renewals_of(dead_man, arming)
+def after_acknowledgment(renewals: Renewals, name: str, at: Instant) -> Renewals:
+    """Record that the watcher of the named lease was running at that time."""
+    return replace(renewals, acknowledged=name, acknowledged_at=at, unwatched_since=None)
 
 
-def after_request(dead_man: DeadMan) -> DeadMan:
-    """Record that a renewal of the dead-man switch was sent.
-
-    The renewal may delay the firing of the switch even if the host never acknowledges it.
-    """
-    return replace(dead_man, sent_at=max(dead_man.sent_at, dead_man.latest.answered_at))
+def after_unwatched_answer(renewals: Renewals, at: Instant) -> Renewals:
+    """Record that the primary answered, and that its watcher did not."""
+    return renewals if renewals.unwatched_since else replace(renewals, unwatched_since=at)
 
 
-def after_answer(dead_man: DeadMan, claimed: HostClockReading, latest: HostClockReading) -> DeadMan:
-    """Record that the host acknowledged a renewal of the dead-man switch.
-
-    `claimed` is the timestamp that was sent with the renewal.
-    """
-    at = max(dead_man.acknowledged_at, claimed.asked_at)
-    return replace(dead_man, acknowledged_at=at, latest=latest)
+def is_watcher_missing(renewals: Renewals, now: Instant) -> bool:
+    """Return whether the primary has answered without its watcher for too long to rely on it."""
+    since = renewals.unwatched_since
+    return since is not None and now - since >= UNWATCHED_LIMIT_S

@@ -31,7 +31,12 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.loss_statement import NOT_KNOWN
 from failoverd.core.failover.election import Election, eligible_position
-from failoverd.core.failover.preconditions import block, final_election, trial_election
+from failoverd.core.failover.preconditions import (
+    block,
+    final_election,
+    is_disk_readable,
+    trial_election,
+)
 from failoverd.core.failover.restart_safety import why_not_restart
 from failoverd.core.policy import Policy
 from failoverd.core.state.effects import StopMode
@@ -139,6 +144,19 @@ def interruption(
     return interrupted_by_writable(proof, machine, policy)
 
 
+def predates_freeze(state: Electing, machine: Machine) -> bool:
+    """Return whether a fence command must run again, now that the standbys are detached (rule 19).
+
+    The command leaves no guard, so the old primary's peers could have permitted a start since. A
+    power-off needs no repetition, because it is checked again right before the promotion.
+    """
+    proof, record = state.proof, machine.primary_record
+    is_by_command = proof.kind is ProofKind.VOUCHED and bool(proof.evidence.rungs)
+    times = [frozen.at for frozen in state.frozen.values() if frozen.at is not None]
+    can_start = record is not None and record.node == proof.node
+    return is_by_command and can_start and bool(times) and proof.proved_at < min(times)
+
+
 def fence_after_expiry(proof: FenceProof, machine: Machine, policy: Policy) -> Fencing:
     why = f"more than 30 s have passed since failoverd verified that {proof.node} is stopped"
     return fence_again(proof.node, machine, policy, why)
@@ -161,7 +179,7 @@ def more_advanced_standbys(
     """
     elected_at, readable = (
         election.position,
-        state.proof.kind is ProofKind.STOPPED and policy.salvage,
+        is_disk_readable(state.proof, machine) and policy.salvage,
     )
     if elected_at is None or readable or state.attempt + 1 >= MAX_FREEZE_ATTEMPTS:
         return frozenset()

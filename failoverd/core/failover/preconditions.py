@@ -226,6 +226,23 @@ def stop_mode(incident: Incident) -> StopMode:
             return StopMode.FAST
 
 
+def is_disk_readable(proof: FenceProof, machine: Machine) -> bool:
+    """Return whether the fenced node's host answers, so that its WAL can be salvaged (rule 26)."""
+    report = machine.view.report(proof.node)
+    facts = report.host.facts if report.host.look.ok and report.host_of_now else None
+    answers = facts is not None and facts.system_identifier == machine.memory.system_identifier
+    return proof.kind is ProofKind.STOPPED or answers
+
+
+def unknown_to_primary(machine: Machine, policy: Policy) -> dict[NodeName, str]:
+    """Return the nodes that the primary's host would not ask before a start, with that reason."""
+    record = machine.primary_record
+    if record is None or record.node != machine.memory.primary:
+        return {}
+    why = f"is not yet known to the host of {record.node}"
+    return dict.fromkeys(policy.nodes.keys() - record.known_peers - {record.node}, why)
+
+
 def election_terms(
     incident: Incident | None,
     policy: Policy,
@@ -279,6 +296,8 @@ def trial_election(
     `disk_is_lost` means that the old primary's host is gone, so no WAL can be copied from it.
     """
     terms = _trial_terms(incident, machine, policy, proof)
+    if disk_is_lost or machine.diagnosis is Diagnosis.UNREACHABLE:
+        terms = replace(terms, kept_out={**unknown_to_primary(machine, policy), **terms.kept_out})
     if disk_is_lost:
         terms = replace(terms, curable=False)
     if proof is None and machine.diagnosis is Diagnosis.UNREACHABLE:
@@ -299,7 +318,8 @@ def election_after_power_off(
     """
     takes_s = policy.power_off_s + (policy.threshold_s if incident is None else 0.0)
     terms = _trial_terms(incident, machine, policy, None)
-    terms = replace(terms, curable=False, fence_takes_s=takes_s)
+    kept_out = {**unknown_to_primary(machine, policy), **terms.kept_out}
+    terms = replace(terms, curable=False, fence_takes_s=takes_s, kept_out=kept_out)
     return elect(machine.view, machine.memory, policy, terms)
 
 
@@ -338,8 +358,27 @@ def final_election(
     frozen: Mapping[NodeName, Frozen] | None,
 ) -> Election:
     """Choose the standby to promote, once the primary is fenced and the standbys are detached."""
+    return elect(
+        machine.view, machine.memory, policy, final_terms(incident, machine, policy, proof, frozen)
+    )
+
+
+def final_terms(
+    incident: Incident | None,
+    machine: Machine,
+    policy: Policy,
+    proof: FenceProof,
+    frozen: Mapping[NodeName, Frozen] | None,
+) -> ElectionTerms:
+    """Return the terms of the election after a fence, given what that fence left behind."""
     terms = election_terms(incident, policy, proof, frozen)
-    return elect(machine.view, machine.memory, policy, terms)
+    if proof.kind is ProofKind.STOPPED:
+        return terms
+    tried = () if incident is None else incident.not_salvaged
+    curable = policy.salvage and is_disk_readable(proof, machine) and proof.node not in tried
+    # An operator who confirms a fence takes the responsibility that the node stays down.
+    unknown = unknown_to_primary(machine, policy) if proof.evidence.rungs else {}
+    return replace(terms, curable=curable, kept_out=unknown)
 
 
 def retry_at(now: Now, attempt: int) -> Instant:

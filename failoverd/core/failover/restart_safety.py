@@ -19,6 +19,7 @@ from failoverd.core.facts.cluster import (
     NodeReport,
     Outcome,
 )
+from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine, mode_of
@@ -42,6 +43,7 @@ class DownCause(enum.StrEnum):
     REQUESTED = "its start is waiting for a permit"
     REBOOTED = "its host was rebooted"
     CRASHED = "it crashed"
+    EXPIRED = "its dead-man switch stopped it"
 
     @property
     def text(self) -> str:
@@ -76,10 +78,16 @@ def down_cause(machine: Machine, node: NodeName, facts: HostFacts) -> DownCause 
     if facts.start_requested and is_primary:
         return DownCause.REQUESTED
     calibration = machine.memory.calibrations.get(node)
+    restart = machine.restarts.get(node)
+    has_failed = restart is not None and restart.phase in (
+        RestartPhase.FAILED,
+        RestartPhase.GAVE_UP,
+    )
+    if is_primary and _was_stopped_by_switch(facts) and not has_failed:
+        return DownCause.EXPIRED
     if calibration is not None and calibration.boot_id != facts.boot_id:
         return DownCause.REBOOTED
-    restart = machine.restarts.get(node)
-    if restart is not None and restart.phase in (RestartPhase.FAILED, RestartPhase.GAVE_UP):
+    if has_failed:
         return DownCause.CRASHED
     if facts.control_state in SHUT_DOWN:
         return None
@@ -87,6 +95,10 @@ def down_cause(machine: Machine, node: NodeName, facts: HostFacts) -> DownCause 
     just_started = restart is not None and restart.phase is RestartPhase.STARTED
     crashed = is_primary or just_started or facts.postmaster_pid is not None or facts.unit_crashed
     return DownCause.CRASHED if crashed else None
+
+
+def _was_stopped_by_switch(facts: HostFacts | None) -> bool:
+    return facts is not None and facts.dead_man == FIRED and facts.guard is Guard.NONE
 
 
 def why_not_restart(machine: Machine, node: NodeName, policy: Policy) -> str:
@@ -98,7 +110,8 @@ def why_not_restart(machine: Machine, node: NodeName, policy: Policy) -> str:
     if cause is None:
         return f"{node} was stopped deliberately"
     restart = machine.restarts.get(node)
-    if restart is not None and restart.phase is RestartPhase.GAVE_UP:
+    has_given_up = restart is not None and restart.phase is RestartPhase.GAVE_UP
+    if restart is not None and has_given_up and cause is not DownCause.REQUESTED:
         return restart.why
     is_primary = has_primary_role(machine, node)
     if facts.guard is not (Guard.NONE if is_primary else Guard.FOREIGN):
@@ -135,6 +148,8 @@ def why_not_restart_if_down(
     may_ignore = (policy.restart_without_standbys or requested) and all(
         _vanished_before_the_primary(machine, other, policy) for other in unseen
     )
+    if policy.restart_without_standbys and _was_stopped_by_switch(down_facts(machine, node)):
+        may_ignore = may_ignore or not any(_responds(machine, other) for other in unseen)
     if unseen and not may_ignore:
         return f"{they(unseen, 'is', 'are')} unreachable and may have been promoted"
     return ""
@@ -220,7 +235,7 @@ def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, reques
     if facts is None:
         return f"the host of {node} has not responded"
     if facts.start_gate is GateState.UNSUPPORTED:
-        return f"failoverd's helper program on the host of {node} is too old to restart it"
+        return f"the host program of {node} is too old to restart it"
     if node in machine.memory.maintenance:
         return f"{node} is in maintenance"
     if node in machine.powering_off:
@@ -234,6 +249,11 @@ def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, reques
     return ""
 
 
+def _responds(machine: Machine, node: NodeName) -> bool:
+    report = machine.view.report(node)
+    return report.heard or _recent_facts(report) is not None
+
+
 def _vanished_before_the_primary(machine: Machine, node: NodeName, policy: Policy) -> bool:
     """Return whether the node stopped responding while the primary was still seen running.
 
@@ -243,8 +263,8 @@ def _vanished_before_the_primary(machine: Machine, node: NodeName, policy: Polic
     seen = primary.last_server
     if seen is None or seen.in_recovery or primary.began_at - seen.seen_at > RECENTLY_SEEN_S:
         return False
-    if report.heard or _recent_facts(report) is not None:
-        return False  # It responds, and does not look like a standby.
+    if _responds(machine, node):
+        return False  # It does not look like a standby.
     last = report.last_server
     return last is None or (
         last.in_recovery and seen.seen_at - last.seen_at > policy.interval_s / 2

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import FenceProof, Lsn, NodeName, ProofKind, WalEnd, WalLoss
+from failoverd.core.facts.cluster import FenceProof, Lsn, NodeName, WalEnd, WalLoss
 from failoverd.core.failover.election import Election, elect, wal_loss
 from failoverd.core.failover.fence_proof import fence_after_expiry, go_back, with_wal_end
-from failoverd.core.failover.preconditions import election_terms, final_election
+from failoverd.core.failover.preconditions import final_election, final_terms, is_disk_readable
 from failoverd.core.policy import Policy
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import NotSalvaged, Result, Salvaged
@@ -50,7 +50,7 @@ def source_of(state: Salvaging, machine: Machine, policy: Policy) -> NodeName | 
     """
     if not policy.salvage:
         return None
-    if state.proof.kind is ProofKind.STOPPED and state.proof.node not in state.tried:
+    if is_disk_readable(state.proof, machine) and state.proof.node not in state.tried:
         return state.proof.node
     ahead = [
         (frozen.position, node)
@@ -133,7 +133,9 @@ def promote_or_revert(
 
     `carried_to` is where the standby's WAL ends after missing WAL was copied to it, if any was.
     """
-    terms = replace(election_terms(machine.incident, policy, state.proof, None), curable=False)
+    terms = replace(
+        final_terms(machine.incident, machine, policy, state.proof, None), curable=False
+    )
     if carried_to is None and state.loss.nothing:
         return Promoting(
             state.proof, state.candidate, state.position, state.loss, end=state.proof.wal_end

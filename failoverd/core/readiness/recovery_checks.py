@@ -37,6 +37,14 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
             "the node's host did not report the state of the start gate, the script that keeps a"
             " replaced primary from starting"
         )
+    if gate.is_attached and (gate.lacks_watcher or not gate.is_current):
+        problem = "the watcher's unit is not running"
+        if not gate.is_current:
+            problem = "the start gate or the host program is from an older release"
+        return warns(
+            f"{problem}, so as the primary this node may be unable to start without failoverd",
+            here(INSTALL_GATE, "this restarts no server"),
+        )
     if gate.is_attached:
         return passes(
             "the unit or script that starts PostgreSQL runs the start gate, which keeps a replaced"

@@ -113,6 +113,11 @@ REHEARSALS: Mapping[type[effects.Effect], Rehearsal] = {
         " writable.",
         ("start_gate", "epoch_kept"),
     ),
+    effects.WriteRecord: Rehearsal(
+        "failoverd tests that its state directory on each host is writable, and that the watcher"
+        " runs.",
+        ("start_gate", "epoch_kept"),
+    ),
     effects.ArmDeadMan: _DEAD_MAN,
     effects.DisarmDeadMan: _DEAD_MAN,
 }

@@ -134,6 +134,10 @@ class GateStatus:
     """Whether the unit or script that starts the server runs the gate."""
     problem: str = ""
     """Why the server's unit or start script does not run the start gate, or "" if it does."""
+    is_current: bool = True
+    """Whether the gate and the host program can start the primary without the daemon."""
+    lacks_watcher: bool = False
+    """Whether systemd starts the server, but does not run the watcher's unit."""
 
 
 @dataclass(frozen=True, slots=True)

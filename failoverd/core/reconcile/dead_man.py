@@ -1,10 +1,8 @@
 """Decide when to arm and disarm the dead-man switch on the primary's host.
 
 The switch is armed only while a failover is possible: if no standby could take over, a primary that
-stops itself only does harm. It is disarmed before anything that could be mistaken for isolation: a
-planned stop, a restart, a pause during which PostgreSQL may be restarted, or the daemon's shutdown.
-A switch that has a marker (a replicated catalog row that shows it is running) stays armed through a
-shutdown, because the next daemon can use it. Renewals are not decisions and are not journaled.
+stops itself only does harm. It is disarmed before the daemon stops or starts the primary, during a
+pause, and when the last daemon shuts down. Renewals are not decisions and are not journaled.
 """
 
 from __future__ import annotations
@@ -21,16 +19,19 @@ from failoverd.core.facts.cluster import (
     Instant,
     NodeName,
     Now,
+    Outcome,
     ServerFacts,
     in_seconds,
+    next_retry,
 )
 from failoverd.core.facts.dead_man import FIRED, FIRES_WITHIN_S, TTL_S, Arming, Phase, ServerRun
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.preconditions import blocking_rules, stops_within_s, trial_election
 from failoverd.core.policy import DeadManPolicy, Mode, Policy
 from failoverd.core.reconcile.rolling_restart import needs_dead_man_disarmed
+from failoverd.core.state import results
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, StopMode
-from failoverd.core.state.events import DaemonStops, DeadManLost, Event, Observed
+from failoverd.core.state.events import DaemonStops, DeadManLost, Event, Observed, Replied
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import (
@@ -38,7 +39,6 @@ from failoverd.core.state.states import (
     Fencing,
     Paused,
     Reverting,
-    Settling,
     Suspect,
     Watching,
 )
@@ -50,23 +50,33 @@ REARM_DELAY_S = 5.0
 This keeps a standby that disconnects briefly from causing the switch to be armed again.
 """
 
-LOST_RETRY_S = 5.0
+LOST_RETRY_S = 0.5
+FIRST_RETRY_S = 1.0
+LONGEST_RETRY_S = 10.0
+
+ASK_REFUSED_AGAIN_S = 300.0
+"""How long a standby that did not answer the primary's host is left out of the witnesses."""
+
+MAX_DISARM_ATTEMPTS = 10
+"""After this many failed attempts, the switch of an older host program has ended by itself."""
 
 
 def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) -> Machine:
     """Arm or disarm the dead-man switch as the current state requires."""
     arming = machine.dead_man
     match event:
-        case DaemonStops() if arming is not None and arming.marker:
+        case DaemonStops() if stays_armed_on_stop(machine):
             return machine
         case DaemonStops():
             return disarm_dead_man(machine, "failoverd is shutting down")
-        case DeadManLost(name=name, why=why) if arming is not None and name == arming.name:
+        case DeadManLost(name=name, why=why) if arming is not None and name in arming.names:
             machine = lose_dead_man(machine, arming.node, why, now)
         case Observed() if arming is not None and _booted_since(machine, arming):
             machine = lose_dead_man(
                 machine, arming.node, f"the host of {arming.node} was rebooted", now
             )
+        case Observed() if arming is not None and (witness := _unmarked_witness(machine, arming)):
+            machine = lose_dead_man(machine, arming.node, f"{witness} lacks its marker", now)
         case _:
             pass
     reason = _why_disarm(machine, policy)
@@ -79,8 +89,65 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
     return _arm_or_disarm(machine, policy.dead_man, now, policy)
 
 
+def stays_armed_on_stop(machine: Machine) -> bool:
+    """Return whether a daemon that shuts down leaves the switch to another daemon."""
+    return machine.dead_man is not None and bool(machine.dead_man.marker and machine.view.daemons)
+
+
+def record_dead_man(
+    machine: Machine, reply: Replied, effect: ArmDeadMan | DisarmDeadMan, now: Now
+) -> Machine:
+    """Record the result of arming or disarming the switch, and schedule a retry after a failure."""
+    arming = machine.dead_man
+    if arming is None or arming.number != effect.number:
+        return machine
+    match reply.result, arming.phase:
+        case results.DeadManArmed() as armed, Phase.ASKED:
+            return replace(machine, dead_man=_confirmed(arming, armed, now))
+        case results.DeadManDisarmed(), Phase.DISARMING:
+            return replace(machine, dead_man=None)
+        case results.EffectFailed() as failed, Phase.DISARMING if _ends_disarming(
+            machine, arming, failed
+        ):
+            return replace(machine, dead_man=None)
+        case results.EffectFailed() as failed, Phase.ASKED | Phase.DISARMING:
+            at = next_retry(now, arming.failed, FIRST_RETRY_S, LONGEST_RETRY_S)
+            retry = replace(arming, failed=arming.failed + 1, why=failed.evidence.sentence)
+            return request_anew(machine, retry, at)
+        case _:
+            return machine
+
+
+def _confirmed(arming: Arming, armed: results.DeadManArmed, now: Now) -> Arming:
+    witnesses = arming.standbys if armed.witnesses is None else armed.witnesses
+    is_marked, refused = armed.marked and arming.gated, arming.standbys - witnesses
+    return replace(
+        arming,
+        phase=Phase.ARMED,
+        failed=0,
+        why="",
+        name=armed.name,
+        armed_for=armed.armed_for,
+        reading=armed.reading,
+        marker=armed.name if is_marked else "",
+        lease=armed.witnesses is not None,
+        supervised=armed.supervised and is_marked,
+        standbys=witnesses,
+        refused=refused,
+        since=now.monotonic,
+        retry_at=in_seconds(now, ASK_REFUSED_AGAIN_S) if refused else None,
+    )
+
+
+def _ends_disarming(machine: Machine, arming: Arming, failed: results.EffectFailed) -> bool:
+    """Return whether to give up disarming. Until then, the daemon keeps renewing the lease."""
+    if failed.reason in (FIRED, results.STALE_EPOCH) or arming.node != machine.memory.primary:
+        return True
+    return not arming.lease and arming.failed + 1 >= MAX_DISARM_ATTEMPTS
+
+
 def disarm_dead_man(machine: Machine, why: str) -> Machine:
-    """Stop renewing the dead-man switch, and request that its host disarm it."""
+    """Request that the host disarm the dead-man switch."""
     arming = machine.dead_man
     if arming is None or arming.phase is Phase.DISARMING:
         return machine
@@ -105,12 +172,19 @@ def disarm_effects(machine: Machine) -> tuple[DisarmDeadMan, ...]:
 def arming_to_renew(machine: Machine) -> Arming | None:
     """Return the dead-man switch that should be renewed now, or None.
 
-    It is never renewed during a failover, because the failover may be waiting for it to fire.
+    It is renewed in every phase, because it may be running. Renewals pause only while a failover
+    may be waiting for it to expire, and end when the primary has been replaced.
     """
     arming = machine.dead_man
-    if machine.in_procedure or isinstance(machine.state, Settling):
+    if arming is None or arming.node != machine.memory.primary or machine.promotion_requested:
         return None
-    return arming if arming is not None and arming.phase is Phase.ARMED else None
+    match machine.state:
+        case Reverting() | Fencing(mode=StopMode.FAST):
+            return arming
+        case Blocked(returns_to=Fencing()) if arming.lease and machine.primary_report.heard:
+            return arming
+        case _:
+            return None if machine.in_procedure else arming
 
 
 def standbys_counted_on(state: Fencing, machine: Machine) -> frozenset[NodeName]:
@@ -124,6 +198,7 @@ def standbys_counted_on(state: Fencing, machine: Machine) -> frozenset[NodeName]
         or not arming.can_prove
         or arming.node != state.primary
         or machine.promotion_requested
+        or not arming.standbys.issubset(state.standbys)  # A missing witness rules out the proof.
     ):
         return frozenset()
     # A reachable host is fenced directly. The dead-man switch is the fallback if that fails.
@@ -135,7 +210,29 @@ def standbys_counted_on(state: Fencing, machine: Machine) -> frozenset[NodeName]
 def standbys_to_name(
     machine: Machine, dead_man: DeadManPolicy, policy: Policy
 ) -> frozenset[NodeName]:
-    """Return the standbys that the dead-man switch can poll: reachable and streaming ones.
+    """Return the witnesses for the dead-man switch: the standbys that answer the daemon."""
+    if not _keeps_lease(machine):
+        return _standbys_to_poll(machine, dead_man, policy)
+    return frozenset(
+        name
+        for name in machine.standbys(policy)
+        if (dead_man.standbys is None or name in dead_man.standbys)
+        and machine.view.report(name).is_standby
+        and name not in {*machine.memory.maintenance, *machine.saved}
+    )
+
+
+def _keeps_lease(machine: Machine) -> bool:
+    facts = machine.primary_report.host.facts
+    if facts is None:
+        return machine.primary_record is not None
+    return facts.recorded_timeline is not None
+
+
+def _standbys_to_poll(
+    machine: Machine, dead_man: DeadManPolicy, policy: Policy
+) -> frozenset[NodeName]:
+    """Return the streaming standbys, which the switch of an older host program polls.
 
     A standby is excluded if another client uses the same application name. That client could keep
     the dead-man switch from firing, and it cannot be detached.
@@ -188,7 +285,8 @@ def wanted_standbys(
     without_disk = trial_election(None, machine, policy, disk_is_lost=True)
     if without_disk.candidate is None:
         return without_disk.sentence
-    return standbys_to_name(machine, dead_man, policy) or _NO_STANDBY
+    missing = _NO_WITNESS if _keeps_lease(machine) else _NO_STANDBY
+    return standbys_to_name(machine, dead_man, policy) or missing
 
 
 def _why_loss_too_large(machine: Machine, policy: Policy, election: Election) -> str:
@@ -242,6 +340,7 @@ def lost_until_it_ends(machine: Machine, policy: Policy, election: Election | No
     return election.loss.lost_bytes + int(machine.memory.peak_wal_rate * ends_within_s)
 
 
+_NO_WITNESS = "no standby is available as a witness"
 _NO_STANDBY = "no standby with a unique application_name is streaming from the primary"
 
 
@@ -315,8 +414,7 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
 def _must_keep_marked_switch(machine: Machine) -> bool:
     """Return whether to keep relying on the dead-man switch while its host does not answer.
 
-    This applies only to a switch with a marker, a replicated catalog row that shows the switch was
-    running. Such a switch may be the only proof that the primary has stopped. It is kept even if no
+    A switch with a marker may be the only proof that the primary has stopped. It is kept even if no
     standby can be promoted yet, because after a power cut a standby may need a few more seconds.
     """
     marked = machine.dead_man is not None and bool(machine.dead_man.marker)
@@ -332,6 +430,8 @@ def _is_lag_unknown(machine: Machine, policy: Policy) -> bool:
     report, seen_at = machine.primary_report, machine.memory.primary_lsn_at
     if policy.max_unseen_writes_s is None or seen_at is None or machine.diagnosis in GONE:
         return False
+    if not report.held.ok and report.fresh.outcome in (Outcome.SHUTTING_DOWN, Outcome.STARTING_UP):
+        return False  # It commits nothing.
     is_renewed = report.host.look.ok and report.host_of_now
     return is_renewed and report.began_at - seen_at > policy.threshold_s
 
@@ -341,9 +441,22 @@ def _booted_since(machine: Machine, arming: Arming) -> bool:
     """Return whether the host has rebooted, and so lost its dead-man switch, since arming."""
     report = machine.view.report(arming.node)
     facts = report.host.facts
-    if arming.armed_for is None or facts is None or not report.host.look.ok:
+    if arming.supervised or arming.armed_for is None or facts is None or not report.host.look.ok:
         return False
     return facts.boot_id not in ("", arming.armed_for.boot_id)
+
+
+def _unmarked_witness(machine: Machine, arming: Arming) -> NodeName | None:
+    """Return a witness that was seen without the lease's marker, which may have been released."""
+    for name in sorted(arming.standbys) if arming.lease and arming.can_prove else ():
+        server = machine.view.server(name)
+        if (
+            server is not None
+            and server.seen_at > arming.since
+            and not arming.names & server.markers
+        ):
+            return name
+    return None
 
 
 def lose_dead_man(machine: Machine, node: NodeName, why: str, now: Now) -> Machine:
@@ -370,11 +483,12 @@ def request_anew(machine: Machine, arming: Arming, at: Instant | None = None) ->
 
 
 def _without_arming_evidence(arming: Arming) -> Arming:
-    return replace(arming, name="", armed_for=None, reading=None, marker="", inherited_at=None)
+    arming = replace(arming, name="", armed_for=None, reading=None, marker="", inherited_at=None)
+    return replace(arming, supervised=False)
 
 
 def fired_without_successor(machine: Machine, policy: Policy) -> bool:
-    """Return whether the dead-man switch stopped the primary and no other node took over.
+    """Return whether an older host program's switch fenced the primary, and no node took over.
 
     Such a primary should be restarted. Every other node must be seen as a standby, because an
     unreachable node may have been promoted.
@@ -393,20 +507,16 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
         return machine if isinstance(wanted, str) else _request_arming(machine, wanted, dead_man)
     if arming.phase is Phase.DISARMING:
         return machine
-    same_server = arming.armed_for is None or is_same_server_run(
-        arming.armed_for, machine.primary_report.server
-    )
-    if (
-        not same_server
-        or arming.ttl_s != dead_man.ttl_s
-        or arming.phase is Phase.INHERITED
-        or (_is_gated(machine) and not arming.gated)
-        or (arming.phase is Phase.LOST and not arming.retry_at)
-    ):
-        return _request_arming(
-            machine, arming.standbys if isinstance(wanted, str) else wanted, dead_man
-        )
-    if wanted == arming.standbys:
+    if _must_arm_again(machine, arming, dead_man):
+        if isinstance(wanted, str):
+            return disarm_dead_man(machine, wanted)
+        return _request_arming(machine, wanted, dead_man)
+    if arming.phase is Phase.INHERITED:
+        return replace(machine, dead_man=replace(arming, phase=Phase.ARMED, name=arming.marker))
+    asked = arming.standbys | arming.refused
+    if arming.lease and arming.can_prove and not isinstance(wanted, str) and wanted > asked:
+        return _request_arming(machine, wanted, dead_man)
+    if wanted in (arming.standbys, asked):
         return replace(machine, dead_man_unlike_since=None)
     since = machine.dead_man_unlike_since
     # A standby in maintenance may be stopped at any moment, so do not wait.
@@ -420,6 +530,19 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
     if isinstance(wanted, str):
         return disarm_dead_man(machine, wanted)
     return _request_arming(machine, wanted, dead_man)
+
+
+def _must_arm_again(machine: Machine, arming: Arming, dead_man: DeadManPolicy) -> bool:
+    is_same_server = arming.armed_for is None or is_same_server_run(
+        arming.armed_for, machine.primary_report.server
+    )
+    is_retry_due = not arming.retry_at and (arming.phase is Phase.LOST or bool(arming.refused))
+    return (
+        (not arming.supervised and (not is_same_server or arming.phase is Phase.INHERITED))
+        or arming.ttl_s != dead_man.ttl_s
+        or (_is_gated(machine) and not arming.gated)
+        or is_retry_due
+    )
 
 
 def _lags_beyond_limit(machine: Machine, arming: Arming, policy: Policy) -> bool:
@@ -447,7 +570,7 @@ def _request_arming(
     assert machine.memory.primary is not None
     epoch = machine.epoch or machine.next_epoch
     arming = Arming(machine.memory.primary, standbys, dead_man.ttl_s, epoch, Phase.ASKED, 0)
-    arming = replace(arming, gated=_is_gated(machine))
+    arming = replace(arming, gated=_is_gated(machine), lease=_keeps_lease(machine))
     return request_anew(replace(machine, epoch=epoch), arming)
 
 
@@ -457,15 +580,11 @@ def is_same_server_run(armed_for: ServerRun, server: ServerFacts | None) -> bool
 
 
 # Messages.
-_PURPOSE = "Its purpose is to stop the primary if that host is isolated."
-_DISARMED = "It no longer stops PostgreSQL if that host is isolated."
-
-
 def dead_man_change_text(before: Machine, after: Machine) -> str:
     """Describe how the dead-man switch changed between two cluster states, or return ""."""
     old, new = before.dead_man, after.dead_man
     if new is None:
-        return "" if old is None else f"The dead-man switch on {old.node} is disarmed. {_DISARMED}"
+        return "" if old is None else f"The dead-man switch on {old.node} is disarmed."
     if old is not None and (old.phase, old.standbys, old.node) == (
         new.phase, new.standbys, new.node,
     ):  # fmt: skip
@@ -473,7 +592,7 @@ def dead_man_change_text(before: Machine, after: Machine) -> str:
     standbys = listed(sorted(new.standbys))
     match new.phase:
         case Phase.ASKED:
-            return f"Arming the dead-man switch on {new.node}. {_PURPOSE}"
+            return f"Arming the dead-man switch on {new.node}."
         case Phase.ARMED:
             return (
                 f"The dead-man switch on {new.node} is armed: it stops {new.node} after"
@@ -482,6 +601,6 @@ def dead_man_change_text(before: Machine, after: Machine) -> str:
         case Phase.INHERITED:
             return ""
         case Phase.LOST:
-            return f"The dead-man switch on {new.node} stopped working: {new.why}. {_PURPOSE}"
+            return f"The dead-man switch on {new.node} stopped working: {new.why}."
         case Phase.DISARMING:
-            return f"Disarming the dead-man switch on {new.node}: {new.why}. {_PURPOSE}"
+            return f"Disarming the dead-man switch on {new.node}: {new.why}."

@@ -26,8 +26,8 @@ def stale_writers(machine: Machine) -> dict[NodeName, NodeName]:
     """Map each node on the losing side of a split brain to the node whose writes are valid.
 
     A node loses if the journal records it as fenced or replaced. Among other writable nodes, the
-    one on the lower timeline is assumed to lose. That assumption is used to measure its extra WAL,
-    but never to fence it.
+    confirmed primary is assumed to win, because it has the clients, and otherwise the highest
+    timeline. That assumption is used to measure the losers' extra WAL, but never to fence them.
     """
     stale: dict[NodeName, NodeName] = {}
     primary = machine.memory.primary
@@ -39,8 +39,10 @@ def stale_writers(machine: Machine) -> dict[NodeName, NodeName]:
     unknown = [name for name in writers if name not in stale]
     if len(unknown) < 2:
         return stale
-    newest = max(unknown, key=lambda name: (timeline_of(machine, name), name == primary, name))
-    return {**stale, **{name: newest for name in unknown if name != newest}}
+    # A daemon that has never seen its primary healthy cannot vouch for it.
+    confirmed = primary if machine.memory.seen_healthy else None
+    kept = max(unknown, key=lambda n: (n == confirmed, timeline_of(machine, n), n == primary, n))
+    return {**stale, **{name: kept for name in unknown if name != kept}}
 
 
 def timeline_of(machine: Machine, node: NodeName) -> Timeline:
@@ -167,7 +169,12 @@ def split_brain_text(machine: Machine) -> tuple[str, str]:
     else:
         keep = next((stale_writers(machine)[node] for node in old), writers[-1])
         others = [node for node in writers if node != keep]
-        commands = [f"failoverd adopt {keep}", *(f"failoverd fence {node}" for node in others)]
+        commands = [f"failoverd fence {node}" for node in others]
+        if keep != machine.memory.primary:
+            commands.insert(0, f"failoverd adopt {keep}")
         only = f"failoverd report shows the data that only {they(others, 'has', 'have')}"
         advice = f"{' && '.join(commands)}   # {only}"
+        if keep == machine.memory.primary and len(others) == 1:
+            instead = f"failoverd adopt {others[0]} && failoverd fence {keep}"
+            advice += f"; to keep {others[0]} instead: {instead}"
     return why, advice

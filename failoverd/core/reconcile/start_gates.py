@@ -1,7 +1,7 @@
 """Decide which start gates are closed (rule 19).
 
 A start gate is a script that runs before PostgreSQL starts. While it is closed, a server can start
-as a primary only with failoverd's permission. Standbys can always start.
+as a primary only with a permit from the daemon or its peers. Standbys can always start.
 
 Normally every gate is closed, so that a standby's gate is already closed when it is promoted. Gates
 are opened only where failoverd will not replace the server: on the primary during a pause, and in
@@ -42,13 +42,14 @@ def gate_effects(machine: Machine) -> Iterator[effects.SetGate]:
     for node, gate in sorted(machine.gates.items()):
         is_due = not gate.confirmed and gate.retry_at is None
         if is_due and machine.view.report(node).host.look.ok:
-            yield effects.SetGate(node, machine.epoch, gate.closed, gate.attempt)
+            yield effects.SetGate(node, machine.epoch, gate.closed, gate.attempt, gate.this_boot)
 
 
 def record_gate(machine: Machine, reply: Replied, effect: effects.SetGate, now: Now) -> Machine:
     """Record the result of opening or closing a node's start gate."""
     gate = machine.gates.get(effect.node)
-    if gate is None or (gate.closed, gate.attempt) != (effect.closed, effect.attempt):
+    asked = (effect.closed, effect.attempt, effect.this_boot)
+    if gate is None or (gate.closed, gate.attempt, gate.this_boot) != asked:
         return machine
     if isinstance(reply.result, results.GateSet):
         gate = replace(gate, confirmed=True, since=now.monotonic)
@@ -65,13 +66,15 @@ def _next_gate(machine: Machine, node: NodeName, now: Now, policy: Policy) -> Ga
     if seen in (GateState.NONE, GateState.UNSUPPORTED) or (seen is None and gate is None):
         return None
     closed = not _may_be_open(machine, node, policy)
-    is_ours = gate is not None and (gate.closed or not gate.confirmed)
+    is_ours = gate is not None and (gate.closed or gate.this_boot or not gate.confirmed)
     if not closed and not is_ours and mode_of(machine, policy) is Mode.OBSERVE:
         return None  # Another daemon may rely on this gate.
-    if gate is None or gate.closed != closed:
-        return Gate(closed, since=now.monotonic)
+    # A disk image that is taken during a pause must not contain an open gate.
+    this_boot = not closed and mode_of(machine, policy) is not Mode.OBSERVE
+    if gate is None or (gate.closed, gate.this_boot) != (closed, this_boot):
+        return Gate(closed, since=now.monotonic, this_boot=this_boot)
     if gate.confirmed and seen is not None and (seen is GateState.CLOSED) != closed:
-        return Gate(closed, since=now.monotonic)
+        return Gate(closed, since=now.monotonic, this_boot=this_boot)
     return gate
 
 

@@ -82,6 +82,8 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
             node: replace(pending, until=Instant(now + pending.timeout_s))
             for node, pending in machine.powering_off.items()
         },
+        primary_record=machine.primary_record
+        and replace(machine.primary_record, since=Instant(0.0), retry_at=None),
         rolling_restart=_restored_rolling_restart(machine, now),
         stopping_since=None,
         unproved_since=None,
@@ -189,14 +191,14 @@ def _restored_rolling_restart(machine: Machine, now: Instant) -> RollingRestart 
 def _restored_dead_man(machine: Machine, now: Instant) -> Arming | None:
     """Return the record of the dead-man switch as it applies after a daemon restart.
 
-    A switch with a marker (a replicated catalog row that shows it is running) can still be relied
-    on. Any other switch must be armed again.
+    A switch with a marker can still be relied on. Any other switch must be armed again.
     """
     arming = machine.dead_man
     if arming is None:
         return None
     if arming.marker:
-        return replace(arming, phase=Phase.INHERITED, name="", reading=None, inherited_at=now)
+        inherited = replace(arming, phase=Phase.INHERITED, name="", reading=None, retry_at=None)
+        return replace(inherited, inherited_at=now, since=Instant(0.0))
     phase = Phase.DISARMING if arming.phase is Phase.DISARMING else Phase.ASKED
     return replace(
         arming, phase=phase, failed=0, retry_at=None, name="", armed_for=None, reading=None, why=""

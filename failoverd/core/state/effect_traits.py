@@ -134,6 +134,9 @@ TRAITS: Mapping[type[effects.Effect], EffectTraits] = {
     effects.SetGate: EffectTraits(
         "open or close the start gate of {node}",
         Queue.GATE, Awaited.BY_JOB, Starts.NEVER),
+    effects.WriteRecord: EffectTraits(
+        "record on its host that {node} is the primary",
+        Queue.DEAD_MAN, Awaited.BY_JOB, Starts.NEVER),
     effects.Restart: EffectTraits(
         "start {node}",
         Queue.SERVER, Awaited.BY_JOB, Starts.AND_WAITS),

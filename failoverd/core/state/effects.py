@@ -303,6 +303,17 @@ class SetGate(OnNode):
 
     closed: bool
     attempt: int = 0
+    this_boot: bool = False
+    """Whether an opened gate closes again when the host reboots."""
+
+
+@dataclass(frozen=True, slots=True)
+class WriteRecord(OnNode):
+    """Record on the confirmed primary's host what it needs to start without the daemon."""
+
+    timeline: Timeline
+    peers: frozenset[NodeName]
+    number: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -371,6 +382,7 @@ Effect = (
     | Rejoin
     | Checkpoint
     | SetGate
+    | WriteRecord
     | Restart
     | StopAndStart
 )

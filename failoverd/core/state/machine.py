@@ -57,7 +57,7 @@ from failoverd.core.state.jobs import (
     restart_job,
 )
 from failoverd.core.state.rebuild import RebuildResult
-from failoverd.core.state.recovery import Gate, PendingPowerOff, ServerRestart
+from failoverd.core.state.recovery import Gate, PendingPowerOff, PrimaryRecord, ServerRestart
 from failoverd.core.state.rolling_restart import RollingRestart
 from failoverd.core.state.states import (
     Blocked,
@@ -176,6 +176,7 @@ class Machine:
     )
     """How the last rebuild of each node ended."""
     rolling_restart: RollingRestart | None = None
+    primary_record: PrimaryRecord | None = None
 
     def with_view(self, event: Event, policy: Policy) -> Machine:
         """Return the cluster state updated with the latest probe results."""
@@ -482,7 +483,10 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
             return incident_over(_after_foreign_promotion(machine))
         case Watching() if machine.memory.primary is None:
             writer = machine.only_writer
-            return machine if writer is None else adopt_primary(machine, writer, Instant(0.0))
+            adopted = machine if writer is None else adopt_primary(machine, writer, Instant(0.0))
+            return _with_hosts_epoch(adopted)
+        case Watching() | Paused() if isinstance(previous, Starting):
+            return _with_hosts_epoch(incident_over(_explain_stopped_candidates(machine)))
         case Blocked(returns_to=Fencing()) if machine.unproved_since is None:
             return replace(machine, unproved_since=now.monotonic)
         case Watching() | Blocked(returns_to=None):
@@ -660,6 +664,15 @@ def with_epoch(machine: Machine) -> Machine:
     carry a lower number than its own.
     """
     is_behind = not machine.epoch and machine.memory.highest_epoch
+    return replace(machine, epoch=machine.next_epoch) if is_behind else machine
+
+
+def _with_hosts_epoch(machine: Machine) -> Machine:
+    """Catch up with the hosts' epoch after a start, because the journal may be an older copy.
+
+    This is not repeated later, or two daemons would keep taking the cluster from each other.
+    """
+    is_behind = 0 < machine.epoch < machine.memory.highest_epoch
     return replace(machine, epoch=machine.next_epoch) if is_behind else machine
 
 

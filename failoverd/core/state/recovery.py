@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
-from failoverd.core.facts.cluster import Instant, WallTime
+from failoverd.core.facts.cluster import Instant, NodeName, Timeline, WallTime
 from failoverd.core.state.effects import Restart
 
 MAX_FAILED_STARTS = 3
@@ -80,11 +80,32 @@ class Gate:
     since: Instant = Instant(0.0)
     """When the gate's state was last requested or confirmed. Older probe results are ignored."""
     retry_at: Instant | None = None
+    this_boot: bool = False
+    """Whether the gate is open only until its host reboots."""
 
     @property
     def holds(self) -> bool:
         """Return whether the node's start gate is known to be closed."""
         return self.closed and self.confirmed
+
+
+@dataclass(frozen=True, slots=True)
+class PrimaryRecord:
+    """The record that the confirmed primary's host should have. It is journaled first."""
+
+    node: NodeName
+    timeline: Timeline
+    peers: frozenset[NodeName]
+    known_peers: frozenset[NodeName]
+    """The peers that are in the host's record, whether or not the latest request has arrived."""
+    login_stamp: str
+    number: int = 0
+    """A sequence number, so that each request runs as a new action."""
+    confirmed: bool = False
+    failed: int = 0
+    since: Instant = Instant(0.0)
+    """When the host confirmed the record. Older probe results are ignored."""
+    retry_at: Instant | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ from failoverd.core.facts.cluster import (
     FenceProof,
     Frozen,
     Lsn,
+    NodeName,
     SavedSettings,
     Timeline,
     WalEnd,
@@ -184,10 +185,10 @@ class DeadManArmed:
     """The reading of the host's clock that was sent with the request to arm the switch."""
     evidence: Evidence
     marked: bool = False
-    """Whether the switch has created its marker, a replicated view that shows it is running.
-
-    With the marker, the switch can be relied on even after the daemon has restarted.
-    """
+    """Whether another daemon process may rely on the switch."""
+    witnesses: frozenset[NodeName] | None = None
+    """The standbys that vouched and got the marker, or None from an older host program."""
+    supervised: bool = False
 
 
 class SynchronousSet(Answer):
@@ -209,6 +210,10 @@ class PrimaryPrepared(Answer):
 
 
 class DeadManDisarmed(Answer): ...
+
+
+class RecordWritten(Answer):
+    """The primary's host has stored its timeline, its peers and the login for them."""
 
 
 class GateSet(Answer):
@@ -299,6 +304,7 @@ Result = (
     | Rejoined
     | Checkpointed
     | GateSet
+    | RecordWritten
     | Restarted
     | EffectFailed
 )
@@ -332,6 +338,7 @@ ANSWERS: Mapping[type[Result], str] = {
     Rejoined: "Rejoined",
     Checkpointed: "Checkpointed",
     GateSet: "GateSet",
+    RecordWritten: "RecordWritten",
     Restarted: "Restarted",
     EffectFailed: "EffectFailed",
 }

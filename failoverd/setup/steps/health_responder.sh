@@ -6,8 +6,22 @@ account_comment='failoverd health checks'
 has_text() { [ "$(cat "$1" 2>/dev/null)" = "$2" ]; }
 as_account() { setpriv --reuid="$(id -u "$account")" --regid="$(id -g "$account")" --clear-groups -- "$@"; }
 
+as_server_owner() { setpriv --reuid="$(id -u "$server_owner")" --regid="$(id -g "$server_owner")" --clear-groups -- "$@"; }
+
+# The host program and the start gate reach the responder's directory through this link.
+link=${host_state-}/lease${data_dir-}/responder
+
+share_role() {
+	install -d -o "$server_owner" -m 755 "${standby_file%/*}"
+	(umask 077 && as_server_owner mkdir -p "${link%/*}")
+	as_server_owner ln -sfn "${standby_file%/*}" "$link"
+	for closed in "$host_state"/gate/*"$data_dir/closed"; do
+		[ ! -e "$closed" ] || [ ! -e "$data_dir/standby.signal" ] || as_server_owner touch "$standby_file"
+	done
+}
+
 is_done() {
-	printf '%s\n' "$sum  $path" "$password_sum  $passfile" | sha256sum -c >/dev/null 2>&1 &&
+	[ -d "$link" ] && printf '%s\n' "$sum  $path" "$password_sum  $passfile" | sha256sum -c >/dev/null 2>&1 &&
 		has_text "$units/$socket" "$socket_text" && has_text "$units/failoverd-health@.service" "$service_text" &&
 		{ [ -z "$starts" ] || { systemctl is-enabled --quiet "$socket" && systemctl is-active --quiet "$socket"; }; }
 }
@@ -39,6 +53,7 @@ check_access() {
 
 install_all() {
 	check_access
+	share_role
 	printf '%s\n' "$secret" | install_file "$passfile" 400 "$account"
 	printf '%s' "$content" | install_file "$path" 755 root
 	printf '%s\n' "$service_text" | install_file "$units/failoverd-health@.service" 644 root
@@ -63,7 +78,8 @@ take_back() {
 	[ ! -e "$units/$socket" ] || systemctl disable --quiet --now "$socket"
 	systemctl stop 'failoverd-health@*.service'
 	rm -f "$units/$socket" "$units/failoverd-health@.service" "$path" "$passfile" "$drain_file" "$cache_file" "$cache_file.lag"
-	rmdir "${passfile%/*}" "${cache_file%/*}" 2>/dev/null || :
+	rm -f ${standby_file:+"$standby_file" "$link"}
+	rmdir "${passfile%/*}" "${cache_file%/*}" ${standby_file:+"${standby_file%/*}"} 2>/dev/null || :
 	systemctl daemon-reload
 	[ "$(getent passwd "$account" | cut -d : -f 5)" != "$account_comment" ] || userdel "$account"
 }

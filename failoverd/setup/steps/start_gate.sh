@@ -1,5 +1,9 @@
-# Installs the gate's script, creates its directory and, if there is a unit, adds the drop-in. A
-# missing script blocks every start, so the script is installed first and removed last.
+# Installs the gate's script, creates its directory and, if there is a unit, adds the drop-in and the
+# watcher's unit. A missing script blocks every start, so the script is installed first and removed
+# last. An earlier release named the drop-in without the prefix zz-, and had no watcher.
+older_drop_in=${drop_in:+${drop_in%/*}/failoverd-start-gate.conf}
+watcher_file=${watcher:+/etc/systemd/system/$watcher}
+
 gate() { as_owner "$path" ${state_dir:+--state-dir "$state_dir"} "$@" "$data_dir"; }
 
 gate_directory() (
@@ -8,12 +12,19 @@ gate_directory() (
 )
 
 is_our_script() { echo "$sum  $path" | sha256sum -c >/dev/null 2>&1; }
-is_our_drop_in() { [ "$(cat "$drop_in" 2>/dev/null)" = "$drop_in_text" ]; }
 is_loaded() { systemctl show -p ExecStartPre "$unit" | grep -qF "$path"; }
 
+# The prefix + needs systemd 231. Older versions have no sandbox that the gate would have to leave.
+wanted_drop_in() {
+	version=$(systemctl --version | sed -n '1s/^systemd \([0-9]*\).*/\1/p')
+	if [ "${version:-231}" -ge 231 ]; then printf '%s\n' "$drop_in_text"; else printf '%s\n' "$drop_in_text" | sed 's/^\(ExecStartPre="*\)+/\1/'; fi
+}
+
 is_done() {
-	is_our_script && [ -d "$(gate_directory)" ] || return 1
-	[ -z "$unit" ] || { is_our_drop_in && is_loaded; }
+	is_our_script && [ -e "$(gate_directory)/knows_lease" ] || return 1
+	[ -n "$unit" ] || return 0
+	[ "$(cat "$drop_in" 2>/dev/null)" = "$(wanted_drop_in)" ] && [ ! -s "$older_drop_in" ] && is_loaded &&
+		[ "$(cat "$watcher_file" 2>/dev/null)" = "$watcher_text" ] && systemctl is-active --quiet "$watcher"
 }
 
 # install_file PATH MODE: write standard input to the file, atomically and durably.
@@ -31,8 +42,13 @@ act() {
 	# A new standby has no data yet. Its first start registers it.
 	[ ! -e "$data_dir/global/pg_control" ] || gate --register
 	[ -n "$unit" ] || return 0
-	printf '%s\n' "$drop_in_text" | install_file "$drop_in" 644
+	printf '%s\n' "$watcher_text" | install_file "$watcher_file" 644
+	wanted_drop_in | install_file "$drop_in" 644
+	[ ! -e "$older_drop_in" ] || : >"$older_drop_in" # an older responder checks that it exists
 	systemctl daemon-reload
+	is_loaded || keep "$unit does not run the start gate, because a drop-in that sorts after $drop_in resets ExecStartPre. Rename that drop-in; see: systemctl cat $unit"
+	systemctl enable --quiet "$watcher"
+	systemctl restart "$watcher"
 }
 
 keep() {
@@ -40,24 +56,44 @@ keep() {
 	exit 1
 }
 
-# Uninstall the gate. Its state directory is removed even if a modified file must stay, because
-# otherwise the gate would remain closed with no daemon to open it.
-take_back() {
-	[ -e "$path" ] || [ -e "$drop_in" ] || return 0
-	directory=$(gate_directory) || directory=
-	last_start=
-	case $directory in */gate/*"$data_dir")
-		last_start=$(readlink "$directory/passed") || last_start=
-		as_owner rm -rf "$directory"
-		(cd "${directory%%/gate/*}" && as_owner rmdir -p "gate/$(dirname "${directory#*/gate/}")") 2>/dev/null || :
-		;;
-	esac
-	if [ -e "$drop_in" ]; then
-		is_our_drop_in || keep "$drop_in has changed since setup created it, so it was kept. The start gate script was kept too, because that file may run it"
-		rm "$drop_in"
-		rmdir "${drop_in%/*}" 2>/dev/null || :
-		systemctl daemon-reload
+# Succeed if the file has only the kinds of lines that setup writes into the gate's drop-in.
+is_plain_drop_in() {
+	! grep -qvE '^(\[(Unit|Service)\]|RequiresMountsFor=.*|(Wants|After)=failoverd-watcher-.*|ExecStartPre=.*/failoverd-start-gate"? .*|)$' "$1"
+}
+
+# Disarm the dead-man switch, open the gate and remove their state. The script of an earlier release
+# cannot disarm, but its watcher exits when its claim file appears.
+release_server() {
+	if grep -qs -e --release "$path" && [ -e "$data_dir/global/pg_control" ]; then
+		gate --release || keep "the dead-man switch could not be disarmed, so the start gate was kept"
 	fi
+	[ -z "$watcher" ] || [ ! -e "$watcher_file" ] || systemctl disable --quiet --now "$watcher"
+	case $directory in */gate/*"$data_dir") ;; *) return 0 ;; esac
+	state=${directory%%/gate/*} identifier=${directory#*/gate/} uid=$(id -u "$owner")
+	for arming in "/dev/shm/failoverd-dead-man.$uid/${identifier%%/*}".*/arming; do
+		[ ! -e "$arming" ] || as_owner touch "${arming%/*}/claim.$(sed -n 's/^arming=//p' "$arming")"
+	done
+	as_owner rm -rf "$directory" "$state/lease$data_dir" "$state/run$data_dir" "/dev/shm/failoverd-lease.$uid$data_dir"
+	for parent in "gate/$(dirname "$identifier")" "lease$(dirname "$data_dir")" "run$(dirname "$data_dir")"; do
+		(cd "$state" && as_owner rmdir -p "$parent") 2>/dev/null || :
+	done
+	sql -c "select pg_drop_replication_slot(slot_name) from pg_replication_slots where starts_with(slot_name, 'failoverd_armed_')" >/dev/null 2>&1 || :
+}
+
+# Uninstall the gate. Its state is removed even if a modified file must stay, because otherwise the
+# gate would remain closed with no daemon to open it.
+take_back() {
+	[ -e "$path" ] || [ -e "$drop_in" ] || [ -e "$older_drop_in" ] || return 0
+	directory=$(gate_directory) || directory=
+	last_start=$(readlink "$directory/passed") || last_start=
+	release_server
+	for file in "$drop_in" "$older_drop_in"; do
+		[ -e "$file" ] || continue
+		is_plain_drop_in "$file" || keep "$file has changed since setup created it, so it was kept. The start gate script was kept too, because that file may run it"
+		rm -f "$file" "$watcher_file"
+		rmdir "${file%/*}" 2>/dev/null || :
+		systemctl daemon-reload
+	done
 	[ -e "$path" ] || return 0
 	case $last_start in *,) keep "a start script calls $path: remove that line, then try again" ;; esac
 	! caller=$(grep -rlsF "$path" /etc/systemd/system) || keep "the start gate script is still used by $caller"

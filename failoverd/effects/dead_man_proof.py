@@ -1,0 +1,199 @@
+"""The fencing method `dead_man`: wait until the primary's host must have stopped the server.
+
+This needs no reply from that host. core/facts/dead_man.py has the argument and computes the times.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import MARKER_SLOT, FenceProof, Instant, NodeName, ProofKind
+from failoverd.core.facts.dead_man import (
+    FROZEN_WITHIN_S,
+    Arming,
+    expires_at,
+    renewed_until,
+    watched_until,
+)
+from failoverd.core.leadership import frozen_slot
+from failoverd.core.reconcile.dead_man import is_same_server_run
+from failoverd.core.state.effects import Fence, StopMode
+from failoverd.effects.context import LOOK_LIMIT_S, Attempt, CommandLog, failure_text
+from failoverd.effects.fence_evidence import (
+    AfterNoProof,
+    Alive,
+    NoProof,
+    outside_proof,
+    sign_of_life,
+)
+from failoverd.text import listed, span, they
+
+LOOK_EVERY_S = 0.1
+LOOK_AT_HOST_S = 0.5
+BEFORE_IT_OPENS_S = 0.7
+"""How long before the dead-man switch must have fired to start the last check of the primary.
+
+That check looks for signs of life, and runs during the end of the wait so that it adds no delay.
+"""
+
+REPLAYED_WITHIN_S = 5.0
+"""How long one fencing attempt waits for a detached standby to replay all of its WAL."""
+
+NOT_ARMED = "the node's dead-man switch was not armed"
+
+IS_DETACHED = """
+select pg_is_in_recovery() and current_setting('primary_slot_name') = $1
+       and (select system_identifier::text from pg_control_system()) = $2
+       and not exists (select from pg_stat_wal_receiver) as frozen,
+       exists (select from pg_replication_slots where slot_name = $3) as marked
+"""
+
+
+async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
+    """Wait until the dead-man switch must have stopped the old primary, and return the evidence.
+
+    Raises Alive or NoProof.
+    """
+    context, arming = attempt.context, attempt.context.arming
+    if (
+        arming is None
+        or not arming.can_prove
+        or not attempt.name == arming.node == context.memory.primary
+    ):
+        raise _unusable(NOT_ARMED)
+    if not (arming.supervised or _is_same_server(arming, attempt)):
+        raise _unusable("the server was restarted after its dead-man switch was armed")
+    inherited_at = arming.inherited_at
+    if inherited_at is not None:
+        # Monotonic time stands still during a suspend, which can only make this later.
+        inherited_at = Instant(context.boottime() - (context.monotonic() - inherited_at))
+    renewed = renewed_until(arming, context.renewals, inherited_at)
+    expiry = expires_at(arming, renewed, await _detached_since(arming, attempt))
+    is_watched = max(expiry, context.boottime()) < watched_until(arming, context.renewals)
+    if not is_watched:
+        await _check_views(arming, attempt)
+    await _wait_for_expiry(expiry, effect, attempt)
+    if problem := await _undetached_witness(arming, attempt):
+        raise NoProof(f"{problem}, so it may have vouched for the old primary")
+    if is_watched and context.boottime() >= watched_until(arming, context.renewals):
+        await _check_views(arming, attempt)
+    sentence = (
+        "the node's dead-man switch has stopped it, after no contact with failoverd or"
+        f" {listed(sorted(arming.standbys))} for {span(context.boottime() - renewed)}"
+    )
+    return outside_proof(ProofKind.DEAD_MAN_EXPIRED, attempt, context.monotonic(), sentence)
+
+
+def _unusable(why: str) -> NoProof:
+    return NoProof(why, AfterNoProof.VOID)
+
+
+def _is_same_server(arming: Arming, attempt: Attempt) -> bool:
+    """Return whether the host's boot and its postmaster are those that the switch was armed for."""
+    context, node = attempt.context, attempt.name
+    calibration, armed_for = context.memory.calibrations.get(node), arming.armed_for
+    if calibration is None or armed_for is None or calibration.boot_id != armed_for.boot_id:
+        return False
+    return is_same_server_run(armed_for, context.view.report(node).last_server)
+
+
+async def _check_views(arming: Arming, attempt: Attempt) -> None:
+    """Check on the witnesses that the watcher was still running when replication ended.
+
+    Each must have replayed all its WAL, and must still have the temporary view that the watcher's
+    session holds. Raises NoProof otherwise.
+    """
+    if not arming.marker:
+        raise _unusable(
+            "the watcher of the node's dead-man switch has not been seen running lately"
+        )
+
+    async def check(standby: Attempt) -> str:
+        deadline = standby.context.monotonic() + REPLAYED_WITHIN_S
+        while True:
+            answer = await standby.call("dead_man_marker", {"arming": arming.marker}, LOOK_LIMIT_S)
+            replayed = answer.done and answer.field("replayed") == "true"
+            if replayed or not answer.done or standby.context.monotonic() >= deadline:
+                break
+            await asyncio.sleep(LOOK_EVERY_S)
+        standby.runs.add(answer)
+        if not replayed:
+            why = "the standby is still replaying WAL" if answer.done else failure_text(answer)
+            return f"could not check on {standby.name} that the dead-man switch was running: {why}"
+        if answer.field("marked") != "1":
+            return f"the WAL on {standby.name} shows that the dead-man switch had been disarmed"
+        return ""
+
+    for problem in await asyncio.gather(*map(check, map(attempt.at, sorted(arming.standbys)))):
+        if problem:
+            raise NoProof(problem)
+
+
+async def _detached_since(arming: Arming, attempt: Attempt) -> Mapping[NodeName, Instant]:
+    """Wait until every witness is detached, and return a time by which each one was."""
+    context = attempt.context
+    deadline = context.boottime() + FROZEN_WITHIN_S
+    while problem := await _undetached_witness(arming, attempt):
+        if context.boottime() >= deadline:
+            raise NoProof(f"{problem}, so it may still vouch for the old primary")
+        await asyncio.sleep(LOOK_EVERY_S)
+    now = context.boottime()
+    return {name: context.frozen_at.get((name, attempt.epoch), now) for name in arming.standbys}
+
+
+async def _undetached_witness(arming: Arming, attempt: Attempt) -> str:
+    """Describe a witness that could still vouch, or return "" if all are seen to be detached.
+
+    Raises NoProof if a detached witness lacks the lease's marker.
+    """
+    context, names = attempt.context, sorted(arming.standbys)
+    if removed := sorted(arming.standbys - context.nodes.keys()):
+        return f"{they(removed, 'is', 'are')} no longer in the configuration"
+    slot, marker = frozen_slot(attempt.epoch, context.owner), MARKER_SLOT + min(arming.names)
+    identifier = context.memory.system_identifier
+    answers = await asyncio.gather(
+        *(attempt.at(name).select(IS_DETACHED, slot, identifier, marker) for name in names)
+    )
+    for name, answer in zip(names, answers, strict=True):
+        if not answer.ok:
+            return f"{name} is not responding"
+        if not answer.row["frozen"]:
+            return f"{name} is not detached from the old primary"
+    for name, answer in zip(names, answers, strict=True):
+        attempt.runs.add_sql(
+            name, IS_DETACHED, answer.look, f"frozen=True marked={answer.row['marked']}"
+        )
+        if arming.lease and not answer.row["marked"]:
+            raise _unusable(f"{name} shows that the dead-man switch had been disarmed")
+    return ""
+
+
+async def _wait_for_expiry(expiry: Instant, effect: Fence, attempt: Attempt) -> None:
+    """Wait until that time, and then check for signs of life.
+
+    Raises NoProof if a silent host responds in the meantime, because `stop` is then better.
+    """
+    context = attempt.context
+    had_answered = any(
+        run.node == attempt.name and run.command.startswith("stop ") and run.exit_status is not None
+        for run in attempt.runs.done
+    )
+    unlogged = replace(attempt, runs=CommandLog())
+    while (left_s := expiry - BEFORE_IT_OPENS_S - context.boottime()) > 0:
+        is_primary, answer, _ = await asyncio.gather(
+            unlogged.answers_as_primary(),
+            unlogged.ask("status", LOOK_AT_HOST_S),
+            asyncio.sleep(min(left_s, LOOK_AT_HOST_S)),
+        )
+        if is_primary and effect.mode is not StopMode.FAST:
+            raise Alive(f"{attempt.name} is responding again")
+        if answer.done and not had_answered:
+            raise NoProof("the node's host is responding again")
+    evidence, _ = await asyncio.gather(
+        sign_of_life(attempt, off=False),
+        asyncio.sleep(max(0.0, expiry - context.boottime())),
+    )
+    if evidence is not None:
+        raise NoProof(f"the node's dead-man switch should have stopped it, but {evidence}")

@@ -1,0 +1,70 @@
+# Ask other nodes whether they vouch for this primary, and keep the lease's marker on them.
+#
+# The marker is a physical replication slot that reserves no WAL. It is not replicated and survives
+# a restart, so a frozen standby that has it shows that the lease was not released.
+
+MARKER=failoverd_armed_
+ASK_SECONDS=2.5
+
+# on_peer NAME ARGUMENT...: run psql on a replication connection to that peer. It uses a WAL sender,
+# so it works even if all ordinary connections are taken.
+on_peer() {
+	conninfo=$LINE_END$FD_peers
+	case $conninfo in *"$LINE_END$1 "*) conninfo=${conninfo#*"$LINE_END$1 "} ;; *) return 2 ;; esac
+	shift
+	passfile=PGAPPNAME=failoverd
+	! read -r password_line <"$LEASE/pgpass" || [ -z "$password_line" ] || passfile=PGPASSFILE=$LEASE/pgpass
+	# shellcheck disable=SC2086 # split the command prefix into words
+	timeout -k 1 "$ASK_SECONDS" $AS_WATCHER env "$passfile" PGGSSENCMODE=disable "$FD_bin_dir/psql" -X -w -q -A -t -v VERBOSITY=sqlstate \
+		-d "${conninfo%%"$LINE_END"*} replication=true options='-c default_transaction_read_only=off'" "$@" </dev/null
+}
+
+# vouches NAME: succeed if that peer is a standby of this cluster that is neither frozen nor on a
+# later timeline. Set PEER_BYTES to its WAL position on our timeline, or else PEER_PROBLEM.
+vouches() {
+	reply=$(on_peer "$1" -c IDENTIFY_SYSTEM -c 'SHOW primary_slot_name' -c 'SHOW transaction_read_only' 2>&1)
+	peer_status=$? peer=$1 PEER_BYTES=0
+	PEER_PROBLEM="$peer does not answer${reply:+: ${reply%%"$LINE_END"*}}"
+	[ "$peer_status" = 0 ] || return 1
+	identity_row=$(printf '%s\n' "$reply" | grep -m 1 -E '^[0-9]+\|[0-9]+\|[0-9A-F]+/[0-9A-F]+\|') || return 1
+	IFS='|'
+	# shellcheck disable=SC2086 # split into columns
+	set -- $identity_row
+	unset IFS
+	if [ "$1" != "$FD_system_identifier" ]; then
+		PEER_PROBLEM="$peer belongs to another cluster"
+	elif [ "${reply##*"$LINE_END"}" != on ]; then
+		PEER_PROBLEM="$peer is a primary"
+	elif [ "$2" -gt "$FD_timeline" ]; then
+		PEER_PROBLEM="$peer is on the later timeline $2"
+	else
+		case $reply in *"$LINE_END"failoverd_frozen_*) PEER_PROBLEM="$peer is frozen for a failover" && return 1 ;; esac
+		read_position "$3"
+		[ "$2" != "$FD_timeline" ] || PEER_BYTES=$BYTES
+		return 0
+	fi
+	return 1
+}
+
+# drop_marker NAME SLOT: succeed once that peer no longer has the slot. 42704 is undefined_object.
+drop_marker() {
+	reply=$(on_peer "$1" -c "DROP_REPLICATION_SLOT $2" 2>&1) && return 0
+	case $reply in *':  42704') ;; *) return 1 ;; esac
+}
+
+# make_witness NAME ID: print "witness=NAME" if that peer vouches and has been given the marker, and
+# otherwise "refused=REASON". The outdated markers in FD_slots are dropped first, to free their slots.
+make_witness() {
+	vouches "$1" || { say refused "$PEER_PROBLEM" && return; }
+	witness=$1 slot=$MARKER$2
+	set --
+	for outdated in $FD_slots; do
+		case $outdated in "$MARKER"*) set -- "$@" -c "DROP_REPLICATION_SLOT $outdated" ;; esac
+	done
+	reply=$(on_peer "$witness" "$@" -c "CREATE_REPLICATION_SLOT $slot PHYSICAL" 2>&1)
+	case $reply in
+	*"$slot|"*) say witness "$witness" ;;
+	*':  53400') say refused "$witness has no free replication slot (max_replication_slots)" ;;
+	*) say refused "cannot create a replication slot on $witness: ${reply##*"$LINE_END"}" ;;
+	esac
+}

@@ -1,0 +1,322 @@
+# The watcher enforces the primary's lease (rule 21), and starts a primary that its peers vouch for
+# (watcher_starts.sh). It guards one data directory, whichever postmaster runs there.
+#
+# The main loop only handles events and compares the clock with the deadline. Whatever may block on
+# the network, the server or the disk runs in the background and reports with an event, so that
+# nothing delays an expiry. The clock is /proc/uptime, in centiseconds, which keeps counting while
+# the host is suspended. Every grant counts from a time before its answer was given.
+#
+# PHASE is none, armed, expired or released. While it is expired, no primary may run.
+
+MISSED_AFTER=250   # without a renewal for this long, the witnesses are asked
+ASK_EVERY=50
+WITNESS_GRANT=300
+OVERSLEPT_GRACE=180 # less than the 2 s that the daemon adds to every grant
+BEHIND_LIMIT=200   # how long a commit may be missing on every witness while no daemon sees it
+
+# FD_mode is empty to watch. The start gate uses the modes `disarm` and `forget`.
+verb_dead_man_watch() {
+	read_boot
+	DATA=$FD_data_dir OWNER=$(stat -c %u "$FD_data_dir")
+	find_lease
+	case $FD_mode in
+	disarm) disarm_by_hand ;;
+	forget) forget_lease ;;
+	*) watch ;;
+	esac
+	exit
+}
+
+report() {
+	printf 'failoverd-watcher: %s\n' "$1" >&2
+	[ "$IN_UNIT" = yes ] || in_background logger -t failoverd-watcher -- "$1"
+}
+
+# in_background COMMAND...: run a job that this shell need not wait for. It inherits only the FIFO.
+in_background() {
+	(
+		exec </dev/null >/dev/null 2>&1 7<&- 8>&-
+		"$@" &
+	)
+}
+
+emit() { printf '%s\n' "$*" >&6; }
+
+watch() {
+	trap '' HUP INT QUIT PIPE ALRM USR1 USR2
+	trap 'STOPPING=yes' TERM
+	# shellcheck disable=SC2317 # there is no caller to report to, so continue after a scan error
+	cannot() { return 1; }
+	IN_UNIT=${FAILOVERD_WATCHER_UNIT:-no} STOPPING=no TIMER='' TIMER_DUE=0 PSQL='' OPENED=0 SENT=0 SAMPLED=0
+	IS_SERVING=no NOT_SERVING=0 WHY_RELEASE='' WITNESSES='' SPARED=no
+	ASKED=0 PASSED=0 LEFTOVER='' LEFTOVER_ON='' CLEANED=0 RELEASED=0 BASE_LSN=0 LAST_LSN=0 PENDING_LSN=''
+	read_started "$$" && BEGAN=$STARTED && become_only_watcher && open_run || exit 1
+	resume
+	while :; do
+		keep_lease
+		keep_starting
+		keep_cleaning
+		write_state
+		must_stay || break
+		set_timer
+		event=
+		read -r event first second third fourth <&6 || :
+		read_now
+		handle_event
+	done
+	close_session
+}
+
+# The unit's watcher replaces one that the daemon or a start script has started.
+become_only_watcher() {
+	mkdir -p "$LEASE" && exec 7<"$LEASE" || return 1
+	flock -n 7 && return 0
+	[ "$IN_UNIT" = yes ] || exit 0
+	! watcher_runs || send_event replaced
+	lock_within 5 7
+}
+
+open_run() { { read_watcher && create_run "${RUN%"$DATA"}"; } || run_places create_run; }
+
+create_run() {
+	RUN=$1$DATA
+	{
+		{ [ -d "$1" ] || mkdir -m 700 "$1"; } && is_private "$1" && mkdir -p "$RUN" &&
+			{ [ -s "$RUN/state" ] || printf '%199s\n' '' >"$RUN/state"; } && { [ -p "$RUN/events" ] || mkfifo "$RUN/events"; }
+	} 2>/dev/null && exec 6<>"$RUN/events"
+}
+
+# Write the state in place and with a fixed length, so that it needs no new space. logind may remove
+# the directory when its owner logs out.
+write_state() {
+	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
+	[ "$RUN/events" -ef "/proc/$$/fd/6" ] || { run_places create_run && TIMER_DUE=0; }
+	session=no
+	[ -z "$PSQL" ] || [ "$SAMPLED" -lt "$OPENED" ] || session=yes
+	{ printf '%-199s\n' "$BOOT_ID $$ $BEGAN $NOW $ID $EPOCH $PHASE $RENEWED $DEADLINE $KILLED $session $IN_UNIT" 1<>"$RUN/state"; } 2>/dev/null
+}
+
+# Continue where the previous watcher of this boot ended. A server that ran unwatched in between
+# gets the time for one round of questions.
+resume() {
+	read_now
+	ID=$WATCHER_ID EPOCH=$WATCHER_EPOCH PHASE=$WATCHER_PHASE KILLED=$WATCHER_KILLED RENEWED=0 DEADLINE=0 HANDLED=$NOW
+	[ "$PHASE" = none ] || RENEWED=$WATCHER_RENEWED DEADLINE=$WATCHER_DEADLINE
+	load 0
+	scan
+	[ "$PHASE" != armed ] || [ "$DEADLINE" -gt "$NOW" ] || [ -z "$PROCESSES" ] || DEADLINE=$((NOW + WITNESS_GRANT))
+	want_start
+}
+
+# load SENT: read the record and the lease. SENT is the time of a new lease's first renewal, or 0.
+load() {
+	HAS_RECORD=no NEEDED=$NOW
+	# shellcheck disable=SC1091 # written by write_record
+	[ ! -r "$LEASE/record" ] || { . "$LEASE/record" && is_same_cluster && HAS_RECORD=yes; }
+	if [ "$HAS_RECORD" = no ] || ! read_armed; then
+		! is_armed_phase "$PHASE" || release "it is no longer armed on disk"
+		return 0
+	fi
+	GRANT=$ARMED_GRANT HOLD=$ARMED_HOLD MODE=$ARMED_MODE WITNESSES=$ARMED_WITNESSES
+	if [ "$ARMED_ID" != "$ID" ]; then
+		ID=$ARMED_ID EPOCH=$ARMED_EPOCH PHASE=armed RENEWED=0 DEADLINE=0 LEFTOVER_ON=''
+		scan
+		[ -z "$PROCESSES" ] || KILLED=0 DEADLINE=$((NOW + WITNESS_GRANT))
+		close_session
+		OPENED=0
+	fi
+	renew "$EPOCH" "$1"
+}
+
+is_same_cluster() { [ "$(od -A n -N 8 -t u8 "$DATA/global/pg_control" 2>/dev/null | tr -d ' ')" = "$FD_system_identifier" ]; }
+
+handle_event() {
+	case $event in
+	tick) TIMER_DUE=0 ;;
+	load) load "$first" ;;
+	renews) renew "$first" "$second" ;;
+	releases) [ "$second" != "$ID" ] || [ "$first" -lt "$EPOCH" ] || ! is_armed_phase "$PHASE" || release "on request" ;;
+	sample) note_sample "$first" "$second" ;;
+	vouched) [ "$first $PHASE" != "$ID armed" ] || note_witness "$second" "$third" "$fourth" ;;
+	unmarked) [ "$first $PHASE" != "$ID armed" ] || [ "$NOW" -ge "$DEADLINE" ] || release "$WHY_RELEASE" ;;
+	dropped) [ "$first" != "$LEFTOVER" ] || LEFTOVER_ON="${LEFTOVER_ON%%" $second "*} ${LEFTOVER_ON#*" $second "}" ;;
+	replaced) close_session && exit 0 ;;
+	*) handle_start_event ;;
+	esac
+}
+
+# ---- grants
+
+# extend TIME: let the server run until then. This also revives an expired lease.
+extend() {
+	[ "$1" -le "$DEADLINE" ] || DEADLINE=$1 SPARED=no
+	[ "$PHASE" != expired ] || [ "$DEADLINE" -le "$NOW" ] || PHASE=armed
+}
+
+# renew EPOCH TIME: the daemon was still vouching at that time.
+renew() {
+	is_armed_phase "$PHASE" && [ "$1" -ge "$EPOCH" ] && [ "$2" -gt "$RENEWED" ] && [ "$2" -le "$NOW" ] || return 0
+	RENEWED=$2 BASE_LSN=$LAST_LSN PENDING_LSN=''
+	extend "$(($2 + GRANT))"
+}
+
+is_missed() { [ "$((NOW - RENEWED))" -ge "$MISSED_AFTER" ] || [ "$STOPPING" = yes ]; }
+
+keep_lease() {
+	# If this process or its host has stalled, nobody was asked. Allow one round of questions.
+	if [ "$PHASE $SPARED" = 'armed no' ] && [ "$((NOW - HANDLED))" -ge 200 ] && [ "$DEADLINE" -lt "$((NOW + OVERSLEPT_GRACE))" ]; then
+		SPARED=yes DEADLINE=$((NOW + OVERSLEPT_GRACE))
+	fi
+	HANDLED=$NOW
+	[ "$PHASE" != armed ] || [ "$NOW" -lt "$DEADLINE" ] || PHASE=expired
+	case $PHASE in
+	armed)
+		keep_session
+		! is_missed || [ "$((NOW - ASKED))" -lt "$ASK_EVERY" ] || ask_witnesses
+		;;
+	expired) keep_down ;;
+	# The daemon may be waiting to see the release in the session's application_name.
+	*) if [ -n "$PSQL" ] && [ "$((NOW - RELEASED))" -lt 200 ]; then keep_session; else close_session; fi ;;
+	esac
+}
+
+ask_witnesses() {
+	ASKED=$NOW
+	scan
+	IS_SERVING=no
+	if has_walwriter; then IS_SERVING=yes; else NOT_SERVING=$NOW; fi
+	[ -n "$PROCESSES" ] || is_starting || return 0
+	for witness in $WITNESSES; do in_background ask_witness "$witness"; done
+}
+
+ask_witness() { vouches "$1" && emit vouched "$ID" "$ASKED" "$1" "$PEER_BYTES"; }
+
+# note_witness ASKED NAME BYTES
+note_witness() {
+	extend "$(($1 + WITNESS_GRANT))"
+	[ -z "$PENDING_LSN" ] || [ "$3" -lt "$PENDING_LSN" ] || BASE_LSN=$PENDING_LSN PENDING_LSN=''
+	! is_missed || ! should_release || in_background withdraw_marker "$2"
+}
+
+# note_sample SENT BYTES: remember the oldest WAL position that no daemon and no witness has seen.
+note_sample() {
+	SAMPLED=$1 LAST_LSN=$2
+	[ -n "$PENDING_LSN" ] || [ "$2" -le "$BASE_LSN" ] || PENDING_LSN=$2 PENDING_SINCE=$1
+}
+
+# ---- release
+
+# Succeed if a failover must no longer rely on this lease, and set WHY_RELEASE. A server that is
+# starting or shutting down commits nothing, so its lease stays armed.
+should_release() {
+	if [ "$STOPPING" = yes ]; then
+		WHY_RELEASE="the watcher is being stopped"
+	elif [ "$IS_SERVING" = no ]; then
+		return 1
+	elif [ "$((NOW - RENEWED))" -ge "$HOLD" ]; then
+		WHY_RELEASE="failoverd has not renewed it for $(((NOW - RENEWED) / 100)) s"
+	elif [ -n "$PENDING_LSN" ] && [ "$((NOW - PENDING_SINCE))" -gt "$BEHIND_LIMIT" ]; then
+		WHY_RELEASE="failoverd is away and every standby lags, so a failover could lose too much"
+	else
+		WHY_RELEASE="failoverd is away and the replication lag cannot be measured"
+		[ "$((NOW - SAMPLED))" -gt 300 ] && [ "$((NOW - NOT_SERVING))" -gt 300 ]
+	fi
+}
+
+# The daemon freezes a witness and then reads its marker. Doing the same in the opposite order
+# ensures that at least one side notices the other.
+withdraw_marker() { drop_marker "$1" "$MARKER$ID" && vouches "$1" && emit unmarked "$ID"; }
+
+release() {
+	PHASE=released RELEASED=$NOW LEFTOVER=$ID LEFTOVER_ON=" $WITNESSES " CLEANED=0 SENT=$SAMPLED
+	in_background remove_armed
+	report "disarmed the dead-man switch: $1."
+}
+
+remove_armed() { rm -f "$LEASE/armed.$ID" && sync "$LEASE"; }
+
+# Drop the markers of a released lease, so that a daemon with an outdated journal finds none.
+keep_cleaning() {
+	[ "$CLEANED" = 0 ] || [ "$((NOW - CLEANED))" -ge 500 ] || return 0
+	CLEANED=$NOW
+	for witness in $LEFTOVER_ON; do in_background drop_leftover "$witness"; done
+}
+
+drop_leftover() { drop_marker "$1" "$MARKER$LEFTOVER" && emit dropped "$LEFTOVER" "$1"; }
+
+# A watcher that is told to stop must first release the lease of a running server. Outside its unit,
+# it is started on demand and exits when it has been idle for a while.
+must_stay() {
+	if [ "$STOPPING" = yes ]; then
+		[ "$PHASE" = armed ] && scan && [ -n "$PROCESSES" ]
+		return
+	fi
+	[ "$IN_UNIT" = no ] && [ "$PHASE" != armed ] || return 0
+	[ -d "$LEASE" ] && [ -d "$DATA" ] || return 1
+	[ "$PHASE" != expired ] && [ "$WANTS_START" = no ] && [ -z "$PSQL" ] || NEEDED=$NOW
+	case $LEFTOVER_ON in *[!\ ]*) idle_limit=6000 ;; *) idle_limit=1000 ;; esac
+	[ "$((NOW - NEEDED))" -lt "$idle_limit" ]
+}
+
+# Release the lease for an operator, and drop its markers before a start can follow.
+disarm_by_hand() {
+	read_armed || ARMED_WITNESSES=
+	armed_slot=$MARKER$ARMED_ID witnesses=$ARMED_WITNESSES
+	release_lease || { echo "cannot disarm the dead-man switch: its watcher does not respond." >&2 && exit 1; }
+	# shellcheck disable=SC1091 # written by write_record
+	[ ! -r "$LEASE/record" ] || . "$LEASE/record"
+	for witness in $witnesses; do
+		drop_marker "$witness" "$armed_slot" ||
+			echo "$witness is unreachable, so failoverd may still promote it. Keep failoverd stopped until it can reach this host." >&2
+	done
+}
+
+# ---- expiry
+
+has_walwriter() {
+	titles=''
+	each_process add_title
+	# shellcheck disable=SC2086 # one file per word
+	grep -q -s -a -E '^postgres: (.*: )?walwriter' /dev/null $titles
+}
+
+# Kill any server that may accept writes. Only a primary has a WAL writer, so it is killed without
+# reading the disk, which may be hung. A single-user backend has a negative PID and no clients.
+keep_down() {
+	close_session
+	scan
+	[ -n "$PROCESSES" ] || return 0
+	if [ "$KILLED" != 0 ] || [ "$((NOW - DEADLINE))" -gt 200 ] || ! has_walwriter; then
+		is_same_cluster || [ ! -s "$DATA/global/pg_control" ] || return 0
+		read_pid_file
+		case $PID_FILE_PID in -*) return 0 ;; esac
+		has_walwriter || { [ ! -e "$DATA/standby.signal" ] && [ ! -e "$DATA/recovery.signal" ]; } || return 0
+	fi
+	each_process kill_one KILL
+	[ "$((NOW - KILLED))" -lt 100 ] || report "stopped PostgreSQL, because neither failoverd nor a standby vouches for this primary."
+	KILLED=$NOW
+	want_start
+}
+
+# ---- the timer
+
+# Succeed if a start has passed the gate so recently that its postmaster may not exist yet.
+is_starting() { [ "$PASSED" != 0 ] && [ "$((NOW - PASSED))" -lt 3000 ]; }
+
+# Make sure that a tick arrives in time. The trap also delivers it if `sleep` cannot be started.
+set_timer() {
+	period=500
+	[ "$WANTS_START" = no ] && [ -z "$PSQL" ] || period=50
+	case $PHASE in
+	armed) if is_missed; then period=10; else period=100; fi ;;
+	expired) if is_starting || [ "$((NOW - KILLED))" -lt 100 ]; then period=2; else period=20; fi ;;
+	esac
+	[ "$TIMER_DUE" = 0 ] || [ "$TIMER_DUE" -gt "$((NOW + period))" ] || return 0
+	[ -z "$TIMER" ] || { kill -KILL "$TIMER" && wait "$TIMER"; } 2>/dev/null
+	(
+		exec 7<&- 8>&-
+		trap 'emit tick' EXIT
+		sleep "$((period / 100)).$((period / 10 % 10))$((period % 10))"
+	) &
+	TIMER=$! TIMER_DUE=$((NOW + period))
+}

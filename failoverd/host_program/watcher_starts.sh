@@ -1,0 +1,107 @@
+# The watcher starts a primary without the daemon if every peer vouches for it (rule 19). It does
+# that for a start that the gate holds or has held, and for a server that it has killed.
+
+want_start() { WANTS_START=yes WANTED_SINCE=$NOW CHECKED=0 LAST_REFUSAL=''; }
+
+# Ask the peers twice a second, and every 2 s after the first minute.
+keep_starting() {
+	[ "$HAS_RECORD" = yes ] || WANTS_START=no
+	[ "$WANTS_START" = yes ] || return 0
+	[ "$CHECKED" = 0 ] || [ "$((NOW - CHECKED))" -ge "$((NOW - WANTED_SINCE < 6000 ? ASK_EVERY : 200))" ] || return 0
+	CHECKED=$NOW
+	in_background check_start
+}
+
+# A check that began before the latest request or permit says nothing about it.
+handle_start_event() {
+	case $event in
+	requested) want_start ;;
+	passed) PASSED=$NOW KILLED=0 WANTS_START=no ;;
+	unneeded) [ "$first" -lt "$WANTED_SINCE" ] || WANTS_START=no KILLED=0 ;;
+	refused)
+		[ "$WANTS_START" = no ] || [ "$first $second $third" = "$LAST_REFUSAL" ] || report "not starting PostgreSQL: $first $second $third $fourth."
+		LAST_REFUSAL="$first $second $third"
+		;;
+	permitted)
+		[ "$first $WANTS_START" = "$ID yes" ] && [ "$second" -ge "$WANTED_SINCE" ] && [ "$((NOW - second))" -lt "$((WITNESS_GRANT - 50))" ] ||
+			return 0
+		! is_armed_phase "$PHASE" || extend "$((second + WITNESS_GRANT))"
+		WANTS_START=no PASSED=$NOW KILLED=0
+		report "starting PostgreSQL, because every other node is still a standby of this primary."
+		in_background permit_start "$((second + WITNESS_GRANT))"
+		;;
+	esac
+}
+
+check_start() {
+	# shellcheck disable=SC2317 # called by the checks below
+	finish() {
+		emit refused "$3"
+		exit
+	}
+	# shellcheck disable=SC2317
+	cannot() { finish 1 cannot "$1"; }
+	find_data_dir
+	scan
+	read_guard
+	read_gate
+	is_start_needed || { emit unneeded "$CHECKED" && return; }
+	[ -z "$PROCESSES" ] || return 0 # they are still exiting
+	ask_all_peers
+	FD_until='' FD_seconds=2
+	if [ "$REQUIRED" -gt 0 ] && ! has_wal_pages "$REQUIRED"; then name_position "$REQUIRED" && FD_until=$POSITION; fi
+	check_primary_restart
+	check_not_held_down
+	emit permitted "$ID" "$CHECKED"
+}
+
+is_start_needed() {
+	[ "$GUARD" = none ] && [ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || return 1
+	if find_postmaster && read_started "$POSTMASTER" && [ "$STARTED" -gt "$KILLED" ]; then return 1; fi
+	[ "$KILLED" != 0 ] || read_start_request
+}
+
+# Exit unless every peer vouches. Set REQUIRED to the highest of their WAL positions.
+ask_all_peers() {
+	[ -n "$FD_peers" ] || refuse_restart "there is no other node to ask"
+	peers=$(printf '%s\n' "$FD_peers" | cut -d ' ' -f 1)
+	answers=$(
+		for peer_name in $peers; do
+			if vouches "$peer_name"; then echo "$PEER_BYTES"; else echo "$PEER_PROBLEM"; fi &
+		done
+		wait
+	)
+	REQUIRED=0
+	# shellcheck disable=SC2086 # one word per peer
+	set -- $peers
+	IFS=$LINE_END
+	for answer in $answers; do
+		is_number "$answer" || { unset IFS && refuse_restart "$answer"; }
+		[ "$answer" -le "$REQUIRED" ] || REQUIRED=$answer
+		shift
+	done
+	unset IFS
+	[ "$#" = 0 ] || refuse_restart "some nodes could not be asked"
+}
+
+# has_wal_pages BYTES: succeed if the page headers alone show that the WAL reaches that position.
+# That avoids reading all the WAL that a lagging standby lacks. It also accepts a position inside an
+# unfinished record, which a standby receives in whole pages. A page header holds its own address at
+# offset 8. Source: src/include/access/xlog_internal.h.
+has_wal_pages() {
+	page=$(($1 % WAL_BLOCK == 0 ? $1 - WAL_BLOCK : ($1 / WAL_BLOCK + 1) * WAL_BLOCK))
+	read_history && find_segment "$((page / WAL_SEGMENT))" &&
+		[ "$(od -A n -j "$((page % WAL_SEGMENT + 8))" -N 8 -t u8 "$DATA/pg_wal/$SEGMENT" | tr -d ' ')" = "$page" ]
+}
+
+# permit_start EXPIRY: let a waiting start pass the gate, or else start the server.
+permit_start() {
+	IN_UNIT=no # report to syslog, because a background job has no standard error
+	trap - HUP INT QUIT PIPE ALRM USR1 USR2 # the server must not inherit ignored signals
+	find_data_dir
+	read_gate
+	if is_start_waiting; then was_waiting=yes; else was_waiting=no; fi
+	[ "$GATE_STATE" != closed ] || write_permit "$1"
+	exec 6>&-
+	[ "$was_waiting" = yes ] || start_service || report "could not start PostgreSQL: ${MESSAGE:-see its log}"
+}
