@@ -83,7 +83,7 @@ in_quotes() { printf "'%s'" "$(printf '%s' "$1" | sed "s/'/'\\\\''/g")"; }
 
 # store NAME TEXT: replace a file in LEASE durably. An unchanged file needs no free space.
 store() {
-	[ "$(cat "$LEASE/$1" 2>/dev/null)" != "$2" ] || return 0
+	[ ! -e "$LEASE/$1" ] || [ "$(cat "$LEASE/$1" 2>/dev/null)" != "$2" ] || return 0
 	# shellcheck disable=SC2016,SC2086 # the inner shell expands the script; split the prefix
 	printf '%s\n' "$2" | $AS_WATCHER sh -c 'umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" && sync "$1.new" &&
 		mv -f "$1.new" "$1" && sync "${1%/*}"' sh "$LEASE/$1" 2>/dev/null
