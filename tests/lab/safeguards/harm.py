@@ -16,6 +16,7 @@ import yaml
 
 from tests.lab.detection.catalog import CONDITIONS
 from tests.lab.detection.condition import Condition, nothing
+from tests.lab.detection.pooler import BEHIND_POOLER
 from tests.lab.detection.trial import COMMITS_A_SECOND
 from tests.lab.harness import python_tree
 from tests.lab.harness.cluster import Watched, wait_until_it_would_work
@@ -25,6 +26,7 @@ from tests.lab.harness.monitor import CLUSTER, DAEMON_SECTION, merged
 from tests.lab.harness.powered import PgdgServer
 from tests.lab.harness.safeguards import SSH_PORT, is_gate_open, postmaster_pid
 
+HOST_PROGRAM = "/usr/local/libexec/failoverd-host"
 HOLD_S = 12
 """Longer than a renewal (7 s) and a witness's answer (3 s) keep a lease alive together."""
 AFTERMATH_S = 2
@@ -98,7 +100,9 @@ def protected_pair(lab: Lab, case: Case) -> Watched:
     daemon = monitor.start_daemon()
     wait_until_it_would_work(lab)
     w = Watched(lab, pg1, pg2, daemon, lab.app.start_ledger([pg1, pg2], rate=COMMITS_A_SECOND))
-    w.wait(lambda: w.status()["dead_man"]["armed"], 60, "the switch is armed")
+    # The switch cannot be armed through PgBouncer, which rejects the options of its connection.
+    if condition.sections is not BEHIND_POOLER:
+        w.wait(lambda: w.status()["dead_man"]["armed"], 60, "the switch is armed")
     w.wait(lambda: not is_gate_open(pg1), 30, "the gate is closed")
     if case.daemon is DaemonState.STOPPED:
         assert daemon.stop() == 0
@@ -133,6 +137,11 @@ def _run_setup(lab: Lab, condition: Condition) -> None:
     for directory in (monitor.etc, monitor.state):
         for path in (directory, *directory.rglob("*")):
             os.chown(path, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
+    # The installed host program refuses any port but the one that it was installed with.
+    for name, node in condition.sections.get("nodes", {}).items():
+        if port := node.get("postgres", {}).get("port"):
+            server = next(server for server in lab.servers if server.name == name)
+            server.run(["sed", "-i", f"s/^PINNED_port=.*/PINNED_port={port}/", HOST_PROGRAM])
 
 
 def assert_harmless(w: Watched, case: Case) -> None:
