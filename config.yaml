@@ -83,7 +83,7 @@ clusters:
       #      secrets: {password: {file: /etc/failoverd/bmc}}
       #      timeout: 20s
       #  - command: {argv: [/usr/local/bin/fence], timeout: 20s}
-      #  - dead_man: {ttl: 5s, standbys: [pg2]}   # must be last; standbys defaults to all candidates
+      #  - dead_man: {ttl: 5s, standbys: [pg2]}   # must be last; standbys defaults to all standbys
     limits:
       fence: 20s
       freeze: 5s

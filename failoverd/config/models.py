@@ -1311,12 +1311,12 @@ class DeadMan(Section):
     name: ClassVar = "dead_man"
 
     ttl: Span = duration("5s")
-    """Time without a heartbeat from failoverd before the switch checks the standbys.
+    """How long the primary keeps running without contact with failoverd or a standby.
 
-    If none of them responds, it stops the primary. The range is 3s to 30s.
+    The range is 3s to 30s.
     """
     standbys: Annotated[list[NameOfNode], Field(min_length=1)] | None = None
-    """Standbys that the switch checks. Defaults to all failover candidates."""
+    """Standbys that may vouch for the primary. Defaults to all reachable standbys."""
 
     @field_validator("ttl")
     @classmethod

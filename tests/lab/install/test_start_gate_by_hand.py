@@ -11,15 +11,20 @@ from tests.support.written import block
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
 
 UNIT = "postgresql@15-main"
+WATCHER = "failoverd-watcher-postgresql-15-main"
 
 
 class FreshDebian(FreshHost, DebianHost):
     pass
 
 
+def in_lab(script):
+    """Move the gate's script to /opt, because the lab's /usr is read-only."""
+    return script.replace("/usr/local/libexec", "/opt/libexec")
+
+
 def commands(words):
-    """Return a block of the page, with the script in /opt because the lab's /usr is read-only."""
-    return block("start-gate.md", words, __file__).replace("/usr/local/libexec", "/opt/libexec")
+    return in_lab(block("start-gate.md", words, __file__))
 
 
 def test_closed_gate_holds_a_start_until_it_is_overridden_or_removed(lab):
@@ -33,8 +38,11 @@ def test_closed_gate_holds_a_start_until_it_is_overridden_or_removed(lab):
     as_root("cat > failoverd-start-gate", printed.stdout)
     as_root(commands("--register"))
     folder = f"/etc/systemd/system/{UNIT}.service.d"
-    as_root(f"mkdir {folder}; cat > {folder}/failoverd-start-gate.conf", commands("ExecStartPre"))
-    as_root("systemctl daemon-reload")
+    as_root(
+        f"mkdir {folder}; cat > {folder}/zz-failoverd-start-gate.conf", commands("ExecStartPre")
+    )
+    as_root(f"cat > /etc/systemd/system/{WATCHER}.service", commands("--watch"))
+    as_root(commands("enable --now"))
     as_root(f"{commands('|| exit')}")
     as_root("cd /var/lib/postgresql/.failoverd/gate/*/var/lib/postgresql/15/main; touch closed")
 
@@ -42,8 +50,10 @@ def test_closed_gate_holds_a_start_until_it_is_overridden_or_removed(lab):
     request = "find /var/lib/postgresql/.failoverd/gate -name request"
     operator.sees(lambda: as_root(request), "the gate holds the start")
     assert pg1.show("SubState", UNIT) == "start-pre"
-    as_root(commands("--override").removeprefix("sudo "))
+    as_root(in_lab(block("dead-man.md", "--override", __file__)).removeprefix("sudo "))
     wait_until_up(pg1)
+
+    assert pg1.show("ActiveState", WATCHER) == "active"
 
     as_root(commands("rm -r"))
     as_root(f"systemctl restart {UNIT}")
