@@ -8,23 +8,23 @@ import pytest
 
 from tests.lab.harness.dead_man import (
     COMMITS,
-    TTL_S,
+    GRANT_S,
     Application,
     DeadMan,
-    is_fenced,
+    is_down,
     is_up,
     uptime_s,
 )
 from tests.lab.harness.host import signal_all
-from tests.lab.harness.server import BIN_DIR, SOCKET_DIR
+from tests.lab.harness.server import BIN_DIR, DATA_DIR, SOCKET_DIR
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.lab
 
-RENEWED_IN_TIME_S = 6.0
-"""A TTL long enough for renewals to arrive in time even on a loaded machine."""
-PROVED_AFTER_S = 3.0
-"""The delay after TTL expiry, or after a freeze, by which the daemon assumes that commits stop."""
+MARGIN_S = 2.0
+"""The time after the last grant by which the daemon assumes that commits have stopped."""
+WITNESS_GRANT_S = 3.0
+WATCHER_SESSION = "from pg_stat_activity where starts_with(application_name, 'failoverd_wa')"
 
 
 @pytest.fixture
@@ -51,186 +51,106 @@ def application(lab, pair):
     process.communicate()
 
 
-def test_isolated_primary_is_stopped_and_commits_nothing_afterwards(
+def test_isolated_primary_commits_nothing_after_its_lease_and_starts_when_the_network_heals(
     lab, pair, dead_man, application
 ):
     host, _ = pair
-    armed = dead_man.arm()
-    assert armed.verdict == "armed"
-    postmaster = host.postmaster
-    assert armed.number("armed_postmaster_pid") == postmaster.pid
-    assert armed.fields["armed_boot_id"] == dead_man.boot_id
-    assert armed.number("watcher_pid") == dead_man.watcher().pid
+    assert dead_man.arm().verdict == "armed"
     with dead_man.renewing():
         lab.link_down(host)
-        dead_man.wait_until_past(dead_man.renewed_s + TTL_S)
-    fired = dead_man.wait_until_fired()
-    assert fired.fields["fired_guard"] == "laid"
-    assert is_fenced(host)
-    deadline_s = dead_man.renewed_s + TTL_S + PROVED_AFTER_S
-    assert dead_man.renewed_s + TTL_S < fired.number("fired_at_uptime") < deadline_s
-    assert fired.number("fired_all_gone_at_uptime") < deadline_s
+        dead_man.wait_until_past(dead_man.renewed_s + GRANT_S)
+    dead_man.wait_until_fired()
     refused = application.refused
     wait_until(lambda: application.refused > refused + 20, 30, "the client has retried")
-    assert dead_man.renewed_s + TTL_S < application.answered_s[-1] < deadline_s
+    expiry_s = dead_man.renewed_s + GRANT_S
+    assert expiry_s - 1 < application.answered_s[-1] < expiry_s + MARGIN_S
     assert set(application.since_it_was_gone) == {"gone"}
-    status = dead_man.call("status")
-    assert status.fields["dead_man"] == "fired"
-    assert status.fields["fired_at_uptime"] == fired.fields["fired_at_uptime"]
-    assert (dead_man.renew().verdict, dead_man.disarm().verdict) == ("fired", "fired")
-    dead_man.wait_until_over()
+    assert dead_man.call("status").fields["dead_man"] == "fired"
+    assert not (host.data / "standby.signal").exists()
+
+    lab.heal()
+    wait_until(lambda: application.answered_s[-1] > expiry_s + MARGIN_S, 30, "it commits again")
 
 
-def test_server_started_after_firing_is_a_standby(lab, pair, dead_man):
+def test_server_started_by_hand_after_the_expiry_is_killed_unless_it_is_a_standby(
+    lab, pair, dead_man
+):
     host, _ = pair
     dead_man.arm()
     lab.link_down(host)
     dead_man.wait_until_fired()
-    dead_man.wait_until_over()
+    start = [f"{BIN_DIR}/pg_ctl", "-D", DATA_DIR, "-l", "/dev/null", "-w", "start"]
+    host.run(start, user="postgres", check=False)
+    wait_until(lambda: is_down(host), 5, "the server is killed again")
+
+    host.run(["touch", f"{DATA_DIR}/standby.signal"], user="postgres")
     host.start()
+    dead_man.wait_until_past(uptime_s() + 1)
     assert host.in_recovery
-    assert dead_man.arm().exit_status == 11
 
 
-def test_switch_disarms_itself_while_standby_responds(pair, dead_man):
-    host, _ = pair
-    dead_man.arm(ttl_s=1, hold_s=3)
-    dead_man.wait_until_over()
-    assert dead_man.status().verdict == "disarmed"
-    assert uptime_s() > dead_man.renewed_s + 3
-    assert dead_man.asked() > 5
+def test_switch_fires_within_proof_delay_after_witness_is_frozen(pair, dead_man):
+    host, standby = pair
+    dead_man.arm()
+    dead_man.wait_until_past(dead_man.renewed_s + GRANT_S + 1)
     assert is_up(host)
-    assert not (host.data / "standby.signal").exists()
-    assert dead_man.renew().verdict == "disarmed"
-
-
-def test_renewed_switch_neither_probes_standby_nor_fires(lab, pair, dead_man):
-    host, standby = pair
-    dead_man.arm(ttl_s=RENEWED_IN_TIME_S)
-    lab.part(host, standby)
-    with dead_man.renewing() as answers:
-        dead_man.wait_until_past(dead_man.renewed_s + 2 * RENEWED_IN_TIME_S)
-        dead_man.wait_until_past(dead_man.renewed_s)
-    assert {answer.verdict for answer in answers} == {"renewed"}
-    assert answers[-1].fields["session"] == "yes"
-    assert dead_man.asked() == 0
-    dead_man.wait_until_fired()
-
-
-def test_switch_fires_within_proof_delay_after_standby_is_frozen(pair, dead_man):
-    host, standby = pair
-    dead_man.arm(ttl_s=1)
-    wait_until(lambda: dead_man.asked() > 5, 30, "the standby responds to the switch")
-    standby.sql("alter system set primary_conninfo = ''")
+    standby.sql("alter system set primary_slot_name = 'failoverd_frozen_8'")
     standby.sql("select pg_reload_conf()")
-    standby.wait_for_sql("select count(*) from pg_stat_wal_receiver", "0")
     frozen_s = uptime_s()
-    fired = dead_man.wait_until_fired()
-    assert fired.number("fired_all_gone_at_uptime") < frozen_s + PROVED_AFTER_S
-    assert is_fenced(host)
+    assert dead_man.wait_until_fired() < frozen_s + WITNESS_GRANT_S + MARGIN_S
 
 
 def test_disarmed_switch_does_not_fire(lab, pair, dead_man):
     host, _ = pair
-    dead_man.arm(ttl_s=30)
+    dead_man.arm()
     lab.link_down(host)
     assert dead_man.disarm().verdict == "disarmed"
-    dead_man.wait_until_over()
-    assert uptime_s() < dead_man.renewed_s + 30
-    assert dead_man.disarm().verdict == "disarmed"
-    assert dead_man.call("dead_man_disarm").exit_status == 0
+    dead_man.wait_until_past(dead_man.renewed_s + GRANT_S + 1)
+    assert (dead_man.disarm().verdict, dead_man.renew().verdict) == ("disarmed", "not_armed")
     assert is_up(host)
 
 
-def test_switch_disarmed_while_suspended_does_not_fire_on_resume(lab, pair, dead_man):
-    host, _ = pair
-    dead_man.arm(ttl_s=1)
-    lab.link_down(host)
-    dead_man.wait_until_past(dead_man.renewed_s + 1.3)
-    dead_man.stop_while_it_asks()
-    assert dead_man.disarm().verdict == "disarmed"
-    dead_man.signal(signal.SIGCONT)
-    dead_man.wait_until_over()
-    assert is_up(host)
-
-
-def test_disarm_that_races_with_firing_reports_actual_outcome(lab, pair, dead_man):
-    host, _ = pair
-    lab.link_down(host)
-    for lateness_s in (0.8, 0.95, 1.05, 1.1, 1.15, 1.2, 1.3):
-        assert dead_man.arm(ttl_s=1).verdict == "armed"
-        dead_man.wait_until_past(dead_man.renewed_s + 1 + lateness_s)
-        if dead_man.disarm().verdict == "fired":
-            dead_man.wait_until_fired()
-            assert is_fenced(host)
-            return
-        dead_man.wait_until_over()
-        assert is_up(host)
-    assert dead_man.arm(ttl_s=1).verdict == "armed"
+def test_switch_survives_the_end_of_its_ssh_session(lab, pair, dead_man):
+    host, standby = pair
+    assert DeadMan(lab, host, ssh=True).arm().verdict == "armed"
+    first = dead_man.watcher().pid
+    for number in (signal.SIGHUP, signal.SIGINT):
+        dead_man.signal(number)
+    signal_all(host, "sshd", signal.SIGKILL)
+    wait_until(lambda: not host.processes("sshd"), 20, "no sshd is left")
+    assert dead_man.watcher().pid == first
+    lab.part(host, standby)
     dead_man.wait_until_fired()
 
 
-def test_switch_survives_signals_and_loss_of_sshd(lab, pair):
-    host, standby = pair
-    over_ssh = DeadMan(lab, host, ssh=True)
-    assert over_ssh.arm(ttl_s=RENEWED_IN_TIME_S).verdict == "armed"
-    first = over_ssh.watcher()
-    lab.part(host, standby)
-    with over_ssh.renewing() as answers:
-        for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
-            over_ssh.signal(number)
-        over_ssh.wait_until_past(over_ssh.renewed_s + RENEWED_IN_TIME_S + 1.5)
-    assert {answer.verdict for answer in answers} == {"renewed"}
-    signal_all(host, "sshd", signal.SIGKILL)
-    wait_until(lambda: not host.processes("sshd"), 20, "no sshd is left")
-    assert over_ssh.watcher() == first
-    DeadMan(lab, host).wait_until_fired()
-    assert is_fenced(host)
+def test_terminated_watcher_releases_the_lease_first(pair, dead_man):
+    _, standby = pair
+    dead_man.arm(ttl_s=30)
+    markers = "select count(*) from pg_replication_slots where slot_name ~ '^failoverd_armed_'"
+    assert standby.sql(markers) == "1"
+    dead_man.signal(signal.SIGTERM)
+    wait_until(lambda: dead_man.watcher() is None, 20, "the watcher has exited")
+    assert (dead_man.status().verdict, standby.sql(markers)) == ("disarmed", "0")
 
 
-def test_switch_suspended_beyond_ttl_probes_standby_before_firing(pair, dead_man):
+@pytest.mark.parametrize("is_isolated", [False, True])
+def test_watcher_that_was_suspended_beyond_its_lease_asks_once_more(
+    lab, pair, dead_man, is_isolated
+):
     host, _ = pair
-    dead_man.arm(ttl_s=1, hold_s=6)
+    dead_man.arm()
     dead_man.signal(signal.SIGSTOP)
-    dead_man.wait_until_past(dead_man.renewed_s + 3)
-    before = dead_man.asked()  # On a busy machine, the TTL may have passed before the SIGSTOP.
+    if is_isolated:
+        lab.link_down(host)
     assert dead_man.renew().verdict == "not_watching"
-    dead_man.wait_until_past(uptime_s() + 2.5)
-    assert dead_man.asked() == before
+    dead_man.wait_until_past(dead_man.renewed_s + GRANT_S + 1)
     dead_man.signal(signal.SIGCONT)
-    wait_until(lambda: dead_man.asked() > before, 20, "the switch probes the standby")
-    dead_man.wait_until_over()
-    assert dead_man.status().verdict == "disarmed"
-    assert is_up(host)
-
-
-@pytest.mark.campaign
-@pytest.mark.parametrize("hold_s", [60, 2])
-def test_suspended_and_isolated_switch_fires_on_resume(lab, pair, dead_man, hold_s):
-    host, _ = pair
-    dead_man.arm(ttl_s=1, hold_s=hold_s)
-    lab.link_down(host)
-    dead_man.signal(signal.SIGSTOP)
-    dead_man.wait_until_past(dead_man.renewed_s + 4)
     woken_s = uptime_s()
-    dead_man.signal(signal.SIGCONT)
-    fired = dead_man.wait_until_fired()
-    assert woken_s + 1 <= fired.number("fired_at_uptime") < woken_s + PROVED_AFTER_S
-    assert is_fenced(host)
-
-
-def test_switch_suspended_during_probe_probes_again_on_resume(lab, pair, dead_man):
-    host, standby = pair
-    dead_man.arm(ttl_s=1, hold_s=8)
-    lab.part(host, standby)
-    dead_man.wait_until_past(dead_man.renewed_s + 1.3)
-    dead_man.stop_while_it_asks()
-    lab.heal()
-    dead_man.wait_until_past(dead_man.renewed_s + 4)
-    dead_man.signal(signal.SIGCONT)
-    dead_man.wait_until_over()
-    assert dead_man.status().verdict == "disarmed"
-    assert is_up(host)
+    if is_isolated:
+        assert dead_man.wait_until_fired() < woken_s + 3
+    else:
+        dead_man.wait_until_past(woken_s + 3)
+        assert (is_up(host), dead_man.status().verdict) == (True, "armed")
 
 
 def test_delayed_renewals_do_not_postpone_firing(lab, pair, dead_man):
@@ -238,31 +158,11 @@ def test_delayed_renewals_do_not_postpone_firing(lab, pair, dead_man):
     dead_man.arm()
     lab.link_down(host)
     sent_s = dead_man.renewed_s
-    while (answer := dead_man.renew(age_s=uptime_s() - sent_s)).verdict == "renewed":
-        pass
-    assert answer.verdict == "fired"
-    fired = dead_man.wait_until_fired()
-    assert fired.number("fired_all_gone_at_uptime") < sent_s + TTL_S + PROVED_AFTER_S
+    while not is_down(host):
+        assert uptime_s() < sent_s + GRANT_S + WITNESS_GRANT_S + MARGIN_S
+        dead_man.renew(age_s=uptime_s() - sent_s)
     assert dead_man.renew(expires="1").verdict == "expired"
-    elsewhere = dead_man.renew(boot_id="00000000-0000-0000-0000-000000000000")
-    assert elsewhere.verdict == "expired"
-
-
-def test_arming_after_server_restart_replaces_previous_arming(pair, dead_man):
-    host, _ = pair
-    first = dead_man.arm(ttl_s=30)
-    host.pg_ctl("restart", "-w", "-s")
-    renewed = dead_man.renew()
-    assert renewed.number("armed_postmaster_pid") != host.postmaster.pid
-    second = dead_man.arm(ttl_s=30)
-    assert second.number("armed_postmaster_pid") == host.postmaster.pid
-    assert second.fields["watcher_pid"] != first.fields["watcher_pid"]
-    pid = second.number("watcher_pid")
-    wait_until(lambda: dead_man.watcher().pid == pid, 20, "one watcher is left")
-    assert dead_man.renew(arming=first.fields["arming"]).verdict == "not_armed"
-    assert dead_man.renew().verdict == "renewed"
-    assert dead_man.call("dead_man_disarm", arming=first.fields["arming"]).exit_status == 11
-    assert dead_man.disarm().verdict == "disarmed"
+    assert dead_man.renew(boot_id="00000000-0000-0000-0000-000000000000").verdict == "expired"
 
 
 def test_stale_epoch_cannot_arm_renew_or_disarm(pair, dead_man):
@@ -270,76 +170,35 @@ def test_stale_epoch_cannot_arm_renew_or_disarm(pair, dead_man):
     for answer in (dead_man.arm(epoch="7"), dead_man.renew(), dead_man.disarm()):
         assert (answer.exit_status, answer.verdict) == (14, "stale_epoch")
     assert dead_man.renew(epoch="8").verdict == "renewed"
-    before = dead_man.watcher()
     assert dead_man.arm(ttl_s=30, epoch="9").verdict == "armed"
-    wait_until(lambda: dead_man.watcher() != before, 20, "the newer one has taken over")
     assert dead_man.renew(epoch="8").verdict == "stale_epoch"
 
 
-def test_switch_reopens_terminated_session(pair, dead_man):
-    host, _ = pair
-    dead_man.arm(hold_s=5)
-    find = "from pg_stat_activity where application_name = 'failoverd_dead_man'"
-    with dead_man.renewing():
-        first = host.sql(f"select pid {find}")
-        host.sql(f"select pg_terminate_backend({first})")
-        host.wait_for_sql(f"select count(*) {find} and pid <> {first}", "1")
-    host.sql(f"select pg_terminate_backend(pid) {find}")
-    dead_man.wait_until_over()
-    assert dead_man.status().verdict == "disarmed"
-    assert is_up(host)
+def test_watcher_recovers_from_the_loss_of_its_session_its_directory_and_its_process(
+    pair, dead_man
+):
+    host, standby = pair
+    dead_man.arm(ttl_s=30)
+    first = host.sql(f"select pid {WATCHER_SESSION}")
+    host.sql(f"select pg_terminate_backend({first})")
+    host.wait_for_sql(f"select count(*) {WATCHER_SESSION} and pid <> {first}", "1")
+
+    host.run(["sh", "-c", "rm -r /dev/shm/failoverd-lease.*"])
+    wait_until(lambda: dead_man.renew().verdict == "renewed", 20, "the directory is back")
+
+    dead_man.signal(signal.SIGKILL)
+    host.wait_for_sql(f"select count(*) {WATCHER_SESSION}", "0")
+    assert dead_man.renew().verdict == "not_watching"
+    assert (dead_man.arm().verdict, dead_man.renew().verdict) == ("armed", "renewed")
+
+    refused = DeadMan(dead_man.lab, standby).arm()
+    assert (refused.exit_status, refused.verdict) == (11, "not_armed")
 
 
-def test_switch_kills_hung_server(pair, dead_man):
+def test_switch_kills_hung_server_on_a_read_only_disk(lab, pair, dead_man):
     host, _ = pair
     dead_man.arm()
     host.sigstop_all()
-    dead_man.wait_until_fired()
-    assert is_fenced(host)
-
-
-def test_switch_kills_server_and_retries_guard_if_directory_is_read_only(lab, pair, dead_man):
-    host, _ = pair
-    dead_man.arm(hold_s=12)
-    lab.link_down(host)
     host.data.chmod(0o500)
-    fired = dead_man.wait_until_fired()
-    assert fired.fields["fired_guard"] == "not_laid"
-    assert not (host.data / "standby.signal").exists()
-    host.data.chmod(0o700)
-    wait_until((host.data / "standby.signal").exists, 20, "the guard is written")
-    dead_man.wait_until_over()
-    host.start()
-    assert host.in_recovery
-
-
-def test_standby_cannot_be_armed(lab, pair):
-    _, standby = pair
-    answer = DeadMan(lab, standby).arm()
-    assert (answer.exit_status, answer.verdict) == (11, "not_armed")
-    assert DeadMan(lab, standby).status().verdict == "not_armed"
-
-
-def test_killed_watcher_is_reported_and_can_be_armed_again(lab, pair, dead_man):
-    host, _ = pair
-    dead_man.arm()
-    dead_man.signal(signal.SIGKILL)
-    dead_man.wait_until_over()
-    assert dead_man.renew().verdict == "not_watching"
-    idle = "select count(*) from pg_stat_activity where application_name = 'failoverd_dead_man'"
-    host.wait_for_sql(idle, "0")
-    assert dead_man.arm().verdict == "armed"
-    assert dead_man.renew().verdict == "renewed"
-
-
-@pytest.mark.parametrize("answered", [True, False])
-def test_deleted_state_directory_does_not_disarm_switch(lab, pair, dead_man, answered):
-    host, standby = pair
-    dead_man.arm(ttl_s=1, hold_s=4)
-    if not answered:
-        lab.part(host, standby)
-    host.run(["sh", "-c", "rm -r /dev/shm/failoverd-dead-man.*"])
-    assert dead_man.renew().verdict == "not_armed"
-    dead_man.wait_until_over()
-    assert dead_man.asked() > 2 if answered else is_fenced(host)
-    assert is_up(host) is answered
+    lab.link_down(host)
+    dead_man.wait_until_fired()

@@ -82,7 +82,7 @@ def test_orderly_daemon_stop_disarms_switch(lab):
     assert w.daemon.stop() == 0
     assert dead_man.status().verdict == "disarmed"
     lab.link_down(w.pg1)
-    dead_man.wait_until_over()
+    dead_man.wait_until_past(uptime_s() + FIRED_BY_S)
     assert is_up(w.pg1)
     assert not (w.pg1.data / "standby.signal").exists()
 
@@ -117,7 +117,6 @@ def test_killed_daemon_does_not_take_primary_down(lab):
     w, dead_man = armed(lab)
     w.daemon.kill()
     wait_until(lambda: dead_man.status().verdict == "disarmed", 90, "it disarms itself")
-    dead_man.wait_until_over()
     assert is_up(w.pg1)
     assert not (w.pg1.data / "standby.signal").exists()
     w.ledger.wait_for(50)
@@ -164,10 +163,10 @@ def test_unarmed_switch_is_no_fence_proof(lab):
 @pytest.mark.campaign
 def test_manual_server_restart_does_not_fire_switch(lab):
     w, dead_man = armed(lab)
+    first = dead_man.status().fields["arming"]
     w.pg1.pg_ctl("restart", "-w", "-s")
-    started = str(w.pg1.postmaster.pid)
     w.wait(
-        lambda: is_armed(w) and dead_man.status().fields.get("armed_postmaster_pid") == started,
+        lambda: is_armed(w) and dead_man.status().fields["arming"] != first,
         20,
         "it is armed for the new start",
     )
@@ -199,7 +198,6 @@ def test_primary_unreachable_only_from_daemon_keeps_running(lab):
     w, dead_man = armed(lab)
     lab.part(lab.monitor, w.pg1)
     dead_man.wait_until_past(uptime_s() + FIRED_BY_S)
-    assert dead_man.asked() > 5
     assert w.status()["diagnosis"] == "partitioned"
     assert is_up(w.pg1)
     lab.heal()

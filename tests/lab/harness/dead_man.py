@@ -13,10 +13,21 @@ from pathlib import Path
 
 from failoverd.host_program.program import program
 from tests.lab.harness.host import UNPRIVILEGED
-from tests.lab.harness.server import BIN_DIR, DATA_DIR, PORT, SOCKET_DIR, DatabaseHost
+from tests.lab.harness.server import (
+    BIN_DIR,
+    DATA_DIR,
+    MONITOR_ROLE,
+    PORT,
+    REPLICATION_PASSWORD,
+    REPLICATION_ROLE,
+    SOCKET_DIR,
+    DatabaseHost,
+)
 from tests.support.waiting import wait_until
 
 TTL_S = 2.0
+GRANT_S = TTL_S + 2.0
+"""How long a renewal lets the server run."""
 COMMITS = r"""
 cd /
 while :; do
@@ -54,7 +65,7 @@ class DeadMan:
         self.lab, self.host, self.ssh = lab, host, ssh
         self.identifier = host.sql("select system_identifier from pg_control_system()")
         self.boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-        self.arming = ""
+        self.arming = self._suspended = ""
         self.renewed_s = 0.0
 
     def call(self, verb: str, **more: str) -> Answer:
@@ -80,8 +91,12 @@ class DeadMan:
     def arm(self, *, ttl_s: float = TTL_S, hold_s: float = 60.0, **more: str) -> Answer:
         sent_s = uptime_s()
         times = {"ttl": str(int(ttl_s * 100)), "hold": str(int(hold_s * 100))}
-        sent = {"sent": str(int(sent_s * 100)), "standbys": "pg2"}
-        answer = self.call("dead_man_arm", **times, **sent, **more)
+        record = {
+            "timeline": "1", "role": MONITOR_ROLE, "witnesses": "pg2",
+            "peers": f"pg2 host=192.0.2.12 user={REPLICATION_ROLE}",
+            "secret_passfile": f"*:*:*:*:{REPLICATION_PASSWORD}",
+        }  # fmt: skip
+        answer = self.call("dead_man_arm", sent=str(int(sent_s * 100)), **times, **record, **more)
         if answer.verdict == "armed":
             self.arming, self.renewed_s = answer.fields["arming"], sent_s
         return answer
@@ -121,41 +136,35 @@ class DeadMan:
 
     def watcher(self):
         """Return the watcher process, or None if it has exited."""
-        matching = [p for p in self.host.processes() if "failoverd-dead-man" in p.command]
-        alive = [process for process in matching if process.state != "Z" and process.name == "sh"]
-        return alive[0] if alive else None
+        status = self.status()
+        pid = (
+            status.fields["watcher_pid"] if status.fields["watching"] == "yes" else self._suspended
+        )
+        return next((p for p in self.host.processes("sh") if str(p.pid) == pid), None)
 
     def signal(self, number: signal.Signals) -> None:
-        os.kill(self.watcher().outer_pid, number)
+        watcher = self.watcher()
+        self._suspended = str(watcher.pid) if number == signal.SIGSTOP else ""
+        os.kill(watcher.outer_pid, number)
 
-    def wait_until_fired(self, timeout_s: float = 20) -> Answer:
-        def gone() -> bool:
-            answer = self.status()
-            return answer.verdict == "fired" and bool(answer.fields.get("fired_all_gone_at_uptime"))
+    def wait_until_fired(self, timeout_s: float = 20) -> float:
+        """Wait until the switch has stopped the server, and return the uptime by which it had."""
+        wait_until(lambda: is_down(self.host), timeout_s, "it has fired", evidence=self.evidence)
+        stopped_s = uptime_s()
+        self.wait_for_verdict("fired")
+        return stopped_s
 
-        wait_until(gone, timeout_s, "it has fired", evidence=lambda: str(self.status()))
-        return self.status()
-
-    def wait_until_over(self, timeout_s: float = 20) -> None:
-        what = "its process has ended"
-        wait_until(lambda: self.watcher() is None, timeout_s, what, evidence=self.evidence)
+    def wait_for_verdict(self, verdict: str, timeout_s: float = 20) -> None:
+        what = f"the switch is {verdict}"
+        wait_until(
+            lambda: self.status().verdict == verdict, timeout_s, what, evidence=self.evidence
+        )
 
     def wait_until_past(self, instant_s: float) -> None:
         wait_until(lambda: uptime_s() > instant_s, 20, "that much time has passed")
 
-    def stop_while_it_asks(self) -> None:
-        """Suspend the watcher in the one second between the TTL's expiry and firing."""
-        self.signal(signal.SIGSTOP)
-        assert self.status().verdict != "fired", "not within the second: it was stopped too late"
-
     def evidence(self) -> str:
         return f"{self.status()}\n" + "\n".join(map(str, self.host.processes()))
-
-    def asked(self) -> int:
-        """Return how many WAL messages the watcher has written to probe the standbys."""
-        path = f"{DATA_DIR}/pg_wal/" + self.host.sql("select pg_walfile_name(pg_current_wal_lsn())")
-        result = self.host.run([f"{BIN_DIR}/pg_waldump", "-r", "LogicalMessage", path], check=False)
-        return result.stdout.count('prefix "failoverd"')
 
 
 @dataclass
@@ -187,6 +196,5 @@ def is_up(host: DatabaseHost) -> bool:
     return host.postmaster is not None and host.sql("select pg_is_in_recovery()") == "f"
 
 
-def is_fenced(host: DatabaseHost) -> bool:
-    guarded = (host.data / "standby.signal").exists() and (host.data / "failoverd.guard").exists()
-    return guarded and not [p for p in host.processes("postgres") if p.state != "Z"]
+def is_down(host: DatabaseHost) -> bool:
+    return not [process for process in host.processes("postgres") if process.state != "Z"]

@@ -109,7 +109,7 @@ def test_existing_installation_gets_gate_and_settings_only_on_request(lab):
     assert "dead_man" in after
 
     # A drop-in that ignores the gate's exit status no longer protects anything.
-    drop_in = f"/etc/systemd/system/{pg1.service}.service.d/failoverd-start-gate.conf"
+    drop_in = f"/etc/systemd/system/{pg1.service}.service.d/zz-failoverd-start-gate.conf"
     operator.types(f"sed -i 's/Pre=/Pre=-/' {drop_in}; systemctl daemon-reload", pg1)
     assert "warn  main/pg1: start_gate" in operator.types("failoverd check").stdout
     undone = operator.types("failoverd setup --undo --yes")
