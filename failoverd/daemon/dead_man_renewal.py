@@ -43,6 +43,9 @@ from failoverd.transport.postgres import SqlSession, connect
 
 RENEW_EVERY_S = 1.0
 RENEW_LIMIT_S = 2.0
+RESUME_WITHIN_S = 0.1
+"""How soon renewals resume when a failover is abandoned. The lease may be about to expire."""
+
 FRESH_S = 1.5
 """How old an acknowledgment over SQL, or a reading of the host's clock, may be to be used."""
 
@@ -95,7 +98,9 @@ class DeadManRenewal:
                     self._names = arming.names
                     self.renewals = replace(self.renewals, unwatched_since=None)
                 await renew(arming, self._watched.nodes[arming.node])
-            if clock.monotonic() - began_at < RENEW_EVERY_S:
+            if arming is None and self._watched.machine.in_procedure and self._is_leader:
+                await asyncio.sleep(RESUME_WITHIN_S)
+            elif clock.monotonic() - began_at < RENEW_EVERY_S:
                 await sleep_until_beat(RENEW_EVERY_S)
 
     @property
@@ -104,7 +109,11 @@ class DeadManRenewal:
         watched = self._watched
         arming = arming_to_renew(watched.machine)
         may_renew = arming is not None and arming.node in watched.nodes
-        return arming if may_renew and watched.leadership.may_act() else None
+        return arming if may_renew and self._is_leader else None
+
+    @property
+    def _is_leader(self) -> bool:
+        return self._watched.leadership.may_act()
 
     def _note_request(self, node: Node, stamped_at: Instant) -> bool:
         """Count a renewal as sent, or return False if a failover has begun in the meantime."""

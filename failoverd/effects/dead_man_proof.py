@@ -181,16 +181,32 @@ async def _wait_for_expiry(expiry: Instant, effect: Fence, attempt: Attempt) -> 
         for run in attempt.runs.done
     )
     unlogged = replace(attempt, runs=CommandLog())
-    while (left_s := expiry - BEFORE_IT_OPENS_S - context.boottime()) > 0:
-        is_primary, answer, _ = await asyncio.gather(
-            unlogged.answers_as_primary(),
-            unlogged.ask("status", LOOK_AT_HOST_S),
-            asyncio.sleep(min(left_s, LOOK_AT_HOST_S)),
-        )
-        if is_primary and effect.mode is not StopMode.FAST:
-            raise Alive(f"{attempt.name} is responding again")
-        if answer.done and not had_answered:
-            raise NoProof("the node's host is responding again")
+
+    async def probe_server() -> None:
+        while effect.mode is not StopMode.FAST:
+            is_primary, _ = await asyncio.gather(
+                unlogged.answers_as_primary(), asyncio.sleep(LOOK_EVERY_S)
+            )
+            if is_primary:
+                raise Alive(f"{attempt.name} is responding again")
+
+    async def probe_host() -> None:
+        while not had_answered:
+            answer, _ = await asyncio.gather(
+                unlogged.ask("status", LOOK_AT_HOST_S), asyncio.sleep(LOOK_AT_HOST_S)
+            )
+            if answer.done:
+                raise NoProof("the node's host is responding again")
+
+    # A primary that returns must be noticed at once, so that it is renewed before its lease ends.
+    try:
+        async with asyncio.TaskGroup() as group:
+            probes = [group.create_task(probe_server()), group.create_task(probe_host())]
+            await asyncio.sleep(max(0.0, expiry - BEFORE_IT_OPENS_S - context.boottime()))
+            for probe in probes:
+                probe.cancel()
+    except ExceptionGroup as ended:
+        raise ended.exceptions[0] from None
     evidence, _ = await asyncio.gather(
         sign_of_life(attempt, off=False),
         asyncio.sleep(max(0.0, expiry - context.boottime())),

@@ -90,8 +90,15 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
 
 
 def stays_armed_on_stop(machine: Machine) -> bool:
-    """Return whether a daemon that shuts down leaves the switch to another daemon."""
-    return machine.dead_man is not None and bool(machine.dead_man.marker and machine.view.daemons)
+    """Return whether a daemon that shuts down leaves the switch to its successor.
+
+    It does if another daemon is running, or if the primary may be lost and the switch is needed.
+    """
+    arming = machine.dead_man
+    if arming is None or not arming.marker:
+        return False
+    report = machine.view.report(arming.node)
+    return bool(machine.view.daemons) or (report.round > 0 and not report.answers)
 
 
 def record_dead_man(
@@ -401,7 +408,9 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
             return f"failoverd is paused by {by}"
         case Fencing(mode=StopMode.FAST):
             return f"{primary} is being shut down deliberately"
-        case Reverting():
+        case Reverting(restart=restart) if restart or not (
+            machine.dead_man and machine.dead_man.lease
+        ):
             return "a failover is being reverted"
         case Blocked(returns_to=None) if not _must_keep_marked_switch(machine):
             return "no standby would take over now"

@@ -16,7 +16,7 @@ from tests.lab.harness.server import DATA_DIR
 
 SSH_PORT = 22
 GATE = "/usr/local/libexec/failoverd-start-gate"
-WATCHER_TITLES = ("failoverd-start-gate --watch", "failoverd-dead-man")
+WATCHER_TITLES = (f" --watch {DATA_DIR}", "failoverd-dead-man")
 MARKERS = "select count(*) from pg_replication_slots where slot_name like 'failoverd_armed_%'"
 DAEMON_ABSENCES = ("daemon_stopped", "monitor_off")
 """An orderly stop releases the lease, whereas a monitor that loses power leaves it armed."""
@@ -53,7 +53,7 @@ def is_armed(site: FailoverdSite) -> bool:
 def is_gate_open(server: PoweredServer) -> bool:
     """Return whether the gate was opened, for good or for one boot."""
     names = {path.name for path in (server.home / ".failoverd/gate").rglob("*")}
-    return "open" in names or "closed" not in names
+    return any(name.startswith("open.") for name in names) or "closed" not in names
 
 
 def override_gate(server: PoweredServer) -> subprocess.CompletedProcess[str]:
