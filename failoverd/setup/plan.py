@@ -62,6 +62,8 @@ def configuration_text(
         "nodes": nodes,
         **shared,
         "replication": {"user": REPLICATION, "password_file": f"{folder}/replication"},
+        # A login costs ten times as much as a poll, and any failed poll tests one at once.
+        "detection": {"fresh_interval": "10s"},
     }
     if folder != USUAL_FOLDER:
         cluster["sql"] = {"password_file": f"{folder}/password"}
