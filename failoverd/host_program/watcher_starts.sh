@@ -46,7 +46,7 @@ check_start() {
 	read_guard
 	read_gate
 	is_start_needed || { emit unneeded "$CHECKED" && return; }
-	[ -z "$PROCESSES" ] || return 0 # they are still exiting
+	[ -z "$PROCESSES" ] && ! awaits_reaping || return 0 # they are still exiting
 	ask_all_peers
 	FD_until='' FD_seconds=2
 	if [ "$REQUIRED" -gt 0 ] && ! has_wal_pages "$REQUIRED"; then name_position "$REQUIRED" && FD_until=$POSITION; fi
@@ -59,6 +59,12 @@ is_start_needed() {
 	[ "$GUARD" = none ] && [ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || return 1
 	if find_postmaster && read_started "$POSTMASTER" && [ "$STARTED" -gt "$KILLED" ]; then return 1; fi
 	[ "$KILLED" != 0 ] || read_start_request
+}
+
+# PostgreSQL takes a zombie for a running postmaster, and some init processes are slow to reap one.
+awaits_reaping() {
+	[ "$KILLED" != 0 ] && [ "$((CHECKED - KILLED))" -lt 1000 ] && read_pid_file && is_number "$PID_FILE_PID" &&
+		! read_stat "/proc/$PID_FILE_PID" && [ -n "$STATE" ]
 }
 
 # Exit unless every peer vouches. Set REQUIRED to the highest of their WAL positions.
