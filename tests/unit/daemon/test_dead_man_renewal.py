@@ -1,184 +1,273 @@
-"""Renewals of the dead-man switch: their timestamps, their results, and loss of the switch."""
+"""Renewals of the dead-man switch: their route, their timestamps, and loss of the switch."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from failoverd import clock
-from failoverd.core.facts.cluster import Epoch, Instant, Outcome
-from failoverd.core.facts.dead_man import Arming, HostClockReading, Phase, ServerRun
+from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.dead_man import Phase
 from failoverd.core.state.events import DeadManLost
-from failoverd.core.state.machine import Machine
-from failoverd.core.state.states import Watching
+from failoverd.daemon import dead_man_renewal
 from failoverd.daemon.dead_man_renewal import DeadManRenewal, RenewalResult
 from failoverd.effects.context import Node
 from failoverd.transport.error_outcomes import Failure
 from failoverd.transport.host import Call
-from failoverd.transport.postgres import SqlAddress
-from tests.support.builders import PG1, PG2, watching
-from tests.support.waiting import until
+from failoverd.transport.postgres import SqlAddress, SqlAnswer
+from tests.support.builders import PG1, gone, look, view
+from tests.support.lease import LEASE, fencing_cluster, leased_cluster, primary, witness
+from tests.support.unattended import healthy_cluster
+from tests.support.virtual_time import BEGAN, run_in_virtual_time, virtual_now
 
-LIFE = ServerRun("boot", 70, "1700000000")
 UPTIME_S = 5000.0
+DELAY_S = 0.05
+"""How long a request takes to reach the host, and a reply to return."""
 
 
-class AnsweringHost:
-    """A host that answers each call with a well-formed reply, or times out if `silent`."""
+def uptime_cs() -> int:
+    return int((UPTIME_S + virtual_now() - BEGAN) * 100)
 
-    node = PG1
+
+class ScriptedHost:
+    """The primary's host over SSH. It stops answering `silent_after_s` into the test."""
 
     def __init__(self) -> None:
-        self.began = clock.boottime()
-        self.asked: list[dict[str, str]] = []
-        self.silent = False
-        self.verdict, self.exit_status = "renewed", 0
-
-    @property
-    def uptime_s(self) -> float:
-        return round(UPTIME_S + clock.boottime() - self.began, 2)
+        self.renewals: list[dict[str, str]] = []
+        self.silent_after_s = math.inf
+        self.name, self.verdict, self.exit_status = LEASE, "renewed", 0
 
     async def call(self, verb, arguments, *, timeout_s):
-        self.asked.append(dict(arguments))
-        call = Call(PG1, verb, arguments, "nonce")
-        if self.silent:
+        call, is_renewal = Call(PG1, verb, arguments, "nonce"), verb == "dead_man_renew"
+        if is_renewal:
+            assert int(arguments["sent"]) <= uptime_cs()
+            assert int(arguments["expires"]) <= uptime_cs() + 200
+            self.renewals.append(dict(arguments))
+        if virtual_now() - BEGAN >= self.silent_after_s:
+            await asyncio.sleep(timeout_s)
             return call.failed(Failure(Outcome.TIMED_OUT, "no answer in time"), timeout_s)
+        await asyncio.sleep(DELAY_S)
         lines = [
-            "begin=nonce", "boot_id=boot", f"uptime={self.uptime_s}", "armed_boot_id=boot",
-            "armed_postmaster_pid=70", "armed_postmaster_started=1700000000",
+            "begin=nonce", "boot_id=boot", f"uptime={uptime_cs() / 100}", f"arming={self.name}",
             f"verdict={self.verdict}", "reason=it says so", "nonce=nonce",
         ]  # fmt: skip
-        return call.answer(self.exit_status, "\n".join(lines), 0.01)
+        await asyncio.sleep(DELAY_S)
+        return call.answer(self.exit_status if is_renewal else 0, "\n".join(lines), 2 * DELAY_S)
 
-    async def close(self) -> None:
+
+class ScriptedSession:
+    """The primary over SQL. `shown` is the watcher's application_name without its clock."""
+
+    def __init__(self) -> None:
+        self.renewals: list[int] = []
+        self.silent_after_s = math.inf
+        self.shown, self.age_s = f"failoverd_watcher {LEASE}", 0.0
+        self.on_read = lambda: None
+
+    @property
+    def usable(self) -> bool:
+        return virtual_now() - BEGAN < self.silent_after_s
+
+    async def connect(self, _address, _monotonic, timeout_s):
+        await asyncio.sleep(DELAY_S if self.usable else timeout_s)
+        return None, self if self.usable else None
+
+    async def again(self, _statement, *, timeout_s):
+        await asyncio.sleep(DELAY_S)
+        name = self.shown and f"{self.shown} {uptime_cs() - int(self.age_s * 100)}"
+        await asyncio.sleep(DELAY_S)
+        self.on_read()
+        return SqlAnswer(look(Outcome.OK, virtual_now()), {"name": name, "age": self.age_s})
+
+    async def run(self, script, *, timeout_s):
+        verb, epoch, sent = script.split("'")[1].split()
+        assert (verb, epoch) == ("failoverd_renews", "1")
+        self.renewals.append(int(sent))
+        return SqlAnswer(look(Outcome.OK, virtual_now()))
+
+    def terminate(self) -> None:
         pass
 
 
+class Renewer:
+    """Runs the renewals against a scripted primary, and collects what they report."""
+
+    def __init__(self) -> None:
+        self.ssh, self.sql = ScriptedHost(), ScriptedSession()
+        self.is_leader, self.polled = True, None
+        self.later = None
+        """A delay in seconds, and the cluster state that applies after it."""
+        self.lost: list[DeadManLost] = []
+        self.results: set[RenewalResult] = set()
+        address = SqlAddress("127.0.0.1", 1, "failoverd", "postgres", lambda: None, "disable")
+        self.watched = SimpleNamespace(
+            nodes={PG1: Node(PG1, self.ssh, address, {"port": "5432"})},
+            leadership=SimpleNamespace(owner="us", may_act=lambda: self.is_leader),
+        )
+
+    def run(self, cluster, seconds=6.5, **changes):
+        """Renew the cluster's switch for that long, and return the record of the renewals."""
+        machine = cluster.machine
+        self.watched.machine = replace(machine, dead_man=replace(machine.dead_man, **changes))
+        renewal = DeadManRenewal(
+            self.watched, self.lost.append, lambda result, _: self.results.add(result)
+        )
+
+        async def main():
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await asyncio.gather(renewal.run(), self._poll())
+
+        run_in_virtual_time(main())
+        return renewal.renewals
+
+    async def _poll(self):
+        if self.later is not None:
+            self.watched.machine = await asyncio.sleep(*self.later)
+        while self.polled is not None:
+            seen = view(self.polled, witness(), at=virtual_now())
+            self.watched.machine = replace(self.watched.machine, view=seen)
+            await asyncio.sleep(1)
+
+    @property
+    def last_stamp(self) -> float:
+        """The latest timestamp of any renewal, on the daemon's clock."""
+        stamps = [*self.sql.renewals, *(int(asked["sent"]) for asked in self.ssh.renewals)]
+        return BEGAN + max(stamps) / 100 - UPTIME_S
+
+
 @pytest.fixture
-def host():
-    return AnsweringHost()
+def renewer(monkeypatch):
+    renewer = Renewer()
+    monkeypatch.setattr(clock, "monotonic", virtual_now)
+    monkeypatch.setattr(clock, "boottime", virtual_now)
+    monkeypatch.setattr(dead_man_renewal, "connect", renewer.sql.connect)
+    return renewer
 
 
-def armed_machine() -> Machine:
-    now = clock.boottime()
-    first = HostClockReading("boot", UPTIME_S, Instant(now - 0.02), Instant(now - 0.01))
-    arming = Arming(
-        PG1, frozenset({PG2}), 5.0, Epoch(1), Phase.ARMED, 1,
-        name="first", armed_for=LIFE, reading=first,
-    )  # fmt: skip
-    machine = watching().machine
-    assert isinstance(machine.state, Watching)
-    return replace(machine, dead_man=arming)
+each_switch = pytest.mark.parametrize(
+    "build", [leased_cluster, healthy_cluster], ids=["lease", "older"]
+)
 
 
-def renewals(host, machine, *, leads=lambda: True):
-    address = SqlAddress(
-        "192.0.2.11", 5432, "failoverd", "postgres", lambda: None, "disable", None, "test"
-    )
-    node = Node(PG1, host, address, {"port": "5432"})
-    lost, results = [], []
-    watched = SimpleNamespace(
-        machine=machine, nodes={PG1: node}, leadership=SimpleNamespace(owner="us", may_act=leads)
-    )
-    return (
-        DeadManRenewal(watched, lost.append, lambda *result: results.append(result)),
-        lost,
-        results,
-    )
+def test_lease_is_renewed_over_sql_every_second_without_ssh(renewer):
+    renewals = renewer.run(leased_cluster())
+    assert (len(renewer.sql.renewals), len(renewer.ssh.renewals[1:])) == (7, 0)
+    assert (renewer.results, renewer.lost) == ({RenewalResult.ACKNOWLEDGED}, [])
+    assert renewals.acknowledged == LEASE
+    assert renewals.acknowledged_at <= renewer.last_stamp <= renewals.sent_at
 
 
-async def run_until(renewal, condition):
-    task = asyncio.create_task(renewal.run())
-    try:
-        await until(condition, "the fake has seen it")
-    finally:
-        task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await task
+def test_older_switch_is_renewed_only_over_ssh(renewer):
+    renewals = renewer.run(healthy_cluster())
+    assert (len(renewer.sql.renewals), len(renewer.ssh.renewals)) == (0, 7)
+    assert {asked["arming"] for asked in renewer.ssh.renewals} == {LEASE}
+    assert (renewer.results, renewer.lost) == ({RenewalResult.ACKNOWLEDGED}, [])
+    assert BEGAN + 4 < renewals.acknowledged_at <= renewer.last_stamp <= renewals.sent_at
 
 
-def test_renewal_is_dated_at_the_hosts_last_reply(host):
-    machine = armed_machine()
-    renewal, lost, results = renewals(host, machine)
-    asyncio.run(run_until(renewal, lambda: len(results) >= 3))
-    first, _, third = (int(asked["sent"]) for asked in host.asked[:3])
-    assert first == UPTIME_S * 100
-    assert first < third <= host.uptime_s * 100
-    assert int(host.asked[2]["expires"]) <= (host.uptime_s + 2) * 100
-    assert {outcome for outcome, _ in results} == {RenewalResult.ACKNOWLEDGED}
-    assert lost == []
+@pytest.mark.parametrize("route", ["sql", "ssh"])
+def test_either_route_alone_keeps_the_lease_renewed(renewer, route):
+    getattr(renewer, route).silent_after_s = 2
+    renewer.polled = primary()
+    renewals = renewer.run(leased_cluster(), 10.5)
+    assert min(renewer.last_stamp, renewals.acknowledged_at) > BEGAN + 8.5
+    assert renewer.lost == []
 
 
-def test_daemon_that_is_not_leader_sends_no_renewal(host):
-    checks = []
-
-    def leads():
-        checks.append(1)
-        return False
-
-    renewal, _, results = renewals(host, armed_machine(), leads=leads)
-    asyncio.run(run_until(renewal, lambda: len(checks) >= 3))
-    assert host.asked == []
-    assert results == []
+def test_lease_whose_watcher_still_waits_for_a_renewal_is_renewed_over_ssh_too(renewer):
+    renewer.sql.shown = f"failoverd_waiting {LEASE}"
+    renewer.run(leased_cluster())
+    assert (len(renewer.ssh.renewals), renewer.lost) == (7, [])
 
 
-def test_unanswered_renewals_do_not_extend_the_deadline(host):
-    machine = armed_machine()
-    renewal, lost, results = renewals(host, machine)
-    first = machine.dead_man.reading
-    host.silent = True
-    asyncio.run(run_until(renewal, lambda: len(results) >= 2))
-    assert {asked["sent"] for asked in host.asked} == {str(int(UPTIME_S * 100))}
-    assert renewal.dead_man.sent_at == first.answered_at
-    assert renewal.dead_man.acknowledged_at == first.asked_at
-    assert {outcome for outcome, _ in results} == {RenewalResult.UNANSWERED}
-    assert lost == []
+@each_switch
+def test_daemon_that_is_not_leader_sends_no_renewal(renewer, build):
+    renewer.is_leader = False
+    renewer.run(build())
+    assert (renewer.sql.renewals, renewer.ssh.renewals, renewer.results) == ([], [], set())
 
 
-def test_acknowledged_time_precedes_sent_time(host):
-    renewal, _, results = renewals(host, armed_machine())
-    asyncio.run(run_until(renewal, lambda: len(results) >= 2))
-    dead_man = renewal.dead_man
-    assert dead_man.acknowledged_at < dead_man.sent_at < clock.boottime()
+@each_switch
+def test_silent_host_neither_postpones_the_expiry_nor_loses_the_switch(renewer, build):
+    renewer.ssh.silent_after_s = renewer.sql.silent_after_s = 2.5
+    renewer.polled = gone()
+    renewals = renewer.run(build(), 20)
+    assert renewals.acknowledged_at <= renewer.last_stamp <= renewals.sent_at < BEGAN + 2.5
+    assert RenewalResult.UNANSWERED in renewer.results
+    assert (renewer.lost, renewals.unwatched_since) == ([], None)
+
+
+def test_poll_from_before_the_silence_does_not_lose_the_switch(renewer):
+    renewer.ssh.silent_after_s = 2.5
+    renewer.run(healthy_cluster(), 20)
+    assert renewer.lost == []
+
+
+def test_older_switch_is_lost_if_ssh_fails_while_the_primary_answers(renewer):
+    renewer.ssh.silent_after_s, renewer.polled = 2.5, primary()
+    renewer.run(healthy_cluster(), 20)
+    assert DeadManLost(LEASE, "its watcher is not seen running") in renewer.lost
 
 
 @pytest.mark.parametrize(
-    ("verdict", "exit_status", "is_lost"),
+    ("shown", "age_s"),
+    [("", 0.0), ("failoverd_watcher released", 0.0), (f"failoverd_watcher {LEASE}", 3.0)],
+    ids=["no session", "released", "stalled"],
+)
+@pytest.mark.parametrize(("seconds", "is_lost"), [(2.4, False), (3.5, True)])
+def test_lease_is_lost_if_the_primary_keeps_answering_without_its_watcher(
+    renewer, shown, age_s, seconds, is_lost
+):
+    renewer.ssh.silent_after_s = 0
+    renewer.sql.shown, renewer.sql.age_s = shown, age_s
+    assert renewer.run(leased_cluster(), seconds).unwatched_since is not None
+    assert bool(renewer.lost) is is_lost
+
+
+@pytest.mark.parametrize(
+    ("name", "verdict", "exit_status", "why"),
     [
-        ("not_watching", 11, True),
-        ("disarmed", 11, True),
-        ("fired", 11, True),
-        ("stale_epoch", 14, True),
-        ("expired", 15, False),
-        ("cannot", 16, False),
+        (LEASE, "not_watching", 11, "it says so"),
+        (LEASE, "disarmed", 11, "it says so"),
+        (LEASE, "fired", 11, "it says so"),
+        (LEASE, "stale_epoch", 14, "it says so"),
+        ("another", "renewed", 0, "the host no longer has it"),
+        (LEASE, "expired", 15, ""),
+        (LEASE, "cannot", 16, ""),
     ],
 )
 def test_switch_is_lost_only_if_host_reports_it_ended_or_taken_over(
-    host, verdict, exit_status, is_lost
+    renewer, name, verdict, exit_status, why
 ):
-    renewal, lost, results = renewals(host, armed_machine())
-    host.verdict, host.exit_status = verdict, exit_status
-    asyncio.run(run_until(renewal, lambda: len(results) >= 1))
-    assert (DeadManLost("first", "it says so") in lost) is is_lost
-    assert results[0][0] is (RenewalResult.REFUSED if is_lost else RenewalResult.UNANSWERED)
+    renewer.ssh.name, renewer.ssh.verdict, renewer.ssh.exit_status = name, verdict, exit_status
+    renewer.run(healthy_cluster(), 0.5)
+    assert renewer.lost == ([DeadManLost(LEASE, why)] if why else [])
+    assert renewer.results == {RenewalResult.REFUSED if why else RenewalResult.UNANSWERED}
 
 
 @pytest.mark.parametrize("phase", [Phase.ASKED, Phase.LOST, Phase.DISARMING])
-def test_switch_that_is_not_armed_is_neither_renewed_nor_relied_on(host, phase):
-    machine = armed_machine()
-    renewal, _, _ = renewals(
-        host, replace(machine, dead_man=replace(machine.dead_man, phase=phase))
-    )
-    assert renewal.dead_man is None
-    with pytest.raises(TimeoutError):
-        asyncio.run(run_briefly(renewal, host))
-    assert host.asked == []
+def test_lease_that_may_be_running_is_renewed_but_not_relied_on(renewer, phase):
+    renewals = renewer.run(leased_cluster(), phase=phase, name="", marker="")
+    assert BEGAN + 5 < renewer.last_stamp <= renewals.sent_at
+    assert (renewals.acknowledged, renewer.results, renewer.lost) == ("", set(), [])
 
 
-async def run_briefly(renewal, host):
-    async with asyncio.timeout(0.2):
-        await run_until(renewal, lambda: host.asked)
+def test_renewal_is_not_sent_if_fencing_began_while_the_clock_was_read(renewer):
+    fencing = fencing_cluster().machine
+    renewer.sql.on_read = lambda: setattr(renewer.watched, "machine", fencing)
+    renewer.ssh.silent_after_s = 0
+    assert renewer.run(leased_cluster()).sent_at == -math.inf
+    assert (renewer.sql.renewals, renewer.ssh.renewals) == ([], [])
+
+
+def test_renewals_resume_at_once_when_a_failover_is_abandoned(renewer):
+    renewer.later = 3.25, leased_cluster().machine
+    renewer.run(fencing_cluster(), 3.7)
+    assert len(renewer.sql.renewals) == 1
+    assert renewer.last_stamp > BEGAN + 3.25

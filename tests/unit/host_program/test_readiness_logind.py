@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from failoverd import host_program
-from failoverd.host_program.program import program
 
 FUNCTIONS = (Path(host_program.__file__).parent / "readiness.sh").read_text()
 
@@ -33,13 +32,15 @@ def test_logind_kills_according_to_its_three_settings(user, properties, is_kille
 
 
 @pytest.mark.parametrize("setting", ["yes", "no"])
-def test_dead_man_switch_is_not_armed_where_logind_would_kill_its_watcher(tmp_path, setting):
-    arguments = {
-        "verb": "dead_man_arm", "nonce": "n", "port": "5432", "data_dir": str(tmp_path),
-        "sent": "1", "ttl": "500", "hold": "500", "standbys": "pg2",
-    }  # fmt: skip
-    session = "sed() { echo 1500; }; id() { echo postgres; }\n"
-    logind = f"timeout() {{ echo KillUserProcesses={setting}; }}\n"
-    script = (session + logind).encode() + program(arguments)
-    reply = subprocess.run(["sh"], input=script, capture_output=True, check=False).stdout
-    assert (b"verdict=not_armed\nreason=logind would kill" in reply) == (setting == "yes")
+def test_watcher_is_not_started_where_logind_would_kill_it(setting):
+    verbs = (Path(host_program.__file__).parent / "dead_man.sh").read_text()
+    surroundings = f"""
+        FD_program=: DATA=/data HOST_STATE=/state AS_WATCHER=
+        sed() {{ echo 1500; }}; id() {{ echo postgres; }}
+        timeout() {{ echo KillUserProcesses={setting}; }}
+        not_done() {{ echo "$*"; exit; }}
+        in_quotes() {{ :; }}; setsid() {{ cat; }}; wait_for() {{ echo started; }}
+    """
+    script = f"{FUNCTIONS}\n{verbs}\n{surroundings}\nstart_watcher"
+    reply = subprocess.run(["sh"], input=script, capture_output=True, text=True, check=True).stdout
+    assert reply.startswith("not_armed logind would kill" if setting == "yes" else "started")

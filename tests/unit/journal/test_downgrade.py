@@ -7,44 +7,49 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing
-from pathlib import Path
+
+import pytest
 
 from failoverd.journal.store import Journal
+from tests.support.journal_files import KEPT
 from tests.support.journal_records import keep
-from tests.support.releases import package_before
+from tests.support.releases import BEFORE, BEFORE_LEASE, package_before
 from tests.support.scripted_failover import failover
 
-SCHEMA_3 = Path(__file__).parents[2] / "support/journals/schema-3.sql"
 READ_JOURNAL = """
 import sys
 from pathlib import Path
-from failoverd import __version__
+from failoverd.journal.schema import SCHEMA_VERSION
 from failoverd.journal.store import Journal
-journal = Journal.open(Path(sys.argv[1]))
+journal = getattr(Journal, "open", Journal)(Path(sys.argv[1]))
 machine = journal.latest("main")
-print(__version__, machine.memory.primary, type(machine.state).__name__, journal.incidents("main"))
+state = type(machine.state).__name__
+print(SCHEMA_VERSION, machine.memory.primary, state, journal.incidents("main"))
 journal.close()
 """
 
 
-def read_with_previous_release(directory):
+def read_with_previous_release(directory, commit):
     return subprocess.run(
         [sys.executable, "-c", READ_JOURNAL, str(directory)],
-        env={"PYTHONPATH": str(package_before())}, cwd=directory, capture_output=True, text=True,
-        check=False,
+        env={"PYTHONPATH": str(package_before(commit))}, cwd=directory, capture_output=True,
+        text=True, check=False,
     )  # fmt: skip
 
 
-def test_previous_release_refuses_the_new_journal_and_starts_from_its_copy(tmp_path):
+@pytest.mark.parametrize(("schema", "commit"), [(3, BEFORE), (5, BEFORE_LEASE)], ids=["3", "5"])
+def test_previous_release_refuses_the_new_journal_and_starts_from_its_copy(
+    tmp_path, schema, commit
+):
     with closing(sqlite3.connect(tmp_path / "journal.sqlite3")) as db:
-        db.executescript(SCHEMA_3.read_text())
+        db.executescript((KEPT / f"schema-{schema}.sql").read_text())
     journal = Journal(tmp_path)
     asyncio.run(keep(journal, failover()))
     (copy,) = journal.older_files()
     journal.close()
-    assert "written by a newer version" in read_with_previous_release(tmp_path).stderr
+    assert "written by a newer version" in read_with_previous_release(tmp_path, commit).stderr
     for file in tmp_path.glob("journal.sqlite3*"):
         file.unlink()
     copy.rename(tmp_path / "journal.sqlite3")
-    result = read_with_previous_release(tmp_path)
-    assert result.stdout == "0.1.0 pg2 Watching (1,)\n", result.stderr
+    result = read_with_previous_release(tmp_path, commit)
+    assert result.stdout == f"{schema} pg2 Watching (1,)\n", result.stderr

@@ -31,8 +31,10 @@ def run(script):
 def test_unit_gets_a_drop_in_and_only_a_start_script_needs_an_added_line():
     gate = gate_of()
     assert gate.drop_in_text == (
-        "[Unit]\nRequiresMountsFor=/var/lib/pgsql/.failoverd\n\n"
-        "[Service]\nExecStartPre=/opt/failoverd/failoverd-start-gate --unit %n /data"
+        "[Unit]\nRequiresMountsFor=/var/lib/pgsql/.failoverd\n"
+        "Wants=failoverd-watcher-postgresql-15.service\n"
+        "After=failoverd-watcher-postgresql-15.service\n\n"
+        "[Service]\nExecStartPre=+/opt/failoverd/failoverd-start-gate --unit %n /data"
     )
     assert gate.line_for_start_script == ""
     assert gate_of(start_command=["/bin/start"]).line_for_start_script.endswith("/data || exit")

@@ -128,6 +128,25 @@ def test_salvage_falls_back_to_most_advanced_other_standby():
     )
 
 
+@pytest.mark.parametrize("kind", ProofKind)
+def test_old_primary_is_the_source_after_any_proof_if_its_host_answers(kind):
+    daemon = behind().fenced(kind=kind).sees(dead(), cut_off(lag=50 * MEGABYTE), after=0.1)
+    assert daemon.froze({PG2: FAR}).asked(Salvage)[0].source == PG1
+    assert isinstance(daemon.answered(Salvage, WHOLE).state, Promoting)
+
+
+@pytest.mark.parametrize("kind", [ProofKind.DEAD_MAN_EXPIRED, ProofKind.VOUCHED])
+def test_old_primary_is_no_source_if_its_host_is_silent_or_holds_another_cluster(kind):
+    def replaced(name, at):
+        report = dead()(name, at)
+        facts = replace(report.host.facts, system_identifier="1")
+        return replace(report, host=replace(report.host, facts=facts))
+
+    for old in (unreachable, replaced):
+        daemon = behind(lag=0).fenced(kind=kind).sees(old, cut_off(), after=0.1)
+        assert daemon.froze({PG2: HERE}).asked(Salvage)[0].source is None
+
+
 def test_salvage_has_no_source_without_disk_or_other_standby():
     daemon = salvaging(replace(PAIR, max_data_loss_bytes=1 << 40), kind=ProofKind.POWERED_OFF)
     assert daemon.asked(Salvage)[0].source is None

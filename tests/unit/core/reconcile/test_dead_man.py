@@ -1,4 +1,4 @@
-"""When the dead-man switch is armed and disarmed."""
+"""When the dead-man switch is armed and disarmed, on a host with an older host program."""
 
 from __future__ import annotations
 
@@ -61,8 +61,9 @@ def test_armed_for_healthy_watched_primary():
     (ask,) = daemon.asked(ArmDeadMan)
     assert (ask.node, ask.standbys, ask.ttl_s) == (PG1, frozenset({PG2}), 5.0)
     assert ask.epoch == daemon.machine.epoch > 0
-    assert arming_to_renew(daemon.machine) is None
+    assert not daemon.machine.dead_man.can_prove
     daemon.answered(ArmDeadMan, armed_by())
+    assert daemon.machine.dead_man.can_prove
     assert arming_to_renew(daemon.machine) is not None
     assert daemon.asked(ArmDeadMan) == []
     assert why_not_armed(daemon.machine, daemon.now, daemon.policy) == ""
@@ -143,7 +144,7 @@ def test_disarmed_without_candidate_and_rearmed_when_one_returns():
     assert daemon.asked(DisarmDeadMan) == []
     for _ in range(5):
         daemon.sees(healthy(), gone())
-    assert arming_to_renew(daemon.machine) is None
+    assert not daemon.machine.dead_man.can_prove
     daemon.answered(DisarmDeadMan, DeadManDisarmed(WORDS))
     assert daemon.machine.dead_man is None
     daemon.sees(well(), streaming())
@@ -178,7 +179,7 @@ def test_rearmed_immediately_after_server_restart():
 
 def test_lost_switch_is_rearmed_after_delay():
     daemon = armed().told(DeadManLost("first", "its process 7 has ended"))
-    assert arming_to_renew(daemon.machine) is None
+    assert not daemon.machine.dead_man.can_prove
     assert daemon.asked(ArmDeadMan) == []
     assert daemon.machine.dead_man.name == ""
     assert "has ended" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
@@ -189,7 +190,7 @@ def test_lost_switch_is_rearmed_after_delay():
 
 def test_host_reboot_invalidates_switch():
     daemon = armed().sees(dead(boot="another"), streaming())
-    assert arming_to_renew(daemon.machine) is None
+    assert not daemon.machine.dead_man.can_prove
     assert "booted" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
     for _ in range(5):
         daemon.sees(gone(), cut_off(reach=Outcome.TIMED_OUT))
@@ -203,10 +204,13 @@ def test_loss_of_earlier_arming_is_ignored():
     assert daemon.machine.dead_man == before
 
 
-def test_failed_arming_is_retried():
+def test_failed_arming_is_retried_with_a_growing_delay():
     daemon = watched().answered(ArmDeadMan, EffectFailed("not_armed", Evidence("no setsid")))
     assert daemon.asked(ArmDeadMan) == []
     assert "no setsid" in why_not_armed(daemon.machine, daemon.now, daemon.policy)
+    assert daemon.last.wake_at == daemon.at + 1
+    for _ in range(6):
+        daemon.wakes(10).answered(ArmDeadMan, FAILED)
     assert daemon.last.wake_at == daemon.at + 10
     daemon.wakes(10)
     assert len(daemon.asked(ArmDeadMan)) == 1
@@ -215,7 +219,7 @@ def test_failed_arming_is_retried():
 def test_pause_disarms_and_resume_rearms():
     daemon = armed().told(OperatorPause("dba"))
     assert isinstance(daemon.state, Paused)
-    assert arming_to_renew(daemon.machine) is None
+    assert not daemon.machine.dead_man.can_prove
     assert len(daemon.asks) == 1
     daemon.answered(DisarmDeadMan, DeadManDisarmed(WORDS))
     assert daemon.asks == ()
@@ -236,7 +240,7 @@ def test_pause_during_arming_disarms_afterwards():
 @pytest.mark.parametrize("answer", [DeadManDisarmed(WORDS), FAILED])
 def test_daemon_shutdown_disarms(answer):
     daemon = armed().told(DaemonStops())
-    assert arming_to_renew(daemon.machine) is None
+    assert not daemon.machine.dead_man.can_prove
     daemon.answered(DisarmDeadMan, answer)
     assert daemon.machine.dead_man is None or daemon.machine.dead_man.failed == 1
 
@@ -260,7 +264,7 @@ def test_changed_ttl_rearms_immediately():
 def test_rearmed_after_daemon_restart():
     daemon = armed()
     daemon.restarted()
-    assert arming_to_renew(daemon.machine) is None
+    assert not daemon.machine.dead_man.can_prove
     daemon.sees(well(), streaming()).sees(well(), streaming())
     assert isinstance(daemon.state, Watching)
     assert len(daemon.asked(ArmDeadMan)) == 1

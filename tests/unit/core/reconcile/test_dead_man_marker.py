@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import Instant, Outcome
-from failoverd.core.facts.dead_man import Phase, marked_window
+from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.dead_man import Phase
 from failoverd.core.reconcile.dead_man import arming_to_renew
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, Freeze, ReadSettings
 from failoverd.core.state.events import DaemonStops, DeadManLost
@@ -27,7 +27,7 @@ def test_only_a_marked_switch_is_inherited():
     assert armed().restarted().machine.dead_man.phase is Phase.ASKED
     cluster = healthy_cluster().restarted(10)
     assert cluster.machine.dead_man.phase is Phase.INHERITED
-    assert arming_to_renew(cluster.machine) is None
+    assert arming_to_renew(cluster.machine) is not None
 
 
 def test_restarted_daemon_freezes_the_standby_for_the_inherited_switch():
@@ -37,12 +37,9 @@ def test_restarted_daemon_freezes_the_standby_for_the_inherited_switch():
     assert [effect.node for effect in cluster.asked(Freeze)] == [PG2]
 
 
-def test_inherited_proof_counts_the_ttl_from_the_takeover_and_needs_every_standby():
-    arming = healthy_cluster().restarted().machine.dead_man
-    assert marked_window(arming, Instant(200), {PG2: Instant(201)}).begin == 200 + 5 + 3
-    assert marked_window(arming, Instant(200), {PG2: Instant(300)}).begin == 300 + 3
-    assert marked_window(arming, Instant(200), {}) is None
-    assert marked_window(replace(arming, marker=""), Instant(200), {PG2: Instant(201)}) is None
+def test_inherited_switch_records_the_time_of_the_takeover():
+    cluster = healthy_cluster().restarted(10)
+    assert cluster.machine.dead_man.inherited_at == cluster.at
 
 
 def test_marker_is_forgotten_before_the_switch_is_armed_again():
@@ -56,8 +53,8 @@ def test_lost_switch_is_not_inherited():
     assert not cluster.restarted().machine.dead_man.can_prove
 
 
-def test_marked_switch_stays_armed_when_the_daemon_stops():
-    assert healthy_cluster().happens(DaemonStops()).asked(DisarmDeadMan) == []
+def test_switch_is_disarmed_when_the_last_daemon_stops():
+    assert healthy_cluster().happens(DaemonStops()).asked(DisarmDeadMan)
     assert armed().happens(DaemonStops()).asked(DisarmDeadMan)
 
 

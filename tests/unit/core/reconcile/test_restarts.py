@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import ControlState, Evidence, GateState, Guard, Lsn, WallTime
+from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.policy import CooldownMode, Mode, OnCrash
 from failoverd.core.state.effects import Fence, Promote, Restart, Salvage
 from failoverd.core.state.events import OperatorAcknowledges, OperatorMaintains, OperatorPause
@@ -13,6 +14,7 @@ from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Suspect, Watching
 from tests.support.builders import HERE, PAIR, PG1, PG2, WORDS, gone, healthy
 from tests.support.failover_stages import NOTHING
+from tests.support.lease import leased_cluster, witness
 from tests.support.unattended import (
     UNATTENDED,
     detached_standby,
@@ -179,6 +181,38 @@ def test_three_failed_starts_end_the_attempts_until_acknowledged():
     assert "could not access the lock file" in restart.why
     cluster.told(OperatorAcknowledges("dba")).sees(*nodes)
     assert restarted_nodes(cluster) == [(PG2, False)]
+
+
+def test_requested_start_is_permitted_after_the_daemon_has_given_up():
+    nodes = down_primary(), detached_standby(replay_paused=True)
+    cluster = healthy_cluster(replace(PAIR, on_crash=OnCrash.RESTART)).sees(*nodes)
+    fail_three_starts(cluster, nodes).sees(*nodes, after=10)
+    assert (cluster.machine.restarts[PG1].phase, cluster.asked(Restart)) == (
+        RestartPhase.GAVE_UP,
+        [],
+    )
+    cluster.sees(down_primary(start_requested=True), nodes[1])
+    assert restarted_nodes(cluster) == [(PG1, True)]
+
+
+def test_primary_that_its_switch_stopped_is_restarted_and_not_replaced():
+    cluster = crash(leased_cluster(), witness(receiver=None), down_primary(dead_man=FIRED))
+    assert restarted_nodes(cluster.disarmed()) == [(PG1, True)]
+    assert "dead-man switch stopped it" in cluster.machine.restarts[PG1].why
+    assert cluster.asked(Fence) == []
+
+
+@pytest.mark.parametrize(
+    ("allowed", "other", "is_restarted"),
+    [(True, gone(), True), (False, gone(), False), (True, down_standby(guard=Guard.NONE), False)],
+    ids=["unreachable", "unreachable and not allowed", "no standby.signal"],
+)
+def test_primary_that_its_switch_stopped_needs_restart_without_standbys_to_start_alone(
+    allowed, other, is_restarted
+):
+    cluster = leased_cluster(replace(UNATTENDED, restart_without_standbys=allowed))
+    crash(cluster, other, down_primary(dead_man=FIRED))
+    assert (PG1 in cluster.machine.restarts) is is_restarted
 
 
 def test_failed_start_of_a_standby_is_retried_after_a_round_without_a_host_probe():

@@ -7,6 +7,7 @@ import pytest
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import ClusterView, Guard, Timeline
 from failoverd.core.policy import Mode, OnSplitBrain
+from failoverd.core.reconcile.split_brain import split_brain_text
 from failoverd.core.reporting.journal_entry import incident_of_step
 from failoverd.core.state.effects import Fence, MeasureDivergence, StopMode
 from failoverd.core.state.events import Observed, OperatorAdopts, OperatorPause, Replied
@@ -68,7 +69,18 @@ def test_split_brain_is_detected_once_first_writer_is_seen_again():
     assert isinstance(daemon.state, Blocked)
     assert daemon.state.reason is BlockReason.SPLIT_BRAIN
     assert "pg1 (timeline 1) and pg2 (timeline 2) are accepting writes" in daemon.state.why
-    assert "failoverd adopt pg2 && failoverd fence pg1" in daemon.state.advice
+
+
+def test_advice_keeps_the_confirmed_primary_and_names_the_alternative():
+    advice = watching().sees(healthy(), NEW).state.advice
+    assert advice.startswith("failoverd fence pg2   # ")
+    assert advice.endswith("to keep pg2 instead: failoverd adopt pg2 && failoverd fence pg1")
+
+
+def test_advice_keeps_the_later_timeline_if_the_primary_was_never_seen_healthy():
+    machine = watching().sees(healthy(), NEW).machine
+    machine = replace(machine, memory=replace(machine.memory, seen_healthy=False))
+    assert split_brain_text(machine)[1].startswith("failoverd adopt pg2 && failoverd fence pg1 ")
 
 
 def test_each_split_brain_gets_its_own_epoch():
@@ -182,15 +194,15 @@ def test_divergence_is_measured_at_start_and_end_of_split_brain():
     assert daemon.machine.split_brain == 0
 
 
-def test_lower_timeline_is_measured_if_neither_node_is_superseded():
+def test_node_promoted_beside_the_confirmed_primary_is_measured_against_it():
     daemon = watching().sees(healthy(), NEW)
     (asked,) = counts(daemon)
-    assert (asked.node, asked.against) == (PG1, PG2)
+    assert (asked.node, asked.against) == (PG2, PG1)
 
 
 def test_divergence_is_measured_in_observe_mode():
     daemon = watching(replace(PAIR, mode=Mode.OBSERVE)).sees(healthy(), NEW)
-    assert [e.node for e in counts(daemon)] == [PG1]
+    assert [e.node for e in counts(daemon)] == [PG2]
 
 
 def test_divergence_is_not_measured_on_unreachable_host():

@@ -47,6 +47,21 @@ def test_pause_opens_only_the_primarys_gate_and_resume_closes_it():
     assert requests(cluster.set_gates().told(OperatorResume("dba"))) == {PG1: True}
 
 
+def test_pause_opens_the_gate_for_this_boot_and_observe_mode_opens_it_for_good():
+    cluster = healthy_cluster(PAIR).told(OperatorPause("dba"))
+    assert [ask.this_boot for ask in cluster.asked(SetGate)] == [True]
+    cluster.set_gates().policy = replace(PAIR, mode=Mode.OBSERVE)
+    asked = {ask.node: (ask.closed, ask.this_boot) for ask in cluster.wakes(0.1).asked(SetGate)}
+    assert asked == {PG1: (False, False), PG2: (False, False)}
+
+
+def test_gate_that_a_reboot_closed_during_a_pause_is_opened_again():
+    cluster = healthy_cluster(PAIR).told(OperatorPause("dba")).set_gates()
+    assert requests(cluster.sees(primary(GateState.OPEN), standby())) == {}
+    (ask,) = cluster.sees(on_host(primary(), boot_id="second"), standby()).asked(SetGate)
+    assert (ask.node, ask.closed, ask.this_boot) == (PG1, False, True)
+
+
 def test_pause_does_not_open_the_gate_beside_another_primary():
     cluster = healthy_cluster(PAIR).sees(primary(), on_host(healthy(timeline=2)))
     assert requests(cluster.told(OperatorPause("dba"))) == {}

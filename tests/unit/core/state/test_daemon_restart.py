@@ -148,7 +148,20 @@ def test_failover_after_backup_is_learned_from_probes(backup):
     assert (daemon.state, daemon.machine.memory.primary) == (Watching(), PG2)
     daemon.sees(cut_off(timeline=2), dead(timeline=2)).sees(cut_off(timeline=2), dead(timeline=2))
     (asked,) = daemon.asked(Fence)
-    assert (asked.node, asked.epoch) == (PG2, 4), "hosts refuse an epoch that they have seen"
+    assert asked.node == PG2
+    assert asked.epoch > 3, "hosts refuse an epoch that they have seen"
+
+
+@pytest.mark.parametrize(("is_restarted", "epoch"), [(True, 4), (False, 1)])
+def test_epoch_catches_up_with_the_hosts_only_when_the_daemon_starts(is_restarted, epoch):
+    """A daemon that caught up later would take the cluster back from another daemon."""
+    daemon = watching()
+    daemon.machine = replace(daemon.machine, epoch=Epoch(1))
+    if is_restarted:
+        daemon.restarted()
+    for _ in range(3):
+        daemon.sees(healthy(epoch=3), streaming())
+    assert (daemon.state, daemon.machine.epoch) == (Watching(), epoch)
 
 
 def test_node_superseded_in_backup_but_primary_again_is_not_fenced():

@@ -1,0 +1,220 @@
+"""The dead-man switch on a host that keeps a lease: its witnesses and its renewals (rule 21)."""
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import (
+    DaemonReport,
+    Evidence,
+    Outcome,
+    ProofKind,
+    Timeline,
+    WallTime,
+)
+from failoverd.core.facts.dead_man import Phase
+from failoverd.core.policy import DeadManPolicy
+from failoverd.core.reconcile.dead_man import (
+    ASK_REFUSED_AGAIN_S,
+    MAX_DISARM_ATTEMPTS,
+    arming_to_renew,
+    stays_armed_on_stop,
+    why_not_armed,
+)
+from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, Fence
+from failoverd.core.state.events import (
+    DaemonStops,
+    DeadManLost,
+    OperatorFailover,
+    OperatorMaintains,
+    OperatorPause,
+    Trigger,
+)
+from failoverd.core.state.results import StillAlive
+from failoverd.core.state.states import Blocked, Electing, Fencing, Reverting, Suspect, Watching
+from failoverd.journal.codec import decode, encode
+from tests.support.builders import FAILED, HERE, PG1, PG2, PG3, gone, says
+from tests.support.lease import (
+    LEASE,
+    UNATTENDED_TRIO,
+    fencing_cluster,
+    gated_cluster,
+    lease_armed,
+    leased_cluster,
+    nodes_of,
+    primary,
+    witness,
+)
+from tests.support.unattended import (
+    UNATTENDED,
+    detached_standby,
+    down_primary,
+    healthy_cluster,
+    on_host,
+)
+
+
+def witnesses_asked(cluster):
+    return [ask.standbys for ask in cluster.asked(ArmDeadMan)]
+
+
+def test_every_standby_that_answers_is_a_witness_even_if_it_cannot_be_promoted():
+    nodes = {**UNATTENDED_TRIO.nodes, PG3: replace(UNATTENDED_TRIO.nodes[PG3], never=True)}
+    assert witnesses_asked(gated_cluster(replace(UNATTENDED_TRIO, nodes=nodes))) == [{PG2, PG3}]
+
+
+def test_configuration_limits_the_witnesses():
+    policy = replace(UNATTENDED_TRIO, dead_man=DeadManPolicy(5.0, frozenset({PG3})))
+    assert witnesses_asked(gated_cluster(policy)) == [{PG3}]
+
+
+def test_witness_that_enters_maintenance_is_dropped_at_once():
+    cluster = leased_cluster(UNATTENDED_TRIO).told(OperatorMaintains("dba", PG3, WallTime(2e9)))
+    assert witnesses_asked(cluster.sees(*nodes_of(UNATTENDED_TRIO))) == [{PG2}]
+
+
+def test_unreachable_witness_is_dropped_after_a_delay_and_added_back_at_once():
+    cluster = leased_cluster(UNATTENDED_TRIO).sees(primary(PG2), witness(), gone())
+    assert witnesses_asked(cluster) == []
+    assert witnesses_asked(cluster.sees(primary(PG2), witness(), gone(), after=5)) == [{PG2}]
+    cluster.answered(ArmDeadMan, lease_armed(PG2))
+    assert witnesses_asked(cluster.sees(*nodes_of(UNATTENDED_TRIO))) == [{PG2, PG3}]
+
+
+def test_standby_that_the_host_refused_is_no_witness_and_is_asked_again_much_later():
+    cluster = leased_cluster(UNATTENDED_TRIO, PG2)
+    arming = cluster.machine.dead_man
+    assert (arming.standbys, arming.refused) == ({PG2}, {PG3})
+    assert decode(type(arming), encode(arming)) == arming
+    nodes = primary(PG2, PG3), witness(), witness("none")
+    for _ in range(10):
+        assert cluster.sees(*nodes).machine.dead_man.phase is Phase.ARMED
+    cluster.wakes(ASK_REFUSED_AGAIN_S)
+    for _ in range(2):
+        cluster.sees(*nodes)
+    assert witnesses_asked(cluster) == [{PG2, PG3}]
+
+
+def test_witness_without_the_marker_voids_the_switch_until_it_is_armed_again():
+    cluster = leased_cluster().sees(primary(), witness("of an earlier lease"))
+    assert not cluster.machine.dead_man.can_prove
+    assert "pg2 lacks its marker" in why_not_armed(cluster.machine, cluster.now, UNATTENDED)
+    assert witnesses_asked(cluster.sees(primary(), witness("of an earlier lease"))) == [{PG2}]
+
+
+def test_probe_from_before_the_arming_may_lack_the_marker():
+    cluster = gated_cluster().wakes(0.5).answered(ArmDeadMan, lease_armed())
+    assert cluster.sees(primary(), witness("none"), after=-0.1).machine.dead_man.can_prove
+
+
+def test_new_daemon_continues_a_supervised_lease_without_arming_it_again():
+    cluster = leased_cluster().restarted(10)
+    assert cluster.machine.dead_man.phase is Phase.INHERITED
+    for _ in range(3):
+        assert witnesses_asked(cluster.sees(primary(), witness())) == []
+    arming = arming_to_renew(cluster.machine)
+    assert (arming.phase, arming.names) == (Phase.ARMED, {LEASE})
+    assert arming.inherited_at is not None
+
+
+def test_new_daemon_arms_an_unsupervised_lease_again():
+    cluster = leased_cluster(supervised=False).restarted(10)
+    assert witnesses_asked(cluster.sees(primary(), witness())) == [{PG2}]
+
+
+def test_new_daemon_does_not_rely_on_a_lease_that_was_released_meanwhile():
+    cluster = leased_cluster().restarted(3600).sees(gone(), detached_standby())
+    assert not cluster.machine.dead_man.can_prove
+
+
+@pytest.mark.parametrize("supervised", [True, False])
+def test_only_a_supervised_lease_outlives_a_reboot_and_a_restart_of_the_server(supervised):
+    rebooted = on_host(primary(), boot_id="second")
+    for node in (rebooted, primary(postmaster_started="1700000500")):
+        cluster = leased_cluster(supervised=supervised).sees(node, witness())
+        assert cluster.machine.dead_man.can_prove is supervised
+
+
+def test_last_daemon_releases_the_lease_when_it_stops():
+    cluster = leased_cluster()
+    assert not stays_armed_on_stop(cluster.machine)
+    assert cluster.happens(DaemonStops()).asked(DisarmDeadMan)
+
+
+def test_daemon_that_stops_keeps_the_lease_of_a_primary_that_may_be_lost():
+    cluster = leased_cluster().sees(gone(), witness(receiver=None))
+    assert cluster.happens(DaemonStops()).machine.dead_man.can_prove
+
+
+def test_lease_stays_armed_through_a_false_alarm():
+    cluster = reverting()
+    assert (cluster.machine.dead_man.can_prove, cluster.asked(DisarmDeadMan)) == (True, [])
+
+
+def test_daemon_that_stops_leaves_the_lease_to_another_daemon():
+    cluster = leased_cluster()
+    others = replace(
+        cluster.machine.view,
+        daemons={"monitor2": DaemonReport("monitor2", PG1, True, cluster.now.monotonic)},
+    )
+    cluster.machine = replace(cluster.machine, view=others)
+    assert cluster.happens(DaemonStops()).machine.dead_man.phase is Phase.ARMED
+
+
+@pytest.mark.parametrize(("build", "persists"), [(leased_cluster, True), (healthy_cluster, False)])
+def test_failed_release_is_retried_for_as_long_as_the_switch_may_be_running(build, persists):
+    cluster = build().told(OperatorPause("dba"))
+    for _ in range(MAX_DISARM_ATTEMPTS):
+        assert arming_to_renew(cluster.machine) is not None
+        cluster.answered(DisarmDeadMan, FAILED).wakes(10)
+    assert bool(cluster.asked(DisarmDeadMan)) is persists
+
+
+def blocked_without_proof():
+    return fencing_cluster().answered(Fence, FAILED)
+
+
+def heard_again():
+    busy = on_host(says(Outcome.TOO_MANY_CONNECTIONS), recorded_timeline=Timeline(1))
+    return blocked_without_proof().sees(busy, witness(), after=0.1)
+
+
+def reverting():
+    return fencing_cluster().answered(Fence, StillAlive(Evidence("it runs")))
+
+
+def electing():
+    return fencing_cluster().fenced(kind=ProofKind.DEAD_MAN_EXPIRED)
+
+
+@pytest.mark.parametrize(
+    ("build", "state", "is_renewed"),
+    [
+        (gated_cluster, Watching, True),
+        (leased_cluster, Watching, True),
+        (lambda: leased_cluster().happens(DeadManLost(LEASE, "it is gone")), Watching, True),
+        (lambda: leased_cluster().happens(DaemonStops()), Watching, True),
+        (lambda: leased_cluster().sees(down_primary(), detached_standby()), Suspect, True),
+        (lambda: leased_cluster().told(OperatorFailover(Trigger.COMMAND, "dba")), Fencing, True),
+        (fencing_cluster, Fencing, False),
+        (blocked_without_proof, Blocked, False),
+        (heard_again, Blocked, True),
+        (reverting, Reverting, True),
+        (electing, Electing, False),
+    ],
+    ids=[
+        "being armed", "armed", "lost", "being released", "suspect", "clean shutdown", "fencing",
+        "no proof", "no proof but heard", "reverting", "electing",
+    ],
+)  # fmt: skip
+def test_lease_is_renewed_unless_a_failover_may_be_waiting_for_it(build, state, is_renewed):
+    cluster = build()
+    assert isinstance(cluster.state, state)
+    assert (arming_to_renew(cluster.machine) is not None) is is_renewed
+
+
+def test_lease_is_not_renewed_after_a_freeze_or_a_promotion_request():
+    assert arming_to_renew(electing().froze({PG2: HERE}).machine) is None
+    machine = leased_cluster().machine
+    assert arming_to_renew(replace(machine, promotion_requested=frozenset({PG2}))) is None
+    assert arming_to_renew(replace(machine, memory=replace(machine.memory, primary=PG2))) is None

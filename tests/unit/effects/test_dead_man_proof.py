@@ -1,0 +1,184 @@
+"""When the dead-man switch proves a fence (rule 21), with scripted nodes and a simulated clock."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field, replace
+
+import pytest
+
+from failoverd.core.facts.cluster import CommandRun, Epoch, Instant, Outcome, ProofKind
+from failoverd.core.facts.dead_man import Arming, Phase, Renewals
+from failoverd.core.policy import StepLimits
+from failoverd.core.state.effects import Fence, StopMode
+from failoverd.effects.context import ROLE, Attempt, EffectContext
+from failoverd.effects.dead_man_proof import IS_DETACHED, dead_man_expired
+from failoverd.effects.fence_evidence import AfterNoProof, Alive, NoProof
+from failoverd.transport.host import HostAnswer
+from failoverd.transport.postgres import SqlAnswer
+from tests.support.builders import PG1, PG2, PG3, look, watching
+from tests.support.dead_man import LIFE, READING
+from tests.support.virtual_time import BEGAN, run_in_virtual_time, virtual_now
+
+FENCE = Fence(PG1, StopMode.IMMEDIATE, Epoch(2))
+LEASE = Arming(
+    PG1, frozenset({PG2}), 5.0, Epoch(2), Phase.ARMED, 1,
+    name="m1", armed_for=LIFE, reading=READING, lease=True,
+)  # fmt: skip
+GATED = replace(LEASE, marker="m1")
+SUPERVISED = replace(GATED, supervised=True)
+RENEWED = Renewals(Instant(BEGAN - 1), "m1", Instant(BEGAN - 1))
+LONG_AGO = replace(RENEWED, acknowledged_at=Instant(BEGAN - 45))
+
+
+@dataclass
+class World:
+    """What the nodes answer, by the number of seconds since the fence began."""
+
+    frozen_from: float = 0.0
+    frozen_until: float = math.inf
+    marked_until: float = math.inf
+    witness_answers: bool = True
+    primary_answers_from: float = math.inf
+    host_answers_from: float = math.inf
+    view: dict[str, str] = field(default_factory=lambda: {"replayed": "true", "marked": "1"})
+
+    @property
+    def elapsed_s(self) -> float:
+        return virtual_now() - BEGAN
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptedAttempt(Attempt):
+    world: World = field(default_factory=World)
+
+    async def select(self, statement, *arguments, **_):
+        world, row = self.world, None
+        if statement == IS_DETACHED and world.witness_answers:
+            assert arguments[::2] == ("failoverd_frozen_2", "failoverd_armed_m1")
+            is_frozen = world.frozen_from <= world.elapsed_s < world.frozen_until
+            row = {"frozen": is_frozen, "marked": world.elapsed_s < world.marked_until}
+        elif statement == ROLE and world.elapsed_s >= world.primary_answers_from:
+            row = {"in_recovery": False}
+        return SqlAnswer(look(Outcome.OK if row else Outcome.TIMED_OUT, virtual_now()), row or {})
+
+    async def call(self, verb, extra, timeout_s, data=None):
+        run = CommandRun(self.name, verb, "", 0.0, 0)
+        if verb == "dead_man_marker":
+            assert (self.name, extra["arming"]) == (PG2, "m1")
+            return HostAnswer(Outcome.OK, 0, {k: (v,) for k, v in self.world.view.items()}, run)
+        if self.world.elapsed_s >= self.world.host_answers_from:
+            return HostAnswer(Outcome.OK, 0, {}, run)
+        return HostAnswer(Outcome.TIMED_OUT, None, {}, run)
+
+
+def prove(arming, renewals=RENEWED, frozen_at=(), effect=FENCE, **answers):
+    """Run the fencing method, and return how many seconds it took."""
+    world, machine = World(**answers), watching().machine
+    context = EffectContext(
+        dict.fromkeys((PG1, PG2)), machine.memory, machine.view, StepLimits(),
+        virtual_now, virtual_now, 0.2, arming=arming, renewals=renewals, frozen_at=dict(frozen_at),
+    )  # fmt: skip
+    attempt = ScriptedAttempt(context, PG1, "no_proof", effect.epoch, world=world)
+    proof = run_in_virtual_time(dead_man_expired(effect, attempt))
+    assert (proof.kind, proof.node) == (ProofKind.DEAD_MAN_EXPIRED, PG1)
+    return pytest.approx(proof.proved_at - BEGAN, abs=0.11)
+
+
+def failure(*arguments, **options):
+    with pytest.raises(NoProof) as failed:
+        prove(*arguments, **options)
+    return failed.value.goes, str(failed.value)
+
+
+def test_proof_waits_for_the_last_renewal_and_for_the_last_grant_of_a_witness():
+    assert prove(LEASE) == 8
+    assert prove(LEASE, frozen_from=4) == 4 + 3 + 2
+
+
+def test_older_switch_needs_no_marker_slot():
+    assert prove(replace(LEASE, lease=False), marked_until=0) == 7
+
+
+def test_only_a_freeze_of_this_failover_shortens_the_wait():
+    renewals = replace(RENEWED, sent_at=Instant(BEGAN - 20))
+    assert prove(LEASE, renewals, {(PG2, Epoch(2)): BEGAN - 3}) == 2
+    assert prove(LEASE, renewals, {(PG2, Epoch(1)): BEGAN - 3}) == 5
+
+
+def test_inherited_switch_counts_as_renewed_at_the_takeover():
+    inherited = replace(SUPERVISED, phase=Phase.INHERITED, name="", reading=None)
+    assert prove(replace(inherited, inherited_at=Instant(BEGAN - 2)), Renewals()) == 7
+
+
+@pytest.mark.parametrize(
+    "arming",
+    [
+        None,
+        replace(LEASE, node=PG2),
+        *(replace(LEASE, phase=phase) for phase in (Phase.ASKED, Phase.LOST, Phase.DISARMING)),
+    ],
+)
+def test_switch_that_is_not_journaled_as_armed_proves_nothing(arming):
+    assert failure(arming) == (AfterNoProof.VOID, "the node's dead-man switch was not armed")
+
+
+@pytest.mark.parametrize(
+    "life", [replace(LIFE, boot_id="another"), replace(LIFE, postmaster_started="1700000500")]
+)
+def test_only_a_supervised_switch_proves_a_fence_after_a_reboot_or_restart(life):
+    goes, why = failure(replace(GATED, armed_for=life))
+    assert (goes, "restarted after its dead-man" in why) == (AfterNoProof.VOID, True)
+    assert prove(replace(SUPERVISED, armed_for=life)) == 8
+
+
+@pytest.mark.parametrize(
+    ("answers", "problem"),
+    [
+        ({"witness_answers": False}, "pg2 is not responding"),
+        ({"frozen_from": math.inf}, "pg2 is not detached"),
+        ({"frozen_until": 6}, "so it may have vouched"),
+    ],
+)
+def test_no_proof_unless_every_witness_is_frozen_at_the_start_and_the_end(answers, problem):
+    goes, why = failure(SUPERVISED, **answers)
+    assert (goes, problem in why) == (AfterNoProof.ON, True)
+
+
+def test_no_proof_if_a_witness_was_removed_from_the_configuration():
+    _, why = failure(replace(LEASE, standbys=frozenset({PG2, PG3})))
+    assert "pg3 is no longer in the configuration" in why
+
+
+@pytest.mark.parametrize("marked_until", [0, 6])
+def test_frozen_witness_without_the_marker_voids_the_switch(marked_until):
+    goes, why = failure(SUPERVISED, marked_until=marked_until)
+    assert (goes, "had been disarmed" in why) == (AfterNoProof.VOID, True)
+
+
+@pytest.mark.parametrize("renewals", [LONG_AGO, replace(RENEWED, unwatched_since=Instant(BEGAN))])
+def test_watcher_that_was_not_seen_lately_needs_supervision_or_its_view(renewals):
+    goes, why = failure(LEASE, renewals)
+    assert (goes, "not been seen running" in why) == (AfterNoProof.VOID, True)
+    assert prove(GATED, renewals) == 8
+    assert prove(SUPERVISED, renewals, view={}) == 8
+
+
+@pytest.mark.parametrize(
+    ("replayed", "marked", "problem"),
+    [("true", "0", "had been disarmed"), ("false", "1", "still replaying")],
+)
+def test_view_counts_only_if_present_after_all_wal_is_replayed(replayed, marked, problem):
+    _, why = failure(GATED, LONG_AGO, view={"replayed": replayed, "marked": marked})
+    assert problem in why
+
+
+def test_wait_ends_if_the_primary_or_its_host_responds_again():
+    with pytest.raises(Alive):
+        prove(LEASE, primary_answers_from=3)
+    assert "host is responding again" in failure(LEASE, host_answers_from=3)[1]
+
+
+def test_primary_that_outlives_its_lease_is_not_fenced():
+    _, why = failure(LEASE, effect=replace(FENCE, mode=StopMode.FAST), primary_answers_from=0)
+    assert "a primary is still responding" in why
