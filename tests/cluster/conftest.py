@@ -5,6 +5,7 @@ import pytest
 from tests.cluster.harness import servers
 from tests.cluster.harness.demo_pair import running_pair
 from tests.cluster.harness.etcd import Store
+from tests.cluster.harness.lease import gated_primary
 
 
 @pytest.fixture(scope="session")
@@ -54,6 +55,13 @@ def primary(installation, work_dir, running):
 @pytest.fixture
 def standby(installation, work_dir, running, primary):
     return running(servers.start_standby(installation, work_dir, primary))
+
+
+@pytest.fixture
+async def gated(primary):
+    """Provide the primary behind a closed start gate."""
+    async with gated_primary(primary) as gated:
+        yield gated
 
 
 @pytest.fixture

@@ -21,9 +21,11 @@ class InstalledGate:
     command: tuple[str, ...]
     start_script: Path
 
-    def spawn(self, *options: str) -> subprocess.Popen[str]:
+    def spawn(self, *options: str, new_session: bool = False) -> subprocess.Popen[str]:
         words = [*self.command, *options, str(self.server.data_dir)]
-        return subprocess.Popen(words, stderr=subprocess.PIPE, text=True)
+        return subprocess.Popen(
+            words, stderr=subprocess.PIPE, text=True, start_new_session=new_session
+        )
 
     def run(self, *options: str) -> int:
         with self.spawn(*options) as process:

@@ -1,101 +1,297 @@
-"""The dead-man switch with a real standby, on every installed major version."""
+"""The primary's lease and its watcher, with real servers (rule 21)."""
 
-import shutil
-import time
-from pathlib import Path
+import contextlib
+import os
+import signal
+import subprocess
+from dataclasses import replace
 
 import pytest
 
+from failoverd import clock
+from failoverd.core.facts.cluster import ClusterView, CommandRun, Epoch, ProofKind
+from failoverd.core.facts.dead_man import Arming, Phase
+from failoverd.core.state.effects import ArmDeadMan, Fence, StopMode
 from failoverd.demo import postgres
+from failoverd.effects import dead_man, lease_session
+from failoverd.effects.context import Attempt
+from failoverd.effects.dead_man_proof import dead_man_expired
+from failoverd.transport.postgres import SqlAddress, connect
 from tests.cluster.harness import servers
-from tests.cluster.harness.servers import host_client
-from tests.support.waiting import in_vain
+from tests.cluster.harness.effect_context import effect_context
+from tests.cluster.harness.lease import (
+    DAEMON_ROLE,
+    GRANT_CS,
+    LIMIT_S,
+    gated_primary,
+    markers,
+    uptime_cs,
+)
+from tests.cluster.harness.servers import host_client, wait_until
+from tests.support.builders import PG1, PG2, streaming
+from tests.support.waiting import until
 
-LIMIT_S = 60
+EPOCH = Epoch(7)
+VIEWS = "select count(*) from pg_class where relname like 'failoverd\\_armed\\_%';"
 
 
 @pytest.fixture(params=servers.each_major())
-def pair(request, installations, work_dir, running):
+async def pair(request, installations, work_dir, running):
+    """Provide a gated primary and its standby, of each installed major version."""
     installation = installations(request.param)
     primary = running(servers.start_primary(installation, work_dir))
-    return primary, running(servers.start_standby(installation, work_dir, primary))
+    standby = running(servers.start_standby(installation, work_dir, primary))
+    async with gated_primary(primary) as gated:
+        yield gated, standby
 
 
-async def arm(client, **more):
-    facts = await client.facts()
-    sent = str(int(facts.uptime_s * 100))
-    standbys = "it's another\npg2"
-    times = {"ttl": "100", "hold": "400"}
-    answer = await client.act("dead_man_arm", sent=sent, standbys=standbys, **times, **more)
-    assert answer.done, answer.run.output
+@contextlib.asynccontextmanager
+async def session_of(server, role):
+    """Create a monitoring role, and yield a session of it."""
+    postgres.sql(server, f"create role {role} login in role pg_monitor;")
+    address = SqlAddress("127.0.0.1", server.port, role, "postgres", lambda: None, "disable")
+    look, session = await connect(address, servers.monotonic, LIMIT_S)
+    assert session is not None, look
+    try:
+        yield session
+    finally:
+        await session.close()
+
+
+async def renew_over_sql(session, epoch=EPOCH):
+    _, report = await lease_session.read_watcher(session, LIMIT_S)
+    assert await lease_session.renew(session, epoch, report, LIMIT_S)
+    return report
+
+
+async def test_witness_gets_the_marker_and_the_daemon_renews_and_releases_over_sql(pair):
+    gated, standby = pair
+    answer = await gated.arm(standby, ttl="1000")
+    name = answer.field("arming")
     assert "dead_man_watch" not in answer.run.command
-    assert int(answer.field("armed_postmaster_pid")) == facts.postmaster_pid
-    return answer
-
-
-async def final_verdict(client):
-    """Wait until the watcher process exits and return its verdict."""
-    deadline = time.monotonic() + LIMIT_S
-    while (answer := await client.call("dead_man_status")).field("watching") == "yes":
-        if time.monotonic() > deadline:
-            raise in_vain(LIMIT_S, "it has ended", answer.run.output)
-        assert answer.done
-    return answer.field("verdict")
-
-
-def remove_state(name):
-    for folder in Path("/dev/shm").glob(f"failoverd-dead-man.*/{name}"):
-        shutil.rmtree(folder)
-
-
-@pytest.fixture
-async def client(pair):
-    """Provide a client for the primary's host, and remove the switch's state at teardown."""
-    anonymous = host_client(pair[0])
-    identifier = (await anonymous.facts()).system_identifier
-    yield servers.HostClient(
-        anonymous.host, {**anonymous.arguments, "system_identifier": identifier}
-    )
-    remove_state(f"{identifier}.{pair[0].port}")
+    assert int(answer.field("armed_postmaster_pid")) == postgres.postmaster_pid(gated.server)
+    assert (answer.fields["witness"], markers(standby)) == (("pg2",), [name])
+    assert postgres.sql(standby, "select restart_lsn is null from pg_replication_slots;") == "t"
+    async with session_of(gated.server, DAEMON_ROLE) as session:
+        report = await renew_over_sql(session)
+        assert report.name == name
+        assert report.uptime_cs <= uptime_cs()
+        await until(lambda: gated.watcher().renewed == report.uptime_cs, "the lease is renewed")
+        assert gated.watcher().deadline == report.uptime_cs + 1200
+        await lease_session.request_release(session, EPOCH, report, LIMIT_S)
+        gated.wait_for_phase("released")
+    wait_until(lambda: markers(standby) == [], "the marker is dropped")
+    assert await gated.switch_state() == "disarmed"
 
 
 @pytest.mark.long
-async def test_switch_fires_only_if_the_standby_is_gone(pair, client):
-    primary, standby = pair
-    await arm(client)
-    assert await final_verdict(client) == "disarmed"
-    assert postgres.sql(primary, "select pg_is_in_recovery();") == "f"
+async def test_other_role_and_older_epoch_can_neither_renew_nor_release(gated, standby):
+    name = (await gated.arm(standby)).field("arming")
+    renewed = gated.watcher().renewed
+    async with (
+        session_of(gated.server, "application") as other,
+        session_of(gated.server, DAEMON_ROLE) as daemon,
+    ):
+        report = await renew_over_sql(other)
+        await renew_over_sql(daemon, Epoch(EPOCH - 1))
+        gated.wait_for_beat(uptime_cs() + 200)
+        await lease_session.request_release(other, EPOCH, report, LIMIT_S)
+        await lease_session.request_release(daemon, Epoch(EPOCH - 1), report, LIMIT_S)
+        gated.wait_for_beat(uptime_cs() + 200)
+        assert (gated.watcher().phase, gated.watcher().renewed) == ("armed", renewed)
+        await other.run("set application_name = 'failoverd_watcher forged 1'", timeout_s=LIMIT_S)
+        assert (await lease_session.read_watcher(daemon, LIMIT_S))[1].name == name
+
+
+@pytest.mark.long
+async def test_renewal_over_ssh_counts_from_its_timestamp(gated, standby):
+    await gated.arm(standby, ttl="1000")
+    sent = uptime_cs()
+    for timestamp in (sent + 100_000, sent):  # A time that the host has not reached is ignored.
+        assert (await gated.host.act("dead_man_renew", sent=str(timestamp))).done
+    wait_until(lambda: gated.watcher().renewed == sent, "the lease is renewed")
+    assert gated.watcher().deadline == sent + 1200
+    for verb in ("dead_man_renew", "dead_man_disarm"):
+        stale = await gated.host.act(verb, sent=str(uptime_cs()), epoch="6")
+        assert stale.field("verdict") == "stale_epoch"
+    assert (await gated.host.act("dead_man_disarm")).done
+    assert (await gated.host.act("dead_man_renew", sent=str(sent))).field("verdict") == "not_armed"
+
+
+@pytest.mark.long
+async def test_witness_keeps_the_primary_running_until_it_is_frozen(pair):
+    gated, standby = pair
+    postmaster = postgres.postmaster_pid(gated.server)
+    name = (await gated.arm(standby)).field("arming")
+    gated.wait_for_beat(gated.watcher().renewed + GRANT_CS + 100)
+    assert gated.watcher().phase == "armed"
+    assert postgres.postmaster_pid(gated.server) == postmaster
+    assert (await host_client(standby).act("freeze")).done
+    frozen_at = uptime_cs()
+    gated.wait_until_down()
+    assert gated.watcher().deadline <= frozen_at + 300
+    assert (await gated.switch_state(), markers(standby)) == ("fired", [name])
+    assert not (gated.server.data_dir / "standby.signal").exists()
+    assert not (gated.server.data_dir / "failoverd.guard").exists()
+
+
+@pytest.mark.long
+async def test_primary_that_the_switch_stopped_starts_when_its_peer_returns(gated, standby):
+    await gated.arm(standby)
     postgres.stop(standby)
-    await arm(client)
-    assert await final_verdict(client) == "fired"
-    assert postgres.processes(primary) == ()
-    assert (primary.data_dir / "standby.signal").exists()
-    assert (primary.data_dir / "failoverd.guard").exists()
-
-
-async def test_switch_verbs_refuse_expired_or_invalid_requests(client):
-    for verb in ("dead_man_arm", "dead_man_renew", "dead_man_disarm"):
-        more = {"sent": "1", "ttl": "100", "hold": "400", "standbys": "pg2"}
-        late = await client.act(verb, **more, expires="1")
-        assert (late.exit_status, late.field("verdict")) == (15, "expired")
-        booted = await client.act(verb, **more, boot_id="00000000-0000-0000-0000-000000000000")
-        assert booted.exit_status == 15
-    wrong = await client.act("dead_man_arm", **more, system_identifier="1234567890123456789")
-    assert (wrong.exit_status, wrong.field("verdict")) == (10, "wrong_cluster")
-    no_standbys = await client.act("dead_man_arm", **{**more, "standbys": ""})
-    assert no_standbys.exit_status == 16
-    assert (await client.call("dead_man_status")).field("verdict") == "not_armed"
+    gated.wait_until_down()
+    servers.start(standby)
+    gated.wait_until_writable()
+    assert await gated.switch_state() != "fired"
 
 
 @pytest.mark.long
-async def test_running_watcher_whose_state_directory_is_gone_is_not_reported_as_disarmed(
-    pair, client
-):
-    await arm(client)
-    remove_state(f"{client.arguments['system_identifier']}.{pair[0].port}")
-    refused = await client.act("dead_man_disarm")
-    assert (refused.exit_status, refused.field("verdict")) == (11, "not_disarmed")
-    assert "lost its state directory" in refused.field("reason")
-    assert (await client.call("dead_man_status")).field("verdict") == "lost"
-    assert await final_verdict(client) == "not_armed"
-    assert (await client.act("dead_man_disarm")).field("verdict") == "disarmed"
+async def test_witness_does_not_revive_an_expired_lease(gated, standby, installation, work_dir):
+    absent = installation.server("pg3", work_dir)
+    answer = await gated.arm(standby, absent)
+    assert answer.fields["witness"] == ("pg2",)
+    assert answer.field("refused").startswith("pg3 does not answer")
+    postgres.stop(standby)
+    gated.wait_until_down()
+    deadline = gated.watcher().deadline
+    servers.start(standby)
+    with contextlib.suppress(postgres.PostgresFailed):
+        servers.start(gated.server)  # This bypasses the gate.
+    gated.wait_for_beat(uptime_cs() + 200)
+    gated.wait_until_down()
+    assert (gated.watcher().phase, gated.watcher().deadline) == ("expired", deadline)
+
+
+@pytest.mark.long
+async def test_lease_without_renewals_is_released_after_its_marker_is_dropped(gated, standby):
+    postmaster = postgres.postmaster_pid(gated.server)
+    await gated.arm(standby, hold="400")
+    gated.wait_for_phase("released")
+    assert markers(standby) == []
+    postgres.stop(standby)
+    gated.wait_for_beat(gated.watcher().deadline)
+    assert postgres.postmaster_pid(gated.server) == postmaster
+
+
+@pytest.mark.long
+async def test_lease_is_released_if_its_witness_lags_while_the_daemon_is_away(gated, standby):
+    postmaster = postgres.postmaster_pid(gated.server)
+    await gated.arm(standby)
+    receiver = postgres.sql(standby, "select pid from pg_stat_wal_receiver;")
+    os.kill(int(receiver), signal.SIGSTOP)
+    postgres.sql(gated.server, "create table unseen as select 1;")
+    gated.wait_for_phase("released")
+    assert (postgres.postmaster_pid(gated.server), markers(standby)) == (postmaster, [])
+
+
+@pytest.mark.long
+async def test_arming_again_replaces_the_outdated_marker(gated, standby):
+    first = await gated.arm(standby)
+    second = await gated.arm(standby, slots=f"failoverd_armed_{first.field('arming')}")
+    assert markers(standby) == [second.field("arming")]
+    assert second.field("watcher_pid") == first.field("watcher_pid")
+
+
+@pytest.mark.long
+async def test_frozen_or_promoted_standby_is_refused_as_a_witness(gated, standby):
+    assert (await host_client(standby).act("freeze")).done
+    frozen = await gated.try_to_arm(standby)
+    assert (frozen.done, frozen.field("refused")) == (False, "pg2 is frozen for a failover")
+    postgres.sql(standby, "select pg_promote();")
+    promoted = await gated.try_to_arm(standby)
+    assert (promoted.done, promoted.field("refused")) == (False, "pg2 is a primary")
+    assert (await gated.switch_state(), markers(standby)) == ("disarmed", [])
+
+
+async def test_switch_verbs_refuse_expired_or_invalid_requests(gated):
+    more = {"sent": "1", "ttl": "100", "hold": "400", "witnesses": "pg2"}
+    for verb in ("dead_man_arm", "dead_man_renew", "dead_man_disarm"):
+        late = await gated.host.act(verb, **more, expires="1")
+        assert (late.exit_status, late.field("verdict")) == (15, "expired")
+        booted = await gated.host.act(verb, **more, boot_id="00000000-0000-0000-0000-000000000000")
+        assert booted.exit_status == 15
+    wrong = await gated.host.act("dead_man_arm", **more, system_identifier="1234567890123456789")
+    assert (wrong.exit_status, wrong.field("verdict")) == (10, "wrong_cluster")
+    no_witness = await gated.host.act("dead_man_arm", **{**more, "witnesses": ""})
+    assert no_witness.field("verdict") == "not_armed"
+    assert await gated.switch_state() == "disarmed"
+
+
+@pytest.mark.long
+async def test_watcher_recreates_its_removed_state_and_can_still_be_disarmed(gated, standby):
+    await gated.arm(standby)
+    pid = gated.watcher().pid
+    gated.remove_run_directory()
+    gated.wait_for_phase("armed")
+    assert (await gated.host.act("dead_man_disarm")).done
+    assert (gated.watcher().pid, gated.watcher().phase) == (pid, "released")
+
+
+@pytest.mark.long
+async def test_switch_is_not_marked_while_the_gate_is_open(gated, standby):
+    gated.restart_through_gate()
+    await gated.host.act("gate", mode="open")
+    assert (await gated.arm(standby)).field("marked") == ""
+    assert postgres.sql(gated.server, VIEWS) == "0"
+
+
+@pytest.mark.long
+async def test_killed_watcher_takes_its_view_off_the_standby_and_refuses_renewals(gated, standby):
+    gated.restart_through_gate()
+    answer = await gated.arm(standby)
+    assert (answer.field("marked"), answer.field("supervised")) == ("1", "")
+    wait_until(lambda: postgres.sql(standby, VIEWS) == "1", "the view is replicated")
+    os.kill(int(answer.field("watcher_pid")), signal.SIGKILL)
+    wait_until(lambda: postgres.sql(standby, VIEWS) == "0", "the view is dropped")
+    renewal = await gated.host.act("dead_man_renew", sent=str(uptime_cs()))
+    assert renewal.field("verdict") == "not_watching"
+
+
+@pytest.mark.long
+async def test_frozen_standby_shows_the_view_of_a_primary_that_was_lost(gated, standby):
+    gated.restart_through_gate()
+    name, host = (await gated.arm(standby)).field("arming"), host_client(standby)
+    wait_until(lambda: postgres.sql(standby, VIEWS) == "1", "the view is replicated")
+    identity = {"system_identifier": (await host.facts()).system_identifier}
+    assert (await host.call("dead_man_marker", arming=name, **identity)).field(
+        "replayed"
+    ) == "false"
+    postgres.signal_all(gated.server, signal.SIGSTOP)
+    postgres.kill(gated.server)
+    assert (await host.act("freeze")).done
+    waiting = "select wait_event from pg_stat_activity where backend_type = 'startup';"
+    wait_until(lambda: "Retry" in postgres.sql(standby, waiting), "all WAL is replayed")
+    for arming, marked in ((name, "1"), ("another", "0")):
+        shown = await host.call("dead_man_marker", arming=arming, **identity)
+        assert (shown.field("replayed"), shown.field("marked")) == ("true", marked)
+
+
+@pytest.mark.long
+async def test_override_releases_the_lease_and_drops_its_marker(gated, standby):
+    await gated.arm(standby)
+    postgres.stop(gated.server, "immediate")
+    assert gated.gate.run("--override") == 0
+    assert (gated.watcher().phase, markers(standby)) == ("released", [])
+    postgres.stop(standby)
+    subprocess.run([gated.gate.start_script], check=True)  # noqa: ASYNC221
+    assert not servers.in_recovery(gated.server)
+
+
+@pytest.mark.long
+async def test_daemon_arms_and_its_proof_ends_after_the_server_has_stopped(gated, standby):
+    context = replace(
+        effect_context(gated.server, standby),
+        view=ClusterView({PG2: streaming()(PG2, 0.0)}),
+        boottime=clock.boottime,
+    )
+    witnesses = frozenset({PG2})
+    armed = await dead_man.arm(ArmDeadMan(PG1, EPOCH, witnesses, 3.0, 1), context)
+    assert (armed.witnesses, markers(standby)) == (witnesses, [armed.name])
+    arming = Arming(PG1, witnesses, 3.0, EPOCH, Phase.ARMED, 1, name=armed.name, lease=True)
+    arming = replace(arming, reading=armed.reading, supervised=True)
+    assert (await host_client(standby).act("freeze")).done
+    attempt = Attempt(replace(context, arming=arming), PG1, "no_proof", EPOCH)
+    # The proof would leave a host that answers to the method `stop`, unless that has failed.
+    attempt.runs.done.append(CommandRun(PG1, "stop immediate", "", 0.0, 11))
+    proof = await dead_man_expired(Fence(PG1, StopMode.FAST, EPOCH), attempt)
+    assert (proof.kind, postgres.processes(gated.server)) == (ProofKind.DEAD_MAN_EXPIRED, ())

@@ -1,13 +1,12 @@
-"""The start gate and the dead-man switch's marker, with real servers."""
+"""The start gate, and the starts that a primary's peers permit, with real servers (rule 19)."""
 
-# ruff: noqa: ASYNC220, ASYNC221, ASYNC240 - nothing else runs on the event loop of these tests
+# ruff: noqa: ASYNC220, ASYNC221 - nothing else runs on the event loop of these tests
 
 import os
 import shlex
 import shutil
 import signal
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -15,10 +14,9 @@ import pytest
 from failoverd.core.facts.cluster import GateState
 from failoverd.demo import postgres
 from tests.cluster.harness import servers
+from tests.cluster.harness.lease import markers, uptime_cs
 from tests.cluster.harness.servers import host_client, wait_until
 from tests.cluster.harness.start_gate import install_gate
-
-MARKERS = "select count(*) from pg_class where relname like 'failoverd\\_armed\\_%';"
 
 
 async def closed_gate(server):
@@ -34,16 +32,20 @@ def is_held(gate):
     """
     with gate.spawn() as start:
         wait_until(lambda: gate.has_request() or start.poll() is not None, "the gate decides")
-        waits = start.poll() is None and gate.has_request()
-        if waits:
-            (request,) = (
-                Path(folder, "request")
-                for folder, _, files in os.walk(gate.server.directory / "host-state")
-                if "request" in files
-            )
-            os.kill(int(str(request.readlink()).split(",")[1]), signal.SIGTERM)
-        start.communicate(timeout=30)
-    return start.returncode != 0
+        return cancel(gate, start) != 0
+
+
+def cancel(gate, start):
+    """Cancel the start if it is waiting at the gate, and return its exit status."""
+    if start.poll() is None and gate.has_request():
+        (request,) = (
+            Path(folder, "request")
+            for folder, _, files in os.walk(gate.server.directory / "host-state")
+            if "request" in files
+        )
+        os.kill(int(str(request.readlink()).split(",")[1]), signal.SIGTERM)
+    start.communicate(timeout=30)
+    return start.returncode
 
 
 async def test_gate_holds_a_primary_only_while_it_is_closed(primary):
@@ -71,21 +73,6 @@ async def test_logged_override_command_allows_exactly_one_start(primary):
     assert is_held(gate)
 
 
-async def test_override_drops_the_marker_that_a_crash_left_behind(primary):
-    gate = await closed_gate(primary)
-    create = "create temp view failoverd_armed_1 as select; select pg_sleep(600);"
-    with ThreadPoolExecutor() as pool:
-        pool.submit(postgres.sql, primary, create)
-        wait_until(lambda: postgres.sql(primary, MARKERS) == "1", "the marker exists")
-        postgres.sql(primary, "checkpoint;")
-        postgres.stop(primary, "immediate")
-    with (primary.data_dir / "postgresql.auto.conf").open("a") as settings:
-        settings.write("autovacuum = off\n")  # Autovacuum would drop the orphaned view too.
-    assert gate.run("--override") == 0
-    subprocess.run([gate.start_script], check=True)
-    wait_until(lambda: postgres.sql(primary, MARKERS) == "0", "the marker is gone")
-
-
 async def test_restart_releases_a_waiting_start_and_verifies_the_start_path(primary):
     gate, host = await closed_gate(primary), host_client(primary)
     assert (await host.call("gate_status")).field("attached") == "no"
@@ -110,80 +97,122 @@ async def test_fence_ends_a_waiting_start(primary):
     assert postgres.processes(primary) == ()
 
 
-@pytest.fixture
-async def arm(primary, standby):
-    """Return a function that arms the switch on a primary that was started through its gate."""
-    gate, host = install_gate(primary), host_client(primary)
-    postgres.stop(primary)
-    subprocess.run([gate.start_script], check=True)
-    postgres.wait_until_streaming(primary, standby)
-    watchers = []
-
-    async def arm(*, gate="closed", hold="6000"):
-        await host.act("gate", mode=gate)
-        sent = str(int((await host.facts()).uptime_s * 100))
-        answer = await host.act("dead_man_arm", sent=sent, standbys="pg2", ttl="300", hold=hold)
-        assert answer.done, answer.run.output
-        watchers.append(int(answer.field("watcher_pid")))
-        return answer
-
-    yield arm
-    await host.act("dead_man_disarm")
-    wait_until(lambda: not any(map(is_running, watchers)), "the watchers exit")
-    for folder in Path("/dev/shm").glob(f"failoverd-dead-man.*/*.{primary.port}"):
-        shutil.rmtree(folder)
+async def test_gate_that_is_open_for_this_boot_is_closed_in_another_boot(gated):
+    assert (await gated.host.act("gate", mode="open_this_boot")).field("verdict") == "open"
+    facts = await gated.host.facts()
+    assert (facts.start_gate, is_held(gated.gate)) == (GateState.OPEN, False)
+    (opening,) = (gated.server.directory / "host-state").rglob(f"open.{facts.boot_id}")
+    opening.rename(opening.with_name("open.00000000-0000-0000-0000-000000000000"))
+    assert ((await gated.host.facts()).start_gate, is_held(gated.gate)) == (GateState.CLOSED, True)
 
 
-def is_running(pid):
+@pytest.mark.long
+async def test_opening_the_gate_releases_the_lease(gated, standby):
+    await gated.arm(standby)
+    assert (await gated.host.act("gate", mode="open_this_boot")).done
+    assert await gated.switch_state() == "disarmed"
+
+
+@pytest.mark.long
+async def test_release_opens_the_gate_durably_and_ends_the_lease(gated, standby):
+    await gated.arm(standby)
+    assert gated.gate.run("--release") == 0
+    assert (await gated.switch_state(), markers(standby)) == ("disarmed", [])
+    assert list((gated.server.directory / "host-state").rglob("closed")) == []
+
+
+@pytest.mark.parametrize("mode", ["fast", pytest.param("immediate", marks=pytest.mark.long)])
+async def test_primary_starts_without_the_daemon_if_its_peer_vouches(gated, standby, mode):
+    await gated.record(standby)
+    assert (await gated.host.facts()).recorded_timeline == 1
+    postgres.stop(gated.server, mode)
+    subprocess.run([gated.gate.start_script], check=True)
+    assert not servers.in_recovery(gated.server)
+    assert (await gated.host.facts()).start_gate is GateState.CLOSED
+
+
+def refusal(gated):
+    """Request a start, check that it is held, and return the watcher's reason."""
+    began, watcher = uptime_cs(), gated.gate.spawn("--watch", new_session=True)
     try:
-        return servers.state_letter(pid) != "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return False
-
-
-def wait_for_markers(server, count):
-    wait_until(lambda: postgres.sql(server, MARKERS) == str(count), f"{count} markers")
-
-
-@pytest.mark.long
-async def test_switch_has_no_marker_while_the_gate_is_open(arm, primary):
-    assert (await arm(gate="open")).field("marked") == ""
-    assert postgres.sql(primary, MARKERS) == "0"
+        gated.wait_for_beat(began)
+        with gated.gate.spawn() as start:
+            reason = watcher.stderr.readline()
+            gated.wait_for_beat(uptime_cs() + 100)
+            assert cancel(gated.gate, start) != 0
+    finally:
+        gated.end_watcher()
+        watcher.communicate(timeout=30)
+    assert postgres.processes(gated.server) == ()
+    return reason
 
 
 @pytest.mark.long
-async def test_killed_watcher_takes_its_marker_off_the_standby(arm, standby):
-    answer = await arm()
-    wait_for_markers(standby, 1)
-    os.kill(int(answer.field("watcher_pid")), signal.SIGKILL)
-    wait_for_markers(standby, 0)
+async def test_primary_without_peers_is_not_started_by_the_watcher(gated):
+    await gated.record()
+    postgres.stop(gated.server)
+    assert "there is no other node to ask" in refusal(gated)
 
 
 @pytest.mark.long
-async def test_switch_that_disarms_itself_leaves_no_marker_and_a_running_primary(
-    arm, primary, standby
+async def test_primary_is_held_unless_every_peer_answers(gated, standby, installation, work_dir):
+    await gated.record(standby, installation.server("pg3", work_dir))
+    postgres.stop(gated.server)
+    assert "pg3 does not answer" in refusal(gated)
+
+
+@pytest.mark.long
+async def test_primary_is_held_if_its_peer_is_frozen_or_promoted(gated, standby):
+    await gated.record(standby)
+    postgres.stop(gated.server)
+    assert (await host_client(standby).act("freeze")).done
+    assert "pg2 is frozen for a failover" in refusal(gated)
+    postgres.sql(standby, "select pg_promote();")
+    assert "pg2 is a primary" in refusal(gated)
+    postgres.stop(standby)
+    (standby.data_dir / "standby.signal").touch()
+    servers.start(standby)
+    assert "pg2 is on the later timeline 2" in refusal(gated)
+
+
+@pytest.mark.long
+async def test_primary_is_held_if_its_peer_belongs_to_another_cluster(
+    gated, installation, work_dir, running
 ):
-    answer = await arm(hold="400")
-    wait_for_markers(standby, 1)
-    wait_until(lambda: not is_running(int(answer.field("watcher_pid"))), "the watcher exits")
-    assert postgres.sql(primary, "select pg_is_in_recovery();") == "f"
-    postgres.kill(primary)
-    wait_for_markers(standby, 0)
+    stranger = running(installation.server("pg2", work_dir, max_connections="100"))
+    postgres.initdb(stranger)
+    hba = stranger.data_dir / "pg_hba.conf"
+    hba.write_text(servers.TRUST + hba.read_text())
+    postgres.write_settings(stranger)
+    (stranger.data_dir / "standby.signal").touch()
+    postgres.start(stranger)
+    await gated.record(stranger)
+    postgres.stop(gated.server)
+    assert "pg2 belongs to another cluster" in refusal(gated)
 
 
 @pytest.mark.long
-async def test_frozen_standby_shows_the_marker_of_a_primary_that_was_lost(arm, primary, standby):
-    answer, host = await arm(), host_client(standby)
-    wait_for_markers(standby, 1)
-    assert answer.field("marked") == "1"
-    identity = {"system_identifier": (await host.facts()).system_identifier}
-    streaming = await host.call("dead_man_marker", arming=answer.field("arming"), **identity)
-    assert streaming.field("replayed") == "false"
-    postgres.signal_all(primary, signal.SIGSTOP)
-    postgres.kill(primary)
-    assert (await host.act("freeze")).done
-    waiting = "select wait_event from pg_stat_activity where backend_type = 'startup';"
-    wait_until(lambda: "Retry" in postgres.sql(standby, waiting), "all WAL is replayed")
-    for arming, marked in ((answer.field("arming"), "1"), ("another", "0")):
-        shown = await host.call("dead_man_marker", arming=arming, **identity)
-        assert (shown.field("replayed"), shown.field("marked")) == ("true", marked)
+@pytest.mark.parametrize("rows", [1, 100_000])
+async def test_restored_primary_is_held_if_its_wal_ends_before_its_peers(gated, standby, rows):
+    primary, image = gated.server, gated.server.directory / "image"
+    await gated.record(standby)
+    postgres.sql(primary, "create table lost (n int);")
+    postgres.stop(primary)
+    subprocess.run(["cp", "-a", primary.data_dir, image], check=True)
+    servers.start(primary)
+    postgres.sql(primary, f"insert into lost select generate_series(1, {rows});")
+    count = "select count(*) from lost;"
+    wait_until(lambda: postgres.sql(standby, count) == str(rows), "the rows are replicated")
+    postgres.stop(primary)
+    shutil.rmtree(primary.data_dir)
+    image.rename(primary.data_dir)
+    assert "had written" in refusal(gated)
+
+
+@pytest.mark.long
+async def test_record_is_removed_when_the_server_starts_as_a_standby(gated, standby):
+    await gated.record(standby)
+    postgres.stop(gated.server)
+    (gated.server.data_dir / "standby.signal").touch()
+    assert gated.gate.run() == 0
+    assert (await gated.host.facts()).recorded_timeline == 0

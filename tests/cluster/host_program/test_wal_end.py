@@ -181,3 +181,16 @@ async def test_finding_the_end_changes_no_files(crashed):
     before = everything()
     await end_of(server, start)
     assert everything() == before
+
+
+async def test_wal_end_after_a_large_logical_message_is_found_quickly(primary):
+    """pg_waldump prints the message on one line, which a shell would take minutes to search."""
+    servers.suspend_background_writers(primary)
+    start = lsn(primary)
+    postgres.sql(primary, "select pg_logical_emit_message(false, 'test', repeat('x', 1 << 20));")
+    end = lsn(primary, "pg_current_wal_insert_lsn")
+    servers.wait_until(lambda: lsn(primary) >= end, "the message is flushed")
+    postgres.kill(primary)
+    answer = await wal_end(primary, start)
+    assert answer.done, answer.run.output
+    assert (Lsn.parse(answer.field("wal_end")), answer.run.duration_s < 10) == (end, True)
