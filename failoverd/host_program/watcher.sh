@@ -93,18 +93,17 @@ write_state() {
 	[ "$RUN/events" -ef "/proc/$$/fd/6" ] || { run_places create_run && TIMER_DUE=0; }
 	session=no
 	[ -z "$PSQL" ] || [ "$SAMPLED" -lt "$OPENED" ] || session=yes
-	{ printf '%-199s\n' "$BOOT_ID $$ $BEGAN $NOW $ID $EPOCH $PHASE $RENEWED $DEADLINE $KILLED $session $IN_UNIT" 1<>"$RUN/state"; } 2>/dev/null
+	{ printf '%-199s\n' "$BOOT_ID $$ $BEGAN $NOW $ID $EPOCH $PHASE $RENEWED $DEADLINE $KILLED $SPARED $session $IN_UNIT" 1<>"$RUN/state"; } 2>/dev/null
 }
 
-# Continue where the previous watcher of this boot ended. A server that ran unwatched in between
-# gets the time for one round of questions.
+# Continue where the previous watcher of this boot ended.
 resume() {
 	read_now
 	ID=$WATCHER_ID EPOCH=$WATCHER_EPOCH PHASE=$WATCHER_PHASE KILLED=$WATCHER_KILLED RENEWED=0 DEADLINE=0 HANDLED=$NOW
-	[ "$PHASE" = none ] || RENEWED=$WATCHER_RENEWED DEADLINE=$WATCHER_DEADLINE
+	[ "$PHASE" = none ] || RENEWED=$WATCHER_RENEWED DEADLINE=$WATCHER_DEADLINE SPARED=$WATCHER_SPARED
 	load 0
 	scan
-	[ "$PHASE" != armed ] || [ "$DEADLINE" -gt "$NOW" ] || [ -z "$PROCESSES" ] || DEADLINE=$((NOW + WITNESS_GRANT))
+	[ -z "$PROCESSES" ] || spare
 	want_start
 }
 
@@ -162,11 +161,16 @@ renew() {
 
 is_missed() { [ "$((NOW - RENEWED))" -ge "$MISSED_AFTER" ] || [ "$STOPPING" = yes ]; }
 
+# Nobody was asked while this process was stalled or being restarted, so allow one round of questions.
+# That stays within the daemon's margin, unless the server has already run unwatched beyond it.
+spare() {
+	[ "$PHASE $SPARED" = 'armed no' ] && [ "$DEADLINE" -lt "$((NOW + OVERSLEPT_GRACE))" ] || return 0
+	[ "$NOW" -lt "$((DEADLINE + OVERSLEPT_GRACE))" ] || DEADLINE=$NOW
+	SPARED=yes DEADLINE=$((DEADLINE + OVERSLEPT_GRACE))
+}
+
 keep_lease() {
-	# If this process or its host has stalled, nobody was asked. Allow one round of questions.
-	if [ "$PHASE $SPARED" = 'armed no' ] && [ "$((NOW - HANDLED))" -ge 200 ] && [ "$DEADLINE" -lt "$((NOW + OVERSLEPT_GRACE))" ]; then
-		SPARED=yes DEADLINE=$((NOW + OVERSLEPT_GRACE))
-	fi
+	[ "$((NOW - HANDLED))" -lt 200 ] || spare
 	HANDLED=$NOW
 	[ "$PHASE" != armed ] || [ "$NOW" -lt "$DEADLINE" ] || PHASE=expired
 	case $PHASE in
@@ -184,7 +188,7 @@ ask_witnesses() {
 	ASKED=$NOW
 	scan
 	IS_SERVING=no
-	if has_walwriter; then IS_SERVING=yes; else NOT_SERVING=$NOW; fi
+	if has_walwriter && ! some_are_stopped; then IS_SERVING=yes; else NOT_SERVING=$NOW; fi
 	[ -n "$PROCESSES" ] || is_starting || return 0
 	for witness in $WITNESSES; do in_background ask_witness "$witness"; done
 }
@@ -207,7 +211,7 @@ note_sample() {
 # ---- release
 
 # Succeed if a failover must no longer rely on this lease, and set WHY_RELEASE. A server that is
-# starting or shutting down commits nothing, so its lease stays armed.
+# starting, shutting down or suspended commits nothing, so its lease stays armed.
 should_release() {
 	if [ "$STOPPING" = yes ]; then
 		WHY_RELEASE="the watcher is being stopped"

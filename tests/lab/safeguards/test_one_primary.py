@@ -14,6 +14,7 @@ from tests.lab.harness.safeguards import (
     kill_watcher,
     override_gate,
     primary_unharmed,
+    refuse_ssh,
     request_restart,
     watcher_unit,
     watchers,
@@ -67,7 +68,7 @@ def test_switch_is_not_reported_armed_while_its_watcher_is_stopped(lab):
     site = FailoverdSite.build(lab)
     primary = site.primary
     with primary_unharmed(site, then_s=20):
-        primary.systemctl("stop", "lab-sshd")  # The daemon cannot start another watcher.
+        refuse_ssh(site, primary)  # The daemon cannot start another watcher.
         primary.systemctl("stop", watcher_unit(primary))
     assert (watchers(primary), is_armed(site)) == ([], False)
     site.isolate(primary)
