@@ -264,7 +264,9 @@ def _is_arming_pending(machine: Machine, now: Now, policy: Policy) -> bool:
     Either arming is in progress, or it waits only for the primary's start gate, the script that
     prevents an unauthorized start, to be closed.
     """
-    if policy.dead_man is None or not why_not_armed(machine, now, policy):
+    if policy.dead_man is None or machine.memory.primary is None:
+        return False
+    if not why_not_armed(machine, now, policy):
         return False
     gate = machine.gates.get(machine.primary_report.name)
     is_closing = gate is not None and gate.closed and not gate.confirmed and not gate.attempt

@@ -15,7 +15,7 @@ from failoverd.core.failover.preconditions import (
 )
 from failoverd.core.failover.restart_safety import why_not_restart_if_down
 from failoverd.core.policy import Mode, OnCrash, Policy
-from failoverd.core.reconcile.dead_man import why_not_to_count_on
+from failoverd.core.reconcile.dead_man import why_no_proof
 from failoverd.core.state.machine import Machine
 
 
@@ -86,9 +86,7 @@ def _on_host_loss(machine: Machine, now: Now, policy: Policy) -> Response:
         return Response(Action.WAIT, why=election.sentence)
     obstacles: list[str] = []
     if policy.dead_man is not None:
-        why = why_not_to_count_on(machine, now, policy)
-        unarmed = "the dead-man switch, which stops an isolated primary, is not armed"
-        obstacles.append(why and f"{unarmed}: {why}")
+        obstacles.append(why_no_proof(machine, now, policy))
     if policy.fences_without_host:
         why = why_not_power_off(None, machine, policy)
         obstacles.append(why and f"the host would not be powered off: {why}")

@@ -50,6 +50,9 @@ REARM_DELAY_S = 5.0
 This keeps a standby that disconnects briefly from causing the switch to be armed again.
 """
 
+DROP_WITNESS_AFTER_S = 1.5
+"""The same for one of several witnesses. No failover is possible while it is missing."""
+
 LOST_RETRY_S = 0.5
 FIRST_RETRY_S = 1.0
 LONGEST_RETRY_S = 10.0
@@ -367,6 +370,15 @@ def why_not_armed(machine: Machine, now: Now, policy: Policy) -> str:
     return wanted if isinstance(wanted, str) else _ABOUT_TO_ARM
 
 
+def why_no_proof(machine: Machine, now: Now, policy: Policy) -> str:
+    """Return why the switch could not fence the primary if its host were lost now, or ""."""
+    arming = machine.dead_man
+    if arming is None or not arming.can_prove:
+        return f"the dead-man switch is not armed: {why_not_armed(machine, now, policy)}"
+    missing = [name for name in sorted(arming.standbys) if not machine.view.report(name).is_standby]
+    return f"the dead-man switch still relies on {listed(missing)}" if missing else ""
+
+
 def why_not_to_count_on(machine: Machine, now: Now, policy: Policy) -> str:
     """Return why the dead-man switch could not fence an unreachable primary.
 
@@ -534,7 +546,10 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
         return disarm_dead_man(machine, wanted)
     if since is None and not in_maintenance:
         return replace(machine, dead_man_unlike_since=now.monotonic)
-    if since is not None and now.monotonic - since < REARM_DELAY_S and not in_maintenance:
+    delay_s = (
+        DROP_WITNESS_AFTER_S if arming.lease and not isinstance(wanted, str) else REARM_DELAY_S
+    )
+    if since is not None and now.monotonic - since < delay_s and not in_maintenance:
         return machine
     if isinstance(wanted, str):
         return disarm_dead_man(machine, wanted)

@@ -166,7 +166,22 @@ def next_step(machine: Machine, policy: Policy) -> str:
     advice, effect = advice_to_unblock(machine, policy), effect_of_unblocking(machine, policy)
     if effect and advice.endswith(command_to_unblock(machine, policy)):
         return f"{advice}   # {effect}"
-    return advice or advice_for_displaced_primary(machine, policy)
+    return (
+        advice or advice_for_displaced_primary(machine, policy) or _advice_for_held_start(machine)
+    )
+
+
+def _advice_for_held_start(machine: Machine) -> str:
+    """Return advice for a start that the gate holds while no primary is known, or else ""."""
+    if machine.memory.primary is not None or machine.writers:
+        return ""
+    for node, report in sorted(machine.view.nodes.items()):
+        if report.host.facts is not None and report.host.facts.start_requested:
+            return (
+                f"bring the other nodes back, and {node} starts by itself; or make sure that none"
+                f" was promoted, then run the override command that the start gate logged on {node}"
+            )
+    return ""
 
 
 _OPERATOR_COMMAND = re.compile(
