@@ -47,8 +47,18 @@ class GatedPrimary:
         answer = await self.host.act("record", **_record(peers))
         assert answer.done, answer.run.output
 
+    async def start_watcher(self) -> None:
+        """Start the watcher with a request that arms nothing.
+
+        On a busy machine, the start could use up a short TTL. The daemon would try again.
+        """
+        times = {"sent": "1", "ttl": "1", "hold": "1"}
+        await self.host.act("dead_man_arm", **_record(()), **times, witnesses="nobody")
+        self.wait_for_beat(0)
+
     async def try_to_arm(self, *peers: Server, **more: str) -> HostAnswer:
         """Ask the host to arm the switch, with every peer as a witness."""
+        await self.start_watcher()
         arguments = {
             **_record(peers),
             "witnesses": " ".join(peer.name for peer in peers),

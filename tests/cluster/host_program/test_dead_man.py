@@ -285,6 +285,7 @@ async def test_daemon_arms_and_its_proof_ends_after_the_server_has_stopped(gated
         boottime=clock.boottime,
     )
     witnesses = frozenset({PG2})
+    await gated.start_watcher()
     armed = await dead_man.arm(ArmDeadMan(PG1, EPOCH, witnesses, 3.0, 1), context)
     assert (armed.witnesses, markers(standby)) == (witnesses, [armed.name])
     arming = Arming(PG1, witnesses, 3.0, EPOCH, Phase.ARMED, 1, name=armed.name, lease=True)
