@@ -29,6 +29,8 @@ LIKELY = {
     "phase": "ready", "running": "yes", "source": "pg2", "seconds": "3", "size_kb": "9",
     "copied_kb": "1", "total_kb": "2", "failure": "x", "history": "1", "tablespaces": "0",
     "method": "rewind", "kept": "x", "kept_down": "x", "reason": "x", "verdict": "here",
+    "recorded_timeline": "1", "arming": "a1", "armed_boot_id": "b", "armed_postmaster_pid": "10",
+    "armed_postmaster_started": "1", "lease": "yes", "witness": "pg2", "refused": "x",
 }  # fmt: skip
 
 

@@ -31,8 +31,10 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.policy import StepLimits
 from failoverd.core.state.effects import (
+    ArmDeadMan,
     Checkpoint,
     Confirm,
+    DisarmDeadMan,
     Effect,
     Fence,
     Freeze,
@@ -46,9 +48,11 @@ from failoverd.core.state.effects import (
     Repoint,
     Retire,
     Salvage,
+    SetGate,
     StopMode,
     Thaw,
     Unguard,
+    WriteRecord,
 )
 from failoverd.core.state.events import Replied
 from failoverd.effects.context import EffectContext, Node
@@ -95,6 +99,10 @@ EFFECTS: tuple[Effect, ...] = (
     Repoint(PG1, PG2, EPOCH, SAVED),
     Retire(PG2, EPOCH, ONE),
     MeasureDivergence(PG1, PG2, ONE, Timeline(2)),
+    ArmDeadMan(PG1, EPOCH, frozenset({PG2}), 5.0, 1),
+    DisarmDeadMan(PG1, EPOCH, 2),
+    SetGate(PG1, EPOCH, closed=False, this_boot=True),
+    WriteRecord(PG1, EPOCH, ONE, frozenset({PG2}), 1),
 )
 ARGUMENTS = {"data_dir": "/data", "bin_dir": "/bin", "port": "5432", "socket_dir": "/run"}
 HURRIED = StepLimits(**dict.fromkeys(

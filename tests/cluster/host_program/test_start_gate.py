@@ -210,9 +210,17 @@ async def test_restored_primary_is_held_if_its_wal_ends_before_its_peers(gated, 
 
 
 @pytest.mark.long
-async def test_record_is_removed_when_the_server_starts_as_a_standby(gated, standby):
+async def test_server_that_starts_as_a_standby_is_unconfirmed_until_its_next_record(gated, standby):
     await gated.record(standby)
+    (record,) = (gated.server.directory / "host-state").rglob("record")
+    responder = record.with_name("responder")
+    responder.mkdir()
+    shutil.chown(responder, record.stat().st_uid)
     postgres.stop(gated.server)
     (gated.server.data_dir / "standby.signal").touch()
     assert gated.gate.run() == 0
     assert (await gated.host.facts()).recorded_timeline == 0
+    assert (responder / "standby").exists()
+    (gated.server.data_dir / "standby.signal").unlink()
+    await gated.record(standby)
+    assert not (responder / "standby").exists()

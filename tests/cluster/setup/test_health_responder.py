@@ -30,7 +30,7 @@ def respond(server, data, **variables):
     program = responder_program({
         "bin_dir": str(server.binaries.directory), "socket_dir": "127.0.0.1",
         "port": str(server.port), "role": ACCOUNT, "passfile": "/nonexistent", "unit": OWN_GROUP,
-        "gate_file": __file__, "drain_file": "/nonexistent",
+        "gate_file": __file__, "drain_file": "/nonexistent", "standby_file": "/nonexistent",
         "cache_file": str(server.directory / "role"), **variables,
     })  # fmt: skip
     result = subprocess.run(
@@ -80,7 +80,8 @@ def test_role_is_reused_without_a_connection_until_the_server_stops(primary):
     assert answer(primary, "/primary")[0] == 503
 
 
-def test_primary_that_may_have_bypassed_the_start_gate_is_not_reported(primary):
+def test_primary_that_is_unconfirmed_or_may_have_bypassed_the_gate_is_not_reported(primary):
+    assert passed(primary, standby_file=__file__) == {"/health"}
     assert passed(primary, gate_file="/nonexistent") == {"/health"}
     assert passed(primary, unit="postgresql-other.service") == {"/health"}
 
