@@ -1,5 +1,6 @@
 """Finding the exact end of a real server's WAL, whatever data follows it."""
 
+import os
 import shutil
 import subprocess
 from dataclasses import dataclass
@@ -184,13 +185,19 @@ async def test_finding_the_end_changes_no_files(crashed):
 
 
 async def test_wal_end_after_a_large_logical_message_is_found_quickly(primary):
-    """pg_waldump prints the message on one line, which a shell would take minutes to search."""
+    """pg_waldump prints the message on one line, which a shell would take minutes to search.
+
+    That line is read if the next record is incomplete, as after the disk has filled up.
+    """
     servers.suspend_background_writers(primary)
+    emit = "select pg_logical_emit_message(false, 'test', repeat('x', 1 << 20));"
     start = lsn(primary)
-    postgres.sql(primary, "select pg_logical_emit_message(false, 'test', repeat('x', 1 << 20));")
-    end = lsn(primary, "pg_current_wal_insert_lsn")
-    servers.wait_until(lambda: lsn(primary) >= end, "the message is flushed")
+    end, _ = map(Lsn.parse, postgres.sql(primary, emit * 2).split())
+    write(primary, 1)
+    segment = postgres.sql(primary, f"select pg_walfile_name('{end}');")
     postgres.kill(primary)
+    os.truncate(primary.data_dir / "pg_wal" / segment, (end.bytes % (16 << 20) // 8192 + 9) * 8192)
     answer = await wal_end(primary, start)
     assert answer.done, answer.run.output
-    assert (Lsn.parse(answer.field("wal_end")), answer.run.duration_s < 10) == (end, True)
+    assert Lsn.parse(answer.field("wal_end")) == end
+    assert answer.run.duration_s < 10
