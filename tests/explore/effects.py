@@ -35,7 +35,7 @@ from failoverd.core.state.results import (
     StillAlive,
     TargetClosed,
 )
-from tests.explore import restarts, standbys
+from tests.explore import leases, restarts, standbys
 from tests.explore.fences import (
     armed_on,
     disarmed,
@@ -163,6 +163,7 @@ ON_HOSTS: dict[type, Callable[[World, Any], Done]] = {
     effects.KeepDown: kept_down,
     effects.Rejoin: standbys.rejoined,
     effects.DisarmDeadMan: disarmed,
+    effects.WriteRecord: leases.write_record,
     effects.SetGate: restarts.set_gate,
     effects.Restart: restarts.restart,
 }

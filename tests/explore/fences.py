@@ -7,13 +7,12 @@ from dataclasses import replace
 from failoverd.core.facts.cluster import (
     ControlState,
     FenceProof,
-    GateState,
     Instant,
     Lsn,
     NodeName,
     ProofKind,
 )
-from failoverd.core.facts.dead_man import FIRED, Arming, HostClockReading, Phase, ServerRun
+from failoverd.core.facts.dead_man import FIRED, Arming, HostClockReading, ServerRun
 from failoverd.core.state.effects import (
     ArmDeadMan,
     DisarmDeadMan,
@@ -33,8 +32,9 @@ from failoverd.core.state.results import (
     Result,
     StillAlive,
 )
+from tests.explore.leases import arm_lease, expire
 from tests.explore.probes import control
-from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, HUNG, UP, Server, World
+from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, HUNG, LEASE_NAME, UP, Server, World
 
 
 def fenced(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
@@ -69,7 +69,9 @@ def powered_off(world: World, effect: Fence, now: Instant) -> tuple[World, Resul
     """
     if effect.keep_power_on:
         return world, FAILED
-    off = replace(world[effect.node], process=DEAD)
+    server = world[effect.node]
+    off = replace(server.unpowered(), isolated=True) if server.keeps_lease else server
+    off = replace(off, process=DEAD)
     unknown = ControlState.UNKNOWN
     proof = FenceProof(
         ProofKind.POWERED_OFF, effect.node, effect.epoch, now, unknown, None, EVIDENCE
@@ -89,11 +91,12 @@ def expired(world: World, effect: Fence, now: Instant, armed: Arming) -> tuple[W
     named = [world[name] for name in armed.standbys]
     if not all(one.answers and one.recovery and one.frozen == effect.epoch for one in named):
         return world, FAILED
-    if armed.phase is Phase.INHERITED and not all(one.marker for one in named):
-        return world, FAILED
-    if world[effect.node].dead_man:
-        world = world.fires(effect.node)
-    elif world[effect.node].process == HUNG:
+    if armed.lease and not all(one.marker for one in named):
+        return world, EffectFailed(DEAD_MAN_VOID, EVIDENCE)
+    server = world[effect.node]
+    if server.dead_man:
+        world = expire(world, effect.node) if server.keeps_lease else world.fires(effect.node)
+    elif server.writable or server.starting:
         raise AssertionError(f"{effect.node} counts as armed, and nothing is armed there")
     kind, unknown = ProofKind.DEAD_MAN_EXPIRED, ControlState.UNKNOWN
     return world, Fenced(FenceProof(kind, effect.node, effect.epoch, now, unknown, None, EVIDENCE))
@@ -130,19 +133,18 @@ def armed_on(world: World, effect: ArmDeadMan, now: Instant) -> tuple[World, Res
     node, server = effect.node, world[effect.node]
     if server.process != UP or server.recovery or server.guard:
         return world, FAILED
-    armed = replace(server, dead_man=effect.epoch, fired=False)
-    boot, marked = f"boot {server.boot}", server.gate is GateState.CLOSED
+    if server.keeps_lease:
+        return arm_lease(world, effect, now)
+    armed, boot = replace(server, dead_man=effect.epoch, fired=False), f"boot {server.boot}"
     life, reading = ServerRun(boot, 1, "1"), HostClockReading(boot, 1.0, now, now)
-    world = world.having(node, armed).with_marker(node, marker=marked)
-    return world, DeadManArmed("arming", life, reading, EVIDENCE, marked)
+    return world.having(node, armed), DeadManArmed(LEASE_NAME, life, reading, EVIDENCE)
 
 
 def disarmed(world: World, effect: DisarmDeadMan) -> tuple[World, Result]:
     server = world[effect.node]
-    if server.fired:
+    if server.fired and not server.keeps_lease:
         return world, EffectFailed(FIRED, EVIDENCE)
-    world = world.having(effect.node, replace(server, dead_man=0))
-    return world.with_marker(effect.node, marker=False), DeadManDisarmed(EVIDENCE)
+    return world.having(effect.node, server.released()), DeadManDisarmed(EVIDENCE)
 
 
 def _everything_sent(world: World, name: NodeName) -> World:

@@ -27,6 +27,7 @@ from failoverd.core.state.events import (
     Trigger,
 )
 from failoverd.core.state.results import EffectFailed, Salvaged
+from tests.explore import leases
 from tests.explore.effects import performed
 from tests.explore.fences import half_fenced
 from tests.explore.node import (
@@ -42,7 +43,7 @@ from tests.explore.node import (
     tick,
 )
 from tests.explore.restarts import boots, without_power
-from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, HUNG, UP
+from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, HUNG, UP, Server
 
 PATIENCE_S = 2.0
 """Every effect is answered within this time, if only with a failure."""
@@ -63,6 +64,8 @@ def moves(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
     yield from faults(node)
     yield from power(node)
     yield from expiries(node)
+    yield from watchers(node)
+    yield from lease_faults(node)
     yield from orders(node, policy)
     if node.budget.kills:
         yield from kills(node, policy)
@@ -119,23 +122,22 @@ def faults(node: Node) -> Iterator[tuple[str, Node]]:
         if name == primary and server.host and budget.cuts:
             yield f"{name} is cut off", to(replace(budget, cuts=budget.cuts - 1), host=False)
         if name == primary and server.answers and budget.losses:
-            yield (
-                f"{name} is lost to everybody",
-                to(replace(budget, losses=budget.losses - 1), host=False, process=HUNG),
-            )
+            spent = replace(budget, losses=budget.losses - 1)
+            lost = to(spent, host=False, process=HUNG, isolated=server.keeps_lease)
+            yield f"{name} is lost to everybody", lost
         if not writes and server.process == UP and budget.standbys_lost:
             spent = replace(budget, standbys_lost=budget.standbys_lost - 1)
             yield f"{name} is lost", to(spent, process=DEAD)
         ill = server.process != UP or not server.host
         if server.process == DEAD and server.gate is not GateState.UNSUPPORTED and budget.restarts:
             spent = replace(budget, restarts=budget.restarts - 1)
-            reachable = world.having(name, replace(server, host=True, off=False))
+            reachable = world.having(name, server.reachable())
             started = replace(node, world=reachable.started_by_unit(name), budget=spent)
             yield f"{name} is started by its unit", started
         elif ill and budget.restarts:
             spent = replace(budget, restarts=budget.restarts - 1)
             recovery = server.recovery or (bool(server.guard) and server.process != HUNG)
-            back = to(spent, process=UP, host=True, recovery=recovery)
+            back = to(spent, process=UP, host=True, isolated=False, recovery=recovery)
             # Only a person powers a fenced host on again.
             turned_on = world.agent and not server.host and server.process == DEAD
             yield (
@@ -178,8 +180,59 @@ def expiries(node: Node) -> Iterator[tuple[str, Node]]:
         kept = arming_to_renew(node.machine)
         is_renewed = kept is not None and kept.node == name and server.host
         watched = bool(server.dead_man) and not server.recovery
-        if watched and not is_renewed and not node.world.somebody_answers(name):
+        if not watched or is_renewed:
+            continue
+        if server.keeps_lease and leases.may_expire(node.world, name):
+            yield (
+                f"the lease of {name} expires",
+                replace(node, world=leases.expire(node.world, name)),
+            )
+        elif not server.keeps_lease and not node.world.somebody_answers(name):
             yield f"the dead-man of {name} fires", replace(node, world=node.world.fires(name))
+
+
+def watchers(node: Node) -> Iterator[tuple[str, Node]]:
+    """Yield what each watcher may do next to release its lease or to start its server."""
+    world, budget = node.world, node.budget
+    for name in (name for name in world.names if world[name].record):
+        for what, after in leases.marker_drops(world, name) if budget.releases else ():
+            spent = replace(budget, releases=budget.releases - 1)
+            yield what, replace(node, world=after, budget=spent)
+        for what, after in leases.releases(world, name):
+            yield what, replace(node, world=after)
+        if world[name].starting:
+            yield f"{name} starts late", replace(node, world=leases.postmaster_started(world, name))
+        permitted = leases.permitted_by_peers(world, name)
+        if permitted is None:
+            continue
+        started = leases.postmaster_started(permitted, name)
+        yield f"{name} is started by its peers", replace(node, world=started)
+        if budget.stalled_starts:
+            spent = replace(budget, stalled_starts=budget.stalled_starts - 1)
+            yield f"{name} passes its gate", replace(node, world=permitted, budget=spent)
+
+
+def lease_faults(node: Node) -> Iterator[tuple[str, Node]]:
+    world, budget = node.world, node.budget
+    for name in world.names:
+        server = world[name]
+        if server.isolated and budget.reconnections:
+            process = UP if server.process == HUNG else server.process
+            after = world.having(name, replace(server, isolated=False, process=process))
+            spent = replace(budget, reconnections=budget.reconnections - 1)
+            yield f"{name} reaches its peers again", replace(node, world=after, budget=spent)
+        if server.frozen and server.recovery and budget.lost_freezes:
+            after = world.having(name, replace(server, frozen=0))
+            spent = replace(budget, lost_freezes=budget.lost_freezes - 1)
+            yield f"{name} loses its freeze", replace(node, world=after, budget=spent)
+    if budget.restores and node.machine.incident is None:
+        name, spent = world.names[0], replace(budget, restores=budget.restores - 1)
+        image = Server(
+            recovery=False, epoch=1, gate=GateState.CLOSED, boot=world[name].boot, record=1,
+            dead_man=1, witnesses=frozenset(world.names[1:]),
+        )  # fmt: skip
+        after = without_power(world.having(name, image), name)
+        yield f"{name} is restored from an image", replace(node, world=after, budget=spent)
 
 
 def orders(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:

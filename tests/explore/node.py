@@ -60,6 +60,16 @@ class Budget:
     """A host loses power. It may boot again at any time."""
     hands: int = 0
     """A person promotes or demotes a node without failoverd."""
+    reconnections: int = 0
+    """An isolated host reaches the other nodes again, but not the daemon."""
+    releases: int = 0
+    """A watcher begins to release its lease."""
+    stalled_starts: int = 0
+    """Any time passes between a permit from the peers and the start of the postmaster."""
+    lost_freezes: int = 0
+    """A frozen standby gets its own settings back without the daemon's knowledge."""
+    restores: int = 0
+    """The first primary's disk is replaced by an image from the beginning, outside a failover."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,17 @@ from failoverd.core.facts.cluster import (
     Timeline,
 )
 from failoverd.core.facts.dead_man import FIRED
-from tests.explore.world import CLEAN, HUNG, NAMES, SYSTEM, UP, Server, World, address_of
+from tests.explore.world import (
+    CLEAN,
+    HUNG,
+    LEASE_NAME,
+    NAMES,
+    SYSTEM,
+    UP,
+    Server,
+    World,
+    address_of,
+)
 
 
 @functools.lru_cache(maxsize=4096)
@@ -87,6 +97,7 @@ def server_facts(world: World, name: NodeName, now: Instant) -> ServerFacts:
         received_lsn=Lsn(server.position) if server.recovery else None,
         replayed_lsn=None,
         receiver=receiver,
+        markers=frozenset({LEASE_NAME} if server.marker else ()),
         senders=tuple(
             Sender(n, f"10.0.0.{NAMES.index(n) + 1}", "streaming", "async", None)
             for n in world.names
@@ -121,6 +132,7 @@ def host_facts(server: Server, now: Instant) -> HostFacts:
         dead_man=FIRED if server.fired else "armed" if server.dead_man else "",
         start_gate=server.gate,
         start_requested=server.start_requested and not runs,
+        recorded_timeline=Timeline(server.record) if server.keeps_lease else None,
     )
 
 

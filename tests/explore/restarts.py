@@ -8,12 +8,14 @@ from dataclasses import replace
 from failoverd.core.facts.cluster import GateState, NodeName
 from failoverd.core.state.effects import Restart, SetGate
 from failoverd.core.state.results import GateSet, Restarted, Result
-from tests.explore.world import DEAD, EVIDENCE, FAILED, HUNG, UP, World
+from tests.explore.world import EVIDENCE, FAILED, HUNG, UP, World
 
 
 def set_gate(world: World, effect: SetGate) -> tuple[World, Result]:
+    server = world[effect.node] if effect.closed else world[effect.node].released()
     gate = GateState.CLOSED if effect.closed else GateState.OPEN
-    return world.having(effect.node, replace(world[effect.node], gate=gate)), GateSet(EVIDENCE)
+    server = replace(server, gate=gate, gate_closes_at_boot=effect.this_boot)
+    return world.having(effect.node, server), GateSet(EVIDENCE)
 
 
 def restart(world: World, effect: Restart) -> tuple[World, Result]:
@@ -26,14 +28,12 @@ def restart(world: World, effect: Restart) -> tuple[World, Result]:
         return world, Restarted(EVIDENCE)
     if server.guard or server.recovery == effect.as_primary:
         return world, FAILED
-    started = replace(server, process=UP, start_requested=False)
+    started = replace(server.released(), process=UP, start_requested=False, fired=False)
     return world.having(effect.node, started), Restarted(EVIDENCE)
 
 
 def without_power(world: World, name: NodeName) -> World:
-    """Return the world after the host has lost power, and its dead-man switch with it."""
-    server = replace(world[name], dead_man=0, fired=False, start_requested=False)
-    return world.having(name, replace(server, process=DEAD, host=False, off=True))
+    return world.having(name, replace(world[name].unpowered(), host=False, off=True))
 
 
 def boots(world: World) -> Iterator[tuple[str, World]]:
@@ -41,6 +41,6 @@ def boots(world: World) -> Iterator[tuple[str, World]]:
     for name in world.names:
         server = world[name]
         if server.off:
-            booted = world.having(name, replace(server, host=True, off=False, boot=server.boot + 1))
+            booted = world.having(name, server.reachable())
             yield f"{name} boots", booted
             yield f"{name} boots and starts PostgreSQL", booted.started_by_unit(name)

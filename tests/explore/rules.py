@@ -50,9 +50,20 @@ def invariants(before: Node, after: Node) -> None:
     if not isinstance(m.state, (*PROCEDURE, Reverting, Settling)) and m.incident is not None:
         kept = isinstance(m.state, Blocked) and m.state.returns_to is not None
         assert kept or type(m.state).__name__ == "Starting", "an incident outlives its procedure"
+    _check_not_killed(before, after)
     for asked in after.under_way:
         if asked not in before.under_way:
             asked_for(asked[1], after)
+
+
+def _check_not_killed(before: Node, after: Node) -> None:
+    """Check that no watcher kills a primary that reaches a daemon which is not fencing it."""
+    name = before.machine.memory.primary
+    if name is None or before.machine.incident is not None:
+        return
+    server = before.world[name]
+    if server.keeps_lease and server.writable and after.world[name].fired and not server.fired:
+        assert not server.host, f"{name} is killed, although it reaches the daemon"
 
 
 def asked_for(effect: Effect, node: Node) -> None:
@@ -69,7 +80,10 @@ def asked_for(effect: Effect, node: Node) -> None:
             seen = node.seen[proof.node].writable and node.seen_at > proof.proved_at
             turned_on = proof.kind is ProofKind.POWERED_OFF
             unseen = (node.changed_by_hand or turned_on) and not seen
-            if not unseen and not node.vouched:
+            # The promotion itself refuses a standby that has lost its freeze.
+            candidate = node.world[effect.candidate]
+            is_refused = old.keeps_lease and candidate.recovery and not candidate.frozen
+            if not unseen and not node.vouched and not is_refused:
                 assert not old.writable, f"{proof.node} takes writes"
                 assert old.guard or old.process != UP, f"{proof.node} is not fenced"
         case Fence(node=name) if not m.promotion_requested and name == m.memory.primary:
@@ -96,10 +110,9 @@ def healed(node: Node) -> Node:
         if server.process == HUNG:
             back = server.recovery
         if server.gate is not GateState.UNSUPPORTED and server.process not in (UP, HUNG):
-            booted = replace(server, host=True, off=False, boot=server.boot + server.off)
-            world = world.having(name, booted)  # failoverd must start the server.
+            world = world.having(name, server.reachable())  # failoverd must start the server.
         else:
-            world = world.having(name, replace(server, process=UP, host=True, recovery=back))
+            world = world.having(name, replace(server.reachable(), process=UP, recovery=back))
     return replace(node, world=world, budget=Budget())
 
 

@@ -29,7 +29,7 @@ class Scenario:
     rejoin: bool = False
     """Whether an old primary rejoins automatically."""
     gated: bool = False
-    """Whether the hosts have start gates, and the settings are those that `setup` writes."""
+    """Whether the hosts have start gates and leases, and the settings are those of `setup`."""
 
     @property
     def policy(self) -> Policy:
@@ -174,5 +174,32 @@ SCENARIOS = {
     ),
     "gated: a crash, a standby lost, an answer lost": Scenario(
         Budget(crashes=1, standbys_lost=1, lost_answers=1), gated=True
+    ),
+    "lease: an isolated primary reaches its witness again": Scenario(
+        Budget(losses=1, reconnections=1), dead_man=True, gated=True
+    ),
+    "lease: a release races with the freeze": Scenario(
+        Budget(losses=1, reconnections=1, releases=1), dead_man=True, gated=True
+    ),
+    "lease: a witness loses its freeze": Scenario(
+        Budget(losses=1, reconnections=1, lost_freezes=1), dead_man=True, gated=True
+    ),
+    "lease: a start by the peers stalls across a failover": Scenario(
+        Budget(losses=1, reconnections=1, stalled_starts=1), dead_man=True, gated=True
+    ),
+    "lease: a start by the peers races with a stop": Scenario(
+        Budget(crashes=1, restarts=1, stalled_starts=1), dead_man=True, gated=True
+    ),
+    "lease: a start by the peers races with a revert": Scenario(
+        Budget(losses=1, reconnections=1, failures=1), dead_man=True, gated=True
+    ),
+    "lease: a switchover, and a start": Scenario(
+        Budget(orders=ORDERS({"switchover"}), restarts=1), dead_man=True, gated=True, rejoin=True
+    ),
+    "lease: a pause, an answer lost, a standby lost": Scenario(
+        Budget(orders=ORDERS({"pause"}), lost_answers=1, standbys_lost=1), dead_man=True, gated=True
+    ),
+    "lease: an image is restored before or after a failover": Scenario(
+        Budget(crashes=1, restores=1), dead_man=True, gated=True
     ),
 }

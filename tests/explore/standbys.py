@@ -97,7 +97,10 @@ def unguard(world: World, effect: Unguard) -> Done:
 
 
 def unfence(world: World, effect: Unfence) -> Done:
-    started = replace(world[effect.node], guard=0, process=UP, recovery=False)
+    server = world[effect.node]
+    if server.keeps_lease and not server.writable:
+        server = replace(server.released(), fired=False, start_requested=False)
+    started = replace(server, guard=0, process=UP, recovery=False)
     return world.having(effect.node, started), Unfenced(EVIDENCE)
 
 
@@ -146,6 +149,8 @@ def rejoined(world: World, effect: Rejoin) -> Done:
         return world, EffectFailed(REJOIN_FAILED, EVIDENCE)
     if not source.answers or source.recovery:
         return world, Rejoining(False, EVIDENCE)
+    if server.keeps_lease:
+        server = replace(server.released(), record=0, fired=False, starting=False)
     back = replace(
         server, process=UP, recovery=True, guard=0, frozen=0, follows=effect.primary,
         timeline=source.timeline, position=source.position,

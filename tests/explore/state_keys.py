@@ -9,11 +9,11 @@ from operator import attrgetter
 from typing import Any
 
 from failoverd.core.diagnosis.memory import Memory
-from failoverd.core.facts.cluster import Lsn, SavedSettings
+from failoverd.core.facts.cluster import Frozen, Lsn, SavedSettings
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.jobs import NodeJob, TargetJob
-from failoverd.core.state.recovery import Gate, PendingPowerOff, ServerRestart
+from failoverd.core.state.recovery import Gate, PendingPowerOff, PrimaryRecord, ServerRestart
 from tests.explore.node import LONG, Node, node_of
 
 SKIPPED = frozenset(
@@ -106,6 +106,15 @@ def _gate(value: Gate, now: float, digits: int | None) -> Hashable:
     return value.closed, value.confirmed, value.retry_at is not None
 
 
+def _record(value: PrimaryRecord, now: float, digits: int | None) -> Hashable:
+    return value.node, value.timeline, value.confirmed, value.retry_at is not None
+
+
+def _frozen(value: Frozen, now: float, digits: int | None) -> Hashable:
+    """Return a key without the time of the freeze, which only a fence command depends on."""
+    return value.position, value.timeline, value.saved, value.received
+
+
 def _restart(value: ServerRestart, now: float, digits: int | None) -> Hashable:
     waits = value.retry_at is not None and value.retry_at > now
     return value.phase, value.as_primary, len(value.failed_starts), value.request is None, waits
@@ -137,6 +146,8 @@ _BY_BASE: tuple[tuple[type, Shape], ...] = (
     (Memory, _memory),
     (NodeJob, _node_job),
     (Gate, _gate),
+    (PrimaryRecord, _record),
+    (Frozen, _frozen),
     (ServerRestart, _restart),
     (PendingPowerOff, _power_off),
     (DivergenceCount, _counted),

@@ -27,6 +27,7 @@ FREEZE = SavedSettings((("primary_conninfo", ""),))
 EVIDENCE = Evidence("said by the world")
 FAILED = EffectFailed("unknown", Evidence("no answer"))
 UP, HUNG, DEAD, CLEAN = "up", "hung", "dead", "clean"
+LEASE_NAME = "arming"
 NAMES = tuple(NodeName(name) for name in ("pg1", "pg2", "pg3"))
 
 
@@ -58,8 +59,44 @@ class Server:
     """Whether the host has lost power."""
     start_requested: bool = False
     """Whether the start gate is keeping a start of the server waiting."""
+    isolated: bool = False
+    """Whether the host is cut off from the other nodes."""
+    gate_closes_at_boot: bool = False
+    starting: bool = False
+    """Whether a start has passed the gate, and its postmaster does not exist yet."""
+    record: int = 0
+    """The timeline in the host's record of the confirmed primary, or 0 if it has none."""
+    witnesses: frozenset[NodeName] = frozenset()
+    expired: bool = False
+    unmarking: str = ""
+    """The witness whose marker the watcher has dropped in order to release the lease."""
     marker: bool = False
-    """Whether the server has the marker, a temporary view, of the latest dead-man switch."""
+    """Whether this standby has the marker slot of a lease."""
+
+    @property
+    def keeps_lease(self) -> bool:
+        """Whether the host program is current. A host without a gate has an older one."""
+        return self.gate is not GateState.UNSUPPORTED
+
+    @property
+    def is_gate_closed(self) -> bool:
+        return self.gate is GateState.CLOSED
+
+    def released(self) -> Server:
+        """Return the server without its lease. Its markers may stay behind for any time."""
+        return replace(self, dead_man=0, witnesses=frozenset(), expired=False, unmarking="")
+
+    def unpowered(self) -> Server:
+        """Return the server after a loss of power. A lease stays on its disk, and has expired."""
+        gate = GateState.CLOSED if self.gate_closes_at_boot else self.gate
+        dead_man = self.dead_man if self.keeps_lease else 0
+        return replace(
+            self, process=DEAD, fired=False, start_requested=False, starting=False, unmarking="",
+            dead_man=dead_man, expired=bool(dead_man), gate=gate, gate_closes_at_boot=False,
+        )  # fmt: skip
+
+    def reachable(self) -> Server:
+        return replace(self, host=True, isolated=False, off=False, boot=self.boot + self.off)
 
     @property
     def answers(self) -> bool:
@@ -91,7 +128,7 @@ class World:
         return NAMES[: len(self.servers)]
 
     def fires(self, name: NodeName) -> World:
-        """Return the cluster after the dead-man switch has killed the node and set its guard."""
+        """Return the cluster after an older host program's switch has fenced the node."""
         server = self[name]
         guard = server.guard or server.dead_man
         process = DEAD if server.process in (UP, HUNG) else server.process
@@ -99,20 +136,14 @@ class World:
             name, replace(server, process=process, guard=guard, dead_man=0, fired=True)
         )
 
-    def with_marker(self, name: NodeName, *, marker: bool) -> World:
-        """Create or drop the dead-man switch's marker on a primary and its streaming standbys."""
-        world = self
-        for other in self.names if self.upstream() == name else ():
-            if other == name or self.streams(other):
-                world = world.having(other, replace(world[other], marker=marker))
-        return world
-
     def started_by_unit(self, name: NodeName) -> World:
         """Start a server that is down through its unit, which a closed gate holds back."""
         server = self[name]
         recovery = server.recovery or bool(server.guard)
         if server.gate is GateState.CLOSED and not recovery:
             return self.having(name, replace(server, start_requested=True))
+        if recovery:
+            server = replace(server.released(), record=0, fired=False)
         return self.having(name, replace(server, process=UP, recovery=recovery))
 
     def somebody_answers(self, name: NodeName) -> bool:
@@ -125,6 +156,7 @@ class World:
     def upstream(self) -> NodeName | None:
         """Return the running primary with the highest timeline, which standbys stream from."""
         running = [n for n in self.names if self[n].process == UP and not self[n].recovery]
+        running = [name for name in running if not self[name].isolated]
         return max(running, key=lambda n: self[n].timeline, default=None)
 
     def streams(self, name: NodeName) -> bool:

@@ -18,6 +18,7 @@ from tests.sim.model.plan import plan_of
 from tests.sim.scenarios.catalog import plan, scenarios
 from tests.sim.scenarios.dead_man_and_targets import dead_man_and_target_scenarios
 from tests.sim.scenarios.leases import lease_scenarios
+from tests.sim.scenarios.primary_lease import primary_lease_scenarios
 from tests.sim.scenarios.single_safeguard import single_safeguard_scenarios
 from tests.sim.scenarios.unattended import unattended_scenarios
 from tests.sim.simulation import run_plan
@@ -38,6 +39,7 @@ def runs(names: Iterable[str], every: int, seeds: Iterable[int]) -> Iterator[str
     all_of_them = [
         *names,
         *(n for n, _ in unattended_scenarios(plan, every * 3)),
+        *(n for n, _ in primary_lease_scenarios(plan, every)),
         *(n for n, _ in targets),
         *(n for n, _ in alone),
         *(n for n, _ in others),
@@ -62,7 +64,9 @@ def size(scenario: Scenario) -> int:
     budget = scenario.budget
     counts = (budget.crashes, budget.hangs, budget.cuts, budget.losses, budget.restarts,
               budget.standbys_lost, budget.lost_answers, budget.failures, budget.kills,
-              budget.pauses, budget.hands, budget.power_cuts, len(budget.orders))  # fmt: skip
+              budget.pauses, budget.hands, budget.power_cuts, len(budget.orders),
+              budget.reconnections, budget.releases, budget.stalled_starts, budget.lost_freezes,
+              budget.restores)  # fmt: skip
     return sum(counts) * scenario.standbys
 
 

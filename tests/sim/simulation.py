@@ -6,7 +6,7 @@ import random
 from collections import Counter
 from dataclasses import dataclass, field, replace
 
-from failoverd.core.facts.cluster import GateState, NodeName
+from failoverd.core.facts.cluster import NodeName
 from failoverd.core.state.states import name_of
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone
 from tests.sim.faults.catalog import Stage, inject, over_at
@@ -15,20 +15,15 @@ from tests.sim.invariants.liveness import BOUND_S, Liveness
 from tests.sim.model.applications import writes, writes_through
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.kernel import Kernel
-from tests.sim.model.plan import Plan, plan_of
+from tests.sim.model.plan import INSTALLATIONS, Plan, plan_of
 from tests.sim.model.postgres import FOREIGN_SYSTEM, Host, Server
 from tests.sim.model.repairs import end_all_faults, rebuilds
 from tests.sim.model.store import Store
 from tests.sim.model.targets import Target
+from tests.sim.model.watcher import Watcher
 from tests.sim.model.world import World
 
 AGENT_TIMEOUT_S = 6.5
-GATES = {
-    "attached": GateState.OPEN,
-    "detached": GateState.OPEN,
-    "none": GateState.NONE,
-    "old": GateState.UNSUPPORTED,
-}
 
 
 @dataclass(slots=True)
@@ -57,10 +52,8 @@ class Simulation:
             name: Host(name, Server(name), agent=a, recovery_s=plan.recovery_s)
             for name, a in zip(names, plan.agents, strict=True)
         }
-        for host, gate in zip(hosts.values(), plan.gates, strict=False):
-            host.gate, host.gate_attached = GATES[gate], gate == "attached"
-            host.enabled = plan.starts_at_boot
         self.world = World(self.kernel, rng, hosts, promotes_in=plan.promotes_in)
+        self._install(hosts)
         self.world.targets = {name: Target(name, names[0]) for name in plan.policy.targets}
         self._begin(hosts)
         self.world.store = Store(plan.lease_s, plan.seed) if plan.lease_s else None
@@ -82,8 +75,21 @@ class Simulation:
         self.kernel.at(self.over + 0.5, end_all_faults, self.world, self.daemons, plan.unattended)
         if plan.by is not None:
             self.kernel.at(plan.by, self._in_time)
+        if plan.serves_at is not None:
+            self.kernel.at(plan.serves_at, self._check_serving)
         if plan.rebuilds:
             self.kernel.spawn(rebuilds(self.world, self.daemons))
+
+    def _install(self, hosts: dict[NodeName, Host]) -> None:
+        plan = self.plan
+        kinds = plan.gates or ("none" if plan.policy.dead_man else "old",) * len(hosts)
+        for host, kind in zip(hosts.values(), kinds, strict=True):
+            installation = INSTALLATIONS[kind]
+            host.gate, host.gate_attached = installation.gate, installation.is_attached
+            host.enabled, host.has_units = plan.starts_at_boot, installation.has_units
+            host.watcher = Watcher(self.world, host) if installation.keeps_lease else None
+            if host.watcher is not None and host.has_units:
+                host.watcher.start()
 
     def _begin(self, hosts: dict[NodeName, Host]) -> None:
         primary, *standbys = hosts.values()
@@ -102,10 +108,15 @@ class Simulation:
             self.world.start(host.name, by="its operator")
 
     def _begin_daemon(self, n: int) -> None:
-        name = f"d{n + 1}"
-        self.daemons.append(
-            Daemon(name, self.world, self.plan.policy, self._checked, self.world.store)
-        )
+        name, policy = f"d{n + 1}", self.plan.policy
+        if self.plan.adds_node:
+            policy = replace(policy, nodes=dict([*policy.nodes.items()][:-1]))
+        self.daemons.append(Daemon(name, self.world, policy, self._checked, self.world.store))
+
+    def _check_serving(self) -> None:
+        server = self.world.servers()[0]
+        if not server.serving(self.world.now) or server.recovery:
+            self.invariants.fail(f"{server.name} does not serve, and must by now")
 
     def _checked(self, d: Daemon, due: StepDone | EffectsToStart) -> None:
         if isinstance(due, StepDone) and due.before.visit != due.after.visit:
@@ -143,6 +154,9 @@ class Simulation:
             wanted, found = self.plan.failovers, self.invariants.failovers
             if wanted is not None and wanted != found:
                 self.invariants.fail(f"{found} failovers, and {wanted} must be")
+            first = self.world.servers()[0]
+            if self.plan.is_harmless and not (first.life == 1 and first.postmaster):
+                self.invariants.fail(f"{first.name} was stopped, although nothing was wrong")
         except AssertionError as broken:
             outcome.broken = str(broken) or repr(broken)
         except Exception as bug:  # noqa: BLE001  # any exception would crash the daemon

@@ -89,6 +89,11 @@ def _resume(s: Stage, after_s: float) -> Steps:
 
 def _gate_overridden(s: Stage, f: Fault, host: Host) -> None:
     """Override the start gate, with the command that the gate logs while it holds a start back."""
+    lease = host.lease
+    s.world.release_lease(host, "the gate is overridden")
+    for name in () if lease is None else lease.witnesses:
+        if s.world.both_ways(host.name, name):
+            s.world.server(name).marker_slots = frozenset()
     host.permit_until = s.world.now + 60.0
     s.world.start_service(host, by="an override")
 
@@ -97,11 +102,6 @@ def _restored_from_snapshot(s: Stage, f: Fault, host: Host) -> None:
     """Crash the server and put back an older copy of its disk."""
     s.world.die(host.server)
     del host.server.wal[-10:]
-
-
-def _watcher_killed(s: Stage, f: Fault, host: Host) -> None:
-    if host.dead_man is not None and not host.dead_man.ended:
-        host.dead_man.ended = "killed"
 
 
 BOOTS: dict[str, Injector] = {
@@ -116,6 +116,5 @@ BOOTS: dict[str, Injector] = {
 SCRIPTED_BOOTS: dict[str, Injector] = {
     "restored from a snapshot": _restored_from_snapshot,
     "gate overridden": _gate_overridden,
-    "watcher killed": _watcher_killed,
 }
 """Faults that only scripted scenarios use, because failoverd cannot survive them in general."""

@@ -19,13 +19,14 @@ from tests.sim.faults.leases import LEASES
 from tests.sim.faults.links import LINKS
 from tests.sim.faults.operators import MANUAL_CHANGES, ORDERS, OTHERS, SCRIPTED_ONLY
 from tests.sim.faults.targets import TARGETS
+from tests.sim.faults.watchers import RESTORES, WATCHERS
 from tests.sim.model.postgres import Host
 from tests.sim.model.world import World
 
 HANDLERS: dict[str, Injector] = {
     **SERVERS, **LINKS, **DAEMONS, **MANUAL_CHANGES, **OTHERS, **SCRIPTED_ONLY, **TARGETS,
     **LEASES, **FOLLOWERS,
-    **STORAGE, **BOOTS, **SCRIPTED_BOOTS,
+    **STORAGE, **BOOTS, **SCRIPTED_BOOTS, **WATCHERS, **RESTORES,
 }  # fmt: skip
 TROUBLE_BEGINS, TROUBLE_ENDS = 4.0, 40.0
 DEADLY = (
@@ -149,6 +150,16 @@ def draw_outages(rng: random.Random, others: tuple[Fault, ...]) -> tuple[Fault, 
     return tuple(sorted((f for f in faults if f.at + f.lasts < 60.0), key=lambda f: f.at))
 
 
+def draw_watcher_faults(rng: random.Random, others: tuple[Fault, ...]) -> tuple[Fault, ...]:
+    """Add faults of the primary's watcher and of its links, close to the other faults."""
+    faults = list(others)
+    for _ in range(rng.choice((0, 0, 1, 2)) if others else 0):
+        kind = rng.choice((*WATCHERS, "cut from daemon", "cut from standbys", "ssh broken"))
+        at = max(3.5, rng.choice(others).at + rng.uniform(-4.0, 4.0))
+        faults.append(Fault(at, kind, "writer", _duration(rng), rng.randrange(60)))
+    return tuple(sorted((f for f in faults if f.at + f.lasts < 60.0), key=lambda f: f.at))
+
+
 def over_at(faults: tuple[Fault, ...], latest: float = TROUBLE_ENDS) -> float:
     """Return when the fault period ends: a few seconds after the last fault does."""
     ends = [f.at + f.lasts for f in faults]
@@ -212,6 +223,7 @@ __all__ = [
     "draw_isolation",
     "draw_lease_faults",
     "draw_outages",
+    "draw_watcher_faults",
     "inject",
     "over_at",
     "shorter",

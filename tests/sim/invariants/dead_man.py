@@ -1,25 +1,31 @@
-"""Checks that the dead-man switch's proof is true, and that it is armed only when useful."""
+"""Checks that the dead-man switch's proof is true, and that the lease does no harm (rule 21)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
-from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.policy import Mode
-from failoverd.core.reconcile.dead_man import arming_to_renew
-from failoverd.core.state.states import Blocked, Paused
+from failoverd.core.state.states import Blocked, Paused, Watching
+from tests.sim.model.connections import connect_outcome
 from tests.sim.model.daemon import Daemon
-from tests.sim.model.postgres import Host, Server, Stream
-from tests.sim.model.watcher import LOOK_S, Watcher, armed_for
+from tests.sim.model.postgres import Host, Record, Server
+from tests.sim.model.watcher import vouches
 from tests.sim.model.world import World
 
 DISARM_WITHIN_S = 25.0
 """How long a reachable host may keep a switch armed that should be disarmed."""
 FIRES_AWAKE_S = 3.0
-ROUND_TRIP_S = 0.01
 KNOWN_S = 6.0
 """How long a daemon may take to learn from a renewal that the switch is not armed."""
+RECORD_WITHIN_S = 35.0
+"""How long a reachable primary may lack its record, including one retry delay."""
+START_WITHIN_S = 5.0
+WITNESS_HEARD_S = 0.7
+"""A witness that has been reachable for this long has been asked."""
+DAEMON_HEARD_S = 3.2
+"""A daemon that has been reachable for this long has renewed, even after a call that timed out."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,100 +33,147 @@ class Slept:
     """A host that was suspended when the daemon concluded that its dead-man switch had fired."""
 
     life: int
-    watcher: Watcher | None
     excused: bool
     """Whether its commits are exempt from the invariants only because the host was suspended."""
 
 
-def _is_inherited(d: Daemon) -> bool:
-    return d.machine.dead_man is not None and d.machine.dead_man.inherited_at is not None
+def _watched_name(host: Host) -> str:
+    """Return the ID of the switch that a running watcher enforces on the host, or ""."""
+    if host.watcher is not None:
+        return host.watcher.name if host.watcher.is_running and host.watcher.is_armed else ""
+    switch = host.older_switch
+    return switch.name if switch is not None and switch.is_running else ""
 
 
 @dataclass(slots=True)
 class DeadManChecks:
     world: World
     fail: Callable[[str], None]
-    since: dict[tuple[str, str, str], float] = field(
-        default_factory=dict[tuple[str, str, str], float]
-    )
-    fired: int = 0
-    slept: dict[NodeName, Slept] = field(default_factory=dict[NodeName, Slept])
-    stood_still: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
-    awake: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
+    daemons: list[Daemon]
+    since: dict[tuple[str, str, str], float] = field(default_factory=dict)
+    slept: dict[NodeName, Slept] = field(default_factory=dict)
+    stood_still: dict[NodeName, float] = field(default_factory=dict)
+    awake: dict[NodeName, float] = field(default_factory=dict)
+    vouching_since: dict[NodeName, dict[str, float]] = field(default_factory=dict)
+    """For each host with a lease, since when each daemon and witness could have vouched for it."""
+    startable_since: dict[NodeName, float] = field(default_factory=dict)
 
     def counted_as_expired(self, d: Daemon, server: Server, *, excused: bool) -> None:
         """Check that the server cannot commit once the daemon takes its switch to have fired."""
         if self.world.now - self.stood_still.get(server.name, -9.0) < FIRES_AWAKE_S:
             # Commits between resuming and firing are a documented limit (docs/dead-man.md).
-            guarded, watcher = server.standby_signal, self.world.hosts[server.name].dead_man
-            excused = not (guarded or server.powered_off)
-            self.slept[server.name] = Slept(server.life, watcher, excused)
+            excused = not (server.standby_signal or server.powered_off)
+            self.slept[server.name] = Slept(server.life, excused)
         elif server.may_commit() and not excused and not self._booted_unseen(d, server):
             self.fail(f"{d.name} takes {server.name} for ended by its dead-man, and it is not")
         if not server.standby_signal:
-            # Without a guard, the server starts as a primary when its host boots (rule 8).
+            # Without a guard or a gate, the server starts as a primary when its host boots.
             server.powered_off = True
 
     def _booted_unseen(self, d: Daemon, server: Server) -> bool:
-        """Return whether the host rebooted without the daemon seeing the new boot."""
-        host = self.world.hosts[server.name]
-        facts = d.machine.view.report(server.name).host.facts
-        seen = facts is not None and facts.boot_id == f"{host.name}-{host.boot}"
-        rebooted = host.dead_man is not None and host.dead_man.boot != host.boot
-        return rebooted and not seen and not host.is_protected and not _is_inherited(d)
+        """Return whether a host without a start gate rebooted, and the daemon has not seen that."""
+        host, arming = self.world.hosts[server.name], d.machine.dead_man
+        facts, boot = d.machine.view.report(server.name).host.facts, f"{host.name}-{host.boot}"
+        if arming is None or arming.armed_for is None or arming.inherited_at is not None:
+            return False
+        is_seen = facts is not None and facts.boot_id == boot
+        return arming.armed_for.boot_id != boot and not is_seen and not host.is_protected
 
-    def fires(self, host: Host, w: Watcher) -> None:
-        """Check that the switch never fires while a named standby is receiving WAL."""
-        self.fired += 1
-        server = host.server
-        if not server.standby_signal and host.disk_full:
-            server.powered_off = True
-        for name in w.standbys:
-            standby = self.world.server(name)
-            stream = standby.stream
-            hears = stream is not None and self._could_answer(stream)
-            alive = server.serving(self.world.now) and self.world.streams(standby, server)
-            back = self.world.passes(name, host.name) and not host.disk_full
-            held = self.world.slow.get((name, host.name), 0.0) < 0.5
-            if hears and alive and back and held and self._could_write(self.world.hosts[name]):
-                self.fail(f"the dead-man of {host.name} fires, and {name} receives from it")
+    # No harm.
 
-    def _could_answer(self, stream: Stream) -> bool:
-        """Return whether the stream has been alive long enough to answer the latest probe."""
+    def killing(self, host: Host) -> None:
+        """Check that the watcher kills no primary that a daemon or a witness could vouch for."""
+        now, reached = self.world.now, self.vouching_since.get(host.name, {})
+        if now == host.server.started_at and not host.is_protected:
+            return  # Without a gate, a start under an expired lease is killed and then repeated.
+        for name in self._vouchers(host):
+            needs_s = WITNESS_HEARD_S if name in self.world.hosts else DAEMON_HEARD_S
+            if now - reached.get(name, now) > needs_s:
+                self.fail(f"the watcher of {host.name} kills it, although it reaches {name}")
+
+    def _vouchers(self, host: Host) -> Iterator[str]:
+        """Yield the attached witnesses, and the daemons that are not fencing, within reach."""
+        world, watcher = self.world, host.watcher
+        if watcher is None or watcher.lease is None or not host.runs or world.slow:
+            return
+        if host.server.processes and not host.late_answers_s:
+            yield from (name for name in watcher.lease.witnesses if vouches(world, host, name))
+        for d in self.daemons:
+            if d.life is None or d.life.owner.stalled_until > world.now or not d.may_act:
+                continue
+            machine = d.machine
+            if machine.incident is not None or machine.memory.primary != host.name:
+                continue
+            over_ssh = world.both_ways(d.name, host.name) and not host.ssh_broken
+            over_ssh = over_ssh and not host.answers_lost
+            if over_ssh or connect_outcome(world, d.name, host.name) is Outcome.OK:
+                yield d.name
+
+    def sample_hosts(self, promoted: NodeName | None) -> None:
+        """Note who could vouch for each primary, and check that its peers start a stopped one."""
         now = self.world.now
-        return now - stream.heard_at < 0.5 and now - stream.since > LOOK_S + ROUND_TRIP_S
+        for name, host in self.world.hosts.items():
+            if host.paused:
+                self.stood_still[name] = now
+            watcher = host.watcher
+            if watcher is None:
+                continue
+            if watcher.is_armed and now - watcher.renewed > 2.0:
+                before = self.vouching_since.get(name, {})
+                self.vouching_since[name] = {n: before.get(n, now) for n in self._vouchers(host)}
+            elif self.vouching_since:
+                self.vouching_since.pop(name, None)
+            is_wanted = watcher.has_killed or host.start_requested
+            if not (is_wanted and promoted in (None, name) and self._could_start(host)):
+                self.startable_since.pop(name, None)
+            elif now - self.startable_since.setdefault(name, now) > START_WITHIN_S:
+                self.fail(f"{name} reaches all its peers, and is not started")
+        if self.slept:
+            self._woken()
 
-    def _could_write(self, standby: Host) -> bool:
-        """Return whether the standby's disk had room for the latest probe."""
-        return not standby.disk_full and self.world.now - standby.disk_freed_at > LOOK_S
+    def _could_start(self, host: Host) -> bool:
+        world, server, record = self.world, host.server, host.record
+        is_hindered = host.kept_down or host.late_answers_s or world.slow or not host.runs
+        if is_hindered or server.processes or server.standby_signal or record is None:
+            return False
+        return bool(record.peers) and all(
+            vouches(world, host, peer) and world.server(peer).received <= len(server.wal)
+            for peer in record.peers
+        )
+
+    # What the daemon believes.
 
     def sample(self, d: Daemon) -> None:
-        """Check that an unneeded dead-man switch is disarmed, and that an armed one is running."""
-        hosts = self.world.hosts.values()
-        for host in hosts:
-            if host.paused:
-                self.stood_still[host.name] = self.world.now
-        self._woken()
+        """Check that an unneeded switch is disarmed, an armed one runs, and the record is right."""
         m = d.machine
-        a = arming_to_renew(m)
-        if a is None and not self.since and all(host.dead_man is None for host in hosts):
+        if d.policy.dead_man is None and not m.gates:
             return
+        arming = m.dead_man
         nobody = isinstance(m.state, Paused) or d.policy.mode is not Mode.AUTOMATIC
         nobody |= isinstance(m.state, Blocked) and m.state.returns_to is None
-        for host in hosts:
-            w = host.dead_man
-            watching = w is not None and host.boot == w.boot and not w.ended
-            if self._for(
-                DISARM_WITHIN_S, "armed", d, host, watching and nobody and not d.journal_fails
-            ):
+        nobody &= not d.journal_fails
+        for host in self.world.hosts.values():
+            name = _watched_name(host)
+            if self._for(DISARM_WITHIN_S, "armed", d, host, bool(name) and nobody):
                 self.fail(
                     f"{d.name} leaves a dead-man armed on {host.name}, and takes nothing over"
                 )
-            false = a is not None and a.node == host.name
-            if false and w is not None and watching:
-                false = w.armed_for != armed_for(host) or w.name != a.name
-            if self._for(KNOWN_S, "counted", d, host, false):
+            is_false = arming is not None and arming.node == host.name and arming.can_prove
+            is_false = is_false and arming is not None and name not in arming.names
+            if self._for(KNOWN_S, "counted", d, host, is_false and not m.in_procedure):
                 self.fail(f"{d.name} counts on a dead-man of {host.name}, and none watches there")
+            if self._for(RECORD_WITHIN_S, "record", d, host, self._lacks_record(d, host)):
+                self.fail(f"{d.name} leaves {host.name} with the record {host.record}")
+
+    def _lacks_record(self, d: Daemon, host: Host) -> bool:
+        m = d.machine
+        if host.name != m.memory.primary or host.watcher is None or not host.gate_attached:
+            return False
+        is_watched = isinstance(m.state, Watching) and d.policy.mode is not Mode.OBSERVE
+        if not is_watched or d.journal_fails or not self.world.can_commit(host):
+            return False
+        peers = tuple(name for name in d.policy.nodes if name != host.name)
+        return host.record != Record(host.server.timeline, peers)
 
     def _woken(self) -> None:
         """Check that a resumed host's switch fires within seconds."""
@@ -128,19 +181,19 @@ class DeadManChecks:
             host = self.world.hosts[name]
             if not (host.runs and host.server.life == slept.life and host.server.may_commit()):
                 self.awake.pop(name, None)
-            elif self._given_back(slept, host.server):
+            elif self._given_back(host.server):
                 self.awake.pop(name, None)
                 del self.slept[name]
                 host.server.powered_off &= not slept.excused
             elif self.world.now - self.awake.setdefault(name, self.world.now) > FIRES_AWAKE_S:
                 self.fail(f"{name} has been awake for {FIRES_AWAKE_S:.0f} s, and is not ended")
 
-    def _given_back(self, slept: Slept, server: Server) -> bool:
-        """Return whether the node was disarmed and kept as primary before any promotion."""
+    def _given_back(self, server: Server) -> bool:
+        """Return whether the failover was given up, and the node kept, before any promotion."""
         servers = [one for one in self.world.servers() if one.system == server.system]
         others = [one for one in servers if one is not server]
         alone = not any(one.may_commit() or one.promote_at is not None for one in others)
-        return alone and slept.watcher is not None and slept.watcher.ended == "disarmed"
+        return alone and not any(d.alive and d.machine.in_procedure for d in self.daemons)
 
     def _for(self, seconds: float, what: str, d: Daemon, host: Host, holds: bool) -> bool:  # noqa: FBT001
         """Return whether the condition has held for `seconds` while the host was reachable."""

@@ -15,11 +15,13 @@ from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.effects import (
     DisarmDeadMan,
     Effect,
+    Freeze,
     MeasureDivergence,
     Promote,
     Restart,
     SetGate,
     StopMode,
+    WriteRecord,
 )
 from failoverd.core.state.events import Observed, OperatorAcknowledges, OperatorFailover
 from failoverd.core.state.machine import Machine
@@ -43,7 +45,6 @@ from tests.sim.model.daemon import Daemon
 from tests.sim.model.host_request import Act
 from tests.sim.model.postgres import Host, Server
 from tests.sim.model.targets import Target
-from tests.sim.model.watcher import Watcher
 from tests.sim.model.world import Acknowledged, World
 
 SAMPLE_S = 0.1
@@ -71,12 +72,14 @@ class Invariants:
         self.led = RedirectChecks(world, self.fail)
         self.losses = Losses(world, self.fail)
         self.claims = ClaimChecks(world, self.fail, self.losses)
-        self.dead_man = DeadManChecks(world, self.fail)
+        self.dead_man = DeadManChecks(world, self.fail, daemons)
         self.visibility = Visibility(world)
         self.beliefs = Beliefs(world, self.fail)
         self.begun = Failovers(world, self.fail, self.visibility, self.beliefs, self.losses)
         self.followers = FollowerChecks(world, self.fail, daemons)
         self.recovery = RecoveryChecks(world, self.fail)
+        self.armed_at_freeze: set[tuple[str, int]] = set()
+        """The epochs in which each daemon requested a freeze while it could rely on its switch."""
         self.failovers = 0
         self.forgot: set[str] = set()
         """The daemons that lost their journal, and with it their pending jobs."""
@@ -102,6 +105,7 @@ class Invariants:
         world = self.world
         world.timed_out_streams()
         self.followers.sample()
+        self.dead_man.sample_hosts(self.promoted)
         receivers = self.beliefs.receivers()
         for d in self.daemons:
             alive, saw_well = d.alive, self.of(d).saw_well
@@ -109,6 +113,8 @@ class Invariants:
                 self.beliefs.came_back(d)
                 self.dead_man.sample(d)
                 self.led.sample(d)
+                if d.machine.in_procedure:
+                    self.losses.sample(d)
                 if d.machine.gates:
                     self.recovery.sample(d)
             outcomes = {name: connect_outcome(world, d.name, name) for name in world.hosts}
@@ -157,8 +163,8 @@ class Invariants:
             case "expired", (Server() as server, Daemon() as d):
                 self.recovery.fenced_from_outside(d, self.world.hosts[server.name])
                 self.dead_man.counted_as_expired(d, server, excused=self._excused(server))
-            case "fired", (Host() as host, Watcher() as watcher):
-                self.dead_man.fires(host, watcher)
+            case "killing", Host() as host:
+                self.dead_man.killing(host)
             case "acts", Act() as act:
                 self._acts(act)
             case "redirected", (Target() as target, Daemon() as d):
@@ -277,7 +283,7 @@ class Invariants:
         primary = self.world.server(d.machine.memory.primary)
         fencing = isinstance(d.machine.state, Fencing) and d.machine.state.mode
         if fencing is not StopMode.DEAD_ONLY and fencing and not d.machine.promotion_requested:
-            armed = d.machine.dead_man is not None and d.machine.dead_man.can_prove
+            armed = (d.name, act.epoch) in self.armed_at_freeze
             reached = self.world.both_ways(d.name, primary.name)
             if armed and (not reached or d.machine.state.attempt):  # type: ignore[union-attr]
                 return  # freezing the standbys is part of a dead-man fence
@@ -351,11 +357,14 @@ class Invariants:
         observes = d.policy.mode is Mode.OBSERVE and d.machine.incident is None
         # Measuring divergence only reads, so observe mode allows it.
         harmless = DisarmDeadMan | MeasureDivergence if observes else DisarmDeadMan
-        acts = [e for e in ask.effects if not isinstance(e, harmless | SetGate)]
+        allowed = harmless | SetGate if observes else harmless | SetGate | WriteRecord
+        acts = [e for e in ask.effects if not isinstance(e, allowed)]
         if acts and (observes or isinstance(d.machine.state, Paused)):
             self.fail(f"{d.name} acts although it may not: {ask.effects}")
         for effect in ask.effects:
             self.beliefs.asks(d, effect)
+            if isinstance(effect, Freeze) and d.machine.dead_man and d.machine.dead_man.can_prove:
+                self.armed_at_freeze.add((d.name, effect.epoch))
         kept = None if d.journal is None else loads(Machine, d.journal)
         wanted = set(wanted_effects(d.machine, d.policy))
         written = kept is not None and self._durable(kept) == self._durable(d.machine)

@@ -29,6 +29,7 @@ class Losses:
         """For each candidate, whether it had all the WAL on the old primary's disk."""
         self.lost: dict[NodeName, tuple[int, list[int]]] = {}
         """For each candidate, the bytes and the acknowledged commits that its promotion lost."""
+        self.unreadable_at: dict[NodeName, float] = {}
 
     def promoted(self, left: Server, server: Server) -> None:
         self.lost[server.name] = self._lost(left, server)
@@ -52,6 +53,7 @@ class Losses:
         if loss is None or candidate not in self.lost:
             return
         lost, acknowledged = self.lost[candidate]
+        self._check_salvaged(d, before, lost)
         if loss.sentence.startswith((NOT_KNOWN, ACKNOWLEDGED_ARE_SAFE)):
             return
         if loss.nothing and not self.whole[candidate]:
@@ -78,6 +80,27 @@ class Losses:
             self.fail(f"{candidate}: it was well, and was given up at the loss of {acknowledged}")
         if acknowledged and d.policy.max_data_loss_bytes == 0 and not accepted:
             self.fail(f"{candidate}: commits are lost, and max_data_loss is 0: {acknowledged}")
+
+    def _check_salvaged(self, d: Daemon, m: Machine, lost_bytes: int) -> None:
+        """Check that no WAL is lost that the old primary's host could have supplied (rule 26)."""
+        assert isinstance(m.state, Confirming)
+        name, ladder = m.state.proof.node, m.state.proof.kind is not ProofKind.STOPPED
+        if not (lost_bytes and ladder and d.policy.salvage):
+            return
+        since = m.state.proof.proved_at - d.clock_offset - 3.0
+        was_readable = self.unreadable_at.get(name, -99.0) < since
+        was_writable = self.unreadable_at.get(m.state.candidate, -99.0) < since
+        if was_readable and was_writable and not d.restarts:
+            self.fail(f"{lost_bytes} bytes are lost, although the host of {name} answers")
+
+    def sample(self, d: Daemon) -> None:
+        """Note which hosts could not take part in a salvage now."""
+        world = self.world
+        for name, host in world.hosts.items():
+            is_hindered = host.ssh_broken or host.answers_lost or host.slow_acts or world.slow
+            is_unusable = host.wal_unreadable or (host.disk_full and host.server.recovery)
+            if is_hindered or is_unusable or not (host.runs and world.both_ways(d.name, name)):
+                self.unreadable_at[name] = world.now
 
     def check_unseen_writes(self, d: Daemon, m: Machine, seen_at: float) -> None:
         """Check the time spanned by the lost commits that came after the last contact."""

@@ -61,7 +61,8 @@ class RecoveryChecks:
             ahead = standby.has_received and standby.received > len(host.server.wal)
             if same_history and ahead and standby.conninfo == name:
                 self.fail(f"{name} is restarted with less WAL than {standby.name}")
-        if self.failed_starts[name] >= MAX_FAILED_STARTS and not self.world.slow:
+        is_limited = not (self.world.slow or host.start_requested)
+        if self.failed_starts[name] >= MAX_FAILED_STARTS and is_limited:
             self.fail(f"{name} is started again after {MAX_FAILED_STARTS} failed starts")
         self.failed_starts[name] += host.starts_fail and not host.answers_lost
 

@@ -15,6 +15,7 @@ from failoverd.core.state.effects import Effect, Salvage
 from failoverd.core.state.events import Command, DaemonStops, DeadlinePassed, Event, Replied
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import Result
+from failoverd.daemon.dead_man_renewal import DeadManRenewal
 from failoverd.daemon.journaled_machine import (
     JOURNAL_RETRY_S,
     EffectsToStart,
@@ -28,7 +29,7 @@ from tests.sim.model.effect_runner import run_effect
 from tests.sim.model.kernel import Owner, Process, Steps
 from tests.sim.model.lease import Candidacy
 from tests.sim.model.polling import Poller
-from tests.sim.model.renewals import Renewals
+from tests.sim.model.renewals import start_renewals
 from tests.sim.model.store import Store, asked
 from tests.sim.model.targets import TargetProbes
 from tests.sim.model.world import World
@@ -53,7 +54,7 @@ class Life:
         """True during an orderly stop, when only replies to pending effects are processed."""
         self.lines: dict[str, deque[tuple[int, object]]] = {}
         self.under_way: set[tuple[int, object]] = set()
-        self.renewals = Renewals()
+        self.renewal: DeadManRenewal | None = None
         self.looks = TargetProbes(d)
         self.rounds = Poller(d, self.looks)
         self.frozen_at: dict[tuple[NodeName, int], Instant] = {}
@@ -143,11 +144,11 @@ class Daemon:
                 loads(Machine, self.journal), own, Instant(self.monotonic())
             )
         self.life = life = Life(machine, self)
-        life.rounds.begin(self._spawn)
+        life.rounds.begin(self.spawn)
         if self.policy.dead_man is not None:
-            self._spawn(life.renewals.run(self))
+            life.renewal = start_renewals(self)
         for target in self.world.targets:
-            life.looks.watchers[target] = self._spawn(life.looks.watches(target))
+            life.looks.watchers[target] = self.spawn(life.looks.watches(target))
         self._start(life.course.resume(self.policy))
 
     def die(self) -> None:
@@ -203,7 +204,7 @@ class Daemon:
             self.stalled.append((self.world.now, until))
             self.world.log(self.name, f"stalls for {seconds:.1f} s")
 
-    def _spawn(self, steps: Steps) -> Process:
+    def spawn(self, steps: Steps) -> Process:
         assert self.life is not None
         return self.world.kernel.spawn(steps, self.life.owner)
 
@@ -225,7 +226,7 @@ class Daemon:
         life.queue.append(event)
         if not life.consuming:
             life.consuming = True
-            self._spawn(self._consume())
+            self.spawn(self._consume())
 
     def submit(self, command: Command) -> str | None:
         """Queue an operator's command, or return the reason why it is refused."""
@@ -368,9 +369,9 @@ class Daemon:
                 line = life.lines.setdefault(name, deque())
                 line.append((ask.visit, effect))
                 if len(line) == 1:
-                    self._spawn(self._in_line(name))
+                    self.spawn(self._in_line(name))
             else:
-                self._spawn(self._perform(ask.visit, effect))
+                self.spawn(self._perform(ask.visit, effect))
 
     def _in_line(self, name: str) -> Steps:
         life = self.life

@@ -1,49 +1,94 @@
-"""The simulated verbs of host_program/dead_man.sh: arm, renew and disarm."""
+"""The simulated verbs of host_program/dead_man.sh and lease.sh."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 
 from failoverd.core.facts.cluster import GateState, Guard
-from failoverd.core.facts.dead_man import FIRED, HOLD_S
+from failoverd.core.facts.dead_man import RENEWAL_SLACK_S
+from tests.sim.model import older_switch
 from tests.sim.model.host_request import DONE, EXPIRED, NOT_DONE, STALE_EPOCH, Act, Answer
-from tests.sim.model.kernel import Steps
-from tests.sim.model.postgres import Host
-from tests.sim.model.watcher import Watcher, armed_for, watches
+from tests.sim.model.kernel import Join, Steps
+from tests.sim.model.postgres import Host, Lease, Record
+from tests.sim.model.watcher import Watcher, ask
 from tests.sim.model.world import World
 
 
-def armed(world: World, host: Host, act: Act) -> Steps:
-    """Start a watcher, and answer once it runs and has a session with the server."""
-    server = host.server
-    if server.guard is not Guard.NONE or not server.serving(world.now) or server.recovery:
-        return Answer(NOT_DONE, "no primary by right runs there")
-    earlier = _of_this_boot(host)
-    if earlier is not None and act.epoch < earlier.epoch:
-        return Answer(STALE_EPOCH, f"epoch {act.epoch} is older than {earlier.epoch}")
-    if earlier is not None and not earlier.ended:
-        earlier.ended = "disarmed"
-    now = host.uptime(world.now)
-    watcher = Watcher(
-        f"{host.name}-{world.now:.3f}", act.epoch, host.boot, armed_for(host), act.standbys,
-        act.ttl_s, HOLD_S, renewed=min(act.sent, now), beat=now,
-    )  # fmt: skip
-    watcher.marked = host.gate is GateState.CLOSED and host.gate_attached
-    host.dead_man, host.permit_until = watcher, None
-    world.kernel.spawn(watches(world, host, watcher))
+def write_record(world: World, host: Host, act: Act) -> Steps:
+    """Store the primary's timeline and peers, and drop the markers that it had as a standby."""
+    yield 0.005
+    problem = _store_record(host, act)
+    if problem:
+        return Answer(NOT_DONE, problem)
+    if host.server.lets_in(world.now):
+        host.server.marker_slots = frozenset()
+    return Answer(DONE)
+
+
+def _store_record(host: Host, act: Act) -> str:
+    record = Record(act.timeline, act.peers)
+    if host.watcher is None:
+        return "unknown verb"
+    if host.server.guard is not Guard.NONE:
+        return "its data directory contains standby.signal"
+    if host.disk_full and record != host.record:
+        return "the record cannot be written"
+    host.record = record
+    return ""
+
+
+def arm(world: World, host: Host, act: Act) -> Steps:
+    """Give the witnesses their markers, and answer once the watcher has a session."""
+    server, watcher = host.server, host.watcher
+    if server.guard is not Guard.NONE or not server.lets_in(world.now) or server.recovery:
+        return Answer(NOT_DONE, "no primary runs there")
+    if watcher is None:
+        return (yield from older_switch.arm(world, host, act))
+    if problem := _store_record(host, act):
+        return Answer(NOT_DONE, problem)
+    host.permit_until = host.locked = None
+    watcher.start()
+    name = world.new_name()
+    questions = {peer: world.kernel.spawn(ask(world, host, peer)) for peer in act.standbys}
+    for question in questions.values():
+        yield Join(question, math.inf)
+    if host.watcher is not watcher:
+        return None
+    vouching = (peer for peer, question in questions.items() if question.value is not None)
+    witnesses = tuple(peer for peer in vouching if not world.hosts[peer].disk_full)
+    for witness in map(world.server, witnesses):
+        witness.marker_slots = (witness.marker_slots - act.outdated_markers) | {name}
+    lease = Lease(name, act.epoch, act.ttl_s + RENEWAL_SLACK_S, _lease_mode(host), witnesses)
+    return (yield from _arm_lease(world, watcher, lease, act))
+
+
+def _lease_mode(host: Host) -> str:
+    if host.gate is not GateState.CLOSED or not host.gate_attached:
+        return "bare"
+    return "supervised" if host.has_units else "gated"
+
+
+def _arm_lease(world: World, watcher: Watcher, lease: Lease, act: Act) -> Steps:
+    host = watcher.host
+    if not lease.witnesses:
+        return Answer(NOT_DONE, "no standby can vouch for the primary")
+    if act.epoch < watcher.epoch:
+        return Answer(STALE_EPOCH, f"epoch {act.epoch} is older than {watcher.epoch}")
+    if host.uptime(world.now) >= act.sent + act.ttl_s or host.disk_full:
+        return Answer(NOT_DONE, "it took too long, or the lease cannot be written")
+    host.lease = lease
+    if watcher.is_running:
+        watcher.load(host.booted_at + act.sent)
     yield world.random.uniform(0.05, 0.3)
-    if not server.serving(world.now):
-        watcher.ended = watcher.ended or "disarmed"
-        return Answer(NOT_DONE, "it does not watch: it has no session with the server")
-    world.log(host.name, f"a dead-man is armed by {act.owner}, which asks {act.standbys}")
-    marked = watcher.name in world.markers(server)
-    fields = {"arming": watcher.name, "armed_for": watcher.armed_for, "marked": marked}
-    return Answer(DONE, fields=fields)
-
-
-def _of_this_boot(host: Host) -> Watcher | None:
-    watcher = host.dead_man
-    return watcher if watcher is not None and watcher.boot == host.boot else None
+    if host.watcher is not watcher:
+        return None
+    if watcher.lease != lease or watcher.shown is None:
+        world.release_lease(host, "its watcher has no connection to the server")
+        return Answer(NOT_DONE, "its watcher has no connection to the server")
+    world.log(host.name, f"its lease is armed by {act.owner}, {lease.mode}, for {lease.witnesses}")
+    fields = {"arming": lease.name, "marked": lease.mode != "bare", "witnesses": lease.witnesses}
+    return Answer(DONE, fields={**fields, "supervised": lease.mode == "supervised"})
 
 
 def _too_late(world: World, host: Host, act: Act) -> Answer | None:
@@ -53,40 +98,43 @@ def _too_late(world: World, host: Host, act: Act) -> Answer | None:
 
 
 def _renew(world: World, host: Host, act: Act) -> Answer:
-    """Record a renewal. Report a failure if the watcher is no longer running."""
-    late, watcher, now = _too_late(world, host, act), _of_this_boot(host), host.uptime(world.now)
-    if late is not None:
-        return late
-    if watcher is None:
-        return Answer(NOT_DONE, "nothing is armed there")
+    """Renew whichever lease is armed, and name it."""
+    late, watcher = _too_late(world, host, act), host.watcher
+    if late is not None or watcher is None:
+        return late or older_switch.renew(host, act)
+    if not watcher.is_running or not watcher.is_armed:
+        return Answer(NOT_DONE, "its watcher has exited, or has released the lease")
     if act.epoch < watcher.epoch:
         return Answer(STALE_EPOCH, f"epoch {act.epoch} is older than {watcher.epoch}")
-    if act.arming != watcher.name:
-        return Answer(NOT_DONE, "that arming was taken over by another one")
-    watcher.renewed = max(watcher.renewed, min(act.sent, now))
-    if watcher.ended or not watcher.lives(host, now):
-        return Answer(NOT_DONE, f"the dead-man {watcher.ended or 'does not watch'}")
-    return Answer(DONE, fields={"armed_for": watcher.armed_for, "uptime": now})
+    watcher.renew(act.epoch, host.booted_at + act.sent)
+    return Answer(DONE, fields={"arming": watcher.name})
 
 
 def _disarm(world: World, host: Host, act: Act) -> Answer:
-    """Disarm the watcher. After a successful answer it can no longer fire."""
-    late, watcher = _too_late(world, host, act), _of_this_boot(host)
-    if late is not None:
-        return late
-    if watcher is None:
-        return Answer(DONE)
+    """Release the lease. After a successful answer the watcher stops no server."""
+    late, watcher = _too_late(world, host, act), host.watcher
+    if late is not None or watcher is None:
+        return late or older_switch.disarm(host, act)
     if act.epoch < watcher.epoch:
         return Answer(STALE_EPOCH, f"epoch {act.epoch} is older than {watcher.epoch}")
-    watcher.ended = watcher.ended or "disarmed"
-    if watcher.ended == FIRED:
-        return Answer(NOT_DONE, FIRED)
-    world.log(host.name, f"its dead-man is disarmed by {act.owner}")
+    world.release_lease(host, f"{act.owner} disarms it")
     return Answer(DONE)
+
+
+def switch_status(host: Host) -> str:
+    """Return the state of the switch, as the verb `status` reports it."""
+    if host.watcher is not None:
+        return host.watcher.status
+    if host.older_switch is not None:
+        return host.older_switch.status
+    marker = host.server.marker if host.server.standby_signal else None
+    by_watcher = marker is not None and marker[1] == "dead_man"
+    return "fired" if by_watcher and host.gate is not GateState.UNSUPPORTED else ""
 
 
 DEAD_MAN: dict[str, Callable[[World, Host, Act], Answer]] = {
     "dead_man_renew": _renew,
     "dead_man_disarm": _disarm,
+    "dead_man_status": lambda world, host, act: Answer(DONE),
 }
 """The verbs that do not touch the data directory, and so take neither the epoch nor the lock."""

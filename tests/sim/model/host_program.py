@@ -22,7 +22,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.leadership import frozen_slot, split_owner
 from failoverd.core.state.effects import StopMode
 from tests.sim.model import restart_verbs
-from tests.sim.model.dead_man_verbs import DEAD_MAN, armed
+from tests.sim.model.dead_man_verbs import DEAD_MAN, arm, switch_status, write_record
 from tests.sim.model.host_request import (
     ALIVE,
     BUSY,
@@ -88,19 +88,17 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         guard=server.guard,
         guard_epoch=Epoch(marker[0]) if marker is not None else None,
         epoch=Epoch(host.epoch),
-        dead_man=_dead_man_status(host),
+        dead_man=switch_status(host),
         start_gate=host.gate,
         start_requested=host.start_requested,
+        recorded_timeline=_recorded_timeline(host),
     )
 
 
-def _dead_man_status(host: Host) -> str:
-    watcher = host.dead_man
-    if watcher is not None and watcher.boot == host.boot:
-        return "armed" if watcher.ended in ("", "killed") else watcher.ended
-    marker = host.server.marker if host.server.standby_signal else None
-    by_watcher = marker is not None and marker[1] == "dead_man"
-    return "fired" if by_watcher and host.gate is not GateState.UNSUPPORTED else ""
+def _recorded_timeline(host: Host) -> Timeline | None:
+    if host.watcher is None:
+        return None
+    return Timeline(0 if host.record is None else host.record.timeline)
 
 
 def perform(world: World, host: Host, act: Act) -> Steps:
@@ -116,7 +114,11 @@ def perform(world: World, host: Host, act: Act) -> Steps:
         return _wal_end(host)
     if act.verb in DEAD_MAN:
         yield 0.01
-        return DEAD_MAN[act.verb](world, host, act)
+        if not host.up:
+            return None
+        answer = DEAD_MAN[act.verb](world, host, act)
+        answer.fields.update(boot_id=f"{host.name}-{host.boot}", uptime=host.uptime(world.now))
+        return answer
     if act.verb in restart_verbs.NEW_VERBS and host.gate is GateState.UNSUPPORTED:
         return Answer(NOT_DONE, "unknown verb")
     if act.system != host.server.system:
@@ -360,4 +362,4 @@ _VERBS = {"stop": _stop, "unguard": _unguard, "freeze": _freeze, "thaw": _thaw, 
           "carry": _carry, "repoint": _repoint,
     "keep_down": _keep_down, "gate": restart_verbs.set_gate, "restart": restart_verbs.restart,
     "stop_and_start": restart_verbs.stop_and_start,
-    "retire": _retire, "dead_man_arm": armed}  # fmt: skip
+    "retire": _retire, "dead_man_arm": arm, "record": write_record}  # fmt: skip

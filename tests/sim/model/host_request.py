@@ -32,12 +32,15 @@ class Act:
     marker_epoch: int = 0
     carried: tuple[int, ...] = ()
     standbys: tuple[NodeName, ...] = ()
-    """The standbys that a dead-man switch probes before it fires."""
+    """The witnesses of a dead-man switch."""
+    peers: tuple[NodeName, ...] = ()
+    outdated_markers: frozenset[str] = frozenset()
     ttl_s: float = 0.0
     arming: str = ""
     sent: float = 0.0
     """The time that a renewal claims to have been sent at, by the host's clock."""
     closed: bool = False
+    this_boot: bool = False
     as_primary: bool = False
     restart_id: int = 0
     timeline: int = 0

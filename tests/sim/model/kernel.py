@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+import math
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from typing import Any
@@ -28,6 +29,8 @@ class Process:
     waiters: list[tuple[Process, int]] = field(default_factory=list)
     turn: int = 0
     """Counts resumptions, so that a wake-up meant for an earlier sleep is ignored."""
+    interruption: BaseException | None = None
+    """An exception to raise in the process when it resumes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +49,7 @@ class Kernel:
         self.now = 0.0
         self._heap: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._count = 0
+        self.running: Process | None = None
 
     def at(self, when: float, act: Callable[..., object], *about: object) -> None:
         self._count += 1
@@ -84,8 +88,9 @@ class Kernel:
             self.at(owner.stalled_until, self._resume, process, turn)
             return
         process.turn = turn = turn + 1
+        self.running, error, process.interruption = process, process.interruption, None
         try:
-            wanted = process.steps.send(None)
+            wanted = process.steps.send(None) if error is None else process.steps.throw(error)
         except StopIteration as end:
             process.done, process.value = True, end.value
             for waiter, its_turn in process.waiters:
@@ -97,4 +102,5 @@ class Kernel:
                 return
             wanted.process.waiters.append((process, turn))
             wanted = wanted.seconds
-        self.after(wanted, self._resume, process, turn)
+        if wanted != math.inf:
+            self.after(wanted, self._resume, process, turn)

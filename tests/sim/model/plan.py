@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 
-from failoverd.core.facts.cluster import NodeName, TargetName
+from failoverd.core.facts.cluster import GateState, NodeName, TargetName
 from failoverd.core.leadership import SHORTEST_TTL_S
 from failoverd.core.policy import (
     Choice,
@@ -25,6 +25,7 @@ from tests.sim.faults.catalog import (
     draw_isolation,
     draw_lease_faults,
     draw_outages,
+    draw_watcher_faults,
 )
 from tests.sim.model.postgres import SyncNames
 
@@ -56,12 +57,42 @@ class Plan:
     by: float | None = None
     """The time by which those failovers must have happened."""
     gates: tuple[str, ...] = ()
-    """Each start gate: attached, detached, none, or old for an old host program (the default)."""
+    """Each node's installation, as a key of INSTALLATIONS.
+
+    The default is `none` if a dead-man switch is configured, and otherwise `old`.
+    """
     starts_at_boot: bool = True
     unattended: bool = False
     """Whether the run must end with a primary and streaming standbys, without any operator."""
     trouble_ends: float = TROUBLE_ENDS
     """The time at which faults end at the latest."""
+    is_harmless: bool = False
+    """Whether the first primary's postmaster must survive the run."""
+    serves_at: float | None = None
+    """A time at which the first primary must be accepting writes."""
+    adds_node: bool = False
+    """Whether the last node is missing from the configuration until a fault adds it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Installation:
+    """What `failoverd setup` has left on a host."""
+
+    gate: GateState
+    is_attached: bool = False
+    has_units: bool = False
+    keeps_lease: bool = True
+
+
+INSTALLATIONS = {
+    "attached": Installation(GateState.OPEN, is_attached=True, has_units=True),
+    "scripted": Installation(GateState.OPEN, is_attached=True),
+    "detached": Installation(GateState.OPEN),
+    "none": Installation(GateState.NONE),
+    "old gate": Installation(GateState.OPEN, is_attached=True, keeps_lease=False),
+    "old": Installation(GateState.UNSUPPORTED, keeps_lease=False),
+}
+"""`scripted` has a start script instead of systemd. The last two have an older host program."""
 
 
 RECOVERY_SEEDS = 1_000_000
@@ -100,12 +131,12 @@ def _with_recovery(plan: Plan, rng: random.Random) -> Plan:
         restart_without_standbys=rng.random() < 0.6,
         on_crash=OnCrash.RESTART if rng.random() < 0.25 else OnCrash.FAILOVER,
     )
-    kinds = ("attached",) if rng.random() < 0.7 else ("attached", "detached", "none", "old")
+    kinds = rng.choices((("attached",), ("scripted",), tuple(INSTALLATIONS)), (6, 1, 3))[0]
     agent = rng.choice(("", "", "", "honest", "slow", "late", "broken"))
     return replace(
         plan,
         policy=policy,
-        faults=draw_outages(rng, plan.faults),
+        faults=draw_watcher_faults(random.Random(plan.seed), draw_outages(rng, plan.faults)),
         agents=(agent,) * count,
         daemons=plan.daemons if plan.lease_s else 1,
         gates=tuple(rng.choice(kinds) for _ in range(count)),

@@ -54,6 +54,8 @@ class Poller:
         d, world = self.d, self.d.world
         beat = world.now
         yield world.random.uniform(0.0, 0.05)
+        while name not in d.policy.nodes:
+            yield d.policy.interval_s
         while True:
             cause = self._hurried.pop(name, Cause.BEAT)
             primary = d.machine.memory.primary

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from failoverd.core.facts.cluster import ControlState, GateState, Guard, Lsn, NodeName
 
 if TYPE_CHECKING:
+    from tests.sim.model.older_switch import OlderSwitch
     from tests.sim.model.watcher import Watcher
 
 RECORD_BYTES = 100
@@ -20,8 +21,6 @@ FOREIGN_SYSTEM = "7000000000000000999"
 CHECKPOINT = -1
 """The WAL record for a shutdown checkpoint. Commits are numbered from 1."""
 NEW_TIMELINE = -2
-SILENCE_S = 0.5
-"""A gap in the stream this long means a broken link, as a watcher writes WAL every 0.2 s."""
 
 
 def lsn(position: int) -> Lsn:
@@ -54,13 +53,6 @@ class Stream:
     life: int
     """The run of the upstream server that this connection belongs to."""
     heard_at: float
-    since: float
-    """When the receiver connected, or last resumed receiving after a gap."""
-
-    def hears(self, now: float) -> None:
-        if now - self.heard_at > SILENCE_S:
-            self.since = now
-        self.heard_at = now
 
 
 @dataclass(slots=True)
@@ -70,6 +62,26 @@ class Waiting:
     number: int
     position: int
     client: str
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """What the host of a confirmed primary needs to ask its peers."""
+
+    timeline: int
+    peers: tuple[NodeName, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Lease:
+    """An armed lease, as it is stored on the primary's host."""
+
+    name: str
+    epoch: int
+    grant_s: float
+    mode: str
+    """Whether the lease is supervised, gated or bare (see host_program/dead_man.sh)."""
+    witnesses: tuple[NodeName, ...]
 
 
 @dataclass(slots=True, eq=False)
@@ -90,6 +102,8 @@ class Server:
     checkpoint: int = 0
     conninfo: NodeName | None = None
     slot: str = ""
+    marker_slots: frozenset[str] = frozenset()
+    """The IDs of the leases that this server is a witness of."""
     sync: SyncNames | None = None
     sync_since: float = -1e9
     directory: int = 1
@@ -113,6 +127,7 @@ class Server:
     replayed: int = 0
     """How much of its own WAL a restarted standby has replayed so far."""
     replay_paused: bool = False
+    receiver_stalled: bool = False
     has_received: bool = False
     """Whether the standby has connected to its upstream server since it started."""
     promote_at: float | None = None
@@ -177,7 +192,6 @@ class Host:
     epoch: int = 0
     owner: str = ""
     disk_full: bool = False
-    disk_freed_at: float = -1000.0
     restarts: bool = False
     """Whether a service manager restarts the server when it dies."""
     enabled: bool = True
@@ -188,14 +202,28 @@ class Host:
     answers_lost: int = 0
     slow_acts: float = 0.0
     agent: str = ""
-    """The kind of fence agent: honest, slow, late, lying or broken. Empty if there is none."""
+    """The kind of fence agent: honest, slow, late, lying or broken. Empty if there is none.
+
+    The kind `command` is an operator's fence command, which resets the host.
+    """
     recovery_s: float = 0.5
     rebuilt_at: float = -100.0
     kept_down: bool = False
     """Whether failoverd has told the service manager not to start the server."""
-    dead_man: Watcher | None = None
-    """The watcher process of the latest dead-man switch, possibly from an earlier boot."""
+    watcher: Watcher | None = None
+    """The watcher of this boot, running or not. An older host program has none."""
+    older_switch: OlderSwitch | None = None
+    has_units: bool = False
+    """Whether systemd starts the watcher at boot, and restarts it."""
+    record: Record | None = None
+    lease: Lease | None = None
+    late_answers_s: float = 0.0
+    """How long the peers' answers to the watcher are delayed."""
+    start_stalls_s: float = 0.0
+    """The time between a start's passing the gate and its postmaster's start."""
+    is_starting: bool = False
     gate: GateState = GateState.UNSUPPORTED
+    gate_closes_at_boot: bool = False
     gate_attached: bool = False
     """Whether the server's unit runs the start gate."""
     gate_excused: bool = False

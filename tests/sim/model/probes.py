@@ -153,6 +153,7 @@ def _server(world: World, name: NodeName, began: float) -> ServerFacts:
         synchronous_standby_names="" if server.sync is None else server.sync.setting,
         sync_waiters=sum(not one.client.endswith("local") for one in server.waiting),
         primary_slot_name=server.slot,
+        markers=server.marker_slots,
         upstream_host="" if server.conninfo is None else address(world, server.conninfo),
         limits=(("max_connections", server.connections),),
     )

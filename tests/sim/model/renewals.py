@@ -1,82 +1,127 @@
-"""Renews the dead-man switch in virtual time, as daemon/dead_man_renewal.py does.
-
-The rules for what a renewal claims and proves are the production code in core/facts/dead_man.py.
-"""
+"""Runs daemon/dead_man_renewal.py in virtual time, over simulated SQL and SSH."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from dataclasses import dataclass
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
 
-from failoverd.core.facts.cluster import Instant
-from failoverd.core.facts.dead_man import (
-    DeadMan,
-    HostClockReading,
-    after_answer,
-    after_request,
-    provable_dead_man,
-    renewals_of,
-    sent_by_host_clock,
+from failoverd.core.facts.cluster import NodeName, Outcome
+from failoverd.core.state.machine import Machine
+from failoverd.daemon import dead_man_renewal
+from failoverd.effects.lease_session import WatcherReport, parse_report
+from failoverd.transport.host import HostAnswer
+from tests.sim.model.connections import Session, connect_outcome, held_outcome
+from tests.sim.model.coroutines import (
+    Awaited,
+    call_host,
+    instance_of,
+    simulated_asyncio,
+    sleep,
+    steps_of,
 )
-from failoverd.core.reconcile.dead_man import arming_to_renew
-from failoverd.core.state.events import DeadManLost
-from failoverd.daemon.dead_man_renewal import RENEW_EVERY_S, RENEW_LIMIT_S
-from failoverd.effects.context import ACT_LIFETIME_S
-from tests.sim.model.connections import CallResult, call
-from tests.sim.model.host_request import NOT_DONE, STALE_EPOCH, Act
-from tests.sim.model.kernel import Steps
+from tests.sim.model.host_request import Act
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
 
 
-class Renewals:
-    """The renewals of one daemon process. A restarted daemon knows nothing of them."""
+def start_renewals(d: Daemon) -> dead_man_renewal.DeadManRenewal:
+    """Start the renewals of a new daemon process, which knows nothing of earlier ones."""
 
-    def __init__(self) -> None:
-        self.kept: DeadMan | None = None
+    def sleep_until_beat(interval_s: float) -> Awaited:
+        return sleep(interval_s - d.monotonic() % interval_s + 1e-6)
 
-    def counted_on(self, d: Daemon) -> DeadMan | None:
-        return provable_dead_man(self._known(d), d.machine.dead_man)
+    module = instance_of(
+        dead_man_renewal,
+        asyncio=simulated_asyncio(d),
+        clock=SimpleNamespace(monotonic=d.monotonic, boottime=d.monotonic),
+        sleep_until_beat=sleep_until_beat,
+        connect=lambda address, _clock, timeout_s: address.connect(timeout_s),
+        lease_session=LeaseSession,
+    )
+    renewal = module.DeadManRenewal(_WatchedCluster(d), d.happens, lambda *_: None)
+    d.spawn(steps_of(renewal.run()))
+    return renewal  # type: ignore[no-any-return]
 
-    def _known(self, d: Daemon) -> DeadMan | None:
-        found = renewals_of(self.kept, d.machine.dead_man)
-        self.kept = self.kept if found is None else found
-        return found
 
-    def run(self, d: Daemon) -> Steps:
-        while True:
-            beat = d.world.now + RENEW_EVERY_S
-            if (
-                d.may_act
-                and arming_to_renew(d.machine) is not None
-                and (kept := self._known(d)) is not None
-            ):
-                yield from self._renew(d, kept)
-            yield max(0.001, beat - d.world.now)
+class _WatchedCluster:
+    def __init__(self, d: Daemon) -> None:
+        self._d = d
+        self.leadership = self
+        self.nodes = {name: _Node(d, name) for name in d.world.hosts}
 
-    def _renew(self, d: Daemon, kept: DeadMan) -> Steps:
-        claimed, node = kept.latest, kept.arming.node
-        self.kept = after_request(kept)
-        asked_at = Instant(d.monotonic())
-        expires = sent_by_host_clock(
-            claimed.uptime_s, claimed.answered_at, Instant(asked_at + ACT_LIFETIME_S)
-        )
-        act = Act(
-            "dead_man_renew", owner=d.owner, epoch=kept.arming.epoch, boot=claimed.boot_id,
-            expires=expires / 100, arming=kept.arming.name, sent=int(claimed.uptime_s * 100) / 100,
-        )  # fmt: skip
-        heard: CallResult = yield from call(d.world, d.name, node, act, RENEW_LIMIT_S)
-        answered_at = Instant(d.monotonic())
-        present = self.kept
-        if present is None or present.arming.name != kept.arming.name:
-            return
-        answer = heard.answer
-        if answer is None:
-            return
-        if heard.done and answer.fields["armed_for"] == kept.arming.armed_for:
-            uptime_s = answer.fields["uptime"]
-            assert isinstance(uptime_s, float)
-            latest = HostClockReading(claimed.boot_id, uptime_s, asked_at, answered_at)
-            self.kept = after_answer(present, claimed, latest)
-        elif answer.status in (NOT_DONE, STALE_EPOCH):
-            d.happens(DeadManLost(kept.arming.name, answer.reason))
+    @property
+    def machine(self) -> Machine:
+        return self._d.machine
+
+    @property
+    def owner(self) -> str:
+        return self._d.owner
+
+    def may_act(self) -> bool:
+        return self._d.may_act
+
+
+class _Node:
+    def __init__(self, d: Daemon, name: NodeName) -> None:
+        self._d, self.name = d, name
+        self.address = self.host = self
+        self.arguments: dict[str, str] = {}
+
+    async def connect(self, timeout_s: float) -> tuple[None, LeaseSession | None]:
+        d = self._d
+        outcome = connect_outcome(d.world, d.name, self.name)
+        session = LeaseSession(d, self.name, Session(d.world.server(self.name).life))
+        await sleep(timeout_s if outcome is Outcome.TIMED_OUT else 0.004)
+        return None, session if outcome is Outcome.OK else None
+
+    async def call(self, verb: str, arguments: Mapping[str, Any], timeout_s: float) -> HostAnswer:
+        act = Act(verb)
+        if "sent" in arguments:
+            act = Act(
+                verb, owner=arguments["owner"], epoch=int(arguments["epoch"]),
+                boot=arguments["boot_id"], expires=int(arguments["expires"]) / 100,
+                arming=arguments["arming"], sent=int(arguments["sent"]) / 100,
+            )  # fmt: skip
+        return await call_host(self._d, self.name, act, timeout_s)
+
+
+@dataclass(slots=True)
+class LeaseSession:
+    """A daemon's session with the primary, and the functions of effects/lease_session.py."""
+
+    d: Daemon
+    name: NodeName
+    session: Session
+    usable: bool = True
+
+    def terminate(self) -> None:
+        self.usable = False
+
+    async def _reaches_server(self, timeout_s: float) -> bool:
+        world, place = self.d.world, self.d.name
+        delay_s = world.delay(place, self.name)
+        await sleep(min(delay_s, timeout_s))
+        outcome = held_outcome(world, place, self.name, self.session)
+        if outcome is Outcome.TIMED_OUT:
+            await sleep(timeout_s - delay_s)
+        self.usable = self.usable and outcome is Outcome.OK and delay_s < timeout_s
+        return self.usable
+
+    async def read_watcher(self, timeout_s: float) -> tuple[bool, WatcherReport | None]:
+        if not await self._reaches_server(timeout_s):
+            return False, None
+        host = self.d.world.hosts[self.name]
+        shown = None if host.watcher is None else host.watcher.shown
+        if shown is None or shown[2] != self.session.life:
+            return True, None
+        name, at, _ = shown
+        return True, parse_report(f"{name} {int(host.uptime(at) * 100)}", self.d.world.now - at)
+
+    async def renew(self, epoch: int, report: WatcherReport, timeout_s: float) -> None:
+        host = self.d.world.hosts[self.name]
+        if await self._reaches_server(timeout_s) and host.watcher is not None:
+            at = host.booted_at + report.uptime_cs / 100
+            host.watcher.renewal = (epoch, at, self.session.life)

@@ -21,10 +21,11 @@ def end_all_faults(world: World, daemons: list[Daemon], unattended: bool) -> Non
     for host in world.hosts.values():
         host.paused = host.disk_full = host.ssh_broken = False
         host.answers_lost, host.slow_acts = 0, 0.0
+        host.late_answers_s = host.start_stalls_s = 0.0
         host.agent = "honest" if host.agent in ("slow", "late", "broken", "lying") else host.agent
         server = host.server
         server.stopped = server.postmaster_stopped = server.slots_full = False
-        server.role_broken = server.replay_paused = server.orphan = False
+        server.role_broken = server.replay_paused = server.receiver_stalled = server.orphan = False
         if not host.up:
             world.power_on(host)
         elif not unattended and server.standby_signal and server.marker is None:
@@ -63,7 +64,9 @@ def _rebuilt(world: World, host: Host, primary: Server) -> None:
     server = host.server
     world.log(host.name, f"is rebuilt by its operator as a standby of {primary.name}")
     world.die(server)
-    server.orphan = False
+    if host.gate_attached:
+        world.forget_lease(host)
+    server.orphan, server.marker_slots = False, frozenset()
     server.wal, server.timeline = list(primary.wal), primary.timeline
     server.history, server.checkpoint = primary.history, max(0, len(primary.wal) - 1)
     server.standby_signal, server.marker = True, None

@@ -15,12 +15,15 @@ NEW_VERBS = frozenset({"gate", "restart", "stop_and_start", "standby_status", "d
 
 
 def set_gate(world: World, host: Host, act: Act) -> Steps:
-    """Open or close the start gate. Closing it revokes any permission to start."""
+    """Open or close the start gate. Closing it revokes a permit, and opening it the lease."""
     yield 0.005
     if host.gate is GateState.NONE or host.disk_full:
         return Answer(NOT_DONE, "the gate cannot be written")
-    if act.closed:
+    if not act.closed:
+        world.release_lease(host, "the gate is opened")
+    elif host.gate is not GateState.CLOSED or host.watcher is None:
         host.permit_until = None
+    host.gate_closes_at_boot = act.this_boot and host.watcher is not None
     host.gate = GateState.CLOSED if act.closed else GateState.OPEN
     world.log(host.name, f"its start gate is {host.gate}, by {act.owner}")
     return Answer(DONE)
@@ -76,6 +79,7 @@ def _why_unsafe(host: Host, act: Act) -> str:
 
 def grant_permit(world: World, host: Host) -> bool:
     """Permit one start if the start gate is closed, and return whether a start is waiting."""
+    world.release_lease(host, "the daemon permits a start")
     if host.gate is GateState.CLOSED:
         host.permit_until = world.now + PERMIT_S
     return host.start_waits_until > world.now
@@ -106,11 +110,10 @@ def standby_status(host: Host) -> Answer:
 
 
 def dead_man_marker(world: World, host: Host, act: Act) -> Answer:
-    """Report whether a standby has replayed all its WAL, and has the dead-man switch's marker."""
+    """Report whether a standby has replayed all its WAL, and has the watcher's view."""
     server = host.server
     if not server.lets_in(world.now):
         return Answer(NOT_DONE, "it does not answer")
     replayed = server.recovery and server.replayed >= len(server.wal) and not server.replay_paused
-    return Answer(
-        DONE, fields={"replayed": replayed, "marked": act.arming in world.markers(server)}
-    )
+    has_view = act.arming in world.views(server)
+    return Answer(DONE, fields={"replayed": str(replayed).lower(), "marked": int(has_view)})

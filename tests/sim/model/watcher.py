@@ -1,190 +1,338 @@
-"""The simulated dead-man watcher (see host_program/dead_man_watcher.sh).
+"""The simulated watcher: host_program/watcher.sh, watcher_session.sh and watcher_starts.sh.
 
-It wakes every 0.2 s. When renewals stop it probes the named standbys, and it fires if none of them
-answers. Its clock is the host's uptime.
+Its times are those of the simulation, which differ from the host's uptime by a constant. Instead of
+polling while it has nothing to do, it is woken by the events that the real one would notice.
 """
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 
-from failoverd.core.facts.cluster import Guard, NodeName
-from failoverd.core.facts.dead_man import ServerRun
-from tests.sim.model.kernel import Steps
-from tests.sim.model.postgres import Host, Server
+from failoverd.core.facts.cluster import FROZEN_SLOT, GateState, Guard, NodeName
+from failoverd.core.facts.dead_man import FIRED, HOLD_S
+from tests.sim.model.kernel import Join, Owner, Process, Steps
+from tests.sim.model.postgres import Host, Lease
 from tests.sim.model.world import World
 
-LOOK_S = 0.2
-ASKED_FOR_S = 1.0
-MIN_PROBES = 3
-OVERSLEPT_S = 1.0
-BEAT_LIMIT_S = 2.0
+MISSED_AFTER_S = 2.5
+ASK_EVERY_S = 0.5
+ASK_LIMIT_S = 2.5
+WITNESS_GRANT_S = 3.0
+OVERSLEPT_GRACE_S = 1.8
+BEHIND_LIMIT_S = 2.0
+CLEAN_EVERY_S = 5.0
+RESTART_S = 0.2
+"""How soon systemd restarts a watcher that has died."""
+
+
+def vouches(world: World, host: Host, name: NodeName) -> bool:
+    """Return whether the peer would vouch for the host's primary if it were asked now."""
+    peer, record = world.server(name), host.record
+    return (
+        record is not None
+        and _answers(world, host, name)
+        and peer.system == host.server.system
+        and peer.recovery
+        and peer.timeline <= record.timeline
+        and not peer.slot.startswith(FROZEN_SLOT)
+    )
+
+
+def _answers(world: World, host: Host, name: NodeName) -> bool:
+    peer = world.hosts[name]
+    return world.both_ways(host.name, name) and peer.runs and peer.server.lets_in(world.now)
+
+
+def ask(world: World, host: Host, name: NodeName) -> Steps:
+    """Return the peer's WAL position on the recorded timeline if it vouches, and otherwise None."""
+    began = world.now
+    yield world.delay(host.name, name)
+    if host.record is None or not vouches(world, host, name):
+        return None
+    peer = world.server(name)
+    position = peer.received if peer.timeline == host.record.timeline else 0
+    yield world.delay(name, host.name) + host.late_answers_s
+    return position if world.now - began < ASK_LIMIT_S else None
 
 
 @dataclass(slots=True, eq=False)
 class Watcher:
-    """The process that implements one armed dead-man switch. Times are seconds of host uptime."""
+    """A host's watcher in one boot. Its state outlives its process, as the state file does."""
 
-    name: str
-    epoch: int
-    boot: int
-    armed_for: ServerRun
-    standbys: tuple[NodeName, ...]
-    ttl_s: float
-    hold_s: float
-    renewed: float
-    ended: str = ""
-    """`fired`, `disarmed` or `killed` once the watcher has ended. It is set only once."""
-    marked: bool = False
-    """Whether its session holds a marker: a temporary view that shows that the switch is armed."""
-    withdrawing: bool = False
-    withdrawn_at: float | None = None
-    """When a probe first showed that the marker was dropped."""
-    beat: float = 0.0
-    asking: bool = False
-    woke: bool = False
-    looks: int = 0
-    since: float = 0.0
-    first: float = 0.0
-    proved: float = 0.0
-    asked: list[float] = field(default_factory=list[float])
-    """The times of the probes that the server has not answered yet."""
-    answers: list[tuple[float, int, int]] = field(default_factory=list[tuple[float, int, int]])
-    """Each answered probe: its time, its WAL position and the highest flush position."""
-    pending: list[tuple[float, int]] = field(default_factory=list[tuple[float, int]])
+    world: World
+    host: Host
+    process: Owner = field(default_factory=lambda: Owner(alive=False))
+    lease: Lease | None = None
+    phase: str = "none"
+    renewed: float = -math.inf
+    deadline: float = -math.inf
+    has_killed: bool = False
+    wanted_since: float | None = None
+    """Since when a start has been wanted, or None if none is."""
+    shown: tuple[str, float, int] | None = None
+    """The session's application_name, when it was set, and the run of the server that has it."""
+    renewal: tuple[int, float, int] | None = None
+    """The epoch and time in the application_name of a daemon's session, and the server's run."""
+    _loop: Process | None = None
+    _handled: float = 0.0
+    _asked: float = -math.inf
+    _checked: float = -math.inf
+    _is_spared: bool = False
+    _serving_since: float = 0.0
+    _sampled: float = -math.inf
+    _last_position: int = 0
+    _seen_position: int = 0
+    _unseen: tuple[int, float] | None = None
+    """The oldest WAL position that no daemon and no witness has seen, and when it was sampled."""
 
-    def lives(self, host: Host, now: float) -> bool:
-        return host.boot == self.boot and not self.ended and now - self.beat <= BEAT_LIMIT_S
+    @property
+    def is_running(self) -> bool:
+        return self.process.alive
 
+    @property
+    def is_armed(self) -> bool:
+        return self.phase in ("armed", "expired")
 
-def armed_for(host: Host) -> ServerRun:
-    server = host.server
-    started = str(int(server.started_at))
-    return ServerRun(f"{host.name}-{host.boot}", server.life * 10, started)
+    @property
+    def name(self) -> str:
+        return "-" if self.lease is None else self.lease.name
 
+    @property
+    def epoch(self) -> int:
+        return 0 if self.lease is None else self.lease.epoch
 
-def watches(world: World, host: Host, w: Watcher) -> Steps:
-    """Run until the watcher fires or is disarmed, or its host loses power."""
-    while host.up and host.boot == w.boot and not w.ended:
-        if host.runs:
-            now = host.uptime(world.now)
-            if _is_due(world, host, w, now):
-                yield from _fires(world, host, w)
-                return
-            w.beat = now
-            _keep_marker(world, host, w)
-        yield LOOK_S
-    while w.marked and host.up and host.boot == w.boot and host.server.postmaster:
-        if _can_commit(world, host):  # The backend of the ended session drops the marker.
-            world.set_markers(host.server, world.markers(host.server) - {w.name})
+    @property
+    def status(self) -> str:
+        """The state that the host program reports."""
+        if self.has_killed:
+            return FIRED
+        return {"none": "", "released": "disarmed"}.get(self.phase, "armed")
+
+    # The process.
+
+    def start(self) -> None:
+        """Start the process unless it runs, and continue where the previous one ended."""
+        if self.is_running or self.host.watcher is not self:
             return
-        yield LOOK_S
+        now = self._handled = self.world.now
+        self.process = Owner()
+        self._loop = self.world.kernel.spawn(self._watch(), self.process)
+        self.load()
+        if self.phase == "armed" and self.deadline <= now and self.host.server.processes:
+            self.deadline = now + WITNESS_GRANT_S
+        self.want_start()
 
+    def kill(self) -> None:
+        self.process.alive, self.shown = False, None
+        self.world.kernel.spawn(self.world.drop_view(self.host, self.name))
+        if self.host.has_units:
+            self.world.kernel.after(RESTART_S, self.start)
 
-def _can_commit(world: World, host: Host) -> bool:
-    server = host.server
-    return host.runs and server.serving(world.now) and not server.recovery and not host.disk_full
+    def wake(self) -> None:
+        if self._loop is not None:
+            self.world.kernel.poke(self._loop)
 
+    def _spawn(self, steps: Steps) -> Process:
+        return self.world.kernel.spawn(steps, self.process)
 
-def _keep_marker(world: World, host: Host, w: Watcher) -> None:
-    """Create this watcher's marker view unless it is being withdrawn, and drop older markers."""
-    if not w.marked or w.ended or not _can_commit(world, host):
-        return
-    world.set_markers(host.server, frozenset(() if w.withdrawing else (w.name,)))
-    if w.withdrawing and w.withdrawn_at is None:
-        w.withdrawn_at = w.beat + LOOK_S / 2
+    def _watch(self) -> Steps:
+        while True:
+            if not self.host.runs:
+                yield 0.2
+                continue
+            self._keep_lease()
+            self._keep_starting()
+            yield self._period_s()
 
+    def _period_s(self) -> float:
+        now = self.world.now
+        if self.phase == "armed":
+            period_s = ASK_EVERY_S if self._is_missed else 1.0
+            return max(0.001, min(period_s, self.deadline - now))
+        return math.inf if self.wanted_since is None else ASK_EVERY_S
 
-def _withdraw_marker(w: Watcher) -> bool:
-    """Start dropping the marker, and return whether a standby has flushed that."""
-    w.withdrawing = True
-    return not w.marked or (w.withdrawn_at is not None and w.proved >= w.withdrawn_at)
+    # Grants.
 
+    def load(self, sent: float = -math.inf) -> None:
+        """Read the lease from the disk. `sent` is the time of a new lease's first renewal."""
+        lease = self.host.lease if self.host.record is not None else None
+        if lease is None:
+            self.release("it is no longer armed on disk")
+            return
+        if lease != self.lease:
+            self.lease, self.phase, self.shown = lease, "armed", None
+            self.renewed = self.deadline = -math.inf
+            self._handled = self.world.now
+            if self.host.server.processes:
+                self.has_killed, self.deadline = False, self.world.now + WITNESS_GRANT_S
+        self.renew(lease.epoch, sent)
+        self.wake()
 
-def _is_due(world: World, host: Host, w: Watcher, now: float) -> bool:
-    _read(w)
-    if now < w.renewed + w.ttl_s:
-        w.asking, w.withdrawing, w.withdrawn_at = False, False, None
-        return False
-    overslept = now - w.beat > OVERSLEPT_S and (not w.woke or w.looks > MIN_PROBES)
-    if not w.asking or overslept:
-        w.woke = w.asking and overslept
-        w.asking, w.looks, w.proved, w.pending, w.first = True, 0, 0.0, [], now
-        w.since = w.renewed + w.ttl_s if now - (w.renewed + w.ttl_s) <= 0.5 else now
-    w.looks += 1
-    known = max(w.since, w.proved)
-    if now >= w.renewed + w.hold_s and now - w.proved < ASKED_FOR_S and _withdraw_marker(w):
-        w.ended = "disarmed"
-        world.log(host.name, "its dead-man disarms itself")
-        return False
-    if w.looks > MIN_PROBES and now - known >= ASKED_FOR_S:
-        return True
-    _ask(world, host.server, w, now)
-    return False
+    def renew(self, epoch: int, at: float) -> None:
+        if self.lease is None or not self.is_armed or epoch < self.epoch:
+            return
+        if self.renewed < at <= self.world.now:
+            self.renewed, self._seen_position, self._unseen = at, self._last_position, None
+            self._extend(at + self.lease.grant_s)
 
+    def _extend(self, until: float) -> None:
+        if until > self.deadline:
+            self.deadline, self._is_spared = until, False
+        if self.phase == "expired" and self.deadline > self.world.now:
+            self.phase, self._handled = "armed", self.world.now
+            self.wake()
 
-def _read(w: Watcher) -> None:
-    """Process the answers that arrived since the last wake-up, in order."""
-    for sent, end, flushed in w.answers:
-        if not w.asking or sent < w.first:
-            continue
-        left: list[tuple[float, int]] = []
-        for message in (*w.pending, (sent, end)):
-            if message[1] <= flushed:
-                w.proved = message[0]
-            else:
-                left.append(message)
-        w.pending = left
-    w.answers = []
+    @property
+    def _is_missed(self) -> bool:
+        return self.world.now - self.renewed >= MISSED_AFTER_S
 
+    def _keep_lease(self) -> None:
+        now = self.world.now
+        if self.phase == "armed":
+            has_overslept = now - self._handled >= 2.0 and not self._is_spared
+            if has_overslept and self.deadline < now + OVERSLEPT_GRACE_S:
+                self._is_spared, self.deadline = True, now + OVERSLEPT_GRACE_S
+            if now >= self.deadline:
+                self.phase, self.shown = "expired", None
+        self._handled = now
+        if self.phase == "armed":
+            self._keep_session()
+            if self._is_missed and now - self._asked >= ASK_EVERY_S - 0.01:
+                self._ask_witnesses()
+        self.keep_down()
 
-def _ask(world: World, server: Server, w: Watcher, now: float) -> None:
-    """Write a WAL message in the watcher's own session, and read the standbys' flush positions."""
-    w.asked.append(now)
-    if not server.serving(world.now) or world.hosts[server.name].disk_full:
-        return
-    for sent in w.asked:
-        end = 0
+    def _keep_session(self) -> None:
+        """Show the lease in the session, and read the WAL position and the daemon's renewal."""
+        world, server = self.world, self.host.server
+        has_session = self.shown is not None and self.shown[2] == server.life
+        if not (server.serving(world.now) if has_session else server.lets_in(world.now)):
+            return
+        state = "waiting" if self._is_missed else "watcher"
+        self.shown = (f"failoverd_{state} {self.name}", world.now, server.life)
+        if self.lease is not None and self.lease.mode == "gated" and world.can_commit(self.host):
+            world.set_views(server, frozenset({self.name}))
         if not server.recovery:
-            world.commit(server, "check local")
-            world.release(server)
-            end = len(server.wal)
-        named = [server.flushed[n] for n in w.standbys if world.connected(server, n)]
-        w.answers.append((sent, end, max(named, default=0)))
-    w.asked = []
+            self._sampled, self._last_position = world.now, len(server.wal)
+            if self._unseen is None and self._last_position > self._seen_position:
+                self._unseen = (self._last_position, world.now)
+        if self.renewal is not None and self.renewal[2] == server.life:
+            self.renew(*self.renewal[:2])
 
+    def _ask_witnesses(self) -> None:
+        server, self._asked = self.host.server, self.world.now
+        if not server.postmaster or server.shutting_down or self.world.now < server.ready_at:
+            self._serving_since = math.inf
+        else:
+            self._serving_since = min(self._serving_since, self.world.now)
+        if self.lease is not None and (server.processes or self.host.is_starting):
+            for name in self.lease.witnesses:
+                self._spawn(self._ask_witness(self.lease, name))
 
-def _fires(world: World, host: Host, w: Watcher) -> Steps:
-    """Fire the switch: write standby.signal and kill the server.
-
-    Until that file can be written, the server is killed again whenever it starts.
-    """
-    w.ended = "fired"
-    server = host.server
-    world.happened("fired", (host, w))
-    world.log(host.name, "its dead-man fires")
-    _lay_guard(world, host, w)
-    yield 0.02 if server.standby_signal else 0.3
-    quiet = 0
-    while quiet < 2 and host.up and host.boot == w.boot and host.dead_man is w:
-        if host.runs and server.processes and not _held_down(server):
-            world.die(server)
-            server.orphan = False
-            quiet = 0
-        elif host.runs and server.standby_signal:
-            quiet += 1
-        if host.runs and not server.standby_signal:
-            _lay_guard(world, host, w)
-        if host.uptime(world.now) >= w.renewed + w.hold_s:
+    def _ask_witness(self, lease: Lease, name: NodeName) -> Steps:
+        asked_at = self.world.now
+        position = yield from ask(self.world, self.host, name)
+        if position is None or (self.lease, self.phase) != (lease, "armed"):
             return
-        yield LOOK_S
+        self._extend(asked_at + WITNESS_GRANT_S)
+        if self._unseen is not None and position >= self._unseen[0]:
+            self._seen_position, self._unseen = self._unseen[0], None
+        why = self._why_release() if self._is_missed else ""
+        if not why or not (yield from self._drop_marker(lease, name)):
+            return
+        is_attached = (yield from ask(self.world, self.host, name)) is not None
+        is_current = (self.lease, self.phase) == (lease, "armed")
+        if is_attached and is_current and self.world.now < self.deadline:
+            self.release(why)
 
+    # Release.
 
-def _held_down(server: Server) -> bool:
-    return server.standby_signal and server.recovery
+    def _why_release(self) -> str:
+        now = self.world.now
+        if self._serving_since > now:
+            return ""
+        if now - self.renewed >= HOLD_S:
+            return "no daemon renews it"
+        if self._unseen is not None and now - self._unseen[1] > BEHIND_LIMIT_S:
+            return "every witness lags"
+        is_unknown = now - max(self._sampled, self._serving_since) > 3.0
+        return "the lag cannot be measured" if is_unknown else ""
 
+    def _drop_marker(self, lease: Lease, name: NodeName) -> Steps:
+        yield self.world.delay(self.host.name, name)
+        if not _answers(self.world, self.host, name):
+            return False
+        self.world.server(name).marker_slots -= {lease.name}
+        yield self.world.delay(name, self.host.name)
+        return True
 
-def _lay_guard(world: World, host: Host, w: Watcher) -> None:
-    server = host.server
-    if server.guard is Guard.NONE and not host.disk_full:
-        server.marker, server.standby_signal = (w.epoch, "dead_man", world.now), True
+    def release(self, why: str) -> None:
+        if self.lease is None or not self.is_armed:
+            return
+        self.phase, self.shown = "released", None
+        if self.host.lease == self.lease:
+            self.host.lease = None
+        self.world.log(self.host.name, f"its lease is released: {why}")
+        self.world.kernel.spawn(self.world.drop_view(self.host, self.name))
+        for name in self.lease.witnesses:
+            self._spawn(self._drop_leftover(self.lease, name))
+
+    def _drop_leftover(self, lease: Lease, name: NodeName) -> Steps:
+        while self.lease == lease and not (yield from self._drop_marker(lease, name)):
+            yield CLEAN_EVERY_S
+
+    # Expiry.
+
+    def keep_down(self) -> bool:
+        """Kill a server that may accept writes if the lease has expired, and return whether so."""
+        server = self.host.server
+        if self.phase != "expired" or not self.is_running or not server.may_commit():
+            return False
+        self.world.log(self.host.name, "is killed by its watcher")
+        self.world.happened("killing", self.host)
+        self.has_killed = True
+        self.world.die(server)
+        self.want_start()
+        return True
+
+    # Starts.
+
+    def want_start(self) -> None:
+        self.wanted_since, self._checked = self.world.now, -math.inf
+        self.wake()
+
+    def note_passed(self) -> None:
+        self.has_killed, self.wanted_since = False, None
+
+    def _keep_starting(self) -> None:
+        host, now = self.host, self.world.now
+        if self.wanted_since is None or now - self._checked < ASK_EVERY_S - 0.01:
+            return
+        is_needed = host.server.guard is Guard.NONE and not host.server.postmaster
+        if host.record is None:
+            self.wanted_since = None
+        elif not is_needed or not (self.has_killed or host.start_requested):
+            self.note_passed()
+        elif host.record.peers and not host.server.processes:
+            self._checked = now
+            self._spawn(self._check_start(host.record.peers, host.record.timeline))
+
+    def _check_start(self, peers: tuple[NodeName, ...], timeline: int) -> Steps:
+        world, host, lease, began = self.world, self.host, self.lease, self.world.now
+        questions = [self._spawn(ask(world, host, name)) for name in peers]
+        for question in questions:
+            yield Join(question, math.inf)
+        positions, server = [question.value for question in questions], host.server
+        if None in positions or max(positions) > len(server.wal) or server.timeline > timeline:
+            return
+        is_current = self.wanted_since is not None and self.wanted_since <= began
+        is_current = is_current and lease == self.lease and world.now - began < ASK_LIMIT_S
+        if not is_current or host.kept_down or server.guard is not Guard.NONE:
+            return
+        if self.is_armed:
+            self._extend(began + WITNESS_GRANT_S)
+        self.note_passed()
+        world.log(host.name, "its peers permit a start")
+        if host.gate is GateState.CLOSED:
+            host.permit_until = began + WITNESS_GRANT_S
+        world.start_service(host, by="its watcher")

@@ -60,8 +60,9 @@ class World:
     lied: bool = False
     hands: bool = False
     promotes_in: float | None = None
-    marker_changes: dict[int, frozenset[str]] = field(default_factory=dict[int, frozenset[str]])
-    """For each commit that creates or drops dead-man markers, the markers that exist after it."""
+    view_changes: dict[int, frozenset[str]] = field(default_factory=dict[int, frozenset[str]])
+    """For each commit that creates or drops a watcher's view, the views that exist after it."""
+    _names: int = 0
     _servers: tuple[Server, ...] = ()
 
     def __post_init__(self) -> None:
@@ -77,6 +78,11 @@ class World:
     def happened(self, what: str, about: object) -> None:
         for check in self.checks:
             check(what, about)
+
+    def new_name(self) -> str:
+        """Return a unique ID for a lease."""
+        self._names += 1
+        return f"lease{self._names}"
 
     def server(self, name: NodeName) -> Server:
         return self.hosts[name].server
@@ -123,19 +129,45 @@ class World:
         role = "a standby" if server.recovery else "a primary"
         self.log(name, f"is started by {by} as {role} on timeline {server.timeline}")
         self.kernel.at(server.ready_at, self._ready, server, server.life)
+        if host.watcher is not None and host.watcher.keep_down():
+            return False  # The watcher polls far faster than a server starts.
         self.happened("started", server)
         return True
 
     def start_service(self, host: Host, *, by: str) -> None:
         """Start the server through its unit, which runs the start gate if that is attached."""
-        if not host.runs or host.server.processes or host.start_waits_until > self.now:
+        is_pending = host.is_starting or host.start_waits_until > self.now
+        if not host.runs or host.server.processes or is_pending:
             return
-        if not host.gate_attached or host.server.standby_signal or self._passes_gate(host):
+        if not host.gate_attached:
             self.start(host.name, by=by)
-            return
-        self.log(host.name, f"its start by {by} is held at the gate")
-        host.start_requested, host.start_waits_until = True, self.now + GATE_WAIT_S
-        self.kernel.spawn(self._wait_at_gate(host, by))
+        elif host.server.standby_signal or self._passes_gate(host):
+            self._start_behind_gate(host, by)
+        else:
+            self.log(host.name, f"its start by {by} is held at the gate")
+            host.start_requested, host.start_waits_until = True, self.now + GATE_WAIT_S
+            self.kernel.spawn(self._wait_at_gate(host, by))
+            if host.watcher is not None and host.record is not None:
+                host.watcher.start()
+                host.watcher.want_start()
+
+    def _start_behind_gate(self, host: Host, by: str) -> None:
+        boot, host.start_requested = host.boot, False
+        if host.server.standby_signal:
+            self.forget_lease(host)
+        elif host.watcher is not None and host.watcher.is_running:
+            host.watcher.note_passed()
+
+        def start() -> None:
+            if host.boot == boot and host.is_starting:
+                host.is_starting = False
+                self.start(host.name, by=by)
+
+        host.is_starting = True
+        if host.start_stalls_s:
+            self.kernel.after(host.start_stalls_s, start)
+        else:
+            start()
 
     def _passes_gate(self, host: Host) -> bool:
         if host.gate is not GateState.CLOSED:
@@ -150,7 +182,7 @@ class World:
             if host.runs and (fenced or self._passes_gate(host)):
                 host.start_requested, host.start_waits_until = False, 0.0
                 if not fenced:
-                    self.start(host.name, by=by)
+                    self._start_behind_gate(host, by)
             yield GATE_POLL_S
 
     def _ready(self, server: Server, life: int) -> None:
@@ -211,7 +243,7 @@ class World:
             self.die(server)
             return
         if not server.recovery:
-            self.set_markers(server, frozenset())  # Temporary views end with their sessions.
+            self.set_views(server, frozenset())  # Temporary views end with their sessions.
             server.wal.append(CHECKPOINT)
             server.checkpoint = len(server.wal) - 1
             server.control = ControlState.SHUT_DOWN
@@ -227,7 +259,11 @@ class World:
         """Cut the host's power. Its peers are not notified."""
         if not host.up:
             return
-        host.up = host.start_requested = False
+        host.up = host.start_requested = host.is_starting = False
+        host.older_switch = None
+        if host.watcher is not None:
+            host.watcher.process.alive = False
+            host.watcher = type(host.watcher)(self, host)
         host.permit_until, host.start_waits_until, host.stopped_on_purpose_at = None, 0.0, None
         server = host.server
         server.postmaster = server.orphan = server.stopped = server.postmaster_stopped = False
@@ -242,10 +278,30 @@ class World:
         host.booted_at = self.now
         host.locked = None
         self.log(host.name, "its host is up again")
+        if host.gate_closes_at_boot:
+            host.gate, host.gate_closes_at_boot = GateState.CLOSED, False
+        if host.watcher is not None and host.has_units:
+            self.kernel.after(0.9, host.watcher.start)
         if host.enabled and not host.kept_down:
             self.kernel.after(1.0, lambda: self.start_service(host, by="its host's boot"))
 
+    # Leases.
+
+    def release_lease(self, host: Host, why: str) -> None:
+        if host.watcher is not None and host.watcher.is_running:
+            host.watcher.release(why)
+        host.lease = None
+
+    def forget_lease(self, host: Host) -> None:
+        """Remove the record and the lease of a server that is becoming a standby."""
+        host.record = None
+        self.release_lease(host, "the server becomes a standby")
+
     # Replication.
+
+    def can_flush(self, host: Host) -> bool:
+        is_stalled = host.server.stopped or host.server.receiver_stalled
+        return host.runs and not is_stalled and not host.disk_full
 
     def streams(self, standby: Server, upstream: Server) -> bool:
         stream = standby.stream
@@ -282,7 +338,7 @@ class World:
         if not possible:
             self.kernel.after(RECEIVER_RETRY_S, self._receive, server, life)
             return
-        server.stream, server.has_received = Stream(name, upstream.life, self.now, self.now), True
+        server.stream, server.has_received = Stream(name, upstream.life, self.now), True
         upstream.flushed[server.name] = len(server.wal)
         self.deliver_soon(server, upstream)
 
@@ -313,8 +369,8 @@ class World:
         if not host.runs or standby.stopped or not standby.postmaster or not standby.recovery:
             return
         assert standby.stream is not None
-        standby.stream.hears(self.now)
-        if host.disk_full:
+        standby.stream.heard_at = self.now
+        if not self.can_flush(host):
             return
         if not upstream.descends(standby.timeline, len(standby.wal)):
             return
@@ -403,20 +459,32 @@ class World:
         self.acknowledged.append(told)
         self.happened("acknowledged", (told, server))
 
-    # Dead-man markers, which are replicated like any other commit.
+    # The temporary view of a watcher that nothing restarts. It is replicated like any commit.
 
-    def markers(self, server: Server) -> frozenset[str]:
-        """Return the markers that a query on the server would find."""
-        if self.marker_changes:
+    def can_commit(self, host: Host) -> bool:
+        server = host.server
+        return host.runs and server.serving(self.now) and not server.recovery and not host.disk_full
+
+    def views(self, server: Server) -> frozenset[str]:
+        """Return the watchers' views that a query on the server would find."""
+        if self.view_changes:
             for record in reversed(server.wal[: server.received]):
-                if record in self.marker_changes:
-                    return self.marker_changes[record]
+                if record in self.view_changes:
+                    return self.view_changes[record]
         return frozenset()
 
-    def set_markers(self, server: Server, markers: frozenset[str]) -> None:
-        if markers != self.markers(server):
-            self.marker_changes[self.commit(server, "check local")] = markers
+    def set_views(self, server: Server, views: frozenset[str]) -> None:
+        if views != self.views(server):
+            self.view_changes[self.commit(server, "check local")] = views
             self.release(server)
+
+    def drop_view(self, host: Host, name: str) -> Steps:
+        """Drop the view of a session that has ended, as soon as its backend can."""
+        server, life = host.server, host.server.life
+        while server.life == life and server.postmaster and name in self.views(server):
+            if self.can_commit(host):
+                self.set_views(server, self.views(server) - {name})
+            yield 0.2
 
     # Promotions. A request cannot be revoked, and may take effect late.
 

@@ -39,13 +39,13 @@ RECOVERY = of(
      "A standby is never restarted."),
     ("nothing-inherited",
         "    if arming.marker:\n"
-        "        return replace(arming, phase=Phase.INHERITED",
-        '    arming = replace(arming, marker="")\n'
+        "        inherited = replace(",
+        '    arming = replace(arming, marker="", supervised=False)\n'
         "    if False:\n"
-        "        return replace(arming, phase=Phase.INHERITED",
+        "        inherited = replace(",
      "A restarted daemon cannot use the switch that its predecessor armed."),
     ("inherited-ttl-ignored",
-        "    silent_from = max(renewed_until + arming.ttl_s, frozen_at)\n", "    silent_from = frozen_at\n",
+        "(renewals.sent_at, armed_at, inherited_at) if at", "(renewals.sent_at, armed_at) if at",
      "An inherited proof does not wait for the TTL."),
     ("powered-off-before-the-election",
         '    return "" if election.candidate is not None else election.sentence\n', '    return ""\n',

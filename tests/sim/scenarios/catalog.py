@@ -16,6 +16,7 @@ from tests.sim.model.postgres import SyncNames
 from tests.sim.scenarios.dead_man_and_targets import dead_man_and_target_scenarios
 from tests.sim.scenarios.followers import follower_scenarios
 from tests.sim.scenarios.leases import lease_scenarios
+from tests.sim.scenarios.primary_lease import primary_lease_scenarios
 from tests.sim.scenarios.rebuilds import rebuild_scenarios
 from tests.sim.scenarios.rolling_restarts import rolling_restart_scenarios
 from tests.sim.scenarios.single_safeguard import single_safeguard_scenarios
@@ -77,6 +78,7 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from lease_scenarios(plan, 2 * every)
     yield from follower_scenarios(plan, every)
     yield from unattended_scenarios(plan, every)
+    yield from primary_lease_scenarios(plan, every)
     yield from rebuild_scenarios(plan, 3 * every)
     yield from rolling_restart_scenarios(plan, 3 * every)
 

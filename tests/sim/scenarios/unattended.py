@@ -125,8 +125,8 @@ def _inherited_proofs(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
             f"isolated, and the leader changes at {dies.at}",
             plan(ISOLATED, deposed, seed=n, daemons=2, lease_s=5.0),
         )
-    stops = Fault(AT - 1.0, "daemon stops", "writer", 8.0)
-    yield "the daemon is stopped, and a host is lost", plan(stops, LOST, failovers=1)
+    stops = Fault(AT + 1.5, "daemon stops", "writer", 8.0)
+    yield "a host is lost, and the daemon is stopped", plan(LOST, stops, failovers=1)
     # In the following runs, the switch is not running when the primary is isolated.
     isolated = replace(ISOLATED, at=78.0)
     yield (
@@ -137,11 +137,6 @@ def _inherited_proofs(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
     yield (
         "the gate is overridden, and the primary is isolated after the daemon has seen it",
         plan(_monitor_off(10.0), _off("writer", 1.0), overridden, replace(ISOLATED, at=25.0)),
-    )
-    killed = Fault(AT + 1.0, "watcher killed")
-    yield (
-        "the watcher is killed, and the primary is isolated",
-        plan(_monitor_off(5.0), killed, replace(ISOLATED, at=AT + 3.0), failovers=0),
     )
     yield (
         "no gate, and the primary reboots in isolation while the daemon is away",

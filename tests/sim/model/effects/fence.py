@@ -27,7 +27,7 @@ from failoverd.core.state.results import (
     StillAlive,
 )
 from tests.sim.model.connections import CallResult, session_outcome, with_seen_at
-from tests.sim.model.effects.dead_man import VOID, expiry
+from tests.sim.model.effects.dead_man_proof import VOID, expiry
 from tests.sim.model.effects.on_host import act_on, just_seen, look_at, serves, wal_end
 from tests.sim.model.host_request import ALIVE, FOREIGN_GUARD, WRONG_CLUSTER, Act, Answer
 from tests.sim.model.host_request import STALE_EPOCH as EXIT_STALE_EPOCH
@@ -187,6 +187,8 @@ def _agent(d: Daemon, effect: Fence) -> Steps:
     kind = host.agent
     began = world.now
     world.happened("powering off", (host, d))
+    if kind == "command":
+        return (yield from _command(d, effect))
     if kind == "late":
         host.powers_off_at = began + 6.0
         world.kernel.at(host.powers_off_at, _late_power_off, world, host)
@@ -219,6 +221,21 @@ def _agent(d: Daemon, effect: Fence) -> Steps:
     said = Evidence(f"{node} is off")
     proved = Instant(asked_at)
     return FenceProof(ProofKind.POWERED_OFF, node, effect.epoch, proved, unknown, None, said)
+
+
+def _command(d: Daemon, effect: Fence) -> Steps:
+    """Run an operator's fence command that resets the host, so that it boots again at once."""
+    world, node, began = d.world, effect.node, Instant(d.monotonic())
+    host = world.hosts[node]
+    yield 0.3
+    world.log(node, f"is reset by the fence command of {d.name}")
+    world.power_off(host)
+    host.server.powered_off = True
+    world.kernel.after(0.5, world.power_on, host)
+    yield 0.4
+    evidence = Evidence(f"{node} is off according to its fence command")
+    unknown = ControlState.UNKNOWN
+    return FenceProof(ProofKind.VOUCHED, node, effect.epoch, began, unknown, None, evidence)
 
 
 def _late_power_off(world: World, host: Host) -> None:

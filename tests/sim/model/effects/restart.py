@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 def set_gate(d: Daemon, effect: SetGate) -> Steps:
     result: CallResult = yield from act_now(
-        d, effect.node, "gate", effect.epoch, closed=effect.closed
+        d, effect.node, "gate", effect.epoch, closed=effect.closed, this_boot=effect.this_boot
     )
     return GateSet(Evidence("done")) if result.done else failed("gate_not_set", result.why)
 

@@ -72,7 +72,8 @@ def freeze(d: Daemon, effect: Freeze) -> Steps:
 
 def thaw(d: Daemon, effect: Thaw) -> Steps:
     assert d.life is not None
-    d.life.frozen_at = {k: at for k, at in d.life.frozen_at.items() if k[0] != effect.node}
+    for key in [key for key in d.life.frozen_at if key[0] == effect.node]:
+        del d.life.frozen_at[key]
     heard: CallResult = yield from act_now(d, effect.node, "thaw", effect.epoch, effect.saved)
     return Thawed(Evidence("thawed")) if heard.done else failed("not_thawed", heard.why)
 
@@ -166,6 +167,7 @@ def rejoin(d: Daemon, effect: Rejoin) -> Steps:
         world.die(server)
         return Rejoining(True, Evidence("it is being copied"))
     world.happened("rejoining", host)
+    world.forget_lease(host)
     world.log(effect.node, f"is rewound by {d.name}, to follow {effect.primary}")
     world.die(server)
     server.wal, server.timeline, server.history = list(source.wal), source.timeline, source.history
