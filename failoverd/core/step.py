@@ -16,7 +16,7 @@ from failoverd.core.failover.power_off import settle_power_off
 from failoverd.core.failover.redirection import update_targets
 from failoverd.core.failover.switchover import note_switchover, update_schedule
 from failoverd.core.policy import Policy
-from failoverd.core.reconcile.dead_man import update_dead_man
+from failoverd.core.reconcile.dead_man import after_late_thaw, update_dead_man
 from failoverd.core.reconcile.membership import forget_removed_nodes
 from failoverd.core.reconcile.nodes import update_node_jobs, update_rejoins
 from failoverd.core.reconcile.primary_record import update_primary_record
@@ -27,7 +27,7 @@ from failoverd.core.reconcile.split_brain import update_split_brain
 from failoverd.core.reconcile.start_gates import update_gates
 from failoverd.core.reconcile.sync_standbys import update_sync_standbys
 from failoverd.core.state import events
-from failoverd.core.state.effects import Effect
+from failoverd.core.state.effects import Effect, Thaw
 from failoverd.core.state.machine import Machine, adapt, after_clock_was_set, enter_state
 from failoverd.core.state.states import Salvaging
 from failoverd.core.transitions import SUCCESSOR_OF
@@ -84,6 +84,8 @@ def decide(machine: Machine, event: events.Event, now: Now, policy: Policy) -> M
     """Enter the state that follows from the event. Most events leave the state unchanged."""
     before, state = machine, machine.state
     match event:
+        case events.Replied(effect=Thaw(node=node)) if not is_awaited(event, machine):
+            state = after_late_thaw(node, machine, policy)
         case events.Replied() if not is_awaited(event, machine):
             pass
         case events.Observed() | events.DeadlinePassed() | events.Replied():

@@ -145,16 +145,18 @@ def interruption(
 
 
 def predates_freeze(state: Electing, machine: Machine) -> bool:
-    """Return whether a fence command must run again, now that the standbys are detached (rule 19).
+    """Return whether the fence must be proved again, now that the standbys are detached.
 
-    The command leaves no guard, so the old primary's peers could have permitted a start since. A
+    Neither a fence command nor the dead-man switch leaves a guard. Unless some standby has been
+    frozen all along, the old primary's peers could have permitted a start since (rule 19). A
     power-off needs no repetition, because it is checked again right before the promotion.
     """
     proof, record = state.proof, machine.primary_record
     is_by_command = proof.kind is ProofKind.VOUCHED and bool(proof.evidence.rungs)
     times = [frozen.at for frozen in state.frozen.values() if frozen.at is not None]
     can_start = record is not None and record.node == proof.node
-    return is_by_command and can_start and bool(times) and proof.proved_at < min(times)
+    is_unguarded = is_by_command or proof.kind is ProofKind.DEAD_MAN_EXPIRED
+    return is_unguarded and can_start and bool(times) and proof.proved_at < min(times)
 
 
 def fence_after_expiry(proof: FenceProof, machine: Machine, policy: Policy) -> Fencing:

@@ -20,12 +20,14 @@ from failoverd.core.facts.cluster import (
     NodeName,
     Now,
     Outcome,
+    ProofKind,
     ServerFacts,
     in_seconds,
     next_retry,
 )
 from failoverd.core.facts.dead_man import FIRED, FIRES_WITHIN_S, TTL_S, Arming, Phase, ServerRun
 from failoverd.core.failover.election import Election
+from failoverd.core.failover.fence_proof import fence_again
 from failoverd.core.failover.preconditions import blocking_rules, stops_within_s, trial_election
 from failoverd.core.policy import DeadManPolicy, Mode, Policy
 from failoverd.core.reconcile.rolling_restart import needs_dead_man_disarmed
@@ -36,9 +38,11 @@ from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import (
     Blocked,
+    Electing,
     Fencing,
     Paused,
     Reverting,
+    State,
     Suspect,
     Watching,
 )
@@ -214,6 +218,26 @@ def standbys_counted_on(state: Fencing, machine: Machine) -> frozenset[NodeName]
     # A reachable host is fenced directly. The dead-man switch is the fallback if that fails.
     unreachable = state.incident.diagnosis is Diagnosis.UNREACHABLE or state.attempt > 0
     return arming.standbys if state.mode is StopMode.IMMEDIATE and unreachable else frozenset()
+
+
+def after_late_thaw(node: NodeName, machine: Machine, policy: Policy) -> State:
+    """Return the state that follows when a thaw from an earlier attempt ends (rule 21).
+
+    The node may have vouched for the old primary after the dead-man switch's proof saw it frozen,
+    so that proof must start over. The node's next freeze is queued behind the thaw, so no standby
+    has been chosen yet.
+    """
+    state, arming = machine.state, machine.dead_man
+    if arming is None or node not in arming.standbys:
+        return state
+    match state:
+        case Fencing(confirmed=None) if node in standbys_counted_on(state, machine):
+            return replace(state, attempt=state.attempt + 1)
+        case Electing(proof=proof) if proof.kind is ProofKind.DEAD_MAN_EXPIRED:
+            why = f"{node} was attached again while failoverd waited for the dead-man switch"
+            return fence_again(proof.node, machine, policy, why, attempt=1)
+        case _:
+            return state
 
 
 # Whether to arm the switch, and why not.

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
+from failoverd.core.effect_results import is_awaited
 from failoverd.core.facts.cluster import Evidence, Frozen, Guard, Lsn, Outcome, ProofKind, Timeline
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.reconcile.dead_man import arming_to_renew
@@ -29,6 +30,7 @@ from failoverd.core.state.results import (
     FrozenAt,
     SettingsRead,
     StillAlive,
+    Thawed,
 )
 from failoverd.core.state.states import Blocked, Electing, Fencing, Reverting, Suspect
 from tests.support.builders import (
@@ -110,6 +112,31 @@ def test_freeze_is_repeated_if_thawed_before_its_reply():
     frozen = FrozenAt(Frozen(PG2, Lsn(HERE), Timeline(1), OWN), WORDS)
     daemon.happens(Replied(visit, freeze, frozen))
     assert daemon.asked(Freeze) == [freeze]
+
+
+def retrying_during_thaw():
+    """Return a daemon that is fencing again, and the pending reply to its thaw."""
+    daemon = fencing_unreachable().froze({PG2: HERE})
+    daemon.answered(Fence, FAILED)
+    reply = Replied(daemon.machine.visit, daemon.asked(Thaw)[0], Thawed(WORDS))
+    daemon.sees(gone(), cut_off(reach=Outcome.TIMED_OUT), after=2.0)
+    return daemon, reply
+
+
+def test_late_thaw_restarts_the_wait_for_the_switch():
+    daemon, reply = retrying_during_thaw()
+    fence, visit = daemon.asked(Fence)[0], daemon.machine.visit
+    daemon.happens(reply)
+    assert isinstance(daemon.state, Fencing)
+    assert not is_awaited(Replied(visit, fence, FAILED), daemon.machine)
+
+
+def test_late_thaw_voids_the_proof_by_the_switch():
+    daemon, reply = retrying_during_thaw()
+    daemon.fenced(kind=ProofKind.DEAD_MAN_EXPIRED)
+    assert isinstance(daemon.state, Electing)
+    daemon.happens(reply)
+    assert isinstance(daemon.state, Fencing)
 
 
 def test_confirm_fenced_during_thaw_freezes_standby_again():
