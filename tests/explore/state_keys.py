@@ -10,6 +10,7 @@ from typing import Any
 
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import Frozen, Lsn, SavedSettings
+from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.jobs import NodeJob, TargetJob
@@ -106,12 +107,16 @@ def _gate(value: Gate, now: float, digits: int | None) -> Hashable:
     return value.closed, value.confirmed, value.retry_at is not None
 
 
+def _arming(value: Arming, now: float, digits: int | None) -> Hashable:
+    evidence = bool(value.marker), value.gated, value.supervised, value.standbys, value.refused
+    return value.node, value.epoch, value.phase, evidence, value.retry_at is not None
+
+
 def _record(value: PrimaryRecord, now: float, digits: int | None) -> Hashable:
     return value.node, value.timeline, value.confirmed, value.retry_at is not None
 
 
 def _frozen(value: Frozen, now: float, digits: int | None) -> Hashable:
-    """Return a key without the time of the freeze, which only a fence command depends on."""
     return value.position, value.timeline, value.saved, value.received
 
 
@@ -146,6 +151,7 @@ _BY_BASE: tuple[tuple[type, Shape], ...] = (
     (Memory, _memory),
     (NodeJob, _node_job),
     (Gate, _gate),
+    (Arming, _arming),
     (PrimaryRecord, _record),
     (Frozen, _frozen),
     (ServerRestart, _restart),

@@ -24,7 +24,10 @@ from tests.sim.scenarios.unattended import unattended_scenarios
 from tests.sim.simulation import run_plan
 
 MOST_STATES = 600
-"""The state limit for one explorer scenario, since a defect can enlarge the state space."""
+"""The state limit for one explorer scenario, since a defect can enlarge the state space.
+
+It does not apply to the first, which is the one that detected the defect before.
+"""
 IN_ALL = 6_000
 """The state limit for all explorer scenarios together. Small ones are explored first."""
 TWO_DAEMONS = "two daemons, a fault of any kind"
@@ -73,13 +76,13 @@ def size(scenario: Scenario) -> int:
 def explored_in(names: Iterable[str]) -> tuple[str, str] | None:
     """Return the first explorer scenario that violates an invariant and the violation, or None."""
     left = IN_ALL
-    for name in names:
+    for n, name in enumerate(names):
         wrong = None
         try:
             if name == TWO_DAEMONS:
                 _explored_with_two()
             elif name in SCENARIOS and left > 0:
-                states, wrong = _explored(SCENARIOS[name])
+                states, wrong = _explored(SCENARIOS[name], MOST_STATES if n else IN_ALL)
                 left -= states
         except Exception as broken:  # noqa: BLE001  # any exception would crash the daemon
             text = str(broken) or repr(broken)
@@ -94,14 +97,14 @@ def _explored_with_two() -> None:
     pair.explore(policy_of(1), any_fault, 1, standbys=1, passes=0, most=MOST_PAIRS)
 
 
-def _explored(scenario: Scenario) -> tuple[int, str | None]:
+def _explored(scenario: Scenario, limit: int) -> tuple[int, str | None]:
     """Explore a scenario, raising on a violation.
 
     Return the number of states, and what is still wrong after recovery from the sampled states.
     """
     found = explored(
         scenario.policy, scenario.budget, explored_invariants, standbys=scenario.standbys,
-        known=scenario.known, agent=scenario.agent, gated=scenario.gated, limit=MOST_STATES,
+        known=scenario.known, agent=scenario.agent, gated=scenario.gated, limit=limit,
         sample_every=59,
     )  # fmt: skip
     for node in found.sample:

@@ -55,6 +55,10 @@ def _freeze_lost(s: Stage, f: Fault, host: Host) -> None:
         s.world.start_service(host, by="its operator")
 
 
+def _markers_dropped(s: Stage, f: Fault, host: Host) -> None:
+    host.server.marker_slots = frozenset()
+
+
 def _node_added(s: Stage, f: Fault, host: Host) -> None:
     nodes = {name: NodePolicy(f"10.0.0.{n}") for n, name in enumerate(s.world.hosts, 1)}
     for d in s.daemons:
@@ -105,6 +109,7 @@ RESTORES: dict[str, Injector] = {
     "image restored": _image_restored,
     "journal restored": _journal_restored,
     "freeze lost": _freeze_lost,
+    "markers dropped": _markers_dropped,
     "node added": _node_added,
     "watcher killed": _watcher_killed,
 }

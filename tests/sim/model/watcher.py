@@ -119,7 +119,8 @@ class Watcher:
         self.process = Owner()
         self._loop = self.world.kernel.spawn(self._watch(), self.process)
         self.load()
-        if self.phase == "armed" and self.deadline <= now and self.host.server.processes:
+        is_overdue = self.phase == "armed" and self.deadline <= now and self.host.server.processes
+        if is_overdue and self.lease is not None and self.lease.mode != "supervised":
             self.deadline = now + WITNESS_GRANT_S
         self.want_start()
 

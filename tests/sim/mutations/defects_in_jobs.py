@@ -17,8 +17,8 @@ OTHERS = [
     *of(
         (
             "loss-after-salvage",
-            "    terms = replace(election_terms(machine.incident, policy, state.proof, None), curable=False)\n",
-            "    terms = election_terms(machine.incident, policy, state.proof, None)\n",
+            "policy, state.proof, None), curable=False\n",
+            "policy, state.proof, None)\n",
             "What salvage finds to be lost is not held to `max_data_loss`.",
         ),
     ),

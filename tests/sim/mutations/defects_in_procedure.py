@@ -8,8 +8,8 @@ from tests.sim.mutations.defect import of
 STEP = of(
     (
         "late-replies",
-        "            return reply.visit == machine.visit\n",
-        "            return True\n",
+        "    if reply.visit == machine.visit:\n        return True\n",
+        "    if awaited is not Awaited.UNTIL_ELECTION or reply.visit == machine.visit:\n        return True\n",
         "An answer to an earlier visit is believed.",
     ),
 )
@@ -64,8 +64,8 @@ MACHINE = of(
     ),
     (
         "first-frozen-wins",
-        "    if set(state.standbys) - set(state.frozen) - set(state.failed):\n        return state\n    election",
-        "    if not state.frozen and set(state.standbys) - set(state.failed):\n        return state\n    election",
+        "    if set(state.standbys) - set(state.frozen) - set(state.failed):\n        return state\n    if predates",
+        "    if not state.frozen and set(state.standbys) - set(state.failed):\n        return state\n    if predates",
         "The first standby that is frozen is elected, whatever the others hold.",
     ),
     (

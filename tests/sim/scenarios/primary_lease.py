@@ -14,6 +14,9 @@ Scenarios = Iterator[tuple[str, Plan]]
 AT = 6.0
 FIRST, STANDBY, LAST = "the first node", "a standby", "another standby"
 PAIR, TRIO = setup_policy(NAMES[:2]), setup_policy(NAMES)
+NO_SWITCH = replace(PAIR, dead_man=None, max_unseen_writes_s=20.0)
+LONG_TTL = replace(PAIR, dead_man=DeadManPolicy(12.0), max_unseen_writes_s=20.0)
+UNLIMITED = replace(PAIR, max_unseen_writes_s=None)
 CRASH = Fault(AT, "crash", FIRST)
 ISOLATED = Fault(AT, "isolated", FIRST, 18.0, 0)
 NO_DAEMON = Fault(AT, "cut from daemon", FIRST, 22.0, 1)
@@ -29,9 +32,7 @@ def _monitor_off(lasts: float, at: float = AT - 1.0) -> Fault:
 
 
 def primary_lease_scenarios(plan: Planned, every: int) -> Scenarios:
-    def as_set_up(
-        *faults: Fault, nodes: int = 2, kind: str = "attached", **changes: object
-    ) -> Plan:
+    def set_up(*faults: Fault, nodes: int = 2, kind: str = "attached", **changes: object) -> Plan:
         policy = setup_policy(NAMES[:nodes])
         settings = {"policy": policy, "agents": ("",) * nodes, "gates": (kind,) * nodes}
         return plan(*faults, **{**settings, "rate_s": 0.4, **changes})
@@ -39,9 +40,9 @@ def primary_lease_scenarios(plan: Planned, every: int) -> Scenarios:
     for group in (
         _harmless, _late_grants, _lost_freezes, _releases, _three_nodes, _stalled_starts,
         _starts_during_fences, _deaths, _lag, _restores, _new_nodes, _promotions_by_hand,
-        _starts, _salvage, _older_hosts,
+        _starts, _salvage, _older_hosts, _no_successor,
     ):  # fmt: skip
-        for name, scenario in group(as_set_up, every):
+        for name, scenario in group(set_up, every):
             yield f"lease: {name}", scenario
 
 
@@ -49,23 +50,34 @@ def _harmless(plan: Planned, every: int) -> Scenarios:
     no_sql = (Fault(AT, "role broken", FIRST, 15.0), Fault(AT, "daemon dies", FIRST, 0.5, 1))
     for name, faults in {
         "no SSH and no witness": (NO_SSH, _no_peers(15.0)),
-        "no SQL and no witness": (*no_sql, _no_peers(15.0)),
         "no daemon": (_monitor_off(15.0),),
         "no daemon, and a full disk": (_monitor_off(15.0), Fault(AT, "disk full", FIRST, 9.0)),
         "a stopped daemon and no witness": (
             Fault(AT - 1.0, "daemon stops", FIRST, 15.0), _no_peers(9.0),
         ),
         "a pause that cannot disarm": (
-            NO_SSH, Fault(AT, "order", "pause", 15.0), _no_peers(15.0),
+            NO_SSH, Fault(AT - 0.5, "slots full", FIRST, 15.0), Fault(AT, "order", "pause", 15.0),
+            _no_peers(15.0),
         ),
         "a silence shorter than the TTL": (replace(ISOLATED, lasts=4.5),),
     }.items():  # fmt: skip
         yield name, plan(*faults, is_harmless=True, failovers=0)
+    yield (
+        "no SQL and no witness",
+        plan(*no_sql, _no_peers(15.0), policy=UNLIMITED, is_harmless=True),
+    )
+
+
+def _no_successor(plan: Planned, every: int) -> Scenarios:
+    hangs, lost = Fault(AT, "hang", FIRST, 20.0), Fault(AT + 3.5, "host lost", STANDBY)
+    yield (
+        "the standby is lost before a hung primary could be fenced",
+        plan(hangs, replace(NO_SSH, lasts=9.0), lost, policy=NO_SWITCH, is_harmless=True),
+    )
 
 
 def _late_grants(plan: Planned, every: int) -> Scenarios:
     """A witness's answer or a renewal arrives after the freeze or the expiry."""
-    long = replace(PAIR, dead_man=DeadManPolicy(12.0), max_unseen_writes_s=20.0)
     for n in range(0, 6, every):
         late = Fault(AT, "peers answer late", FIRST, 20.0, n)
         slow_freeze = Fault(AT, "slow host actions", STANDBY, 20.0, 1)
@@ -74,8 +86,8 @@ def _late_grants(plan: Planned, every: int) -> Scenarios:
             plan(NO_DAEMON, _no_peers(4.0 + n * 0.3), late, slow_freeze, seed=n),
         )
         slow = Fault(AT - 2.0, "slow link", FIRST, 2.5 + n * 0.2, 1 + n % 2)
-        yield f"a renewal is delayed {n}", plan(ISOLATED, slow, policy=long, seed=n)
-    yield "isolated with a long TTL", plan(ISOLATED, policy=long, failovers=1)
+        yield f"a renewal is delayed {n}", plan(ISOLATED, slow, policy=LONG_TTL, seed=n)
+    yield "isolated with a long TTL", plan(ISOLATED, policy=LONG_TTL, failovers=1, by=23.5)
 
 
 def _lost_freezes(plan: Planned, every: int) -> Scenarios:
@@ -83,8 +95,9 @@ def _lost_freezes(plan: Planned, every: int) -> Scenarios:
     for n in range(0, 6, every):
         lost = Fault(AT + 4.8 + n * 0.8, "freeze lost", STANDBY)
         yield f"a witness loses its freeze at {lost.at:.1f}", plan(NO_DAEMON, _no_peers(4.7), lost)
-        slow = Fault(AT, "slow host actions", STANDBY, 9.0 + n, 1 + n % 2)
-        yield f"a thaw is late {n}", plan(NO_DAEMON, _no_peers(9.0 + n), slow, seed=n)
+        slow = Fault(AT, "slow host actions", STANDBY, 12.0 + n, 2)
+        faults = (replace(NO_DAEMON, lasts=34.0), _no_peers(18.0 + n / 2), slow)
+        yield f"a thaw is late {n}", plan(*faults, policy=UNLIMITED, seed=n)
 
 
 def _releases(plan: Planned, every: int) -> Scenarios:
@@ -97,6 +110,11 @@ def _releases(plan: Planned, every: int) -> Scenarios:
         pause = Fault(AT - 0.1 - n * 0.02, "order", "pause", 1.0)
         lost = Fault(pause.at + 0.02, "answers lost", FIRST, 1.0, n)
         yield f"the reply to a release is lost {n}", plan(pause, lost, ISOLATED, seed=n)
+    unmarked = Fault(AT, "markers dropped", STANDBY)
+    yield (
+        "a witness loses its marker",
+        plan(unmarked, replace(ISOLATED, at=12.0), failovers=1, by=23.0),
+    )
     released = (_monitor_off(8.0), stalls, replace(ISOLATED, at=AT + 6.0))
     yield "released without the daemon, then isolated", plan(*released, failovers=0)
 
@@ -109,6 +127,8 @@ def _three_nodes(plan: Planned, every: int) -> Scenarios:
         "a witness reaches only the primary",
         plan(NO_DAEMON, no_link, hidden, nodes=3, is_harmless=True),
     )
+    unfrozen = Fault(AT, "ssh broken", LAST, 22.0)
+    yield "a witness cannot be frozen", plan(NO_DAEMON, _no_peers(4.7), unfrozen, nodes=3)
     for n in range(0, 4, every):
         back = _no_peers(8.6 + n * 0.25)
         yield f"a peer is repointed {n}", plan(NO_DAEMON, back, nodes=3, seed=n, failovers=1)
@@ -120,13 +140,15 @@ def _stalled_starts(plan: Planned, every: int) -> Scenarios:
     isolated = replace(ISOLATED, at=AT + 1.0, lasts=22.0)
     for n in range(0, 4, every):
         stalls = Fault(AT - 1.0, "starts stall", FIRST, 3.0, n)
-        yield f"a start stalls {n}", plan(*restarted, stalls, isolated, failovers=1)
-    yield "crash recovery is slow", plan(*restarted, isolated, recovery_s=12.0, failovers=1)
+        yield f"a start stalls {n}", plan(*restarted, stalls, isolated, failovers=1, by=23.5)
+    yield (
+        "crash recovery is slow",
+        plan(*restarted, isolated, recovery_s=12.0, failovers=1, by=23.5),
+    )
 
 
 def _starts_during_fences(plan: Planned, every: int) -> Scenarios:
     """A start races with each fence, a switchover, a revert and a pending promotion."""
-    no_switch = replace(PAIR, dead_man=None, max_unseen_writes_s=20.0)
     slow = Fault(AT, "slow host actions", STANDBY, 20.0, 1)
     for n in range(0, 4, every):
         starts = Fault(AT, "crash and restart", FIRST, 0.1 + n * 0.07)
@@ -143,7 +165,7 @@ def _starts_during_fences(plan: Planned, every: int) -> Scenarios:
                 f"a start races with the fence agent {agent} {n}",
                 plan(
                     NO_DAEMON, _no_peers(4.5), slow, *faults,
-                    policy=no_switch, agents=(agent,) * 2, seed=n,
+                    policy=NO_SWITCH, agents=(agent,) * 2, seed=n,
                 ),
             )  # fmt: skip
 
@@ -155,13 +177,25 @@ def _deaths(plan: Planned, every: int) -> Scenarios:
             dies = Fault(at, "daemon dies at a write", FIRST, 0.0, n)
             yield f"the daemon dies at write {n} after {at} s", plan(dies, ISOLATED, seed=n)
     killed, later = Fault(AT, "watcher killed", FIRST), replace(ISOLATED, at=AT + 4.0)
-    yield "systemd restarts the watcher", plan(killed, replace(ISOLATED, at=AT + 0.1), failovers=1)
+    yield (
+        "systemd restarts the watcher",
+        plan(killed, replace(ISOLATED, at=AT + 0.1), failovers=1, by=23.5),
+    )
     for kind in ("scripted", "none", "old gate"):
         yield f"the watcher dies, {kind}", plan(killed, replace(later, at=AT + 7.0), kind=kind)
         yield (
             f"the watcher dies without the daemon, {kind}",
             plan(_monitor_off(7.0), killed, later, kind=kind, failovers=0),
         )
+    for n in range(0, 8, every):
+        late = Fault(AT + 12.9 + n * 0.15, "watcher killed", FIRST)
+        yield f"the watcher dies as the lease ends {n}", plan(ISOLATED, late, policy=LONG_TTL)
+    yield "the watcher dies unseen, a minute before the partition", plan(
+        replace(NO_DAEMON, lasts=70.0), replace(killed, at=AT + 1.0), _no_peers(16.0, AT + 54.0),
+        kind="none", policy=UNLIMITED, trouble_ends=80.0, failovers=0,
+    )  # fmt: skip
+    restarted = Fault(AT, "crash and restart", FIRST, 0.1)
+    yield "restarted, then isolated", plan(restarted, later, kind="none", failovers=1, by=21.0)
     no_arming = Fault(AT - 1.0, "ssh broken", FIRST, 25.0)
     yield (
         "the watcher dies, and only SQL shows that",
@@ -169,7 +203,7 @@ def _deaths(plan: Planned, every: int) -> Scenarios:
     )
     yield (
         "the view shows a new daemon that the watcher ran",
-        plan(_monitor_off(4.0), ISOLATED, kind="scripted", failovers=1),
+        plan(_monitor_off(4.0), ISOLATED, kind="scripted", failovers=1, by=23.5),
     )
 
 
@@ -177,6 +211,7 @@ def _lag(plan: Planned, every: int) -> Scenarios:
     """Replication stalls, and then the primary is lost or powers off cleanly."""
     stalls = Fault(AT, "replication stalls", FIRST, 20.0)
     yield "lag without the daemon", plan(_monitor_off(20.0), stalls, is_harmless=True)
+    yield "isolated with lag", plan(stalls, replace(ISOLATED, at=AT + 2.0), failovers=1, by=19.0)
     for after_s in (1.0, 4.0, 14.0)[::every]:
         lost = Fault(AT + after_s, "host lost", FIRST)
         yield f"lost after {after_s} s of lag", plan(_monitor_off(after_s + 3.0), stalls, lost)
@@ -205,14 +240,17 @@ def _new_nodes(plan: Planned, every: int) -> Scenarios:
     """A node is added while the primary's host cannot be told."""
     added, partition = Fault(AT, "node added"), replace(NO_DAEMON, at=AT + 4.0)
     settings = {"nodes": 3, "adds_node": True}
-    yield "a node is added", plan(added, replace(ISOLATED, at=AT + 4.0), failovers=1, **settings)
+    yield (
+        "a node is added",
+        plan(added, replace(ISOLATED, at=AT + 4.0), failovers=1, by=23.5, **settings),
+    )
     yield "a node is added in a partition", plan(replace(added, at=AT + 1), ISOLATED, **settings)
     # Only the new node could take over, and the old primary would not ask it before a start.
     faults = (
         NO_SSH, added, partition, _no_peers(9.0, partition.at),
         replace(partition, whom=STANDBY), Fault(AT + 16.0, "power loss", FIRST, 0.5),
     )  # fmt: skip
-    no_switch = replace(TRIO, dead_man=None, max_unseen_writes_s=20.0)
+    no_switch = replace(NO_SWITCH, nodes=TRIO.nodes)
     yield (
         "only an unknown node could take over",
         plan(*faults, policy=no_switch, agents=("honest",) * 3, failovers=0, **settings),
@@ -243,6 +281,14 @@ def _starts(plan: Planned, every: int) -> Scenarios:
         )  # fmt: skip
     alone = (_monitor_off(10.0), Fault(AT, "host lost", STANDBY))
     yield "killed, and started by a new daemon", plan(*alone, serves_at=AT + 18.0)
+    cautious = replace(PAIR, restart_without_standbys=False)
+    yield "killed, and waits for its standby", plan(
+        alone[0], Fault(AT, "power loss", STANDBY, 16.0), policy=cautious
+    )  # fmt: skip
+    yield "the record is written without a switch", plan(
+        Fault(AT, "wall clock jumps", FIRST, 30.0, 3),
+        nodes=3, policy=replace(NO_SWITCH, nodes=TRIO.nodes),
+    )  # fmt: skip
     fails = (Fault(AT, "host lost", STANDBY), Fault(AT + 3.0, "starts fail", FIRST, 25.0))
     yield "a start is requested after failed restarts", plan(
         *fails, Fault(AT + 30.0, "crash and restart", FIRST, 0.1),
@@ -254,11 +300,17 @@ def _salvage(plan: Planned, every: int) -> Scenarios:
     """The host answers, but only the dead-man switch proves the fence."""
     lag = _no_peers(26.0, AT - 1.0)
     unstoppable = (Fault(AT, "disk full", FIRST, 25.0), Fault(AT, "hang", FIRST, 25.0))
-    yield "salvage after the switch's proof", plan(lag, *unstoppable, failovers=1)
+    yield (
+        "salvage after the switch's proof",
+        plan(lag, *unstoppable, policy=LONG_TTL, failovers=1, by=28.0),
+    )
 
 
 def _older_hosts(plan: Planned, every: int) -> Scenarios:
     for kind in ("old", "old gate"):
-        yield f"isolated, {kind}", plan(ISOLATED, kind=kind, failovers=1)
+        yield f"isolated, {kind}", plan(ISOLATED, kind=kind, policy=LONG_TTL, failovers=1, by=23.5)
         yield f"a pause, {kind}", plan(Fault(AT, "order", "pause", 9.0), _no_peers(9.0), kind=kind)
-    yield "a new daemon, old gate", plan(_monitor_off(4.0), ISOLATED, kind="old gate", failovers=1)
+    yield (
+        "a new daemon, old gate",
+        plan(_monitor_off(4.0), ISOLATED, kind="old gate", failovers=1, by=23.5),
+    )

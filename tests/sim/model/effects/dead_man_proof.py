@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -34,12 +34,12 @@ if TYPE_CHECKING:
 VOID = AfterNoProof.VOID.value
 
 
-def expiry(d: Daemon, effect: Fence) -> Steps:
+def expiry(d: Daemon, effect: Fence, runs: CommandLog) -> Steps:
     """Wait until the switch must have fired and return the proof, or the reason for none."""
     if effect.mode is not StopMode.FAST and (yield from serves(d, effect.node)):
         return StillAlive(Evidence(f"{effect.node} answers again"))
     module = instance_of(dead_man_proof, asyncio=simulated_asyncio(d), sign_of_life=_sign_of_life)
-    attempt = _Attempt(d, _context(d), effect.node, effect.epoch)
+    attempt = _Attempt(d, _context(d), effect.node, effect.epoch, runs)
     try:
         proof = yield from steps_of(module.dead_man_expired(effect, attempt))
     except Alive as alive:
@@ -72,7 +72,7 @@ class _Attempt:
     context: SimpleNamespace
     name: NodeName
     epoch: Epoch
-    runs: CommandLog = field(default_factory=CommandLog)
+    runs: CommandLog
 
     def at(self, name: NodeName) -> _Attempt:
         return replace(self, name=name)

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from failoverd.core.facts.cluster import (
+    CommandRun,
     ControlState,
     Evidence,
     FenceProof,
@@ -26,6 +27,7 @@ from failoverd.core.state.results import (
     Fenced,
     StillAlive,
 )
+from failoverd.effects.context import CommandLog
 from tests.sim.model.connections import CallResult, session_outcome, with_seen_at
 from tests.sim.model.effects.dead_man_proof import VOID, expiry
 from tests.sim.model.effects.on_host import act_on, just_seen, look_at, serves, wal_end
@@ -42,13 +44,13 @@ if TYPE_CHECKING:
 def fence(d: Daemon, effect: Fence) -> Steps:
     failures: list[str] = []
     tried: list[RungTried] = []
-    reason = "no_proof"
+    reason, runs = "no_proof", CommandLog()
     for rung in rungs_of(d, effect.node):
         if rung == "agent" and effect.keep_power_on:
             failures.append(effect.keep_power_on)
             continue
         found: FenceProof | StillAlive | tuple[str, str]
-        found = yield from RUNGS[rung](d, effect)
+        found = yield from RUNGS[rung](d, effect, runs)
         if isinstance(found, FenceProof):
             evidence = replace(found.evidence, rungs=(*tried, RungTried(rung, "fenced")))
             return Fenced(replace(found, evidence=evidence))
@@ -80,7 +82,7 @@ def _automatic(d: Daemon) -> bool:
     return incident is not None and incident.trigger == "automatic"
 
 
-def _stop(d: Daemon, effect: Fence) -> Steps:
+def _stop(d: Daemon, effect: Fence, runs: CommandLog) -> Steps:
     node = effect.node
     if effect.mode is StopMode.IMMEDIATE and (yield from serves(d, node)):
         return StillAlive(Evidence(f"{node} answers again"))
@@ -100,6 +102,7 @@ def _stop(d: Daemon, effect: Fence) -> Steps:
         d, node, "stop", seen, effect.epoch, limit, mode=effect.mode, automatic=automatic
     )
     answer = heard.answer
+    runs.done.append(CommandRun(node, f"stop {effect.mode}", "", 0.0, answer and answer.status))
     if answer is not None and answer.status == ALIVE:
         return StillAlive(Evidence(answer.reason))
     if not heard.done:
@@ -178,7 +181,7 @@ def _heard_at(d: Daemon, node: NodeName) -> dict[NodeName, tuple[int, float]]:
     }
 
 
-def _agent(d: Daemon, effect: Fence) -> Steps:
+def _agent(d: Daemon, effect: Fence, runs: CommandLog) -> Steps:
     """Power the node off through its agent, and check that nothing hears from it any more."""
     world, node = d.world, effect.node
     host = world.hosts[node]
