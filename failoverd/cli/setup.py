@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 END_S = 60
 """How long to wait for the daemon to exit. It first finishes any failover in progress."""
+_CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
 
 
 @click.command("setup")
@@ -54,7 +55,7 @@ END_S = 60
 @click.option("--data-dir", help="Select the server by data directory, if a host runs several.")
 @click.option("--print", "to_print", is_flag=True, help="Print the commands for the hosts instead"
               " of running them.")  # fmt: skip
-@click.option("--undo", is_flag=True, help="Remove what setup created, unless it was modified.")
+@click.option("--undo", is_flag=True, help="Remove what any setup of this cluster installed.")
 @click.option(
     "--from",
     "before",
@@ -70,7 +71,7 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
 
     You need SSH access to the hosts, as root or with sudo. Setup shows its changes and asks before
     it makes them. It is safe to run again: completed steps are skipped. On a host without a
-    server, it offers to create a standby.
+    server, it offers to create a standby. On a new failoverd host, it offers to replace a lost one.
     """
     from failoverd.setup.command import Wanted, set_up
     from failoverd.setup.hosts import SetupError
@@ -123,10 +124,11 @@ def start_gate() -> None:
     click.echo(program.start_gate(), nl=False)
 
 
-def _end_daemon(obj: Context, here: Shell, state_dir: Path) -> None:
+def _end_daemon(obj: Context, here: Shell, state_dir: Path | None) -> None:
     """Stop the daemon before the setup is undone.
 
-    Raise SetupError if a failover has unfinished work, or if that cannot be checked.
+    Raise SetupError if a failover has unfinished work, or if that cannot be checked. `state_dir`
+    is None if the hosts show that there is no such work.
     """
     from failoverd.api.server import peer_of
     from failoverd.setup.hosts import SetupError
@@ -134,8 +136,12 @@ def _end_daemon(obj: Context, here: Shell, state_dir: Path) -> None:
     try:
         _, body = ask(obj.daemon, "GET", "/api/v1/clusters")
     except (Unreachable, TimedOut) as error:
-        if here.run(f"test -e {shell_word(str(state_dir))}/journal.sqlite3").status != 0:
-            return  # The daemon has never run.
+        journal = shell_word(f"{state_dir}/journal.sqlite3")
+        is_idle = state_dir is None and isinstance(error, Unreachable)
+        if is_idle or (state_dir and here.run(f"test -e {journal}").status != 0):
+            if Path(obj.config).absolute() == _CONFIG_OF_SERVICE:
+                here.run("systemctl disable --now failoverd")
+            return
         raise SetupError(
             f"{error}\nThe daemon must be running, so that setup can check for unfinished failover"
             " work. Nothing was removed."

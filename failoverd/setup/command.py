@@ -30,11 +30,13 @@ from failoverd.setup.findings import (
     repmgr_witnesses,
     without_server,
 )
-from failoverd.setup.hosts import Logins, SetupError, Shell, logged_in, this_machine
+from failoverd.setup.hosts import Logins, SetupError, Shell, in_parallel, logged_in, this_machine
+from failoverd.setup.installed import installed_on, live_daemons
 from failoverd.setup.other_tools import TOOLS, Told, hand_over, host_at, read_other
 from failoverd.setup.plan import (
     MONITORING,
     REPLICATION,
+    Secrets,
     cluster_of,
     configuration_text,
     host_keys_step,
@@ -47,6 +49,12 @@ from failoverd.setup.plan import (
 from failoverd.setup.preconditions import refuse_impossible
 from failoverd.setup.record import Record, Unfinished
 from failoverd.setup.record_scope import scope_of
+from failoverd.setup.replacement import (
+    Replacement,
+    other_monitors,
+    refuse_new_passwords,
+    unknown_passwords,
+)
 from failoverd.setup.run_steps import (
     carry_out,
     describe_plan,
@@ -182,13 +190,20 @@ def _set_up_servers(
     """Show the changes that these servers need, and make them once the operator has agreed."""
     local = record.local
     cluster = with_found(draft.cluster, servers)
+    secrets = _secrets(cluster, local, servers)
+    replacement = _replacement(wanted, cluster, local, servers, secrets)
+    servers = replacement.without_passwords(servers)
+    if wanted.health_port is None and (replacement.roles or _health_file(wanted).exists()):
+        wanted = replace(wanted, health_port=servers[0].host.health_port or None)
     gates = start_gates(cluster, servers) if _should_gate(wanted, draft, servers) else []
-    plan = [*_plan(cluster, local, servers), *(gate.step() for gate in gates)]
+    plan = [*_plan(cluster, local, servers, secrets), *(gate.step() for gate in gates)]
     plan += _health_steps(wanted, local, gates)
+    plan = replacement.added_to(plan, secrets.public_key)
     if len(servers) < len(cluster.nodes):
         plan = [with_recorded_rules(step, record.rules_on(step.node)) for step in plan]
     shells = {"": local, **{member.name: member.host.machine for member in servers}}
     pending = what_is_left(plan, shells)
+    done = [(s, shells[s.node].called) for s in plan if s.node and s not in pending]
     by_hand = [
         step
         for step in pending
@@ -201,10 +216,11 @@ def _set_up_servers(
     to_confirm = [*pending, *final_steps(recovers=bool(wanted.auto_recovery))]
     if to_confirm:
         refuse_impossible([*to_confirm, record.step], shells)
-        confirm("\n".join(describe_plan(to_confirm, shells)))
+        confirm("\n".join([*describe_plan(to_confirm, shells), *replacement.notice]))
     # The question about automatic recovery comes last, so that scripts which pipe answers to the
     # earlier questions keep working.
     pending = [*pending, *final_steps(recovers=_should_recover(wanted, draft))]
+    record.add_missing(done)
     if pending:
         for step in carry_out(pending, shells, record):
             wanted.say(f"done  {step.node or 'here'}: {step.title.splitlines()[0].rstrip(':')}")
@@ -526,13 +542,60 @@ def _daemon_user(local: Shell) -> str:
     return "failoverd" if local.run("id -u failoverd").status == 0 else ""
 
 
-def _plan(cluster: Cluster, local: Shell, servers: Sequence[Member]) -> list[Step]:
+def _password_file(cluster: Cluster) -> Path | None:
+    return None if cluster.sql.password else cluster.sql.password_file or USUAL_PASSWORD_FILE
+
+
+def _health_file(wanted: Wanted) -> Path:
+    return wanted.file.with_name(health_responder.PASSWORD_FILE_NAME)
+
+
+def _secrets(cluster: Cluster, local: Shell, servers: Sequence[Member]) -> Secrets:
+    files = _password_file(cluster), cluster.replication.password_file
+    ecdsa = any(member.host.refuses_ed25519 for member in servers)
+    return read_secrets(local, cluster.ssh.key, *files, ecdsa=ecdsa)
+
+
+def _replacement(
+    wanted: Wanted, cluster: Cluster, local: Shell, servers: Sequence[Member], secrets: Secrets
+) -> Replacement:
+    """Return the credentials of lost monitors that this run revokes. Raises SetupError.
+
+    A host that knows the passwords may be one of several daemons, whose script runs `setup --yes`
+    while another is down. It therefore revokes only what the operator agrees to at the terminal.
+    """
+    hosts = in_parallel(installed_on, servers)
+    if not any(host.rule_blocks for host in hosts):
+        return Replacement()  # Any roles were made by hand, so their passwords are not setup's.
+    passwords = {
+        cluster.sql.user: secrets.password, cluster.replication.user: secrets.replication_password,
+    }  # fmt: skip
+    roles = unknown_passwords(servers[0], {role: p for role, p in passwords.items() if p})
+    has_responder = servers[0].host.health_port and wanted.start_gate is not False
+    if wanted.health_port or (has_responder and (roles or _health_file(wanted).exists())):
+        password = read_password(local, _health_file(wanted))
+        roles += unknown_passwords(servers[0], {health_responder.ACCOUNT: password})
+    others = other_monitors(hosts, secrets.public_key)
+    if roles:
+        refuse_new_passwords(servers, roles, live_daemons(servers))
+        return Replacement(hosts, others, roles)
+    live = live_daemons(servers) if others else []
+    lost = []
+    for address in (address for address in others if address not in live):
+        wanted.say(f"A failoverd at {address} has access to the cluster, but is not monitoring it.")
+        if not wanted.asks:
+            wanted.say("To revoke its access, run this at a terminal: failoverd setup")
+        elif _ask(wanted, "Is it gone for good?", default=False):
+            lost.append(address)
+    return Replacement(hosts, lost)
+
+
+def _plan(
+    cluster: Cluster, local: Shell, servers: Sequence[Member], secrets: Secrets
+) -> list[Step]:
     """Return the steps that create failoverd's credentials and give it access to the hosts."""
     plan: list[Step] = []
-    password = None if cluster.sql.password else cluster.sql.password_file or USUAL_PASSWORD_FILE
-    replication = cluster.replication.password_file
-    ecdsa = any(member.host.refuses_ed25519 for member in servers)
-    secrets = read_secrets(local, cluster.ssh.key, password, replication, ecdsa=ecdsa)
+    password, replication = _password_file(cluster), cluster.replication.password_file
     daemon = _daemon_user(local)
     for file, content, title in (
         (cluster.ssh.key, secrets.private_key, "failoverd's own SSH key"),
@@ -551,9 +614,9 @@ def _health_steps(
     wanted: Wanted, local: Shell, gates: Sequence[start_gate.StartGate]
 ) -> list[Step]:
     """Return the steps that install the health check responder, if it was requested."""
-    if wanted.health_port is None:
+    if wanted.health_port is None or not gates:
         return []
-    file = wanted.file.with_name(health_responder.PASSWORD_FILE_NAME)
+    file = _health_file(wanted)
     password = read_password(local, file)
     title = f"{file}: the password for health checks"
     return [

@@ -30,6 +30,16 @@ select json_build_object(
   'keeps_wal', current_setting('wal_keep_size') <> '0' or current_setting('restore_command') <> '',
   'own_name', coalesce((select substring(setting from 'application_name *= *''?([^ '']+)')
                           from pg_settings where name = 'primary_conninfo'), ''),
+  'conninfo', current_setting('primary_conninfo'),
+  'conninfo_sum', encode(sha256(textsend(current_setting('primary_conninfo'))), 'hex'),
+  'timeline', case when pg_is_in_recovery()
+                then greatest((select timeline_id from pg_control_checkpoint()), (select received_tli from pg_stat_wal_receiver))
+                else ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int end,
+  'now', extract(epoch from now()),
+  'daemons', (select coalesce(json_object_agg(address, last_query), '{}')
+                from (select host(client_addr), extract(epoch from max(coalesce(state_change, backend_start)))
+                        from pg_stat_activity where application_name ~ '^failoverd( observes)?/' and client_addr is not null
+                       group by 1) sessions (address, last_query)),
   'slot', current_setting('primary_slot_name'),
   'replication_user', coalesce(substring(current_setting('primary_conninfo') from '(?:^| )user *= *''?([^ '']+)'), ''),
   'slots', (select coalesce(json_agg(json_build_object('name', slot_name, 'active', active, 'address', host(client_addr))), '[]')
@@ -37,12 +47,14 @@ select json_build_object(
              where slot_type = 'physical' and not temporary),
   'slot_limit', coalesce((select setting from pg_file_settings
                            where name = 'max_slot_wal_keep_size' and sourcefile like '%auto.conf' limit 1), ''),
+  'has_kept_wal', exists (select from pg_file_settings
+                           where name = 'wal_keep_size' and setting = '1GB' and sourcefile like '%auto.conf'),
   'has_no_objects', (select max(oid) < 16384 from (select oid from pg_database union all select oid from pg_roles
                                                    union all select max(oid) from pg_class) objects),
   'synchronous', current_setting('synchronous_standby_names'),
   'upstream', (select json_build_object('host', sender_host, 'port', sender_port)
                  from pg_stat_wal_receiver),
-  'standbys', (select coalesce(json_agg(json_build_object('name', application_name, 'address', host(client_addr))), '[]')
+  'standbys', (select coalesce(json_agg(json_build_object('name', application_name, 'address', host(client_addr), 'user', usename)), '[]')
                  from pg_stat_replication where state = 'streaming' and client_addr is not null
                   and application_name not in ('pg_basebackup', 'pg_receivewal')
                   and pid not in (select active_pid from pg_replication_slots

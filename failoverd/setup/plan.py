@@ -18,6 +18,7 @@ from failoverd.config.policy import USUAL_PASSWORD_FILE, node_settings, with_ins
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import Installation, NodeName
 from failoverd.daemon.connections import installed_program
+from failoverd.effects.conninfo import NotUnderstood, parse_conninfo
 from failoverd.setup import steps
 from failoverd.setup.findings import Member, replicates_from
 from failoverd.setup.hosts import SetupError
@@ -185,10 +186,37 @@ def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> I
         yield from (
             steps.kept_wal(member) for member in members if not member.server.sql["keeps_wal"]
         )
-    if not primary.server.sql["synchronous"]:
-        yield from (
-            steps.own_name(member) for member in standbys if not member.server.sql["own_name"]
-        )
+    for member in members:
+        yield from _conninfo_steps(cluster, primary, member, secrets.replication_password)
+
+
+def _conninfo_steps(
+    cluster: Cluster, primary: Member, member: Member, password: str
+) -> Iterator[Step]:
+    """Yield the step that updates a node's primary_conninfo, if it needs one.
+
+    A standby needs the application_name by which the primary identifies it. Any node that logs in
+    as the replication role needs its current password, even a primary, which may be demoted.
+    """
+    try:
+        options = parse_conninfo(member.server.sql["conninfo"])
+    except NotUnderstood:
+        return
+    changes, user = [], cluster.replication.user
+    # No file can hold sslpassword, and a reload would log it. `check` reports the missing name.
+    may_name = options and "sslpassword" not in options and not primary.server.sql["synchronous"]
+    if may_name and not (member.is_primary or member.server.sql["own_name"]):
+        options["application_name"] = member.name
+        changes.append(f"application_name={member.name}")
+    if password and options.get("user") == user:
+        is_new = not has_password(primary.server.sql["passwords"].get(user, ""), password)
+        has_file = options.get("passfile", "").endswith(f"/{steps.PASSFILE}")
+        if options["password"] != password if "password" in options else is_new or has_file:
+            options["password"] = password
+            changes.append(f"the current password of {user}")
+    if changes:
+        title = f"{' and '.join(changes)} in its primary_conninfo"
+        yield steps.primary_conninfo(member, title, options)
 
 
 def host_keys_step(path: str, servers: Sequence[Member]) -> Step:

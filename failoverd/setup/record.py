@@ -79,6 +79,14 @@ def _identity(entry: Mapping[str, str]) -> tuple[str, ...]:
     return *host, entry["title"]
 
 
+def entry_of(step: Step, target: str) -> Entry:
+    """Return the record's entry for a setup step on the host with this SSH destination."""
+    return {
+        "target": target, "node": step.node, "title": step.title,
+        "take_back": step.take_back, "on": "primary" if step.on_primary else "",
+    }  # fmt: skip
+
+
 class Record:
     """The list of changes that `setup` and `add` have made, stored so that they can be undone.
 
@@ -97,7 +105,7 @@ class Record:
         if any(_ENTRY_KEYS - entry.keys() or not entry["title"] for entry in stored):
             raise SetupError(
                 f"{self._path} is damaged, so setup does not know what it has created. Restore the"
-                " file, or move it away; `--undo` then removes only later changes."
+                " file, or move it away; `--undo` then removes what it finds on the hosts."
             )
         self.made: list[Entry] = []
         self._extend({**entry, "title": _current_title(entry["title"])} for entry in stored)
@@ -115,14 +123,7 @@ class Record:
 
     def add_all(self, steps: Sequence[tuple[Step, str]]) -> None:
         """Record the setup steps that can be undone, each with the SSH destination of its host."""
-        entries = [
-            {
-                "target": target, "node": step.node, "title": step.title,
-                "take_back": step.take_back, "on": "primary" if step.on_primary else "",
-            }
-            for step, target in steps
-            if step.reversible
-        ]  # fmt: skip
+        entries = [entry_of(step, target) for step, target in steps if step.reversible]
         if not entries:
             return
         nodes = {entry["node"] for entry in entries}
@@ -135,6 +136,11 @@ class Record:
                 entry["cluster"] = self._scope.cluster
         self._extend(entries)
         self._write()
+
+    def add_missing(self, steps: Sequence[tuple[Step, str]]) -> None:
+        """Record those steps that someone else has applied, such as an earlier monitor."""
+        known = {(e["node"], e["title"]) for e in self.made if self._scope.includes(e)}
+        self.add_all([(s, target) for s, target in steps if (s.node, s.title) not in known])
 
     def mark(self, entries: Iterable[Entry], flag: str) -> None:
         """Set a flag on recorded changes, and save the record.

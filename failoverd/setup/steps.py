@@ -13,12 +13,20 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from failoverd.config.grants import OF_PG_REWIND, grants, quoted, replication_grants
+from failoverd.effects.conninfo import passfile_line, write_conninfo
 from failoverd.setup.findings import Member
 from failoverd.text import sql_literal
 
 SUDOERS = "/etc/sudoers.d/failoverd_setup"
 DONE, TO_DO = 0, 8
 RELOAD = "select pg_reload_conf() \\g /dev/null\n"
+PASSFILE = "replication.pgpass"
+"""The file in the data directory that holds the password for a primary_conninfo of setup's."""
+UNLOGGED = "-c log_min_messages=panic -c track_activities=off -c pg_stat_statements.track=none"
+"""The options of a session whose statements contain a secret.
+
+This one log level also silences log_statement, failed statements and auditing extensions.
+"""
 _FOLDER = Path(__file__).parent / "steps"
 _HELPERS = {"authorized_key": ["sshd"], "move_aside": ["stop"], "retire": ["stop"]}
 """Maps the name of a setup step's script to the helper scripts that must be sent with it."""
@@ -44,6 +52,12 @@ class Step:
 
     The script must then decide itself what to remove and what to keep.
     """
+    removes: bool = False
+    """Whether running the step removes what its arguments describe, instead of creating it."""
+
+    def removal(self, title: str) -> Step:
+        """Return the step that removes what this one creates."""
+        return replace(self, title=title, removes=True, reversible=False, instead="")
 
     def _text(self, *without: str) -> str:
         """Return the step's shell variables and functions.
@@ -63,6 +77,8 @@ class Step:
 
         It exits with DONE or TO_DO. Any other status is an error.
         """
+        if self.removes:
+            return f"exit {TO_DO}\n"  # It is planned only for something that was just found.
         return f"{self._text('content', 'statements', 'secret')}is_done || exit {TO_DO}\n"
 
     @property
@@ -76,7 +92,7 @@ class Step:
 
     @property
     def act(self) -> str:
-        return f"set -e\n{self._text()}act\n"
+        return self.take_back if self.removes else f"set -e\n{self._text()}act\n"
 
     @property
     def take_back(self) -> str:
@@ -150,6 +166,8 @@ def sql_step(
     variables = {"query": query, "statements": statements, "opposite": opposite, **more}
     server, text = member.server, statements.rstrip()
     psql = f"psql -h {server.socket_dir} -p {server.port} -U {server.superuser} -d postgres"
+    if options := more.get("session_options"):
+        psql = f'PGOPTIONS="{options}" {psql}'
     return Step(
         member.name, title, "sql", {**server_arguments(member), **variables},
         reversible=bool(opposite),
@@ -175,6 +193,7 @@ def role(
             f" end if; end $$; {revokes} drop role {quoted(user)}; commit;",
             gone="select not pg_is_in_recovery()"
             f" and not exists (select from pg_roles where rolname = {name})",
+            session_options=UNLOGGED,
         ),
         on_primary=True,
         # Never drop a role that existed before setup.
@@ -207,11 +226,12 @@ def replication_role(primary: Member, user: str, secret: str) -> Step:
     )  # fmt: skip
 
 
-def access_rules(member: Member, rules: Sequence[str]) -> Step:
+def access_rules(member: Member, rules: Sequence[str], block: str = "", file: str = "") -> Step:
+    """Return a step that writes a block of rules, by default this host's, to pg_hba.conf."""
     arguments = {
         **server_arguments(member),
-        "from": member.host.machine.seen_from,
-        "hba_file": member.server.sql["hba_file"],
+        "from": block or member.host.machine.seen_from,
+        "hba_file": file or member.server.sql["hba_file"],
     }
     return with_rules(Step(member.name, "", "access_rules", arguments, undoes_partly=True), rules)
 
@@ -234,8 +254,9 @@ def host_program(member: Member, text: str) -> Step:
     )
 
 
-def authorized_key(member: Member, public_key: str) -> Step:
-    address, path = member.host.machine.seen_from, member.host.program
+def authorized_key(member: Member, public_key: str, address: str = "", path: str = "") -> Step:
+    """Return a step that lets a key run the program `path` from `address`, by default this host."""
+    address, path = address or member.host.machine.seen_from, path or member.host.program
     return Step(
         member.name,
         f"failoverd's key for {member.server.owner}, from {address}, restricted to that program",
@@ -269,17 +290,42 @@ def kept_wal(member: Member) -> Step:
     )
 
 
-def own_name(standby: Member) -> Step:
-    """Return a step that sets the application_name by which the primary identifies a standby.
+def primary_conninfo(member: Member, title: str, options: Mapping[str, str]) -> Step:
+    """Return a step that sets primary_conninfo, unless it has changed since the inspection.
 
-    Appending it is enough, because the last occurrence of a key in a conninfo wins.
+    A reload logs the new value, so a password among the options goes to a file instead.
     """
-    own = f" application_name={standby.name}"
+    public = {name: value for name, value in options.items() if name != "password"}
+    more, path = {"session_options": UNLOGGED}, f"{member.server.data_dir}/{PASSFILE}"
+    if password := options.get("password"):
+        public["passfile"], line = path, passfile_line(password)
+        more |= {"passfile": path, "secret": line, "password_sum": checksum(f"{line}\n")}
+        title += f"\nthe password goes to {path}, which keeps it out of the server's log"
+    current, new = "current_setting('primary_conninfo')", sql_literal(write_conninfo(public))
+    step = sql_step(
+        member, title, f"select {current} = {new}",
+        f"select format('alter system set primary_conninfo = %L', {new})"
+        f" where encode(sha256(textsend({current})), 'hex') = '{member.server.sql['conninfo_sum']}'"
+        f" \\gexec\n{RELOAD}",
+        "", **more,
+    )  # fmt: skip
+    if not password:
+        return step
+    first = (
+        f"# First, write the line *:*:*:*:PASSWORD to {path}, with the replication password. The"
+        f" file must belong to {member.server.owner} and have mode 600.\n"
+        f"test -s {shlex.quote(path)} &&\n"
+    )
+    return replace(step, instead=first + step.instead)
+
+
+def end_sessions(member: Member, addresses: Sequence[str]) -> Step:
+    """Return a step that ends the sessions that daemons at these addresses have left open."""
     return sql_step(
-        standby,
-        f"application_name={standby.name} in its primary_conninfo",
-        f"select current_setting('primary_conninfo') like {sql_literal('%' + own)}",
-        "select format('alter system set primary_conninfo = %L',"
-        f" current_setting('primary_conninfo') || {sql_literal(own)}) \\gexec\n"
-        "select pg_reload_conf() \\g /dev/null\n",
+        member,
+        f"end the sessions of the failoverd at {', '.join(addresses)}",
+        "select false",
+        "select pg_terminate_backend(pid) from pg_stat_activity where application_name ~"
+        " '^failoverd( observes)?/'"
+        f" and host(client_addr) in ({', '.join(map(sql_literal, addresses))}) \\g /dev/null\n",
     )

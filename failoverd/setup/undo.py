@@ -1,10 +1,15 @@
-"""Implements `failoverd setup --undo`, and undoes recorded steps for `failoverd remove`."""
+"""Implements `failoverd setup --undo`, and undoes recorded steps for `failoverd remove`.
+
+The record says what this host has changed, and installed.py finds the rest on the hosts. The order
+keeps the primary safe: stop the daemon, open the primary's start gate and stop its watcher, verify
+that, and only then remove the roles and rules on which the watcher depends.
+"""
 
 from __future__ import annotations
 
 import enum
 import shlex
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,13 +18,14 @@ import click
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
 from failoverd.config.models import Configuration, Daemon
-from failoverd.setup.findings import Server
-from failoverd.setup.hosts import SetupError, Shell, in_parallel, logged_in, this_machine
+from failoverd.setup import steps
+from failoverd.setup.hosts import SetupError, Shell, logged_in, this_machine
+from failoverd.setup.installed import live_daemons
 from failoverd.setup.plan import REPLICATION
-from failoverd.setup.record import Entry, Record, arguments_of
-from failoverd.setup.run_steps import look_at
+from failoverd.setup.record import Entry, Record, arguments_of, entry_of
 from failoverd.setup.steps import TO_DO, Step
-from failoverd.text import listed, sql_literal, they
+from failoverd.setup.undo_survey import Survey, nodes_to_survey, survey_nodes
+from failoverd.text import listed, they
 
 
 class Result(enum.StrEnum):
@@ -56,7 +62,8 @@ def undo_script(entry: Entry, keep_role: str = "") -> str:
 
     That is normally the script that was recorded with the change. For pg_hba.conf and known_hosts,
     whose lines change as nodes are added and removed, this release's script is used instead,
-    because an earlier release's may not allow for that. pg_hba.conf rules for the role `keep_role`
+    because an earlier release's may not allow for that. The same goes for roles, whose verifiers
+    an earlier script could log. pg_hba.conf rules for the role `keep_role`
     are kept.
     """
     arguments = arguments_of(entry)
@@ -66,6 +73,8 @@ def undo_script(entry: Entry, keep_role: str = "") -> str:
         return Step("", "", "access_rules", arguments, undoes_partly=True).take_back
     if arguments.keys() == {"path", "text"}:
         return Step("", "", "lines", arguments, undoes_partly=True).take_back
+    if entry["on"] == "primary" and "opposite" in arguments:
+        return Step("", "", "sql", {**arguments, "session_options": steps.UNLOGGED}).take_back
     return entry["take_back"]
 
 
@@ -98,37 +107,65 @@ class PartialUndoError(SetupError):
     """Raised when `setup --undo` is limited to some hosts or clusters, which is not supported."""
 
 
-def undo_setup(
-    request: UndoRequest, confirm: Callable[[str], None], end_daemon: Callable[[Shell, Path], None]
-) -> int:
-    """Undo the changes that setup made. Return 1 if any could not be undone, and 0 otherwise.
+EndDaemon = Callable[[Shell, Path | None], None]
+"""Stops the local daemon, or raises SetupError if it must keep running.
 
-    The `end_daemon` callback stops the daemon first. It receives a local shell and the state
-    directory, and raises SetupError if the daemon must keep running.
-    """
+It receives a local shell, and the state directory if a journal there may hold unfinished work.
+"""
+
+
+def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon: EndDaemon) -> int:
+    """Remove what setup installed. Return 1 if something could not be removed, and 0 otherwise."""
     file, local = request.file, this_machine(request.file.parent)
     record = Record(local, str(file.parent))
-    if not record.made:
-        raise SetupError(f"nothing to undo: `failoverd setup` has no record in {file.parent}")
     try:
         configuration = load(file, check_files=False)
     except ConfigurationErrors:
         configuration = None
+    if not (record.made or configuration or request.hosts):
+        raise SetupError(
+            f"nothing to undo: `failoverd setup` has no record in {file.parent}.\n"
+            "To search the database hosts, name them all: failoverd setup --undo pg1 pg2"
+        )
     _refuse_partial_undo(request, record, configuration)
-    entries = list(reversed(record.made))
-    if request.to_print:
-        click.echo("# Stop failoverd first. Then run these commands in order, as root.")
-        for entry in entries:
-            click.echo(f"\n# On {label(entry)}\n(\n{undo_script(entry)})")
-        return 0
-    confirm("\n".join(["To be removed, newest first:", *(f"  - {label(e)}" for e in entries), ""]))
+    state_dir = (configuration.daemon if configuration else Daemon()).state_dir
     with logged_in() as logins:
-        logged = logins.to_all([e["target"] for e in entries if e["target"]], directly=False)
-        if not all("daemon_stopped" in entry for entry in entries):
-            end_daemon(local, (configuration.daemon if configuration else Daemon()).state_dir)
-            record.mark(entries, "daemon_stopped")
-        results = list(_undo_all(record, {"": local, **logged}, file, configuration))
-    return int(Result.KEPT in results)
+        logged = logins.to_all([e["target"] for e in record.made if e["target"]], directly=False)
+        nodes = nodes_to_survey(record, configuration, file, request.hosts)
+        survey = survey_nodes(logins, nodes)
+        survey.refuse_without_primary()
+        undo = _Undo(record, survey, {"": local, **logged}, file, configuration)
+        if request.to_print:
+            click.echo("\n".join(undo.to_paste()))
+            return 0
+        _refuse_live_daemons(survey, but_own=True)
+        if titles := [f"  - {label(e)}" for e in undo.entries if not undo.reason_to_stay(e)]:
+            confirm("\n".join(["To be removed:", *titles, ""]))
+        else:
+            confirm("Nothing was found to remove. A daemon that runs here will be stopped.")
+        has_stopped = bool(record.made) and all("daemon_stopped" in e for e in record.made)
+        end_daemon(local, None if has_stopped or survey.is_settled else state_dir)
+        record.mark(record.made, "daemon_stopped")
+        # The daemon may have changed the roles while the operator read the list.
+        survey = survey_nodes(logins, nodes)
+        survey.refuse_without_primary()
+        _refuse_live_daemons(survey, but_own=False)
+        undo = _Undo(record, survey, undo.shells, file, configuration)
+        is_complete = undo.run()
+        for where, note in survey_nodes(logins, nodes).leftovers():
+            click.echo(f"left  {where}: {note}")
+    listing = f"find {shlex.join(map(str, (file.parent, state_dir)))} -maxdepth 1 -type f"
+    if is_complete and (files := sorted(local.run(listing).output.splitlines())):
+        click.echo(f"left  this machine: {listed(files)}")
+    return int(not is_complete)
+
+
+def _refuse_live_daemons(survey: Survey, *, but_own: bool) -> None:
+    if live := live_daemons(survey.running, but_own=but_own):
+        raise SetupError(
+            f"a failoverd at {listed(live)} is still monitoring the cluster. Nothing was removed.\n"
+            "Stop it there, then try again: systemctl disable --now failoverd"
+        )
 
 
 def _refuse_partial_undo(
@@ -144,10 +181,14 @@ def _refuse_partial_undo(
     current = [entry for entry in record.made if entry["node"] and "node_removed" not in entry]
     nodes = {name: entry["node"] for entry in current for name in (entry["target"], entry["node"])}
     nodes |= {node.host: name for c in clusters.values() for name, node in c.nodes.items()}
+    configured = {name for cluster in clusters.values() for name in cluster.nodes}
+    nodes |= {name: name for name in configured}
+    if not nodes:
+        return  # The named hosts are all that is known about the cluster.
     if unknown := [host for host in request.hosts if host not in nodes]:
         raise PartialUndoError(f"setup has changed nothing on {listed(unknown)}.")
     named = [nodes[host] for host in request.hosts]
-    if named and {entry["node"] for entry in current if not entry["on"]} - set(named):
+    if named and {*configured, *(e["node"] for e in current if not e["on"])} - set(named):
         commands = "".join(f"\n  failoverd remove {node}" for node in dict.fromkeys(named))
         raise PartialUndoError(
             f"--undo applies to the whole cluster, so nothing was removed. To remove only"
@@ -155,69 +196,124 @@ def _refuse_partial_undo(
         )
 
 
-def _undo_all(
-    record: Record,
-    logins: Mapping[str, Shell | SetupError],
-    file: Path,
-    configuration: Configuration | None,
-) -> Iterator[Result]:
-    """Undo every recorded step, newest first, and print and yield the result of each."""
-    hosts = {target: s for target, s in logins.items() if target and isinstance(s, Shell)}
-    inspected = in_parallel(lambda shell: look_at(shell, ()).servers, list(hosts.values()))
-    servers = {
-        target: [server for server in on_host if server.sql]
-        for target, on_host in zip(hosts, inspected, strict=True)
-    }
-    clusters = [] if configuration is None else list(configuration.clusters.values())
-    role = clusters[0].replication.user if clusters else REPLICATION
-    password_files = {str(cluster.replication.password_file) for cluster in clusters}
-    users = [t for t, on_host in servers.items() if role in map(_replication_user, on_host)]
-    in_use = f"{they(users, 'replicates', 'replicate')} as {role}" if users else ""
-    # Try current members first when dropping roles: a removed node may have become an independent
-    # primary that has the same roles.
-    current = {e["target"] for e in record.made if not e["on"] and "node_removed" not in e}
-    members_first = sorted(hosts.values(), key=lambda shell: shell.called not in current)
-    for entry in list(reversed(record.made)):
-        shell, arguments = logins[entry["target"]], arguments_of(entry)
-        path = "" if entry["node"] else arguments.get("path", "")
-        if in_use and (entry["title"].startswith(f"the role {role},") or path in password_files):
-            undone = Undone(entry, Result.LEFT, in_use)
-        elif entry["on"] == "primary" and hosts:
-            undone = undo_entry(entry, members_first)
-        elif isinstance(shell, SetupError):
+def _subject(entry: Entry) -> tuple[str, ...]:
+    """Return what a change is about, which is the same whether it was recorded or found."""
+    arguments = arguments_of(entry)
+    if entry["on"]:
+        return (entry["title"].partition(",")[0],)
+    return entry["target"], *(arguments.get(name, "") for name in ("path", "from", "key"))
+
+
+def _is_gate(entry: Entry) -> bool:
+    return arguments_of(entry).get("path", "").endswith("/failoverd-start-gate")
+
+
+class _Undo:
+    """Decides what to remove and in which order, and removes it."""
+
+    def __init__(
+        self,
+        record: Record,
+        survey: Survey,
+        shells: dict[str, Shell | SetupError],
+        file: Path,
+        configuration: Configuration | None,
+    ) -> None:
+        self._record, self._survey, self._file = record, survey, str(file)
+        self.shells = shells | {t: host.member.host.machine for t, host in survey.hosts.items()}
+        clusters = [] if configuration is None else list(configuration.clusters.values())
+        self._role = clusters[0].replication.user if clusters else REPLICATION
+        self._password_files = {str(cluster.replication.password_file) for cluster in clusters}
+        self._in_use = ""
+        if users := survey.replicating_as(self._role):
+            self._in_use = f"{they(users, 'replicates', 'replicate')} as {self._role}"
+        elif survey.failures:
+            self._in_use = f"{listed(survey.failures)} may replicate as {self._role}"
+        self._found = [entry_of(step, target) for step, target in survey.steps()]
+        subjects = set(map(_subject, self._found))
+        recorded = [entry for entry in reversed(record.made) if _subject(entry) not in subjects]
+        self.entries = sorted([*self._found, *recorded], key=self._rank)
+
+    def _rank(self, entry: Entry) -> int:
+        if _is_gate(entry):
+            return 0 if entry["target"] in self._survey.primaries else 1
+        return 4 if not entry["node"] else 3 if entry["on"] else 2
+
+    def reason_to_stay(self, entry: Entry) -> Undone | None:
+        """Return the result for a change that must not or cannot be undone, and otherwise None."""
+        target, shell = entry["target"], self.shells[entry["target"]]
+        path = "" if entry["node"] else arguments_of(entry).get("path", "")
+        is_role = entry["title"].startswith(f"the role {self._role},")
+        if self._in_use and (is_role or path in self._password_files):
+            return Undone(entry, Result.LEFT, self._in_use)
+        if entry["on"] and self._survey.hosts:
+            return None
+        if isinstance(shell, SetupError):
             result = Result.LEFT if "node_removed" in entry else Result.KEPT
-            undone = Undone(entry, result, str(shell).splitlines()[0])
-        else:
-            undone = undo_entry(entry, [shell], role if in_use else "")
-        if path == str(file) and undone.reason == _CHANGED:
+            return Undone(entry, result, str(shell).splitlines()[0])
+        is_member = "node_removed" not in entry
+        if _is_gate(entry) and is_member and self._survey.may_be_replaced_primary(target):
+            return Undone(
+                entry, Result.KEPT,
+                f"{entry['node']} is not the primary and has no standby.signal, so only the gate"
+                " keeps it from starting as a second primary.\n      Make it a standby"
+                " (docs/recovery.md), then run: failoverd setup --undo",
+            )  # fmt: skip
+        return None
+
+    def to_paste(self) -> Iterator[str]:
+        yield "# Stop failoverd first. Then run these commands in order, as root."
+        for entry in self.entries:
+            stays = self.reason_to_stay(entry)
+            if stays and (_is_gate(entry) or stays.result is Result.LEFT):
+                yield "\n# " + str(stays).replace("\n", "\n# ")
+            else:
+                yield f"\n# On {label(entry)}\n(\n{undo_script(entry, self._kept_role)})"
+
+    @property
+    def _kept_role(self) -> str:
+        return self._role if self._in_use else ""
+
+    def run(self) -> bool:
+        """Undo the changes and print the result of each. Return whether none had to be kept."""
+        for member in self._survey.running:
+            if addresses := list(member.server.sql["daemons"]):
+                member.host.machine.run(steps.end_sessions(member, addresses).act)
+        on_hosts = [entry for entry in self.entries if entry["node"]]
+        results = [self._undo(entry) for entry in on_hosts]
+        for target, error in self._survey.failures.items():
+            click.echo(f"kept  {target}: whatever is installed there\n      {error}")
+        are_hosts_done = Result.KEPT not in results and not self._survey.failures
+        # Until then, the record and the configuration tell the next run where the cluster is.
+        if are_hosts_done:
+            self._record.forget(*(entry for entry in self._record.made if entry["node"]))
+        for entry in self.entries[len(on_hosts) :]:
+            if are_hosts_done or arguments_of(entry).get("path") != self._file:
+                results.append(self._undo(entry))
+                if results[-1] is not Result.KEPT:
+                    self._record.forget(entry)
+        if not are_hosts_done:
+            click.echo(f"kept  this machine: {self._file} and the record, for the next run")
+        return are_hosts_done and Result.KEPT not in results
+
+    def _undo(self, entry: Entry) -> Result:
+        undone = self.reason_to_stay(entry) or undo_entry(
+            entry, self._shells_for(entry), self._kept_role
+        )
+        if undone.reason == _CHANGED and arguments_of(entry).get("path") == self._file:
             undone = Undone(entry, Result.LEFT, "the file was edited after setup wrote it")
         click.echo(undone)
-        if undone.result is not Result.KEPT:
-            record.forget(entry)
-        yield undone.result
-    if in_use:
-        click.echo(f"left  the rules in pg_hba.conf for {role}\n      {in_use}")
-    for target, on_host in servers.items():
-        for server in on_host:
-            for note in _leftovers(server):
-                click.echo(f"left  {target}: {note}")
-
-
-def _replication_user(server: Server) -> str:
-    return str(server.sql["replication_user"]) if server.sql["in_recovery"] else ""
-
-
-def _leftovers(server: Server) -> Iterator[str]:
-    """Describe the settings and slots that the daemon may have created, which `--undo` leaves."""
-    if limit := server.sql["slot_limit"]:
-        yield (
-            f"max_slot_wal_keep_size = {limit}, which failoverd sets at a failover\n"
-            "      To reset it: psql -c 'alter system reset max_slot_wal_keep_size'"
-        )
-    for slot in server.sql["slots"]:
-        if not slot["active"]:
-            statement = f"select pg_drop_replication_slot({sql_literal(slot['name'])})"
-            yield (
-                f"the replication slot {slot['name']}, which is unused and retains WAL\n"
-                f"      To drop it: psql -c {shlex.quote(statement)}"
+        if self._rank(entry) == 0 and self._survey.is_gate_still_closed(entry["target"]):
+            raise SetupError(
+                f"the start gate of the primary {entry['node']} is still closed, so nothing else"
+                " was removed.\nFix the error and try again, or go back:"
+                " systemctl enable --now failoverd"
             )
+        return undone.result
+
+    def _shells_for(self, entry: Entry) -> list[Shell]:
+        """Return the hosts on which to try. A recorded role is dropped on the current primary."""
+        targets = [entry["target"]]
+        if entry["on"] and entry not in self._found:
+            targets = self._survey.primaries or list(self._survey.hosts) or targets
+        return [shell for target in targets if isinstance(shell := self.shells[target], Shell)]

@@ -83,6 +83,7 @@ if [ -d /run/systemd/system ]; then
 	systemctl stop failoverd.service 'failoverd@*.service' || exit
 fi
 systemctl --no-reload disable failoverd.service failoverd@.service || :
+sh /usr/share/failoverd/removal-notice || :
 %{remove_bytecode} || :
 
 %postun

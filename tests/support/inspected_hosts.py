@@ -23,7 +23,9 @@ def query_result(**overrides):
     return {
         "system_identifier": "7", "in_recovery": False, "version": 150018, "upstream": None,
         "hba_file": "/data/pg_hba.conf", "hba_errors": [], "keeps_wal": False, "own_name": "",
-        "slot": "", "synchronous": "", "standbys": [], "passwords": {}, **overrides,
+        "slot": "", "synchronous": "", "standbys": [], "passwords": {}, "conninfo": "",
+        "conninfo_sum": "", "daemons": {}, "now": 0, "timeline": 1, "replication_user": "",
+        **overrides,
     }  # fmt: skip
 
 
@@ -44,10 +46,10 @@ def host(name, text, address="192.0.2.11", more=""):
 
 
 def pair(primary=None, standby=None, **second):
-    streams = [{"name": "pg2", "address": "192.0.2.12"}]
+    streams = [{"name": "pg2", "address": "192.0.2.12", "user": "replicator"}]
     pg1 = host("pg1", lines(sql=query_result(standbys=streams, **(primary or {}))))
     follows = {"in_recovery": True, "upstream": {"host": "192.0.2.11", "port": 5432}}
-    standby_sql = query_result(**follows, own_name="pg2", **(standby or {}))
+    standby_sql = query_result(**{**follows, "own_name": "pg2", **(standby or {})})
     pg2 = host("pg2.example.com", lines(sql=standby_sql, **second), "192.0.2.12")
     return members(choose_servers([pg2, pg1]))
 

@@ -15,7 +15,7 @@ is_done() {
 # Print the lines to keep: other keys, and this key's entries for other failoverd hosts.
 others() {
 	blob=$(echo "$key" | cut -d ' ' -f 2)
-	grep -vF "$blob" "$file" 2>/dev/null
+	grep -vF "$blob" "$file" 2>/dev/null || :
 	grep -F "$blob" "$file" 2>/dev/null | grep -F 'from="' | grep -vF "from=\"$from\""
 }
 

@@ -1,5 +1,17 @@
-is_done() { [ "$(sql -c "$query" 2>/dev/null)" = t ]; }
-act() { printf '%s\n' "$statements" | run_sql; }
+# Statements go through standard input, where other users cannot see them. If $passfile is set, the
+# step first writes the line $secret to it.
+is_done() {
+	[ -z "${passfile-}" ] || echo "$password_sum  $passfile" | as_owner sha256sum -c >/dev/null 2>&1 || return 1
+	[ "$(printf '%s\n' "$query" | sql 2>/dev/null)" = t ]
+}
+
+act() {
+	# shellcheck disable=SC2016 # for the inner shell
+	[ -z "${passfile-}" ] || printf '%s\n' "$secret" |
+		as_owner sh -c 'umask 077; cat >"$1.new" && sync "$1.new" && mv "$1.new" "$1"' sh "$passfile"
+	printf '%s\n' "$statements" | run_sql
+}
+
 take_back() { printf '%s\n' "$opposite" | run_sql; }
 
 # Succeed if the query $gone shows that nothing is left to undo. A server that is not running cannot

@@ -106,7 +106,7 @@ def test_debian_package_installs_fails_over_upgrades_and_purges(lab, built, tmp_
     lab.monitor.wait_ready()
     assert monitor.failoverd("history").stdout == incidents
 
-    monitor.dpkg("--remove", "failoverd")
+    assert "failoverd setup --undo" in monitor.dpkg("--remove", "failoverd")
     assert monitor.run(["test", "-e", "/var/lib/failoverd/journal.sqlite3"]).returncode == 0
     assert monitor.run(["test", "-e", "/usr/lib/failoverd"], check=False).returncode == 1
     monitor.dpkg("--purge", "failoverd")
@@ -171,7 +171,7 @@ def test_rpm_installs_fails_over_upgrades_and_keeps_data_on_removal(lab, built, 
     owners = monitor.run(["stat", "-c", "%U:%G %a", "/etc/failoverd", "/var/lib/failoverd"]).stdout
     assert owners == "root:failoverd 750\nfailoverd:failoverd 700\n"
 
-    monitor.rpm("--erase", "failoverd")
+    assert "failoverd setup --undo" in monitor.rpm("--erase", "failoverd")
     assert monitor.show("ActiveState") == "inactive"
     assert monitor.run(["find", "/etc/systemd", "-lname", "*failoverd*"]).stdout == ""
     assert not monitor.exists("/usr/lib/failoverd")

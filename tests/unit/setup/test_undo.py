@@ -13,10 +13,16 @@ from failoverd.setup import steps
 from failoverd.setup.hosts import Shell
 from failoverd.setup.record import Record, arguments_of
 from failoverd.setup.undo import Result, undo_entry
+from failoverd.setup.undo_survey import Survey
 from failoverd.text import hba_rule
 from tests.support.inspected_hosts import pair
 
 CONFIG = "daemon: {{state_dir: {0}/state}}\nclusters: {{main: {{nodes: {{pg1: {{host: a}}}}}}}}\n"
+
+
+@pytest.fixture(autouse=True)
+def _without_hosts(monkeypatch):
+    monkeypatch.setattr("failoverd.setup.undo.survey_nodes", lambda *_: Survey())
 
 
 def make(folder, *plan):

@@ -1,0 +1,46 @@
+# Prints what any failoverd has installed on this host as name=value lines, and changes nothing. The
+# server need not run. steps/server.sh, sshd.sh and authorized_key.sh must be prepended.
+say() { printf '%s=%s\n' "$1" "$2"; }
+say_lines() { while IFS= read -r line; do say "$1" "$line"; done; }
+
+[ ! -e "$data_dir" ] || owner=$(stat -L -c %U "$data_dir")
+home=$(getent passwd "$owner" | cut -d : -f 6)
+say owner "$owner"
+say home "$home"
+
+for file in /usr/local/libexec /opt/failoverd "$home"; do
+	for name in host start-gate health; do
+		[ ! -f "$file/failoverd-$name" ] || say "$name" "$(sha256sum "$file/failoverd-$name")"
+	done
+	sed -n 's/^PINNED_//p' "$file/failoverd-host" 2>/dev/null | say_lines pinned
+done
+[ ! -e "$sudoers" ] || say sudoers "$(sed -n '1s/.* //p' "$sudoers" 2>/dev/null)"
+for file in /etc/systemd/system/*.service.d/*failoverd-start-gate.conf; do
+	[ -e "$file" ] || continue
+	unit=${file%.service.d/*}
+	say gate_unit "${unit##*/}"
+	sed -n 's/^ExecStartPre=\(.*failoverd-start-gate.*\)/\1/p' "$file" | say_lines gate_command
+done
+[ -n "$data_dir" ] || exit 0
+
+for name in standby.signal failoverd.guard replication.pgpass; do
+	! { [ -e "$data_dir/$name" ] || [ -L "$data_dir/$name" ]; } || say data_file "$name"
+done
+state_dir=${state_dir:-$home/.failoverd}
+[ ! -d "$state_dir" ] || say state_dir "$state_dir"
+for file in "$state_dir"/gate/*"$data_dir"/closed; do
+	[ ! -e "$file" ] || say gate_closed yes
+done
+as_owner sed -n "s/^primary_conninfo *=\(.*[ ']\)\{0,1\}user *= *'*\([^ ']*\).*/\2/p" \
+	"$data_dir/postgresql.auto.conf" 2>/dev/null | tail -n 1 | say_lines replication_user
+
+[ -n "$hba_file" ] || hba_file=/etc/postgresql/$debian_cluster/pg_hba.conf
+[ -e "$hba_file" ] || hba_file=$data_dir/pg_hba.conf
+say hba_file "$hba_file"
+as_owner cat "$hba_file" 2>/dev/null | say_lines hba
+
+# sshd may read another file for connections from another failoverd host.
+for from in $from $(sed -n 's/^# failoverd at \([^ ]*\): begin$/\1/p' "$hba_file" 2>/dev/null); do
+	find_file
+	grep -s failoverd "$file" | say_lines key
+done

@@ -1,0 +1,152 @@
+"""Lets `failoverd setup` take over from a lost monitor, the host of an earlier failoverd.
+
+All daemons of a cluster share the roles' passwords, and each has its own SSH key and pg_hba.conf
+rule. Passwords are therefore replaced only if this host lacks them and no daemon is at work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from failoverd.config.grants import has_password
+from failoverd.setup import steps
+from failoverd.setup.findings import Member, known_addresses, not_named
+from failoverd.setup.hosts import SetupError
+from failoverd.setup.installed import ROLES, Installed
+from failoverd.setup.plan import REPLICATION
+from failoverd.setup.steps import Step
+from failoverd.text import listed, they
+
+
+@dataclass(frozen=True, slots=True)
+class Replacement:
+    """The credentials of lost monitors that this run of setup revokes. It may be empty."""
+
+    hosts: Sequence[Installed] = ()
+    addresses: Sequence[str] = ()
+    """The addresses of the lost monitors. This host's is among them if it had another key."""
+    roles: Sequence[str] = ()
+    """The roles that get a new password."""
+
+    @property
+    def notice(self) -> Iterator[str]:
+        """Yield the lines that tell the operator what the confirmation means."""
+        if self.addresses:
+            yield (
+                f"\nThis replaces the failoverd at {listed(self.addresses)}, which is not"
+                " monitoring the cluster, and revokes its access.\nContinue only if it is gone for"
+                " good."
+            )
+        if self.roles:
+            yield f"{they(self.roles, 'gets', 'get')} a new password."
+        if self.roles and (absent := self._absent_nodes()):
+            yield (
+                f"Setup cannot update {listed(absent)}, which pg_hba.conf admits for replication."
+                " If that is another node, run this once its server is up: failoverd add HOST"
+            )
+
+    def _absent_nodes(self) -> list[str]:
+        known = {address for host in self.hosts for address in known_addresses(host.member.host)}
+        rules = [rule for host in self.hosts for rule in _replication_rules(host.rule_blocks)]
+        return sorted({rule.split()[3].partition("/")[0] for rule in rules} - known)
+
+    def without_passwords(self, members: Sequence[Member]) -> list[Member]:
+        """Return the members as if the roles had no password, so that the plan sets new ones."""
+        primary, *standbys = members
+        passwords = {**primary.server.sql["passwords"], **dict.fromkeys(self.roles, "")}
+        server = replace(primary.server, sql={**primary.server.sql, "passwords": passwords})
+        return [replace(primary, server=server), *standbys]
+
+    def added_to(self, plan: Sequence[Step], own_key: str) -> list[Step]:
+        """Return the plan with the revocations.
+
+        They come after the new pg_hba.conf rules, which inherit the old ones for replication. They
+        come before the new passwords, so that an interrupted run is still seen as a replacement.
+        """
+        if not self.addresses:
+            return list(plan)
+        first = [
+            self._with_inherited_rules(step)
+            for step in plan
+            if not step.node or step.program == "access_rules"
+        ]
+        rest = [step for step in plan if step.node and step.program != "access_rules"]
+        return [*first, *(s for host in self.hosts for s in self._revoke(host, own_key)), *rest]
+
+    def _with_inherited_rules(self, step: Step) -> Step:
+        for host in self.hosts:
+            own = step.node == host.member.name and step.arguments["from"] == _own_address(host)
+            if own:
+                rules = [
+                    *step.arguments["rules"].splitlines(),
+                    *_replication_rules(host.rule_blocks),
+                ]
+                return steps.with_rules(step, list(dict.fromkeys(rules)))
+        return step
+
+    def _revoke(self, host: Installed, own_key: str) -> Iterator[Step]:
+        own = _own_address(host)
+        for step in host.keys:
+            address = step.arguments["from"]
+            if address in self.addresses and not (address == own and _has_key(step, own_key)):
+                yield step.removal(f"revoke the old SSH key from {address}")
+        for step in host.rule_blocks:
+            if (address := step.arguments["from"]) in self.addresses and address != own:
+                yield step.removal(f"remove the pg_hba.conf rules of the failoverd at {address}")
+        if stale := sorted(set(self.addresses) & set(host.member.server.sql["daemons"])):
+            yield steps.end_sessions(host.member, stale)
+
+
+def unknown_passwords(primary: Member, passwords: Mapping[str, str]) -> list[str]:
+    """Return those of setup's roles that exist with another password than in `passwords`."""
+    stored = primary.server.sql["passwords"]
+    return [
+        role
+        for role, password in passwords.items()
+        if role in ROLES and role in stored and not has_password(stored[role], password)
+    ]
+
+
+def other_monitors(hosts: Sequence[Installed], own_key: str) -> list[str]:
+    """Return the addresses from which a failoverd with another key or address has access."""
+    addresses = set()
+    for host in hosts:
+        own = _own_address(host)
+        addresses |= {s.arguments["from"] for s in host.keys if not _has_key(s, own_key)}
+        addresses |= {s.arguments["from"] for s in (*host.keys, *host.rule_blocks)} - {own}
+    # The name of the responder's block of rules is a phrase.
+    return sorted(address for address in addresses if " " not in address)
+
+
+def refuse_new_passwords(
+    members: Sequence[Member], roles: Sequence[str], live: Sequence[str]
+) -> None:
+    """Raise SetupError if new passwords would lock out a daemon or a standby."""
+    if live:
+        raise SetupError(
+            f"a failoverd at {listed(live)} is monitoring this cluster, and this host does not have"
+            f" its password for {listed(roles)}. Nothing was changed.\nTo replace that failoverd,"
+            " stop it first. To run both, copy its password files here (docs/several-daemons.md)."
+        )
+    standbys = [standby for member in members for standby in member.server.sql["standbys"]]
+    users = {standby["address"] for standby in standbys if standby["user"] in roles}
+    if unlisted := sorted(users & set(not_named(members))):
+        raise SetupError(
+            f"{they(unlisted, 'replicates', 'replicate')} as {REPLICATION}, which needs a new"
+            " password. Nothing was changed.\nName every host of the cluster, so that setup can"
+            " update them all."
+        )
+
+
+def _own_address(host: Installed) -> str:
+    return host.member.host.machine.seen_from
+
+
+def _has_key(step: Step, public_key: str) -> bool:
+    return step.arguments["key"].split()[:2] == public_key.split()[:2]
+
+
+def _replication_rules(blocks: Sequence[Step]) -> list[str]:
+    rules = (rule for block in blocks for rule in block.arguments["rules"].splitlines())
+    return [rule for rule in rules if rule.startswith("host replication,")]

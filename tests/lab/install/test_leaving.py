@@ -1,0 +1,210 @@
+"""`setup --undo` and the replacement of a lost monitor harm neither the primary nor replication."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.growing import Growing, our_files
+from tests.lab.harness.newcomer import Newcomer
+from tests.lab.harness.powered import DebianServer, PoweredMonitor
+from tests.lab.harness.server import DATA_DIR, REPLICATION_PASSWORD
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(500)]
+
+SETUP = ("setup", "--yes", "--applications", "direct", "pg1", "pg2")
+UNDO = ("setup", "--undo", "--yes")
+ROLES = "select rolname from pg_roles where rolname ~ '^failoverd' order by 1"
+KEYS = "/var/lib/postgresql/.ssh/authorized_keys"
+
+
+def booted(test):
+    return pytest.mark.systemd(pytest.mark.campaign(test))
+
+
+def failoverd(monitor, *words, status=0):
+    result = monitor.failoverd(*words, timeout_s=250, check=False)
+    output = result.stdout + result.stderr
+    with (monitor.directory.parent / "operator.txt").open("a") as log:
+        log.write(f"$ failoverd {' '.join(words)}\n{output}\n")
+    assert result.returncode == status, output
+    return output
+
+
+def is_writable(server):
+    query = ["psql", "-XAtc", "select pg_is_in_recovery()"]
+    return server.run(query, user="postgres", check=False).stdout.strip() == "f"
+
+
+def assert_restarts(site, primary):
+    primary.run(["systemctl", "restart", primary.service], check=False)
+    site.wait(lambda: is_writable(primary), "the primary accepts writes", 10)
+    site.assert_holds(lambda: is_writable(primary), 12, "it does so for longer than the TTL")
+
+
+def wipe(monitor):
+    monitor.systemctl("stop", "failoverd")
+    monitor.run(["find", "/etc/failoverd", "/var/lib/failoverd/", "-mindepth", "1", "-delete"])
+
+
+def second_monitor(site):
+    """Boot another host, on which root has the same SSH login as on the first monitor."""
+    new = site.lab.connected(PoweredMonitor("new", "192.0.2.5", site.lab.directory / "new"))
+    script = "umask 077; mkdir -p /root/.ssh; cat >/root/.ssh/$0"
+    for name in ("id_ed25519", "known_hosts", "config"):
+        text = site.monitor.run(["cat", f"/root/.ssh/{name}"]).stdout
+        new.run(["sh", "-ec", script, name], input=text)
+    for file in new.etc.iterdir():
+        file.unlink()
+    return new
+
+
+def assert_not_logged(servers, *secrets):
+    for server in servers:
+        log = server.server_log_text
+        assert "statement:" in log
+        leaks = [
+            line
+            for line in log.splitlines()
+            if any(secret in line for secret in ("SCRAM-SHA-256$", "password=", *secrets))
+        ]
+        assert leaks == []
+
+
+def log_everything(*servers):
+    for server in servers:
+        server.sql("alter system set log_statement = 'all'")
+        server.sql("select pg_reload_conf()")
+
+
+@booted
+def test_primary_can_be_restarted_right_after_undo(lab):
+    """The dead-man switch's watcher must not outlive the uninstallation."""
+    site = FailoverdSite.build(lab)
+    failoverd(site.monitor, *UNDO)
+    assert_restarts(site, site.primary)
+    assert [our_files(server) for server in site.servers] == [[], []]
+
+
+@booted
+def test_undo_on_a_replacement_monitor_removes_the_start_gate(lab):
+    site = FailoverdSite.build(lab)
+    primary = site.primary
+    wipe(site.monitor)
+    for role in primary.sql(ROLES).split():
+        primary.sql(f"alter role {role} password null")  # as earlier releases instructed
+    failoverd(site.monitor, *SETUP)
+    assert primary.run(["cat", KEYS]).stdout.count("failoverd-host") == 1
+    failoverd(site.monitor, *UNDO)
+    assert "failoverd-start-gate" not in primary.systemctl("cat", primary.service)
+    assert ([our_files(server) for server in site.servers], primary.sql(ROLES)) == ([[], []], "")
+    assert_restarts(site, primary)
+
+
+@booted
+def test_undo_without_a_record_keeps_a_replaced_primary_fenced(lab):
+    site = FailoverdSite(lab, 1, DebianServer)
+    site.create_cluster()
+    site.run_setup("--health-port", "8008")
+    site.start_clients()
+    site.wait_until_protected()
+    (pg1, pg2), new = site.servers, second_monitor(site)
+    assert "192.0.2.1 is still monitoring" in failoverd(new, *UNDO, "pg1", "pg2", status=1)
+    site.power_off(pg1)
+    site.wait_for_writes()
+    site.power_off(site.monitor)
+    assert "kept  pg1: whatever is installed" in failoverd(new, *UNDO, "pg1", "pg2", status=1)
+
+    site.power_on(pg1)
+    site.wait(lambda: new.run(["ssh", "pg1", "true"], check=False).returncode == 0, "pg1 is up")
+    assert "pg1 is not the primary and has no" in failoverd(new, *UNDO, "pg1", "pg2", status=1)
+    pg1.run(["systemctl", "restart", pg1.service], check=False, timeout_s=120)
+    assert not is_writable(pg1)
+    pg2.systemctl("restart", pg2.service)
+    site.wait_for_writes()
+    site.assert_never_two_primaries()
+
+    pg1.run(["touch", f"{DATA_DIR}/standby.signal"], user="postgres")
+    failoverd(new, *UNDO, "pg1", "pg2")
+    assert "failoverd-start-gate" not in pg1.systemctl("cat", pg1.service)
+    assert pg1.run(["id", "failoverd_health"], check=False).returncode != 0
+
+
+@booted
+def test_one_setup_on_a_new_host_replaces_a_lost_monitor(lab):
+    site = FailoverdSite(lab, 1, DebianServer)
+    site.create_cluster()
+    (pg1, pg2), old = site.servers, site.monitor
+    log_everything(pg1, pg2)
+    site.run_setup("--health-port", "8008")
+    old_password = old.run(["cat", "/etc/failoverd/replication"]).stdout.strip()
+    # Both nodes get the primary_conninfo of a rejoined node. A start, unlike a reload, logs none.
+    old.systemctl("stop", "failoverd")
+    for server, upstream in ((pg2, pg1), (pg1, pg2)):
+        conninfo = f"host={upstream.address} user=failoverd_replication password={old_password}"
+        line = f"primary_conninfo = '{conninfo} application_name={server.name}'\n"
+        server.run(["tee", "-a", f"{DATA_DIR}/postgresql.auto.conf"], input=line)
+        server.systemctl("stop", server.service)
+        if server is pg1:
+            old.systemctl("start", "failoverd")
+        server.systemctl("start", server.service)
+    site.start_clients()
+    site.wait_until_protected()
+    new = second_monitor(site)
+    assert "192.0.2.1 is monitoring this cluster" in failoverd(new, *SETUP, status=1)
+    assert list(new.etc.iterdir()) == []
+
+    site.power_off(old)
+    postmaster = pg1.postmaster.pid
+    assert "needs confirmation" in failoverd(new, "setup", *SETUP[2:], status=1)
+    assert "This replaces the failoverd at 192.0.2.1" in failoverd(new, *SETUP)
+    password = new.run(["cat", "/etc/failoverd/replication"]).stdout.strip()
+    health = new.run(["cat", "/etc/failoverd/health"]).stdout.strip()
+    for server in site.servers:
+        access = server.run(["cat", KEYS, server.sql("show hba_file")]).stdout
+        assert '"192.0.2.1"' not in access
+        assert "192.0.2.1/32" not in access
+        assert password in server.run(["cat", f"{DATA_DIR}/replication.pgpass"]).stdout
+        assert health in server.run(["cat", "/etc/failoverd-health/pgpass"]).stdout
+    assert "Everything is already set up" in failoverd(new, "setup", "--yes")
+    pg2.systemctl("restart", pg2.service)
+    site.wait_until_recovered(30)
+    assert pg1.postmaster.pid == postmaster
+
+    assert "pg2 replicates as failoverd_replication" in failoverd(new, *UNDO)
+    assert pg1.sql(ROLES) == "failoverd_replication"
+    pg2.systemctl("restart", pg2.service)
+    site.wait_until_recovered(30)
+    assert_not_logged(site.servers, old_password, password, health)
+
+
+def test_setup_and_undo_keep_secrets_out_of_the_server_logs(lab):
+    operator = Newcomer(lab)
+    pg1, pg2 = lab.servers
+    # Setup names this standby, whose primary_conninfo contains a password.
+    pg2.pg_ctl_stop()
+    operator.types(f"sed -i 's/application_name=[^ ]* //' {DATA_DIR}/postgresql.auto.conf", pg2)
+    pg2.start()
+    log_everything(pg1, pg2)
+    done = operator.types(f"failoverd {' '.join(SETUP)}")
+    assert "done  pg2: application_name=pg2" in done.stdout, done
+    # Without the files of the first run, the second one replaces it.
+    done = operator.types(f"rm /etc/failoverd/*; failoverd {' '.join(SETUP)}")
+    assert "done  pg2: revoke the old SSH key" in done.stdout, done
+    done = operator.types(f"rm /etc/failoverd/*; failoverd {' '.join(UNDO)} pg1 pg2")
+    assert done.returncode == 0, done
+    assert (our_files(pg1), our_files(pg2), pg1.sql(ROLES)) == ([], [], "")
+    pg2.pg_ctl_stop()
+    pg2.start()
+    pg2.wait_until_streaming()
+    assert_not_logged(lab.servers, REPLICATION_PASSWORD)
+
+
+@pytest.mark.campaign
+def test_add_keeps_secrets_out_of_the_server_logs(lab):
+    operator = Growing(lab, settings={"log_statement": "all"})
+    operator.sets_up("pg1")
+    operator.runs("failoverd add pg2 --yes")
+    password = operator.runs("cat /etc/failoverd/replication").strip()
+    operator.runs("failoverd setup --undo --yes")
+    assert_not_logged(lab.servers, password)
