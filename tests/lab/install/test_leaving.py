@@ -60,8 +60,9 @@ def second_monitor(site):
 
 
 def assert_not_logged(servers, *secrets):
+    """Search the servers' logs, from the call of `log_everything` if there was one."""
     for server in servers:
-        log = server.server_log_text
+        log = server.server_log_text.rpartition('"log_statement" changed')[2]
         assert "statement:" in log
         leaks = [
             line
@@ -135,21 +136,17 @@ def test_one_setup_on_a_new_host_replaces_a_lost_monitor(lab):
     site = FailoverdSite(lab, 1, DebianServer)
     site.create_cluster()
     (pg1, pg2), old = site.servers, site.monitor
-    log_everything(pg1, pg2)
     site.run_setup("--health-port", "8008")
     old_password = old.run(["cat", "/etc/failoverd/replication"]).stdout.strip()
-    # Both nodes get the primary_conninfo of a rejoined node. A start, unlike a reload, logs none.
-    old.systemctl("stop", "failoverd")
-    for server, upstream in ((pg2, pg1), (pg1, pg2)):
+    for server, upstream in ((pg2, pg1), (pg1, pg2)):  # as if each had once been rejoined
         conninfo = f"host={upstream.address} user=failoverd_replication password={old_password}"
-        line = f"primary_conninfo = '{conninfo} application_name={server.name}'\n"
-        server.run(["tee", "-a", f"{DATA_DIR}/postgresql.auto.conf"], input=line)
-        server.systemctl("stop", server.service)
-        if server is pg1:
-            old.systemctl("start", "failoverd")
-        server.systemctl("start", server.service)
+        server.sql(
+            f"alter system set primary_conninfo = '{conninfo} application_name={server.name}'"
+        )
+        server.sql("select pg_reload_conf()")
     site.start_clients()
     site.wait_until_protected()
+    log_everything(pg1, pg2)
     new = second_monitor(site)
     assert "192.0.2.1 is monitoring this cluster" in failoverd(new, *SETUP, status=1)
     assert list(new.etc.iterdir()) == []

@@ -1,0 +1,157 @@
+"""Undo and the replacement of a lost monitor act on what is found on the hosts."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from failoverd.config.grants import verifier
+from failoverd.setup import installed, steps
+from failoverd.setup.findings import Member
+from failoverd.setup.hosts import SetupError, Shell
+from failoverd.setup.installed import Installed, live_daemons
+from failoverd.setup.plan import REPLICATION
+from failoverd.setup.replacement import (
+    Replacement,
+    other_monitors,
+    refuse_new_passwords,
+    unknown_passwords,
+)
+from failoverd.setup.undo_survey import Survey
+from failoverd.text import hba_rule
+from tests.support.inspected_hosts import KEY, SECRETS, host, lines, pair, query_result, steps_for
+
+GATE = {"start-gate": ["0  /usr/local/libexec/failoverd-start-gate"], "gate_closed": ["yes"]}
+STANDBY = {"data_file": ["standby.signal"]}
+OLD_KEY = "ssh-ed25519 AAAAold failoverd"
+
+
+def node(name, facts=None, *, runs=True, **sql):
+    found = host(name, lines(sql=query_result(**sql)))
+    server = found.servers[0] if runs else replace(found.servers[0], sql={})
+    return Installed(Member(name, found, server), {**GATE, **(facts or {})})
+
+
+def survey(*nodes, **failures):
+    return Survey({one.member.name: one for one in nodes}, failures)
+
+
+def monitor_at(address, key, *nodes):
+    """Return the lines that setup on a monitor has written on a host."""
+    rules = [hba_rule("postgres", REPLICATION, at, replication=True) for at in nodes]
+    rules.append(hba_rule("postgres", "failoverd", address))
+    return {
+        "key": [f'restrict,from="{address}",command="/opt/failoverd/failoverd-host" {key}'],
+        "hba": [f"# failoverd at {address}: begin", *rules, f"# failoverd at {address}: end"],
+        "hba_file": ["/data/pg_hba.conf"],
+    }
+
+
+def test_only_a_node_without_standby_signal_beside_the_primary_stays_fenced():
+    nodes = node("pg1", runs=False), node("pg2"), node("pg3", STANDBY, runs=False)
+    cluster = survey(*nodes, pg4="no route")
+    cluster.refuse_without_primary()
+    fenced = filter(cluster.may_be_replaced_primary, ("pg1", "pg2", "pg3", "pg4"))
+    assert list(fenced) == ["pg1", "pg4"]
+
+
+@pytest.mark.parametrize(
+    "nodes",
+    [
+        (node("pg1"), node("pg2")),
+        (node("pg1", runs=False), node("pg2", STANDBY, in_recovery=True)),
+        (node("pg1"), node("pg2", STANDBY, in_recovery=True, timeline=2)),
+    ],
+    ids=["two primaries", "no primary", "a standby follows a newer primary"],
+)
+def test_undo_is_refused_unless_the_primary_is_certain(nodes):
+    with pytest.raises(SetupError, match="cannot tell which node is the primary"):
+        survey(*nodes).refuse_without_primary()
+
+
+def test_stopped_and_unmonitored_standbys_count_as_users_of_the_role():
+    stopped = node("pg2", {**STANDBY, "replication_user": [REPLICATION]}, runs=False)
+    assert survey(node("pg1"), stopped).replicating_as(REPLICATION) == ["pg2"]
+    primary = node("pg1", standbys=[{"address": "192.0.2.13", "user": REPLICATION}])
+    assert survey(primary).replicating_as(REPLICATION) == ["192.0.2.13"]
+    assert survey(node("pg1", replication_user=REPLICATION)).replicating_as(REPLICATION) == []
+
+
+def test_replacement_revokes_before_new_passwords_and_keeps_replication_rules():
+    members = pair({"passwords": {"failoverd": verifier("lost"), "mine": verifier("lost")}})
+    hosts = [Installed(m, monitor_at("192.0.2.9", OLD_KEY, "192.0.2.13")) for m in members]
+    roles = unknown_passwords(members[0], {"failoverd": SECRETS.password, "mine": "other"})
+    replacement = Replacement(hosts, other_monitors(hosts, KEY), roles)
+    assert (replacement.addresses, roles) == (["192.0.2.9"], ["failoverd"])
+    plan = replacement.added_to(steps_for(replacement.without_passwords(members)), KEY)
+    assert all("192.0.2.13/32" in step.title for step in plan[:2])
+    assert [step.removes for step in plan[:7]] == [False] * 2 + [True] * 4 + [False]
+    assert "cannot update 192.0.2.13" in "".join(replacement.notice)
+
+
+def test_own_key_and_address_are_no_other_monitor():
+    member = pair()[0]
+    assert other_monitors([Installed(member, monitor_at("192.0.2.1", KEY))], KEY) == []
+    assert other_monitors([Installed(member, monitor_at("192.0.2.1", OLD_KEY))], KEY) != []
+
+
+def test_revoking_a_key_at_its_old_address_keeps_it_at_the_new_one(tmp_path):
+    file, member = tmp_path / "keys", pair()[0]
+    old, new = (monitor_at(address, KEY)["key"][0] for address in ("192.0.2.9", "192.0.2.1"))
+    file.write_text(f"{old}\n{new}\n")
+    (step,) = Installed(member, {"key": [old]}).keys
+    script = step.act.removesuffix("act\n") + f"file={file}; others | cat"
+    assert Shell("").run(script).output == f"{new}\n"
+
+
+def test_new_passwords_are_refused_for_a_live_daemon_or_an_unlisted_standby():
+    with pytest.raises(SetupError, match=r"192\.0\.2\.9 is monitoring this cluster"):
+        refuse_new_passwords(pair(), ["failoverd"], ["192.0.2.9"])
+    primary = node("pg1", standbys=[{"address": "192.0.2.13", "user": REPLICATION}]).member
+    with pytest.raises(SetupError, match="Name every host"):
+        refuse_new_passwords([primary], [REPLICATION], [])
+
+
+def test_daemon_is_live_only_if_it_sends_another_query(monkeypatch):
+    before = node("pg1", now=100, daemons={"live": 99, "lost": 99, "192.0.2.1": 99})
+    after = node("pg1", now=110, daemons={"live": 109, "lost": 99, "192.0.2.1": 109})
+    monkeypatch.setattr(installed, "look_at", lambda *_: after.member.host)
+    assert live_daemons([before.member], but_own=True) == ["live"]
+
+
+@pytest.mark.parametrize(
+    ("conninfo", "password"),
+    [
+        ("host=a user=replicator password='a secret'", "a secret"),
+        ("postgresql://replicator:a%20secret@a", "a secret"),
+        (f"host=a user={REPLICATION} password=stale", SECRETS.replication_password),
+        (f"host=a user={REPLICATION} passfile=/old", SECRETS.replication_password),
+    ],
+)
+def test_changed_conninfo_has_its_password_only_in_a_file(conninfo, password):
+    plan = steps_for(pair(standby={"conninfo": conninfo, "own_name": ""}))
+    (step,) = (step for step in plan if "primary_conninfo" in step.title)
+    assert step.arguments["secret"] == f"*:*:*:*:{password}"
+    assert f"passfile=/data/{steps.PASSFILE}" in step.arguments["statements"]
+    assert password not in step.arguments["statements"] + step.to_paste + step.title
+
+
+def test_conninfo_with_the_current_password_is_left_alone():
+    conninfo = f"host=a user={REPLICATION} password={SECRETS.replication_password}"
+    plan = steps_for(pair({"conninfo": conninfo}, {"conninfo": conninfo}))
+    assert [step for step in plan if "primary_conninfo" in step.title] == []
+
+
+def test_package_removal_names_the_hosts_unless_setup_was_undone(tmp_path):
+    def notice():
+        command = ["sh", Path(__file__).parents[3] / "packaging/removal-notice", tmp_path]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+    assert notice() == ""
+    entries = [{"target": target, "node": ""} for target in ("", "me@pg2", "pg1", "pg1")]
+    (tmp_path / "setup.json").write_text(json.dumps(entries, indent=1))
+    assert notice().endswith("  failoverd setup --undo me@pg2 pg1\n")
