@@ -292,7 +292,7 @@ class _Undo:
                 results.append(self._undo(entry))
                 if results[-1] is not Result.KEPT:
                     self._record.forget(entry)
-        if not are_hosts_done:
+        if not are_hosts_done and self._record.made:
             click.echo(f"kept  this machine: {self._file} and the record, for the next run")
         return are_hosts_done and Result.KEPT not in results
 

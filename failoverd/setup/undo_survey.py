@@ -114,8 +114,7 @@ class Survey:
     @property
     def is_settled(self) -> bool:
         """Return whether every cluster has a primary, and no failover has detached a standby."""
-        slots = (member.server.sql["slot"] for member in self.running)
-        is_frozen = any(slot.startswith("failoverd_frozen_") for slot in slots)
+        is_frozen = any(map(_is_frozen, self.running))
         return bool(self.hosts) and all(map(self._primary_for, self.hosts)) and not is_frozen
 
     def may_be_replaced_primary(self, target: str) -> bool:
@@ -164,6 +163,10 @@ class Survey:
                 yield address, "anything on this host, which replicates but is not a known node"
 
 
+def _is_frozen(member: Member) -> bool:
+    return not member.is_primary and member.server.sql["slot"].startswith("failoverd_frozen_")
+
+
 def _files_left(host: Installed) -> Iterator[str]:
     data_dir = host.member.server.data_dir
     if host.has_file("failoverd.guard"):
@@ -185,7 +188,7 @@ def _files_left(host: Installed) -> Iterator[str]:
 def _settings_left(member: Member) -> Iterator[str]:
     if not (sql := member.server.sql):
         return
-    if sql["slot"].startswith("failoverd_frozen_"):
+    if _is_frozen(member):
         yield (
             "an empty primary_conninfo, because a failover detached this standby\n"
             "      To attach it: docs/recovery.md"
