@@ -54,6 +54,7 @@ from failoverd.setup.replacement import (
     other_monitors,
     refuse_new_passwords,
     unknown_passwords,
+    wait_until_disarmed,
 )
 from failoverd.setup.run_steps import (
     carry_out,
@@ -578,6 +579,7 @@ def _replacement(
     others = other_monitors(hosts, secrets.public_key)
     if roles:
         refuse_new_passwords(servers, roles, live_daemons(servers))
+        wait_until_disarmed(hosts[0], wanted.say)
         return Replacement(hosts, others, roles)
     live = live_daemons(servers) if others else []
     lost = []

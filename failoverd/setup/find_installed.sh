@@ -28,6 +28,7 @@ for name in standby.signal failoverd.guard replication.pgpass; do
 done
 state_dir=${state_dir:-$home/.failoverd}
 [ ! -d "$state_dir" ] || say state_dir "$state_dir"
+[ ! -e "$state_dir/lease$data_dir/armed" ] || say armed yes
 for file in "$state_dir"/gate/*"$data_dir"/closed; do
 	[ ! -e "$file" ] || say gate_closed yes
 done

@@ -147,6 +147,9 @@ def installed_on(member: Member, state_dir: str = "") -> Installed:
     for line in result.output.splitlines():
         name, _, value = line.partition("=")
         facts[name].append(value)
+    pinned_dir = _pinned(facts).get("state_dir")
+    if pinned_dir and not state_dir and member.server.data_dir:
+        return installed_on(member, pinned_dir)
     if state_dir:
         facts["pinned"].append(f"state_dir={shlex.quote(state_dir)}")
     server = replace(member.server, owner=facts["owner"][0], home=facts["home"][0])

@@ -6,17 +6,22 @@ rule. Passwords are therefore replaced only if this host lacks them and no daemo
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+import shlex
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from failoverd.config.grants import has_password
 from failoverd.setup import steps
 from failoverd.setup.findings import Member, known_addresses, not_named
 from failoverd.setup.hosts import SetupError
-from failoverd.setup.installed import ROLES, Installed
+from failoverd.setup.installed import ROLES, Installed, installed_on
 from failoverd.setup.plan import REPLICATION
 from failoverd.setup.steps import Step
 from failoverd.text import listed, they
+
+DISARM_S = 75
+"""How long to wait for the dead-man switch, which disarms itself after 60 s without a daemon."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,6 +142,28 @@ def refuse_new_passwords(
             " password. Nothing was changed.\nName every host of the cluster, so that setup can"
             " update them all."
         )
+
+
+def wait_until_disarmed(primary: Installed, say: Callable[[str], None]) -> None:
+    """Wait until the lost monitor's dead-man switch has disarmed itself. Raises SetupError.
+
+    Until then its watcher logs in to the standbys, so a new password would stop the primary.
+    """
+    member, state_dir = primary.member, primary.value("state_dir")
+    if primary.value("armed"):
+        say(f"Waiting up to a minute for the dead-man switch on {member.name} to disarm itself ...")
+    for _ in range(DISARM_S):
+        if not primary.value("armed"):
+            return
+        time.sleep(1)
+        primary = installed_on(member, state_dir)
+    gate = primary.value("start-gate").partition("  ")[2]
+    release = shlex.join([gate, "--state-dir", state_dir, "--release", member.server.data_dir])
+    raise SetupError(
+        f"the dead-man switch on {member.name} is still armed, so a failoverd may be renewing it."
+        f" Nothing was changed.\nIf none is running, run this on {member.name}, then try again:"
+        f"\n  {release}"
+    )
 
 
 def _own_address(host: Installed) -> str:

@@ -20,6 +20,7 @@ from failoverd.setup.replacement import (
     other_monitors,
     refuse_new_passwords,
     unknown_passwords,
+    wait_until_disarmed,
 )
 from failoverd.setup.undo_survey import Survey
 from failoverd.text import hba_rule
@@ -114,6 +115,15 @@ def test_new_passwords_are_refused_for_a_live_daemon_or_an_unlisted_standby():
     primary = node("pg1", standbys=[{"address": "192.0.2.13", "user": REPLICATION}]).member
     with pytest.raises(SetupError, match="Name every host"):
         refuse_new_passwords([primary], [REPLICATION], [])
+
+
+def test_new_passwords_are_refused_while_the_dead_man_switch_stays_armed(monkeypatch):
+    wait_until_disarmed(node("pg1"), print)
+    armed = node("pg1", {"armed": ["yes"]})
+    monkeypatch.setattr("failoverd.setup.replacement.DISARM_S", 1)
+    monkeypatch.setattr("failoverd.setup.replacement.installed_on", lambda *_: armed)
+    with pytest.raises(SetupError, match=r"still armed(?s:.*)--release /data"):
+        wait_until_disarmed(armed, print)
 
 
 def test_daemon_is_live_only_if_it_sends_another_query(monkeypatch):
