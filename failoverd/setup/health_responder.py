@@ -118,7 +118,7 @@ def responder_steps(
     yield _role(members[0], password)
     for gate in gates:
         yield _access_rules(gate.member, members)
-        yield _with_password(_responder(gate, port), password, password_file)
+        yield _with_password(responder_step(gate, port), password, password_file)
 
 
 def _role(primary: Member, password: str) -> Step:
@@ -154,7 +154,8 @@ def _access_rules(member: Member, members: Sequence[Member]) -> Step:
     return replace(step, arguments={**step.arguments, "from": "the health check port"})
 
 
-def _responder(gate: StartGate, port: int) -> Step:
+def responder_step(gate: StartGate, port: int) -> Step:
+    """Return the setup step that installs the responder on one host, without its password."""
     member, server = gate.member, gate.member.server
     host = member.host.machine.own_address
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -103,25 +103,20 @@ class Installed:
             checksum, _, path = line.partition("  ")
             yield path, checksum
 
+    def _gate_beside(self, path: str) -> StartGate:
+        """Return the start gate as it is installed, in the same directory as `path`."""
+        server = replace(self.member.server, unit=self.value("gate_unit"))
+        member = replace(self.member, host=replace(self.member.host, program=path), server=server)
+        return StartGate(member, Postgres(host_state_dir=_pinned(self.facts).get("state_dir", "")))
+
     def _gates(self) -> Iterator[Step]:
-        unit = self.value("gate_unit")
-        server = replace(self.member.server, unit=unit)
-        postgres = Postgres(host_state_dir=_pinned(self.facts).get("state_dir", ""))
         for path, checksum in self._programs("start-gate"):
-            member = replace(self.member, host=replace(self.member.host, program=path))
-            step = StartGate(replace(member, server=server), postgres).step()
+            step = self._gate_beside(path).step()
             yield replace(step, arguments={**step.arguments, "path": path, "sum": checksum})
 
     def _responders(self) -> Iterator[Step]:
         for path, _ in self._programs("health"):
-            arguments = {
-                "path": path, "account": health_responder.ACCOUNT,
-                "passfile": f"{health_responder.HOST_FOLDER}/pgpass",
-                "drain_file": f"{health_responder.HOST_FOLDER}/noloadbalance",
-                "cache_file": "/run/failoverd-health/role",
-            }  # fmt: skip
-            title = f"{path}: the health check responder, with its user and its socket unit"
-            yield Step(self.member.name, title, "health_responder", arguments, undoes_partly=True)
+            yield health_responder.responder_step(self._gate_beside(path), 0)
 
     def _files(self) -> Iterator[Step]:
         if "sudoers" in self.facts:
