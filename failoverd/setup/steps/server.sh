@@ -17,5 +17,5 @@ sql() { PGOPTIONS='-c search_path=pg_catalog,pg_temp -c client_min_messages=erro
 
 # Keep the database's search_path, which event triggers may need. The grants use qualified names.
 run_sql() {
-	PGOPTIONS="${PGOPTIONS-} ${session_options-}" as_owner "$bin_dir/psql" -XAtq -v ON_ERROR_STOP=1 -h "$socket_dir" -p "$port" -U "$superuser" -d postgres "$@"
+	PGOPTIONS="${PGOPTIONS-} ${session_options-}" as_owner "$bin_dir/psql" -XAtq -v ON_ERROR_STOP=1 -v SHOW_CONTEXT=never -h "$socket_dir" -p "$port" -U "$superuser" -d postgres "$@"
 }

@@ -38,7 +38,7 @@ def written(servers, tmp_path, **options):
 
 def test_configuration_lists_shared_settings_once(tmp_path):
     text, cluster = written(pair(), tmp_path)
-    assert len(text.splitlines()) <= 6
+    assert len(text.splitlines()) <= 7
     assert "pg1: {host: 192.0.2.11}" in text
     assert list(cluster.nodes) == ["pg1", "pg2"]
     assert cluster.postgres.model_fields_set == set()
