@@ -59,7 +59,7 @@ def test_headline_is_not_all_is_well_while_the_dead_man_switch_is_unarmed():
     cluster = reported(replace(UNATTENDED, max_unseen_writes_s=0.5))
     status = cluster.status()
     assert "All is well" not in status["headline"][0]
-    assert "which stops an isolated primary, is not armed" in status["headline"][1]
+    assert "the dead-man switch is not armed" in status["headline"][1]
     assert [fault["action"] for fault in status["coverage"].values()] == ["failover", "wait"]
     assert cluster.metric("covered", fault="host_loss") == 0
     assert cluster.metric("coverage_configured", fault="host_loss") == 1

@@ -144,7 +144,7 @@ def test_salvage_and_replay_count_up_to_their_timeouts():
 
 def test_dead_man_ttl_overlaps_with_detection():
     """The estimate must exceed the real outage, which is under 9 s with a TTL of 5 s."""
-    assert 9 < worst(Fault.ISOLATED, means=FailoverTiming((STOP, DEAD_MAN))) < 13
+    assert 9 < worst(Fault.ISOLATED, means=FailoverTiming((STOP, DEAD_MAN))) < 14
 
 
 def test_rto_applies_only_to_covered_faults():

@@ -19,6 +19,7 @@ from failoverd.core.reconcile.dead_man import (
     MAX_DISARM_ATTEMPTS,
     arming_to_renew,
     stays_armed_on_stop,
+    why_no_proof,
     why_not_armed,
 )
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, Fence
@@ -100,6 +101,16 @@ def test_witness_without_the_marker_voids_the_switch_until_it_is_armed_again():
     assert not cluster.machine.dead_man.can_prove
     assert "pg2 lacks its marker" in why_not_armed(cluster.machine, cluster.now, UNATTENDED)
     assert witnesses_asked(cluster.sees(primary(), witness("of an earlier lease"))) == [{PG2}]
+
+
+def test_switch_covers_a_lost_host_only_while_it_is_armed_and_has_all_its_witnesses():
+    def problem(cluster):
+        return why_no_proof(cluster.machine, cluster.now, cluster.policy)
+
+    assert "not armed" in problem(gated_cluster())
+    cluster = leased_cluster(UNATTENDED_TRIO)
+    assert problem(cluster) == ""
+    assert "still relies on pg3" in problem(cluster.sees(primary(PG2), witness(), gone()))
 
 
 def test_probe_from_before_the_arming_may_lack_the_marker():
