@@ -31,7 +31,7 @@ DIRECT, YES, NO = "1", "y", "n"
 CONFIG = "/etc/failoverd/config.yaml"
 GATE_FILES = (
     "find /usr/local /opt /etc/systemd/system /var/lib/postgresql"
-    " -name 'failoverd-start-gate*' -o -path '*/.failoverd/gate'"
+    " -name '*failoverd-start-gate*' -o -path '*/.failoverd/gate'"
 )
 
 
