@@ -77,7 +77,9 @@ find_witnesses() {
 	)
 	printf '%s\n' "$answers"
 	WITNESSES=$(printf '%s\n' "$answers" | sed -n 's/^witness=//p' | tr '\n' ' ')
-	[ -n "$WITNESSES" ] || not_done not_armed "no standby can vouch for the primary: $(first_line "${answers#refused=}")"
+	[ -z "$WITNESSES" ] || return 0
+	release_lease || : # An earlier lease would now depend on the daemon alone.
+	not_done not_armed "no standby can vouch for the primary: $(first_line "${answers#refused=}")"
 }
 
 # Set LEASE_MODE to what shows another daemon process that the server cannot run unwatched:
@@ -130,6 +132,7 @@ verb_dead_man_renew() {
 	refuse_older_epoch "$WATCHER_EPOCH"
 	[ "$((NOW - WATCHER_BEAT))" -le "$BEAT_LIMIT" ] || not_done not_watching "its watcher, process $WATCHER, is stalled"
 	send_event renews "$FD_epoch" "$FD_sent"
+	[ "$WATCHER_SESSION" != alone ] || not_done not_watching "no standby answers the primary's host"
 	say_lease
 	finish 0 renewed ""
 }

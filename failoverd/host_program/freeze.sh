@@ -27,6 +27,7 @@ verb_freeze() {
 	may_act
 	name_frozen_slot
 	case $CONTROL_STATE in 'in archive recovery') ;; *) not_done not_frozen "the server is not in recovery" ;; esac
+	forget_lease # A lease from an earlier time as the primary would kill the server once it is promoted.
 	NEW_SETTINGS="primary_slot_name = '$FROZEN_SLOT'
 primary_conninfo = ''
 max_standby_archive_delay = '0'

@@ -124,7 +124,8 @@ wait_for_permit() {
 		! may_start || return 0
 		if [ "$logged" = no ] && [ "$((NOW - began))" -ge "$NOTICE_CS" ]; then
 			logged=yes
-			log "waiting for failoverd or all other nodes to confirm that $DATA is still the primary."
+			if [ -e "$LEASE/record" ]; then who='failoverd or all other nodes'; else who=failoverd; fi
+			log "waiting for $who to confirm that $DATA is still the primary."
 			log "If you are sure that no other node was promoted, run: $(override_command)"
 		fi
 		[ "$((NOW - began))" -lt "$WAIT_CS" ] || break

@@ -10,6 +10,7 @@
 
 MISSED_AFTER=250   # without a renewal for this long, the witnesses are asked
 ASK_EVERY=50
+REHEARSE_EVERY=3000 # how often the witnesses are asked while the daemon renews
 WITNESS_GRANT=300
 OVERSLEPT_GRACE=180 # less than the 2 s that the daemon adds to every grant
 BEHIND_LIMIT=200   # how long a commit may be missing on every witness while no daemon sees it
@@ -46,12 +47,13 @@ watch() {
 	trap '' HUP INT QUIT PIPE ALRM USR1 USR2
 	trap 'STOPPING=yes' TERM
 	# shellcheck disable=SC2317 # there is no caller to report to, so continue after a scan error
-	cannot() { return 1; }
+	cannot() { SCAN_FAILED=yes && return 1; }
 	IN_UNIT=${FAILOVERD_WATCHER_UNIT:-no} STOPPING=no TIMER='' TIMER_DUE=0 PSQL='' OPENED=0 SENT=0 SAMPLED=0
-	IS_SERVING=no NOT_SERVING=0 WHY_RELEASE='' WITNESSES='' SPARED=no
+	IS_SERVING=no NOT_SERVING=0 WHY_RELEASE='' WITNESSES='' SPARED=no GUARDED=0 CHECKS=0
 	ASKED=0 PASSED=0 LEFTOVER='' LEFTOVER_ON='' CLEANED=0 RELEASED=0 BASE_LSN=0 LAST_LSN=0 PENDING_LSN=''
 	read_started "$$" && BEGAN=$STARTED && become_only_watcher && open_run || exit 1
 	resume
+	trap last_resort EXIT
 	while :; do
 		keep_lease
 		keep_starting
@@ -64,7 +66,13 @@ watch() {
 		read_now
 		handle_event
 	done
+	leave
+}
+
+leave() {
+	trap - EXIT
 	close_session
+	exit 0
 }
 
 # The unit's watcher replaces one that the daemon or a start script has started.
@@ -93,13 +101,14 @@ write_state() {
 	[ "$RUN/events" -ef "/proc/$$/fd/6" ] || { run_places create_run && TIMER_DUE=0; }
 	session=no
 	[ -z "$PSQL" ] || [ "$SAMPLED" -lt "$OPENED" ] || session=yes
+	! is_alone || session=alone
 	{ printf '%-199s\n' "$BOOT_ID $$ $BEGAN $NOW $ID $EPOCH $PHASE $RENEWED $DEADLINE $KILLED $SPARED $session $IN_UNIT" 1<>"$RUN/state"; } 2>/dev/null
 }
 
 # Continue where the previous watcher of this boot ended.
 resume() {
 	read_now
-	ID=$WATCHER_ID EPOCH=$WATCHER_EPOCH PHASE=$WATCHER_PHASE KILLED=$WATCHER_KILLED RENEWED=0 DEADLINE=0 HANDLED=$NOW
+	ID=$WATCHER_ID EPOCH=$WATCHER_EPOCH PHASE=$WATCHER_PHASE KILLED=$WATCHER_KILLED RENEWED=0 DEADLINE=0 HANDLED=$NOW VOUCHED=$NOW
 	[ "$PHASE" = none ] || RENEWED=$WATCHER_RENEWED DEADLINE=$WATCHER_DEADLINE SPARED=$WATCHER_SPARED
 	load 0
 	scan
@@ -118,7 +127,7 @@ load() {
 	fi
 	GRANT=$ARMED_GRANT HOLD=$ARMED_HOLD MODE=$ARMED_MODE WITNESSES=$ARMED_WITNESSES
 	if [ "$ARMED_ID" != "$ID" ]; then
-		ID=$ARMED_ID EPOCH=$ARMED_EPOCH PHASE=armed RENEWED=0 DEADLINE=0 LEFTOVER_ON=''
+		ID=$ARMED_ID EPOCH=$ARMED_EPOCH PHASE=armed RENEWED=0 DEADLINE=0 LEFTOVER_ON='' ASKED=$NOW VOUCHED=$NOW
 		scan
 		[ -z "$PROCESSES" ] || KILLED=0 DEADLINE=$((NOW + WITNESS_GRANT))
 		close_session
@@ -138,8 +147,12 @@ handle_event() {
 	sample) note_sample "$first" "$second" ;;
 	vouched) [ "$first $PHASE" != "$ID armed" ] || note_witness "$second" "$third" "$fourth" ;;
 	unmarked) [ "$first $PHASE" != "$ID armed" ] || [ "$NOW" -ge "$DEADLINE" ] || release "$WHY_RELEASE" ;;
-	dropped) [ "$first" != "$LEFTOVER" ] || LEFTOVER_ON="${LEFTOVER_ON%%" $second "*} ${LEFTOVER_ON#*" $second "}" ;;
-	replaced) close_session && exit 0 ;;
+	dropped)
+		case $first:$LEFTOVER_ON in
+		"$LEFTOVER":*" $second "*) LEFTOVER_ON="${LEFTOVER_ON%%" $second "*} ${LEFTOVER_ON#*" $second "}" ;;
+		esac
+		;;
+	replaced) leave ;;
 	*) handle_start_event ;;
 	esac
 }
@@ -176,7 +189,8 @@ keep_lease() {
 	case $PHASE in
 	armed)
 		keep_session
-		! is_missed || [ "$((NOW - ASKED))" -lt "$ASK_EVERY" ] || ask_witnesses
+		if is_missed; then interval=$ASK_EVERY; else interval=$REHEARSE_EVERY; fi
+		[ "$((NOW - ASKED))" -lt "$interval" ] || ask_witnesses
 		;;
 	expired) keep_down ;;
 	# The daemon may be waiting to see the release in the session's application_name.
@@ -184,12 +198,15 @@ keep_lease() {
 	esac
 }
 
+# Succeed if the witnesses have stopped answering, so that the loss of the daemon would stop the server.
+is_alone() { [ "$((ASKED - VOUCHED))" -gt "$((REHEARSE_EVERY * 3 / 2))" ] && [ "$((NOW - ASKED))" -gt 300 ]; }
+
 ask_witnesses() {
 	ASKED=$NOW
 	scan
 	IS_SERVING=no
-	if has_walwriter && ! some_are_stopped; then IS_SERVING=yes; else NOT_SERVING=$NOW; fi
-	[ -n "$PROCESSES" ] || is_starting || return 0
+	if has_walwriter && ! some_are_stopped; then IS_SERVING=yes; else NOT_SERVING=$NOW VOUCHED=$NOW; fi
+	[ -n "$PROCESSES" ] || is_starting || [ "$MODE" = bare ] || return 0
 	for witness in $WITNESSES; do in_background ask_witness "$witness"; done
 }
 
@@ -197,6 +214,7 @@ ask_witness() { vouches "$1" && emit vouched "$ID" "$ASKED" "$1" "$PEER_BYTES"; 
 
 # note_witness ASKED NAME BYTES
 note_witness() {
+	VOUCHED=$NOW
 	extend "$(($1 + WITNESS_GRANT))"
 	[ -z "$PENDING_LSN" ] || [ "$3" -lt "$PENDING_LSN" ] || BASE_LSN=$PENDING_LSN PENDING_LSN=''
 	! is_missed || ! should_release || in_background withdraw_marker "$2"
@@ -215,10 +233,10 @@ note_sample() {
 should_release() {
 	if [ "$STOPPING" = yes ]; then
 		WHY_RELEASE="the watcher is being stopped"
+	elif [ "$((NOW - RENEWED))" -ge "$HOLD" ] && [ "$IS_SERVING $MODE" != 'no supervised' ]; then
+		WHY_RELEASE="failoverd has not renewed it for $(((NOW - RENEWED) / 100)) s"
 	elif [ "$IS_SERVING" = no ]; then
 		return 1
-	elif [ "$((NOW - RENEWED))" -ge "$HOLD" ]; then
-		WHY_RELEASE="failoverd has not renewed it for $(((NOW - RENEWED) / 100)) s"
 	elif [ -n "$PENDING_LSN" ] && [ "$((NOW - PENDING_SINCE))" -gt "$BEHIND_LIMIT" ]; then
 		WHY_RELEASE="failoverd is away and every standby lags, so a failover could lose too much"
 	else
@@ -275,33 +293,6 @@ disarm_by_hand() {
 	done
 }
 
-# ---- expiry
-
-has_walwriter() {
-	titles=''
-	each_process add_title
-	# shellcheck disable=SC2086 # one file per word
-	grep -q -s -a -E '^postgres: (.*: )?walwriter' /dev/null $titles
-}
-
-# Kill any server that may accept writes. Only a primary has a WAL writer, so it is killed without
-# reading the disk, which may be hung. A single-user backend has a negative PID and no clients.
-keep_down() {
-	close_session
-	scan
-	[ -n "$PROCESSES" ] || return 0
-	if [ "$KILLED" != 0 ] || [ "$((NOW - DEADLINE))" -gt 200 ] || ! has_walwriter; then
-		is_same_cluster || [ ! -s "$DATA/global/pg_control" ] || return 0
-		read_pid_file
-		case $PID_FILE_PID in -*) return 0 ;; esac
-		has_walwriter || { [ ! -e "$DATA/standby.signal" ] && [ ! -e "$DATA/recovery.signal" ]; } || return 0
-	fi
-	each_process kill_one KILL
-	[ "$((NOW - KILLED))" -lt 100 ] || report "stopped PostgreSQL, because neither failoverd nor a standby vouches for this primary."
-	KILLED=$NOW
-	want_start
-}
-
 # ---- the timer
 
 # Succeed if a start has passed the gate so recently that its postmaster may not exist yet.
@@ -313,10 +304,13 @@ set_timer() {
 	[ "$WANTS_START" = no ] && [ -z "$PSQL" ] || period=50
 	case $PHASE in
 	armed) if is_missed; then period=10; else period=100; fi ;;
-	expired) if is_starting || [ "$((NOW - KILLED))" -lt 100 ]; then period=2; else period=20; fi ;;
+	expired) if is_starting || [ "$((NOW - KILLED))" -lt 100 ]; then period=2; elif [ ! -e "$DATA/standby.signal" ]; then period=20; else period=50; fi ;;
 	esac
 	[ "$TIMER_DUE" = 0 ] || [ "$TIMER_DUE" -gt "$((NOW + period))" ] || return 0
-	[ -z "$TIMER" ] || { kill -KILL "$TIMER" && wait "$TIMER"; } 2>/dev/null
+	[ -z "$TIMER" ] || {
+		kill -KILL "$TIMER"
+		wait "$TIMER" # dash keeps every job in memory until it is waited for
+	} 2>/dev/null
 	(
 		exec 7<&- 8>&-
 		trap 'emit tick' EXIT

@@ -2,8 +2,8 @@
 #
 # The watcher shows its lease and its clock in the session's application_name. The daemon reads them
 # and answers in the application_name of its own session (effects/lease_session.py). That needs no
-# SSH, no free disk space and no WAL. The name starts with failoverd_waiting while a renewal is
-# missing, and with failoverd_watcher otherwise.
+# SSH, no free disk space and no WAL. The name starts with failoverd_waiting while a renewal or
+# every witness is missing, and with failoverd_watcher otherwise.
 
 # Each row of this statement is an event for the watcher.
 # shellcheck disable=SC2016 # these are SQL parameters
@@ -26,7 +26,11 @@ keep_session() {
 	elif [ "$((NOW - SENT))" -lt 45 ] && [ "$SENT" -ge "$RELEASED" ]; then
 		return 0
 	fi
-	if [ "$PHASE" != armed ]; then shown='watcher released'; elif is_missed; then shown="waiting $ID"; else shown="watcher $ID"; fi
+	send_heartbeat
+}
+
+send_heartbeat() {
+	if [ "$PHASE" != armed ]; then shown='watcher released'; elif is_missed || is_alone; then shown="waiting $ID"; else shown="watcher $ID"; fi
 	[ -z "$PSQL" ] || printf "execute heartbeat('%s', '%s');\n" "$NOW" "$shown" >&8
 	SENT=$NOW
 }

@@ -1,20 +1,24 @@
 # The watcher starts a primary without the daemon if every peer vouches for it (rule 19). It does
 # that for a start that the gate holds or has held, and for a server that it has killed.
 
-want_start() { WANTS_START=yes WANTED_SINCE=$NOW CHECKED=0 LAST_REFUSAL=''; }
+RETRY_START=300 MOST_STARTS=20
+
+want_start() { WANTS_START=yes WANTED_SINCE=$NOW CHECKED=0 LAST_REFUSAL='' STARTS=0; }
 
 # Ask the peers twice a second, and every 2 s after the first minute.
 keep_starting() {
 	[ "$HAS_RECORD" = yes ] || WANTS_START=no
 	[ "$WANTS_START" = yes ] || return 0
 	[ "$CHECKED" = 0 ] || [ "$((NOW - CHECKED))" -ge "$((NOW - WANTED_SINCE < 6000 ? ASK_EVERY : 200))" ] || return 0
-	CHECKED=$NOW
+	[ "$CHECKS" -lt 5 ] || return 0 # They may be stuck on a hung disk.
+	CHECKED=$NOW CHECKS=$((CHECKS + 1))
 	in_background check_start
 }
 
 # A check that began before the latest request or permit says nothing about it.
 handle_start_event() {
 	case $event in
+	checked) [ "$CHECKS" = 0 ] || CHECKS=$((CHECKS - 1)) ;;
 	requested) want_start ;;
 	passed) PASSED=$NOW KILLED=0 WANTS_START=no ;;
 	unneeded) [ "$first" -lt "$WANTED_SINCE" ] || WANTS_START=no KILLED=0 ;;
@@ -22,18 +26,23 @@ handle_start_event() {
 		[ "$WANTS_START" = no ] || [ "$first $second $third" = "$LAST_REFUSAL" ] || report "not starting PostgreSQL: $first $second $third $fourth."
 		LAST_REFUSAL="$first $second $third"
 		;;
-	permitted)
+	permitted | opened)
 		[ "$first $WANTS_START" = "$ID yes" ] && [ "$second" -ge "$WANTED_SINCE" ] && [ "$((NOW - second))" -lt "$((WITNESS_GRANT - 50))" ] ||
 			return 0
-		! is_armed_phase "$PHASE" || extend "$((second + WITNESS_GRANT))"
-		WANTS_START=no PASSED=$NOW KILLED=0
-		report "starting PostgreSQL, because every other node is still a standby of this primary."
-		in_background permit_start "$((second + WITNESS_GRANT))"
+		expiry=0 cause='its start gate is open'
+		[ "$event" = opened ] || expiry=$((second + WITNESS_GRANT)) cause='every other node is still a standby of this primary'
+		! is_armed_phase "$PHASE" || extend "$expiry"
+		# The start may fail before it reaches the gate, so check again later.
+		PASSED=$NOW WANTED_SINCE=$NOW CHECKED=$((NOW + RETRY_START)) STARTS=$((STARTS + 1))
+		[ "$STARTS" -lt "$MOST_STARTS" ] || WANTS_START=no
+		report "starting PostgreSQL, because $cause."
+		in_background permit_start "$expiry"
 		;;
 	esac
 }
 
 check_start() {
+	trap 'emit checked' EXIT
 	# shellcheck disable=SC2317 # called by the checks below
 	finish() {
 		emit refused "$3"
@@ -47,6 +56,11 @@ check_start() {
 	read_gate
 	is_start_needed || { emit unneeded "$CHECKED" && return; }
 	[ -z "$PROCESSES" ] && ! awaits_reaping || return 0 # they are still exiting
+	if [ "$GATE_STATE $KILLED" = 'open 0' ] && ! is_armed_phase "$PHASE"; then
+		check_not_held_down
+		emit opened "$ID" "$CHECKED"
+		return
+	fi
 	ask_all_peers
 	FD_until='' FD_seconds=2
 	if [ "$REQUIRED" -gt 0 ] && ! has_wal_pages "$REQUIRED"; then name_position "$REQUIRED" && FD_until=$POSITION; fi
@@ -77,6 +91,7 @@ ask_all_peers() {
 		done
 		wait
 	)
+	answers=$(printf '%s\n' "$answers" | sort)
 	REQUIRED=0
 	# shellcheck disable=SC2086 # one word per peer
 	set -- $peers
@@ -107,7 +122,7 @@ permit_start() {
 	find_data_dir
 	read_gate
 	if is_start_waiting; then was_waiting=yes; else was_waiting=no; fi
-	[ "$GATE_STATE" != closed ] || write_permit "$1"
+	[ "$GATE_STATE" != closed ] || [ "$1" = 0 ] || write_permit "$1"
 	exec 6>&-
 	[ "$was_waiting" = yes ] || start_service || report "could not start PostgreSQL: ${MESSAGE:-see its log}"
 }

@@ -399,8 +399,11 @@ def why_no_proof(machine: Machine, now: Now, policy: Policy) -> str:
     arming = machine.dead_man
     if arming is None or not arming.can_prove:
         return f"the dead-man switch is not armed: {why_not_armed(machine, now, policy)}"
-    missing = [name for name in sorted(arming.standbys) if not machine.view.report(name).is_standby]
-    return f"the dead-man switch still relies on {listed(missing)}" if missing else ""
+    for report in map(machine.view.report, sorted(arming.standbys)):
+        if not report.is_standby or report.host.look.outcome not in (Outcome.OK, Outcome.NOT_TRIED):
+            part = "host" if report.is_standby else "server"
+            return f"the dead-man switch relies on {report.name}, whose {part} does not answer"
+    return ""
 
 
 def why_not_to_count_on(machine: Machine, now: Now, policy: Policy) -> str:

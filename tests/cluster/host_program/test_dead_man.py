@@ -121,6 +121,7 @@ async def test_renewal_over_ssh_counts_from_its_timestamp(gated, standby):
 @pytest.mark.long
 async def test_witness_keeps_the_primary_running_until_it_is_frozen(pair):
     gated, standby = pair
+    gated.restart_through_gate()
     postmaster = postgres.postmaster_pid(gated.server)
     name = (await gated.arm(standby)).field("arming")
     gated.wait_for_beat(gated.watcher().renewed + GRANT_CS + 100)
@@ -137,16 +138,19 @@ async def test_witness_keeps_the_primary_running_until_it_is_frozen(pair):
 
 @pytest.mark.long
 async def test_primary_that_the_switch_stopped_starts_when_its_peer_returns(gated, standby):
+    gated.restart_through_gate()
     await gated.arm(standby)
     postgres.stop(standby)
     gated.wait_until_down()
     servers.start(standby)
     gated.wait_until_writable()
+    gated.wait_for_beat(uptime_cs() + 500)
     assert await gated.switch_state() != "fired"
 
 
 @pytest.mark.long
 async def test_witness_does_not_revive_an_expired_lease(gated, standby, installation, work_dir):
+    gated.restart_through_gate()
     absent = installation.server("pg3", work_dir)
     answer = await gated.arm(standby, absent)
     assert answer.fields["witness"] == ("pg2",)

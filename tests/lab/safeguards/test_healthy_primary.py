@@ -85,3 +85,13 @@ def test_primary_survives_a_stalled_disk(lab, node):
     with primary_unharmed(site, then_s=10), site.server(node).disk_stalled():
         time.sleep(15)
     site.wait_until_protected()
+
+
+@pytest.mark.campaign
+def test_primary_survives_the_monitor_after_its_standby_began_to_refuse_new_connections(lab):
+    site = FailoverdSite.build(lab)
+    primary, (standby,) = site.primary, site.standbys
+    with primary_unharmed(site, then_s=15):
+        lab.network.reject(primary, standby, 5432)
+        site.wait(lambda: "can vouch" in site.status()["dead_man"]["why"], "it is disarmed", 90)
+        site.power_off(site.monitor)

@@ -61,7 +61,7 @@ def test_full_disk_during_the_cooldown_causes_a_timely_failover(lab, record_byte
     primary.run(["sh", "-c", "cat /dev/zero >/var/lib/postgresql/dump"], check=False)
     write_wal = (
         f"select count(pg_logical_emit_message(true, 'x', repeat('x', {record_bytes})))"
-        f" from (select generate_series(1, {WAL_BYTES // record_bytes})) n"  # needs no temporary file
+        f" from (select generate_series(1, {WAL_BYTES // record_bytes})) n"
     )
     primary.run(["psql", "-X", "-c", write_wal], user="postgres", check=False)
     site.wait(lambda: primary.postmaster is None, "PostgreSQL panics and exits", 30)

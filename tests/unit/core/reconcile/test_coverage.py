@@ -7,7 +7,8 @@ import pytest
 from failoverd.core.policy import OnCrash
 from failoverd.core.reconcile.coverage import coverage
 from failoverd.core.state.events import OperatorPause
-from tests.support.builders import PAIR, gone
+from tests.support.builders import PAIR, PG2, PG3, gone, streaming
+from tests.support.dead_man import THREE, armed, watched, well
 from tests.support.unattended import UNATTENDED, healthy_cluster, primary
 
 
@@ -42,3 +43,16 @@ def test_without_a_standby_only_a_crash_is_covered():
 
 def test_nothing_is_covered_during_a_pause():
     assert actions(healthy_cluster().told(OperatorPause("dba"))) == ("wait", "wait")
+
+
+def test_lost_host_is_not_covered_while_the_switch_is_only_being_armed():
+    assert actions(watched())[1] == "wait"
+    assert actions(armed())[1] == "failover"
+
+
+def test_lost_host_is_not_covered_while_one_of_two_witnesses_is_missing():
+    cluster = armed(THREE, PG2, PG3)
+    assert actions(cluster)[1] == "failover"
+    cluster.sees(well(PG2), streaming(), gone())
+    predicted = coverage(cluster.machine, cluster.now, cluster.policy).host_loss
+    assert (predicted.action, PG3 in predicted.why) == ("wait", True)

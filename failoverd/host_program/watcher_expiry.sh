@@ -1,0 +1,87 @@
+# What the watcher does while the lease is expired: it kills any server that may accept writes.
+
+# titles_match OPTION... PATTERN: run grep on the titles of the server's processes.
+titles_match() {
+	titles=''
+	each_process add_title
+	# shellcheck disable=SC2086 # one file per word
+	grep -s -a -E "$@" /dev/null $titles
+}
+
+has_walwriter() { titles_match -q '^postgres: (.*: )?walwriter'; }
+
+# Only a primary has a WAL writer, so it is first killed without reading the disk, which may be hung.
+keep_down() {
+	close_session
+	SCAN_FAILED=no
+	scan
+	[ "$SCAN_FAILED" = no ] || scan_without_forking
+	if [ -n "$PROCESSES" ] && { { [ "$KILLED" = 0 ] && [ "$((NOW - DEADLINE))" -le 200 ] && has_walwriter; } || may_accept_writes; }; then
+		each_process kill_one KILL
+		[ "$((NOW - KILLED))" -lt 100 ] || report "stopped PostgreSQL, because neither failoverd nor a standby vouches for this primary."
+		KILLED=$NOW
+		want_start
+	fi
+	# Without a start gate, only a guard keeps the server from starting again as a primary.
+	[ "$MODE" = bare ] && [ "$DEADLINE" != 0 ] && [ "$((NOW - GUARDED))" -ge 100 ] || return 0
+	GUARDED=$NOW
+	in_background guard_without_gate
+}
+
+may_accept_writes() {
+	[ "$SCAN_FAILED" = no ] || { [ ! -e "$DATA/standby.signal" ] && return; }
+	is_same_cluster || [ ! -s "$DATA/global/pg_control" ] || return 1
+	! has_walwriter || return 0
+	read_pid_file
+	read_guard
+	# A node that was made a standby by hand may be promoted later.
+	[ "$GUARD" != foreign ] || ! titles_match -q '^postgres: (.*: )?startup' || in_background forget_lease
+	[ "$GUARD" = none ] && [ ! -e "$DATA/recovery.signal" ] || return 1
+	case $PID_FILE_PID in -*) return 1 ;; esac # a single-user backend, which has no clients
+	! is_finishing_shutdown
+}
+
+# Succeed if a clean shutdown has ended all sessions, and only has its last WAL left to send.
+is_finishing_shutdown() {
+	[ "$PID_FILE_STATUS" = stopping ] && is_in_scan "$PID_FILE_PID" &&
+		[ "$(titles_match -L '^postgres: (.*: )?(checkpointer|walsender|archiver|logger|stats collector|io worker)' | grep -c /proc)" = 1 ]
+}
+
+guard_without_gate() {
+	[ ! -e "$DATA/standby.signal" ] && is_same_cluster || return 0
+	FD_epoch=$EPOCH FD_incident=dead_man
+	find_data_dir
+	lay_guard || return 0
+	[ -L "$DATA/failoverd.guard" ] || { echo laid_by=dead_man >>"$DATA/failoverd.guard" && sync "$DATA/failoverd.guard"; }
+}
+
+scan_without_forking() {
+	PROCESSES=''
+	set +f
+	for process in /proc/[0-9]*; do
+		# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
+		{ [ "$process/cwd" -ef "$DATA" ] && read -r name <"$process/comm"; } 2>/dev/null || continue
+		case $name in postgres | postmaster) ! read_stat "$process" || add_process "$process" ;; esac
+	done
+	set -f
+}
+
+# The shell exits if it cannot fork, and its successor may not be able to start. So hold the lease
+# with builtins until it ends, or until a renewal shows that the daemon is there to notice the loss.
+last_resort() {
+	read_now
+	failed_at=$NOW
+	while [ "$PHASE" = armed ] && [ "$NOW" -lt "$DEADLINE" ]; do
+		[ "$RENEWED" -le "$failed_at" ] || return 0
+		has_ended || [ "$((NOW - SENT))" -lt 45 ] || send_heartbeat
+		emit drained
+		while read -r event first second _ <&6 && [ "$event" != drained ]; do
+			read_now
+			[ "$event" != renews ] || renew "$first" "$second"
+		done
+		read_now
+	done
+	is_armed_phase "$PHASE" && [ ! -e "$DATA/standby.signal" ] || return 0
+	scan_without_forking
+	each_process kill_one KILL
+}

@@ -1,0 +1,105 @@
+"""What the watcher kills, spares and starts again once the lease has expired."""
+
+import os
+import shlex
+import signal
+import subprocess
+
+import pytest
+
+from failoverd.demo import postgres
+from tests.cluster.harness import servers
+from tests.cluster.harness.lease import uptime_cs
+from tests.cluster.harness.servers import host_client, wait_until
+
+pytestmark = pytest.mark.long
+
+
+async def freeze(standby):
+    assert (await host_client(standby).act("freeze")).done
+
+
+async def test_old_lease_spares_a_node_that_became_a_standby_and_is_promoted(gated, standby):
+    gated.restart_through_gate()
+    await gated.arm(standby)
+    await freeze(standby)
+    gated.wait_until_down()
+    (gated.server.data_dir / "standby.signal").touch()
+    servers.chown_to_server_user(gated.server.data_dir / "standby.signal")
+    servers.start(gated.server)
+    gated.wait_for_phase("released")
+    postgres.sql(gated.server, "select pg_promote();")
+    assert not servers.in_recovery(gated.server)
+
+
+async def test_watcher_that_cannot_fork_still_stops_the_server(gated, standby):
+    await gated.arm(standby)
+    limit = ["prlimit", f"--pid={gated.watcher().pid}", "--nproc=1:"]
+    subprocess.run([*gated.server.become, *limit], check=True)
+    await freeze(standby)
+    gated.wait_until_down()
+
+
+async def test_clean_shutdown_outlasts_the_lease_and_is_not_undone(gated, standby):
+    gated.restart_through_gate()
+    senders = "select count(*) from pg_stat_replication where state = 'streaming';"
+    wait_until(lambda: postgres.sql(gated.server, senders) == "1", "the standby streams again")
+    await gated.arm(standby)
+    postgres.signal_all(standby, signal.SIGSTOP)
+    os.kill(postgres.postmaster_pid(gated.server), signal.SIGINT)
+    try:
+        gated.wait_for_phase("expired")
+        gated.wait_for_beat(uptime_cs() + 50)
+        assert postgres.processes(gated.server), "the shutdown was cut short"
+    finally:
+        postgres.signal_all(standby, signal.SIGCONT)
+    gated.wait_until_down()
+    gated.wait_for_beat(uptime_cs() + 150)
+    assert (await gated.host.facts()).control_state == "shut down"
+
+
+async def test_start_that_fails_before_the_gate_is_tried_again(gated, standby):
+    flag, script = gated.server.directory / "host-state/fail-once", gated.server.directory / "flaky"
+    # The watcher already runs as the server's user.
+    start = gated.gate.start_script.read_text().replace(shlex.join(gated.server.become), "")
+    script.write_text(f"#!/bin/sh\n! rm {flag} || exit 1\n{start}")
+    script.chmod(0o755)
+    flag.touch()
+    gated.restart_through_gate()
+    await gated.arm(standby, start_command=str(script))
+    postgres.stop(standby)
+    gated.wait_until_down()
+    servers.start(standby)
+    gated.wait_until_writable()
+    assert not flag.exists()
+
+
+async def test_switch_without_a_closed_gate_leaves_a_guard(gated, standby):
+    await gated.host.act("gate", mode="open")
+    assert (await gated.arm(standby)).field("marked") == ""
+    await freeze(standby)
+    gated.wait_until_down()
+    wait_until((gated.server.data_dir / "standby.signal").exists, "the guard is written")
+    gated.end_watcher()
+    servers.start(gated.server)
+    assert servers.in_recovery(gated.server)
+    assert (await gated.host.facts()).dead_man == "fired"
+
+
+async def test_start_that_the_gate_gave_up_on_follows_when_the_gate_is_opened(gated, standby):
+    await gated.record(standby)
+    postgres.stop(standby)
+    postgres.stop(gated.server)
+    with gated.gate.spawn() as start:
+        wait_until(gated.gate.has_request, "the gate holds the start")
+        gated.wait_for_beat(0)
+        # Like the gate's own timeout, SIGKILL leaves the request behind.
+        (request,) = (
+            os.readlink(f"{folder}/request")
+            for folder, _, files in os.walk(gated.server.directory / "host-state")
+            if "request" in files
+        )
+        os.kill(int(request.partition(",")[2]), signal.SIGKILL)
+        start.communicate()
+    assert (await gated.host.act("gate", mode="open_this_boot")).done
+    gated.wait_until_writable()
