@@ -447,7 +447,7 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
             return f"failoverd is paused by {by}"
         case Fencing(mode=StopMode.FAST):
             return f"{primary} is being shut down deliberately"
-        case Reverting(restart=restart) if restart or not (
+        case Reverting(restart=restarts) if restarts or not (
             machine.dead_man and machine.dead_man.lease
         ):
             return "a failover is being reverted"

@@ -19,6 +19,17 @@ async def freeze(standby):
     assert (await host_client(standby).act("freeze")).done
 
 
+def forbid_forks(gated):
+    limit = ["prlimit", f"--pid={gated.watcher().pid}", "--nproc=1:"]
+    subprocess.run([*gated.server.become, *limit], check=True)
+
+
+def pid_of_held_start(gated):
+    files = (gated.server.directory / "host-state").rglob("*")
+    (request,) = (file for file in files if file.name == "request")
+    return int(str(request.readlink()).partition(",")[2])
+
+
 async def test_old_lease_spares_a_node_that_became_a_standby_and_is_promoted(gated, standby):
     gated.restart_through_gate()
     await gated.arm(standby)
@@ -34,8 +45,7 @@ async def test_old_lease_spares_a_node_that_became_a_standby_and_is_promoted(gat
 
 async def test_watcher_that_cannot_fork_still_stops_the_server(gated, standby):
     await gated.arm(standby)
-    limit = ["prlimit", f"--pid={gated.watcher().pid}", "--nproc=1:"]
-    subprocess.run([*gated.server.become, *limit], check=True)
+    forbid_forks(gated)
     await freeze(standby)
     gated.wait_until_down()
 
@@ -94,12 +104,7 @@ async def test_start_that_the_gate_gave_up_on_follows_when_the_gate_is_opened(ga
         wait_until(gated.gate.has_request, "the gate holds the start")
         gated.wait_for_beat(0)
         # Like the gate's own timeout, SIGKILL leaves the request behind.
-        (request,) = (
-            os.readlink(f"{folder}/request")
-            for folder, _, files in os.walk(gated.server.directory / "host-state")
-            if "request" in files
-        )
-        os.kill(int(request.partition(",")[2]), signal.SIGKILL)
+        os.kill(pid_of_held_start(gated), signal.SIGKILL)
         start.communicate()
     assert (await gated.host.act("gate", mode="open_this_boot")).done
     gated.wait_until_writable()
