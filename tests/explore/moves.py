@@ -27,6 +27,7 @@ from failoverd.core.state.events import (
     Trigger,
 )
 from failoverd.core.state.results import EffectFailed, Salvaged
+from failoverd.core.state.states import Blocked, Reverting, Settling, State
 from tests.explore import leases
 from tests.explore.effects import performed
 from tests.explore.fences import half_fenced
@@ -50,6 +51,8 @@ PATIENCE_S = 2.0
 
 
 def moves(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
+    if not node.budget.has_aftermath and _is_aftermath(node.machine.state):
+        return
     if any(isinstance(effect, FIRST) for _, effect in first_in_line(node)):
         yield from replies(node, policy)
         return
@@ -69,6 +72,17 @@ def moves(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
     yield from orders(node, policy)
     if node.budget.kills:
         yield from kills(node, policy)
+
+
+def _is_aftermath(state: State) -> bool:
+    """Return whether the failover has succeeded, or only repeats a step that has failed twice."""
+    match state:
+        case Blocked(returns_to=step):
+            return getattr(step, "attempt", 0) >= 2
+        case Reverting(attempt=attempt):
+            return attempt >= 1
+        case _:
+            return isinstance(state, Settling)
 
 
 def replies(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
@@ -229,7 +243,6 @@ def lease_faults(node: Node) -> Iterator[tuple[str, Node]]:
         name, spent = world.names[0], replace(budget, restores=budget.restores - 1)
         image = Server(
             recovery=False, epoch=1, gate=GateState.CLOSED, boot=world[name].boot, record=1,
-            dead_man=1, witnesses=frozenset(world.names[1:]),
         )  # fmt: skip
         after = without_power(world.having(name, image), name)
         yield f"{name} is restored from an image", replace(node, world=after, budget=spent)

@@ -23,6 +23,7 @@ from failoverd.core.state.effects import (
     PreparePrimary,
     ReadSettings,
     Unfence,
+    WriteRecord,
 )
 from failoverd.core.state.events import DeadlinePassed, Event, Observed, Replied
 from failoverd.core.state.jobs import TargetReport
@@ -70,6 +71,8 @@ class Budget:
     """A frozen standby gets its own settings back without the daemon's knowledge."""
     restores: int = 0
     """The first primary's disk is replaced by an image from the beginning, outside a failover."""
+    has_aftermath: bool = True
+    """Whether to go on after a failover or after repeated failures, which multiplies the states."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,14 +190,15 @@ def happens(node: Node, event: Event, policy: Policy) -> Node:
     )
 
 
-FIRST = (ReadSettings, PreparePrimary)
+FIRST = (ReadSettings, PreparePrimary, WriteRecord)
 
 
 def first_in_line(node: Node) -> list[tuple[int, Effect]]:
     """Return the pending effects that may be answered next.
 
     Effects that change nothing in this world commute with all others, so they are answered first.
-    This is the search's only partial-order reduction.
+    So is the record, without which a watcher merely starts nothing. This is the search's only
+    partial-order reduction.
     """
     taken: set[str] = set()
     found: list[tuple[int, Effect]] = []

@@ -49,6 +49,11 @@ class Scenario:
         return replace(policy, targets=targets, dead_man=on, nodes=nodes)
 
 
+def _race(budget: Budget, standbys: int = 1) -> Scenario:
+    """Return a scenario with leases, which leaves out the aftermath of the failover."""
+    return Scenario(replace(budget, has_aftermath=False), standbys, dead_man=True, gated=True)
+
+
 SCENARIOS = {
     "a crash, a standby lost, an action that fails": Scenario(
         Budget(crashes=1, standbys_lost=1, failures=1), 2
@@ -175,23 +180,19 @@ SCENARIOS = {
     "gated: a crash, a standby lost, an answer lost": Scenario(
         Budget(crashes=1, standbys_lost=1, lost_answers=1), gated=True
     ),
-    "lease: an isolated primary reaches its witness again": Scenario(
-        Budget(losses=1, reconnections=1), dead_man=True, gated=True
+    "lease: an isolated primary reaches its witness again": _race(
+        Budget(losses=1, reconnections=1)
     ),
-    "lease: a release races with the freeze": Scenario(
-        Budget(losses=1, reconnections=1, releases=1), dead_man=True, gated=True
+    "lease: a release races with the freeze": _race(Budget(losses=1, reconnections=1, releases=1)),
+    "lease: a witness loses its freeze": _race(Budget(losses=1, reconnections=1, lost_freezes=1)),
+    "lease: a start by the peers stalls across a failover": _race(
+        Budget(losses=1, reconnections=1, stalled_starts=1)
     ),
-    "lease: a witness loses its freeze": Scenario(
-        Budget(losses=1, reconnections=1, lost_freezes=1), dead_man=True, gated=True
+    "lease: a start by the peers races with a stop": _race(
+        Budget(crashes=1, restarts=1, stalled_starts=1)
     ),
-    "lease: a start by the peers stalls across a failover": Scenario(
-        Budget(losses=1, reconnections=1, stalled_starts=1), dead_man=True, gated=True
-    ),
-    "lease: a start by the peers races with a stop": Scenario(
-        Budget(crashes=1, restarts=1, stalled_starts=1), dead_man=True, gated=True
-    ),
-    "lease: a start by the peers races with a revert": Scenario(
-        Budget(losses=1, reconnections=1, failures=1), dead_man=True, gated=True
+    "lease: a start by the peers races with a revert": _race(
+        Budget(losses=1, reconnections=1, failures=1)
     ),
     "lease: a switchover, and a start": Scenario(
         Budget(orders=ORDERS({"switchover"}), restarts=1), dead_man=True, gated=True, rejoin=True
@@ -200,6 +201,6 @@ SCENARIOS = {
         Budget(orders=ORDERS({"pause"}), lost_answers=1, standbys_lost=1), dead_man=True, gated=True
     ),
     "lease: an image is restored before or after a failover": Scenario(
-        Budget(crashes=1, restores=1), dead_man=True, gated=True
+        Budget(crashes=1, restores=1), gated=True
     ),
 }

@@ -154,7 +154,9 @@ class DeadManChecks:
         nobody &= not d.journal_fails
         for host in self.world.hosts.values():
             name = _watched_name(host)
-            if self._for(DISARM_WITHIN_S, "armed", d, host, bool(name) and nobody):
+            # The expired lease of a replaced primary only helps to keep it down.
+            is_needless = bool(name) and nobody and host.name == m.memory.primary
+            if self._for(DISARM_WITHIN_S, "armed", d, host, is_needless):
                 self.fail(
                     f"{d.name} leaves a dead-man armed on {host.name}, and takes nothing over"
                 )

@@ -84,8 +84,9 @@ class _TaskGroup:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await Awaited(self._wait())
+    async def __aexit__(self, error_type: object, *_: object) -> None:
+        if error_type is None:
+            await Awaited(self._wait())
 
     def create_task(self, awaitable: Awaitable[Any]) -> SimpleNamespace:
         task = self._d.spawn(self._run(awaitable))
