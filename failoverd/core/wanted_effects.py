@@ -184,7 +184,10 @@ def reverting_effects(
     pointed back immediately.
     """
     yield from thaw_all(machine, state.attempt)
-    yield from () if state.restart and state.guard_owed else redirect
+    # Its peers may have started it while the restart waits for a retry.
+    report = machine.primary_report
+    is_back = state.attempt > 0 and report.writable and report.began_at > machine.entered_at
+    yield from () if state.restart and state.guard_owed and not is_back else redirect
     yield from disarm
     others = machine.other_writers or machine.frozen_elsewhere
     if state.guard_owed and not (disarm or others or state.stays_down):

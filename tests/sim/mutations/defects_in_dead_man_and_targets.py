@@ -59,7 +59,7 @@ DEAD_MAN = [
 ]  # fmt: skip
 TARGETS = [
     *of(
-        ("never-reopened", "    yield from () if state.restart and state.guard_owed else redirect\n", "",
+        ("never-reopened", "    yield from () if state.restart and state.guard_owed and not is_back else redirect\n", "",
          "A target that was closed to a primary that is alive is not opened before its guard is gone."),
         ("drift-unseen", "            and not report.leads_to(job.points_at)\n", "            and False\n",
          "A target that leads elsewhere is not led back."),
