@@ -115,13 +115,12 @@ class Watcher:
         """Start the process unless it runs, and continue where the previous one ended."""
         if self.is_running or self.host.watcher is not self:
             return
-        now = self._handled = self.world.now
+        self._handled = self.world.now
         self.process = Owner()
         self._loop = self.world.kernel.spawn(self._watch(), self.process)
         self.load()
-        is_overdue = self.phase == "armed" and self.deadline <= now and self.host.server.processes
-        if is_overdue and self.lease is not None and self.lease.mode != "supervised":
-            self.deadline = now + WITNESS_GRANT_S
+        if self.host.server.processes:
+            self._spare()
         self.want_start()
 
     def kill(self) -> None:
@@ -188,14 +187,20 @@ class Watcher:
     def _is_missed(self) -> bool:
         return self.world.now - self.renewed >= MISSED_AFTER_S
 
+    def _spare(self) -> None:
+        """Allow one round of questions after a time in which nobody was asked."""
+        now = self.world.now
+        is_ending = self.phase == "armed" and self.deadline < now + OVERSLEPT_GRACE_S
+        if is_ending and not self._is_spared:
+            since = self.deadline if now < self.deadline + OVERSLEPT_GRACE_S else now
+            self._is_spared, self.deadline = True, since + OVERSLEPT_GRACE_S
+
     def _keep_lease(self) -> None:
         now = self.world.now
-        if self.phase == "armed":
-            has_overslept = now - self._handled >= 2.0 and not self._is_spared
-            if has_overslept and self.deadline < now + OVERSLEPT_GRACE_S:
-                self._is_spared, self.deadline = True, now + OVERSLEPT_GRACE_S
-            if now >= self.deadline:
-                self.phase, self.shown = "expired", None
+        if now - self._handled >= 2.0:
+            self._spare()
+        if self.phase == "armed" and now >= self.deadline:
+            self.phase, self.shown = "expired", None
         self._handled = now
         if self.phase == "armed":
             self._keep_session()
@@ -222,7 +227,9 @@ class Watcher:
 
     def _ask_witnesses(self) -> None:
         server, self._asked = self.host.server, self.world.now
-        if not server.postmaster or server.shutting_down or self.world.now < server.ready_at:
+        is_suspended = server.stopped and server.stopped_as == "T"
+        is_down = not server.postmaster or server.shutting_down or self.world.now < server.ready_at
+        if is_suspended or is_down:
             self._serving_since = math.inf
         else:
             self._serving_since = min(self._serving_since, self.world.now)

@@ -304,6 +304,10 @@ def _salvage(plan: Planned, every: int) -> Scenarios:
         "salvage after the switch's proof",
         plan(lag, *unstoppable, policy=LONG_TTL, failovers=1, by=28.0),
     )
+    yield (
+        "a hung primary that cannot be guarded",
+        plan(*unstoppable, policy=UNLIMITED, failovers=1, by=28.0),
+    )
 
 
 def _older_hosts(plan: Planned, every: int) -> Scenarios:

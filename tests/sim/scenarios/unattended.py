@@ -31,10 +31,11 @@ def outages() -> Iterator[tuple[str, tuple[Fault, ...], dict[str, object]]]:
     """Yield the name, the faults and the plan's settings of each ordinary outage."""
     standbys_off = tuple(_off(whom, 5.0) for whom in STANDBYS)
     everything = (_off("writer", 5.0), *standbys_off, _monitor_off(5.0))
-    yield "the primary's host is lost", (LOST,), {"failovers": 1, "by": 21.0}
+    in_time: dict[str, object] = {"failovers": 1, "by": 21.0, "promotes_in": 0.3}
+    yield "the primary's host is lost", (LOST,), in_time
     yield "the primary's host is lost under load", (LOST,), {"failovers": 1, "rate_s": 0.03}
     yield "the primary's host boots after a while", (_off("writer", 20.0),), {"failovers": 1}
-    yield "the primary is isolated for a while", (ISOLATED,), {"failovers": 1, "by": 21.0}
+    yield "the primary is isolated for a while", (ISOLATED,), in_time
     yield "primary and monitor are lost", (LOST, _monitor_off(10.0)), {"failovers": 1}
     yield "a power cut", everything, {}
     yield "a power cut, no start at boot", everything, {"starts_at_boot": False}
