@@ -9,6 +9,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.state.effects import Effect, Fence, Promote, Restart
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.jobs import Job
+from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import (
     Blocked,
     Confirming,
@@ -118,6 +119,7 @@ def healed(node: Node) -> Node:
 
 def settles(node: Node, policy: Policy, *, rounds: int = 60) -> Node:
     """Answer every effect at once and keep probing, until the daemon is idle."""
+    was_idle = False
     for _ in range(rounds):
         for _ in range(20):
             if not node.under_way:
@@ -126,8 +128,12 @@ def settles(node: Node, policy: Policy, *, rounds: int = 60) -> Node:
         _, node = tick(node, policy)
         waiting = (*node.machine.jobs.values(), *node.machine.targets.values())
         due = any(job.retry_at is not None for job in waiting)
-        if isinstance(node.machine.state, Watching) and not node.under_way and not due:
+        restarts = node.machine.restarts.values()
+        due = due or any(restart.phase is RestartPhase.FAILED for restart in restarts)
+        is_idle = isinstance(node.machine.state, Watching) and not node.under_way and not due
+        if is_idle and was_idle:  # The probe that ends another state is not yet diagnosed.
             return node
+        was_idle = is_idle
     return node
 
 
