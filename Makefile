@@ -200,7 +200,7 @@ soak-once: .venv/ready # run each soak action once (about three minutes)
 
 .PHONY: package-test audit
 package-test: .venv/ready ## install the packages on a clean Debian 12 with systemd, and fail over (root)
-	$(BIN)/pytest -m 'lab and campaign' tests/lab/install/test_package.py
+	$(BIN)/pytest -m 'lab and campaign' tests/lab/install/test_package.py tests/lab/install/test_first_cluster.py
 
 audit: .venv/ready ## check the daemon's dependencies for yanked releases and known vulnerabilities (needs network)
 	@! $(BIN)/pip install --dry-run --ignore-installed --no-deps --require-hashes \

@@ -153,7 +153,7 @@ class Site:
     def server(self, name: str) -> PoweredServer:
         return next(server for server in self.servers if server.name == name)
 
-    def create_cluster(self) -> None:
+    def create_cluster(self, *, with_standbys: bool = True) -> None:
         """Start pg1 and its asynchronous standbys. Root on the monitor may log in to all."""
         primary, *standbys = self.servers
         for server in self.servers:
@@ -164,9 +164,9 @@ class Site:
         for hba in {primary.data / "pg_hba.conf", self._outside(primary, "hba_file")}:
             hba.write_text(HBA)
         primary.sql("select pg_reload_conf()")
-        for standby in standbys:
+        for standby in standbys if with_standbys else ():
             standby.clone_from(primary)
-        for server in self.servers:
+        for server in self.servers if with_standbys else [primary]:
             server.finish_installation()
 
     @staticmethod

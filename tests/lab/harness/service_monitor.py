@@ -62,8 +62,11 @@ class ServiceMonitor(Monitor, BootedHost):
         self._private("password", MONITOR_PASSWORD + "\n")
         self._private("known_hosts", "")
 
-    def _install(self) -> None:
+    def _install_failoverd(self) -> None:
         install(self._root)
+
+    def _install(self) -> None:
+        self._install_failoverd()
         own = self._root / "etc/systemd/system/failoverd.service.d"
         own.mkdir()
         (own / "lab.conf").write_text(FAST_WATCHDOG)

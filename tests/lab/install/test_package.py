@@ -16,21 +16,12 @@ import pytest
 from failoverd import __version__
 from tests.lab.harness.clean_root import clean_root
 from tests.lab.harness.cluster import watched
+from tests.lab.harness.package import build
 from tests.lab.harness.python_tree import CHECKOUT
-from tests.lab.harness.service_monitor import FAST_WATCHDOG, ServiceMonitor
+from tests.lab.harness.service_monitor import ServiceMonitor
 from tests.support.written import block
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
-
-
-def build(to):
-    environment = {**os.environ, "PYTHON": sys.executable}
-    result = subprocess.run(
-        [CHECKOUT / "packaging/build", to],
-        env=environment, capture_output=True, text=True, timeout=600, check=False,
-    )  # fmt: skip
-    assert result.returncode == 0, result.stderr
-    return {path.name: path.read_bytes() for path in sorted(to.iterdir())}
 
 
 @pytest.fixture(scope="module")
@@ -47,10 +38,8 @@ class PackagedMonitor(ServiceMonitor):
     def lower(self):
         return str(clean_root())
 
-    def _install(self):
-        own = self._root / "etc/systemd/system/failoverd.service.d"
-        own.mkdir()
-        (own / "lab.conf").write_text(FAST_WATCHDOG)
+    def _install_failoverd(self):
+        """Leave that to the package."""
 
     def dpkg(self, *words):
         return self.run(["dpkg", *words], timeout_s=180).stdout
