@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -509,6 +510,17 @@ _SERVES_NO_CLIENT = frozenset({Diagnosis.CRASHED, Diagnosis.HUNG, Diagnosis.RECO
 """Diagnoses in which the primary fails for every client, not only for failoverd."""
 
 
+def _fence_times(records: Told) -> list[WallTime]:
+    """Return each time at which a fence was proved before the first promotion."""
+    before = takewhile(lambda record: record[1].to_state is not StateName.PROMOTING, records)
+    return [
+        at
+        for at, entry in before
+        if entry.to_state is StateName.ELECTING
+        and entry.from_state in (StateName.FENCING, StateName.BLOCKED)
+    ]
+
+
 def _outage_start(records: Told) -> tuple[float | None, float, float]:
     """Return when the outage began, as three times: earliest possible, measured, latest possible.
 
@@ -516,12 +528,15 @@ def _outage_start(records: Told) -> tuple[float | None, float, float]:
     """
     decided_at, decided = _decision_record(records)
     began = outage_began(records)
-    fenced_at = next((at for at, entry in records if entry.to_state is StateName.ELECTING), began)
+    fences = _fence_times(records)
+    fenced_at = fences[-1] if fences else began
     if decided.diagnosis in FINE:  # The primary served until failoverd stopped it.
         return began, began, max(began, fenced_at)
     worked_s_ago, failed_s_ago = decided.last_worked_s_ago, decided.failed_s_ago
     measured = began if failed_s_ago is None else decided_at - failed_s_ago
-    if decided.diagnosis in _SERVES_NO_CLIENT:
+    if len(fences) > 1:  # Its peers may have let it start between two fences.
+        latest = max(measured, fenced_at)
+    elif decided.diagnosis in _SERVES_NO_CLIENT:
         latest = measured
     elif decided.diagnosis == Diagnosis.STOPPED:  # Sessions keep committing in a smart shutdown.
         latest = max(measured, decided_at)
