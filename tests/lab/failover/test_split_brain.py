@@ -140,7 +140,7 @@ def test_fence_policy_stops_neither_primary_without_journal_record(lab):
     w.pg2.pg_ctl("promote", "-w")
     status = lab.monitor.wait_for_state("blocked", 10)
     assert status["blocked"]["reason"] == "split_brain"
-    w.wait(lambda: w.status()["nodes"]["pg1"]["divergence"], 20, "diverged commits are counted")
+    w.wait(lambda: w.status()["nodes"]["pg2"]["divergence"], 20, "diverged commits are counted")
     wait_for_probes(lab, w, times=5)
     for host in (w.pg1, w.pg2):
         assert host.postmaster is not None
