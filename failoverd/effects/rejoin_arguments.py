@@ -27,7 +27,7 @@ def following_arguments(
     # PostgreSQL 17 and later need dbname to synchronize failover slots.
     standby_options = {**options, "dbname": replication.database, "application_name": node.name}
     if secret is not None:
-        standby_options["password"] = secret
+        standby_options["password"] = secret  # the host program expects it last
     lines = (
         setting("primary_conninfo", write_conninfo(standby_options)),
         setting("primary_slot_name", slot),

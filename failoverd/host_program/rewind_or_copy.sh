@@ -325,6 +325,16 @@ complaint_of_log() {
 		echo "the program printed no message"
 }
 
+# A reload logs a changed primary_conninfo, so move the password, its last option, to a file.
+move_password_to_file() {
+	case $FD_secret_settings in *' password='*) ;; *) return 0 ;; esac
+	file=$DATA/replication.pgpass
+	(umask 077 && rm -f "$file" && printf '%s\n' "$FD_secret_passfile" >"$file") && owned "$file" && sync "$file" || return 1
+	# The path is quoted for libpq, and then for the configuration file.
+	quoted=$(printf '%s\n' "$file" | sed "s/[\\']/\\\\&/g; s/.*/'&'/; s/[\\']/&&/g")
+	FD_secret_settings="${FD_secret_settings%%" password="*} passfile=$quoted'$LINE_END${FD_secret_settings##*"$LINE_END"}"
+}
+
 # configure_standby DIRECTORY: configure the directory as a standby of the source, and only then restore the
 # mode that allows a server to start on it.
 configure_standby() {
@@ -332,6 +342,7 @@ configure_standby() {
 	set +f
 	rm -rf "$1"/pg_replslot/*
 	set -f
+	move_password_to_file || rejoin_failed "the password file cannot be written"
 	# Unset any recovery target left by a restore, which would stop streaming and promote the server.
 	{
 		write_settings "$FD_secret_settings

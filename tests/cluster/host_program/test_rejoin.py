@@ -110,7 +110,8 @@ class Pair:
             "source_conninfo": conninfo,
             "secret_passfile": "*:*:*:*:a word that nobody asks for",
             "secret_settings": "primary_conninfo = 'host=127.0.0.1"
-            f" port={self.new.port} user={ROLE} application_name=pg1'\nprimary_slot_name = 'pg1'",
+            f" port={self.new.port} user={ROLE} application_name=pg1"
+            " password=''a word that nobody asks for'''\nprimary_slot_name = 'pg1'",
             "slot": "pg1",
             "limit": "60",
             "forward": " ".join(client.arguments),
@@ -620,3 +621,10 @@ async def test_rejoin_does_not_print_or_leave_the_password(installation, work_di
     await pair.wait_until_finished()
     await host_client(pair.old).act("rejoin_finish")
     assert not list(pair.old.directory.rglob("passfile"))
+    # A reload would log a password in the settings.
+    passfile = pair.old.data_dir / "replication.pgpass"
+    settings = (pair.old.data_dir / "postgresql.auto.conf").read_text()
+    assert f"passfile=''{passfile}''" in settings
+    assert "nobody asks for" not in settings
+    assert passfile.read_text() == "*:*:*:*:a word that nobody asks for\n"
+    assert passfile.stat().st_mode & 0o777 == 0o600
