@@ -55,11 +55,13 @@ class Divergence:
 
     @property
     def sentence(self) -> str:
-        at_least = "" if self.complete else "at least "
+        # A running node is not measured again until it stops.
+        at_least = "" if self.complete and not self.running else "at least "
         running = ", and may still accept writes" if self.running else ""
         if self.complete and not self.commits and not self.wal_bytes:
-            return f"{self.node} has no transaction that {self.against} lacks{running}"
-        when = f" (the last at {self.last_commit})" if self.last_commit else ""
+            has = "at first had" if self.running else "has"
+            return f"{self.node} {has} no transaction that {self.against} lacks{running}"
+        when = f" (the last at {self.last_commit})" if self.last_commit and not self.running else ""
         noun = "transaction" if self.commits == 1 else "transactions"
         return (
             f"{self.node} has {at_least}{self.commits} {noun}{when} and"

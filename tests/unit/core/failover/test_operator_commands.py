@@ -331,6 +331,13 @@ def test_split_brain_is_resolved_by_adopt_and_fence():
     assert daemon.state == Watching()
 
 
+def test_fence_of_a_standby_promoted_by_hand_belongs_to_the_split_brain():
+    daemon = split()
+    incident = daemon.machine.split_brain
+    (asked,) = daemon.told(OperatorFences("me", PG2)).asks
+    assert (type(asked), asked.node, asked.epoch) == (Fence, PG2, incident)
+
+
 def test_manual_fence_is_retried_until_proved():
     daemon = split().told(OperatorAdopts("me", PG2)).told(OperatorFences("me", PG1))
     daemon.answered(Fence, FAILED)

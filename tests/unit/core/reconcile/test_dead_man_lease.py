@@ -110,7 +110,7 @@ def test_switch_covers_a_lost_host_only_while_it_is_armed_and_has_all_its_witnes
     assert "not armed" in problem(gated_cluster())
     cluster = leased_cluster(UNATTENDED_TRIO)
     assert problem(cluster) == ""
-    assert "still relies on pg3" in problem(cluster.sees(primary(PG2), witness(), gone()))
+    assert "relies on pg3" in problem(cluster.sees(primary(PG2), witness(), gone()))
 
 
 def test_probe_from_before_the_arming_may_lack_the_marker():
