@@ -145,12 +145,13 @@ override() {
  promoted, stop the server, remove standby.signal and failoverd.guard from that directory, and run this command again."
 	register && run_watcher disarm && read_clock && write_link "$BOOT_ID,$((NOW + OVERRIDE_CS))" permit || exit 1
 	rm -f "$LEASE/responder/standby"
+	logger -t failoverd-watcher "an operator has overridden the start gate of $DATA." 2>/dev/null
 	finish_override
 }
 
 # Release a start that is waiting, or else start the unit. Without a unit, the caller starts it.
 finish_override() {
-	[ -n "$UNIT" ] && [ "$(id -u)" = 0 ] && exec systemctl start "$UNIT"
+	[ -n "$UNIT" ] && [ "$(id -u)" = 0 ] && log "starting $UNIT as a primary." && exec systemctl start "$UNIT"
 	[ -n "${FAILOVERD_GATE_CHILD-}" ] || log "$DATA may start once as a primary within the next minute."
 	exit 0
 }

@@ -18,7 +18,9 @@ keep_down() {
 	[ "$SCAN_FAILED" = no ] || scan_without_forking
 	if [ -n "$PROCESSES" ] && { { [ "$KILLED" = 0 ] && [ "$((NOW - DEADLINE))" -le 200 ] && has_walwriter; } || may_accept_writes; }; then
 		each_process kill_one KILL
-		[ "$((NOW - KILLED))" -lt 100 ] || report "stopped PostgreSQL, because neither failoverd nor a standby vouches for this primary."
+		hint=" To override that, start the server and follow the start gate's message."
+		[ "$MODE" != bare ] || hint=
+		[ "$((NOW - KILLED))" -lt 100 ] || report "stopped PostgreSQL, because neither failoverd nor a standby vouches for this primary.$hint"
 		KILLED=$NOW
 		want_start
 	fi
