@@ -150,9 +150,17 @@ def why_not_restart_if_down(
     )
     if policy.restart_without_standbys and _was_stopped_by_switch(down_facts(machine, node)):
         may_ignore = may_ignore or not any(_responds(machine, other) for other in unseen)
-    if unseen and not may_ignore:
+    if unseen and (not may_ignore or any(_was_promoted(machine, other) for other in unseen)):
         return f"{they(unseen, 'is', 'are')} unreachable and may have been promoted"
     return ""
+
+
+def _was_promoted(machine: Machine, node: NodeName) -> bool:
+    """Return whether a node was on a later timeline than the primary when it was last seen."""
+    last, record = machine.view.report(node).last_server, machine.primary_record
+    if last is not None:
+        return last.timeline > machine.memory.timeline
+    return record is not None and record.node == node and record.timeline > machine.memory.timeline
 
 
 def _why_not_restart_promoted(machine: Machine, node: NodeName, policy: Policy) -> str:

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import GateState, NodeName, Now, next_retry
+from failoverd.core.failover.restart_safety import unseen_nodes
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state import effects, results
 from failoverd.core.state.events import Replied
@@ -65,7 +66,8 @@ def _next_gate(machine: Machine, node: NodeName, now: Now, policy: Policy) -> Ga
     seen = facts.start_gate if facts is not None and is_news else None
     if seen in (GateState.NONE, GateState.UNSUPPORTED) or (seen is None and gate is None):
         return None
-    closed = not _may_be_open(machine, node, policy)
+    is_open = gate is not None and not gate.closed and seen is not GateState.CLOSED
+    closed = not _may_be_open(machine, node, policy, is_open=is_open)
     is_ours = gate is not None and (gate.closed or gate.this_boot or not gate.confirmed)
     if not closed and not is_ours and mode_of(machine, policy) is Mode.OBSERVE:
         return None  # Another daemon may rely on this gate.
@@ -78,7 +80,7 @@ def _next_gate(machine: Machine, node: NodeName, now: Now, policy: Policy) -> Ga
     return gate
 
 
-def _may_be_open(machine: Machine, node: NodeName, policy: Policy) -> bool:
+def _may_be_open(machine: Machine, node: NodeName, policy: Policy, *, is_open: bool) -> bool:
     job, arming = machine.jobs.get(node), machine.dead_man
     if job is not None and job.job in RECORDED:
         return False
@@ -87,4 +89,7 @@ def _may_be_open(machine: Machine, node: NodeName, policy: Policy) -> bool:
     if mode_of(machine, policy) is Mode.OBSERVE:
         return True
     is_replaced = bool(machine.other_writers or machine.on_later_timeline)
-    return machine.paused_by is not None and node == machine.memory.primary and not is_replaced
+    if machine.paused_by is None or node != machine.memory.primary or is_replaced:
+        return False
+    # Opening the gate of a stopped primary starts it, and any node may be promoted during a pause.
+    return is_open or node in machine.writers or not unseen_nodes(machine, policy)

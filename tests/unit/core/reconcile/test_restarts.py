@@ -6,6 +6,7 @@ import pytest
 
 from failoverd.core.facts.cluster import ControlState, Evidence, GateState, Guard, Lsn, WallTime
 from failoverd.core.facts.dead_man import FIRED
+from failoverd.core.failover.restart_safety import why_not_restart
 from failoverd.core.policy import CooldownMode, Mode, OnCrash
 from failoverd.core.state.effects import Fence, Promote, Restart, Salvage
 from failoverd.core.state.events import OperatorAcknowledges, OperatorMaintains, OperatorPause
@@ -213,6 +214,13 @@ def test_primary_that_its_switch_stopped_needs_restart_without_standbys_to_start
     cluster = leased_cluster(replace(UNATTENDED, restart_without_standbys=allowed))
     crash(cluster, other, down_primary(dead_man=FIRED))
     assert (PG1 in cluster.machine.restarts) is is_restarted
+
+
+def test_primary_that_its_switch_stopped_stays_down_if_the_unreachable_node_was_promoted():
+    cluster = leased_cluster(replace(UNATTENDED, restart_without_standbys=True))
+    cluster.sees(primary(), on_host(healthy(timeline=2)))
+    crash(cluster, gone(), down_primary(dead_man=FIRED))
+    assert "may have been promoted" in why_not_restart(cluster.machine, PG1, cluster.policy)
 
 
 def test_failed_start_of_a_standby_is_retried_after_a_round_without_a_host_probe():

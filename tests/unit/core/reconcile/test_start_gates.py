@@ -9,8 +9,16 @@ from failoverd.core.policy import Mode
 from failoverd.core.state.effects import ArmDeadMan, SetGate
 from failoverd.core.state.events import OperatorPause, OperatorResume
 from failoverd.core.state.jobs import Job, NodeJob
-from tests.support.builders import FAILED, PAIR, PG1, PG2, Daemon, healthy
-from tests.support.unattended import UNATTENDED, Cluster, healthy_cluster, on_host, primary, standby
+from tests.support.builders import FAILED, PAIR, PG1, PG2, Daemon, gone, healthy
+from tests.support.unattended import (
+    UNATTENDED,
+    Cluster,
+    down_primary,
+    healthy_cluster,
+    on_host,
+    primary,
+    standby,
+)
 
 
 def requests(cluster):
@@ -65,6 +73,22 @@ def test_gate_that_a_reboot_closed_during_a_pause_is_opened_again():
 def test_pause_does_not_open_the_gate_beside_another_primary():
     cluster = healthy_cluster(PAIR).sees(primary(), on_host(healthy(timeline=2)))
     assert requests(cluster.told(OperatorPause("dba"))) == {}
+
+
+def test_pause_does_not_start_a_rebooted_primary_while_a_node_is_unreachable():
+    cluster = healthy_cluster(PAIR).told(OperatorPause("dba")).set_gates()
+    assert requests(cluster.sees(down_primary(GateState.OPEN), gone())) == {}
+    assert False not in requests(cluster.sees(down_primary(boot_id="second"), gone())).values()
+    assert requests(cluster.set_gates().sees(down_primary(boot_id="second"), standby())) == {
+        PG1: False
+    }
+
+
+def test_gate_stays_closed_when_a_node_that_was_promoted_in_a_pause_disappears():
+    cluster = healthy_cluster(PAIR).told(OperatorPause("dba")).set_gates()
+    cluster.sees(down_primary(GateState.OPEN), on_host(healthy(timeline=2)))
+    assert requests(cluster) == {PG1: True}
+    assert requests(cluster.set_gates().sees(down_primary(), gone())) == {}
 
 
 def test_observe_mode_opens_every_gate_except_a_replaced_nodes():
