@@ -101,6 +101,16 @@ _RESTART_NOTES = {
 }
 
 
+def _other_primaries(status: Status) -> str:
+    """Name the nodes that were promoted during a pause, in which no state reports them."""
+    writers = [n for n, node in status["nodes"].items() if node["up"] and node["role"] == "primary"]
+    if len(writers) > 1:
+        return f"Needs you: {listed(writers)} accept writes; `failoverd check` shows the fix. "
+    if writers and status["primary"] not in (None, *writers):
+        return f"{writers[0]} was promoted and accepts writes; do not start {status['primary']}. "
+    return ""
+
+
 def _situation(status: Status, now: WallTime) -> str:
     primary = status["primary"]
     if status["state"] == "paused":
@@ -111,7 +121,8 @@ def _situation(status: Status, now: WallTime) -> str:
         ends = "" if until is None else f"for another {span(max(0.0, until - now))}, or "
         risk = ", which may start a failover" if status.get("resume_warning") else ""
         resume = f"until `failoverd resume`{risk}"
-        return f"{fault}failoverd is paused{by} and takes no action {ends}{resume}."
+        paused = f"{fault}failoverd is paused{by} and takes no action {ends}{resume}."
+        return f"{_other_primaries(status)}{paused}"
     if primary is None or status["state"] != "watching":
         return as_sentence(str(status["sentence"]))
     if status["commits_hang"]:

@@ -89,6 +89,7 @@ def latest(records: Told) -> list[Divergence]:
     by_node: dict[NodeName, Divergence] = {}
     for _, entry in records:
         if entry.divergence is not None:
+            by_node.pop(entry.divergence.against, None)  # An operator has kept that side instead.
             by_node[entry.divergence.node] = entry.divergence
     return [by_node[name] for name in sorted(by_node)]
 
@@ -321,8 +322,8 @@ RESTARTED, STANDBY_RESTARTED, RESTART_FAILED = "restarted", "standby_restarted",
 RESTARTS = frozenset({RESTARTED, STANDBY_RESTARTED, RESTART_FAILED})
 
 ACKNOWLEDGE = (
-    "Automatic failover is off until `failover.cooldown` has passed. To allow it sooner, run"
-    " `failoverd ack`."
+    "Automatic failovers are limited until `failover.cooldown` has passed. `failoverd status` says"
+    " what would happen now, and `failoverd ack` lifts the limit."
 )
 
 
@@ -729,6 +730,8 @@ def _old_primary(records: Told) -> str | None:
     Entries that only record a suspected failure are consulted last. In a split brain, the suspected
     node is not necessarily the outdated primary.
     """
+    if is_split(records) and len(losers := latest(records)) == 1:
+        return losers[0].node  # An operator may have kept the side that failoverd did not favor.
     named = [entry for _, entry in records if entry.old_primary]
     named.sort(key=lambda entry: entry.to_state is StateName.SUSPECT)
     return named[0].old_primary if named else None

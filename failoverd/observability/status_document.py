@@ -197,7 +197,8 @@ def status_document(  # noqa: PLR0913 - all but four are optional
 
 def _writes_down_s(machine: Machine, now: Now, policy: Policy, ongoing: Ongoing) -> float | None:
     since = ongoing.commits_hang_since
-    start = outage_start(machine, policy) if machine.diagnosis in CANNOT_WRITE else None
+    is_down = machine.diagnosis in CANNOT_WRITE and not machine.promoted_by_others
+    start = outage_start(machine, policy) if is_down else None
     if start is not None:
         since = start.failed_by or start.last_worked or machine.entered_at
     return None if since is None else round(max(0.0, now.monotonic - since), 1)

@@ -651,10 +651,8 @@ def _fence(machine: Machine, command: events.OperatorFences, *_: object) -> Appl
     fencing = _pending_promotion(machine, node)
     if fencing is not None:
         return machine, replace(fencing, retires=node)  # The failover itself stops the node.
-    # The fence of a standby that was promoted by hand belongs to the split brain's incident. A
-    # former primary needs a new epoch, which outranks the requests that were made for it.
-    is_promoted = node in machine.writers and node not in machine.jobs
-    ends_split_brain = is_promoted and 0 < machine.split_brain == machine.epoch
+    # The fence that ends a split brain belongs to its incident, like an automatic one.
+    ends_split_brain = node in machine.writers and 0 < machine.split_brain == machine.epoch
     epoch = machine.epoch if ends_split_brain else machine.next_epoch
     job = NodeJob(Job.OWED_FENCE, epoch)
     return replace(machine.with_job(node, job), epoch=epoch), machine.state

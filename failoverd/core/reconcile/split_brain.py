@@ -88,8 +88,9 @@ def may_write(facts: HostFacts) -> bool:
 def update_split_brain(machine: Machine, policy: Policy) -> Machine:
     """Open or close the split-brain incident from the latest poll, and fence stale nodes."""
     for node in machine.divergences.keys() - machine.jobs.keys():
-        if streams_on(machine.view.server(node), machine.memory):
-            # The node follows the primary again, so its measurement is obsolete.
+        is_kept = node == machine.memory.primary and node not in stale_writers(machine)
+        if is_kept or streams_on(machine.view.server(node), machine.memory):
+            # The node follows the primary again or was adopted, so its measurement is obsolete.
             remaining = {n: count for n, count in machine.divergences.items() if n != node}
             machine = replace(machine, divergences=remaining)
     return _fence_replaced_nodes(_open_or_close_incident(machine), policy)

@@ -423,6 +423,33 @@ def test_latest_divergence_measurement_is_used(split_brain_teller):
     assert (latest.commits, latest.running) == (7, False)
 
 
+def test_report_counts_only_the_side_that_the_operator_gave_up():
+    teller = Teller(watching())
+    daemon = teller.daemon.sees(healthy(), healthy(timeline=2))
+    for commits in (5, 7):
+        (effect,) = counts(daemon)
+        measured = divergence(node=effect.node, against=effect.against, commits=commits)
+        daemon.happens(Replied(daemon.machine.visit, effect, DivergenceMeasured(measured, WORDS)))
+        if commits == 5:
+            daemon.told(OperatorAdopts("me", PG2)).sees(healthy(), healthy(timeline=2))
+    number = daemon.machine.split_brain
+    head = report.summary("main", number, teller.of(number))
+    assert (head["old_primary"], head["diverged_commits"]) == (PG1, 7)
+    assert list(daemon.machine.divergences) == [PG1]
+
+
+@pytest.mark.parametrize(
+    ("old", "expected"),
+    [(healthy(), "Needs you: pg1 and pg2 accept writes"), (dead(), "pg2 was promoted")],
+)
+def test_status_names_a_node_that_was_promoted_during_a_pause(old, expected):
+    daemon = watching().told(OperatorPause("me")).sees(old, healthy(timeline=2))
+    daemon.sees(old, healthy(timeline=2), after=5)
+    status = status_document("main", daemon.machine, daemon.now, PAIR)
+    assert status["headline"][0].startswith(expected)
+    assert status["writes_down_s"] is None
+
+
 def test_status_and_metrics_include_divergence(split_brain_teller):
     status = status_document(
         "main", split_brain_teller.daemon.machine, split_brain_teller.daemon.now, PAIR

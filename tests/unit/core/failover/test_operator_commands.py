@@ -319,9 +319,9 @@ def test_split_brain_is_resolved_by_adopt_and_fence():
     assert (daemon.machine.memory.primary, daemon.machine.memory.timeline) == (PG2, Timeline(2))
     daemon.sees(healthy(), healthy(timeline=2))
     assert isinstance(daemon.state, Blocked)
-    before = daemon.machine.epoch
+    incident = daemon.machine.split_brain
     daemon.told(OperatorFences("me", PG1))
-    assert daemon.machine.epoch == before + 1
+    assert daemon.machine.epoch == incident
     (asked,) = daemon.asks
     assert isinstance(asked, Fence)
     assert (asked.node, asked.epoch) == (PG1, daemon.machine.epoch)
