@@ -102,3 +102,18 @@ def test_standby_promoted_by_hand_never_passes_the_primary_check(lab):
 
     status = site.monitor.failoverd_output("status")
     assert re.findall(r"failoverd fence (\w+)", status)[:1] == [standby.name], status
+
+
+def test_primary_that_was_replaced_during_a_pause_stays_down_when_its_successor_is_isolated(lab):
+    site = FailoverdSite.build(lab)
+    old, (new,) = site.primary, site.standbys
+    site.monitor.failoverd("pause")
+    site.power_off(old)
+    new.sql("select pg_promote()")
+    site.wait(lambda: "was promoted" in site.monitor.failoverd_output("status"), "status says so")
+    site.power_on(old)
+    site.wait(lambda: site.status()["diagnosis"] == "crashed", "the gate holds the old primary")
+    site.isolate(new)
+    time.sleep(15)
+    assert old.postmaster is None
+    site.assert_never_two_primaries()
