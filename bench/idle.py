@@ -80,9 +80,6 @@ SETUPS: Mapping[str, Callable[[Lab], Site]] = {
     FAILOVERD: FailoverdSite.build,
     FASTEST_PATRONI: lambda lab: PatroniSite.build(lab, fastest=True),
     DEFAULT_PATRONI: PatroniSite.build,
-    "failoverd, `fresh_interval: 10s`": lambda lab: FailoverdSite.build(
-        lab, settings={"detection": {"fresh_interval": "10s"}}
-    ),
 }
 
 
@@ -230,8 +227,7 @@ def main() -> None:
     parser.add_argument("--only", choices=list(SETUPS), action="append", help="measure this row")
     parser.add_argument("--write", type=Path, help="the page whose section on idle cost to update")
     options = parser.parse_args()
-    usual = NOBODY, FAILOVERD, FASTEST_PATRONI, DEFAULT_PATRONI
-    setups = list(dict.fromkeys(options.only or usual))
+    setups = list(dict.fromkeys(options.only or SETUPS))
     if any(PATRONI in setup for setup in setups) and not patroni.is_installed():
         parser.error("Patroni could not be installed. Choose the other rows with --only.")
     measurements = measure_together(setups, options.seconds)
