@@ -15,7 +15,7 @@ from failoverd.core.facts.cluster import (
     ServerFacts,
     TargetName,
 )
-from failoverd.core.facts.dead_man import Phase
+from failoverd.core.facts.dead_man import FIRED, Phase
 from failoverd.core.failover.preconditions import cooldown_remaining_s, preview_failover
 from failoverd.core.failover.restart_safety import down_facts, why_not_restart
 from failoverd.core.failover.resuming import resume_warning
@@ -298,6 +298,12 @@ def _target(name: TargetName, machine: Machine, now: Now) -> TargetStatus:
     }
 
 
+def _last_error(report: NodeReport) -> str:
+    """Return the last error in the log of a server that is down, if that could be the cause."""
+    facts = report.host.facts
+    return "" if report.heard or facts is None or facts.dead_man == FIRED else facts.last_error
+
+
 def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeStatus:
     report = machine.view.report(name)
     server, position = report.server, None
@@ -362,7 +368,7 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
         "start_gate": _start_gate(name, machine),
         "fence_confirmed": job is not None and job.job is Job.OWED_GUARD and job.told,
         "held_by": None if hold is None else str(hold),
-        "last_error": "" if report.heard or not report.host.facts else report.host.facts.last_error,
+        "last_error": _last_error(report),
         "boot_warning": hold_text(name, hold) if hold is not None and may_boot else "",
         "changed": changed_identity(machine.memory, report),
     }

@@ -26,6 +26,7 @@ done
 for name in standby.signal failoverd.guard replication.pgpass; do
 	! { [ -e "$data_dir/$name" ] || [ -L "$data_dir/$name" ]; } || say data_file "$name"
 done
+[ -z "$(ls -A "$data_dir.failoverd" 2>/dev/null)" ] || say old_data "$data_dir.failoverd"
 state_dir=${state_dir:-$home/.failoverd}
 [ ! -d "$state_dir" ] || say state_dir "$state_dir"
 [ ! -e "$state_dir/lease$data_dir/armed" ] || say armed yes

@@ -9,6 +9,7 @@ from failoverd.observability.headline import is_well, node_state
 from failoverd.observability.incident_report import summary
 from failoverd.observability.status_document import status_document
 from tests.support.scripted_failover import Story, failover
+from tests.support.unattended import down_primary, healthy_cluster, standby
 
 
 def headline_of(story, *, after_s=0.0):
@@ -70,3 +71,11 @@ def test_paused_headline_names_operator_and_resume_command():
 def test_headline_omits_failover_older_than_a_week(days, there):
     now, _ = headline_of(failover(), after_s=days * 86400)
     assert ("Failed over" in now) is there
+
+
+@pytest.mark.parametrize(("switch", "is_quoted"), [("none", True), ("fired", False)])
+def test_last_error_is_not_blamed_for_a_stop_by_the_switch(switch, is_quoted):
+    down = down_primary(dead_man=switch, last_error="FATAL: no pg_hba.conf entry")
+    cluster = healthy_cluster().sees(down, standby())
+    status = status_document("main", cluster.machine, cluster.now, cluster.policy)
+    assert bool(status["nodes"]["pg1"]["last_error"]) is is_quoted

@@ -74,6 +74,11 @@ def test_undo_is_refused_unless_the_primary_is_certain(nodes):
         survey(*nodes).refuse_without_primary()
 
 
+def test_data_that_a_rejoin_saved_is_named_as_a_leftover():
+    cluster = survey(node("pg1", {"old_data": ["/data.failoverd"]}, runs=False))
+    assert [note for _, note in cluster.leftovers() if note.startswith("/data.failoverd, ")]
+
+
 def test_stopped_and_unmonitored_standbys_count_as_users_of_the_role():
     stopped = node("pg2", {**STANDBY, "replication_user": [REPLICATION]}, runs=False)
     assert survey(node("pg1"), stopped).replicating_as(REPLICATION) == ["pg2"]
