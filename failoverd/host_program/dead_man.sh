@@ -156,6 +156,7 @@ verb_dead_man_status() {
 	say_lease
 	say watching "$lives"
 	name_switch_state
+	[ "$WATCHER_PHASE" != expired ] || SWITCH_STATE=fired # even if a guard has ended the attempts to start
 	finish 0 "${SWITCH_STATE:-disarmed}" ""
 }
 

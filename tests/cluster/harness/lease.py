@@ -113,9 +113,15 @@ class GatedPrimary:
 
     def restart_through_gate(self) -> None:
         """Restart the server with its start script, which shows that the gate is attached."""
+        query = "select count(*) from pg_stat_replication where state = 'streaming';"
+        senders = postgres.sql(self.server, query)
         postgres.stop(self.server)
         assert self.gate.run("--override") == 0
         subprocess.run([self.gate.start_script], check=True)
+        # While every standby lags, a lease that nobody renews releases itself.
+        wait_until(
+            lambda: postgres.sql(self.server, query) >= senders, LIMIT_S, "the standbys reconnect"
+        )
 
 
 @contextlib.asynccontextmanager

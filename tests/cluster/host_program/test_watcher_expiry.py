@@ -1,5 +1,6 @@
 """What the watcher kills, spares and starts again once the lease has expired."""
 
+import contextlib
 import os
 import shlex
 import signal
@@ -17,6 +18,10 @@ pytestmark = pytest.mark.long
 
 async def freeze(standby):
     assert (await host_client(standby).act("freeze")).done
+
+
+def count_starts(gated):
+    return gated.server.log.read_text().count("starting PostgreSQL")
 
 
 def forbid_forks(gated):
@@ -43,6 +48,22 @@ async def test_old_lease_spares_a_node_that_became_a_standby_and_is_promoted(gat
     assert not servers.in_recovery(gated.server)
 
 
+async def test_start_that_bypasses_the_gate_is_killed(gated, standby):
+    gated.restart_through_gate()
+    await gated.arm(standby)
+    await freeze(standby)
+    gated.wait_until_down()
+    starts = count_starts(gated)
+
+    def has_started():  # A start fails until the killed postmaster has been reaped.
+        with contextlib.suppress(postgres.PostgresFailed):
+            postgres.start(gated.server)
+        return count_starts(gated) > starts
+
+    wait_until(has_started, "the server has started again")
+    gated.wait_until_down()
+
+
 async def test_watcher_that_cannot_fork_still_stops_the_server(gated, standby):
     await gated.arm(standby)
     forbid_forks(gated)
@@ -52,8 +73,6 @@ async def test_watcher_that_cannot_fork_still_stops_the_server(gated, standby):
 
 async def test_clean_shutdown_outlasts_the_lease_and_is_not_undone(gated, standby):
     gated.restart_through_gate()
-    senders = "select count(*) from pg_stat_replication where state = 'streaming';"
-    wait_until(lambda: postgres.sql(gated.server, senders) == "1", "the standby streams again")
     await gated.arm(standby)
     postgres.signal_all(standby, signal.SIGSTOP)
     os.kill(postgres.postmaster_pid(gated.server), signal.SIGINT)

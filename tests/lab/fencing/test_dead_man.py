@@ -16,7 +16,7 @@ from tests.lab.harness.dead_man import (
     uptime_s,
 )
 from tests.lab.harness.host import signal_all
-from tests.lab.harness.server import BIN_DIR, DATA_DIR, SOCKET_DIR
+from tests.lab.harness.server import BIN_DIR, SOCKET_DIR
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.lab
@@ -51,9 +51,7 @@ def application(lab, pair):
     process.communicate()
 
 
-def test_isolated_primary_commits_nothing_after_its_lease_and_starts_when_the_network_heals(
-    lab, pair, dead_man, application
-):
+def test_isolated_primary_commits_nothing_after_its_lease(lab, pair, dead_man, application):
     host, _ = pair
     assert dead_man.arm().verdict == "armed"
     with dead_man.renewing():
@@ -66,24 +64,14 @@ def test_isolated_primary_commits_nothing_after_its_lease_and_starts_when_the_ne
     assert expiry_s - 1 < application.answered_s[-1] < expiry_s + MARGIN_S
     assert set(application.since_it_was_gone) == {"gone"}
     assert dead_man.call("status").fields["dead_man"] == "fired"
-    assert not (host.data / "standby.signal").exists()
-
-    lab.heal()
-    wait_until(lambda: application.answered_s[-1] > expiry_s + MARGIN_S, 30, "it commits again")
 
 
-def test_server_started_by_hand_after_the_expiry_is_killed_unless_it_is_a_standby(
-    lab, pair, dead_man
-):
+def test_server_without_a_gate_that_is_started_after_the_expiry_is_a_standby(lab, pair, dead_man):
     host, _ = pair
     dead_man.arm()
     lab.link_down(host)
     dead_man.wait_until_fired()
-    start = [f"{BIN_DIR}/pg_ctl", "-D", DATA_DIR, "-l", "/dev/null", "-w", "start"]
-    host.run(start, user="postgres", check=False)
-    wait_until(lambda: is_down(host), 5, "the server is killed again")
-
-    host.run(["touch", f"{DATA_DIR}/standby.signal"], user="postgres")
+    wait_until((host.data / "standby.signal").exists, 10, "the guard is written")
     host.start()
     dead_man.wait_until_past(uptime_s() + 1)
     assert host.in_recovery
@@ -112,7 +100,8 @@ def test_disarmed_switch_does_not_fire(lab, pair, dead_man):
 
 def test_switch_survives_the_end_of_its_ssh_session(lab, pair, dead_man):
     host, standby = pair
-    assert DeadMan(lab, host, ssh=True).arm().verdict == "armed"
+    answer = DeadMan(lab, host, ssh=True).arm()
+    assert answer.verdict == "armed", answer
     first = dead_man.watcher().pid
     for number in (signal.SIGHUP, signal.SIGINT):
         dead_man.signal(number)

@@ -72,7 +72,7 @@ class DeadMan:
         arguments = {
             "verb": verb, "nonce": secrets.token_hex(8), "data_dir": DATA_DIR, "bin_dir": BIN_DIR,
             "port": str(PORT), "socket_dir": SOCKET_DIR, "system_identifier": self.identifier,
-            "boot_id": self.boot_id, "expires": str(int((uptime_s() + 2) * 100)),
+            "boot_id": self.boot_id, "expires": str(int((uptime_s() + 5) * 100)),
             "epoch": "7", "incident": "7", **more,
         }  # fmt: skip
         text = program(arguments).decode()

@@ -7,11 +7,12 @@ from tests.sim.mutations.defect import of
 
 RECOVERY = of(
     ("gate-never-closed",
-        "    closed = not _may_be_open(machine, node, policy)\n", "    closed = False\n",
+        "    closed = not _may_be_open(machine, node, policy, is_open=is_open)\n",
+        "    closed = False\n",
      "No start gate is ever closed."),
     ("gate-closed-in-a-pause",
-        "    return machine.paused_by is not None and node == machine.memory.primary and not"
-        " is_replaced\n", "    return False\n",
+        "    return is_open or node in machine.writers or not unseen_nodes(machine, policy)\n",
+        "    return False\n",
      "A paused primary cannot restart."),
     ("powered-off-with-open-gate",
         "    if gate is not None and not gate.holds:\n"
@@ -28,7 +29,8 @@ RECOVERY = of(
      "A server that was stopped deliberately is restarted."),
     ("restart-without-the-key", "(policy.restart_without_standbys or requested) and all(", "all(",
      "A primary is restarted without its standby although the configuration forbids that."),
-    ("restart-beside-the-unseen", "    if unseen and not may_ignore:\n", "    if False:\n",
+    ("restart-beside-the-unseen", "    if unseen and (not may_ignore or any(",
+        "    if False and (not may_ignore or any(",
      "A primary is restarted although an unreachable standby may have been promoted."),
     ("starts-without-limit",
         "    if len(restart.failed_starts) < MAX_FAILED_STARTS:\n", "    if True:\n",

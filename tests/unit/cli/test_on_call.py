@@ -203,7 +203,7 @@ QUESTIONS = [
     (failed_over, "when is pg1 back?", "status", "rejoins in 60 s"),
     (failed_over, "may I start pg1?", "check",
         "failoverd rejoin pg1   # never start this node manually"),
-    (failed_over, "what is left to do?", "report", "To allow it sooner, run `failoverd ack`"),
+    (failed_over, "what is left to do?", "report", "`failoverd ack` lifts the limit"),
     (failed_over, "may I start pg1?", "report", "Do not start pg1 by hand"),
     (failed_over, "why did it fail over?", "explain",
         "Two probes confirmed the failure, 1.00 s apart"),
