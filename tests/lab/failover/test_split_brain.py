@@ -90,7 +90,7 @@ def test_returning_isolated_primary_raises_alert_and_diverged_commits_are_counte
     assert lab.monitor.metric("failoverd_diverged_commits", node="pg1") == len(only_there)
     text, document = read_report(lab)
     assert document["outcome"] == "split_brain"
-    assert f"pg1 has {len(only_there)} transactions" in text
+    assert f"pg1 has at least {len(only_there)} transactions" in text
     (command,) = divergence["commands"]
     assert command in text
     waldump = w.pg1.run(["sh", "-c", command], user="postgres", check=False).stdout
