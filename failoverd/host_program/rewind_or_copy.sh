@@ -330,8 +330,8 @@ move_password_to_file() {
 	case $FD_secret_settings in *' password='*) ;; *) return 0 ;; esac
 	file=$DATA/replication.pgpass
 	(umask 077 && rm -f "$file" && printf '%s\n' "$FD_secret_passfile" >"$file") && owned "$file" && sync "$file" || return 1
-	# The path is quoted for libpq, and then for the configuration file.
-	quoted=$(printf '%s\n' "$file" | sed "s/[\\']/\\\\&/g; s/.*/'&'/; s/[\\']/&&/g")
+	# The path is quoted for libpq if necessary, as setup does, and then for the configuration file.
+	quoted=$(printf '%s\n' "$file" | sed "s/[\\']/\\\\&/g; /[\\'[:space:]]/s/.*/'&'/; s/[\\']/&&/g")
 	FD_secret_settings="${FD_secret_settings%%" password="*} passfile=$quoted'$LINE_END${FD_secret_settings##*"$LINE_END"}"
 }
 

@@ -624,7 +624,7 @@ async def test_rejoin_does_not_print_or_leave_the_password(installation, work_di
     # A reload would log a password in the settings.
     passfile = pair.old.data_dir / "replication.pgpass"
     settings = (pair.old.data_dir / "postgresql.auto.conf").read_text()
-    assert f"passfile=''{passfile}''" in settings
+    assert f"passfile={passfile}'" in settings
     assert "nobody asks for" not in settings
     assert passfile.read_text() == "*:*:*:*:a word that nobody asks for\n"
     assert passfile.stat().st_mode & 0o777 == 0o600

@@ -577,9 +577,16 @@ def nothing_fails(w: Watched, ignored: Collection[str] = ()) -> None:
     wait_until(passes, EACH_S, "check passes", evidence=lambda: "\n".join(failures), interval_s=2)
 
 
+CURRENT_MARKER = """
+select 'failoverd_armed_' || split_part(application_name, ' ', 2) from pg_stat_activity
+ where starts_with(application_name, 'failoverd_wa')
+"""
+
+
 def left_behind(w: Watched) -> list[str]:
     """Return the slots and files that a completed failover should have cleaned up."""
-    names = ", ".join(f"'{host.name}'" for host in w.lab.servers)
+    markers = of(w, w.status()["primary"]).sql(CURRENT_MARKER).split()
+    names = ", ".join(f"'{name}'" for name in (*(host.name for host in w.lab.servers), *markers))
     slots = f"select slot_name from pg_replication_slots where slot_name not in ({names})"
     log = w.daemon.log_text
     return [
@@ -651,8 +658,14 @@ def holds(lab: Lab, installation: Installation) -> None:
         w.ledger.wait_for(50, EACH_S)
     # A difference that was harmless in one direction may be a failure in the other.
     nothing_fails(w, NOT_IN_ELECTION if trial is not None and not trial.warning else ())
-    left = left_behind(w)
-    assert not left, f"left behind: {', '.join(left)}"
+    # The switch may still be arming, or dropping the markers of an earlier lease.
+    wait_until(
+        lambda: not left_behind(w),
+        EACH_S,
+        "nothing is left behind",
+        evidence=lambda: ", ".join(left_behind(w)),
+        interval_s=1,
+    )
     account = w.ledger.check(of(w, w.status()["primary"]), enough=200)
     out_of_reach = (
         installation["fault"] in ("cut-off", "lost-host") and installation["synchronous"] == "no"
