@@ -73,6 +73,7 @@ TEXT_VALUES = {
     "temp_tablespaces": "pg_default", "log_timezone": "CET", "lc_monetary": "C",
 }  # fmt: skip
 CHANGEABLE = """
+set lc_messages = 'C'; -- The names of categories are translated.
 select json_agg(s order by name) from pg_settings s
  where context <> 'internal' and name <> 'port' and source in ('default', 'configuration file')
    and coalesce(sourcefile, '') not like '%auto.conf'
