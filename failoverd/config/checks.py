@@ -15,6 +15,7 @@ from failoverd.config.document import Place
 from failoverd.config.files import etcd_tls, file_problem, read_token, server_tls
 from failoverd.config.policy import node_settings, password_file
 from failoverd.core.facts.cluster import slot_name
+from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.leadership import SHORTEST_TTL_S
 
 Problem = tuple[Place, str]
@@ -107,6 +108,43 @@ def check_together(configuration: models.Configuration) -> Iterator[Problem]:
         yield from check_targets(name, cluster)
         yield from _check_dead_man(name, cluster)
         yield from _check_node_names(name, cluster)
+        yield from _check_synchronous(name, cluster, daemon)
+
+
+def _check_synchronous(
+    name: str, cluster: models.Cluster, daemon: models.Daemon
+) -> Iterator[Problem]:
+    """Check that `strict` has enough receivers, and that the keeper has what it depends on."""
+    at: Place = ("clusters", name)
+    promotable = sum(node.priority != "never" for node in cluster.nodes.values())
+    receivers = max(0, promotable - 1) + (cluster.keeper is not None)
+    if cluster.synchronous == "strict" and receivers < cluster.synchronous_count:
+        message = (
+            f"commits would wait for ever, because at most {receivers} standbys can acknowledge"
+            " them; write synchronous: managed, a lower synchronous_count, or another node"
+        )
+        yield (*at, "synchronous"), message
+    if cluster.keeper is None:
+        return
+    problems = {
+        "only acknowledges synchronous commits; write synchronous: strict or managed": (
+            cluster.synchronous == "unmanaged"
+        ),
+        "logs in as the replication role; write replication: {user: ...}": (
+            not cluster.replication.user
+        ),
+        "hands over its WAL by salvage; write failover: {salvage: true}": (
+            not cluster.failover.salvage
+        ),
+        "does not work with several daemons; write no keeper, or no daemon.leadership": (
+            daemon.leadership.kind != "none"
+        ),
+    }
+    yield from (
+        ((*at, "keeper"), f"the keeper {text}") for text, holds in problems.items() if holds
+    )
+    for node in filter(is_keeper, cluster.nodes):
+        yield (*at, "nodes", node), "this name is reserved for the keeper; write another name"
 
 
 def _check_health_ports(configuration: models.Configuration) -> Iterator[Problem]:

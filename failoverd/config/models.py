@@ -1486,6 +1486,18 @@ class Replication(Section):
     """Path of the client certificate's private key on the database hosts."""
 
 
+class Keeper(Section):
+    """Keeps WAL on failoverd's host, which then acknowledges commits like a standby."""
+
+    directory: AbsolutePath | None = None
+    """Where the WAL is stored, in a subdirectory for each cluster.
+
+    The default is `wal` in `daemon.state_dir`. A disk of its own can be mounted there.
+    """
+    max_size: Annotated[Size, _at_least(64 << 20, "is too small", "64MB")] = size("8GB")
+    """Maximum size of the directory. It fills while the standby is away."""
+
+
 class PgBackRest(Section):
     """Restores the latest backup from a pgBackRest repository."""
 
@@ -1606,17 +1618,20 @@ class Cluster(Section):
     failover: Failover = Failover()
     fencing: Fencing = Fencing()
     limits: Limits = Limits()
-    synchronous: Literal["unmanaged", "managed"] = "unmanaged"
+    synchronous: Literal["unmanaged", "managed", "strict"] = "unmanaged"
     """Who maintains synchronous_standby_names.
 
     With `unmanaged`, you set it and failoverd respects it. With `managed`, failoverd keeps it at
-    ANY `synchronous_count` of the standbys that are caught up.
+    ANY `synchronous_count` of the standbys that are caught up. `strict` does the same, but lets
+    commits wait instead of becoming asynchronous.
     """
     synchronous_count: Annotated[int, Field(ge=1, le=100)] = 1
-    """With `synchronous: managed`, the number of standbys that each commit waits for.
+    """With `synchronous: managed` or `strict`, the number of standbys that each commit waits for.
 
-    The number is lower while fewer standbys are caught up.
+    The keeper counts as one. With `managed`, the number is lower while fewer are caught up.
     """
+    keeper: Keeper | None = None
+    """Lets failoverd's host keep WAL and acknowledge commits (docs/keeper.md). `{}` enables it."""
     replication: Replication = Replication()
     rejoin: Annotated[RejoinChoice, Field(strict=False)] = RejoinChoice.AUTO
     """How an old primary or a diverged standby rejoins the cluster.

@@ -15,6 +15,7 @@ from failoverd.config.models import (
     Cluster,
     Daemon,
     DeadMan,
+    Keeper,
     Node,
     OwnCommand,
     Replication,
@@ -154,7 +155,9 @@ def to_policy(cluster: Cluster) -> Policy:
         fences_without_host=any(
             rung.agent is not None or rung.command is not None for rung in cluster.fencing.ladder
         ),
-        synchronous_managed=cluster.synchronous == "managed",
+        synchronous_managed=cluster.synchronous != "unmanaged",
+        synchronous_strict=cluster.synchronous == "strict",
+        keeper=cluster.keeper is not None,
         synchronous_count=cluster.synchronous_count,
         dead_man=_dead_man(cluster),
         rejoin=cluster.rejoin,
@@ -203,6 +206,11 @@ def _node(cluster: Cluster, name: str) -> NodePolicy:
         never=priority == "never",
         has_service=bool(settings.postgres.service or settings.postgres.debian_cluster),
     )
+
+
+def keeper_directory(daemon: Daemon, name: str, keeper: Keeper) -> Path:
+    """Return the directory in which the keeper of the named cluster stores its WAL."""
+    return (keeper.directory or daemon.state_dir / "wal") / name
 
 
 def certificate_files(daemon: Daemon, cluster: Cluster) -> set[CertificateFile]:

@@ -112,6 +112,8 @@ def _record_failover_result(machine: Machine, reply: Replied, now: Now) -> Machi
         case effects.Freeze(node=node), results.FrozenAt(frozen):
             frozen = replace(frozen, at=now.monotonic)
             return replace(machine, frozen={**machine.frozen, node: frozen})
+        case effects.FreezeKeeper(), results.KeeperFrozen(wal):
+            return replace(machine, keeper_frozen=wal)
         case effects.Salvage(candidate=node), results.NotSalvaged(damaged_at=Lsn() as end) if (
             node in machine.frozen
         ):
@@ -218,7 +220,8 @@ def _record_synchronous(
     The retry runs only if no probe has shown the new setting in effect by then.
     """
     change = machine.synchronous
-    if change is None or change.names != effect.names:
+    node = None if change is None else change.standby or machine.memory.primary
+    if change is None or (node, change.names) != (effect.node, effect.names):
         return machine
     is_set = isinstance(reply.result, results.SynchronousSet)
     at = in_seconds(now, RETRY_S if is_set else URGENT_RETRY_S)
@@ -369,6 +372,7 @@ RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now],
     effects.Repoint: _record_node_job,
     effects.PreparePrimary: _record_node_job,
     effects.ReadSettings: _record_nothing,
+    effects.FreezeKeeper: _record_nothing,
     effects.Salvage: _record_nothing,
     effects.Promote: _record_nothing,
     effects.CloseTarget: _record_nothing,
@@ -390,7 +394,8 @@ def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
     deadlines = [at for at in _retry_times(machine) if at > now.monotonic]
     if machine.scheduled is not None and now.wall < machine.scheduled.at:
         deadlines.append(in_seconds(now, machine.scheduled.at - now.wall))
-    ends = (maintenance.until for maintenance in machine.memory.maintenance.values())
+    periods = (*machine.memory.maintenance.values(), machine.relaxed)
+    ends = (period.until for period in periods if period is not None)
     deadlines += [in_seconds(now, max(0.0, until - now.wall)) for until in ends]
     match machine.state:
         case states.Suspect():
@@ -405,7 +410,9 @@ def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
             deadlines.append(at)
         case states.Reverting(retry_at=at) if at is not None:
             deadlines.append(at)
-        case states.Electing(standbys=standbys) if all(n in machine.frozen for n in standbys):
+        case states.Electing(standbys=standbys, awaits_keeper=False) if all(
+            n in machine.frozen for n in standbys
+        ):
             deadlines.append(now.monotonic)  # All were frozen during the fence.
         case states.Paused() if machine.paused_until is not None:
             deadlines.append(in_seconds(now, max(0.0, machine.paused_until - now.wall)))

@@ -144,6 +144,7 @@ class Policy:
     fences_without_host: bool = False
     """Whether a fence agent or command is configured, which can fence an unreachable host."""
     synchronous_managed: bool = False
+    """Whether failoverd sets synchronous_standby_names, with `synchronous: managed` or `strict`."""
     synchronous_count: int = 1
     """The number of standbys that a commit waits for, if that many are available."""
     dead_man: DeadManPolicy | None = None
@@ -171,6 +172,8 @@ class Policy:
     """
     power_off_s: float = 0.0
     """The longest time that a power-off can take: the timeouts of all fence agents and commands."""
+    synchronous_strict: bool = False
+    keeper: bool = False
 
     @property
     def threshold_s(self) -> float:

@@ -43,6 +43,7 @@ from failoverd.core.failover.fence_proof import (
     was_started_under_guard,
     while_fence_is_pending,
 )
+from failoverd.core.failover.kept_wal import checked_against_keeper
 from failoverd.core.failover.operator_commands import COMMANDED
 from failoverd.core.failover.preconditions import (
     LONGEST_RETRY_S,
@@ -288,9 +289,12 @@ def electing(
             result=results.EffectFailed() as f,
         ) if visit == machine.visit:
             state = replace(state, failed={**state.failed, node: f.evidence.sentence})
+        case Replied(effect=effects.FreezeKeeper()):
+            proof = checked_against_keeper(state.proof, machine)
+            state = replace(state, proof=proof, awaits_keeper=False)
         case _:
             pass
-    if set(state.standbys) - set(state.frozen) - set(state.failed):
+    if set(state.standbys) - set(state.frozen) - set(state.failed) or state.awaits_keeper:
         return state
     if predates_freeze(state, machine):
         why = f"{state.proof.node} could have restarted before its standbys were detached"

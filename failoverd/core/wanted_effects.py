@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.failover.redirection import close_effects, redirect_effects
+from failoverd.core.failover.salvage import known_end
+from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import arm_effects, disarm_effects, standbys_counted_on
 from failoverd.core.reconcile.nodes import (
@@ -41,7 +43,7 @@ def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ..
     """
     observing = mode_of(machine, policy) is Mode.OBSERVE and not machine.in_procedure
     wanted = (
-        *(disarm_effects(machine) if observing else effects_of_state(machine)),
+        *(disarm_effects(machine) if observing else effects_of_state(machine, policy)),
         *(() if observing else restart_effects(machine)),
         *(() if observing else rolling_restart_effects(machine)),
         *(effect for effect in gate_effects(machine) if not (observing and effect.closed)),
@@ -68,7 +70,7 @@ def is_allowed(effect: effects.Effect, policy: Policy) -> bool:
     return node is not None and (node.has_service or not isinstance(effect, effects.KeepDown))
 
 
-def effects_of_state(machine: Machine) -> tuple[effects.Effect, ...]:
+def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...]:
     """Return the actions to run in the current state of the failover state machine."""
     disarm, redirect = disarm_effects(machine), redirect_effects(machine)
     match machine.state:
@@ -78,7 +80,9 @@ def effects_of_state(machine: Machine) -> tuple[effects.Effect, ...]:
             waiting = [
                 n for n in state.standbys if n not in machine.frozen and n not in state.failed
             ]
-            return tuple(detach_effect(node, machine) for node in waiting)
+            keeper = effects.FreezeKeeper(state.proof.node, machine.epoch)
+            detach = tuple(detach_effect(node, machine) for node in waiting)
+            return (*detach, keeper) if state.awaits_keeper else detach
         case states.Salvaging() as state:
             proof = state.proof
             salvage = effects.Salvage(
@@ -88,17 +92,17 @@ def effects_of_state(machine: Machine) -> tuple[effects.Effect, ...]:
                 position=state.position,
                 timeline=machine.memory.timeline,
                 epoch=machine.epoch,
-                known_end=proof.wal_end if state.source == proof.node else None,
+                known_end=known_end(state, machine),
                 attempt=state.attempt,
             )
             return (salvage,)
         case states.Promoting(proof=proof, candidate=candidate, position=position):
-            # The candidate's synchronous_standby_names lists the old primary's standbys. Clear it;
-            # a background job sets the new list.
-            names = "" if machine.manages_sync_standbys else None
-            return (effects.Promote(candidate, proof, position, machine.epoch, names),)
+            names = setting_at_promotion(machine, policy, candidate)
+            strict = is_strict(machine, policy)
+            return (effects.Promote(candidate, proof, position, machine.epoch, names, strict),)
         case states.Confirming(candidate=candidate):
-            return (effects.Confirm(candidate, machine.memory.timeline),)
+            waits = is_strict(machine, policy) and not policy.keeper
+            return (effects.Confirm(candidate, machine.memory.timeline, waits),)
         case states.Settling(primary=primary):
             # Prepare the new primary immediately, before it removes WAL that the standbys need.
             node_effects = (*thaw_effects(machine), *node_job_effects(machine))
@@ -111,9 +115,9 @@ def effects_of_state(machine: Machine) -> tuple[effects.Effect, ...]:
             return tuple(reverting_effects(state, machine, disarm, redirect))
         case states.Watching():
             redirect = () if keeps_clients_paused(machine) else redirect
-            return (*upkeep_effects(machine), *redirect, *(arm_effects(machine) or disarm))
+            return (*upkeep_effects(machine, policy), *redirect, *(arm_effects(machine) or disarm))
         case states.Suspect() | states.Blocked(returns_to=None):
-            return (*upkeep_effects(machine), *disarm)
+            return (*upkeep_effects(machine, policy), *disarm)
         case states.Blocked(returns_to=states.Fencing() as again) if (
             not machine.promotion_requested
         ):
@@ -150,19 +154,20 @@ def effects_ahead(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...
     return tuple(effects.ReadSettings(n, machine.next_epoch) for n in standbys)
 
 
-def upkeep_effects(machine: Machine) -> Iterator[effects.Effect]:
+def upkeep_effects(machine: Machine, policy: Policy) -> Iterator[effects.Effect]:
     """Yield the background actions that are due, such as rejoining or repointing a node."""
     yield from node_job_effects(machine)
     primary, change, loss = machine.memory.primary, machine.synchronous, machine.unmeasured
     if primary is not None and change is not None and change.retry_at is None:
-        yield effects.SetSynchronous(primary, change.names, machine.epoch, change.attempt)
+        node = change.standby or primary
+        yield effects.SetSynchronous(node, change.names, machine.epoch, change.attempt)
     yield from thaw_effects(machine)
     if loss is not None and loss.retry_at is None and machine.view.report(loss.node).host.look.ok:
         # Measure the loss of the last failover from the old primary's disk.
         yield effects.MeasureLoss(
             loss.node, loss.incident, loss.timeline, loss.switch_point, loss.attempt
         )
-    yield from rejoin_effects(machine)
+    yield from rejoin_effects(machine, policy)
 
 
 def thaw_all(machine: Machine, attempt: int) -> tuple[effects.Thaw, ...]:

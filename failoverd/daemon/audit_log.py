@@ -23,6 +23,7 @@ ACTS: Mapping[type[Command], str] = {
     events.OperatorPause: "pause",
     events.OperatorResume: "resume",
     events.OperatorMaintains: "maintenance",
+    events.OperatorRelaxes: "relax",
     events.OperatorVouches: "vouches",
     events.OperatorAcknowledges: "acknowledges",
     events.OperatorFences: "fences",

@@ -26,6 +26,7 @@ from failoverd.config.policy import (
     certificate_files,
     failover_timing,
     is_left_out,
+    keeper_directory,
     to_policy,
     with_installations,
 )
@@ -51,6 +52,7 @@ from failoverd.daemon.dead_man_renewal import RenewalResult
 from failoverd.daemon.dry_run import dry_run_document, rejoin_warnings
 from failoverd.daemon.end_to_end import ChangedResult
 from failoverd.daemon.journaled_machine import StepDone
+from failoverd.daemon.keeper_orders import KeeperSetup
 from failoverd.daemon.leadership import LeadershipSetup, leadership_document
 from failoverd.daemon.notifications import Notifications, end_to_end_notice, notice, restart_notices
 from failoverd.daemon.poll_schedule import SharedResources, sleep_until_beat
@@ -151,10 +153,22 @@ class Clusters:
         latest, ago_s = journal.latest(name), journal.age_of_latest_s(name, clock.wall())
         machine = Machine(entered_at=now) if latest is None else restore_machine(latest, now, ago_s)
         self.incidents.latest(name)
-        setup = cluster_setup(name, section, self._shared, machine.memory)
+        setup = self._cluster_setup(name, section, machine.memory)
         leadership = self._coordination.leadership_of(name)
         supervisor = Supervisor(name, setup, machine, leadership, self, self._shared)
         return supervisor, journal.transitions(name), journal.failovers(name)
+
+    def _cluster_setup(self, name: str, section: Cluster, memory: Memory) -> ClusterSetup:
+        setup, daemon = (
+            cluster_setup(name, section, self._shared, memory),
+            self._configuration.daemon,
+        )
+        if section.keeper is None:
+            return setup
+        directory = keeper_directory(daemon, name, section.keeper)
+        return replace(
+            setup, keeper=KeeperSetup(directory, section.keeper.max_size, daemon.state_dir)
+        )
 
     def _readiness_monitor(self, watched: Supervisor) -> ReadinessMonitor:
         name = watched.name
@@ -335,7 +349,7 @@ class Clusters:
         if refused is not None:
             return refused
         setups = {
-            name: cluster_setup(name, sections[name], self._shared, self.machine_of(name).memory)
+            name: self._cluster_setup(name, sections[name], self.machine_of(name).memory)
             for name in diff.changed
         }
         before, self._configuration = self._configuration, configuration
@@ -479,7 +493,7 @@ class Clusters:
         old, new = before.memory, after.memory
         if (old.installations, old.moved) != (new.installations, new.moved):
             section = self._section_of(cluster)
-            setup = cluster_setup(cluster, section, self._shared, after.memory)
+            setup = self._cluster_setup(cluster, section, after.memory)
             self.supervisors[cluster].reload(setup)
         arrived = isinstance(before.state, Starting) and not isinstance(after.state, Starting)
         if arrived:

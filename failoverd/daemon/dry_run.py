@@ -21,6 +21,7 @@ from failoverd.core.failover.preconditions import (
     trial_election,
 )
 from failoverd.core.failover.redirection import close_effects
+from failoverd.core.failover.sync_setting import setting_at_promotion
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.rehearsal_checks import rejoin_login
 from failoverd.core.readiness.survey import Check, Verdict
@@ -33,7 +34,7 @@ from failoverd.effects.context import Node
 from failoverd.effects.prepare_primary import CHECKPOINT, SETTING
 from failoverd.effects.promote import EXPIRES, GUARDED
 from failoverd.effects.wal_consumers import Consumer, stall_warnings
-from failoverd.text import listed, on_one_line
+from failoverd.text import listed, on_one_line, sql_literal
 
 Step = dict[str, Any]
 
@@ -131,6 +132,7 @@ def _steps(
     yield _step("elect", new, "is chosen if it still has the most WAL")
     if policy.salvage:
         does = "receives any missing WAL from the old primary's disk"
+        does += ", or else from the keeper" if policy.keeper else ""
         yield _step(
             "salvage",
             new,
@@ -138,7 +140,10 @@ def _steps(
             f"failoverd's helper program on {old} finds the end of the WAL (wal_end) and sends the"
             " missing part (wal_send)",
         )
-    emptied = [f"alter system set {SETTING} = ''"] if policy.synchronous_managed else []
+    receivers = setting_at_promotion(machine, policy, new)
+    setting = (
+        [] if receivers is None else [f"alter system set {SETTING} = {sql_literal(receivers)}"]
+    )
     slot = f"{FROZEN_SLOT}{incident.epoch}"
     promotion = on_one_line(
         GUARDED.replace("$1", f"'{machine.memory.system_identifier}'")
@@ -146,7 +151,7 @@ def _steps(
         .replace("$3", f"'{slot}'")
         .replace("$4", f"({EXPIRES})")
     )
-    yield _step("promote", new, "is promoted", *emptied, promotion)
+    yield _step("promote", new, "is promoted", *setting, promotion)
     test_writes = map(on_one_line, (PRIMARY, LOCAL_WRITE, DEFAULT_WRITE))
     yield _step("confirm", new, "must commit a test write on a new timeline", *test_writes)
     does = (

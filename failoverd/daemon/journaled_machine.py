@@ -256,7 +256,7 @@ class JournaledMachine:
         if isinstance(event, Observed):
             view = replace(event.view, journal_failing=self.journal_failing)
             before = self.machine
-            self.machine = before.with_view(Observed(view), policy)
+            self.machine = before.with_view(Observed(view, keeper=event.keeper), policy)
             yield StepDone(before, event, self.machine, None)
 
     def _effects_to_start(self, wanted: tuple[Effect, ...]) -> EffectsToStart:

@@ -25,10 +25,12 @@ from failoverd.core.facts.cluster import (
     TargetName,
 )
 from failoverd.core.facts.dead_man import HostClockReading, Phase
+from failoverd.core.facts.keeper import KeeperOrder
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import stays_armed_on_stop
+from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.state.daemon_restart import follower_machine, take_over_machine
 from failoverd.core.state.events import (
     Command,
@@ -52,6 +54,7 @@ from failoverd.daemon.journaled_machine import (
     JournalWritten,
     StepDone,
 )
+from failoverd.daemon.keeper_orders import KeeperSetup, order_for_process
 from failoverd.daemon.leadership import (
     Leadership,
     LeadershipChange,
@@ -70,6 +73,7 @@ from failoverd.effects.wal_consumers import Consumer, find_consumers
 from failoverd.journal.records import Record
 from failoverd.journal.schema import JournalFailed
 from failoverd.observability import log
+from failoverd.transport.keeper import KeeperProcess
 
 LET_GO_WITHIN_S = 8.0
 """How long a stopping daemon waits for the dead-man switch to be disarmed.
@@ -113,6 +117,7 @@ class ClusterSetup:
     targets: Mapping[TargetName, RedirectTarget]
     readers: Readers = field(default_factory=dict)
     application: Application | None = None
+    keeper: KeeperSetup | None = None
 
 
 _Queued = Event | _SubmittedCommand | ClusterSetup | LeadershipChange | ChangedResult | None
@@ -152,6 +157,9 @@ class Supervisor:
         self._renewals = DeadManRenewal(
             self, self._queue.put_nowait, functools.partial(observer.renewed, name)
         )
+        self._keeper, self._keeper_setup = KeeperProcess(), setup.keeper
+        self._keeper_order: KeeperOrder | None = None
+        self._keeper_order_due = 0.0
         self._wal: dict[NodeName, WalOnDisk] = {}
         self.surveyed_inventory: Callable[[], Inventory | None] = lambda: None
         """A callback that returns the primary's unreplicated data from the last readiness probe."""
@@ -204,6 +212,13 @@ class Supervisor:
 
     async def run(self) -> None:
         """Run until stopped. A stop request waits for a failover in progress."""
+        async with asyncio.TaskGroup() as group:
+            # The keeper outlives reloads, because commits may be waiting for it.
+            keeper = group.create_task(self._keeper.run())
+            await self._monitor()
+            keeper.cancel()
+
+    async def _monitor(self) -> None:
         while not self._stopping:
             pending, self._pending_setup = self._pending_setup, None
             if pending is not None:
@@ -212,7 +227,9 @@ class Supervisor:
                     pending.policy, pending.nodes, pending.targets,
                 )  # fmt: skip
                 self._readers, self._application = pending.readers, pending.application
+                self._keeper_setup, self._keeper_order_due = pending.keeper, 0.0
                 self._login_stamp_due = 0.0
+            self._order_keeper()
             self.leadership.use_nodes({name: node.host for name, node in self.policy.nodes.items()})
             async with asyncio.TaskGroup() as group:
                 background = [*self._polling.begin(group), *self._target_probes.begin(group)]
@@ -386,6 +403,7 @@ class Supervisor:
                 case EffectsToStart():
                     if not isinstance(self.machine.state, Salvaging):
                         self._effects.end_salvage()
+                    self._order_keeper()
                     self._effects.begin(group, request)
         self.stepped_at = clock.monotonic()
         self.read_routing.stepped()
@@ -400,6 +418,16 @@ class Supervisor:
             self._polling.hasten()
             self._effects.begin_ahead(group, effects_ahead(self.machine, self.policy))
         return done
+
+    def _order_keeper(self) -> None:
+        """Pass a changed order to the keeper, and now and then a password that may be new."""
+        setup, now = self._keeper_setup, clock.monotonic()
+        order = None if setup is None else keeper_order(self.machine)
+        if order != self._keeper_order or now >= self._keeper_order_due:
+            self._keeper_order, self._keeper_order_due = order, now + LOGIN_STAMP_EVERY_S
+            self._keeper.order(
+                None if setup is None else order_for_process(setup, order, self.nodes)
+            )
 
     async def _write_records(self, records: tuple[Record, ...]) -> JournalWritten:
         failing = self._journaled.journal_failing
@@ -439,7 +467,9 @@ class Supervisor:
         )
         inventory = self.surveyed_inventory()
         changed = None if inventory == self.machine.memory.inventory else inventory
-        self._queue.put_nowait(Observed(view, self._target_probes.seen, changed))
+        self._queue.put_nowait(
+            Observed(view, self._target_probes.seen, changed, self._keeper.report)
+        )
 
     def _current_login_stamp(self) -> str:
         """Return the stamp of the replication login, whose password file may have been replaced."""
@@ -466,4 +496,5 @@ class Supervisor:
             frozen_at=self._frozen_at,
             wal=self._wal,
             held=self._polling.held,
+            keeper=self._keeper,
         )

@@ -70,13 +70,14 @@ async def _check_primary(effect: Confirm, attempt: Attempt, session: SqlSession)
     runs.add_sql(node.name, "test write with synchronous_commit = local", local.look, "committed")
     if not local.ok:
         return f"a test write failed ({local.look.outcome.words}: {local.look.detail})"
-    default = await session.row(DEFAULT_WRITE, timeout_s=DEFAULT_COMMIT_S)
-    runs.add_sql(
-        node.name, "test write with the default synchronous_commit", default.look, "committed"
-    )
-    sync_blocked = default.look.outcome is Outcome.TIMED_OUT
-    if not default.ok and not sync_blocked:
-        return f"a test write failed ({default.look.outcome.words}: {default.look.detail})"
+    sync_blocked = effect.commits_wait
+    if not sync_blocked:
+        default = await session.row(DEFAULT_WRITE, timeout_s=DEFAULT_COMMIT_S)
+        statement = "test write with the default synchronous_commit"
+        runs.add_sql(node.name, statement, default.look, "committed")
+        sync_blocked = default.look.outcome is Outcome.TIMED_OUT
+        if not default.ok and not sync_blocked:
+            return f"a test write failed ({default.look.outcome.words}: {default.look.detail})"
     (lines, unreadable), switch_point = await asyncio.gather(
         _server_log(attempt), _switch_point(effect, attempt, timeline)
     )

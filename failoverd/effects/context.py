@@ -38,6 +38,7 @@ from failoverd.core.state.results import EffectFailed, StillAlive
 from failoverd.transport.addresses import NodeAddresses
 from failoverd.transport.error_outcomes import os_error_text
 from failoverd.transport.host import Exchange, Host, HostAnswer, HostExit, host_facts
+from failoverd.transport.keeper import KeeperProcess
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlAnswer, SqlSession, connect
 
 INLINE_BYTES = 1024 * 1024
@@ -200,6 +201,7 @@ class EffectContext:
     """Returns whether this daemon is the leader now. Checked right before every action."""
     arming: Arming | None = None
     """The journal's record of the dead-man switch, even if an earlier daemon process armed it."""
+    keeper: KeeperProcess | None = None
 
     def just_seen(self, node: NodeName) -> HostFacts | None:
         """Return what the latest probe found on a node's host, or None unless it is very recent.

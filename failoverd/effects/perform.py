@@ -21,6 +21,7 @@ from failoverd.effects.dead_man import arm, disarm
 from failoverd.effects.fence import fence
 from failoverd.effects.freeze import freeze, read_settings, thaw
 from failoverd.effects.guard import keep_down, quarantine, retire, unfence, unguard
+from failoverd.effects.keeper import freeze_keeper
 from failoverd.effects.measure_loss import measure, measure_divergence
 from failoverd.effects.planned_restart import stop_and_start
 from failoverd.effects.prepare_primary import prepare_primary, set_synchronous
@@ -55,6 +56,7 @@ PERFORMED_BY: Mapping[type[effects.Effect], Callable[[Any, EffectContext], Await
     effects.Fence: fence,
     effects.ReadSettings: read_settings,
     effects.Freeze: freeze,
+    effects.FreezeKeeper: freeze_keeper,
     effects.Thaw: thaw,
     effects.Salvage: salvage,
     effects.MeasureLoss: measure,

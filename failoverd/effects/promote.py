@@ -32,7 +32,7 @@ from failoverd.effects.context import (
 )
 from failoverd.effects.fence import still_off
 from failoverd.effects.own_primary import accepts_our_writes
-from failoverd.effects.prepare_primary import alter_system
+from failoverd.effects.prepare_primary import SETTING, alter_system
 from failoverd.text import size, span
 from failoverd.transport.postgres import SqlSession
 
@@ -267,13 +267,20 @@ NAMES = "select current_setting('synchronous_standby_names') as names"
 async def _set_synchronous_standbys(effect: Promote, attempt: Attempt, session: SqlSession) -> None:
     """Set synchronous_standby_names on the standby that is being promoted.
 
-    Otherwise its commits could wait for the old primary's standbys. With `synchronous: managed` the
-    new list is empty, because no standby streams from this server yet. If the change fails here,
-    the setting is corrected later.
+    Otherwise its commits could wait for the old primary's standbys. If the change fails, the
+    setting is corrected later, but with `strict` the standby must first have some value.
     """
-    current = await session.row(NAMES, timeout_s=attempt.context.poll_timeout_s)
+    context = attempt.context
+    current = await session.row(NAMES, timeout_s=context.poll_timeout_s)
     if current.ok and current.row["names"] != effect.synchronous:
         await alter_system(effect.synchronous or "", attempt, session)
+    deadline = context.monotonic() + context.poll_timeout_s
+    while effect.is_strict and not current.row.get("names"):
+        if context.monotonic() > deadline:
+            why = f"{attempt.name} was not promoted, because {SETTING} could not be set on it"
+            raise attempt.not_done(why, "refused")
+        await asyncio.sleep(LOOK_EVERY_S)
+        current = await session.row(NAMES, timeout_s=context.poll_timeout_s)
 
 
 BACKLOG = """

@@ -19,6 +19,7 @@ from collections.abc import AsyncIterator, Mapping
 from functools import partial
 
 from failoverd.core.facts.cluster import CommandRun, Evidence, Lsn, Outcome, WalEnd, WalLoss
+from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.state.effects import Salvage
 from failoverd.core.state.results import NotConfigured, NotSalvaged, Salvaged
 from failoverd.effects.context import (
@@ -29,6 +30,7 @@ from failoverd.effects.context import (
     failure_text,
     wal_on_disk,
 )
+from failoverd.effects.keeper import KeeperReader
 from failoverd.effects.received_wal import find_damage, replay_position, was_seen_replayed
 from failoverd.text import size, span
 from failoverd.transport.host import BLOCK, HostAnswer, HostExit, read_stream, write_stream
@@ -101,7 +103,8 @@ async def salvage(
         return NotSalvaged(candidate.evidence(why), damaged_at=damaged_at)
     if effect.source is None:
         return no_source
-    copy = _WalCopy(effect, candidate.at(effect.source), effect.position, began)
+    kind = _KeeperCopy if effect.source == KEEPER else _WalCopy
+    copy = kind(effect, candidate.at(effect.source), effect.position, began)
     return nothing_missing(effect) or await copy.run()
 
 
@@ -130,9 +133,7 @@ class _WalCopy:
     async def run(self) -> Salvaged | NotSalvaged:
         end = None
         try:
-            source = self._cached_source_wal() or await self._read(
-                self._source, self._position, self._left_s
-            )
+            source = await self._read_source()
             self._context.wal[self._source.name], end = source, source.end
             if self._position < end.end:
                 await self._copy(source)
@@ -140,12 +141,20 @@ class _WalCopy:
         except _CopyFailed as failed:
             is_complete = end is not None and self._at >= self._stop
             if self._left_s <= 1 and not is_complete:
-                return NotSalvaged(self._runs.evidence(self._limit_text()), end, timed_out=True)
+                return self._timed_out(end)
             message = f"{failed} ({self._copied_text()})" if self._copied_bytes else str(failed)
             return NotSalvaged(
                 self._runs.evidence(message), end, end is not None and failed.may_retry
             )
         return self._success(end)
+
+    async def _read_source(self) -> WalOnDisk:
+        return self._cached_source_wal() or await self._read(
+            self._source, self._position, self._left_s
+        )
+
+    def _timed_out(self, end: WalEnd | None) -> NotSalvaged:
+        return NotSalvaged(self._runs.evidence(self._limit_text()), end, timed_out=True)
 
     async def _verify_copy(self, end: WalEnd) -> None:
         """Raise an error unless the receiving standby can read its WAL up to `end`."""
@@ -208,12 +217,8 @@ class _WalCopy:
     async def _copy_all(self, source: WalOnDisk) -> None:
         self._from = self._at = source.page_of(self._position)
         self._stop = source.stop
-        held, packer = source.held(self._at), ""
-        is_large = held is None and self._stop - self._at > INLINE_BYTES
-        if is_large and (candidate_wal := await self._read_candidate(source.end)):
-            # Skip what an earlier attempt has already copied.
-            self._from = self._at = max(self._at, source.page_of(candidate_wal.end.end))
-            packer = next((name for name in source.packers if name in candidate_wal.packers), "")
+        held = source.held(self._at)
+        packer = "" if held is not None else await self._skip_received_wal(source)
         chunk = max(CHUNK, source.segment_bytes)
         while self._at < self._stop:
             if self._left_s <= 0:
@@ -233,6 +238,16 @@ class _WalCopy:
                 packer = ""  # compression may be what is failing, on either host
             else:
                 raise _CopyFailed(failure_text(answer))
+
+    async def _skip_received_wal(self, source: WalOnDisk) -> str:
+        """Skip what an earlier attempt has copied, and return a packer that both hosts have."""
+        is_large = self._stop - self._at > INLINE_BYTES
+        candidate_wal = await self._read_candidate(source.end) if is_large else None
+        return "" if candidate_wal is None else self._continue_after(candidate_wal, source)
+
+    def _continue_after(self, candidate_wal: WalOnDisk, source: WalOnDisk) -> str:
+        self._from = self._at = max(self._at, source.page_of(candidate_wal.end.end))
+        return next((name for name in source.packers if name in candidate_wal.packers), "")
 
     async def _read_candidate(self, end: WalEnd) -> WalOnDisk | None:
         """Ask the chosen standby where its WAL ends, trying twice.
@@ -275,10 +290,14 @@ class _WalCopy:
             return answer
         if packer:
             part["packer"] = packer
+        return await self._transfer(part, begin, until)
+
+    async def _transfer(self, part: Mapping[str, str], begin: int, _until: int) -> HostAnswer:
+        packer = part.get("packer")
         blocks: asyncio.Queue[bytes] = asyncio.Queue(maxsize=BUFFERED_BYTES // BLOCK)
         sending = asyncio.create_task(self._send(part, blocks))
         try:
-            answer = await self._receive(part, self._relay(blocks, sending))
+            answer = await self._receive(part, self._paced(self._relay(blocks, sending)))
             failed = not answer.done and sending.done() and not sending.result().done
             if failed and (not packer or self._at > begin):
                 # Report the source's error. The candidate only saw that too little data arrived.
@@ -299,13 +318,18 @@ class _WalCopy:
     async def _relay(
         self, blocks: asyncio.Queue[bytes], sending: asyncio.Task[HostAnswer]
     ) -> AsyncIterator[bytes]:
-        """Yield blocks of WAL within the rate limit, then any checksum that the source reported.
+        """Yield the source's blocks of WAL, and then any checksum that it reported."""
+        while block := await blocks.get():
+            yield block
+        answer = await sending
+        if answer.done:
+            yield answer.field("sha256").encode()
 
-        Stops early if this daemon loses the leadership.
-        """
+    async def _paced(self, blocks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+        """Yield the blocks within the rate limit, and stop if this daemon loses the leadership."""
         began, passed = self._context.monotonic(), 0
         rate = self._context.limits.salvage_bytes_s
-        while block := await blocks.get():
+        async for block in blocks:
             if not self._context.may_act():
                 return
             yield block
@@ -313,9 +337,6 @@ class _WalCopy:
             if rate:
                 ahead_s = passed / rate - (self._context.monotonic() - began)
                 await asyncio.sleep(max(0.0, ahead_s))
-        answer = await sending
-        if answer.done:
-            yield answer.field("sha256").encode()
 
     async def _receive(self, part: Mapping[str, str], blocks: AsyncIterator[bytes]) -> HostAnswer:
         clock = self._context.clock_of(self._candidate.name)
@@ -369,6 +390,53 @@ class _WalCopy:
             seconds = self._context.monotonic() - self._began
             self._runs.done.append(CommandRun(self._candidate.name, "salvage", sentence, seconds))
         return Salvaged(_no_loss(summary), self._runs.evidence(sentence), end, self._copied_bytes)
+
+
+class _KeeperCopy(_WalCopy):
+    """A copy from the keeper's directory on this host.
+
+    Unlike the old primary, the keeper may have less WAL than the standby's disk, whatever position
+    the standby reported. Its last page would then overwrite commits, so that disk is always read.
+    """
+
+    async def _read_source(self) -> WalOnDisk:
+        keeper, end = self._context.keeper, self._effect.known_end
+        assert end is not None
+        try:
+            self._reader = await KeeperReader.open(
+                None if keeper is None else keeper.directory, end
+            )
+        except OSError as error:
+            raise _CopyFailed(f"The keeper's WAL could not be read: {error}") from None
+        return self._reader.wal_on_disk(self._effect.epoch)
+
+    async def _skip_received_wal(self, source: WalOnDisk) -> str:
+        candidate_wal = await self._read_unreplayed(source.end)
+        packer = self._continue_after(candidate_wal, source)
+        if candidate_wal.end.end >= source.end.end:
+            self._from, self._at, self._candidate_wal = self._stop, self._stop, candidate_wal
+        return packer
+
+    async def _transfer(self, part: Mapping[str, str], begin: int, until: int) -> HostAnswer:
+        errors: list[OSError] = []
+
+        async def blocks() -> AsyncIterator[bytes]:
+            try:
+                async for block in self._reader.blocks(begin, until, part.get("packer", "")):
+                    yield block
+            except OSError as error:
+                errors.append(error)
+
+        answer = await self._receive(part, self._paced(blocks()))
+        if errors:
+            raise _CopyFailed(f"the keeper's WAL could not be read: {errors[0]}")
+        return answer
+
+    def _timed_out(self, end: WalEnd | None) -> NotSalvaged:
+        if not self._copied_bytes:
+            return super()._timed_out(end)
+        evidence = self._runs.evidence(f"{self._copied_text()}, and the copy continues")
+        return NotSalvaged(evidence, end, may_retry=True, timed_out=True)
 
 
 async def _inline_blocks(held: bytes) -> AsyncIterator[bytes]:

@@ -43,9 +43,11 @@ ADDED: Mapping[str, frozenset[str]] = {
     ),
     "Checkpointed": frozenset({"inventory"}),
     "ClusterView": frozenset({"login_stamp"}),
+    "Confirm": frozenset({"commits_wait"}),
     "DeadManArmed": frozenset({"marked", "supervised", "witnesses"}),
     "Doubt": frozenset({"stopped_at"}),
     "EffectFailed": frozenset({"damaged"}),
+    "Electing": frozenset({"awaits_keeper"}),
     "Fence": frozenset({"keep_power_on"}),
     "FenceProof": frozenset({"lacks_wal", "off_since"}),
     "Fencing": frozenset({"confirmed"}),
@@ -80,21 +82,32 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Machine": frozenset(
         {
             "gates",
+            "keeper_frozen",
+            "keeper_seen",
             "powering_off",
             "primary_record",
             "rebuilds",
+            "relaxed",
             "restarts",
             "rolling_restart",
             "unproved_since",
         }
     ),
     "Memory": frozenset(
-        {"custom_slots", "forked", "installations", "inventory", "maintenance", "moved"}
+        {
+            "custom_slots",
+            "forked",
+            "installations",
+            "inventory",
+            "keep_from",
+            "maintenance",
+            "moved",
+        }
     ),
     "NodeJob": frozenset({"rebuild", "progress"}),
     "NodeReport": frozenset({"installation"}),
     "NotSalvaged": frozenset({"damaged_at", "timed_out"}),
-    "Observed": frozenset({"inventory"}),
+    "Observed": frozenset({"inventory", "keeper"}),
     "OperatorFailover": frozenset({"overrule_synchronous"}),
     "OperatorPause": frozenset({"reason"}),
     "OperatorVouches": frozenset({"accept_loss_bytes", "off_since", "overrule_synchronous"}),
@@ -102,20 +115,26 @@ ADDED: Mapping[str, frozenset[str]] = {
         {
             "cooldown_mode",
             "fences_without_host",
+            "keeper",
             "max_unseen_writes_s",
             "on_crash",
             "power_off_s",
             "restart",
             "restart_without_standbys",
+            "synchronous_strict",
         }
     ),
+    "Promote": frozenset({"is_strict"}),
     "Rejoin": frozenset({"rebuild"}),
     "Rejoining": frozenset({"progress"}),
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
-    "ServerFacts": frozenset({"collations", "markers", "pending_restart", "settings_loaded"}),
+    "ServerFacts": frozenset(
+        {"collations", "markers", "pending_restart", "settings_loaded", "sync_bypasses"}
+    ),
     "SetGate": frozenset({"this_boot"}),
     "StepLimits": frozenset({"stall_s"}),
-    "SyncGuarantee": frozenset({"impostor"}),
+    "SyncChange": frozenset({"standby"}),
+    "SyncGuarantee": frozenset({"bypasses", "impostor"}),
     "Suspect": frozenset({"counted"}),
     "WalLoss": frozenset({"synchronous_only"}),
 }

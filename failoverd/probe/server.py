@@ -27,6 +27,7 @@ from failoverd.core.facts.cluster import (
     Sender,
     ServerFacts,
     Slot,
+    SyncBypass,
     SystemIdentifier,
     Timeline,
 )
@@ -80,6 +81,23 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        case when r.in_recovery or current_setting('synchronous_standby_names') = '' then 0
             else (select count(*)::int from pg_stat_get_activity(null)
                    where wait_event = 'SyncRep') end as sync_waiters,
+       case when not r.in_recovery and current_setting('synchronous_standby_names') <> '' then
+       (select json_agg(b order by b.role, b.database)::text
+          from (select case when setrole = 0 then '' else pg_get_userbyid(setrole) end as role,
+                       coalesce((select datname from pg_database where oid = setdatabase), '')
+                         as database,
+                       lower(split_part(setting, '=', 2)) as value
+                  from pg_db_role_setting, unnest(setconfig) as setting
+                 where setting like 'synchronous_commit=%'
+                union all
+                select '', '', current_setting('synchronous_commit')
+                 where not exists (
+                   select from pg_db_role_setting, unnest(setconfig) as setting
+                    where setting like 'synchronous_commit=%'
+                      and (setrole = 0 or pg_get_userbyid(setrole) = session_user)
+                      and setdatabase in
+                          (0, (select oid from pg_database where datname = current_database())))) b
+         where b.value not in ('on', 'true', 'yes', '1', 'remote_apply')) end as sync_bypasses,
        current_setting('primary_slot_name') as primary_slot_name,
        (extract(epoch from current_setting('recovery_min_apply_delay')::interval) * 1000)::int
          as apply_delay,
@@ -170,6 +188,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         markers=_markers(slots),
         synchronous_standby_names=row["synchronous_standby_names"],
         sync_waiters=row["sync_waiters"],
+        sync_bypasses=_sync_bypasses(row.get("sync_bypasses")),
         primary_slot_name=row["primary_slot_name"],
         apply_delay_ms=row["apply_delay"] or 0,
         recovery_target=row["recovery_target"],
@@ -190,6 +209,11 @@ def _limits(text: str) -> tuple[tuple[str, int], ...]:
 def _upstream(text: str | None) -> tuple[str, int]:
     upstream = json.loads(text) if text else {}
     return upstream.get("host") or "", int(upstream.get("port") or 5432)
+
+
+@functools.lru_cache(maxsize=64)
+def _sync_bypasses(text: str | None) -> tuple[SyncBypass, ...]:
+    return tuple(SyncBypass(**row) for row in json.loads(text or "[]"))
 
 
 def _senders(text: str) -> tuple[Sender, ...]:

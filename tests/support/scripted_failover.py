@@ -213,7 +213,7 @@ class Story:
         """Answer effects until none are pending. `results` override the successful replies."""
         other = {kind.__name__: kind for kind in results}
         for _ in range(limit):
-            asked = effects_of_state(self.machine)
+            asked = effects_of_state(self.machine, self.policy)
             if not asked:
                 return self
             self.happens(Replied(self.machine.visit, asked[0], answer(asked[0], self.now, other)))

@@ -110,7 +110,7 @@ class Cluster:
         """Run until no effect is pending and two probes have changed nothing."""
         daemon, probes = self.daemon, 0
         for _ in range(60):
-            if asked := effects_of_state(daemon.machine):
+            if asked := effects_of_state(daemon.machine, daemon.policy):
                 answer = self.answers(asked[0])
                 daemon.happens(Replied(daemon.machine.visit, asked[0], answer))
                 probes = 0

@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ClusterView, NodeName, NodeReport, Sender
+from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.sync_guarantee import Impostor, SyncGuarantee, parse_setting
 from failoverd.core.policy import Policy
 
@@ -42,12 +43,14 @@ def _find_impostor(
 ) -> Impostor | None:
     requirement, server = parse_setting(guarantee.standby_names), view.server(memory.primary)
     hosts = {node.host for node in policy.nodes.values()}
+    for name in filter(is_keeper, () if requirement is None else requirement.names):
+        if len(copies := _addresses_of(name, () if server is None else server.senders)) > 1:
+            return Impostor(name, tuple(sorted(copies)), is_ambiguous=True)
     for name, nodes in _nodes_by_name(memory, policy).items():
         if requirement is None or not requirement.covers(name):
             continue
         # A standby that reconnects has two rows for a while, but they have the same address.
-        senders = _senders_named(name, () if server is None else server.senders)
-        addresses = {sender.client_address for sender in senders}
+        addresses = _addresses_of(name, () if server is None else server.senders)
         if len(addresses) > len(nodes):
             foreign = addresses - hosts
             return Impostor(name, tuple(sorted(foreign or addresses)), foreign == addresses)
@@ -87,6 +90,8 @@ def _has_disconnected(
     policy: Policy,
 ) -> bool:
     """Return whether the unknown WAL receiver that used a standby's name has disconnected."""
+    if is_keeper(impostor.name):
+        return len(_addresses_of(impostor.name, senders)) <= 1
     connected = _senders_named(impostor.name, senders)
     suspects = [sender for sender in connected if sender.client_address in impostor.addresses]
     if not suspects:
@@ -111,6 +116,10 @@ def _nodes_by_name(memory: Memory, policy: Policy) -> dict[str, list[NodeName]]:
         if node != memory.primary:
             nodes.setdefault(memory.name_on_primary(node).lower(), []).append(node)
     return nodes
+
+
+def _addresses_of(name: str, senders: tuple[Sender, ...]) -> set[str]:
+    return {sender.client_address for sender in _senders_named(name, senders)}
 
 
 def _senders_named(name: str, senders: tuple[Sender, ...]) -> list[Sender]:

@@ -44,6 +44,7 @@ from failoverd.core.facts.cluster import (
     SystemIdentifier,
     Timeline,
 )
+from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.sync_guarantee import ManagedStandbys, SyncGuarantee, update_guarantee
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.policy import Policy
@@ -281,6 +282,12 @@ class Memory:
     """
     inventory: Inventory = field(default_factory=Inventory)
     """The primary's objects that physical replication does not carry, such as unlogged tables."""
+    keep_from: Lsn | None = None
+    """The position from which the keeper holds WAL, because a standby may lack it.
+
+    It changes with every poll, so it is stored only along with other changes. An older value just
+    makes the keeper hold more.
+    """
     # The remaining fields are runtime observations; see `OF_ONE_PROCESS`.
     primary_since: Instant = Instant(0.0)
     """When the current primary became the primary. Probes that began earlier are ignored."""
@@ -443,6 +450,9 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
     if server.written_lsn is not None:
         rate = _peak_wal_rate(memory, server, server.written_lsn, policy)
         lsn, lsn_at = server.written_lsn, server.seen_at
+    guarantee = update_guarantee(
+        memory.promise, server.synchronous_standby_names, server.senders, server.written_lsn
+    )
     return replace(
         memory,
         system_identifier=server.system_identifier,
@@ -450,9 +460,7 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
         version=server.version,
         seen_healthy=memory.seen_healthy
         or (report.serves and (report.write.ok or not policy.write_check)),
-        promise=update_guarantee(
-            memory.promise, server.synchronous_standby_names, server.senders, server.written_lsn
-        ),
+        promise=guarantee and replace(guarantee, bypasses=server.sync_bypasses),
         # Omit the values that change on every probe, so that they do not cause journal writes.
         slots=tuple(
             replace(slot, wal_status="", retained_bytes=None)
@@ -514,7 +522,7 @@ def _application_names(
         names = {
             sender.application_name
             for sender in server.senders
-            if sender.client_address == node.host
+            if sender.client_address == node.host and not is_keeper(sender.application_name)
         }
         if len(names) == 1 and hosts.count(node.host) == 1:
             identified[name] = names.pop()

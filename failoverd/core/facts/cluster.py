@@ -200,6 +200,28 @@ class Look:
 NOT_TRIED = Look()
 
 
+@dataclass(frozen=True, slots=True)
+class SyncBypass:
+    """A default of `synchronous_commit` with which commits do not wait for a standby's flush."""
+
+    role: str
+    """The role that has the setting, or "" for all roles."""
+    database: str
+    """The database that has the setting, or "" for all databases."""
+    value: str
+
+    def __str__(self) -> str:
+        role, database = f"the role {self.role}", f"the database {self.database}"
+        both = f"{role} in {database}" if self.role else database
+        scope = both if self.database else role if self.role else "the whole server"
+        return f"{scope} (synchronous_commit = {self.value})"
+
+    @property
+    def skips_flush(self) -> bool:
+        """Return whether a commit does not even wait for the primary's own disk."""
+        return self.value not in ("local", "remote_write")
+
+
 @dataclass(frozen=True)
 class ServerFacts:
     """What a server reports about itself through SQL, read in a single statement."""
@@ -268,6 +290,8 @@ class ServerFacts:
     """Settings that were changed, and take effect only after a restart."""
     markers: frozenset[str] = frozenset()
     """The IDs of the leases whose marker slots this server has. `slots` omits them."""
+    sync_bypasses: tuple[SyncBypass, ...] = ()
+    """The settings of `synchronous_commit` that skip the wait for the synchronous standbys."""
 
 
 class ControlState(enum.StrEnum):

@@ -12,7 +12,7 @@ import functools
 import re
 from dataclasses import dataclass, replace
 
-from failoverd.core.facts.cluster import Instant, Lsn, Sender
+from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Sender, SyncBypass, WallTime
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +105,8 @@ class SyncGuarantee:
 
     It may acknowledge commits in the standby's place, so the standby is not sure to have them.
     """
+    bypasses: tuple[SyncBypass, ...] = ()
+    """The roles and databases whose commits are not covered."""
 
     @property
     def kept(self) -> SyncGuarantee | None:
@@ -177,3 +179,13 @@ class SyncChange:
     """
     attempt: int = 0
     retry_at: Instant | None = None
+    standby: NodeName | None = None
+    """The standby whose dormant setting is changed, or None for the primary."""
+
+
+@dataclass(frozen=True, slots=True)
+class Relaxation:
+    """A period in which `synchronous: strict` works like `managed`, on an operator's command."""
+
+    by: str
+    until: WallTime

@@ -32,6 +32,7 @@ from failoverd.core.facts.cluster import (
     WalLoss,
 )
 from failoverd.core.facts.dead_man import ASKS_BYTES_S
+from failoverd.core.facts.keeper import KEEPER, KeptWal, is_keeper
 from failoverd.core.facts.loss_statement import NOT_KNOWN, unproven_loss_text
 from failoverd.core.facts.sync_guarantee import SyncGuarantee, parse_setting
 from failoverd.core.policy import Policy
@@ -293,6 +294,12 @@ class ElectionTerms:
     """Whether to skip the `max_unseen_writes` check, because it passed before the power-off."""
     synchronous_overruled: bool = False
     """Whether an operator passed `--overrule-synchronous`, which risks synchronous commits."""
+    keeper: KeptWal | None = None
+    """The keeper's WAL on the old primary's timeline, or None if it is not available."""
+    from_keeper: bool = False
+    """Whether the WAL that the chosen standby lacks can still be copied from the keeper."""
+    salvaged: NodeName | None = None
+    """A standby whose WAL was read to its end after a copy, so that its position is known."""
 
 
 def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerms) -> Election:
@@ -308,20 +315,26 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
     # Before the fence, a reachable host is the best sign that its disk can be read.
     reached = terms.proof is not None or view.report(memory.primary).host.look.ok
     curable = terms.curable and reached
+    # A standby that understates its position only makes a copy from the keeper begin earlier.
+    is_only_standby = terms.keeper is not None and len(policy.nodes.keys() - {memory.primary}) == 1
     for report in view.others(memory.primary):
         if report.name in terms.kept_out:
             refused[report.name] = terms.kept_out[report.name]
             continue
         trial = terms.frozen is None and terms.proof is None
         suspended = postmaster_suspended(report) if trial else None
-        position = suspended or eligible_position(report, memory, terms.frozen, salvaged=curable)
+        salvaged = curable or is_only_standby or report.name == terms.salvaged
+        position = suspended or eligible_position(report, memory, terms.frozen, salvaged=salvaged)
         if isinstance(position, Lsn):
             positions[report.name] = position
         else:
             prefix = "is in maintenance, and " if report.name in memory.maintenance else ""
             refused[report.name] = f"{prefix}{position}"
     confirmed = _confirmed_positions(positions, terms.frozen or {})
-    holders = [_guarantee_holders(g, view, memory, confirmed) for g in _guarantees_to_honor(memory)]
+    holders = [
+        _guarantee_holders(guarantee, view, memory, confirmed, terms.keeper)
+        for guarantee in _guarantees_to_honor(memory)
+    ]
     guarantees = [guarantee for guarantee in holders if guarantee is not None]
     promised = frozenset(name for guarantee in guarantees for name in guarantee.promised)
     old_primary = view.report(memory.primary).last_server
@@ -364,13 +377,16 @@ def _judge_loss(
 
     The second value is None if the loss is acceptable.
     """
+    if terms.keeper is not None and terms.from_keeper and terms.keeper.continues(position):
+        position = terms.keeper.end
     loss = wal_loss(position, memory, terms.proof, terms)
     reason = _why_loss_too_large(loss, position, memory, terms)
     if loss.nothing:
         return loss, reason
     # Any missing WAL, whether measured or estimated, may contain guaranteed commits.
-    frozen_position = None if terms.frozen is None else position
-    refusals = [guarantee.refusal(frozen_position) for guarantee in guarantees]
+    refusals = [
+        guarantee.refusal(position, is_final=terms.frozen is not None) for guarantee in guarantees
+    ]
     refusal = next((refusal for refusal in refusals if refusal is not None), None)
     promise = memory.promise
     if refusal is not None and terms.synchronous_overruled:
@@ -379,6 +395,17 @@ def _judge_loss(
         caveat = WEAKENED_CAVEAT if promise.impostor is None else promise.impostor.sentence
         loss = replace(loss, sentence=f"{loss.sentence}; {caveat}")
         reason = None if reason is None else f"{reason}; {caveat}"
+    elif promise is not None and promise.kept is not None and refusal is None and promise.bypasses:
+        # Those sessions chose to risk their commits, but a server-wide setting leaves no guarantee.
+        bypasses = listed(map(str, promise.bypasses))
+        sentence = (
+            f"{ACKNOWLEDGED_ARE_SAFE}, but commits of {bypasses} did not wait; {loss.sentence}"
+        )
+        is_server_wide = any(not (bypass.role or bypass.database) for bypass in promise.bypasses)
+        loss = replace(
+            loss, sentence=sentence, synchronous_only=not (loss.proven or is_server_wide)
+        )
+        reason = reason if is_server_wide else None
     elif promise is not None and promise.kept is not None and refusal is None:
         # This needs `refusal is None`: salvage may fail to recover a missing guaranteed commit.
         more = f"; {loss.sentence}" if loss.proven else ""
@@ -480,14 +507,15 @@ class _GuaranteeHolders:
     needed: int
     available: Mapping[NodeName, Lsn]
     promised: frozenset[NodeName] = frozenset()
+    keeper: KeptWal | None = None
 
-    def refusal(self, position: Lsn | None) -> str | None:
+    def refusal(self, position: Lsn, *, is_final: bool) -> str | None:
         """Return why a standby at this WAL position might lack a synchronous commit, or None.
 
         Suppose that k of n named standbys must confirm each commit. Then any n-k+1 of them together
         hold every commit, so that many must respond. The candidate must have at least as much WAL
-        as each one that responds. A failover preview passes `position=None`, which skips the WAL
-        comparison.
+        as each one that responds. Unless the election `is_final`, the positions are still
+        advancing, and only a gap before the keeper's WAL counts.
         """
         if len(self.available) < self.needed:
             available = listed(sorted(self.available), "none")
@@ -496,7 +524,9 @@ class _GuaranteeHolders:
                 f" {available})"
             )
         furthest = max(self.available.values())
-        if position is not None and position < furthest:
+        if self.keeper is not None and position < self.keeper.start < self.keeper.end:
+            return f"{self.description}: the keeper's WAL begins only at {self.keeper.start}"
+        if is_final and position < furthest:
             return f"{self.description}: one of these standbys has more WAL, up to {furthest}"
         return None
 
@@ -521,7 +551,11 @@ def _guarantees_to_honor(memory: Memory) -> list[SyncGuarantee]:
 
 
 def _guarantee_holders(
-    promise: SyncGuarantee, view: ClusterView, memory: Memory, positions: Mapping[NodeName, Lsn]
+    promise: SyncGuarantee,
+    view: ClusterView,
+    memory: Memory,
+    positions: Mapping[NodeName, Lsn],
+    keeper: KeptWal | None,
 ) -> _GuaranteeHolders | None:
     assert memory.primary is not None
     requirement = parse_setting(promise.standby_names)
@@ -533,15 +567,20 @@ def _guarantee_holders(
     named = promise.synchronous if "*" in requirement.names else requirement.names
     primary_names = {memory.primary.lower(), memory.name_on_primary(memory.primary).lower()}
     unknown = {name.lower() for name in named} - set(names.values()) - primary_names
+    receivers = sorted({*promised, *(KEEPER if is_keeper(name) else name for name in unknown)})
     description = (
         "may lack acknowledged commits, since synchronous_standby_names ="
         f" '{promise.standby_names}' requires each commit to reach only {requirement.count} of"
-        f" {listed(sorted({*promised, *unknown}))}"
+        f" {listed(receivers)}"
     )
     available = {node: positions[node] for node in promised if node in positions}
+    # A keeper that has lost WAL has another name, so the name in the setting stays unknown.
+    keeper = keeper if keeper is not None and keeper.name in unknown else None
+    if keeper is not None:
+        available[KEEPER] = keeper.end
     total = len(promised) + len(unknown)
     needed = max(1, total - requirement.count + 1)
-    return _GuaranteeHolders(description, needed, available, frozenset(promised))
+    return _GuaranteeHolders(description, needed, available, frozenset(promised), keeper)
 
 
 def wal_loss(

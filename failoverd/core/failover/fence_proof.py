@@ -31,6 +31,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.loss_statement import NOT_KNOWN
 from failoverd.core.failover.election import Election, eligible_position
+from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.preconditions import (
     block,
     final_election,
@@ -79,9 +80,11 @@ def after_proof(
     requested = sorted(machine.promotion_requested)
     if not requested:
         standbys = tuple(sorted({*state.standbys, *machine.standbys(policy)}))
-        return Electing(
-            proof, standbys, {n: machine.frozen[n] for n in standbys if n in machine.frozen}
-        )
+        frozen = {n: machine.frozen[n] for n in standbys if n in machine.frozen}
+        # A failing keeper would only delay a failover that can read the old primary's WAL.
+        is_failing = machine.keeper_seen is not None and observed_keeper(machine) is None
+        awaits_keeper = policy.keeper and not (is_failing and proof.wal_end is not None)
+        return Electing(proof, standbys, frozen, awaits_keeper=awaits_keeper)
     election = final_election(machine.incident, machine, policy, proof, machine.frozen or None)
     loss, end = _loss_known_at_request(machine, requested[0], election, proof)
     position = machine.requested_position or Lsn(0)

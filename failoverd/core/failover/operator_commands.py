@@ -31,6 +31,7 @@ from failoverd.core.facts.cluster import (
     WalLoss,
     WallTime,
 )
+from failoverd.core.facts.sync_guarantee import Relaxation
 from failoverd.core.failover import restart_plan
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.election import Election, writes_until_loss
@@ -265,6 +266,14 @@ def _refuse_maintenance(
     if isinstance(machine.state, Settling) or machine.in_procedure:
         return _IN_PROGRESS
     return None
+
+
+def _refuse_relax(machine: Machine, command: events.OperatorRelaxes, policy: Policy) -> str | None:
+    if not policy.synchronous_strict:
+        return "synchronous is not strict, so there is nothing to relax"
+    if command.until is None:
+        return None if machine.relaxed is not None else "synchronous: strict is already in force"
+    return _refuse_action(machine, policy)
 
 
 def _refuse_action(machine: Machine, policy: Policy) -> str | None:
@@ -699,6 +708,11 @@ def _maintain(machine: Machine, command: events.OperatorMaintains, now: Now, _: 
     return replace(machine, memory=replace(machine.memory, maintenance=maintenance)), state
 
 
+def _relax(machine: Machine, command: events.OperatorRelaxes, *_: object) -> Applied:
+    relaxed = None if command.until is None else Relaxation(command.by, command.until)
+    return replace(machine, relaxed=relaxed), machine.state
+
+
 def _adopt_promoted(
     machine: Machine, by: str, node: NodeName, now: Now, policy: Policy
 ) -> Settling:
@@ -793,6 +807,7 @@ COMMANDS: Mapping[
     events.OperatorResume: (_refuse_resume, _resume),
     events.OperatorAcknowledges: (lambda *_: None, _acknowledge),
     events.OperatorMaintains: (_refuse_maintenance, _maintain),
+    events.OperatorRelaxes: (_refuse_relax, _relax),
     events.OperatorVouches: (_refuse_confirmation, _confirm_fence),
     events.OperatorFences: (_refuse_fence, _fence),
     events.OperatorUnfences: (_refuse_unfence, _unfence),

@@ -21,7 +21,9 @@ from failoverd.core.facts.cluster import (
     next_retry,
 )
 from failoverd.core.facts.dead_man import FIRES_WITHIN_S, TTL_S
+from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.failover.election import Election, ElectionTerms, elect
+from failoverd.core.failover.kept_wal import frozen_keeper, observed_keeper
 from failoverd.core.failover.restart_safety import why_not_restart
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.policy import CooldownMode, Mode, Policy
@@ -330,7 +332,8 @@ def _trial_terms(
 ) -> ElectionTerms:
     why = "must first rejoin as a standby"
     kept_out = {node: why for node in policy.nodes if machine.kept_out(node)}
-    return replace(election_terms(incident, policy, proof, None), kept_out=kept_out)
+    terms = election_terms(incident, policy, proof, None)
+    return replace(terms, kept_out=kept_out, keeper=observed_keeper(machine), from_keeper=True)
 
 
 def stops_within_s(policy: Policy) -> float:
@@ -373,10 +376,11 @@ def final_terms(
     frozen: Mapping[NodeName, Frozen] | None,
 ) -> ElectionTerms:
     """Return the terms of the election after a fence, given what that fence left behind."""
+    tried = () if incident is None else incident.not_salvaged
     terms = election_terms(incident, policy, proof, frozen)
+    terms = replace(terms, keeper=frozen_keeper(machine), from_keeper=KEEPER not in tried)
     if proof.kind is ProofKind.STOPPED:
         return terms
-    tried = () if incident is None else incident.not_salvaged
     curable = policy.salvage and is_disk_readable(proof, machine) and proof.node not in tried
     # An operator who confirms a fence takes the responsibility that the node stays down.
     unknown = unknown_to_primary(machine, policy) if proof.evidence.rungs else {}

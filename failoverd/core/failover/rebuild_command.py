@@ -12,6 +12,8 @@ from dataclasses import replace
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.facts.cluster import NodeName, Now
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
+from failoverd.core.failover.stopping_standby import how_to_avoid_waiting
+from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Policy
 from failoverd.core.state import events
 from failoverd.core.state.jobs import Job, NodeJob
@@ -85,7 +87,8 @@ def _why_commits_would_hang(machine: Machine, node: NodeName, policy: Policy) ->
     """
     server = machine.view.server(machine.memory.primary)
     required = None if server is None else parse_setting(server.synchronous_standby_names)
-    if server is None or required is None or policy.synchronous_managed:
+    adapts = policy.synchronous_managed and not is_strict(machine, policy)
+    if server is None or required is None or adapts:
         return None
     names = [
         sender.application_name.lower()
@@ -96,8 +99,8 @@ def _why_commits_would_hang(machine: Machine, node: NodeName, policy: Policy) ->
         return None
     return (
         f"commits on {machine.memory.primary} wait for {node} (synchronous_standby_names ="
-        f" '{server.synchronous_standby_names}') and would hang during the copy. Change that"
-        " setting first, or set synchronous: managed so that failoverd adjusts it"
+        f" '{server.synchronous_standby_names}') and would hang during the copy."
+        f" {how_to_avoid_waiting(policy)}"
     )
 
 

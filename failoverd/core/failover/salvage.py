@@ -11,8 +11,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import FenceProof, Lsn, NodeName, WalEnd, WalLoss
+from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.failover.election import Election, elect, wal_loss
 from failoverd.core.failover.fence_proof import fence_after_expiry, go_back, with_wal_end
+from failoverd.core.failover.kept_wal import checked_against_keeper, frozen_keeper
 from failoverd.core.failover.preconditions import final_election, final_terms, is_disk_readable
 from failoverd.core.policy import Policy
 from failoverd.core.state.machine import Machine
@@ -46,7 +48,7 @@ def start_salvage(
 def source_of(state: Salvaging, machine: Machine, policy: Policy) -> NodeName | None:
     """Return the node from which to copy the chosen standby's missing WAL, or None.
 
-    The fenced old primary is tried first, and then the standby that has the most WAL.
+    The fenced old primary is tried first, and then the standby or keeper that has the most WAL.
     """
     if not policy.salvage:
         return None
@@ -59,7 +61,17 @@ def source_of(state: Salvaging, machine: Machine, policy: Policy) -> NodeName | 
         and frozen.timeline in (0, machine.memory.timeline)
         and node not in (state.candidate, *state.tried)
     ]
+    kept = frozen_keeper(machine)
+    if kept is not None and kept.continues(state.position) and KEEPER not in state.tried:
+        ahead.append((kept.end, KEEPER))
     return max(ahead)[1] if ahead else None
+
+
+def known_end(state: Salvaging, machine: Machine) -> WalEnd | None:
+    """Return where the WAL of the salvage's source ends, if that has been read already."""
+    if state.source == KEEPER and machine.keeper_frozen is not None:
+        return machine.keeper_frozen.wal_end
+    return state.proof.wal_end if state.source == state.proof.node else None
 
 
 def after_salvage(
@@ -73,6 +85,10 @@ def after_salvage(
         case Salvaged(loss=loss, end=end) if state.source in (None, state.proof.node):
             state = replace(state, proof=_proof_with_wal_end(state, end, machine))
             if state.proof.lacks_wal and end is not None:
+                kept = frozen_keeper(machine)
+                if kept is not None and kept.continues(end.end) and KEEPER not in state.tried:
+                    tried, attempt = (*state.tried, state.proof.node), state.attempt + ATTEMPTS
+                    return replace(state, source=KEEPER, tried=tried, attempt=attempt)
                 return promote_or_revert(state, end.end, machine, policy)
             return promote_or_revert(replace(state, loss=loss), None, machine, policy)
         case Salvaged(end=end):
@@ -81,7 +97,9 @@ def after_salvage(
             return _elect_again(state, machine, policy)
         case NotSalvaged(end=end, may_retry=may_retry):
             state = replace(state, proof=_proof_with_wal_end(state, end, machine))
-            if may_retry and state.attempt + 1 < ATTEMPTS:
+            # The keeper may have the only copy of commits, so a copy that progresses goes on.
+            is_slow = state.source == KEEPER and result.timed_out
+            if may_retry and (is_slow or state.attempt + 1 < ATTEMPTS):
                 return replace(state, attempt=state.attempt + 1)
         case _:
             pass
@@ -123,7 +141,9 @@ def fence_after_salvage(
 
 def _proof_with_wal_end(state: Salvaging, end: WalEnd | None, machine: Machine) -> FenceProof:
     of_primary = end is not None and state.source == state.proof.node
-    return with_wal_end(state.proof, end, machine.memory) if of_primary else state.proof
+    if not of_primary:
+        return state.proof
+    return checked_against_keeper(with_wal_end(state.proof, end, machine.memory), machine)
 
 
 def promote_or_revert(
@@ -133,10 +153,13 @@ def promote_or_revert(
 
     `carried_to` is where the standby's WAL ends after missing WAL was copied to it, if any was.
     """
-    terms = replace(
-        final_terms(machine.incident, machine, policy, state.proof, None), curable=False
-    )
-    if carried_to is None and state.loss.nothing:
+    terms = final_terms(machine.incident, machine, policy, state.proof, None)
+    salvaged = None if carried_to is None else state.candidate
+    terms = replace(terms, curable=False, from_keeper=False, salvaged=salvaged)
+    # The loss that the election expected may have counted on the keeper's WAL.
+    lacks_kept_wal = terms.keeper is not None and state.position < terms.keeper.end
+    is_copied = state.source == state.proof.node
+    if carried_to is None and state.loss.nothing and (is_copied or not lacks_kept_wal):
         return Promoting(
             state.proof, state.candidate, state.position, state.loss, end=state.proof.wal_end
         )

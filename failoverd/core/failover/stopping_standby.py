@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
+from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Policy
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
@@ -18,10 +19,8 @@ def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str
     server = machine.view.server(primary)
     if server is not None and commits_would_hang(machine, node, policy):
         setting = f"synchronous_standby_names = '{server.synchronous_standby_names}'"
-        return (
-            f"commits on {primary} wait for {node} ({setting}) and would hang. Change that setting"
-            " first, or set synchronous: managed so that failoverd adjusts it"
-        )
+        advice = how_to_avoid_waiting(policy)
+        return f"commits on {primary} wait for {node} ({setting}) and would hang. {advice}"
     if job is not None and job.job is Job.REJOINING:
         return f"{node} is rejoining as a standby"
     if server is None:
@@ -32,7 +31,7 @@ def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str
             f"the dead-man switch on {primary}, which stops an isolated primary, still relies on"
             f" contact with {node}, and could stop the primary if that standby went down"
         )
-    if policy.synchronous_managed and _is_synchronous_candidate(machine, node):
+    if is_awaited_alone(machine, node, policy):
         return f"{node} is being taken out of synchronous_standby_names"
     return ""
 
@@ -44,23 +43,45 @@ def _is_synchronous_candidate(machine: Machine, node: NodeName) -> bool:
     return required is not None and required.covers(machine.memory.name_on_primary(node))
 
 
+def how_to_avoid_waiting(policy: Policy) -> str:
+    if policy.synchronous_strict:
+        return "To allow asynchronous commits meanwhile: failoverd relax --for 1h"
+    return "Change that setting first, or set synchronous: managed so that failoverd adjusts it"
+
+
+def is_awaited_alone(machine: Machine, node: NodeName, policy: Policy) -> bool:
+    """Return whether failoverd has yet to take a standby out of `synchronous_standby_names`.
+
+    It stays there if the keeper acknowledges commits in its place.
+    """
+    if not policy.synchronous_managed or not _is_synchronous_candidate(machine, node):
+        return False
+    return not (policy.synchronous_strict or policy.keeper) or _lacks_receivers(machine, node)
+
+
 def commits_would_hang(machine: Machine, node: NodeName, policy: Policy) -> bool:
-    """Return whether stopping a node in maintenance would leave too few synchronous standbys.
+    """Return whether stopping a standby would leave too few receivers for commits to complete.
 
     With `synchronous: managed` it would not, because failoverd changes the setting itself.
     """
+    adapts = policy.synchronous_managed and not is_strict(machine, policy)
+    return (
+        not adapts and _is_synchronous_candidate(machine, node) and _lacks_receivers(machine, node)
+    )
+
+
+def _lacks_receivers(machine: Machine, node: NodeName) -> bool:
+    """Return whether too few receivers are left without this node and those in maintenance."""
     server = machine.view.server(machine.memory.primary)
-    if server is None or policy.synchronous_managed:
+    required = None if server is None else parse_setting(server.synchronous_standby_names)
+    if server is None or required is None:
         return False
-    required = parse_setting(server.synchronous_standby_names)
-    if required is None or not _is_synchronous_candidate(machine, node):
-        return False
-    in_maintenance = {machine.memory.name_on_primary(name) for name in machine.memory.maintenance}
+    leaving = {machine.memory.name_on_primary(name) for name in (node, *machine.memory.maintenance)}
     staying = [
         sender
         for sender in server.senders
         if sender.streams
         and sender.sync_state in {*SYNCHRONOUS, "potential"}
-        and sender.application_name not in in_maintenance
+        and sender.application_name not in leaving
     ]
     return len(staying) < required.count

@@ -65,6 +65,9 @@ REHEARSALS: Mapping[type[effects.Effect], Rehearsal] = {
         " see how the command exits.",
         (*_WRITE_SETTINGS.checks, "restore_command"),
     ),
+    effects.FreezeKeeper: Rehearsal(
+        "The keeper verifies its files and reports its position once a second.", ("keeper",)
+    ),
     effects.Thaw: _WRITE_SETTINGS,
     effects.SetSynchronous: _WRITE_SETTINGS,
     effects.Salvage: _READ_WAL,

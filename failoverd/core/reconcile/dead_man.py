@@ -339,7 +339,7 @@ def _why_loss_too_large(machine: Machine, policy: Policy, election: Election) ->
             " could be lost before an isolated primary stops itself, and the limit set by"
             f" max_data_loss is {size(limit)}{later if limit else ''}"
         )
-    if election.loss is not None and election.loss.proven:
+    if election.loss is not None and (election.loss.proven or election.loss.synchronous_only):
         return ""
     if stops_within_s(policy) > policy.max_unseen_writes_s:
         return (
@@ -364,7 +364,7 @@ def lost_until_it_ends(machine: Machine, policy: Policy, election: Election | No
     if machine.memory.primary is None:
         return 0
     election = election or trial_election(None, machine, policy)
-    if election.loss is None or election.loss.proven:
+    if election.loss is None or election.loss.proven or election.loss.synchronous_only:
         return 0
     if policy.max_unseen_writes_s is not None:
         return election.loss.lost_bytes  # This is the lag. The later writes have their own limit.

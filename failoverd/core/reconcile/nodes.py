@@ -31,8 +31,10 @@ from failoverd.core.facts.cluster import (
     in_seconds,
     slot_name,
 )
-from failoverd.core.facts.sync_guarantee import parse_setting
+from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.failover.rebuild_command import needs_full_copy
+from failoverd.core.failover.stopping_standby import is_awaited_alone
+from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Policy, RejoinChoice
 from failoverd.core.state import effects
 from failoverd.core.state.jobs import RECORDED, TO_FOLLOW, Job, NodeJob
@@ -237,7 +239,7 @@ def is_listed(report: NodeReport, primary: NodeName, machine: Machine, policy: P
     for row in () if sender is None else sender.senders:
         by_name = {n for n, names in names_by_node.items() if row.application_name.lower() in names}
         matches = by_name or {addresses.get(row.client_address, report.name)}
-        if row.streams and report.name in matches:
+        if row.streams and report.name in matches and not is_keeper(row.application_name):
             return True
     return False
 
@@ -290,7 +292,7 @@ def has_given_up_rejoining(job: NodeJob, policy: Policy) -> bool:
     return job.job in LEFT_OUT and job.failures >= attempts
 
 
-def rejoin_effects(machine: Machine) -> Iterator[effects.Rejoin]:
+def rejoin_effects(machine: Machine, policy: Policy) -> Iterator[effects.Rejoin]:
     """Yield the rejoin actions that are due.
 
     There are none while two nodes accept writes, because it is unclear which one to follow.
@@ -301,7 +303,7 @@ def rejoin_effects(machine: Machine) -> Iterator[effects.Rejoin]:
         if (
             due
             and primary is not None
-            and not (machine.other_writers or _rebuild_must_wait(machine, node))
+            and not (machine.other_writers or _rebuild_must_wait(machine, node, policy))
         ):
             copied = job.rebuild is not None or needs_full_copy(machine, node)
             yield effects.Rejoin(
@@ -309,17 +311,18 @@ def rejoin_effects(machine: Machine) -> Iterator[effects.Rejoin]:
             )
 
 
-def _rebuild_must_wait(machine: Machine, node: NodeName) -> bool:
+def _rebuild_must_wait(machine: Machine, node: NodeName, policy: Policy) -> bool:
     """Return whether a rebuild must wait for the node to leave `synchronous_standby_names`.
 
-    Stopping the node earlier could make commits hang. This applies only to `synchronous: managed`.
+    Stopping the node earlier could make commits hang. One that is not streaming holds up nothing.
     """
     job, server = machine.jobs[node], machine.view.server(machine.memory.primary)
     if job.rebuild is None or job.rebuild.cancelled or job.begun or server is None:
         return False
-    required = parse_setting(server.synchronous_standby_names)
-    is_named = required is not None and required.covers(machine.memory.name_on_primary(node))
-    return is_named and machine.manages_sync_standbys
+    is_kept_in = is_strict(machine, policy) and not streams_on(
+        machine.view.server(node), machine.memory
+    )
+    return is_awaited_alone(machine, node, policy) and not is_kept_in
 
 
 def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:

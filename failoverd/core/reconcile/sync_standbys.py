@@ -1,48 +1,60 @@
-"""Implement `synchronous: managed`, in which commits wait only for standbys that keep up.
+"""Keep `synchronous_standby_names` at the value that failover/sync_setting.py chooses.
 
-The setting is ANY k of those standbys. A standby is removed once it has failed to keep up for as
-long as the primary's failure threshold. Before that, the journal records that the synchronous
-guarantee has ended, because commits may then be acknowledged that no standby has. A standby that
-streams again is added immediately. Source: PostgreSQL documentation, "Synchronous Replication".
+A receiver is removed once it has failed to keep up for as long as the primary's failure threshold,
+and added as soon as it streams again. If commits may then be acknowledged that no receiver has, the
+journal first records that the synchronous guarantee has ended. Source: PostgreSQL documentation,
+"Synchronous Replication".
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import NodeName, ServerFacts
+from failoverd.core.facts.keeper import KEEPER, is_keeper
 from failoverd.core.facts.sync_guarantee import (
     ManagedStandbys,
     SyncChange,
     SyncGuarantee,
     parse_setting,
 )
+from failoverd.core.failover.kept_wal import keeper_name
+from failoverd.core.failover.sync_setting import format_setting, sync_setting
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.nodes import streams_on
 from failoverd.core.state.machine import Machine
-from failoverd.text import sql_identifier
 
 
 def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
     """Request a change of synchronous_standby_names if the latest poll calls for one."""
-    if not policy.synchronous_managed or machine.memory.primary is None:
-        return replace(machine, synchronous=None) if machine.synchronous is not None else machine
+    if machine.memory.primary is None:
+        return _with_change(machine, None)
     report = machine.primary_report
     if report.server is None or not report.writable or not report.round:
-        return machine
-    others = [node for node in policy.nodes if node != machine.memory.primary]
-    keeping = {node: _keeps_up(node, others, report.server, machine) for node in others}
-    if keeping != machine.memory.keeping:
-        machine = replace(machine, memory=replace(machine.memory, keeping=keeping))
-    wanted = _wanted_setting(machine, report.server, policy)
+        return machine if policy.synchronous_managed else _with_change(machine, None)
+    if policy.keeper and machine.keeper_seen is None:
+        return machine  # Its process is starting, so its name is not known yet.
     current = report.server.synchronous_standby_names
+    if policy.synchronous_managed:
+        machine = _note_progress(machine, report.server, policy)
+        wanted = sync_setting(
+            machine, policy, report.name, _available(machine, report.server, policy)
+        )
+    else:
+        wanted = _without_keeper(current)
     (count, names), (wanted_count, wanted_names) = _requirement(current), _requirement(wanted)
     if (count, names) == (wanted_count, wanted_names):
-        return _confirm_in_force(machine, report.server)
-    if machine.synchronous is not None and machine.synchronous.names == wanted:
+        return _with_change(
+            _confirm_in_force(machine, report.server), _dormant_change(machine, policy)
+        )
+    change = machine.synchronous
+    if change is not None and (change.standby, change.names) == (None, wanted):
         return machine
-    # After such a change, an earlier commit may be on none of the standbys that are named.
-    lowers = wanted_count < count or not names <= wanted_names
+    # After a name is removed, an earlier commit may be on none of the receivers that are left. A
+    # failover then either honors both settings until they have caught up, or neither.
+    honors_both = policy.synchronous_strict or policy.keeper
+    lowers = wanted_count < count or not (honors_both or names <= wanted_names)
     promise = machine.memory.promise
     if promise is not None and lowers:
         promise = replace(promise, void=True, earlier=None, pending="")
@@ -50,6 +62,43 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
         promise = replace(promise, pending=wanted)
     memory = replace(machine.memory, promise=promise)
     return replace(machine, memory=memory, synchronous=SyncChange(wanted, lowers))
+
+
+def _with_change(machine: Machine, change: SyncChange | None) -> Machine:
+    return machine if change is machine.synchronous else replace(machine, synchronous=change)
+
+
+def _dormant_change(machine: Machine, policy: Policy) -> SyncChange | None:
+    """Return the next change of a standby's own setting, which applies once it is promoted.
+
+    With `strict`, no promotion may be asynchronous, whoever makes it. Otherwise a standby must not
+    name the keeper, which may be gone by then.
+    """
+    for report in machine.view.others(machine.primary_report.name):
+        server, node = report.server, report.name
+        if server is None or not streams_on(server, machine.memory) or node in machine.jobs:
+            continue
+        current = server.synchronous_standby_names
+        if policy.synchronous_strict:
+            wanted = sync_setting(
+                replace(machine, relaxed=None), policy, node, (*policy.nodes, KEEPER)
+            )
+        else:
+            wanted = current if policy.keeper else _without_keeper(current)
+        if node in policy.nodes and _requirement(current) != _requirement(wanted):
+            change = machine.synchronous
+            is_same = change is not None and (change.standby, change.names) == (node, wanted)
+            return change if is_same else SyncChange(wanted, lowers=False, standby=node)
+    return None
+
+
+def _without_keeper(setting: str) -> str:
+    """Return a setting without the keeper, which was removed from the configuration."""
+    required = parse_setting(setting)
+    if required is None or not any(map(is_keeper, required.names)):
+        return setting
+    names = [name for name in required.names if not is_keeper(name)]
+    return format_setting(min(required.count, len(names)), names)
 
 
 def _requirement(setting: str) -> tuple[int, frozenset[str]]:
@@ -70,30 +119,37 @@ def _confirm_in_force(machine: Machine, server: ServerFacts) -> Machine:
             promise.standby_names, promise.synchronous, since=server.written_lsn
         )
         machine = replace(machine, memory=replace(machine.memory, promise=restarted))
-    return machine if machine.synchronous is None else replace(machine, synchronous=None)
+    return machine
+
+
+def _note_progress(machine: Machine, primary: ServerFacts, policy: Policy) -> Machine:
+    """Record for each standby, and for the keeper, whether it keeps up."""
+    memory = machine.memory
+    names = {n: memory.name_on_primary(n).lower() for n in policy.nodes if n != memory.primary}
+    if policy.keeper:
+        names[KEEPER] = keeper_name(machine)
+    keeping = {node: _keeps_up(node, names, primary, machine) for node in names}
+    if keeping == memory.keeping:
+        return machine
+    return replace(machine, memory=replace(memory, keeping=keeping))
 
 
 def _keeps_up(
-    node: NodeName, others: Sequence[NodeName], primary: ServerFacts, machine: Machine
+    node: NodeName, names: Mapping[NodeName, str], primary: ServerFacts, machine: Machine
 ) -> ManagedStandbys:
     """Return an updated record of whether a standby is keeping up with the primary.
 
     A standby keeps up if it has flushed all WAL, or more WAL than at the last poll. Merely having a
     row in pg_stat_replication is not enough, because the row remains until wal_sender_timeout.
     """
-    before, name = machine.memory.keeping.get(node), machine.memory.name_on_primary(node)
+    before, name = machine.memory.keeping.get(node), names[node]
     if before is not None and before.seen_at == primary.seen_at:
         return before
     flushed = [
-        s.flush_lsn
-        for s in primary.senders
-        if s.application_name.lower() == name.lower() and s.streams
+        s.flush_lsn for s in primary.senders if s.application_name.lower() == name and s.streams
     ]
     # If standbys share a name, count only as many as connected as pg_stat_replication has rows.
-    same_name = sorted(
-        n for n in others if machine.memory.name_on_primary(n).lower() == name.lower()
-    )
-    rank = same_name.index(node)
+    rank = sorted(other for other in names if names[other] == name).index(node)
     flush_lsn = flushed[rank] if rank < len(flushed) else None
     previous_lsn = before.flushed if before is not None else None
     caught_up = flush_lsn is not None and (
@@ -106,24 +162,16 @@ def _keeps_up(
     return ManagedStandbys(flush_lsn, primary.seen_at, primary.seen_at if since is None else since)
 
 
-def _wanted_setting(machine: Machine, primary: ServerFacts, policy: Policy) -> str:
-    current = parse_setting(primary.synchronous_standby_names)
-    names: list[str] = []
-    for node, node_policy in sorted(policy.nodes.items()):
-        if node == machine.memory.primary or node_policy.never or machine.kept_out(node):
+def _available(machine: Machine, primary: ServerFacts, policy: Policy) -> list[NodeName]:
+    """Return the receivers that keep up, or are named and have been away only briefly."""
+    current, memory = parse_setting(primary.synchronous_standby_names), machine.memory
+    available: list[NodeName] = []
+    for node, progress in memory.keeping.items():
+        if machine.kept_out(node) or node in memory.maintenance:
             continue
-        if node in machine.memory.maintenance:
-            continue
-        away = machine.memory.keeping[node].away_since
-        gone_s = None if away is None else primary.seen_at - away
-        named = (
-            current is not None
-            and "*" not in current.names
-            and current.covers(machine.memory.name_on_primary(node))
-        )
-        if gone_s is None or (named and gone_s < policy.threshold_s):
-            names.append(machine.memory.name_on_primary(node))
-    if not names:
-        return ""
-    quoted = ", ".join(map(sql_identifier, names))
-    return f"ANY {min(policy.synchronous_count, len(names))} ({quoted})"
+        name = keeper_name(machine) if node == KEEPER else memory.name_on_primary(node)
+        named = current is not None and "*" not in current.names and current.covers(name)
+        away = progress.away_since
+        if away is None or (named and primary.seen_at - away < policy.threshold_s):
+            available.append(node)
+    return available

@@ -366,8 +366,12 @@ def integrity_text(before: Machine, after: Machine) -> str:
 def _synchronous_text(before: Machine, after: Machine) -> str:
     """Describe a newly requested change of `synchronous_standby_names`, or return ""."""
     was, now = before.synchronous, after.synchronous
-    if now is None or (was is not None and was.names == now.names):
+    if now is None or (was is not None and (was.standby, was.names) == (now.standby, now.names)):
         return ""
+    if now.standby is not None:
+        return (
+            f"If {now.standby} is promoted, its commits will wait for {now.names or 'no standby'}."
+        )
     change = f"Commits now wait for {now.names}" if now.names else "Commits now wait for no standby"
     if not now.lowers:
         return f"{change}."
@@ -423,13 +427,15 @@ def _kind(before: Machine, event: events.Event, after: Machine) -> EntryKind:
             return EntryKind.COMMAND
 
 
-_NOT_COMPARED = ("view", "memory", "entered_at", "targets_seen", "dead_man_unlike_since")
+_NOT_COMPARED = (
+    "view", "memory", "entered_at", "targets_seen", "keeper_seen", "dead_man_unlike_since",
+)  # fmt: skip
 _durable_machine_fields = operator.attrgetter(
     *(f.name for f in fields(Machine) if f.name not in _NOT_COMPARED)
 )
 
 _DURABLE_MEMORY = tuple(
-    f.name for f in fields(Memory) if f.name not in (*OF_ONE_PROCESS, "peak_wal_rate")
+    f.name for f in fields(Memory) if f.name not in (*OF_ONE_PROCESS, "peak_wal_rate", "keep_from")
 )
 
 _durable_memory_fields = operator.attrgetter(*_DURABLE_MEMORY)
@@ -440,6 +446,8 @@ def durable_change(before: Machine, after: Machine) -> bool:
     if _durable_machine_fields(before) != _durable_machine_fields(after):
         return True
     if rewound_bytes(before.memory, after.memory):
+        return True
+    if (before.memory.keep_from is None) != (after.memory.keep_from is None):
         return True
     rate = capped_wal_rate(max(before.memory.peak_wal_rate, NO_MATTER))
     if rate < capped_wal_rate(after.memory.peak_wal_rate):

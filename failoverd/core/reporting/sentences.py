@@ -87,10 +87,8 @@ def _command_text(command: events.ClusterCommand) -> str:
             return f"{by} requested a {kind}{f' to {to}' if to else ''}{loss}.{waiver}"
         case events.OperatorPause():
             return f"{command.by_and_why} requested a pause."
-        case events.OperatorMaintains(by=by, node=node, until=None):
-            return f"{by} ended the maintenance of {node}."
-        case events.OperatorMaintains(by=by, node=node, reason=reason):
-            return f"{by} put {node} into maintenance{f': {reason}' if reason else ''}."
+        case events.OperatorMaintains() | events.OperatorRelaxes():
+            return _period_command_text(command)
         case events.OperatorResume(by=by):
             return f"{by} resumed failoverd."
         case events.OperatorVouches(by=by, node=node, reason=reason):
@@ -117,6 +115,17 @@ def _command_text(command: events.ClusterCommand) -> str:
                 f"{by} acknowledged the last failover, so another one is allowed immediately,"
                 " without waiting for the cooldown."
             )
+
+
+def _period_command_text(command: events.OperatorMaintains | events.OperatorRelaxes) -> str:
+    by, has_ended = command.by, command.until is None
+    if isinstance(command, events.OperatorRelaxes):
+        allowed = f"{by} allowed asynchronous commits while no standby can acknowledge them."
+        return f"{by} restored synchronous: strict." if has_ended else allowed
+    if has_ended:
+        return f"{by} ended the maintenance of {command.node}."
+    reason = f": {command.reason}" if command.reason else ""
+    return f"{by} put {command.node} into maintenance{reason}."
 
 
 def _rejoin_command_text(command: events.OperatorRejoins | events.OperatorRebuilds) -> str:
@@ -393,6 +402,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "installations": "the servers' directories",
     "moved": "that a server's data directory has changed",
     "slots_owed": "which replication slots the new primary lacks",
+    "keep_from": "which WAL the keeper must hold",
     "peak_wal_rate": "how fast the primary writes WAL",
 }
 

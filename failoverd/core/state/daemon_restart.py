@@ -70,6 +70,7 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
             n: replace(t, retry_at=None, since=Instant(0.0)) for n, t in machine.targets.items()
         },
         targets_seen={},
+        keeper_seen=None,
         gates={
             node: replace(gate, since=Instant(0.0), retry_at=None)
             for node, gate in machine.gates.items()

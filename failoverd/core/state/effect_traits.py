@@ -71,6 +71,9 @@ TRAITS: Mapping[type[effects.Effect], EffectTraits] = {
     effects.Freeze: EffectTraits(
         "detach {node} from the old primary",
         Queue.SETTINGS, Awaited.UNTIL_ELECTION, Starts.NEVER),
+    effects.FreezeKeeper: EffectTraits(
+        "detach the keeper from {node}",
+        Queue.NONE, Awaited.BY_STATE, Starts.NEVER),
     effects.Thaw: EffectTraits(
         "restore the replication settings of {node}",
         Queue.SETTINGS, Awaited.BY_STATE, Starts.NEVER),

@@ -84,6 +84,10 @@ class Freeze(OnNode):
     saved: SavedSettings
 
 
+class FreezeKeeper(OnNode):
+    """Detach the keeper from the fenced primary (`node`), and read where its WAL ends."""
+
+
 @dataclass(frozen=True, slots=True)
 class Thaw(OnNode):
     """Reattach a detached standby to its upstream by restoring its saved settings."""
@@ -100,7 +104,7 @@ class Salvage:
     """The old primary, whose last commits the WAL copy is meant to recover."""
     candidate: NodeName
     source: NodeName | None = None
-    """The node whose disk is read: the fenced primary, or a standby that has received more WAL."""
+    """The node whose disk is read: the fenced primary, a standby that has more WAL, or KEEPER."""
     position: Lsn | None = None
     """The position up to which the standby that will be promoted has received WAL."""
     timeline: Timeline = Timeline(0)
@@ -134,6 +138,8 @@ class Promote:
     epoch: Epoch
     synchronous: str | None = None
     """The `synchronous_standby_names` to set before the promotion, or None to leave it alone."""
+    is_strict: bool = False
+    """Whether the standby must not be promoted unless that setting is in effect."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,6 +151,8 @@ class Confirm:
 
     candidate: NodeName
     old_timeline: Timeline
+    commits_wait: bool = False
+    """Whether commits are known to wait for a standby, which can connect only afterwards."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,7 +214,7 @@ class Repoint:
 
 @dataclass(frozen=True, slots=True)
 class SetSynchronous:
-    """Set `synchronous_standby_names` on the primary (`synchronous: managed`)."""
+    """Set `synchronous_standby_names` on the primary, or on a standby for its promotion."""
 
     node: NodeName
     names: str
@@ -361,6 +369,7 @@ Effect = (
     Fence
     | ReadSettings
     | Freeze
+    | FreezeKeeper
     | Thaw
     | Salvage
     | MeasureLoss

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import ClusterView, Instant, NodeName, TargetName, WallTime
+from failoverd.core.facts.keeper import KeeperReport
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.jobs import TargetReport
@@ -76,6 +77,8 @@ class Observed:
     """The latest probe result of each redirect target."""
     inventory: Inventory | None = None
     """The primary's unreplicated objects, such as unlogged tables, or None if unchanged."""
+    keeper: KeeperReport | None = None
+    """The keeper's latest report, or None if there is none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,6 +172,13 @@ class OperatorMaintains:
 
 
 @dataclass(frozen=True, slots=True)
+class OperatorRelaxes(ByOperator):
+    """`failoverd relax`: allow asynchronous commits despite `strict`, or end that with None."""
+
+    until: WallTime | None
+
+
+@dataclass(frozen=True, slots=True)
 class OperatorVouches:
     """`failoverd confirm-fenced NODE --reason TEXT`: an operator confirms that the node is off."""
 
@@ -240,6 +250,7 @@ ClusterCommand = (
     | OperatorPause
     | OperatorResume
     | OperatorMaintains
+    | OperatorRelaxes
     | OperatorVouches
     | OperatorAcknowledges
     | OperatorFences

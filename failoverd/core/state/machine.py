@@ -31,15 +31,18 @@ from failoverd.core.facts.cluster import (
     Now,
     ProofKind,
     SavedSettings,
+    Slot,
     TargetName,
     Timeline,
     WalEnd,
     WalLoss,
     WallTime,
+    slot_name,
 )
 from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.divergence import DivergenceCount
-from failoverd.core.facts.sync_guarantee import SyncChange
+from failoverd.core.facts.keeper import KeeperReport, KeptWal
+from failoverd.core.facts.sync_guarantee import Relaxation, SyncChange
 from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.events import Event, Observed, Trigger
@@ -177,6 +180,11 @@ class Machine:
     """How the last rebuild of each node ended."""
     rolling_restart: RollingRestart | None = None
     primary_record: PrimaryRecord | None = None
+    keeper_seen: KeeperReport | None = None
+    """The keeper's latest report. A change of it alone is not journaled."""
+    keeper_frozen: KeptWal | None = None
+    """The keeper's WAL, read after the old primary was last fenced in the current failover."""
+    relaxed: Relaxation | None = None
 
     def with_view(self, event: Event, policy: Policy) -> Machine:
         """Return the cluster state updated with the latest probe results."""
@@ -195,6 +203,7 @@ class Machine:
             view=view,
             memory=memory,
             targets_seen=event.targets,
+            keeper_seen=event.keeper,
             diagnosis=diagnose(view, memory, policy) if probed else None,
         )
 
@@ -400,6 +409,8 @@ def adapt(machine: Machine, now: Now, policy: Policy) -> Machine:
             incident=None,
             promotion_requested=frozenset(),
         )
+    if machine.relaxed and (machine.relaxed.until <= now.wall or not policy.synchronous_strict):
+        machine = replace(machine, relaxed=None)
     maintenance = {
         node: entry
         for node, entry in machine.memory.maintenance.items()
@@ -424,10 +435,11 @@ def after_clock_was_set(machine: Machine, by_s: float) -> Machine:
         node: replace(entry, until=shifted(entry.until))
         for node, entry in machine.memory.maintenance.items()
     }
-    rolling = machine.rolling_restart
+    rolling, relaxed = machine.rolling_restart, machine.relaxed
     return replace(
         machine,
         rolling_restart=rolling and replace(rolling, until=shifted(rolling.until)),
+        relaxed=relaxed and replace(relaxed, until=shifted(relaxed.until)),
         paused_until=None if until is None else shifted(until),
         last_confirmed=None if confirmed is None else shifted(confirmed),
         failovers=tuple(shifted(at) for at in machine.failovers),
@@ -465,6 +477,8 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
                 epoch=incident.epoch,
                 targets=after_closing(machine.targets) if closes else machine.targets,
             )
+        case Electing() if not isinstance(previous, Electing):
+            return replace(machine, keeper_frozen=None)
         case Promoting(candidate=candidate, position=position) as asking:
             # Only `stop` leaves a guard. After any other fence, the node may write again once it is
             # on.
@@ -524,7 +538,9 @@ def _after_promotion(
         timeline=state.confirmed.timeline,
         promise=None,
         slots=(),
-        slots_owed=machine.memory.slots,
+        slots_owed=(*machine.memory.slots, *_slot_for_keeper(machine)),
+        keep_from=machine.memory.keep_from
+        and (state.confirmed.switch_point or machine.requested_position),
         inventory=machine.memory.inventory.without(UnreplicatedKind.LOGICAL_SLOT),
         seen_healthy=True,
     )
@@ -541,6 +557,17 @@ def _after_promotion(
         last_confirmed=machine.last_confirmed if trigger == "switchover" else now.wall,
         failovers=(*recent, now.wall) if trigger == "automatic" else recent,
     )
+
+
+def _slot_for_keeper(machine: Machine) -> tuple[Slot, ...]:
+    """Return a slot for the old primary, even if its host is lost, provided that there is a keeper.
+
+    The keeper has no slot of its own. It relies on this one to resume after an interruption.
+    """
+    old = machine.memory.primary
+    if old is None or machine.keeper_seen is None:
+        return ()
+    return (Slot(slot_name(old), active=True, wal_status="", retained_bytes=None),)
 
 
 def _explain_stopped_candidates(machine: Machine) -> Machine:
@@ -568,6 +595,7 @@ def incident_over(machine: Machine) -> Machine:
         promotion_requested=frozenset(),
         requested_position=None,
         frozen_by_others=frozenset(),
+        keeper_frozen=None,
         stopping_since=None,
         unproved_since=None,
     )

@@ -18,6 +18,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import HostClockReading, ServerRun
 from failoverd.core.facts.divergence import Divergence
+from failoverd.core.facts.keeper import KeptWal
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.state.rebuild import CopyProgress, DamagedFile
 
@@ -114,6 +115,12 @@ class SettingsRead:
 @dataclass(frozen=True, slots=True)
 class FrozenAt:
     frozen: Frozen
+    evidence: Evidence
+
+
+@dataclass(frozen=True, slots=True)
+class KeeperFrozen:
+    wal: KeptWal
     evidence: Evidence
 
 
@@ -280,6 +287,7 @@ Result = (
     | StillAlive
     | SettingsRead
     | FrozenAt
+    | KeeperFrozen
     | Thawed
     | Salvaged
     | NotSalvaged
@@ -314,6 +322,7 @@ ANSWERS: Mapping[type[Result], str] = {
     StillAlive: "StillAlive",
     SettingsRead: "SettingsRead",
     FrozenAt: "FrozenAt",
+    KeeperFrozen: "KeeperFrozen",
     Thawed: "Thawed",
     Salvaged: "Salvaged",
     NotSalvaged: "NotSalvaged",

@@ -166,6 +166,8 @@ class Electing:
     failed: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     attempt: int = 0
     """The number of retries to detach a standby that has more WAL than the detached ones."""
+    awaits_keeper: bool = False
+    """Whether the keeper has yet to report where its WAL ends."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,8 +16,8 @@ STEP = of(
 MACHINE = of(
     (
         "observe-acts",
-        "*(disarm_effects(machine) if observing else effects_of_state(machine)),",
-        "*effects_of_state(machine),",
+        "*(disarm_effects(machine) if observing else effects_of_state(machine, policy)),",
+        "*effects_of_state(machine, policy),",
         "In observe mode effects are asked for.",
     ),
     (

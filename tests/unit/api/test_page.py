@@ -69,7 +69,7 @@ def parsed(*clusters, events=()):
 
 def blocked(evidence="no answer from pg1"):
     story = Story().all_well().primary_dies()
-    fence, *_ = effects_of_state(story.machine)
+    fence, *_ = effects_of_state(story.machine, story.policy)
     failed = EffectFailed("timed_out", Evidence(evidence), "turn pg1 off")
     story.happens(Replied(story.machine.visit, fence, failed))
     return story

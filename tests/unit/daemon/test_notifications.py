@@ -65,7 +65,7 @@ def test_cancelled_failover_notifies_cancellation():
 
 def test_blocked_failover_notifies_once_with_unblocking_command():
     story = Story().all_well().primary_dies()
-    fence, *_ = effects_of_state(story.machine)
+    fence, *_ = effects_of_state(story.machine, story.policy)
     failed = EffectFailed("timed_out", Evidence("no answer"), "failoverd confirm-fenced pg1")
     story.happens(Replied(story.machine.visit, fence, failed))
     story.primary_dies()

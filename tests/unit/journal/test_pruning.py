@@ -166,7 +166,9 @@ async def test_repeated_steps_of_blocked_cluster_are_collapsed_into_a_count(tmp_
     for _ in range(100):
         assert isinstance(story.machine.state, Fencing)
         failed = EffectFailed("no_proof", evidence("its host cannot be reached"))
-        story.happens(Replied(story.machine.visit, effects_of_state(story.machine)[0], failed))
+        story.happens(
+            Replied(story.machine.visit, effects_of_state(story.machine, story.policy)[0], failed)
+        )
         assert isinstance(story.machine.state, Blocked)
         story.primary_dies()
         while isinstance(story.machine.state, Blocked):

@@ -40,7 +40,9 @@ def switchover() -> Story:
 def blocked() -> Story:
     story = Story().all_well().primary_dies()
     failed = EffectFailed("no_proof", evidence("its host cannot be reached"))
-    story.happens(Replied(story.machine.visit, effects_of_state(story.machine)[0], failed))
+    story.happens(
+        Replied(story.machine.visit, effects_of_state(story.machine, story.policy)[0], failed)
+    )
     return story
 
 

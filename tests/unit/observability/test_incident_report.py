@@ -147,7 +147,7 @@ def test_cancelled_failover_reports_that_nothing_changed():
 
 def blocked_story():
     story = Story().all_well().primary_dies()
-    fence, *_ = effects_of_state(story.machine)
+    fence, *_ = effects_of_state(story.machine, story.policy)
     failed = EffectFailed(
         "timed_out", Evidence("no answer\nfrom pg1"), "failoverd confirm-fenced pg1"
     )

@@ -58,7 +58,7 @@ def test_log_contains_no_password(pipe):
 def test_blocked_failover_is_logged_as_error(pipe):
     log.start_logging("info", "json", pipe[1])
     story = Story().all_well().primary_dies()
-    fence, *_ = effects_of_state(story.machine)
+    fence, *_ = effects_of_state(story.machine, story.policy)
     failed = EffectFailed("timed_out", Evidence("no answer"), "failoverd confirm-fenced pg1")
     story.happens(Replied(story.machine.visit, fence, failed))
     tell(story)

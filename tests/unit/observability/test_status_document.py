@@ -72,7 +72,7 @@ def test_status_after_failover_shows_quarantined_old_primary_and_cooldown():
 
 def test_blocked_status_has_command_and_retry_time():
     story = Story().all_well().primary_dies()
-    fence, *_ = effects_of_state(story.machine)
+    fence, *_ = effects_of_state(story.machine, story.policy)
     failed = EffectFailed("timed_out", Evidence("no answer"), "turn pg1 off")
     story.happens(Replied(story.machine.visit, fence, failed))
     blocked = shown(story)["blocked"]

@@ -167,7 +167,7 @@ def test_pause_and_resume_are_journaled_as_commands():
 
 def test_failed_fence_entry_includes_advice():
     story = Story().all_well().primary_dies()
-    fence, *_ = effects_of_state(story.machine)
+    fence, *_ = effects_of_state(story.machine, story.policy)
     assert isinstance(fence, Fence)
     failed = EffectFailed(
         "timed_out", Evidence("no answer from pg1"), "failoverd confirm-fenced pg1"
@@ -183,7 +183,7 @@ def test_failed_fence_entry_includes_advice():
 
 def test_late_reply_is_journaled_without_changing_state():
     story = Story().all_well().primary_dies()
-    fence, *_ = effects_of_state(story.machine)
+    fence, *_ = effects_of_state(story.machine, story.policy)
     story.happens(Replied(story.machine.visit - 1, fence, StillAlive(Evidence("alive"))))
     assert story.entries[-1].kind is EntryKind.REPLY
     assert name_of(story.machine.state) is StateName.FENCING
@@ -223,7 +223,7 @@ def test_split_brain_is_not_journaled_as_refused_failover():
 
 def test_blocking_failure_appears_once():
     story = Story().all_well().primary_dies()
-    fence, *_ = effects_of_state(story.machine)
+    fence, *_ = effects_of_state(story.machine, story.policy)
     failed = EffectFailed(
         "timed_out", Evidence("no answer from pg1"), "failoverd confirm-fenced pg1"
     )

@@ -1,0 +1,96 @@
+"""Facts about the keeper, the process on failoverd's host that stores WAL and acknowledges commits.
+
+The keeper's `application_name` is a promise: it still has every byte that it acknowledged under
+that name, unless a standby has it. A keeper that has lost or discarded WAL takes a new name, so the
+old name is missing from the election like any unreachable standby (rule 27).
+"""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+
+from failoverd.core.facts.cluster import Lsn, NodeName, SystemIdentifier, Timeline, WalEnd
+
+KEEPER = NodeName("the keeper")
+"""Stands for the keeper where a node's name is expected. No node can have this name."""
+
+KEEPER_PREFIX = "failoverd_keeper_"
+
+
+def is_keeper(application_name: str) -> bool:
+    return application_name.lower().startswith(KEEPER_PREFIX)
+
+
+class KeeperState(enum.StrEnum):
+    """What the keeper is doing. It acknowledges commits only while it is `streaming`."""
+
+    DETACHED = "detached"
+    """It has no order to follow a primary, as during an election."""
+    CONNECTING = "connecting"
+    STREAMING = "streaming"
+    FULL = "full"
+    """It has reached `keeper.max_size`, or its disk is nearly full."""
+    GAP = "gap"
+    """The primary has removed WAL that neither a standby nor the keeper has."""
+    FAILING = "failing"
+    """It cannot use its directory, or its process does not respond."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeptWal:
+    """The WAL in the keeper's directory, which is contiguous and flushed."""
+
+    name: str
+    """The keeper's `application_name`, or "" if it has lost WAL and has no new name yet."""
+    system_identifier: SystemIdentifier
+    timeline: Timeline
+    start: Lsn
+    end: Lsn
+    """Where the WAL ends. For a detached keeper, this is the end of the last complete record."""
+    last_record: Lsn
+    """For a detached keeper, where the last complete record begins."""
+
+    @property
+    def wal_end(self) -> WalEnd:
+        return WalEnd(self.timeline, self.last_record, self.end)
+
+    def continues(self, position: Lsn) -> bool:
+        """Return whether this WAL can extend a standby whose WAL ends at `position`."""
+        return self.start <= position < self.end
+
+
+@dataclass(frozen=True, slots=True)
+class KeeperReport:
+    state: KeeperState
+    wal: KeptWal | None = None
+    detail: str = ""
+    """Why the keeper is not streaming, or ""."""
+    used_bytes: int = 0
+    room_bytes: int = 0
+    """How much more WAL fits, given both `keeper.max_size` and the free space on the disk."""
+    flush_s: float = 0.0
+    """The moving average of the time that a flush takes."""
+    set_aside: tuple[str, ...] = ()
+    """Directories with WAL that the primary lacks. Only an operator deletes them (rule 24)."""
+    shares_disk: bool = False
+    """Whether the keeper's directory is on the same file system as the journal."""
+
+    @property
+    def name(self) -> str:
+        return "" if self.wal is None else self.wal.name
+
+
+@dataclass(frozen=True, slots=True)
+class KeeperOrder:
+    """Tells the keeper which server to stream from, and which WAL it may delete."""
+
+    node: NodeName
+    system_identifier: SystemIdentifier
+    timeline: Timeline
+    """The lowest timeline that the server may be on."""
+    keep_from: Lsn | None
+    """The position up to which the standbys have the WAL.
+
+    If it is None, no standby could use the WAL, and the oldest is deleted when space runs out.
+    """

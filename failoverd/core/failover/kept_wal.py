@@ -1,0 +1,47 @@
+"""Decide what the keeper's WAL contributes to an election (rules 5 and 27)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import FenceProof, Lsn
+from failoverd.core.facts.keeper import KeeperState, KeptWal
+from failoverd.core.state.machine import Machine
+
+
+def frozen_keeper(machine: Machine) -> KeptWal | None:
+    """Return the detached keeper's WAL, or None if it could not be detached or is unusable."""
+    return _usable(machine.keeper_frozen, machine)
+
+
+def observed_keeper(machine: Machine) -> KeptWal | None:
+    """Return the WAL that the keeper last reported, for an election that is only a trial."""
+    report = machine.keeper_seen
+    if report is None or report.state is KeeperState.FAILING:
+        return None
+    return _usable(report.wal, machine)
+
+
+def keeper_name(machine: Machine) -> str:
+    """Return the keeper's current `application_name`, or "" if it has none or is not configured."""
+    if machine.keeper_frozen is not None:
+        return machine.keeper_frozen.name
+    return "" if machine.keeper_seen is None else machine.keeper_seen.name
+
+
+def _usable(wal: KeptWal | None, machine: Machine) -> KeptWal | None:
+    memory = machine.memory
+    if wal is None or wal.system_identifier != memory.system_identifier:
+        return None
+    if wal.timeline < memory.timeline:
+        # It never connected to this primary, so it has acknowledged none of its commits.
+        return replace(wal, start=Lsn(0), end=Lsn(0), last_record=Lsn(0))
+    return wal if wal.timeline == memory.timeline else None
+
+
+def checked_against_keeper(proof: FenceProof, machine: Machine) -> FenceProof:
+    """Discard the end of the old primary's WAL if the keeper shows that some is missing."""
+    kept = frozen_keeper(machine)
+    if kept is None or proof.wal_end is None or kept.end <= proof.wal_end.end:
+        return proof
+    return replace(proof, wal_end=None, lacks_wal=True)

@@ -1,0 +1,104 @@
+"""Tell the keeper which server to follow, and which WAL the standbys still need (rule 27).
+
+The order is derived from the cluster state, like an effect, so it is journaled before the keeper
+gets it. Detaching the keeper is not a fence. It only fixes the keeper's position for the election.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import Lsn, NodeName, ServerFacts, Timeline, slot_name
+from failoverd.core.facts.keeper import KeeperOrder
+from failoverd.core.policy import Policy
+from failoverd.core.reconcile.nodes import streams_on
+from failoverd.core.state.machine import Machine
+from failoverd.core.state.states import (
+    Blocked,
+    Confirming,
+    Electing,
+    Salvaging,
+    Starting,
+)
+
+
+def keeper_order(machine: Machine) -> KeeperOrder | None:
+    """Return what the keeper should stream, or None if it must stay detached.
+
+    It keeps following a primary that is being fenced, paused or only observed, because commits may
+    be waiting for it.
+    """
+    memory = machine.memory
+    node, timeline, keep_from = memory.primary, memory.timeline, memory.keep_from
+    match machine.state:
+        case Confirming(candidate=candidate) | Blocked(returns_to=Confirming(candidate=candidate)):
+            node, timeline = candidate, Timeline(timeline + 1)
+            keep_from = machine.requested_position
+        case Electing() | Salvaging() | Starting(resuming=True):
+            return None
+        case _ if machine.promotion_requested and not machine.is_redirecting:
+            return None
+        case _ if machine.promoted_by_others:
+            node, timeline = machine.only_writer, Timeline(timeline + 1)
+        case Starting() if machine.writers != [node]:
+            return None  # The journal may be outdated.
+        case _:
+            pass
+    if node is None or memory.system_identifier is None:
+        return None
+    return KeeperOrder(node, memory.system_identifier, timeline, keep_from)
+
+
+def update_keep_from(machine: Machine, policy: Policy) -> Machine:
+    """Record up to where the standbys have the WAL, so that the keeper may release it.
+
+    While none is streaming, the position stays where it was, because any of them may return.
+    """
+    memory = machine.memory
+    primary = machine.view.server(memory.primary)
+    if not policy.keeper:
+        keep_from = None
+    elif primary is None or primary.in_recovery or primary.timeline != memory.timeline:
+        return machine
+    else:
+        keep_from = _keep_from(machine, primary, policy)
+    if keep_from == memory.keep_from:
+        return machine
+    return replace(machine, memory=replace(memory, keep_from=keep_from))
+
+
+def standbys_served_by_keeper(machine: Machine, policy: Policy) -> list[NodeName]:
+    """Return the nodes to which the keeper's WAL could be appended, now or once they are back."""
+    rebuilt = {node for node, job in machine.jobs.items() if job.rebuild is not None}
+    excluded = {machine.memory.primary, *machine.memory.forked, *rebuilt}
+    return sorted(n for n, node in policy.nodes.items() if n not in excluded and not node.never)
+
+
+def _keep_from(machine: Machine, primary: ServerFacts, policy: Policy) -> Lsn | None:
+    standbys = standbys_served_by_keeper(machine, policy)
+    streaming = [_streamed_position(machine, primary, node) for node in standbys]
+    if not standbys or any(streaming):
+        return min(filter(None, streaming), default=None)
+    last_known = (_last_position(machine, primary, node) for node in standbys)
+    return machine.memory.keep_from or max(filter(None, last_known), default=None)
+
+
+def _streamed_position(machine: Machine, primary: ServerFacts, node: NodeName) -> Lsn | None:
+    server, guarantee = machine.view.server(node), machine.memory.promise
+    if server is not None:
+        return server.received_lsn if streams_on(server, machine.memory) else None
+    if guarantee is not None and guarantee.impostor is not None:
+        return None
+    name = machine.memory.name_on_primary(node).lower()
+    rows = (row for row in primary.senders if row.streams and row.application_name.lower() == name)
+    return min((row.flush_lsn for row in rows if row.flush_lsn is not None), default=None)
+
+
+def _last_position(machine: Machine, primary: ServerFacts, node: NodeName) -> Lsn | None:
+    """Return how much WAL a standby had when it went away, by its slot or its own report."""
+    name = machine.memory.custom_slots.get(node, slot_name(node))
+    for slot in primary.slots:
+        if slot.name == name and slot.retained_bytes is not None and primary.written_lsn:
+            return Lsn(primary.written_lsn.bytes - slot.retained_bytes)
+    server = machine.view.report(node).last_server
+    return None if server is None or not server.in_recovery else server.received_lsn

@@ -1,0 +1,6 @@
+"""The keeper: a child process of the daemon that receives WAL and acknowledges commits.
+
+It is a process of its own, with blocking I/O, so that neither its disk nor its CPU time can delay a
+probe, and nothing in the daemon can delay a commit. It decides nothing about the cluster: the
+daemon tells it which server to follow (control.py). Start reading at receiver.py.
+"""

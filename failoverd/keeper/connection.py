@@ -1,0 +1,239 @@
+"""A physical replication connection. Every wait has a deadline and can be interrupted."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import select
+import socket
+import ssl
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from failoverd import clock
+from failoverd.core.facts.cluster import Lsn
+from failoverd.keeper import protocol
+from failoverd.keeper.authentication import Authentication, LoginError
+from failoverd.keeper.control import Source
+from failoverd.keeper.protocol import Keepalive, Message, ProtocolError, ServerError, WalData
+from failoverd.keeper.wal_format import WalLayout
+
+CONNECT_S = 2.0
+SILENCE_S = 5.0
+"""How long the server may stay silent. An idle server is asked for a reply once a second."""
+
+READ_BYTES = 256 * 1024
+NO_RULE = "28000"
+
+OPTIONS = "-c default_transaction_read_only=off -c wal_sender_timeout=10s"
+"""With these, a read-only session shows a standby, and a lost keeper frees its WAL sender soon."""
+
+Wait = Callable[[int, int, float], bool]
+"""Waits for poll events on a descriptor until a deadline, and returns whether they occurred."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServerIdentity:
+    layout: WalLayout
+    flushed: int
+    in_recovery: bool
+
+
+class ReplicationConnection:
+    def __init__(self, stream: socket.socket, wait: Wait) -> None:
+        self._socket, self._wait = stream, wait
+        self._reader = protocol.MessageReader()
+
+    def close(self) -> None:
+        with contextlib.suppress(OSError):
+            self._socket.send(protocol.encode(b"X"))
+        self._socket.close()
+
+    def start_tls(self, source: Source) -> bool:
+        """Switch to TLS, and return False if the server does not offer it."""
+        self.send(protocol.SSL_REQUEST)
+        self._await(select.POLLIN)
+        # Read only the answer, so that no later byte is trusted without encryption.
+        if self._socket.recv(1) != b"S":
+            return False
+        stream = self._socket = _tls_context(source).wrap_socket(
+            self._socket, server_hostname=source.host, do_handshake_on_connect=False
+        )
+        while True:
+            try:
+                stream.do_handshake()
+            except ssl.SSLWantReadError:
+                self._await(select.POLLIN)
+            except ssl.SSLWantWriteError:
+                self._await(select.POLLOUT)
+            else:
+                return True
+
+    def log_in(self, source: Source, application_name: str) -> None:
+        parameters = {"user": source.user, "application_name": application_name}
+        self.send(protocol.startup_message(parameters | {"replication": "on", "options": OPTIONS}))
+        authentication = Authentication(source.user, source.password)
+        is_logged_in = False
+        while (message := self._message()).kind != b"Z":
+            if message.kind == b"R":
+                is_logged_in = message.body == bytes(4)
+                if (reply := authentication.answer(message.body)) is not None:
+                    self.send(protocol.encode(b"p", reply))
+        if not is_logged_in:
+            raise ProtocolError("the server skipped the authentication")
+
+    def identify(self) -> ServerIdentity:
+        in_recovery = self._row("SHOW transaction_read_only", 1)[0] != "off"
+        system_identifier, timeline_text, flushed = self._row("IDENTIFY_SYSTEM", 3)
+        timeline = protocol.parse_number(timeline_text)
+        history = self._row(f"TIMELINE_HISTORY {timeline}", 2)[1] if timeline > 1 else ""
+        layout = WalLayout(
+            str(protocol.parse_number(system_identifier)),
+            protocol.parse_size(self._row("SHOW wal_segment_size", 1)[0], 1 << 20, 1 << 30),
+            protocol.parse_size(self._row("SHOW wal_block_size", 1)[0], 1 << 10, 1 << 16),
+            protocol.parse_history(history, timeline),
+        )
+        return ServerIdentity(layout, protocol.parse_position(flushed), in_recovery)
+
+    def start_streaming(self, position: int, timeline: int) -> None:
+        self._query(f"START_REPLICATION PHYSICAL {Lsn(position)} TIMELINE {timeline}")
+        if self._message().kind != b"W":
+            raise ProtocolError("the server did not begin to stream")
+
+    def receive(self, deadline: float) -> WalData | Keepalive | None:
+        """Return the next message of the stream, or None at the deadline.
+
+        Raises EOFError at the end of a timeline. Another stream can then be started.
+        """
+        message = self._message_until(deadline)
+        if message is None:
+            return None
+        if message.kind == b"d":
+            return protocol.parse_copy_data(message.body)
+        if message.kind == b"C":
+            raise ConnectionError("the server is shutting down")
+        if message.kind != b"c":
+            raise ProtocolError(f"the stream has a message of type {message.kind!r}")
+        self.send(protocol.encode(b"c"))
+        while self._message().kind != b"Z":
+            pass
+        raise EOFError
+
+    def send(self, data: bytes) -> None:
+        while data:
+            try:
+                data = data[self._socket.send(data) :]
+            except (BlockingIOError, ssl.SSLWantWriteError):
+                self._await(select.POLLOUT)
+
+    def _query(self, command: str) -> None:
+        self.send(protocol.encode(b"Q", command.encode() + b"\0"))
+
+    def _row(self, command: str, columns: int) -> tuple[str, ...]:
+        self._query(command)
+        row: tuple[str, ...] = ()
+        while (message := self._message()).kind != b"Z":
+            if message.kind == b"D":
+                row = protocol.parse_row(message.body)
+        if len(row) < columns:
+            raise ProtocolError(f"{command} returned too few columns")
+        return row[:columns]
+
+    def _message(self) -> Message:
+        message = self._message_until(clock.monotonic() + SILENCE_S)
+        if message is None:
+            raise TimeoutError("the server does not answer")
+        return message
+
+    def _message_until(self, deadline: float) -> Message | None:
+        while True:
+            message = self._reader.next_message()
+            if message is None:
+                if not self._read(deadline):
+                    return None
+            elif message.kind == b"E":
+                raise protocol.parse_error(message.body)
+            elif message.kind not in b"NS":  # Notices and changed settings may come at any time.
+                return message
+
+    def _read(self, deadline: float) -> bool:
+        stream = self._socket
+        is_decrypted = isinstance(stream, ssl.SSLSocket) and stream.pending() > 0
+        if not is_decrypted and not self._wait(stream.fileno(), select.POLLIN, deadline):
+            return False
+        with contextlib.suppress(BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            data = stream.recv(READ_BYTES)
+            if not data:
+                raise ConnectionError("the server closed the connection")
+            self._reader.feed(data)
+        return True
+
+    def _await(self, events: int) -> None:
+        if not self._wait(self._socket.fileno(), events, clock.monotonic() + SILENCE_S):
+            raise TimeoutError("the server does not answer")
+
+
+def connect(source: Source, application_name: str, wait: Wait) -> ReplicationConnection:
+    """Log in to the server. Like libpq, `prefer` tries again without TLS if no rule matches."""
+    if source.sslmode == "disable":
+        return _connect(source, application_name, wait, with_tls=False)
+    try:
+        return _connect(source, application_name, wait, with_tls=True)
+    except (ServerError, ssl.SSLError) as error:
+        may_help = not isinstance(error, ServerError) or error.sqlstate == NO_RULE
+        if source.sslmode != "prefer" or not may_help:
+            raise
+        return _connect(source, application_name, wait, with_tls=False)
+
+
+def _connect(source: Source, name: str, wait: Wait, *, with_tls: bool) -> ReplicationConnection:
+    connection = ReplicationConnection(_open_socket(source, wait), wait)
+    with contextlib.ExitStack() as on_error:
+        on_error.callback(connection.close)
+        if with_tls and not connection.start_tls(source) and source.sslmode != "prefer":
+            raise LoginError(f"the server does not offer TLS, but sslmode is {source.sslmode}")
+        connection.log_in(source, name)
+        on_error.pop_all()
+    return connection
+
+
+def _open_socket(source: Source, wait: Wait) -> socket.socket:
+    code = errno.EHOSTUNREACH
+    addresses = socket.getaddrinfo(source.host, source.port, type=socket.SOCK_STREAM)
+    for family, kind, _, _, address in addresses:
+        with contextlib.ExitStack() as on_error:
+            stream = on_error.enter_context(socket.socket(family, kind | socket.SOCK_NONBLOCK))
+            stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            code = stream.connect_ex(address)
+            if code == errno.EINPROGRESS:
+                is_done = wait(stream.fileno(), select.POLLOUT, clock.monotonic() + CONNECT_S)
+                code = stream.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+                code = code if is_done else errno.ETIMEDOUT
+            if not code:
+                on_error.pop_all()
+                return stream
+    raise OSError(code, os.strerror(code))
+
+
+def _tls_context(source: Source) -> ssl.SSLContext:
+    """Build a context for each login, so that renewed certificates are used."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = source.sslmode == "verify-full"
+    # As in libpq, `require` with a root certificate means `verify-ca`.
+    verifies = source.sslmode.startswith("verify-") or (
+        source.sslmode == "require" and source.sslrootcert
+    )
+    file = source.sslrootcert
+    try:
+        if not verifies:
+            context.verify_mode = ssl.CERT_NONE
+        elif file in ("", "system"):
+            context.load_default_certs()
+        else:
+            context.load_verify_locations(file)
+        if file := source.sslcert:
+            context.load_cert_chain(file, source.sslkey or None, password="")
+    except OSError as error:
+        raise LoginError(f"cannot load {file} on failoverd's host: {error.strerror}") from None
+    return context

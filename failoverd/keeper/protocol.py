@@ -1,0 +1,164 @@
+"""Encode and parse the messages of PostgreSQL's replication protocol. This module does no I/O.
+
+Source: PostgreSQL documentation, "Message Formats", "Streaming Replication Protocol".
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from failoverd.core.facts.cluster import Lsn
+
+LONGEST_MESSAGE = 2 << 20
+"""A WAL sender sends at most 16 pages of at most 64 kB in one message."""
+
+SSL_REQUEST = struct.pack("!ii", 8, 80877103)
+PROTOCOL_VERSION = 3 << 16
+POSTGRES_EPOCH = 946_684_800
+
+_HEAD = struct.Struct("!ci")
+_WAL_DATA = struct.Struct("!cQQq")
+_KEEPALIVE = struct.Struct("!cQq?")
+_STATUS = struct.Struct("!cicQQQq?")
+
+
+class ProtocolError(Exception):
+    """The server sent something that the protocol does not allow."""
+
+
+class ServerError(Exception):
+    """The server sent an ErrorResponse."""
+
+    def __init__(self, sqlstate: str, message: str) -> None:
+        super().__init__(message)
+        self.sqlstate = sqlstate
+
+
+class Message(NamedTuple):
+    kind: bytes
+    body: bytes
+
+
+class WalData(NamedTuple):
+    position: int
+    server_end: int
+    data: memoryview
+
+
+class Keepalive(NamedTuple):
+    server_end: int
+    wants_reply: bool
+
+
+class MessageReader:
+    """Splits a byte stream into messages."""
+
+    def __init__(self) -> None:
+        self._buffer = bytearray()
+
+    def feed(self, data: bytes) -> None:
+        self._buffer += data
+
+    def next_message(self) -> Message | None:
+        """Return the next complete message, or None if more bytes are needed."""
+        buffer = self._buffer
+        if len(buffer) < _HEAD.size:
+            return None
+        kind, length = _HEAD.unpack_from(buffer)
+        if not _HEAD.size - 1 <= length <= LONGEST_MESSAGE:
+            raise ProtocolError(f"a message has the invalid length {length}")
+        if len(buffer) <= length:
+            return None
+        body = bytes(memoryview(buffer)[_HEAD.size : length + 1])
+        del buffer[: length + 1]
+        return Message(kind, body)
+
+
+def encode(kind: bytes, body: bytes = b"") -> bytes:
+    return kind + struct.pack("!i", len(body) + 4) + body
+
+
+def startup_message(parameters: Mapping[str, str]) -> bytes:
+    pairs = b"".join(f"{name}\0{value}\0".encode() for name, value in parameters.items())
+    return encode(b"", struct.pack("!i", PROTOCOL_VERSION) + pairs + b"\0")
+
+
+def status_update(flushed: int, unix_time: float, *, wants_reply: bool = False) -> bytes:
+    """Return a message that acknowledges WAL as written and flushed, but not as applied."""
+    microseconds = int((unix_time - POSTGRES_EPOCH) * 1e6)
+    return _STATUS.pack(
+        b"d", _STATUS.size - 1, b"r", flushed, flushed, 0, microseconds, wants_reply
+    )
+
+
+def parse_copy_data(body: bytes) -> WalData | Keepalive:
+    if body[:1] == b"w" and len(body) >= _WAL_DATA.size:
+        _, position, server_end, _ = _WAL_DATA.unpack_from(body)
+        return WalData(position, server_end, memoryview(body)[_WAL_DATA.size :])
+    if body[:1] == b"k" and len(body) == _KEEPALIVE.size:
+        _, server_end, _, wants_reply = _KEEPALIVE.unpack(body)
+        return Keepalive(server_end, wants_reply)
+    raise ProtocolError("a replication message is neither WAL nor a keepalive")
+
+
+def parse_error(body: bytes) -> ServerError:
+    fields = {field[:1]: field[1:].decode(errors="replace") for field in body.split(b"\0")}
+    return ServerError(fields.get(b"C", ""), fields.get(b"M", "the server reported an error"))
+
+
+def parse_row(body: bytes) -> tuple[str, ...]:
+    """Return the columns of a DataRow as text. A null becomes the empty string."""
+    columns: list[str] = []
+    try:
+        at = 2
+        for _ in range(struct.unpack_from("!H", body)[0]):
+            length = max(0, struct.unpack_from("!i", body, at)[0])
+            at += 4 + length
+            columns.append(body[at - length : at].decode(errors="replace"))
+    except struct.error:
+        at = -1
+    if at != len(body):
+        raise ProtocolError("a row does not match its length")
+    return tuple(columns)
+
+
+def parse_number(text: str) -> int:
+    if re.fullmatch("[0-9]{1,20}", text) is None:
+        raise ProtocolError(f"{text[:40]!r} is not a number")
+    return int(text)
+
+
+def parse_position(text: str) -> int:
+    if re.fullmatch("[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}", text) is None:
+        raise ProtocolError(f"{text[:40]!r} is not a WAL position")
+    return Lsn.parse(text).bytes
+
+
+_UNITS = {"": 0, "B": 0, "kB": 10, "MB": 20, "GB": 30}
+
+
+def parse_size(text: str, least: int, most: int) -> int:
+    """Parse the size of a WAL page or segment as SHOW prints it. It must be a power of two."""
+    match = re.fullmatch("([0-9]{1,10})(|B|kB|MB|GB)", text)
+    size = 0 if match is None else int(match[1]) << _UNITS[match[2]]
+    if not least <= size <= most or size & (size - 1):
+        raise ProtocolError(f"{text[:40]!r} is not a valid size of a WAL page or segment")
+    return size
+
+
+def parse_history(text: str, timeline: int) -> tuple[tuple[int, int], ...]:
+    """Parse a history file into each timeline and the position where it begins, oldest first."""
+    timelines: list[int] = []
+    beginnings = [0]
+    for line in text.split("\n"):
+        words = line.split()
+        if words and not words[0].startswith("#"):
+            timelines.append(parse_number(words[0]))
+            beginnings.append(parse_position("".join(words[1:2])))
+    timelines.append(timeline)
+    if timelines != sorted(set(timelines)) or timeline >= 1 << 32:
+        raise ProtocolError(f"the history of timeline {timeline} is not in order")
+    return tuple(zip(timelines, beginnings, strict=True))
