@@ -372,8 +372,40 @@ tests:
           - exp_labels: {"severity": "critical", "cluster": "main"}
             exp_annotations:
               summary: "main: commits hang without a synchronous standby"
-              description: "The primary has fewer synchronous standbys than it requires. Bring a standby back, or change `synchronous_standby_names`."
+              description: "The primary has fewer synchronous standbys than it requires. Run `failoverd status` to see which are missing, and how to let commits continue."
               runbook_url: "docs/recovery.md#failoverdcommitshang"
+  - name: a stopped keeper alerts, unless it only reconnects or the primary is down
+    interval: 10s
+    input_series:
+      - {series: 'failoverd_keeper_state{cluster="main",state="streaming"}', values: '1 0 1x6 0x12'}
+      - {series: 'failoverd_diagnosis{cluster="main",diagnosis="healthy"}', values: '1x20'}
+      - {series: 'failoverd_keeper_state{cluster="down",state="streaming"}', values: '0x20'}
+      - {series: 'failoverd_diagnosis{cluster="down",diagnosis="healthy"}', values: '0x20'}
+    alert_rule_test:
+      - {eval_time: 80s, alertname: FailoverdKeeperNotStreaming}
+      - eval_time: 190s
+        alertname: FailoverdKeeperNotStreaming
+        exp_alerts:
+          - exp_labels: {"severity": "warning", "cluster": "main", "state": "streaming"}
+            exp_annotations:
+              summary: "main: the keeper is not streaming"
+              description: "Only the standbys acknowledge commits. Run `failoverd status` for the cause and the fix."
+              runbook_url: "docs/recovery.md#failoverdkeepernotstreaming"
+  - name: a keeper alerts when four fifths of its space hold WAL that no standby has
+    interval: 1m
+    input_series:
+      - {series: 'failoverd_keeper_room_bytes{cluster="main"}', values: '3072x3 1024x5'}
+      - {series: 'failoverd_keeper_exclusive_bytes{cluster="main"}', values: '5120x3 7168x5'}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: FailoverdKeeperNearlyFull}
+      - eval_time: 6m
+        alertname: FailoverdKeeperNearlyFull
+        exp_alerts:
+          - exp_labels: {"severity": "warning", "cluster": "main"}
+            exp_annotations:
+              summary: "main: the keeper has room for only 1kiB of WAL"
+              description: "A full keeper stops acknowledging commits. Let the standby catch up, free space on the keeper's disk, or raise `keeper.max_size`."
+              runbook_url: "docs/recovery.md#failoverdkeepernearlyfull"
   - name: one of several standbys alerts when it is down outside maintenance
     interval: 10s
     input_series:

@@ -60,9 +60,33 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }}: commits hang without a synchronous standby"
           description: >-
-            The primary has fewer synchronous standbys than it requires. Bring a standby back, or
-            change `synchronous_standby_names`.
+            The primary has fewer synchronous standbys than it requires. Run `failoverd status` to
+            see which are missing, and how to let commits continue.
           runbook_url: docs/recovery.md#failoverdcommitshang
+
+      - alert: FailoverdKeeperNotStreaming
+        expr: >-
+          failoverd_keeper_state{state="streaming"} == 0
+          and on (instance, job, cluster) failoverd_diagnosis{diagnosis=~"healthy|sync_blocked"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }}: the keeper is not streaming"
+          description: >-
+            Only the standbys acknowledge commits. Run `failoverd status` for the cause and the fix.
+          runbook_url: docs/recovery.md#failoverdkeepernotstreaming
+
+      - alert: FailoverdKeeperNearlyFull
+        expr: >-
+          failoverd_keeper_room_bytes < failoverd_keeper_exclusive_bytes / 4
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }}: the keeper has room for only {{ $value | humanize1024 }}B of WAL"
+          description: >-
+            A full keeper stops acknowledging commits. Let the standby catch up, free space on the
+            keeper's disk, or raise `keeper.max_size`.
+          runbook_url: docs/recovery.md#failoverdkeepernearlyfull
 
       - alert: FailoverdFailoverHappened
         expr: increase(failoverd_failovers_total{outcome="succeeded",trigger!="switchover"}[10m]) > 0

@@ -249,6 +249,13 @@ def _maintenance(by: str, body: dict[str, Any]) -> Command:
     return events.OperatorPause(by, until, why) if on else events.OperatorResume(by)
 
 
+def _relax(by: str, body: dict[str, Any]) -> Command:
+    seconds, cancel = _seconds(body), body.get("cancel", False)
+    if not isinstance(cancel, bool) or cancel == (seconds is not None):
+        raise ValueError("expected either for_s or cancel: true")
+    return events.OperatorRelaxes(by, None if seconds is None else WallTime(clock.wall() + seconds))
+
+
 def _fenced(by: str, body: dict[str, Any]) -> Command:
     node, reason = body.get("node"), body.get("reason")
     if not isinstance(node, str) or not isinstance(reason, str) or not reason.strip():
@@ -304,6 +311,7 @@ COMMANDS: dict[str, CommandParser] = {
     "pause": _pause,
     "resume": lambda by, _: events.OperatorResume(by),
     "maintenance": _maintenance,
+    "relax": _relax,
     "fenced": _fenced,
     "fence": lambda by, body: events.OperatorFences(by, _node(body)),
     "unfence": lambda by, body: events.OperatorUnfences(by, _node(body)),

@@ -29,9 +29,11 @@ from failoverd.observability.documents import (
     TargetStatus,
 )
 from failoverd.observability.headline import (
+    ALLOW_ASYNCHRONOUS,
     HISTORY,
     RUNNING,
     advice_for_hanging_commits,
+    command_for_hanging_commits,
     end_to_end_notes,
     history_row,
     is_in_trouble,
@@ -451,6 +453,9 @@ def _protection(status: Status) -> str:
         if cooldown_s
         else "none",
     }
+    if (synchronous := status.get("synchronous")) is not None:
+        in_force = "in force" if synchronous["in_force"] else "not in force"
+        facts["Synchronous replication"] = f"{synchronous['mode']}, {in_force}"
     for name, node in status["nodes"].items():
         facts[f"Start gate of {name}"] = node["start_gate"] or "unknown"
         for slot in node["slots"]:
@@ -487,6 +492,8 @@ def _problem_box(status: Status) -> Iterator[str]:
         yield f'<div class="box" role="alert"><strong>What to do</strong>{paragraphs}{typed}</div>'
     elif advice := advice_for_hanging_commits(status):
         paragraph = f"<p>{escape(capital(advice))}.</p>"
+        if command := command_for_hanging_commits(status):
+            paragraph += f"<p>{ALLOW_ASYNCHRONOUS}:</p>{_command(command)}"
         yield f'<div class="box" role="alert"><strong>What to do</strong>{paragraph}</div>'
     elif status["state"] == "watching" and not is_well(status) and status["diagnosis_detail"]:
         yield f"<p>{escape(status['diagnosis_detail'])}</p>"

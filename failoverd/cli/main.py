@@ -28,7 +28,9 @@ SECTIONS = {
     "Change the primary, or suspend failovers": (
         "maintenance", "restart", "switchover", "failover", "drill", "pause", "resume", "ack",
     ),
-    "Repair": ("confirm-fenced", "rejoin", "rebuild", "fence", "unfence", "adopt", "accept"),
+    "Repair": (
+        "confirm-fenced", "rejoin", "rebuild", "relax", "fence", "unfence", "adopt", "accept",
+    ),
     "Change the nodes": ("add", "remove"),
     "Set up": ("setup", "grants", "host-program", "start-gate", "schema", "reload", "run", "demo"),
 }  # fmt: skip
@@ -232,7 +234,7 @@ def reload_configuration(obj: Context) -> None:
     "--managed",
     is_flag=True,
     help="Add the grants that failoverd needs to set"
-    " synchronous_standby_names (`synchronous: managed`).",
+    " synchronous_standby_names (`synchronous: managed` or `strict`).",
 )
 @click.option(
     "--replication",

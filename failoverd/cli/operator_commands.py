@@ -695,6 +695,33 @@ def _end_maintenance(obj: Context, status: Status, node: str | None) -> None:
         click.echo("\n".join(obj.status()["headline"]))
 
 
+@click.command()
+@click.option("--for", "duration", help="How long, such as 1h. Required, except with --cancel.")
+@click.option("--cancel", is_flag=True, help="Make `synchronous` strict again now.")
+@click.pass_obj
+def relax(obj: Context, *, duration: str | None, cancel: bool) -> None:
+    """Allow asynchronous commits for a set time, despite `synchronous: strict`."""
+    from failoverd.config.models import duration as in_seconds
+
+    if cancel == (duration is not None):
+        fail("pass either --for DURATION, such as --for 1h, or --cancel", EXIT_USAGE)
+    if duration is None:
+        obj.act("relax", {"cancel": True}, "synchronous is strict again.")
+        return
+    try:
+        body = {"for_s": in_seconds(duration)}
+    except ValueError as error:
+        fail(f"--for: {error}", EXIT_USAGE)
+    obj.act("relax", body)
+    until = obj.status()["synchronous"]["relaxed_until"]
+    if until is None:
+        fail("That period has already ended.")
+    click.echo(
+        f"Until {clock_time(until)}, commits do not wait if nothing can acknowledge them."
+        " A failover can lose those commits.\nTo end this sooner: failoverd relax --cancel"
+    )
+
+
 HOST_KEY, SYSTEM_IDENTIFIER = "host_key", "system_identifier"
 SEEN_WITHIN_S = 60.0
 """How long `failoverd accept` waits for the daemon to probe the changed host again.
@@ -793,5 +820,5 @@ def _remaining_changes(obj: Context, node: str, accepted: set[str]) -> dict[str,
 
 COMMANDS = (
     confirm_fenced, fence, unfence, adopt, failover, ack, switchover, drill, rejoin, maintenance,
-    accept,
+    accept, relax,
 )  # fmt: skip

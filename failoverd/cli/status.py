@@ -21,8 +21,10 @@ from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import Context
 from failoverd.observability.documents import BlockedStatus, Readiness, Status
 from failoverd.observability.headline import (
+    ALLOW_ASYNCHRONOUS,
     WELL,
     advice_for_hanging_commits,
+    command_for_hanging_commits,
     end_to_end_notes,
     node_columns,
     node_notes,
@@ -42,6 +44,8 @@ def status_screen(status: Status) -> str:
     lines = [f"{status['cluster']}: {now}", *([then] if then else [])]
     if advice := advice_for_hanging_commits(status):
         lines.append(f"To do: {advice}.")
+    if command := command_for_hanging_commits(status):
+        lines.append(f"{ALLOW_ASYNCHRONOUS}: {command}")
     lines += ["", *(f"  {line}" for line in nodes)]
     lines += [
         *_changed_node_lines(status),
@@ -179,6 +183,12 @@ VOLATILE_KEYS = frozenset(
         "replay_lag_bytes",
         "writes_down_s",
         "lsn",
+        "start",
+        "end",
+        "exclusive_bytes",
+        "used_bytes",
+        "room_bytes",
+        "flush_s",
         "headline",
     }
 )

@@ -54,7 +54,15 @@ from failoverd.daemon.end_to_end import ChangedResult
 from failoverd.daemon.journaled_machine import StepDone
 from failoverd.daemon.keeper_orders import KeeperSetup
 from failoverd.daemon.leadership import LeadershipSetup, leadership_document
-from failoverd.daemon.notifications import Notifications, end_to_end_notice, notice, restart_notices
+from failoverd.daemon.notifications import (
+    Notifications,
+    end_to_end_notice,
+    keeper_notices,
+    log_keeper_notice,
+    notice,
+    relaxation_notices,
+    restart_notices,
+)
 from failoverd.daemon.poll_schedule import SharedResources, sleep_until_beat
 from failoverd.daemon.readiness import ReadinessMonitor
 from failoverd.daemon.single_instance import WatchedAlready, WatchedClusters
@@ -501,13 +509,20 @@ class Clusters:
         self._metrics.clusters[cluster].stepped(before, event, after, clock.now(), policy)
         self.readiness[cluster].stepped()
         log.step_logged(cluster, before, event, after, entry)
+        watch = self._metrics.clusters[cluster].ongoing.keeper
+        for keeper_notice in keeper_notices(cluster, after, watch, clock.wall(), policy):
+            log_keeper_notice(keeper_notice)
+            self._notifications.note(keeper_notice)
         if entry is not None:
             self.incidents.watch_commits(cluster, entry)
         if entry is not None and entry.is_news:
             number, at = incident_of_step(before, event, after), clock.wall()
             self.live.stepped(cluster, entry, number, at)
-            for restart_notice in restart_notices(cluster, after, entry, number, at):
-                self._notifications.note(restart_notice)
+            for document in (
+                *restart_notices(cluster, after, entry, number, at),
+                *relaxation_notices(cluster, before, after, entry, at),
+            ):
+                self._notifications.note(document)
             notification = notice(cluster, before, after, entry, number, at, policy)
             is_repeated = self._metrics.clusters[cluster].ongoing.block_is_repeated
             if notification is not None and not (is_repeated and notification["kind"] == "blocked"):

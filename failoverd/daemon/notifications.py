@@ -14,6 +14,7 @@ import functools
 import hashlib
 import hmac
 import json
+import logging
 from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -32,11 +33,19 @@ from failoverd.core.policy import Policy
 from failoverd.core.reconcile.rebuilds import finds_new_damage
 from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.journal_entry import JournalEntry, integrity_text
+from failoverd.core.reporting.synchronous import (
+    SET_ASIDE_FIX,
+    keeper_fix,
+    keeper_state_text,
+    set_aside_text,
+)
+from failoverd.core.state.events import Trigger
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Confirming, name_of
 from failoverd.durable_file import write_file
 from failoverd.observability import log
 from failoverd.observability.metrics import Metrics
+from failoverd.observability.ongoing_problems import KeeperWatch
 from failoverd.text import as_sentence, capital, on_one_line, visible
 from failoverd.transport.local import run_program
 
@@ -112,8 +121,13 @@ class NoticeKind(enum.StrEnum):
     """Acknowledged commits could be lost.
 
     Either the primary was restored to an earlier state, or an unknown replication client uses the
-    application_name of a synchronous standby.
+    application_name of a synchronous standby, or the keeper has WAL that the primary lacks.
     """
+    KEEPER_STOPPED = "keeper_stopped"
+    KEEPER_RESUMED = "keeper_resumed"
+    RELAXED = "relaxed"
+    """An operator has allowed asynchronous commits despite `synchronous: strict`."""
+    RELAXATION_ENDED = "relaxation_ended"
     DAMAGED_PAGE = "damaged_page"
     """Copying a data directory failed because a page on the source has a wrong checksum."""
     END_TO_END_FAILED = "end_to_end_failed"
@@ -162,6 +176,42 @@ def restart_notices(
             yield _message(kind, result.sentence, advice) | context
 
 
+def relaxation_notices(
+    cluster: str, before: Machine, after: Machine, entry: JournalEntry, at: WallTime
+) -> Iterator[dict[str, Any]]:
+    """Yield a notification if a period of `failoverd relax` has begun or ended."""
+    if (before.relaxed is None) != (after.relaxed is None):
+        kind = NoticeKind.RELAXATION_ENDED if after.relaxed is None else NoticeKind.RELAXED
+        advice = "" if after.relaxed is None else f"failoverd relax --cancel --cluster {cluster}"
+        yield _message(kind, entry.sentence, advice) | _context(cluster, after, entry, None, at)
+
+
+def keeper_notices(
+    cluster: str, machine: Machine, watch: KeeperWatch, at: WallTime, policy: Policy
+) -> Iterator[dict[str, Any]]:
+    """Yield notifications about the keeper's latest report, which has no journal entry."""
+    report, news = machine.keeper_seen, list[tuple[NoticeKind, str, str]]()
+    if report is not None and watch.has_changed and watch.is_stopped:
+        fix = str(keeper_fix(machine, policy) or "")
+        sentence = f"{keeper_state_text(report)}, so it acknowledges no commits"
+        news.append((NoticeKind.KEEPER_STOPPED, sentence, fix))
+    elif watch.has_changed:
+        news.append((NoticeKind.KEEPER_RESUMED, "the keeper is streaming again", ""))
+    if watch.newly_set_aside:
+        sentence = set_aside_text(watch.newly_set_aside)
+        news.append((NoticeKind.COMMITS_AT_RISK, sentence, SET_ASIDE_FIX))
+    for kind, sentence, advice in news:
+        message = _message(kind, as_sentence(capital(sentence)), advice)
+        yield message | _context(cluster, machine, None, None, at)
+
+
+def log_keeper_notice(notice: dict[str, Any]) -> None:
+    levels = {NoticeKind.KEEPER_RESUMED: logging.INFO, NoticeKind.COMMITS_AT_RISK: logging.ERROR}
+    to_do = f" To do: {notice['advice']}" if notice["advice"] else ""
+    level = levels.get(notice["kind"], logging.WARNING)
+    log.logger().log(level, notice["sentence"] + to_do, cluster=notice["cluster"], kind="keeper")
+
+
 def end_to_end_notice(
     cluster: str, machine: Machine, entry: JournalEntry, incident: Epoch | None
 ) -> dict[str, Any]:
@@ -176,14 +226,14 @@ def _message(kind: NoticeKind, sentence: str, advice: str) -> dict[str, Any]:
 
 
 def _context(
-    cluster: str, after: Machine, entry: JournalEntry, incident: Epoch | None, at: WallTime
+    cluster: str, after: Machine, entry: JournalEntry | None, incident: Epoch | None, at: WallTime
 ) -> dict[str, Any]:
     return {
         "cluster": cluster,
         "at": clock.iso_time(at),
         "state": str(name_of(after.state)),
-        "diagnosis": entry.diagnosis or None,
-        "trigger": str(entry.trigger),
+        "diagnosis": (after.diagnosis if entry is None else entry.diagnosis) or None,
+        "trigger": str(Trigger.AUTOMATIC if entry is None else entry.trigger),
         "primary": after.memory.primary,
         "incident": incident,
         "report": None if incident is None else f"failoverd report {incident} --cluster {cluster}",

@@ -233,6 +233,40 @@ class DeadManStatus(TypedDict):
     standbys: list[str]
 
 
+class SynchronousStatus(TypedDict):
+    mode: str
+    """The setting `synchronous`: `unmanaged`, `managed` or `strict`."""
+    in_force: bool
+    """Whether every commit that waited is known to be on a standby or the keeper."""
+    bypasses: list[str]
+    """The roles and databases whose `synchronous_commit` skips the wait."""
+    relaxed_by: str | None
+    relaxed_until: float | None
+    why_commits_wait: str
+    command: str
+    """While `strict` makes commits wait, the command that allows asynchronous commits."""
+
+
+class KeeperStatus(TypedDict):
+    state: str
+    name: str
+    """The keeper's `application_name`, or "" if it has none yet."""
+    detail: str
+    sentence: str
+    stopped: bool
+    """Whether the keeper is not streaming, other than for a brief reconnection."""
+    fix: str
+    start: str | None
+    end: str | None
+    exclusive_bytes: int
+    """The WAL that the keeper has and no standby is known to have."""
+    used_bytes: int
+    room_bytes: int
+    flush_s: float
+    set_aside: list[str]
+    """The directories with WAL that the primary lacks."""
+
+
 class SlotStatus(TypedDict):
     name: str
     active: bool
@@ -455,6 +489,8 @@ class Status(TypedDict):
     coverage: dict[str, FaultCoverage]
     """How failoverd would respond now to a `crash` of the primary and to its `host_loss`."""
     dead_man: DeadManStatus | None
+    synchronous: NotRequired[SynchronousStatus]
+    keeper: NotRequired[KeeperStatus | None]
     nodes: dict[str, NodeStatus]
     targets: dict[str, TargetStatus]
     last_incident: IncidentSummary | None

@@ -12,7 +12,7 @@ from failoverd.core.facts.cluster import WallTime
 from failoverd.core.facts.loss_statement import unproven_loss_text
 from failoverd.observability.documents import FaultCoverage, IncidentSummary, NodeStatus, Status
 from failoverd.observability.progress import progress_bar
-from failoverd.text import as_sentence, listed, size, span
+from failoverd.text import as_sentence, capital, listed, size, span
 
 WELL = "healthy"
 RECENT_S = 7 * 86400.0
@@ -23,7 +23,8 @@ def headline(status: Status, now: WallTime) -> tuple[str, str]:
     """Return two lines: the current situation, and what would happen if the primary failed now."""
     last = "" if status["split_brain"] else _last_failover(status.get("last_incident"), now)
     rolling = _rolling_restart(status)
-    parts = (_situation(status, now), _outage(status), *_node_problems(status), rolling, last)
+    problems = (*_node_problems(status), *_synchronous_problems(status))
+    parts = (_situation(status, now), _outage(status), *problems, rolling, last)
     return " ".join(filter(None, parts)), _forecast(status)
 
 
@@ -51,10 +52,44 @@ def _node_problems(status: Status) -> Iterator[str]:
             yield f"{name} is being restarted."
         elif node["expected_primary"] or node["maintenance"] or node["job"] != "ok":
             continue
+        elif f" {name} is " in f" {_why_commits_wait(status)}":
+            continue  # The headline has already named it.
         elif not node["up"] and node["seen_s_ago"] is not None and status["primary"] is not None:
             yield f"The standby {name} is down."
         elif node["role"] == "standby" and node["receiver"] != "streaming" and _is_calm(status):
             yield f"The standby {name} is not streaming."
+
+
+def _why_commits_wait(status: Status) -> str:
+    """Name the receivers that commits wait for, if failoverd chooses them. Otherwise return ""."""
+    synchronous = status.get("synchronous")
+    if synchronous is None or synchronous["mode"] == "unmanaged":
+        return ""
+    return synchronous["why_commits_wait"]
+
+
+def _synchronous_problems(status: Status) -> Iterator[str]:
+    """Yield a sentence for each way in which commits are less protected than configured."""
+    keeper, synchronous = status.get("keeper"), status.get("synchronous")
+    if synchronous is not None and (until := synchronous["relaxed_until"]) is not None:
+        by = synchronous["relaxed_by"]
+        yield f"{by} has allowed asynchronous commits until {clock_time(until)}."
+    if keeper and keeper["stopped"] and keeper["sentence"] not in _why_commits_wait(status):
+        yield "The keeper is not streaming."
+    if keeper and keeper["set_aside"]:
+        yield "The keeper has WAL that the primary lacks: see `failoverd check`."
+
+
+def keeper_line(status: Status) -> str:
+    """Describe the keeper in one line, or return "" if there is none."""
+    keeper = status.get("keeper")
+    if not keeper:
+        return ""
+    line = (
+        f"{capital(keeper['sentence'])}: {size(keeper['exclusive_bytes'])} ahead of the standbys,"
+        f" {size(keeper['used_bytes'])} used, room for {size(keeper['room_bytes'])}."
+    )
+    return f"{line} To fix: {keeper['fix']}" if keeper["fix"] else line
 
 
 def _is_calm(status: Status) -> bool:
@@ -65,8 +100,19 @@ def advice_for_hanging_commits(status: Status) -> str:
     """Return advice for commits that hang waiting for a synchronous standby, or "" if none do."""
     if not status.get("commits_hang"):
         return ""
-    primary = status["primary"]
-    return f"bring a synchronous standby back, or change synchronous_standby_names on {primary}"
+    primary, keeper = status["primary"], status.get("keeper")
+    receiver = "a standby or the keeper" if keeper else "a synchronous standby"
+    if "synchronous" in status and status["synchronous"]["mode"] == "strict":
+        return f"bring {receiver} back"
+    return f"bring {receiver} back, or change synchronous_standby_names on {primary}"
+
+
+def command_for_hanging_commits(status: Status) -> str:
+    """Return the command that lets commits continue despite `synchronous: strict`, or ""."""
+    return status["synchronous"]["command"] if "synchronous" in status else ""
+
+
+ALLOW_ASYNCHRONOUS = "Or allow asynchronous commits, which a failover can lose"
 
 
 def node_notes(status: Status) -> Iterator[str]:
@@ -84,6 +130,7 @@ def node_notes(status: Status) -> Iterator[str]:
         if window and window["reason"]:
             notes.append(f"{window['by']} put {name} into maintenance: {window['reason']}")
         yield from filter(None, notes)
+    yield from filter(None, [keeper_line(status)])
     rolling = status.get("rolling_restart")
     if rolling is not None and rolling["step"] == "stopped":
         yield f"To resume the rolling restart: {rolling['command']}"
@@ -112,9 +159,10 @@ def _other_primaries(status: Status) -> str:
 
 
 def _situation(status: Status, now: WallTime) -> str:
-    primary = status["primary"]
+    primary, why = status["primary"], _why_commits_wait(status)
+    hang = f"Commits on {primary} hang{f', because {why}' if why else ''}"
     if status["state"] == "paused":
-        problem = f"Commits on {primary} hang" if status["commits_hang"] else status["fault"]
+        problem = hang if status["commits_hang"] else status["fault"]
         fault = f"{problem}; " if problem else ""
         by = f" by {status['paused_by']}" if status["paused_by"] else ""
         until = status["paused_until"]
@@ -124,9 +172,10 @@ def _situation(status: Status, now: WallTime) -> str:
         paused = f"{fault}failoverd is paused{by} and takes no action {ends}{resume}."
         return f"{_other_primaries(status)}{paused}"
     if primary is None or status["state"] != "watching":
-        return as_sentence(str(status["sentence"]))
+        return f"{f'{hang}. ' if why else ''}{as_sentence(str(status['sentence']))}"
     if status["commits_hang"]:
-        return f"Commits hang: {primary} is the primary, but has too few synchronous standbys."
+        problem = why or "has too few synchronous standbys"
+        return f"Commits hang: {primary} is the primary, but {problem}."
     if is_well(status) and not _rolling_restart(status):
         return f"All is well: {primary} is the primary."
     if status["diagnosis"] == WELL:
@@ -241,6 +290,7 @@ def is_well(status: Status) -> bool:
         fault["configured"] and fault["action"] == "wait" for fault in status["coverage"].values()
     )
     flawed = status["outlook"]["obstacles"] or lapsed or any(_node_problems(status))
+    flawed = flawed or any(_synchronous_problems(status))
     all_work = all(map(_was_seen_working, status["nodes"].values()))
     return (
         watched

@@ -38,6 +38,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import Phase
 from failoverd.core.facts.divergence import Divergence
+from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.core.failover.election import wal_loss
 from failoverd.core.failover.preconditions import (
     FailoverPreview,
@@ -53,6 +54,7 @@ from failoverd.core.reconcile.coverage import coverage, is_configured
 from failoverd.core.reporting.journal_entry import IncidentOutcome, loss_of, outcome_of, trigger_of
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.reporting.recovery import restart_results
+from failoverd.core.reporting.synchronous import exclusive_bytes, keeper_report
 from failoverd.core.state import states
 from failoverd.core.state.effects import Fence, MeasureLoss, Redirect, Salvage
 from failoverd.core.state.events import Event, Replied, Trigger
@@ -537,6 +539,28 @@ def _dead_man_armed(cluster: ClusterMetrics) -> bool:
     return dead_man is not None and dead_man.phase is Phase.ARMED
 
 
+def _of_keeper(value: Callable[[KeeperReport], float]) -> Callable[[ClusterMetrics], Samples]:
+    def samples(cluster: ClusterMetrics) -> Samples:
+        report = keeper_report(cluster.machine, cluster.policy)
+        return () if report is None else _single(value(report))
+
+    return samples
+
+
+def _keeper_state(cluster: ClusterMetrics) -> Samples:
+    report = keeper_report(cluster.machine, cluster.policy)
+    return () if report is None else _one_of(KeeperState, report.state)
+
+
+def _keeper_exclusive(cluster: ClusterMetrics) -> Samples:
+    machine, policy = cluster.machine, cluster.policy
+    return _single(exclusive_bytes(machine, policy)) if policy.keeper else ()
+
+
+def _relaxed(cluster: ClusterMetrics) -> Samples:
+    return _single(cluster.machine.relaxed is not None) if cluster.policy.synchronous_strict else ()
+
+
 METRICS = (
     # Monitoring.
     Metric(
@@ -768,6 +792,39 @@ METRICS = (
         "failoverd_wal_at_risk_bytes", "gauge", ("node",),
         "Estimated WAL that a failover to this standby would lose now; absent if unknown.",
         lambda cluster: ((node, lost) for node, _, _, lost in _lagging(cluster)),
+    ),
+    # The keeper.
+    Metric(
+        "failoverd_keeper_state", "gauge", ("state",),
+        "1 for the keeper's state (docs/keeper.md). It acknowledges commits only while `streaming`."
+        " Like the other `failoverd_keeper_` metrics, present only if `keeper` is configured.",
+        _keeper_state,
+    ),
+    Metric(
+        "failoverd_keeper_exclusive_bytes", "gauge", (),
+        "WAL that the keeper has and no standby is known to have. A failover must copy it.",
+        _keeper_exclusive,
+    ),
+    Metric(
+        "failoverd_keeper_used_bytes", "gauge", (),
+        "Size of the keeper's directory.",
+        _of_keeper(lambda report: report.used_bytes),
+    ),
+    Metric(
+        "failoverd_keeper_room_bytes", "gauge", (),
+        "WAL that still fits, given `keeper.max_size` and the free space on the keeper's disk.",
+        _of_keeper(lambda report: report.room_bytes),
+    ),
+    Metric(
+        "failoverd_keeper_flush_seconds", "gauge", (),
+        "Moving average of the time that the keeper takes to flush WAL.",
+        _of_keeper(lambda report: report.flush_s),
+    ),
+    Metric(
+        "failoverd_synchronous_relaxed", "gauge", (),
+        "1 while `failoverd relax` allows asynchronous commits. Present only with"
+        " `synchronous: strict`.",
+        _relaxed,
     ),
     # Redirect targets.
     Metric(

@@ -1,17 +1,50 @@
-"""Tracks two problems that can outlast a state change: a blocked failover and hanging commits.
+"""Tracks problems that outlast a state change: a blocked failover, hanging commits, the keeper.
 
 The results are used only for reporting, never for decisions.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import Instant, Now
+from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.state.events import Command, Event
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Promoting, State
+
+KEEPER_PATIENCE_S = 5.0
+"""How long the keeper must have stopped streaming, or resumed it, before that is reported."""
+
+
+@dataclass(slots=True)
+class KeeperWatch:
+    is_stopped: bool = False
+    has_changed: bool = False
+    """Whether the latest step changed `is_stopped`."""
+    newly_set_aside: tuple[str, ...] = ()
+    """The directories of set-aside WAL that were first seen in the latest step."""
+    _set_aside: frozenset[str] = frozenset()
+    _differs_since: Instant | None = None
+
+    def stepped(self, machine: Machine, now: Instant) -> None:
+        report = machine.keeper_seen
+        self.has_changed, self.newly_set_aside = False, ()
+        if report is None:
+            self.is_stopped, self._differs_since = False, None
+            return
+        self.newly_set_aside = tuple(sorted(set(report.set_aside) - self._set_aside))
+        self._set_aside = self._set_aside.union(report.set_aside)
+        is_stopped = report.state is not KeeperState.STREAMING
+        has_no_source = machine.in_procedure or machine.memory.primary not in machine.writers
+        is_expected = is_stopped and has_no_source and report.state is not KeeperState.FAILING
+        if is_stopped == self.is_stopped or is_expected:
+            self._differs_since = None
+        elif self._differs_since is None:
+            self._differs_since = now
+        elif now - self._differs_since >= KEEPER_PATIENCE_S:
+            self.is_stopped, self.has_changed, self._differs_since = is_stopped, True, None
 
 
 @dataclass(slots=True)
@@ -21,8 +54,10 @@ class Ongoing:
     block_is_repeated: bool = False
     """Whether the latest state change left the failover blocked for the same reason as before."""
     commits_hang_since: Instant | None = None
+    keeper: KeeperWatch = field(default_factory=KeeperWatch)
 
     def stepped(self, event: Event, after: Machine, now: Now) -> None:
+        self.keeper.stepped(after, now.monotonic)
         state, block = after.state, self.block
         self.block_is_repeated = (
             block is not None and isinstance(state, Blocked) and state.reason is block.reason

@@ -60,6 +60,7 @@ from failoverd.observability.documents import (
 from failoverd.observability.headline import headline
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.rolling_restart import rolling_restart_status
+from failoverd.observability.synchronous_status import keeper_status, synchronous_status
 
 STALE_AFTER_POLLS = 3
 """The number of missed polls after which a node's last probe result is shown as out of date.
@@ -185,6 +186,8 @@ def status_document(  # noqa: PLR0913 - all but four are optional
             for fault, response in coverage(machine, now, policy, preview).by_fault.items()
         },
         "dead_man": _dead_man(machine, now, policy),
+        "synchronous": synchronous_status(machine, policy),
+        "keeper": keeper_status(machine, policy, ongoing),
         "nodes": {n: _node(n, machine, now, policy) for n in sorted(policy.nodes)},
         "targets": {n: _target(n, machine, now) for n in sorted(machine.targets)},
         "last_incident": last_incident,

@@ -27,6 +27,7 @@ from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.preconditions import final_election
 from failoverd.core.failover.salvage import exact_loss
+from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import dead_man_change_text
 from failoverd.core.reconcile.restarts import restart_change_text
@@ -46,6 +47,7 @@ from failoverd.core.reporting.sentences import (
     state_change_text,
     with_advice,
 )
+from failoverd.core.reporting.synchronous import relaxation_end_text
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
@@ -247,8 +249,12 @@ def journal_entry(
         parts.append(_maintenance_over(before, after))
     parts.append(integrity_text(before, after))
     parts += [restart_change_text(before, after), rolling_restart_change_text(before, after)]
-    parts.append(dead_man_change_text(before, after))
-    parts.append(_synchronous_text(before, after))
+    is_relax = isinstance(event, events.OperatorRelaxes)
+    parts += [
+        dead_man_change_text(before, after),
+        "" if is_relax else relaxation_end_text(before, after, policy),
+        _synchronous_text(before, after, policy),
+    ]
     if not any(parts):
         names = (*_DURABLE_MEMORY, "peak_wal_rate")
         was, now = before.memory, after.memory
@@ -262,7 +268,7 @@ def journal_entry(
     succeeded = outcome is IncidentOutcome.SUCCEEDED
     last_worked_s_ago, failed_s_ago = _outage_ages(before, after, policy)
     return JournalEntry(
-        kind=_kind(before, event, after),
+        kind=_kind(before, event, after, policy),
         from_state=name_of(before.state),
         to_state=name_of(after.state),
         trigger=trigger_of(before, event, after),
@@ -363,7 +369,7 @@ def integrity_text(before: Machine, after: Machine) -> str:
     return " ".join(sentences)
 
 
-def _synchronous_text(before: Machine, after: Machine) -> str:
+def _synchronous_text(before: Machine, after: Machine, policy: Policy) -> str:
     """Describe a newly requested change of `synchronous_standby_names`, or return ""."""
     was, now = before.synchronous, after.synchronous
     if now is None or (was is not None and (was.standby, was.names) == (now.standby, now.names)):
@@ -375,6 +381,8 @@ def _synchronous_text(before: Machine, after: Machine) -> str:
     change = f"Commits now wait for {now.names}" if now.names else "Commits now wait for no standby"
     if not now.lowers:
         return f"{change}."
+    if is_strict(after, policy):
+        return f"{change}, which is fewer receivers than before."
     return (
         f"{change}, because a synchronous standby is unavailable. If the primary fails before"
         " another standby has caught up, acknowledged commits may be lost."
@@ -397,7 +405,7 @@ def _is_failure_already_described(event: events.Event, after: Machine) -> bool:
     )
 
 
-def _kind(before: Machine, event: events.Event, after: Machine) -> EntryKind:
+def _kind(before: Machine, event: events.Event, after: Machine, policy: Policy) -> EntryKind:
     if before.visit != after.visit:
         return EntryKind.TRANSITION
     match event:
@@ -409,7 +417,7 @@ def _kind(before: Machine, event: events.Event, after: Machine) -> EntryKind:
             return EntryKind.INTEGRITY
         case events.Observed() if restart_change_text(before, after):
             return EntryKind.RESTART
-        case events.Observed() if _synchronous_text(before, after):
+        case events.Observed() if _synchronous_text(before, after, policy):
             return EntryKind.SYNCHRONOUS
         case events.Observed() if before.diagnosis is not after.diagnosis:
             return EntryKind.DIAGNOSIS
@@ -417,7 +425,9 @@ def _kind(before: Machine, event: events.Event, after: Machine) -> EntryKind:
             return EntryKind.TARGET
         case events.Observed() if rolling_restart_change_text(before, after):
             return EntryKind.COMMAND
-        case events.Observed() | events.DeadlinePassed() if _maintenance_over(before, after):
+        case events.Observed() | events.DeadlinePassed() if (
+            _maintenance_over(before, after) or before.relaxed != after.relaxed
+        ):
             return EntryKind.COMMAND
         case events.Observed() | events.DeadlinePassed() if dead_man_change_text(before, after):
             return EntryKind.DEAD_MAN

@@ -9,7 +9,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from failoverd.core.diagnosis.diagnosis import FINE, GONE, Diagnosis
-from failoverd.core.facts.cluster import Instant
+from failoverd.core.facts.cluster import Instant, Sender, ServerFacts
+from failoverd.core.facts.keeper import KEEPER, is_keeper
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
 from failoverd.core.policy import Policy
 from failoverd.core.state.machine import Machine
@@ -74,4 +75,29 @@ def lacks_synchronous_standbys(machine: Machine) -> bool:
     required = parse_setting(server.synchronous_standby_names)
     if required is None or not all(sender.sync_state for sender in server.senders):
         return False  # A role without pg_monitor cannot see the state.
-    return sum(sender.sync_state in SYNCHRONOUS for sender in server.senders) < required.count
+    return len(acknowledging_senders(machine, server)) < required.count
+
+
+STALLED_S = 3.0
+"""How long a receiver must make no progress before waiting commits are attributed to it."""
+
+
+def acknowledging_senders(machine: Machine, primary: ServerFacts) -> list[Sender]:
+    """Return the primary's synchronous receivers, without those that are known to be stalled.
+
+    A receiver that is cut off stays in pg_stat_replication until wal_sender_timeout.
+    """
+    stalled = {
+        KEEPER if node == KEEPER else machine.memory.name_on_primary(node).lower()
+        for node, progress in machine.memory.keeping.items()
+        if primary.sync_waiters
+        and progress.seen_at == primary.seen_at
+        and progress.away_since is not None
+        and progress.seen_at - progress.away_since >= STALLED_S
+    }
+    return [
+        sender
+        for sender in primary.senders
+        if sender.sync_state in SYNCHRONOUS
+        and (KEEPER if is_keeper(name := sender.application_name.lower()) else name) not in stalled
+    ]

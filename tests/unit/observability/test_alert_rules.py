@@ -38,7 +38,7 @@ def exposition():
     metrics = told(failover_and_maintenance(), told(Story().all_well()))
     verified = {"result": "verified", "sentence": ""}
     main = metrics.clusters["main"]
-    main.policy = replace(main.policy, targets={"dns": TargetPolicy()})
+    main.policy = replace(main.policy, targets={"dns": TargetPolicy()}, keeper=True)
     main.end_to_end = {"targets": {"dns": verified}, "application": verified}
     return b"".join(served(metrics)).decode()
 

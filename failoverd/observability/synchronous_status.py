@@ -1,0 +1,53 @@
+"""Builds the parts of a cluster's status that describe synchronous replication and the keeper."""
+
+from __future__ import annotations
+
+from failoverd.core.facts.keeper import KeeperState
+from failoverd.core.policy import Policy
+from failoverd.core.reporting import synchronous
+from failoverd.core.reporting.outage import lacks_synchronous_standbys
+from failoverd.core.state.machine import Machine
+from failoverd.observability.documents import KeeperStatus, SynchronousStatus
+from failoverd.observability.ongoing_problems import Ongoing
+
+
+def synchronous_status(machine: Machine, policy: Policy) -> SynchronousStatus:
+    guarantee, relaxed = machine.memory.promise, machine.relaxed
+    is_weakened = guarantee is None or guarantee.void or guarantee.impostor is not None
+    mode = "managed" if policy.synchronous_managed else "unmanaged"
+    waits = lacks_synchronous_standbys(machine)
+    release = synchronous.way_to_release_commits(machine, policy) if waits else None
+    return {
+        "mode": "strict" if policy.synchronous_strict else mode,
+        "in_force": guarantee is not None and guarantee.kept is not None and not is_weakened,
+        "bypasses": [] if guarantee is None else list(map(str, guarantee.bypasses)),
+        "relaxed_by": None if relaxed is None else relaxed.by,
+        "relaxed_until": None if relaxed is None else relaxed.until,
+        "why_commits_wait": synchronous.why_commits_wait(machine, policy) if waits else "",
+        "command": str(release or ""),
+    }
+
+
+def keeper_status(machine: Machine, policy: Policy, ongoing: Ongoing) -> KeeperStatus | None:
+    report = synchronous.keeper_report(machine, policy)
+    if report is None:
+        return None
+    is_connecting = report.state in (KeeperState.CONNECTING, KeeperState.DETACHED)
+    is_streaming = report.state is KeeperState.STREAMING
+    is_stopped = not is_streaming and (ongoing.keeper.is_stopped or not is_connecting)
+    fix = synchronous.keeper_fix(machine, policy) if is_stopped else None
+    return {
+        "state": str(report.state),
+        "name": report.name,
+        "detail": report.detail,
+        "sentence": synchronous.keeper_state_text(report),
+        "stopped": is_stopped,
+        "fix": str(fix or ""),
+        "start": None if report.wal is None else str(report.wal.start),
+        "end": None if report.wal is None else str(report.wal.end),
+        "exclusive_bytes": synchronous.exclusive_bytes(machine, policy),
+        "used_bytes": report.used_bytes,
+        "room_bytes": report.room_bytes,
+        "flush_s": round(report.flush_s, 6),
+        "set_aside": list(report.set_aside),
+    }

@@ -1,0 +1,77 @@
+"""A pair with `synchronous: strict` and a keeper, and what an operator sees of it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+
+from failoverd.cli.status import status_screen
+from failoverd.core.facts.cluster import Lsn, Sender, Timeline
+from failoverd.core.facts.keeper import KeeperReport, KeeperState, KeptWal
+from failoverd.core.policy import Policy
+from failoverd.core.reporting.journal_entry import JournalEntry, journal_entry
+from failoverd.core.state.events import Event, Observed
+from failoverd.daemon.notifications import keeper_notices, relaxation_notices
+from failoverd.observability.ongoing_problems import Ongoing
+from failoverd.observability.status_document import status_document
+from tests.support.builders import HERE, PAIR, PG2, SYSTEM, Daemon, gone, healthy, sender, streaming
+
+MB = 1 << 20
+NAME = "failoverd_keeper_0123abcd"
+SETTING = f'ANY 1 ("pg2", "{NAME}")'
+STRICT = replace(PAIR, synchronous_managed=True, synchronous_strict=True, keeper=True)
+
+
+def keeper(state=KeeperState.STREAMING, end=HERE, **more) -> KeeperReport:
+    wal = KeptWal(NAME, SYSTEM, Timeline(1), Lsn(HERE - MB), Lsn(end), Lsn(end))
+    return KeeperReport(
+        state, wal, **{"used_bytes": 32 * MB, "room_bytes": 4096 * MB, "flush_s": 0.002, **more}
+    )
+
+
+FULL = keeper(KeeperState.FULL, detail="it has reached keeper.max_size (32 MB)", room_bytes=0)
+
+
+@dataclass
+class StrictPair(Daemon):
+    policy: Policy = STRICT
+    report: KeeperReport = field(default_factory=keeper)
+    ongoing: Ongoing = field(default_factory=Ongoing)
+    entries: list[JournalEntry] = field(default_factory=list)
+    notices: list[dict] = field(default_factory=list)
+
+    def happens(self, event: Event) -> StrictPair:
+        before, at = self.machine, self.now.wall
+        if isinstance(event, Observed) and self.policy.keeper:
+            event = replace(event, keeper=self.report)
+        super().happens(event)
+        after = self.machine
+        self.ongoing.stepped(event, after, self.now)
+        self.notices += keeper_notices("main", after, self.ongoing.keeper, at, self.policy)
+        if (entry := journal_entry(before, event, after, self.policy)) is not None:
+            self.entries.append(entry)
+            self.notices += relaxation_notices("main", before, after, entry, at)
+        return self
+
+    def runs(self, seconds=3, report=None, *, has_standby=True, **of_primary) -> StrictPair:
+        """Poll once a second, while the primary streams to whichever receivers are there."""
+        self.report = report = report or self.report
+        senders = [sender(PG2, "quorum")] if has_standby else []
+        if report.state is KeeperState.STREAMING and self.policy.keeper:
+            senders.append(Sender(NAME, "10.0.0.9", "streaming", "quorum", report.wal.end))
+        facts = {"sync": SETTING, "senders": tuple(senders), **of_primary}
+        standby = streaming(synchronous_standby_names=SETTING.replace("pg2", "pg1"))
+        for _ in range(seconds):
+            self.sees(healthy(report.wal.end.bytes, **facts), standby if has_standby else gone())
+        return self
+
+    @property
+    def status(self):
+        return status_document("main", self.machine, self.now, self.policy, ongoing=self.ongoing)
+
+    @property
+    def screen(self) -> str:
+        return status_screen(self.status)
+
+    @property
+    def noticed(self) -> list[str]:
+        return [notice["kind"] for notice in self.notices]

@@ -1,0 +1,171 @@
+"""Status, page, notifications and metrics describe `synchronous: strict` and the keeper."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from failoverd.api.page import ClusterOnPage, page
+from failoverd.cli.status import _at_rest
+from failoverd.core.facts.cluster import WallTime
+from failoverd.core.facts.keeper import KeeperState
+from failoverd.core.state.events import DeadlinePassed, OperatorPause, OperatorRelaxes
+from failoverd.observability.metrics import Metrics
+from tests.support.builders import HERE, PAIR, PG2, cut_off, hung, sender
+from tests.support.metrics import served
+from tests.support.strict_pair import FULL, MB, NAME, STRICT, StrictPair, keeper
+
+CONNECTING = keeper(KeeperState.CONNECTING, detail="Connection refused")
+
+
+def relaxed(pair, seconds=3600):
+    return pair.told(OperatorRelaxes("ann", WallTime(pair.now.wall + seconds)))
+
+
+def test_healthy_pair_has_one_line_for_keeper():
+    pair = StrictPair().runs()
+    assert pair.screen.startswith("main: All is well")
+    assert [line for line in pair.screen.splitlines() if "keeper" in line] == [
+        "  The keeper is streaming: 0 bytes ahead of the standbys, 32 MB used, room for 4 GB."
+    ]
+    status = json.loads(json.dumps(pair.status))
+    assert (status["synchronous"]["mode"], status["synchronous"]["in_force"]) == ("strict", True)
+    assert (status["keeper"]["state"], status["keeper"]["name"]) == ("streaming", NAME)
+
+
+def test_cluster_without_keeper_shows_none():
+    pair = StrictPair(PAIR).runs(sync="")
+    assert "keeper" not in pair.screen
+    assert pair.status["keeper"] is None
+    synchronous = pair.status["synchronous"]
+    assert (synchronous["mode"], synchronous["in_force"]) == ("unmanaged", False)
+
+
+def test_wal_beyond_absent_standby_is_exclusive():
+    pair = StrictPair().runs().runs(5, keeper(end=HERE + 5 * MB), has_standby=False)
+    assert pair.status["keeper"]["exclusive_bytes"] == 5 * MB
+    assert not pair.status["commits_hang"]
+
+
+def test_waiting_commits_come_first_with_causes_and_relax_command():
+    pair = StrictPair().runs().runs(5, FULL, has_standby=False)
+    assert pair.screen.startswith(
+        "main: Commits hang: pg1 is the primary, but pg2 is down, and the keeper is full (it has"
+        " reached keeper.max_size (32 MB)). Writes have been down for 4 s.\n"
+    )
+    assert "can lose: failoverd relax --for 1h\n" in pair.screen
+    assert "raise keeper.max_size" in pair.screen
+    assert "change synchronous_standby_names" not in pair.screen
+    html = page([ClusterOnPage(pair.status)], [])
+    assert ">failoverd relax --for 1h</pre>" in html and "raise keeper.max_size" in html
+
+
+def test_paused_daemon_offers_sql_instead_of_relax():
+    pair = StrictPair().runs().told(OperatorPause("ann")).runs(5, FULL, has_standby=False)
+    assert pair.screen.startswith("main: Commits on pg1 hang, because pg2 is down, and the keeper")
+    assert "alter system set synchronous_standby_names" in pair.screen
+    assert "failoverd relax" not in pair.screen
+
+
+def test_managed_cluster_is_not_told_to_relax():
+    pair = StrictPair(replace(STRICT, synchronous_strict=False)).runs()
+    assert pair.runs(1, FULL, has_standby=False).status["commits_hang"]
+    assert "failoverd relax" not in pair.screen
+
+
+@pytest.mark.parametrize(("waiters", "hangs"), [(2, True), (0, False)])
+def test_stalled_standby_that_keeps_its_sender_makes_commits_hang(waiters, hangs):
+    stalled = (sender(PG2, "quorum"),)
+    full = keeper(KeeperState.FULL, HERE + MB)
+    pair = StrictPair().runs().runs(6, full, senders=stalled, sync_waiters=waiters)
+    assert pair.status["commits_hang"] is hangs
+
+
+def test_brief_reconnection_of_keeper_is_not_reported():
+    pair = StrictPair().runs().runs(3, CONNECTING)
+    assert not pair.status["keeper"]["stopped"]
+    assert pair.runs(10, keeper()).noticed == []
+
+
+def test_stopped_keeper_is_reported_once_and_so_is_its_recovery():
+    pair = StrictPair().runs().runs(20, CONNECTING)
+    assert pair.screen.startswith("main: pg1 is the primary. The keeper is not streaming.")
+    assert pair.runs(2, keeper()).runs(10, CONNECTING).noticed == ["keeper_stopped"]
+    assert "(Connection refused)" in pair.notices[0]["sentence"]
+    assert pair.runs(20, keeper()).noticed == ["keeper_stopped", "keeper_resumed"]
+
+
+def test_keeper_without_primary_is_not_notified():
+    pair = StrictPair().runs().told(OperatorPause("ann"))
+    pair.report = CONNECTING
+    for _ in range(10):
+        pair.sees(hung(), cut_off())
+    assert pair.noticed == []
+
+
+def test_gap_names_standby_to_rebuild():
+    assert "failoverd rebuild pg2" in StrictPair().runs().runs(1, keeper(KeeperState.GAP)).screen
+
+
+def test_set_aside_wal_is_notified_once_and_is_not_well():
+    pair = StrictPair().runs().runs(5, keeper(set_aside=("/wal/set-aside-1",)))
+    assert pair.noticed == ["commits_at_risk"]
+    assert "/wal/set-aside-1" in pair.notices[0]["sentence"]
+    assert "All is well" not in pair.screen
+
+
+def test_changing_figures_cause_no_journal_entry_and_no_line_in_watch():
+    pair = StrictPair().runs(5)
+    count, before = len(pair.entries), _at_rest(pair.status)
+    pair.runs(1, keeper(used_bytes=48 * MB, room_bytes=MB, flush_s=0.1))
+    assert (len(pair.entries), _at_rest(pair.status)) == (count, before)
+
+
+def test_relaxation_is_shown_and_its_end_is_journaled_and_notified():
+    pair = relaxed(StrictPair().runs(), 5)
+    assert pair.status["synchronous"]["relaxed_until"] == pair.now.wall + 5
+    assert pair.screen.startswith("main: pg1 is the primary. ann has allowed asynchronous commits")
+    assert pair.runs(6).noticed == ["relaxed", "relaxation_ended"]
+    assert pair.entries[-1].is_news
+    assert pair.entries[-1].sentence.endswith("has ended: synchronous is strict again.")
+    assert pair.screen.startswith("main: All is well")
+
+
+def test_only_relaxed_cluster_is_said_to_risk_commits():
+    pair = StrictPair().runs().runs(9, FULL, has_standby=False)
+    assert not any("may be lost" in entry.sentence for entry in pair.entries)
+    relaxed(pair).runs(1, has_standby=False)
+    assert "acknowledged commits may be lost" in pair.entries[-1].sentence
+    assert not pair.status["synchronous"]["in_force"]
+
+
+def test_lower_count_under_strict_is_not_blamed_on_standby():
+    pair = StrictPair().runs(sync=f'ANY 2 ("pg2", "{NAME}")')
+    text = " ".join(entry.sentence for entry in pair.entries)
+    assert "fewer receivers than before" in text and "unavailable" not in text
+
+
+def keeper_metrics(pair):
+    metrics = Metrics()
+    main = metrics.add("main", pair.policy)
+    main.stepped(pair.machine, DeadlinePassed(), pair.machine, pair.now, pair.policy)
+    return {
+        name.removeprefix("failoverd_") + dict(labels).get("state", ""): value
+        for (name, labels), value in served(metrics).items()
+        if name.startswith(("failoverd_keeper", "failoverd_synchronous"))
+    }
+
+
+def test_metrics_exist_only_for_clusters_that_use_them():
+    assert keeper_metrics(StrictPair(PAIR).runs(sync="")) == {}
+    pair = relaxed(StrictPair().runs().runs(1, keeper(end=HERE + MB), has_standby=False))
+    assert {name: value for name, value in keeper_metrics(pair).items() if value} == {
+        "keeper_statestreaming": 1,
+        "keeper_exclusive_bytes": MB,
+        "keeper_used_bytes": 32 * MB,
+        "keeper_room_bytes": 4096 * MB,
+        "keeper_flush_seconds": 0.002,
+        "synchronous_relaxed": 1,
+    }
