@@ -85,7 +85,8 @@ class SyncGuarantee:
     earlier: SyncGuarantee | None = None
     """The guarantee of the previous `synchronous_standby_names`.
 
-    It still applies until the standbys in the new setting have caught up.
+    It still applies until the standbys in the new setting have caught up. If its own standbys never
+    did, it has an earlier guarantee in turn.
     """
     since: Lsn | None = None
     """The primary's WAL position when this value of `synchronous_standby_names` was first seen."""
@@ -111,7 +112,21 @@ class SyncGuarantee:
     @property
     def kept(self) -> SyncGuarantee | None:
         """Return the latest synchronous setting known to have covered every acknowledged commit."""
-        return self if self.in_force else self.earlier
+        return next((guarantee for guarantee in self.history if guarantee.in_force), None)
+
+    @property
+    def history(self) -> tuple[SyncGuarantee, ...]:
+        """Return this guarantee and all that still apply, newest first."""
+        return (self,) if self.in_force or self.earlier is None else (self, *self.earlier.history)
+
+
+def _superseded(guarantee: SyncGuarantee) -> SyncGuarantee | None:
+    """Return what still applies after a change of the setting, with each value only once."""
+    by_names = {item.standby_names: item for item in guarantee.history}
+    chain = None
+    for item in sorted(by_names.values(), key=lambda item: not item.in_force):
+        chain = replace(item, earlier=chain)
+    return chain
 
 
 def update_guarantee(
@@ -128,7 +143,7 @@ def update_guarantee(
         sender.application_name for sender in senders if sender.sync_state in SYNCHRONOUS
     )
     if guarantee is None or guarantee.standby_names != names:
-        earlier = None if guarantee is None or guarantee.void else guarantee.kept
+        earlier = None if guarantee is None or guarantee.void else _superseded(guarantee)
         impostor = None if guarantee is None else guarantee.impostor
         guarantee = SyncGuarantee(
             names, synchronous, earlier=earlier, since=written, impostor=impostor

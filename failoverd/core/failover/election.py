@@ -540,14 +540,8 @@ def _guarantees_to_honor(memory: Memory) -> list[SyncGuarantee]:
     current = memory.promise
     if current is None or current.void:
         return []
-    guarantees = (
-        [current] if current.kept is None or current.kept is current else [current.kept, current]
-    )
-    return (
-        [*guarantees, SyncGuarantee(current.pending, current.synchronous)]
-        if current.pending
-        else guarantees
-    )
+    pending = [SyncGuarantee(current.pending, current.synchronous)] if current.pending else []
+    return [*reversed(current.history), *pending]
 
 
 def _guarantee_holders(

@@ -1,0 +1,92 @@
+"""Which server the keeper follows, and which WAL it must hold (rule 27)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import Lsn, Slot
+from failoverd.core.reconcile.keeper import keeper_order
+from failoverd.core.reporting.journal_entry import durable_change
+from failoverd.core.state.effects import Confirm, Promote, Salvage
+from failoverd.core.state.events import OperatorPause
+from failoverd.core.state.results import Promoted
+from tests.support.builders import HERE, PG1, PG2, WORDS, gone, healthy
+from tests.support.failover_stages import CONFIRMED, NOTHING
+from tests.support.keeper import (
+    KEPT,
+    WITH_KEEPER,
+    KeeperDaemon,
+    keeper_row,
+    kept,
+    standby,
+    standby_row,
+    with_keeper,
+)
+
+
+def followed(daemon):
+    order = keeper_order(daemon.machine)
+    return order and (order.node, order.timeline)
+
+
+def test_keeper_is_detached_from_the_election_until_the_promotion():
+    assert followed(with_keeper().loses_primary()) == (PG1, 1)
+    daemon = with_keeper().powered_off()
+    assert followed(daemon) is None
+    assert followed(daemon.froze_keeper(kept())) is None
+    assert followed(daemon.answered(Salvage, NOTHING)) is None
+    assert followed(daemon.answered(Promote, Promoted(WORDS))) == (PG2, 2)
+    assert followed(daemon.answered(Confirm, CONFIRMED)) == (PG2, 2)
+
+
+def test_keeper_stays_detached_when_the_daemon_restarts_during_a_promotion():
+    daemon = with_keeper().powered_off().froze_keeper(kept()).answered(Salvage, NOTHING)
+    assert followed(daemon.restarted()) is None
+    assert followed(daemon.sees(healthy(), standby())) is None
+
+
+def test_restarted_daemon_attaches_the_keeper_once_it_has_seen_the_primary():
+    daemon = with_keeper().restarted()
+    assert followed(daemon) is None
+    assert followed(daemon.sees(healthy(), gone())) == (PG1, 1)
+
+
+def test_paused_daemon_keeps_the_keeper_attached_and_follows_a_promotion_by_hand():
+    daemon = with_keeper().told(OperatorPause("ann"))
+    assert followed(daemon) == (PG1, 1)
+    assert followed(daemon.sees(gone(), healthy(timeline=2))) == (PG2, 2)
+
+
+def test_wal_is_held_from_the_standbys_last_position_while_it_is_away():
+    daemon = with_keeper(lag=500)
+    alone = healthy(HERE + 9000, sync=WITH_KEEPER, senders=(keeper_row(HERE + 9000),))
+    daemon.keeps_seeing(alone, gone()).restarted().keeps_seeing(alone, gone())
+    assert keeper_order(daemon.machine).keep_from == Lsn(HERE - 500)
+
+
+def test_advancing_standby_releases_wal_without_a_journal_write():
+    daemon = with_keeper(lag=500)
+    before = daemon.machine
+    daemon.sees(healthy(sync=WITH_KEEPER, senders=(standby_row(), keeper_row())), standby())
+    assert keeper_order(daemon.machine).keep_from == Lsn(HERE)
+    assert not durable_change(before, daemon.machine)
+
+
+def test_slot_shows_the_position_of_a_standby_that_was_never_seen():
+    primary = healthy(slots=(Slot("pg2", False, "reserved", 700),))
+    daemon = KeeperDaemon(KEPT).keeps_seeing(primary, gone())
+    assert keeper_order(daemon.machine).keep_from == Lsn(HERE - 700)
+
+
+def test_no_wal_must_be_held_without_a_standby():
+    daemon = with_keeper()
+    daemon.policy = replace(KEPT, nodes={PG1: KEPT.nodes[PG1]})
+    assert keeper_order(daemon.sees(healthy(), gone()).machine).keep_from is None
+
+
+def test_new_primary_retains_wal_for_the_lost_one_and_thus_for_the_keeper():
+    daemon = with_keeper().powered_off().froze_keeper(kept()).answered(Salvage, NOTHING)
+    daemon.answered(Promote, Promoted(WORDS))
+    daemon.answered(Confirm, replace(CONFIRMED, switch_point=Lsn(HERE + 8)))
+    assert [slot.name for slot in daemon.machine.memory.slots_owed] == ["pg1"]
+    assert keeper_order(daemon.machine).keep_from == Lsn(HERE + 8)
