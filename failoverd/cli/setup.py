@@ -47,6 +47,13 @@ _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
     " it is added to an existing installation only if you pass this option or"
     " --auto-recovery.",
 )
+@click.option(
+    "--keeper/--no-keeper",
+    default=None,
+    help="Let this host store WAL and acknowledge commits, so that a failover loses none. Setup"
+    " offers this for two nodes. With --yes, it is added only if you pass this option, or if this"
+    " host replaces one that had it.",
+)
 @click.option("--health-port", type=click.IntRange(1, 65535), metavar="PORT", help="Answer"
               " Patroni-compatible health checks on this port of each host, usually 8008. This"
               " also installs the start gate, a script that keeps a replaced primary from"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import os
 import shlex
 import sys
@@ -15,7 +14,7 @@ import click
 from failoverd.config.models import Cluster
 from failoverd.config.policy import USUAL_PASSWORD_FILE
 from failoverd.core.policy import Mode
-from failoverd.setup import auto_recovery, health_responder, start_gate, steps
+from failoverd.setup import auto_recovery, health_responder, keeper, start_gate, steps
 from failoverd.setup.addresses import resolved, with_measured_addresses
 from failoverd.setup.config_edit import read_configuration
 from failoverd.setup.findings import (
@@ -101,6 +100,8 @@ class Wanted:
     """
     health_port: int | None = None
     """The port for load balancer health checks on each database host, or None to serve none."""
+    keeper: bool | None = None
+    """Whether to add the keeper, or None if no flag was given."""
 
     def say(self, text: str) -> None:
         """Print a message, on stderr if stdout is reserved for commands to paste."""
@@ -120,6 +121,18 @@ class Draft:
     name: str
     cluster: Cluster
     exists: bool
+    new_nodes: int = 0
+    """How many nodes are added after the setup."""
+    keeper_settings: tuple[str, ...] = ()
+    """The settings that `text` has gained for the keeper."""
+    stored: str = ""
+    """The text before it gained `keeper_settings`, or "" if it has not."""
+
+    def with_keeper(self, offer: keeper.Offer) -> Draft:
+        return replace(
+            self, text=offer.text, cluster=offer.cluster, keeper_settings=offer.settings,
+            stored=self.text,
+        )  # fmt: skip
 
     @property
     def offer(self) -> auto_recovery.Settings:
@@ -156,6 +169,8 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
         if servers:
             refuse(servers, record.has_made)
             draft = _draft(wanted, existing, imported, servers, grows=bool(to_add))
+            draft = replace(draft, new_nodes=len(to_add))
+            draft = _with_requested_keeper(wanted, draft, servers, record.local)
             _set_up_servers(wanted, draft, servers, record, confirm)
             if draft.cluster.failover.mode is Mode.OBSERVE:
                 managers = _other_managers(servers)
@@ -197,31 +212,33 @@ def _set_up_servers(
     if wanted.health_port is None and (replacement.roles or _health_file(wanted).exists()):
         wanted = replace(wanted, health_port=servers[0].host.health_port or None)
     gates = start_gates(cluster, servers) if _should_gate(wanted, draft, servers) else []
-    plan = [*_plan(cluster, local, servers, secrets), *(gate.step() for gate in gates)]
-    plan += _health_steps(wanted, local, gates)
-    plan = replacement.added_to(plan, secrets.public_key)
-    if len(servers) < len(cluster.nodes):
-        plan = [with_recorded_rules(step, record.rules_on(step.node)) for step in plan]
+    extras = [*(gate.step() for gate in gates), *_health_steps(wanted, local, gates)]
     shells = {"": local, **{member.name: member.host.machine for member in servers}}
-    pending = what_is_left(plan, shells)
-    done = [(s, shells[s.node].called) for s in plan if s.node and s not in pending]
-    by_hand = [
-        step
-        for step in pending
-        if step.node and (wanted.to_print or (step.needs_root and shells[step.node].user != "root"))
-    ]
-    pending = [step for step in pending if step not in by_hand]
+
+    def steps_for(cluster: Cluster) -> tuple[list[Step], list[Step], list[Step]]:
+        plan = [*_plan(with_found(cluster, servers), local, servers, secrets), *extras]
+        plan = replacement.added_to(plan, secrets.public_key)
+        if len(servers) < len(cluster.nodes):
+            plan = [with_recorded_rules(step, record.rules_on(step.node)) for step in plan]
+        return _sorted_out(wanted, plan, shells)
+
+    done, pending, by_hand = steps_for(draft.cluster)
     if any(step.program == "start_gate" for step in (*pending, *by_hand)):
         wanted.say(f"\n{start_gate.COST}")
-    final_steps = functools.partial(_final_steps, draft, local, pending, starts=not by_hand)
-    to_confirm = [*pending, *final_steps(recovers=bool(wanted.auto_recovery))]
+    recovers = bool(wanted.auto_recovery)
+    final = _final_steps(draft, local, pending, recovers=recovers, starts=not by_hand)
+    to_confirm = [*pending, *final]
     if to_confirm:
         refuse_impossible([*to_confirm, record.step], shells)
         confirm("\n".join([*describe_plan(to_confirm, shells), *replacement.notice]))
-    # The question about automatic recovery comes last, so that scripts which pipe answers to the
-    # earlier questions keep working.
-    pending = [*pending, *final_steps(recovers=_should_recover(wanted, draft))]
-    record.add_missing(done)
+    # The questions about automatic recovery and the keeper come last, so that scripts which pipe
+    # answers to the earlier questions keep working.
+    recovers = _should_recover(wanted, draft)
+    if offer := _accepted_keeper(wanted, draft, servers, local):
+        draft = draft.with_keeper(offer)
+        done, pending, by_hand = steps_for(draft.cluster)
+    pending += _final_steps(draft, local, pending, recovers=recovers, starts=not by_hand)
+    record.add_missing([(step, shells[step.node].called) for step in done])
     if pending:
         for step in carry_out(pending, shells, record):
             wanted.say(f"done  {step.node or 'here'}: {step.title.splitlines()[0].rstrip(':')}")
@@ -232,6 +249,22 @@ def _set_up_servers(
     for gate in gates:
         if gate.reminder:
             wanted.say(gate.reminder)
+    for note in _keeper_notes(draft, servers, local):
+        wanted.say(note)
+
+
+def _sorted_out(
+    wanted: Wanted, plan: Sequence[Step], shells: Mapping[str, Shell]
+) -> tuple[list[Step], list[Step], list[Step]]:
+    """Return the steps that the hosts have, those to run, and those for the operator to paste."""
+    pending = what_is_left(plan, shells)
+    by_hand = [
+        step
+        for step in pending
+        if step.node and (wanted.to_print or (step.needs_root and shells[step.node].user != "root"))
+    ]
+    done = [step for step in plan if step.node and step not in pending]
+    return done, [step for step in pending if step not in by_hand], by_hand
 
 
 def _to_paste(by_hand: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[str]:
@@ -503,6 +536,52 @@ def _should_recover(wanted: Wanted, draft: Draft) -> bool:
     return not draft.exists
 
 
+def _with_requested_keeper(
+    wanted: Wanted, draft: Draft, servers: Sequence[Member], local: Shell
+) -> Draft:
+    """Add the keeper if `--keeper` was given, or if this host replaces one that ran a keeper."""
+    inherited = "" if draft.exists or wanted.keeper is False else keeper.mode_in_use(servers)
+    if draft.cluster.keeper is not None or not (wanted.keeper or inherited):
+        return draft
+    if not wanted.keeper:
+        wanted.say("\nThis cluster has a keeper, which moves here unless you pass --no-keeper.")
+    try:
+        offer = keeper.offer_keeper(draft.text, draft.name, servers, local, inherited or "strict")
+    except SetupError as error:
+        raise SetupError(f"cannot add the keeper: {error}\nNothing was changed.") from None
+    wanted.say(f"\n{offer.explanation}")
+    return draft.with_keeper(offer)
+
+
+def _accepted_keeper(
+    wanted: Wanted, draft: Draft, servers: Sequence[Member], local: Shell
+) -> keeper.Offer | None:
+    """Offer the keeper to a cluster of two nodes, and return the offer if the operator accepts."""
+    is_pair = len(draft.cluster.nodes) + draft.new_nodes == 2
+    if draft.cluster.keeper is not None or wanted.keeper is False or not is_pair:
+        return None
+    try:
+        offer = keeper.offer_keeper(draft.text, draft.name, servers, local)
+    except SetupError as error:
+        wanted.say(f"\nThe keeper (docs/keeper.md) is not offered: {error}")
+        return None
+    wanted.say(f"\n{offer.explanation}")
+    if not wanted.asks:
+        wanted.say("The keeper was not added. To add it:\n  failoverd setup --keeper")
+        return None
+    return offer if _ask(wanted, "Add the keeper?", default=False) else None
+
+
+def _keeper_notes(draft: Draft, servers: Sequence[Member], local: Shell) -> Iterator[str]:
+    """Yield what is left for the operator to do about the keeper."""
+    if draft.cluster.keeper is None:
+        return
+    yield from (f"WARNING: {text}" for text in keeper.server_problems(draft.cluster, servers))
+    yield from keeper.slot_warnings(servers)
+    if draft.exists and draft.keeper_settings and not _has_service(local):
+        yield "If failoverd is running, start the keeper: failoverd reload"
+
+
 def _ask(wanted: Wanted, question: str, *, default: bool) -> bool:
     """Ask a yes-or-no question. The end of input selects the default, and Ctrl-C aborts."""
     try:
@@ -527,10 +606,14 @@ def _final_steps(
         group = f":{daemon}" if (daemon := _daemon_user(local)) else ""
         title = f"{path}: the configuration"
         final.append(steps.new_file("", title, path, text, mode="640", owner=group))
-    elif text != draft.text:
-        title = f"{path}: automatic recovery for cluster {draft.name}"
-        lines = [title, *auto_recovery.as_lines(draft.offer)]
-        final.append(steps.edited_file("\n".join(lines), path, draft.text, text))
+    else:
+        if draft.keeper_settings:
+            lines = [f"{path}: the keeper for cluster {draft.name}", *draft.keeper_settings]
+            final.append(steps.edited_file("\n".join(lines), path, draft.stored, draft.text))
+        if text != draft.text:
+            title = f"{path}: automatic recovery for cluster {draft.name}"
+            lines = [title, *auto_recovery.as_lines(draft.offer)]
+            final.append(steps.edited_file("\n".join(lines), path, draft.text, text))
     changes_locally = any(step.node == "" for step in (*earlier, *final))
     is_stopped = local.run("systemctl is-active failoverd").status != 0
     if starts and _has_service(local) and (changes_locally or is_stopped):

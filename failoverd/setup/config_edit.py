@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import tempfile
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -10,11 +11,13 @@ from typing import Any
 
 from failoverd.config.document import ConfigurationErrors, Place
 from failoverd.config.load import load
-from failoverd.config.models import Cluster
+from failoverd.config.models import Cluster, Configuration
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.setup.record import Record
 from failoverd.setup.steps import Step, edited_file
 from failoverd.setup.yaml_edit import flow, with_additions, without
+
+_DRAFT = re.compile(r"\S*/failoverd-draft-\w+\.yaml")
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,16 +48,14 @@ class ConfigEdit:
         if text is None:
             problem = "cannot be edited safely, for example because it uses YAML anchors"
             raise SetupError(f"{self.file} {problem}. {by_hand}\n{again}")
-        with tempfile.NamedTemporaryFile(suffix=".yaml") as draft:
-            Path(draft.name).write_bytes(text.encode())
-            try:
-                cluster = load(Path(draft.name), check_files=False).clusters[self.name]
-            except ConfigurationErrors as errors:
-                problems = str(errors).replace(draft.name, str(self.file))
-                raise SetupError(
-                    f"The configuration would become invalid:\n{problems}\n{by_hand}\n"
-                    f"Correct the keys above, too. {again}"
-                ) from None
+        try:
+            cluster = load_text(text).clusters[self.name]
+        except ConfigurationErrors as errors:
+            problems = _DRAFT.sub(lambda _: str(self.file), str(errors))
+            raise SetupError(
+                f"The configuration would become invalid:\n{problems}\n{by_hand}\n"
+                f"Correct the keys above, too. {again}"
+            ) from None
         return replace(self, after=text, cluster=cluster)
 
     def steps(self, what: str) -> list[Step]:
@@ -71,6 +72,13 @@ class ConfigEdit:
             if (result := local.run(step.act)).status != 0:
                 raise SetupError(f"{result.complaint}\nRun the same command again.")
             record.follow_edit(str(self.file), self.before, self.after)
+
+
+def load_text(text: str) -> Configuration:
+    """Load a configuration that is not in a file yet. Raises ConfigurationErrors."""
+    with tempfile.NamedTemporaryFile(prefix="failoverd-draft-", suffix=".yaml") as draft:
+        Path(draft.name).write_bytes(text.encode())
+        return load(Path(draft.name), check_files=False)
 
 
 def read_configuration(file: Path, wanted: str | None) -> ConfigEdit:

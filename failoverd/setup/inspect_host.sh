@@ -56,9 +56,13 @@ select json_build_object(
                  from pg_stat_wal_receiver),
   'standbys', (select coalesce(json_agg(json_build_object('name', application_name, 'address', host(client_addr), 'user', usename)), '[]')
                  from pg_stat_replication where state = 'streaming' and client_addr is not null
-                  and application_name not in ('pg_basebackup', 'pg_receivewal')
+                  and application_name not in ('pg_basebackup', 'pg_receivewal') and application_name !~ '^failoverd_keeper_'
                   and pid not in (select active_pid from pg_replication_slots
                                    where slot_type = 'logical' and active_pid is not null)),
+  'keepers', (select coalesce(json_agg(application_name), '[]') from pg_stat_replication
+               where state = 'streaming' and application_name ~ '^failoverd_keeper_'),
+  'senders', (select count(*) from pg_stat_replication where application_name !~ '^failoverd_keeper_'),
+  'max_wal_senders', current_setting('max_wal_senders')::int,
   'hba_errors', (select coalesce(json_agg(format('line %s: %s', line_number, error)), '[]')
                    from pg_hba_file_rules where error is not null),
   'passwords', (select coalesce(json_object_agg(rolname, coalesce(rolpassword, '')), '{}') from pg_authid

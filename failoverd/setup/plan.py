@@ -190,6 +190,17 @@ def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> I
         yield from _conninfo_steps(cluster, primary, member, secrets.replication_password)
 
 
+def gets_application_name(primary: Member, member: Member) -> bool:
+    """Return whether setup writes the node's name into its primary_conninfo."""
+    try:
+        options = parse_conninfo(member.server.sql["conninfo"])
+    except NotUnderstood:
+        return False
+    # No file can hold sslpassword, and a reload would log it. `check` reports the missing name.
+    may_name = options and "sslpassword" not in options and not primary.server.sql["synchronous"]
+    return bool(may_name) and not (member.is_primary or member.server.sql["own_name"])
+
+
 def _conninfo_steps(
     cluster: Cluster, primary: Member, member: Member, password: str
 ) -> Iterator[Step]:
@@ -203,9 +214,7 @@ def _conninfo_steps(
     except NotUnderstood:
         return
     changes, user = [], cluster.replication.user
-    # No file can hold sslpassword, and a reload would log it. `check` reports the missing name.
-    may_name = options and "sslpassword" not in options and not primary.server.sql["synchronous"]
-    if may_name and not (member.is_primary or member.server.sql["own_name"]):
+    if gets_application_name(primary, member):
         options["application_name"] = member.name
         changes.append(f"application_name={member.name}")
     if password and options.get("user") == user:
@@ -262,6 +271,9 @@ def _role_steps(cluster: Cluster, primary: Member, secrets: Secrets) -> Iterator
         user = cluster.sql.user
         secret = password_verifier(primary, user, secrets.password, "password")
         yield steps.monitoring_role(primary, user, secret)
+    has_role = secrets.password or cluster.sql.user in primary.server.sql["passwords"]
+    if has_role and cluster.synchronous != "unmanaged":
+        yield from steps.synchronous_privileges(primary, cluster.sql.user)
     if secrets.replication_password:
         user = cluster.replication.user
         secret = password_verifier(primary, user, secrets.replication_password, "replication")
@@ -298,4 +310,6 @@ def _hba_rules(cluster: Cluster, member: Member, members: Sequence[Member]) -> l
         }
         database = cluster.replication.database
         rules += [hba_rule(database, user, other, replication=True) for other in sorted(others)]
+    if cluster.keeper is not None:
+        rules.append(steps.keeper_rule(user, member.host.machine.seen_from))
     return rules

@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import hashlib
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from failoverd.config.grants import OF_PG_REWIND, grants, quoted, replication_grants
+from failoverd.core.readiness.server_checks import MANAGED, PRIVILEGES, grant_statements
 from failoverd.effects.conninfo import passfile_line, write_conninfo
 from failoverd.setup.findings import Member
-from failoverd.text import sql_literal
+from failoverd.text import hba_rule, sql_literal
 
 SUDOERS = "/etc/sudoers.d/failoverd_setup"
 DONE, TO_DO = 0, 8
@@ -27,6 +28,10 @@ UNLOGGED = "-c log_min_messages=panic -c track_activities=off -c pg_stat_stateme
 
 This one log level also silences log_statement, failed statements and auditing extensions.
 """
+UNWAITED = "-c synchronous_commit=local"
+"""The option of a session that must not hang while commits wait for a receiver."""
+KEEPER_RULE = 'host replication "'
+"""How the keeper's pg_hba.conf rule begins. The rules for the nodes also name a database."""
 _FOLDER = Path(__file__).parent / "steps"
 _HELPERS = {"authorized_key": ["sshd"], "move_aside": ["stop"], "retire": ["stop"]}
 """Maps the name of a setup step's script to the helper scripts that must be sent with it."""
@@ -204,13 +209,33 @@ def role(
 def monitoring_role(primary: Member, user: str, secret: str) -> Step:
     name, promote = sql_literal(user), "pg_catalog.pg_promote(boolean, integer)"
     exists = user in primary.server.sql["passwords"]
+    since, _, managing = PRIVILEGES[MANAGED]
+    granted = [
+        f"execute on function {promote}",
+        *(managing if primary.server.major >= since else ()),
+    ]
     return role(
         primary, user, "for monitoring (not a superuser)", secret,
         f"pg_has_role({name}, 'pg_monitor', 'member')"
         f" and has_function_privilege({name}, '{promote}', 'execute')",
         grants(primary.server.major, user, password=secret, exists=exists),
-        f"revoke execute on function {promote} from {quoted(user)};",
+        "".join(f"revoke {privilege} from {quoted(user)};" for privilege in granted),
     )  # fmt: skip
+
+
+def synchronous_privileges(primary: Member, user: str) -> Iterator[Step]:
+    """Yield the step that lets the monitoring role set synchronous_standby_names, if it can be.
+
+    On older versions, the host program makes the change. The privileges go with the role.
+    """
+    if primary.server.major >= PRIVILEGES[MANAGED][0]:
+        name = sql_literal(user)
+        yield sql_step(
+            primary, f"let {user} set {MANAGED} and reload the configuration",
+            f"select has_parameter_privilege({name}, '{MANAGED}', 'alter system')"
+            f" and has_function_privilege({name}, 'pg_catalog.pg_reload_conf()', 'execute')",
+            "\n".join(grant_statements(MANAGED, user)), session_options=UNWAITED,
+        )  # fmt: skip
 
 
 def replication_role(primary: Member, user: str, secret: str) -> Step:
@@ -234,6 +259,11 @@ def access_rules(member: Member, rules: Sequence[str], block: str = "", file: st
         "hba_file": file or member.server.sql["hba_file"],
     }
     return with_rules(Step(member.name, "", "access_rules", arguments, undoes_partly=True), rules)
+
+
+def keeper_rule(user: str, address: str) -> str:
+    """Return the pg_hba.conf rule for the keeper, which admits it to no database."""
+    return hba_rule("", user, address, replication=True).replace(',""', "", 1)
 
 
 def with_rules(step: Step, rules: Sequence[str]) -> Step:
@@ -326,6 +356,6 @@ def end_sessions(member: Member, addresses: Sequence[str]) -> Step:
         f"end the sessions of the failoverd at {', '.join(addresses)}",
         "select false",
         "select pg_terminate_backend(pid) from pg_stat_activity where application_name ~"
-        " '^failoverd(/| observes/|_renews |_releases )'"
+        " '^failoverd(/| observes/|_renews |_releases |_keeper_)'"
         f" and host(client_addr) in ({', '.join(map(sql_literal, addresses))}) \\g /dev/null\n",
     )

@@ -8,6 +8,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Collection, Iterator, Sequence
 
+from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.setup.findings import Member
 from failoverd.setup.hosts import SetupError
@@ -15,6 +16,11 @@ from failoverd.setup.steps import RELOAD, Step, sql_step
 from failoverd.text import sql_identifier, sql_literal
 
 SETTING = "synchronous_standby_names"
+
+
+def names_keeper(setting: str) -> bool:
+    requirement = parse_setting(setting)
+    return requirement is not None and any(map(is_keeper, requirement.names))
 
 
 def setting_without(setting: str, names: Collection[str]) -> str | None:

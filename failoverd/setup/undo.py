@@ -74,7 +74,8 @@ def undo_script(entry: Entry, keep_role: str = "") -> str:
     if arguments.keys() == {"path", "text"}:
         return Step("", "", "lines", arguments, undoes_partly=True).take_back
     if entry["on"] == "primary" and "opposite" in arguments:
-        return Step("", "", "sql", {**arguments, "session_options": steps.UNLOGGED}).take_back
+        options = f"{steps.UNLOGGED} {steps.UNWAITED}"
+        return Step("", "", "sql", {**arguments, "session_options": options}).take_back
     return entry["take_back"]
 
 

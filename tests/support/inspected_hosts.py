@@ -25,7 +25,8 @@ def query_result(**overrides):
         "hba_file": "/data/pg_hba.conf", "hba_errors": [], "keeps_wal": False, "own_name": "",
         "slot": "", "synchronous": "", "standbys": [], "passwords": {}, "conninfo": "",
         "conninfo_sum": "", "daemons": {}, "now": 0, "timeline": 1, "replication_user": "",
-        **overrides,
+        "keepers": [], "senders": 0, "max_wal_senders": 10, "slots": [], "has_kept_wal": False,
+        "slot_limit": "", **overrides,
     }  # fmt: skip
 
 

@@ -56,6 +56,7 @@ host replication {REPLICATION_ROLE} 127.0.0.1/32 scram-sha-256
 HAS_SYNCHRONOUS_STANDBY = (
     "select count(*) > 0 from pg_stat_replication where sync_state in ('sync', 'quorum')"
 )
+HAS_SYNCHRONOUS_KEEPER = f"{HAS_SYNCHRONOUS_STANDBY} and application_name ~ '^failoverd_keeper_'"
 PROMOTE_REQUEST = re.compile(r"^(\S+ \S+) UTC .*received promote request", re.MULTILINE)
 # Each iteration writes a tenth of a second's WAL, without growing any table.
 WAL_LOAD = """
@@ -390,14 +391,16 @@ class FailoverdSite(Site):
         kind: type[PoweredServer] = DebianServer,
         settings: Mapping[str, Any] | None = None,
         setup_options: Sequence[str] = (),
+        keeper: bool = False,
     ) -> Self:
         """Return a protected cluster with running clients.
 
         `settings` are merged into the cluster's section of the configuration that setup wrote.
+        With `keeper`, setup adds the keeper and `synchronous: strict`.
         """
         site = cls(lab, standbys, kind)
         site.create_cluster()
-        site.run_setup(*setup_options)
+        site.run_setup(*setup_options, *(["--keeper"] if keeper else []))
         if settings:
             site.reconfigure(settings)
         site.start_clients()
@@ -455,6 +458,7 @@ class FailoverdSite(Site):
                 and (switch is None or (switch["armed"] and switch["standbys"] == standbys))
                 and self._is_recovered()
                 and (not self.is_synchronous or self.primary.sql(HAS_SYNCHRONOUS_STANDBY) == "t")
+                and (not self.has_keeper or self.primary.sql(HAS_SYNCHRONOUS_KEEPER) == "t")
             )
 
         self.wait_until_recovered(timeout_s)
@@ -462,8 +466,15 @@ class FailoverdSite(Site):
 
     @property
     def is_synchronous(self) -> bool:
-        document = yaml.safe_load((self.monitor.etc / "config.yaml").read_text())
-        return document["clusters"][CLUSTER].get("synchronous") == "managed"
+        return self._cluster_section.get("synchronous") in ("managed", "strict")
+
+    @property
+    def has_keeper(self) -> bool:
+        return self._cluster_section.get("keeper") is not None
+
+    @property
+    def _cluster_section(self) -> dict[str, Any]:
+        return yaml.safe_load((self.monitor.etc / "config.yaml").read_text())["clusters"][CLUSTER]
 
     def log_records(self) -> list[dict[str, Any]]:
         """Return the daemon's log of all boots. A power cut may have truncated a line."""

@@ -1,0 +1,216 @@
+"""Offers the keeper: measures what it would cost, checks the servers, and edits the YAML text."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import socket
+import statistics
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from failoverd.config.document import ConfigurationErrors
+from failoverd.config.models import Cluster, Keeper
+from failoverd.config.policy import keeper_directory
+from failoverd.core.facts.cluster import slot_name
+from failoverd.core.facts.keeper import is_keeper
+from failoverd.core.readiness.server_checks import SPARE_SENDERS
+from failoverd.setup.config_edit import load_text
+from failoverd.setup.findings import Member, known_addresses
+from failoverd.setup.hosts import SetupError, Shell
+from failoverd.setup.plan import gets_application_name
+from failoverd.setup.synchronous import names_keeper
+from failoverd.setup.yaml_edit import with_additions, without
+from failoverd.text import listed, size, typed_size
+
+RESERVE_BYTES = 256 << 20
+"""The space that the keeper leaves free on a disk that it shares with the journal."""
+SMALLEST_BYTES = 64 << 20
+FLUSHES, ROUND_TRIPS = 32, 7
+
+# Like the keeper, this overwrites a file that is already allocated, and flushes after each page.
+_MEASURE_DISK = f"""
+while [ ! -d "$folder" ]; do folder=$(dirname "$folder"); done
+stat -f -c 'free %a %S' "$folder"
+file=$(mktemp "$folder/.failoverd-flush.XXXXXX") || exit
+write() {{ LC_ALL=C dd if=/dev/zero of="$file" bs=8k count={FLUSHES} "$@" 2>&1; }}
+write conv=fsync >/dev/null && write conv=notrunc oflag=dsync
+rm -f "$file"
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Offer:
+    """A configuration with the keeper added, and what the operator should know about it."""
+
+    text: str
+    cluster: Cluster
+    settings: tuple[str, ...]
+    """The added settings, one `key: value` each."""
+    explanation: str
+
+
+def measure_disk(local: Shell, directory: Path) -> tuple[int | None, float | None]:
+    """Return the free bytes and the seconds per flush where the directory is, or would be.
+
+    A value that could not be measured is None.
+    """
+    output = local.run(f"folder={shlex.quote(str(directory))}{_MEASURE_DISK}").output
+    free, flushes = re.search(r"free (\d+) (\d+)", output), re.search(r"copied, ([\d.e-]+)", output)
+    is_complete = f"{FLUSHES}+0 records out" in output
+    return (
+        int(free[1]) * int(free[2]) if free else None,
+        float(flushes[1]) / FLUSHES if flushes and is_complete else None,
+    )
+
+
+def measure_round_trip_s(host: str, port: int) -> float | None:
+    """Return the median time of a TCP handshake with the server, or None if it is unreachable."""
+    samples = []
+    try:
+        with socket.create_connection((host, port), timeout=3) as first:
+            family, address = first.family, first.getpeername()
+        for _ in range(ROUND_TRIPS):
+            with socket.socket(family) as connection:
+                connection.settimeout(3)
+                began = time.perf_counter()
+                connection.connect(address)
+                samples.append(time.perf_counter() - began)
+    except OSError:
+        return None
+    return statistics.median(samples)
+
+
+def latency_sentence(primary: str, round_trip_s: float | None, flush_s: float | None) -> str:
+    trip, flush = (
+        "not measurable" if seconds is None else f"{seconds * 1000:.2f} ms"
+        for seconds in (round_trip_s, flush_s)
+    )
+    parts = f"a round trip to {primary} ({trip}) and a flush on this host ({flush})"
+    if round_trip_s is None or flush_s is None:
+        return f"Each commit waits longer, by\n    {parts}."
+    total_ms = (round_trip_s + flush_s) * 1000
+    return (
+        f"Each commit takes about {total_ms:.2f} ms longer. That is an estimate from\n    {parts}."
+    )
+
+
+def max_size_for(free_bytes: int | None) -> int:
+    """Return the default `keeper.max_size`, or half the usable space if that is less."""
+    if free_bytes is None:
+        return Keeper().max_size
+    half = max(0, free_bytes - RESERVE_BYTES) // 2
+    return min(Keeper().max_size, half - half % (1 << 30 if half >> 30 else SMALLEST_BYTES))
+
+
+def mode_in_use(servers: Sequence[Member]) -> str:
+    """Return the `synchronous` value of another host's keeper that the servers name, or ""."""
+    named = [m.name for m in servers if names_keeper(m.server.sql["synchronous"])]
+    if not named:
+        return ""
+    # Only `strict` writes the setting on standbys.
+    return "strict" if all(m.name in named for m in servers[1:]) else "managed"
+
+
+def with_keeper(text: str, name: str, mode: str, max_bytes: int) -> tuple[str, tuple[str, ...]]:
+    """Return the configuration text with the keeper, and the added settings. Raises SetupError.
+
+    `mode` is written as `synchronous` unless failoverd already manages that setting.
+    """
+    cluster = load_text(text).clusters[name]
+    keys: dict[str, object] = {"synchronous": mode} if cluster.synchronous == "unmanaged" else {}
+    settings = (*(f"{k}: {mode}" for k in keys), f"keeper: {{max_size: {typed_size(max_bytes)}}}")
+    keys["keeper"] = {"max_size": typed_size(max_bytes)}
+    edited: str | None = text
+    for key in keys.keys() & cluster.model_fields_set:
+        edited = edited and without(edited, ("clusters", name, key))
+    edited = edited and with_additions(edited, {"clusters": {name: keys}})
+    if edited is None:
+        raise SetupError(
+            "the configuration cannot be edited safely, for example because it uses YAML anchors."
+            f"\nWrite {listed(settings)} by hand, then run: failoverd setup"
+        )
+    try:
+        load_text(edited)
+    except ConfigurationErrors as errors:
+        raise SetupError("\n".join(f"{error.text}." for error in errors.messages)) from None
+    return edited, settings
+
+
+def offer_keeper(
+    text: str, name: str, servers: Sequence[Member], local: Shell, mode: str = "strict"
+) -> Offer:
+    """Measure this host and return the offer. Raises SetupError if the keeper cannot work."""
+    configuration, primary = load_text(text), servers[0]
+    directory = keeper_directory(configuration.daemon, name, Keeper())
+    free_bytes, flush_s = measure_disk(local, directory)
+    max_bytes = max_size_for(free_bytes)
+    edited, settings = with_keeper(text, name, mode, max(max_bytes, SMALLEST_BYTES))
+    cluster = load_text(edited).clusters[name]
+    if max_bytes < SMALLEST_BYTES:
+        raise SetupError(
+            f"only {size(free_bytes or 0)} are free for {directory}.\n"
+            f"Make room, or mount a disk at {directory.parent}."
+        )
+    if problems := list(server_problems(cluster, servers)):
+        raise SetupError("\n".join(problems))
+    round_trip_s = measure_round_trip_s(cluster.nodes[primary.name].host, primary.server.port)
+    lines = [
+        "With the keeper, this host stores WAL, so that no acknowledged commit is lost when any",
+        "one host is lost with its disk (docs/keeper.md).",
+        "  - Commits wait for a standby or for this host, and stall while both are away.",
+        f"  - {latency_sentence(primary.name, round_trip_s, flush_s)}",
+        f"  - {directory} holds table data, up to {size(max_bytes)}.",
+        f"  - pg_hba.conf admits this host as {cluster.replication.user}, for replication.",
+    ]
+    if "synchronous" in settings[0] and (current := primary.server.sql["synchronous"]):
+        lines.append(f"  - failoverd replaces synchronous_standby_names = '{current}'.")
+    lines.append(f"The settings: {', '.join(settings)}")
+    return Offer(edited, cluster, settings, "\n".join(lines))
+
+
+def server_problems(cluster: Cluster, servers: Sequence[Member]) -> Iterator[str]:
+    """Yield each reason why the servers could not work with the keeper, with its fix."""
+    for member in servers:
+        # As the primary, a node serves every other node and the keeper.
+        sql = member.server.sql
+        needed = max(len(cluster.nodes), sql["senders"] + 1)
+        if sql["max_wal_senders"] < needed:
+            yield (
+                f"max_wal_senders is {sql['max_wal_senders']} on {member.name}, which leaves none"
+                " for the keeper.\nRun this there, then restart PostgreSQL, standbys first:"
+                f" psql -c 'alter system set max_wal_senders = {needed + SPARE_SENDERS}'"
+            )
+    names = {member.name: _application_name(servers, member) for member in servers[1:]}
+    for node, name in names.items():
+        if is_keeper(name) or (name and list(names.values()).count(name) > 1):
+            yield (
+                f"{node} shares its application_name, {name}, with another receiver.\n"
+                f"Set application_name={node} in its primary_conninfo, then reload it."
+            )
+
+
+def slot_warnings(servers: Sequence[Member]) -> Iterator[str]:
+    """Yield a warning for each standby without a replication slot. The keeper relies on theirs."""
+    for member in servers[1:]:
+        if not member.server.sql["slot"]:
+            slot = slot_name(member.name)
+            yield (
+                f"WARNING: {member.name} has no replication slot. If it is away together with the"
+                " keeper, the primary may remove WAL that both lack. To give it one:\n"
+                f'  on {servers[0].name}: psql -c "select'
+                f" pg_create_physical_replication_slot('{slot}', true)\"\n"
+                f"  on {member.name}: psql -c \"alter system set primary_slot_name = '{slot}'\""
+                " -c 'select pg_reload_conf()'"
+            )
+
+
+def _application_name(servers: Sequence[Member], standby: Member) -> str:
+    """Return the name that the primary sees for a standby after setup, or "" if it is unknown."""
+    if gets_application_name(servers[0], standby):
+        return standby.name.lower()
+    rows, addresses = servers[0].server.sql["standbys"], known_addresses(standby.host)
+    seen = next((row["name"] for row in rows if row["address"] in addresses), "")
+    return str(standby.server.sql["own_name"] or seen).lower()
