@@ -276,7 +276,7 @@ def schema() -> None:
 
 
 @cli.command()
-@click.option("--fault", type=click.Choice(["crash", "hang", "stop"]), default="crash")
+@click.option("--fault", type=click.Choice(["crash", "hang", "stop", "disk"]), default="crash")
 @click.option("--keep", is_flag=True, help="Leave the servers and the daemon running.")
 @click.option("--postgres", type=click.Path(path_type=Path), help="PostgreSQL's bin directory.")
 def demo(*, fault: str, keep: bool, postgres: Path | None) -> None:

@@ -33,6 +33,7 @@ _FAILOVER_LIMIT_S = 30
 _REPORT_LIMIT_S = 10
 _WARM_UP_COMMITS = 200
 _AFTERMATH_COMMITS = 100
+_CUT_OFF_COMMITS = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,13 +141,15 @@ def _run_demo(fault: Fault, binaries: postgres.Binaries, *, keep: bool) -> bool:
         running.callback(servers.take_down, pair)
         servers.bring_up(pair)
         primary, standby = pair.servers
+        has_keeper = fault is Fault.DISK
+        receivers = "the standby or failoverd's keeper has" if has_keeper else "both have"
         say(
             f"{primary.name} (port {primary.port}) is the primary, {standby.name}"
             f" (port {standby.port}) its synchronous standby. A commit is acknowledged\n"
-            "only when both have it, so the failover must not lose any."
+            f"only when {receivers} it, so the failover must not lose any."
         )
         (port,) = postgres.free_ports(1)
-        configuration = servers.write_configuration(pair, port)
+        configuration = servers.write_configuration(pair, port, has_keeper=has_keeper)
         daemon = watched.start(configuration, port, place / "daemon.log")
         running.callback(daemon.stop)
         say(f"failoverd run -c {configuration}   (process {daemon.process.pid})")
@@ -165,9 +168,9 @@ def _run_demo(fault: Fault, binaries: postgres.Binaries, *, keep: bool) -> bool:
 
 def _clean_up(place: Path) -> None:
     """Delete the data directories and passwords, keeping logs and reports."""
-    for data in place.glob("*/data"):
+    for data in (*place.glob("*/data"), place / "state" / "wal"):
         shutil.rmtree(data, ignore_errors=True)
-    for name in ("pgpass", "monitor-password"):
+    for name in ("pgpass", "monitor-password", "replication-password"):
         (place / name).unlink(missing_ok=True)
 
 
@@ -175,6 +178,8 @@ def _fail_over(fault: Fault, pair: Pair, narration: Narration, writer: Writer) -
     """Wait until the cluster is ready, inject the fault and collect the result."""
     _warm_up(narration, writer)
     timeline = servers.timeline(pair.primary)
+    if fault is Fault.DISK:
+        _commit_without_standby(pair, narration, writer)
     say()
     fault_at_s = narration.fault_at_s = time.monotonic()
     narration.event("fault", fault.value, fault_at_s, fg="red", bold=True)
@@ -230,6 +235,21 @@ def _warm_up(narration: Narration, writer: Writer) -> None:
     )
 
 
+def _commit_without_standby(pair: Pair, narration: Narration, writer: Writer) -> None:
+    """Cut the standby off, and show that it lacks commits which the keeper has acknowledged."""
+    wait_for(lambda: servers.is_keeper_synchronous(pair), "commits wait for the keeper")
+    servers.cut_off_standby(pair)
+    goal = len(writer.acknowledged) + _CUT_OFF_COMMITS
+    wait_for(lambda: len(writer.acknowledged) >= goal, "commits without the standby")
+    missing = {commit.number for commit in writer.acknowledged} - servers.committed(pair.standby)
+    narration.tell()
+    say(
+        f"{pair.standby.name} is now cut off, and lacks {len(missing)} commits that the keeper"
+        " has acknowledged.",
+        fg="yellow",
+    )
+
+
 def _follow(pair: Pair, fault_at_s: float, narration: Narration, writer: Writer) -> None:
     """Print events until the failover is complete and the writer has resumed."""
     daemon, standby = narration.daemon, pair.standby.name
@@ -270,7 +290,8 @@ def _leave_running(pair: Pair, daemon: Daemon) -> None:
         '  [ "$(readlink "/proc/$pid/cwd")" = "$data" ] && kill -QUIT "$pid"\n'
         "done\n"
         "sleep 1\n"
-        f"rm -rf {data_dirs} '{pair.passfile}' '{pair.password_file}'\n"
+        f"rm -rf {data_dirs} '{pair.directory}/state/wal'\n"
+        f"rm -f '{pair.passfile}' '{pair.password_file}' '{pair.replication_file}'\n"
     )
     stop.chmod(0o755)
     standby = pair.standby

@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 import os
 import secrets
+import shutil
 import signal
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ import yaml
 
 from failoverd.config.grants import grants
 from failoverd.config.models import Manager
+from failoverd.core.facts.keeper import KEEPER_PREFIX
 from failoverd.demo import postgres
 from failoverd.demo.postgres import SUPERUSER, Binaries, Server
 
@@ -31,6 +33,7 @@ class Fault(enum.Enum):
     CRASH = "SIGKILL to the postmaster of the primary"
     HANG = "SIGSTOP to every process of the primary: its port stays open but does not respond"
     STOP = "pg_ctl stop -m fast on the primary: a clean shutdown without a restart"
+    DISK = "SIGKILL to every process of the primary, and its WAL and tables are deleted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +62,11 @@ class Pair:
         """Return the path of the file with the monitoring role's password."""
         return self.directory / "monitor-password"
 
+    @property
+    def replication_file(self) -> Path:
+        """Return the path of the file with the replication role's password, for the keeper."""
+        return self.directory / "replication-password"
+
 
 def lay_out(directory: Path, binaries: Binaries) -> Pair:
     """Create the directories and password files, without initializing the servers."""
@@ -73,6 +81,7 @@ def lay_out(directory: Path, binaries: Binaries) -> Pair:
     for file, text in (
         (pair.passfile, f"127.0.0.1:*:*:{REPLICATOR}:{passwords[REPLICATOR]}\n"),
         (pair.password_file, f"{passwords[MONITOR]}\n"),
+        (pair.replication_file, f"{passwords[REPLICATOR]}\n"),
     ):
         file.touch(mode=0o600)
         file.write_text(text)
@@ -107,7 +116,7 @@ def bring_up(pair: Pair) -> None:
     postgres.wait_for(lambda: postgres.sql(pair.primary, query) == "1", "a synchronous standby")
 
 
-def write_configuration(pair: Pair, port: int) -> Path:
+def write_configuration(pair: Pair, port: int, *, has_keeper: bool = False) -> Path:
     """Write the demo's `config.yaml` and create the directories that it names."""
     state = pair.directory / "state"
     # Each server gets its own directory for failoverd's state, as if it ran on a separate host.
@@ -127,7 +136,7 @@ def write_configuration(pair: Pair, port: int) -> Path:
         }
         for server in pair.servers
     }
-    cluster = {
+    cluster: dict[str, object] = {
         "transport": "local",
         "nodes": nodes,
         "postgres": {
@@ -140,6 +149,12 @@ def write_configuration(pair: Pair, port: int) -> Path:
         },
         "sql": {"user": MONITOR, "password_file": str(pair.password_file), "sslmode": "disable"},
     }
+    if has_keeper:
+        cluster |= {
+            "synchronous": "strict",
+            "keeper": {},
+            "replication": {"user": REPLICATOR, "password_file": str(pair.replication_file)},
+        }
     daemon = {
         "listen": f"127.0.0.1:{port}",
         "control_socket": str(pair.directory / "control.sock"),
@@ -153,10 +168,24 @@ def write_configuration(pair: Pair, port: int) -> Path:
     return path
 
 
-def inject(pair: Pair, fault: Fault) -> None:
-    """Crash, hang or stop the primary, according to `fault`.
+def is_keeper_synchronous(pair: Pair) -> bool:
+    query = (
+        "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
+        f" AND starts_with(application_name, '{KEEPER_PREFIX}');"
+    )
+    return postgres.sql(pair.primary, query) == "1"
 
-    A clean stop waits until the server is down. The other faults only send a signal.
+
+def cut_off_standby(pair: Pair) -> None:
+    """Suspend the standby's WAL sender, so that no further commit reaches it."""
+    query = f"SELECT pid FROM pg_stat_replication WHERE application_name = '{pair.standby.name}';"
+    os.kill(int(postgres.sql(pair.primary, query)), signal.SIGSTOP)
+
+
+def inject(pair: Pair, fault: Fault) -> None:
+    """Crash, hang, stop or destroy the primary, according to `fault`.
+
+    A crash and a hang only send a signal. The other faults wait until the server is down.
     """
     match fault:
         case Fault.CRASH:
@@ -168,6 +197,13 @@ def inject(pair: Pair, fault: Fault) -> None:
             postgres.signal_all(pair.primary, signal.SIGSTOP)
         case Fault.STOP:
             postgres.stop(pair.primary, "fast")
+        case Fault.DISK:
+            # The files go first, or the failover could read them. The control file stays: without
+            # it, only a fence that cuts the power could prove that the server is down for good.
+            postgres.signal_all(pair.primary, signal.SIGSTOP)
+            for name in ("pg_wal", "base"):
+                shutil.rmtree(pair.primary.data_dir / name)
+            postgres.kill(pair.primary)
 
 
 def take_down(pair: Pair) -> None:

@@ -89,6 +89,17 @@ def test_failed_primary_is_replaced_without_losing_acknowledged_commits(place, f
 
 
 @pytest.mark.long
+def test_destroyed_primary_loses_no_commit_that_only_the_keeper_had(place):
+    process = demo(place, "--fault", "disk")
+    output = finish(process)
+    assert process.returncode == 0
+    assert int(re.search(r"pg2 is now cut off, and lacks (\d+) commits", output)[1]) >= 190
+    assert "of WAL were copied from the keeper" in output
+    assert re.search(r"acknowledged commits +\d+, of which lost: 0", output)
+    assert not [*place.glob("*/state/wal"), *place.glob("*/*password")]
+
+
+@pytest.mark.long
 def test_interrupted_demo_leaves_nothing_running(place):
     process = demo(place)
     for line in process.stdout:
