@@ -32,7 +32,7 @@ help: ## list the targets
 	$(UV) pip install --quiet --no-deps --no-build-isolation -e .
 	@touch $@
 
-demo: .venv/ready ## run a primary and a standby on this machine and watch a failover (FAULT=crash|hang|stop)
+demo: .venv/ready ## run a primary and a standby on this machine and watch a failover (FAULT=crash|hang|stop|disk)
 	$(BIN)/failoverd demo $(if $(FAULT),--fault $(FAULT))
 
 # The tests that need no root. `make test` omits the long ones, and `make ci` includes them.
@@ -70,9 +70,10 @@ mutations: .venv/ready ## inject one defect at a time into the core; fails if on
 	$(BIN)/python -m tests.sim.mutations.mutate --simulator --explore --unit --every 3 --seeds $(or $(SEEDS),60) --limit 12
 
 .PHONY: every-step
-every-step: .venv/ready ## kill the daemon at each external call and check that it recovers (root; EVERY_STEP_SECONDS=900)
-	$(BIN)/pytest -s -m campaign tests/lab/daemon/test_killed_at_every_step.py tests/lab/nodes/test_interrupted_add_and_remove.py \
-	  tests/lab/rebuild/test_killed_during_rebuild.py tests/lab/daemon/test_rolling_restart_killed.py
+every-step: .venv/ready ## kill the daemon at each external call and check that it recovers (root; EVERY_STEP_SECONDS=900, KEEPER=1, ONLY=words)
+	EVERY_STEP_KEEPER=$(KEEPER) $(BIN)/pytest -s -m campaign $(if $(ONLY),-k '$(ONLY)') tests/lab/daemon/test_killed_at_every_step.py \
+	  $(if $(KEEPER),,tests/lab/nodes/test_interrupted_add_and_remove.py \
+	  tests/lab/rebuild/test_killed_during_rebuild.py tests/lab/daemon/test_rolling_restart_killed.py)
 
 .PHONY: installations
 installations: .venv/ready ## test every pair of installation variants, or SEEDS random ones from FIRST for up to SECONDS (root)

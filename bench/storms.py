@@ -2,6 +2,7 @@
 
     python -m bench.storms [--seeds 20] [--first 1] [--labs 4] [--write FILE]
     python -m bench.storms --seeds 100 --first 101 --mix --without-patroni
+    python -m bench.storms --seeds 50 --keeper
 
 tests/lab/unattended/storms.py defines a storm. Needs root.
 
@@ -52,14 +53,18 @@ class Cluster:
     tool: str
     standbys: int
     is_synchronous: bool
+    has_keeper: bool = False
 
     @property
     def layout(self) -> str:
-        return f"{self.standbys + 1}-nodes-{'sync' if self.is_synchronous else 'async'}"
+        mode = "keeper" if self.has_keeper else "sync" if self.is_synchronous else "async"
+        return f"{self.standbys + 1}-nodes-{mode}"
 
     def build(self, lab: Lab) -> Site:
         if self.tool == PATRONI:
             return PatroniSite.build(lab, standbys=self.standbys, synchronous=self.is_synchronous)
+        if self.has_keeper:
+            return FailoverdSite.build(lab, standbys=self.standbys, keeper=True)
         settings = {"synchronous": "managed"} if self.is_synchronous else None
         return FailoverdSite.build(lab, standbys=self.standbys, settings=settings)
 
@@ -226,6 +231,9 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--standbys", type=int, choices=(1, 2), default=1)
     parser.add_argument("--synchronous", action="store_true", help="use `synchronous: managed`")
     parser.add_argument("--mix", action="store_true", help="vary those two options by seed")
+    parser.add_argument(
+        "--keeper", action="store_true", help="failoverd alone, after `setup --keeper`"
+    )
     parser.add_argument("--directory", type=Path, help="where to keep results and logs")
     parser.add_argument("--write", type=Path, help="the page whose section on storms to update")
     options = parser.parse_args()
@@ -233,6 +241,10 @@ def parse_options() -> argparse.Namespace:
         parser.error("--seeds and --labs must be at least 1")
     if options.mix and (options.synchronous or options.standbys != 1):
         parser.error("--mix chooses --standbys and --synchronous itself")
+    if options.keeper and (options.mix or options.write):
+        parser.error("--keeper cannot be combined with --mix or --write")
+    options.without_patroni |= options.keeper
+    options.synchronous |= options.keeper
     if not options.without_patroni and not patroni.is_installed():
         parser.error("Patroni could not be installed. Pass --without-patroni to go on without it.")
     return options
@@ -244,7 +256,7 @@ def main() -> int:
     directory = (options.directory or default_directory()).resolve()
     layouts = MIX if options.mix else [(options.standbys, options.synchronous)]
     storms = [
-        Storm(seed, Cluster(tool, *layouts[seed % len(layouts)]), directory)
+        Storm(seed, Cluster(tool, *layouts[seed % len(layouts)], options.keeper), directory)
         for seed in range(options.first, options.first + options.seeds)
         for tool in tools
     ]

@@ -1,9 +1,13 @@
 """Measures outages and lost commits in the unattended scenarios, for failoverd and Patroni.
 
     python -m bench.unattended [--trials 1] [--labs 6] [--scenarios 1,4] [--write FILE]
+    python -m bench.unattended --keeper
 
 Each trial has a lab of its own. Several run at once because they mostly wait, but only one is being
 built at any time, since building takes a whole core. Needs root.
+
+With --keeper, failoverd runs alone, with the keeper and `synchronous: strict`. A lost commit of
+either client then fails the run.
 """
 
 from __future__ import annotations
@@ -37,7 +41,9 @@ Results = Mapping[tuple[int, str], Sequence[Outcome | None]]
 """The trials by scenario number and manager. None means that the cluster did not recover."""
 
 
-def run_trial(scenario: Scenario, manager: str, build_lock: Path) -> Outcome | None:
+def run_trial(
+    scenario: Scenario, manager: str, build_lock: Path, *, keeper: bool
+) -> Outcome | None:
     with (
         tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
         Lab.start(Path(directory)) as lab,
@@ -45,7 +51,7 @@ def run_trial(scenario: Scenario, manager: str, build_lock: Path) -> Outcome | N
         with build_lock.open() as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             if manager == FAILOVERD:
-                site = FailoverdSite.build(lab, settings=SETTINGS)
+                site = FailoverdSite.build(lab, settings=SETTINGS, keeper=keeper)
             else:
                 site = PatroniSite.build(lab)
         time.sleep(2 + random.uniform(0, POLL_PERIOD_S[manager]))
@@ -63,7 +69,7 @@ def run_trial(scenario: Scenario, manager: str, build_lock: Path) -> Outcome | N
 
 
 def run_trials(
-    scenarios: Sequence[Scenario], managers: Sequence[str], trials: int, labs: int
+    scenarios: Sequence[Scenario], managers: Sequence[str], trials: int, labs: int, *, keeper: bool
 ) -> Results:
     def waits_s(scenario: Scenario) -> float:
         return sum(step.seconds for step in scenario.steps if isinstance(step, Wait))
@@ -74,7 +80,8 @@ def run_trials(
     ):
         futures = {
             (scenario.number, manager): [
-                pool.submit(run_trial, scenario, manager, Path(lock.name)) for _ in range(trials)
+                pool.submit(run_trial, scenario, manager, Path(lock.name), keeper=keeper)
+                for _ in range(trials)
             ]
             for scenario in sorted(scenarios, key=waits_s, reverse=True)
             for manager in managers
@@ -136,8 +143,12 @@ def main() -> int:
     parser.add_argument("--labs", type=int, default=6, help="how many trials run at once")
     parser.add_argument("--scenarios", help="numbers, separated by commas; default: all")
     parser.add_argument("--without-patroni", action="store_true")
+    parser.add_argument("--keeper", action="store_true", help="use `setup --keeper`")
     parser.add_argument("--write", type=Path)
     options = parser.parse_args()
+    if options.keeper and options.write:
+        parser.error("the page has no table for --keeper")
+    options.without_patroni |= options.keeper
     numbers = options.scenarios.split(",") if options.scenarios else None
     scenarios = [s for s in SCENARIOS if numbers is None or str(s.number) in numbers]
     if numbers is not None and len(scenarios) != len(numbers):
@@ -145,13 +156,15 @@ def main() -> int:
     if not options.without_patroni and not patroni.is_installed():
         parser.error("Patroni could not be installed. Pass --without-patroni to go on without it.")
     managers = [FAILOVERD] if options.without_patroni else [FAILOVERD, PATRONI]
-    results = run_trials(scenarios, managers, options.trials, options.labs)
+    results = run_trials(scenarios, managers, options.trials, options.labs, keeper=options.keeper)
     text = table(scenarios, results, options.trials, options.labs)
     print(text)
     if options.write is not None:
         write(options.write, text)
     ours = [outcome for s in scenarios for outcome in results[s.number, FAILOVERD]]
-    return int(any(outcome is None or outcome.stale for outcome in ours))
+    has_loss = any(outcome and outcome.lost + outcome.lost_by_second_client for outcome in ours)
+    has_failed = any(outcome is None or outcome.stale for outcome in ours)
+    return int(has_failed or (options.keeper and has_loss))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """Kill the daemon at each external call, restart it, and verify that the procedure finishes.
 
 One test covers the most important points. `make every-step` covers every call that a run without
-faults makes.
+faults makes. With `KEEPER=1`, the cluster has the keeper and `synchronous: strict`.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.harness.dying import (
+    HAS_KEEPER,
     Fate,
     Kind,
     Point,
@@ -31,7 +32,7 @@ from tests.lab.harness.replaying import every_decision_comes_out_the_same
 from tests.lab.harness.steps_page import Tried, figures, keep, kept
 
 FAILOVER, SWITCHOVER = Procedure.FAILOVER, Procedure.SWITCHOVER
-SALVAGE = Procedure.SALVAGE
+SALVAGE, FROM_KEEPER = Procedure.SALVAGE, Procedure.FROM_KEEPER
 WRITE_CHECK = "pg_logical_emit_message"
 
 MATTER_MOST = (
@@ -85,7 +86,7 @@ def test_daemon_killed_at_critical_points_finishes_after_restart(lab):
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("kind", Kind)
-@pytest.mark.parametrize("procedure", [FAILOVER, SWITCHOVER])
+@pytest.mark.parametrize("procedure", [FAILOVER, SWITCHOVER, *[FROM_KEEPER] * HAS_KEEPER])
 def test_daemon_killed_at_every_step_finishes_after_restart(procedure, kind, tmp_path):
     if kind is Kind.JOURNAL:
         points = [

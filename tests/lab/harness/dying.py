@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import json
+import os
 import signal
 import time
 from collections.abc import Callable
@@ -13,8 +14,9 @@ from tests.lab.harness.cluster import Watched, would_work
 from tests.lab.harness.gate import Gate, SqlGate, ssh_gate
 from tests.lab.harness.held_back import fill, hold_back
 from tests.lab.harness.host import signal_all
+from tests.lab.harness.keeper import RECORD_SETTING, WITH_KEEPER, asynchronous_commits, keeper_name
 from tests.lab.harness.lab import Lab
-from tests.lab.harness.planned import all_stream, planned
+from tests.lab.harness.planned import REPLICATION, all_stream, planned
 from tests.lab.harness.server import DATA_DIR, DatabaseHost
 
 PROOF_IS_STALE_S = 35.0
@@ -22,6 +24,13 @@ PROOF_IS_STALE_S = 35.0
 BEHIND_MB = 40
 """Enough lag that salvage needs more than one transfer."""
 NEVER_TOO_SOON = {"cooldown": "1ms", "max_per_day": 1000}
+HAS_KEEPER = bool(os.environ.get("EVERY_STEP_KEEPER"))
+KEEPER_STAGE = {
+    **WITH_KEEPER,
+    "replication": {**REPLICATION, "sslmode": "disable"},  # The SQL gate does not speak TLS.
+    "rejoin_delay": "3s",  # This is the time in which `_has_ended` returns the hidden WAL.
+}
+HIDDEN_WAL = "pg_wal.hidden"
 
 
 class Fate(enum.StrEnum):
@@ -96,6 +105,8 @@ class Procedure(enum.StrEnum):
     SWITCHOVER = "switchover"
     SALVAGE = "salvage"
     """A failover to a standby that lags by many megabytes of WAL."""
+    FROM_KEEPER = "keeper failover"
+    """The same, but the old primary's WAL cannot be read until it has been replaced."""
 
 
 @dataclass(slots=True)
@@ -128,7 +139,9 @@ def stage(lab: Lab) -> Stage:
     servers = lab.pair(synchronous=False)
     ssh = {server.name: ssh_gate(server) for server in servers}
     sql = lab.keep(SqlGate(lab.monitor))
-    w = planned(lab, servers=servers, failover=NEVER_TOO_SOON)
+    w = planned(lab, servers=servers, failover=NEVER_TOO_SOON, **KEEPER_STAGE if HAS_KEEPER else {})
+    if HAS_KEEPER:
+        w.pg1.sql(RECORD_SETTING)
     return Stage(w, ssh, sql)
 
 
@@ -136,6 +149,7 @@ def recorded(s: Stage, procedure: Procedure) -> list[tuple[Way, str]]:
     """Run the procedure without faults and return its distinct calls, through the rejoin."""
     ready(s)
     old = s.old
+    _fall_behind(s, procedure, old)
     before = len(s.seen(old))
     counts = {way: sum(w is way for w, _ in s.seen(old)) for way in Way}
     assert before == sum(counts.values())
@@ -161,10 +175,7 @@ def tried(s: Stage, procedure: Procedure, point: Point) -> bool:
     ledger = s.w.ledger = s.w.lab.app.start_ledger([old, new], rate=200)
     ledger.wait_for(100)
     timeline = old.timeline
-    if procedure is Procedure.SALVAGE:
-        hold_back(old, new)
-        fill(old, BEHIND_MB)
-        ledger.wait_for(100)
+    _fall_behind(s, procedure, old)
     if point.way is Way.JOURNAL:
         reached = _dies_at_a_write(s, procedure, old, point)
     else:
@@ -178,11 +189,19 @@ def tried(s: Stage, procedure: Procedure, point: Point) -> bool:
     return reached
 
 
+def _fall_behind(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
+    if procedure in (Procedure.SALVAGE, Procedure.FROM_KEEPER):
+        hold_back(old, s.other(old))
+        fill(old, BEHIND_MB)
+        s.w.ledger.wait_for(100)
+
+
 def ready(s: Stage) -> None:
     def could_begin() -> bool:
         return all_stream(s.w) and would_work(s.w.lab) and not s.w.status()["switchover_obstacles"]
 
     s.w.wait(could_begin, 120, "another procedure could start")
+    s.w.wait(lambda: not HAS_KEEPER or keeper_name(s.old), 60, "commits wait for the keeper")
 
 
 def begin(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
@@ -190,18 +209,17 @@ def begin(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
         old.kill9_postmaster()
     elif procedure is Procedure.SALVAGE:
         old.kill9_all()
+    elif procedure is Procedure.FROM_KEEPER:
+        (old.data / "pg_wal").rename(old.data / HIDDEN_WAL)
+        old.kill9_all()
     else:
         s.w.lab.monitor.failoverd("switchover", "--yes", "--timeout", "0", check=False)
 
 
 def wait_for_the_end(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
     """Wait until all nodes stream. A failover must change the primary; a switchover may revert."""
-    may_revert = procedure is Procedure.SWITCHOVER
-    s.w.wait(
-        lambda: all_stream(s.w) and (may_revert or s.w.status()["primary"] != old.name),
-        180,
-        f"the {procedure} is over and everything streams",
-    )
+    what = f"the {procedure} is over and everything streams"
+    s.w.wait(lambda: _has_ended(s, procedure, old), 180, what)
 
 
 def _gate(s: Stage, old: DatabaseHost, point: Point) -> tuple[Gate, list[str]]:
@@ -215,15 +233,13 @@ def _gate(s: Stage, old: DatabaseHost, point: Point) -> tuple[Gate, list[str]]:
 
 def _dies_at_a_gate(s: Stage, procedure: Procedure, old: DatabaseHost, point: Point) -> bool:
     gate, words = _gate(s, old, point)
-    if procedure is Procedure.FAILOVER and comes_by_in_calm(point):
+    if procedure in (Procedure.FAILOVER, Procedure.FROM_KEEPER) and comes_by_in_calm(point):
         begin(s, procedure, old)
         gate.arm(*words)
     else:
         gate.arm(*words)
         begin(s, procedure, old)
-    s.w.wait(
-        lambda: gate.holds or _came_to_its_end(s, procedure, old), 120, f"held at {point.name}"
-    )
+    s.w.wait(lambda: gate.holds or _has_ended(s, procedure, old), 120, f"held at {point.name}")
     reached = gate.holds
     if reached and point.fate is Fate.SLEEPS:
         s.w.daemon.signal(signal.SIGSTOP)
@@ -237,8 +253,10 @@ def _dies_at_a_gate(s: Stage, procedure: Procedure, old: DatabaseHost, point: Po
     return reached
 
 
-def _came_to_its_end(s: Stage, procedure: Procedure, old: DatabaseHost) -> bool:
+def _has_ended(s: Stage, procedure: Procedure, old: DatabaseHost) -> bool:
     status = s.w.status()
+    if (old.data / HIDDEN_WAL).exists() and status["primary"] not in (None, old.name):
+        (old.data / HIDDEN_WAL).rename(old.data / "pg_wal")
     if not all_stream(s.w):
         return False
     return procedure is Procedure.SWITCHOVER or status["primary"] != old.name
@@ -256,7 +274,7 @@ def _dies_at_a_write(s: Stage, procedure: Procedure, old: DatabaseHost, point: P
     injection = AFTER if point.fate is Fate.AFTER else BEFORE
     strace = attach(s.w, injection, int(point.what))
     begin(s, procedure, old)
-    died = dead_or_over(s.w, injection, lambda: _came_to_its_end(s, procedure, old))
+    died = dead_or_over(s.w, injection, lambda: _has_ended(s, procedure, old))
     signal_all(s.w.lab.monitor, "strace", signal.SIGKILL)
     strace.communicate(timeout=10)
     return died
@@ -313,6 +331,7 @@ def in_order(s: Stage, procedure: Procedure, old: DatabaseHost, timeline: int) -
     assert primary.timeline - timeline == (primary is not old), "promoted more than once"
     account = s.w.ledger.check(primary, enough=100)
     assert account.lost == ()
+    assert not HAS_KEEPER or asynchronous_commits(s.w, primary) == set()
     assert not (primary.data / "standby.signal").exists()
     for server in (primary, standby):
         ours = [f.name for f in server.data.glob("failoverd*")]

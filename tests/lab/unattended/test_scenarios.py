@@ -22,6 +22,7 @@ VARIANTS = {
     "two_standbys": {"standbys": 2},
     "synchronous": {"settings": {"synchronous": "managed"}},
     "synchronous_two_standbys": {"standbys": 2, "settings": {"synchronous": "managed"}},
+    "keeper": {"keeper": True},
 }
 
 
