@@ -146,6 +146,10 @@ bench-storms-mix: .venv/ready ## the same for failoverd alone, on 100 other seed
 bench-add: .venv/ready ## time `failoverd add` against a plain pg_basebackup; updates docs/performance.md (root)
 	$(BIN)/python -m bench.add --write docs/performance.md
 
+.PHONY: bench-keeper
+bench-keeper: .venv/ready ## compare the keeper with a synchronous standby, pg_receivewal and ssh; updates docs/performance.md (root)
+	$(BIN)/python -m bench.keeper --write docs/performance.md
+
 .PHONY: bench-restart
 bench-restart: .venv/ready ## compare the write outage of `failoverd restart` with a switchover's; updates docs/performance.md (root)
 	$(BIN)/python -m bench.restart --trials $(or $(TRIALS),5) --write docs/performance.md
