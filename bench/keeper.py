@@ -267,7 +267,10 @@ def table(samples: Samples, options: argparse.Namespace) -> str:
         (f"failover that needs {wal} from the keeper, s", "failover s", KEEPER, "ssh"),
     ]
     names = {"pg_receivewal": "`pg_receivewal --synchronous`", "ssh": "`ssh`, then replay"}
-    lines = ["| measurement | keeper | baseline | ratio | the baseline is |", "|---|---|---|---|---|"]
+    lines = [
+        "| measurement | keeper | baseline | ratio | the baseline is |",
+        "|---|---|---|---|---|",
+    ]
     for title, quantity, contender, baseline in comparisons:
         ours, theirs = samples[quantity, contender], samples[quantity, baseline]
         if ours:

@@ -79,7 +79,7 @@ def test_strict_without_keeper_lets_commits_wait_until_an_operator_relaxes_it(la
     w.pg2.pg_ctl_stop("fast")
     assert_commits_wait(w, w.pg1, 8)
     assert "failoverd relax" in lab.monitor.failoverd("status", check=False).stdout
-    lab.monitor.failoverd("relax", "--for", "15s", "--yes")
+    lab.monitor.failoverd("relax", "--for", "15s")
     w.ledger.wait_for(20, 30)
     assert asynchronous_commits(w, w.pg1)
     w.wait(lambda: w.pg1.sql(NAMES), 60, "the time is up")
