@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
+import io
+import os
+import shutil
+import subprocess
 import zlib
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -15,8 +20,17 @@ from failoverd.core.state.results import KeeperFrozen
 from failoverd.effects.context import Attempt, EffectContext, WalOnDisk
 from failoverd.keeper.store import read_identity, read_wal
 from failoverd.keeper.wal_format import WalLayout
+from failoverd.transport.host import BLOCK
 
+READ_BYTES = 1 << 20
 GZIP_FORMAT = 31
+ZSTD = ("zstd", "-q", "-c", "-1", "--single-thread", "--zstd=hlog=12,wlog=17")
+LARGEST_ZSTD_SEGMENT = 64 << 20
+"""A partial segment is held in memory while it is compressed."""
+
+CHECKSUM_LENGTH = 64
+CHECKSUM_FRAME = bytes.fromhex("28b52ffd 2040 010200")
+"""The start of a zstd frame that holds 64 uncompressed bytes. Source: RFC 8878, section 3.1.1."""
 
 
 async def freeze_keeper(effect: FreezeKeeper, context: EffectContext) -> KeeperFrozen:
@@ -48,13 +62,18 @@ class KeeperReader:
 
     def wal_on_disk(self, epoch: Epoch) -> WalOnDisk:
         layout = self._layout
+        has_zstd = layout.segment_bytes <= LARGEST_ZSTD_SEGMENT and shutil.which(ZSTD[0])
+        packers = ("zstd_crc", "zstd", "gzip") if has_zstd else ("gzip",)
         return WalOnDisk(
-            epoch, self._end, layout.segment_bytes, layout.block_bytes, packers=("gzip",)
+            epoch, self._end, layout.segment_bytes, layout.block_bytes, packers=packers
         )
 
     async def blocks(self, begin: int, until: int, packer: str) -> AsyncIterator[bytes]:
         """Yield what the host verb `wal_send` would print for this range, with its checksums."""
-        blocks = self._packed(begin, until) if packer else self._plain(begin, until)
+        if packer.startswith("zstd"):
+            blocks = self._zstd(begin, until, uses_crc=packer == "zstd_crc")
+        else:
+            blocks = self._gzip(begin, until) if packer else self._plain(begin, until)
         while block := await asyncio.to_thread(next, blocks, b""):
             yield block
 
@@ -66,14 +85,45 @@ class KeeperReader:
             yield data
         yield checksum.hexdigest().encode()
 
-    def _packed(self, begin: int, until: int) -> Iterator[bytes]:
+    def _gzip(self, begin: int, until: int) -> Iterator[bytes]:
         # Only the framing of gzip is used. Its compression would be slower than the network.
         stream = zlib.compressobj(0, wbits=GZIP_FORMAT)
+        for piece in self._pieces(begin, until):
+            yield from filter(None, map(stream.compress, self._plain(*piece)))
+        yield stream.flush()
+
+    def _zstd(self, begin: int, until: int, *, uses_crc: bool) -> Iterator[bytes]:
+        """Let other programs read the files, so that only compressed WAL passes through Python."""
+        for start, stop in self._pieces(begin, until):
+            with self._open_piece(start, stop) as file:
+                if uses_crc:
+                    checksum = b"".join(_output(("cksum",), file)).partition(b" ")[0]
+                else:
+                    checksum = hashlib.file_digest(file, "sha256").hexdigest().encode()
+                yield from _output(ZSTD, file)
+            yield CHECKSUM_FRAME + checksum.rjust(CHECKSUM_LENGTH)
+
+    def _pieces(self, begin: int, until: int) -> Iterator[tuple[int, int]]:
+        """Split a range at the segment boundaries."""
         while begin < until:
             stop = min(until, self._layout.segment_of(begin) + self._layout.segment_bytes)
-            yield from filter(None, map(stream.compress, self._plain(begin, stop)))
+            yield begin, stop
             begin = stop
-        yield stream.flush()
+
+    @contextlib.contextmanager
+    def _open_piece(self, begin: int, until: int) -> Iterator[io.FileIO]:
+        """Open a file that holds exactly this range, which lies within one segment."""
+        path, length = self._directory / self._layout.file_name(begin), until - begin
+        is_whole = length == self._layout.segment_bytes and until <= self._end.end.bytes
+        if is_whole and path.stat().st_size == length:
+            with io.FileIO(path) as file:
+                yield file
+            return
+        with io.FileIO(os.memfd_create("wal"), "r+") as file:
+            for position in range(begin, until, READ_BYTES):
+                file.write(self._read(position, min(until, position + READ_BYTES)))
+            file.seek(0)
+            yield file
 
     def _read(self, begin: int, until: int) -> bytes:
         """Return the WAL in a range, with zeros after the last complete record."""
@@ -87,4 +137,14 @@ class KeeperReader:
         return data.ljust(until - begin, b"\0")
 
 
-READ_BYTES = 1 << 20
+def _output(command: tuple[str, ...], file: io.FileIO) -> Iterator[bytes]:
+    """Yield the output of a program that reads the whole file."""
+    file.seek(0)
+    with subprocess.Popen(  # noqa: S603 - a constant command
+        command, stdin=file, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+    ) as process:
+        assert process.stdout is not None
+        while block := process.stdout.read(BLOCK):
+            yield block
+    if process.returncode:
+        raise OSError(f"{command[0]} failed with status {process.returncode}")

@@ -428,7 +428,8 @@ class _KeeperCopy(_WalCopy):
                 errors.append(error)
 
         answer = await self._receive(part, self._paced(blocks()))
-        if errors:
+        # An error before the first segment may be the compressor's, so the caller tries without it.
+        if errors and ("packer" not in part or self._at > begin):
             raise _CopyFailed(f"the keeper's WAL could not be read: {errors[0]}")
         return answer
 

@@ -6,7 +6,6 @@ import signal
 
 import pytest
 
-from tests.lab.harness.held_back import fill
 from tests.lab.harness.host import signal_all
 from tests.lab.harness.keeper import (
     IS_KEEPER,
@@ -24,6 +23,7 @@ from tests.lab.harness.server import HBA
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
 MEGABYTE = 1 << 20
+KEEPER_SENDER = f"select pid from pg_stat_replication where {IS_KEEPER}"
 
 
 def salvaged_bytes(w) -> float:
@@ -60,9 +60,6 @@ def commit_without_keeper(w) -> None:
     """Suspend the keeper's WAL sender, and commit rows that only the standby receives."""
     w.pg1.run(["sh", "-c", f"kill -STOP {w.pg1.sql(KEEPER_SENDER)}"])
     w.ledger.wait_for(50)
-
-
-KEEPER_SENDER = f"select pid from pg_stat_replication where {IS_KEEPER}"
 
 
 @pytest.mark.campaign
@@ -135,10 +132,17 @@ def test_keeper_has_every_commit_that_it_acknowledged_after_a_power_cut(lab):
 
 @pytest.mark.campaign
 def test_copy_from_the_keeper_continues_beyond_the_salvage_limit(lab):
-    w = kept(lab, limits={"salvage": "8s"}, failover={"salvage_rate": "1MB"})
-    commit_without_standby(w, 1)
-    fill(w.pg1, 100)
-    w.ledger.wait_for(50, 90)
+    w = kept(lab, limits={"salvage": "15s"}, failover={"salvage_rate": "1MB"})
+    commit_without_standby(w, 100)
     destroy_primary(w)
     assert_failover_loses_nothing(w, 240)
     assert "and the copy continues" in lab.monitor.failoverd("report", "--full").stdout
+
+
+@pytest.mark.campaign
+def test_keeper_sends_its_wal_uncompressed_if_zstd_fails(lab):
+    w = kept(lab)
+    lab.monitor.run(["mount", "--bind", "/usr/bin/false", "/usr/bin/zstd"])
+    commit_without_standby(w, 20)
+    destroy_primary(w)
+    assert_failover_loses_nothing(w)
