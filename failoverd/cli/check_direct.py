@@ -62,6 +62,7 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
             }
             for node in nodes.values():
                 group.create_task(findings.try_rungs(node))
+                group.create_task(findings.try_keeper(node, policy))
             own = configuration.daemon
             files = certificate_files(own, cluster)
             own_host_task = group.create_task(

@@ -62,6 +62,7 @@ from failoverd.daemon.notifications import (
     notice,
     relaxation_notices,
     restart_notices,
+    with_keeper_wal,
 )
 from failoverd.daemon.poll_schedule import SharedResources, sleep_until_beat
 from failoverd.daemon.readiness import ReadinessMonitor
@@ -510,6 +511,8 @@ class Clusters:
         self.readiness[cluster].stepped()
         log.step_logged(cluster, before, event, after, entry)
         watch = self._metrics.clusters[cluster].ongoing.keeper
+        if watch.has_changed or watch.newly_set_aside or watch.has_connected:
+            self.readiness[cluster].judge_again()
         for keeper_notice in keeper_notices(cluster, after, watch, clock.wall(), policy):
             log_keeper_notice(keeper_notice)
             self._notifications.note(keeper_notice)
@@ -524,6 +527,8 @@ class Clusters:
             ):
                 self._notifications.note(document)
             notification = notice(cluster, before, after, entry, number, at, policy)
+            if notification is not None and notification["kind"] == "succeeded":
+                notification = with_keeper_wal(notification, watch.salvaged_bytes)
             is_repeated = self._metrics.clusters[cluster].ongoing.block_is_repeated
             if notification is not None and not (is_repeated and notification["kind"] == "blocked"):
                 self._notifications.note(notification)

@@ -28,17 +28,14 @@ from failoverd.config.certificates import verifying_context
 from failoverd.config.files import SecretMissing, reveal
 from failoverd.config.models import Notify, Webhook
 from failoverd.core.facts.cluster import Epoch, WallTime
+from failoverd.core.facts.keeper_text import SET_ASIDE_FIX, keeper_state_text, set_aside_text
 from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.rebuilds import finds_new_damage
 from failoverd.core.reporting.advice import advice_to_unblock
+from failoverd.core.reporting.bypassed_commits import stated_loss
 from failoverd.core.reporting.journal_entry import JournalEntry, integrity_text
-from failoverd.core.reporting.synchronous import (
-    SET_ASIDE_FIX,
-    keeper_fix,
-    keeper_state_text,
-    set_aside_text,
-)
+from failoverd.core.reporting.synchronous import keeper_fix
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Confirming, name_of
@@ -46,7 +43,7 @@ from failoverd.durable_file import write_file
 from failoverd.observability import log
 from failoverd.observability.metrics import Metrics
 from failoverd.observability.ongoing_problems import KeeperWatch
-from failoverd.text import as_sentence, capital, on_one_line, visible
+from failoverd.text import as_sentence, capital, on_one_line, size, visible
 from failoverd.transport.local import run_program
 
 LONGEST = 1000
@@ -154,10 +151,16 @@ def notice(
     # none, use the loss that was calculated at the promotion.
     loss = "" if entry.loss is None else entry.loss.sentence
     if not loss and isinstance(before.state, Confirming):
-        loss = qualified(before.state.loss.sentence, before.left_behind)
+        loss = qualified(stated_loss(before, before.state.loss).sentence, before.left_behind)
     sentence = f"{entry.sentence} {as_sentence(capital(loss))}"
     advice = advice_to_unblock(after, policy)
     return _message(kind, sentence, advice) | _context(cluster, after, entry, incident, at)
+
+
+def with_keeper_wal(notice: dict[str, Any], salvaged_bytes: int) -> dict[str, Any]:
+    """Add to a failover's notification how much WAL the keeper supplied, if any."""
+    sentence = f"{notice['sentence']} The keeper supplied {size(salvaged_bytes)} of WAL."
+    return notice | {"sentence": sentence} if salvaged_bytes else notice
 
 
 def restart_notices(
@@ -192,7 +195,7 @@ def keeper_notices(
     """Yield notifications about the keeper's latest report, which has no journal entry."""
     report, news = machine.keeper_seen, list[tuple[NoticeKind, str, str]]()
     if report is not None and watch.has_changed and watch.is_stopped:
-        fix = str(keeper_fix(machine, policy) or "")
+        fix = keeper_fix(machine, policy)
         sentence = f"{keeper_state_text(report)}, so it acknowledges no commits"
         news.append((NoticeKind.KEEPER_STOPPED, sentence, fix))
     elif watch.has_changed:

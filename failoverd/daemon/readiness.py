@@ -45,10 +45,12 @@ from failoverd.core.reconcile.coverage import coverage
 from failoverd.core.reconcile.dead_man import lost_until_it_ends, why_not_armed, why_not_to_count_on
 from failoverd.core.reconcile.nodes import has_given_up_rejoining
 from failoverd.core.reporting.advice import command_by_hand, next_step
+from failoverd.core.reporting.synchronous import keeper_fix, keeper_report, way_to_release_commits
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked
 from failoverd.daemon.cluster_tasks import is_out_of_memory
 from failoverd.daemon.comparison import ComparisonUpdater, describe
+from failoverd.daemon.keeper_orders import try_keeper_login
 from failoverd.daemon.poll_schedule import PollBudget
 from failoverd.daemon.polling import WatchedCluster
 from failoverd.effects.context import Node
@@ -144,6 +146,17 @@ class ReadinessFindings(Findings):
         else:
             self.hosts[node.name] = result
 
+    async def try_keeper(self, node: Node, policy: Policy) -> None:
+        """Test the keeper's login, if the node may ever be the primary."""
+        is_wanted = (
+            policy.keeper and node.name in policy.nodes and not policy.nodes[node.name].never
+        )
+        refusal = await try_keeper_login(node, SQL_S) if is_wanted else None
+        if refusal is None:
+            self.keeper_logins.pop(node.name, None)
+        else:
+            self.keeper_logins[node.name] = refusal
+
     async def try_rungs(self, node: Node, within_s: float = ASKED_S) -> None:
         """Test each configured fencing method, without actually fencing a node."""
         rungs = [rung for rung in node.rungs if not isinstance(rung, Stop)]
@@ -237,6 +250,9 @@ def survey_of(
         host_loss_gap=host_loss.why
         if is_predictable and not preview.obstacles and not is_arming
         else "",
+        keeper=keeper_report(machine, policy),
+        keeper_fix=keeper_fix(machine, policy),
+        release_commits=way_to_release_commits(machine, policy),
         fenced=frozenset(node for node in policy.nodes if _is_held_down(machine, node)),
         rebuilding=frozenset(node for node, job in machine.jobs.items() if job.rebuild is not None),
         failed_rebuilds={
@@ -594,6 +610,7 @@ class ReadinessMonitor:
                     probes[node.name] = group.create_task(
                         findings.look(node, within_s, cluster, describing=describing)
                     )
+                    group.create_task(findings.try_keeper(node, self._watched.policy))
                 own = group.create_task(self._probe_own_host())
             findings.own = own.result()
             probed.set()
@@ -644,7 +661,7 @@ class ReadinessMonitor:
             self.judge()
 
     def judge_again(self) -> None:
-        """Evaluate the readiness checks again after an application connection test has finished.
+        """Evaluate the readiness checks again after a connection test or news of the keeper.
 
         This does nothing if the nodes are about to be probed again anyway.
         """

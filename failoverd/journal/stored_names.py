@@ -66,8 +66,10 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Incident": frozenset({"keep_power_on", "not_salvaged", "overrule_synchronous"}),
     "JournalEntry": frozenset(
         {
+            "bypasses",
             "commits_hang",
             "failed_s_ago",
+            "keeper_bytes",
             "last_worked_s_ago",
             "left_behind",
             "old_primary",

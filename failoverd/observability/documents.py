@@ -86,6 +86,10 @@ class Takeover(TypedDict):
     loss_proven: bool
     synchronous_only: bool
     """Whether the loss is proven only for commits that waited for a synchronous standby."""
+    bypasses: NotRequired[list[str]]
+    """The roles and databases that may have lost commits because of their `synchronous_commit`."""
+    keeper_bytes: NotRequired[int]
+    """The WAL that the new primary got from the keeper."""
     not_replicated: str
     """A description of the data that was lost because it is not replicated, or "" if none was.
 

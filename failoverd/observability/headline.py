@@ -208,12 +208,16 @@ def _last_failover(incident: IncidentSummary | None, now: WallTime) -> str:
 def account(incident: IncidentSummary) -> str:
     """Describe a successful failover: its cause, the new primary, the outage and the loss."""
     took_over = f"{incident['new_primary']} took over in {outage_text(incident)}"
+    if kept_bytes := incident.get("keeper_bytes"):
+        took_over += f" with {size(kept_bytes)} of WAL from the keeper"
     exceptions = incident.get("not_replicated")
     lost = (
         f"{_loss_clause(incident)}, apart from {exceptions}"
         if exceptions
         else _loss_clause(incident)
     )
+    if bypasses := incident.get("bypasses"):
+        lost += f". Commits of {listed(bypasses)} may be lost"
     if incident["trigger"] == "switchover":
         return f"{took_over}, {lost}."
     return f"{cause(incident)}, {took_over}, {lost}."

@@ -16,12 +16,14 @@ from typing import Any, NamedTuple
 
 from failoverd.clock import iso_time
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
-from failoverd.core.facts.cluster import CommandRun, NodeName, WalLoss, WallTime
+from failoverd.core.facts.cluster import CommandRun, NodeName, SyncBypass, WalLoss, WallTime
 from failoverd.core.facts.divergence import Divergence
+from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import LIST_UNLOGGED, exceptions_text, qualified, repair
 from failoverd.core.failover.election import Election
 from failoverd.core.readiness.end_to_end import LABELS, Reach
+from failoverd.core.reporting.bypassed_commits import with_unflushed
 from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.reporting.recovery import RestartResult, hold_text
 from failoverd.core.state import results
@@ -57,7 +59,15 @@ def last_election(records: Told) -> Election | None:
 
 
 def last_loss(records: Told) -> WalLoss | None:
-    return next((entry.loss for _, entry in reversed(records) if entry.loss), None)
+    loss = next((entry.loss for _, entry in reversed(records) if entry.loss), None)
+    return loss and with_unflushed(loss, _bypasses(records))
+
+
+def _bypasses(records: Told) -> list[SyncBypass]:
+    """Return the roles and databases that may have lost commits, even by a later measurement."""
+    is_measured = any(entry.answer == ANSWERS[results.LossMeasured] for _, entry in records)
+    bypasses = (bypass for _, entry in records for bypass in entry.bypasses)
+    return [bypass for bypass in bypasses if bypass.skips_flush or not is_measured]
 
 
 def left_behind(records: Told) -> Inventory:
@@ -347,7 +357,7 @@ def next_steps(head: IncidentSummary, records: Told) -> list[str]:
                 steps.insert(
                     0,
                     f"Commits on {new} were waiting for a synchronous standby. If they still are,"
-                    " bring one back or change `synchronous_standby_names`.",
+                    " bring one back, or follow the advice of `failoverd status`.",
                 )
             if left_behind(records).objects:
                 steps.append("Repair the data that was not replicated, as this report describes.")
@@ -439,7 +449,7 @@ def _loss_steps(records: Told, old: str) -> list[str]:
     loss = last_loss(records)
     if loss is None or loss.nothing:
         return []
-    if loss.proven:
+    if loss.proven or _bypasses(records):
         return [f"Inform the owners of the data: {loss.sentence}."]
     return [
         f"The amount of data lost is an estimate. This report is updated once the disk of {old} is"
@@ -578,7 +588,8 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
     elif entry.answer == ANSWERS[results.Fenced]:
         yield f"{old} is fenced"
     elif entry.answer == ANSWERS[results.Salvaged] and entry.salvaged_bytes:
-        yield f"Copied {size(entry.salvaged_bytes)} of WAL from {old}"
+        source = KEEPER if entry.keeper_bytes else old
+        yield f"Copied {size(entry.salvaged_bytes)} of WAL from {source}"
     elif entry.answer == ANSWERS[results.Promoted]:
         yield f"{new} is promoted"
     elif entry.answer == ANSWERS[results.Confirmed]:
@@ -720,6 +731,8 @@ def _takeover(records: Told) -> Takeover:
         "lost_bytes": None if loss is None else loss.lost_bytes,
         "loss_proven": loss is not None and loss.proven,
         "synchronous_only": loss is not None and loss.synchronous_only,
+        "bypasses": list(map(str, _bypasses(records))),
+        "keeper_bytes": _keeper_bytes(records),
         "not_replicated": exceptions_text(left_behind(records)),
     }
 
@@ -765,8 +778,9 @@ def document(cluster: str, number: Number, records: Told) -> dict[str, Any]:
     loss = last_loss(records)
     election = next((entry.election for _, entry in records if entry.election is not None), None)
     if election is not None and election.loss is not None:
-        sentence = qualified(election.loss.sentence, left_behind(records))
-        election = replace(election, loss=replace(election.loss, sentence=sentence))
+        expected = with_unflushed(election.loss, _bypasses(records))
+        sentence = qualified(expected.sentence, left_behind(records))
+        election = replace(election, loss=replace(expected, sentence=sentence))
     lines, unreadable = server_log(records)
     head = line(cluster, number, records)
     return {
@@ -800,6 +814,10 @@ def document(cluster: str, number: Number, records: Told) -> dict[str, Any]:
 def salvaged_bytes(records: Told) -> int:
     """Return how many bytes of WAL were copied from the old primary before the promotion."""
     return sum(entry.salvaged_bytes for _, entry in records)
+
+
+def _keeper_bytes(records: Told) -> int:
+    return sum(entry.keeper_bytes for _, entry in records)
 
 
 def title(cluster: str, number: Number, records: Told) -> str:
@@ -906,10 +924,12 @@ def _loss(records: Told) -> list[str]:
     ):  # A later measurement covers only the WAL.
         sentence = qualified(sentence, left_behind(records))
     lost = f"- {kind} (in bytes of WAL, not in commits): {_text(sentence)}."
+    kept_bytes = _keeper_bytes(records)
     return [
         lost,
         "- WAL copied from another node's disk before the promotion:"
-        f" {size(salvaged_bytes(records))}.",
+        f" {size(salvaged_bytes(records) - kept_bytes)}.",
+        *([f"- WAL copied from the keeper: {size(kept_bytes)}."] if kept_bytes else []),
     ]
 
 

@@ -34,6 +34,7 @@ from failoverd.core.facts.cluster import (
     Now,
     Outcome,
     ServerFacts,
+    SyncBypass,
     WallTime,
 )
 from failoverd.core.facts.dead_man import Phase
@@ -51,10 +52,18 @@ from failoverd.core.readiness.end_to_end import Reach
 from failoverd.core.readiness.recovery_time import Fault, Objective
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
-from failoverd.core.reporting.journal_entry import IncidentOutcome, loss_of, outcome_of, trigger_of
+from failoverd.core.reporting.bypassed_commits import with_unflushed
+from failoverd.core.reporting.journal_entry import (
+    IncidentOutcome,
+    bypasses_of,
+    loss_of,
+    outcome_of,
+    salvaged_bytes_of,
+    trigger_of,
+)
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.reporting.recovery import restart_results
-from failoverd.core.reporting.synchronous import exclusive_bytes, keeper_report
+from failoverd.core.reporting.synchronous import bytes_from_keeper, exclusive_bytes, keeper_report
 from failoverd.core.state import states
 from failoverd.core.state.effects import Fence, MeasureLoss, Redirect, Salvage
 from failoverd.core.state.events import Event, Replied, Trigger
@@ -150,6 +159,7 @@ class ClusterMetrics:
     wal_lost_bytes: int = 0
     wal_lost_exact: bool = False
     wal_salvaged_bytes: int = 0
+    keeper_salvaged_bytes: int = 0
     split_brains: int = 0
     failover_took: Durations = field(default_factory=Durations)
     step_took: defaultdict[str, Durations] = field(default_factory=lambda: defaultdict(Durations))
@@ -171,6 +181,7 @@ class ClusterMetrics:
     _began: Instant | None = None
     """When the failover in progress began, or None if there is none or its start was not seen."""
     _preview: FailoverPreview | None = None
+    _bypasses: tuple[SyncBypass, ...] = ()
 
     @property
     def preview(self) -> FailoverPreview:
@@ -224,6 +235,7 @@ class ClusterMetrics:
         self.failovers[trigger_of(before, event, after), outcome] += 1
         if (loss := loss_of(before, after)) is not None:
             self.wal_lost_bytes, self.wal_lost_exact = loss.lost_bytes, loss.proven
+            self._bypasses = bypasses_of(before, after)
         if outcome is IncidentOutcome.SUCCEEDED and self._began is not None:
             self.failover_took.observe(max(0.0, self.now.monotonic - self._began))
         self._began = None
@@ -235,10 +247,15 @@ class ClusterMetrics:
                     self.fences[node, tried.rung, tried.outcome] += 1
             case Redirect(target=target), result if target:
                 self.redirects[target, "failed" if isinstance(result, EffectFailed) else "led"] += 1
-            case Salvage(), Salvaged(carried_bytes=carried):
-                self.wal_salvaged_bytes += carried
+            case Salvage(), Salvaged():
+                self.wal_salvaged_bytes += salvaged_bytes_of(event)
+                self.keeper_salvaged_bytes += bytes_from_keeper(event)
             case MeasureLoss(), LossMeasured(loss=loss):
-                self.wal_lost_bytes, self.wal_lost_exact = loss.lost_bytes, True
+                # After a restart of the daemon, only the present settings are known.
+                guarantee = self.machine.memory.promise
+                bypasses = self._bypasses or (() if guarantee is None else guarantee.bypasses)
+                self.wal_lost_bytes = loss.lost_bytes
+                self.wal_lost_exact = with_unflushed(loss, bypasses).proven
             case _:
                 pass
 
@@ -704,7 +721,7 @@ METRICS = (
     ),
     Metric(
         "failoverd_wal_salvaged_bytes_total", "counter", (),
-        "WAL copied from another node's disk to a standby before its promotion.",
+        "WAL copied from another node's disk or the keeper to a standby before its promotion.",
         lambda cluster: _single(cluster.wal_salvaged_bytes),
     ),
     Metric(
@@ -819,6 +836,11 @@ METRICS = (
         "failoverd_keeper_flush_seconds", "gauge", (),
         "Moving average of the time that the keeper takes to flush WAL.",
         _of_keeper(lambda report: report.flush_s),
+    ),
+    Metric(
+        "failoverd_keeper_salvaged_bytes_total", "counter", (),
+        "The part of `failoverd_wal_salvaged_bytes_total` that came from the keeper.",
+        lambda cluster: _single(cluster.keeper_salvaged_bytes) if cluster.policy.keeper else (),
     ),
     Metric(
         "failoverd_synchronous_relaxed", "gauge", (),

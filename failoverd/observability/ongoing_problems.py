@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from failoverd.core.facts.cluster import Instant, Now
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
+from failoverd.core.reporting.synchronous import bytes_from_keeper
 from failoverd.core.state.events import Command, Event
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Promoting, State
@@ -25,18 +26,26 @@ class KeeperWatch:
     """Whether the latest step changed `is_stopped`."""
     newly_set_aside: tuple[str, ...] = ()
     """The directories of set-aside WAL that were first seen in the latest step."""
+    has_connected: bool = False
+    """Whether the keeper began to stream in the latest step."""
+    salvaged_bytes: int = 0
+    """The WAL that was copied from the keeper in the current failover."""
+    _is_streaming: bool = False
     _set_aside: frozenset[str] = frozenset()
     _differs_since: Instant | None = None
 
     def stepped(self, machine: Machine, now: Instant) -> None:
         report = machine.keeper_seen
         self.has_changed, self.newly_set_aside = False, ()
+        is_streaming = report is not None and report.state is KeeperState.STREAMING
+        self.has_connected = is_streaming and not self._is_streaming
+        self._is_streaming = is_streaming
         if report is None:
             self.is_stopped, self._differs_since = False, None
             return
         self.newly_set_aside = tuple(sorted(set(report.set_aside) - self._set_aside))
         self._set_aside = self._set_aside.union(report.set_aside)
-        is_stopped = report.state is not KeeperState.STREAMING
+        is_stopped = not is_streaming
         has_no_source = machine.in_procedure or machine.memory.primary not in machine.writers
         is_expected = is_stopped and has_no_source and report.state is not KeeperState.FAILING
         if is_stopped == self.is_stopped or is_expected:
@@ -58,6 +67,9 @@ class Ongoing:
 
     def stepped(self, event: Event, after: Machine, now: Now) -> None:
         self.keeper.stepped(after, now.monotonic)
+        self.keeper.salvaged_bytes += bytes_from_keeper(event)
+        if after.incident is None:
+            self.keeper.salvaged_bytes = 0
         state, block = after.state, self.block
         self.block_is_repeated = (
             block is not None and isinstance(state, Blocked) and state.reason is block.reason

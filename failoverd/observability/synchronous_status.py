@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from failoverd.core.facts.keeper import KeeperState
+from failoverd.core.facts.keeper_text import keeper_state_text
 from failoverd.core.policy import Policy
 from failoverd.core.reporting import synchronous
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
@@ -16,7 +17,7 @@ def synchronous_status(machine: Machine, policy: Policy) -> SynchronousStatus:
     is_weakened = guarantee is None or guarantee.void or guarantee.impostor is not None
     mode = "managed" if policy.synchronous_managed else "unmanaged"
     waits = lacks_synchronous_standbys(machine)
-    release = synchronous.way_to_release_commits(machine, policy) if waits else None
+    release = synchronous.way_to_release_commits(machine, policy) if waits else ""
     return {
         "mode": "strict" if policy.synchronous_strict else mode,
         "in_force": guarantee is not None and guarantee.kept is not None and not is_weakened,
@@ -24,7 +25,7 @@ def synchronous_status(machine: Machine, policy: Policy) -> SynchronousStatus:
         "relaxed_by": None if relaxed is None else relaxed.by,
         "relaxed_until": None if relaxed is None else relaxed.until,
         "why_commits_wait": synchronous.why_commits_wait(machine, policy) if waits else "",
-        "command": str(release or ""),
+        "command": release,
     }
 
 
@@ -35,14 +36,14 @@ def keeper_status(machine: Machine, policy: Policy, ongoing: Ongoing) -> KeeperS
     is_connecting = report.state in (KeeperState.CONNECTING, KeeperState.DETACHED)
     is_streaming = report.state is KeeperState.STREAMING
     is_stopped = not is_streaming and (ongoing.keeper.is_stopped or not is_connecting)
-    fix = synchronous.keeper_fix(machine, policy) if is_stopped else None
+    fix = synchronous.keeper_fix(machine, policy) if is_stopped else ""
     return {
         "state": str(report.state),
         "name": report.name,
         "detail": report.detail,
-        "sentence": synchronous.keeper_state_text(report),
+        "sentence": keeper_state_text(report),
         "stopped": is_stopped,
-        "fix": str(fix or ""),
+        "fix": fix,
         "start": None if report.wal is None else str(report.wal.start),
         "end": None if report.wal is None else str(report.wal.end),
         "exclusive_bytes": synchronous.exclusive_bytes(machine, policy),

@@ -9,15 +9,14 @@ from failoverd.core.facts.cluster import Lsn, Sender, Timeline
 from failoverd.core.facts.keeper import KeeperReport, KeeperState, KeptWal
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.journal_entry import JournalEntry, journal_entry
-from failoverd.core.state.events import Event, Observed
+from failoverd.core.state.events import Event
 from failoverd.daemon.notifications import keeper_notices, relaxation_notices
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.status_document import status_document
-from tests.support.builders import HERE, PAIR, PG2, SYSTEM, Daemon, gone, healthy, sender, streaming
+from tests.support.builders import HERE, PAIR, PG2, SYSTEM, gone, healthy, sender, streaming
+from tests.support.keeper import DORMANT, NAME, WITH_KEEPER, KeeperDaemon
 
 MB = 1 << 20
-NAME = "failoverd_keeper_0123abcd"
-SETTING = f'ANY 1 ("pg2", "{NAME}")'
 STRICT = replace(PAIR, synchronous_managed=True, synchronous_strict=True, keeper=True)
 
 
@@ -32,7 +31,7 @@ FULL = keeper(KeeperState.FULL, detail="it has reached keeper.max_size (32 MB)",
 
 
 @dataclass
-class StrictPair(Daemon):
+class StrictPair(KeeperDaemon):
     policy: Policy = STRICT
     report: KeeperReport = field(default_factory=keeper)
     ongoing: Ongoing = field(default_factory=Ongoing)
@@ -41,8 +40,6 @@ class StrictPair(Daemon):
 
     def happens(self, event: Event) -> StrictPair:
         before, at = self.machine, self.now.wall
-        if isinstance(event, Observed) and self.policy.keeper:
-            event = replace(event, keeper=self.report)
         super().happens(event)
         after = self.machine
         self.ongoing.stepped(event, after, self.now)
@@ -58,8 +55,8 @@ class StrictPair(Daemon):
         senders = [sender(PG2, "quorum")] if has_standby else []
         if report.state is KeeperState.STREAMING and self.policy.keeper:
             senders.append(Sender(NAME, "10.0.0.9", "streaming", "quorum", report.wal.end))
-        facts = {"sync": SETTING, "senders": tuple(senders), **of_primary}
-        standby = streaming(synchronous_standby_names=SETTING.replace("pg2", "pg1"))
+        facts = {"sync": WITH_KEEPER, "senders": tuple(senders), **of_primary}
+        standby = streaming(synchronous_standby_names=DORMANT)
         for _ in range(seconds):
             self.sees(healthy(report.wal.end.bytes, **facts), standby if has_standby else gone())
         return self

@@ -13,6 +13,7 @@ from failoverd.core.readiness import client_checks as client
 from failoverd.core.readiness import cluster_checks as cluster
 from failoverd.core.readiness import difference_checks as difference
 from failoverd.core.readiness import host_checks as host
+from failoverd.core.readiness import keeper_checks as keeper
 from failoverd.core.readiness import recovery_checks as recovery
 from failoverd.core.readiness import rehearsal_checks as rehearsal
 from failoverd.core.readiness import server_checks as server
@@ -23,7 +24,7 @@ from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdi
 ROWS: tuple[Row, ...] = (
     *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS, *difference.ROWS,
     *unreplicated.ROWS,
-    *rehearsal.ROWS, *cluster.ROWS, *client.ROWS, *recovery.ROWS,
+    *rehearsal.ROWS, *cluster.ROWS, *keeper.ROWS, *client.ROWS, *recovery.ROWS,
 )  # fmt: skip
 
 NAMES = tuple(row.judge.__name__ for row in ROWS)

@@ -6,6 +6,7 @@ import re
 
 from failoverd.core.diagnosis.memory import writable_servers
 from failoverd.core.facts.cluster import NodeName, Outcome, WallTime
+from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.failover.preconditions import stops_within_s
 from failoverd.core.policy import Mode
 from failoverd.core.readiness.fixes import Fix, as_postgres, here
@@ -105,6 +106,7 @@ def unknown_walsenders(survey: Survey) -> Check | None:
         (sender.application_name, sender.client_address.partition("/")[0])
         for sender in server.senders
         if sender.application_name not in known_names | BACKUPS
+        and not (survey.policy.keeper and is_keeper(sender.application_name))
         and sender.client_address.partition("/")[0] not in addresses
     )
     if not unknown:
@@ -213,6 +215,9 @@ def _limits_prevent_arming(survey: Survey) -> bool:
     return is_too_short or lost > policy.max_data_loss_bytes // 2
 
 
+_RESTORE_RECEIVERS = here(
+    "failoverd status", "this shows why commits are not protected by synchronous replication now"
+)
 _BY_SETUP = here(
     "failoverd setup --auto-recovery",
     "or run this instead, which writes the settings for automatic recovery (docs/install.md)",
@@ -222,6 +227,8 @@ _BY_SETUP = here(
 def _loss_limit_fixes(survey: Survey) -> tuple[Fix, ...]:
     """Suggest data loss limits that allow a failover when a busy primary's host is lost."""
     policy = survey.policy
+    if policy.synchronous_strict or (policy.synchronous_managed and not policy.max_data_loss_bytes):
+        return (_RESTORE_RECEIVERS,)
     if not policy.max_data_loss_bytes:
         return (
             here(
@@ -425,7 +432,9 @@ def not_covered(survey: Survey) -> Check | None:
     if unfenced and unfenced[0].by:
         return warns(
             f"if the primary's host is lost or isolated, {unfenced[0].why}",
-            here(
+            _RESTORE_RECEIVERS
+            if survey.policy.synchronous_managed
+            else here(
                 "list only running standbys in synchronous_standby_names, or raise"
                 " failover.max_data_loss"
             ),

@@ -202,7 +202,10 @@ def _commits_would_hang(survey: Survey, candidate: NodeName) -> bool:
     They would if too few of its synchronous standbys could log in to it.
     """
     server = survey.found.servers.get(candidate)
-    if server is None or candidate == survey.primary or survey.policy.synchronous_managed:
+    policy = survey.policy
+    needs_no_standby = policy.synchronous_managed and not policy.synchronous_strict
+    has_keeper_instead = policy.keeper and policy.synchronous_count == 1
+    if server is None or candidate == survey.primary or needs_no_standby or has_keeper_instead:
         return False
     required = parse_setting(server.settings.get("synchronous_standby_names", ""))
     if required is None:

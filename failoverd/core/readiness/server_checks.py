@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import NodeName
+from failoverd.core.policy import Policy
 from failoverd.core.readiness.difference_checks import harmful_differences, report
 from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
 from failoverd.core.readiness.survey import (
@@ -94,6 +95,10 @@ def rewind(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | N
     )
 
 
+def enough_wal_senders(policy: Policy) -> int:
+    return len(policy.nodes) - 1 + policy.keeper + SPARE_SENDERS
+
+
 def max_wal_senders(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """As the primary, the node could serve all standbys and a rejoin at the same time."""
     if not server.settings.get("max_wal_senders", "").isdecimal():
@@ -101,7 +106,7 @@ def max_wal_senders(survey: Survey, node: NodeName, server: ServerReadiness) -> 
     senders = int(server.settings["max_wal_senders"])
     slots = int(server.settings.get("max_replication_slots", "0") or 0)
     others = len(survey.policy.nodes) - 1
-    enough = others + SPARE_SENDERS
+    enough = enough_wal_senders(survey.policy)
     if senders < others:
         return fails(
             f"max_wal_senders is {senders}: as the primary this node could not serve {others}"

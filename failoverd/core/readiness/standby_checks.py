@@ -358,7 +358,8 @@ def synchronous(survey: Survey, node: NodeName, server: ServerReadiness) -> Chec
     """`synchronous_standby_names` can be satisfied now, and after any standby is promoted."""
     setting = server.settings.get("synchronous_standby_names", "")
     if survey.policy.synchronous_managed:
-        return None
+        is_strict_primary = survey.policy.synchronous_strict and node == survey.primary
+        return _check_primary_setting(survey, node, setting) if is_strict_primary else None
     required = parse_setting(setting)
     if required is None:
         return passes("no commit waits for a standby")
@@ -393,16 +394,12 @@ def _check_primary_setting(survey: Survey, node: NodeName, setting: str) -> Chec
         if sender.streams and required.covers(sender.application_name)
     ]
     if len(matching) < required.count:
+        note = "or start those standbys; without synchronous standbys, a failover may lose commits"
+        fix = alter_system(node, "synchronous_standby_names", "''", note)
         return warns(
             f"commits hang: they wait for {required.count} of the standbys in {setting!r}, and too"
             f" few of those are streaming ({len(matching)})",
-            alter_system(
-                node,
-                "synchronous_standby_names",
-                "''",
-                "or start those standbys; without synchronous standbys, a failover may lose"
-                " commits",
-            ),
+            here(survey.release_commits, note) if survey.release_commits else fix,
         )
     if len(matching) == required.count:
         return passes(

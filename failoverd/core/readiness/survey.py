@@ -19,6 +19,7 @@ from failoverd.core.facts.cluster import (
     TargetName,
     WallTime,
 )
+from failoverd.core.facts.keeper import KeeperReport
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.leadership import LeadershipStatus
 from failoverd.core.policy import Policy
@@ -300,6 +301,8 @@ class Findings:
     """Each node's arguments for failoverd's host program, such as how to start the server."""
     comparisons: dict[NodeName, Comparison] = field(default_factory=dict[NodeName, Comparison])
     """How each standby differed from the primary when they were last compared."""
+    keeper_logins: dict[NodeName, str] = field(default_factory=dict[NodeName, str])
+    """Why each node refused a trial of the keeper's login, or "" if it accepted it."""
     own: DaemonHostReadiness = field(default_factory=DaemonHostReadiness)
 
 
@@ -331,6 +334,11 @@ class Survey:
 
     This is set only if a crash of the primary alone would be handled.
     """
+    keeper: KeeperReport | None = None
+    keeper_fix: str = ""
+    """What makes the keeper stream again, if it does not."""
+    release_commits: str = ""
+    """The command that allows asynchronous commits despite `synchronous: strict`."""
     fenced: frozenset[NodeName] = frozenset()
     """The nodes that failoverd has fenced and keeps stopped. They must not be started manually."""
     failed_rejoins: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])

@@ -18,6 +18,7 @@ from failoverd.core.facts.cluster import (
     Epoch,
     Instant,
     NodeName,
+    SyncBypass,
     WalLoss,
     WallTime,
 )
@@ -33,6 +34,7 @@ from failoverd.core.reconcile.dead_man import dead_man_change_text
 from failoverd.core.reconcile.restarts import restart_change_text
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.advice import advice_to_unblock
+from failoverd.core.reporting.bypassed_commits import bypasses_at_risk, stated_loss
 from failoverd.core.reporting.outage import lacks_synchronous_standbys, outage_start
 from failoverd.core.reporting.recovery import Hold, RestartResult, hold_of, restart_results
 from failoverd.core.reporting.rolling_restart import rolling_restart_change_text
@@ -47,7 +49,7 @@ from failoverd.core.reporting.sentences import (
     state_change_text,
     with_advice,
 )
-from failoverd.core.reporting.synchronous import relaxation_end_text
+from failoverd.core.reporting.synchronous import bytes_from_keeper, relaxation_end_text
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
@@ -167,6 +169,10 @@ class JournalEntry:
     """The number of an earlier failover, if this entry adds a measurement of its data loss."""
     salvaged_bytes: int = 0
     """The bytes of missing WAL copied to the chosen standby, if this entry records a copy."""
+    keeper_bytes: int = 0
+    """How many of the `salvaged_bytes` came from the keeper."""
+    bypasses: tuple[SyncBypass, ...] = ()
+    """The roles and databases that may have lost commits, if this entry completes a failover."""
     server_log: tuple[str, ...] = ()
     """The lines of the new primary's server log about its promotion."""
     server_log_unreadable: str = ""
@@ -283,7 +289,9 @@ def journal_entry(
         answer="" if result is None else results.ANSWERS[type(result)],
         loss=result.loss if isinstance(result, results.LossMeasured) else loss_of(before, after),
         of_incident=earlier_incident(event),
-        salvaged_bytes=result.carried_bytes if isinstance(result, results.Salvaged) else 0,
+        salvaged_bytes=salvaged_bytes_of(event),
+        keeper_bytes=bytes_from_keeper(event),
+        bypasses=bypasses_of(before, after),
         server_log=() if confirmed is None else confirmed.server_log,
         server_log_unreadable="" if confirmed is None else confirmed.server_log_unreadable,
         split=number is not None and number in (before.split_brain, after.split_brain),
@@ -492,16 +500,34 @@ def outcome_of(before: Machine, event: events.Event, after: Machine) -> Incident
     return IncidentOutcome.CANCELLED
 
 
+def salvaged_bytes_of(event: events.Event) -> int:
+    result = event.result if isinstance(event, events.Replied) else None
+    carried_bytes = result.carried_bytes if isinstance(result, results.Salvaged) else 0
+    return bytes_from_keeper(event) or carried_bytes
+
+
 def loss_of(before: Machine, after: Machine) -> WalLoss | None:
     """Return the WAL that a failover lost, if it was completed between two cluster states."""
+    if (loss := _wal_loss_of(before, after)) is None:
+        return None
+    loss = stated_loss(before, loss)
+    return replace(loss, sentence=qualified(loss.sentence, before.left_behind))
+
+
+def bypasses_of(before: Machine, after: Machine) -> tuple[SyncBypass, ...]:
+    """Return the roles and databases that may have lost commits in a failover just completed."""
+    loss = _wal_loss_of(before, after)
+    return () if loss is None else bypasses_at_risk(before, loss)
+
+
+def _wal_loss_of(before: Machine, after: Machine) -> WalLoss | None:
     match before.state, after.state:
         case (
             states.Confirming(loss=loss, end=end)
             | states.Blocked(returns_to=states.Confirming(loss=loss, end=end)),
             states.Settling(confirmed=confirmed),
         ):
-            exact = exact_loss(loss, end, confirmed.switch_point)
-            return replace(exact, sentence=qualified(exact.sentence, before.left_behind))
+            return exact_loss(loss, end, confirmed.switch_point)
         case _:
             return None
 

@@ -25,6 +25,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.failover.election import Election
+from failoverd.core.reporting.bypassed_commits import stated_loss
 from failoverd.core.reporting.rolling_restart import restart_command_text
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.effect_traits import traits_of
@@ -192,7 +193,8 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
         case states.Salvaging() as state:
             return _salvaging_text(state, election)
         case states.Promoting() as state:
-            loss = "No data is lost" if state.loss.nothing else capital(state.loss.sentence)
+            stated = stated_loss(after, state.loss)
+            loss = "No data is lost" if stated.nothing else capital(stated.sentence)
             return f"Promoting {state.candidate}. {qualified(loss, after.left_behind)}."
         case states.Confirming() as state:
             return f"Checking that {state.candidate} accepts writes."

@@ -1,34 +1,32 @@
-"""Describe the keeper, and why commits wait, in the same words for status, checks and notices."""
+"""Work out what the keeper holds and needs, why commits wait, and what would release them."""
 
 from __future__ import annotations
 
 from failoverd.core.facts.keeper import KEEPER, KeeperReport, KeeperState, is_keeper
+from failoverd.core.facts.keeper_text import keeper_state_text
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.kept_wal import observed_keeper
+from failoverd.core.failover.salvage import ATTEMPTS
 from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Mode, Policy
-from failoverd.core.readiness.fixes import RELOAD, Fix, as_postgres, here, psql
 from failoverd.core.reconcile.keeper import standbys_served_by_keeper
 from failoverd.core.reporting.outage import acknowledging_senders
+from failoverd.core.state.effects import Salvage
+from failoverd.core.state.events import Event, Replied
 from failoverd.core.state.machine import Machine, mode_of
-from failoverd.text import listed, shell_word
+from failoverd.core.state.results import Salvaged
+from failoverd.text import shell_word
 
 NOT_STARTED = KeeperReport(KeeperState.CONNECTING, detail="its process is starting")
 
-_STATE_WORDS = {
-    KeeperState.CONNECTING: "is not connected",
-    KeeperState.GAP: "has a gap",
-}
+_CLEAR_SETTING = (
+    "psql -c \"alter system set synchronous_standby_names = ''\" -c 'select pg_reload_conf()'"
+)
 
 
 def keeper_report(machine: Machine, policy: Policy) -> KeeperReport | None:
     """Return the keeper's latest report, or None if no keeper is configured."""
     return (machine.keeper_seen or NOT_STARTED) if policy.keeper else None
-
-
-def keeper_state_text(report: KeeperReport) -> str:
-    words = _STATE_WORDS.get(report.state, f"is {report.state}")
-    return f"{KEEPER} {words}{f' ({report.detail})' if report.detail else ''}"
 
 
 def exclusive_bytes(machine: Machine, policy: Policy) -> int:
@@ -42,36 +40,41 @@ def exclusive_bytes(machine: Machine, policy: Policy) -> int:
     return max(0, wal.end - max([wal.start, *filter(None, [machine.memory.keep_from, *received])]))
 
 
-def keeper_fix(machine: Machine, policy: Policy) -> Fix | None:
-    """Return what makes the keeper stream again, or None if it needs nothing."""
+def bytes_from_keeper(event: Event) -> int:
+    """Return how much WAL was copied from the keeper, if the event completes such a copy."""
+    match event:
+        case Replied(effect=Salvage() as copy, result=Salvaged() as done) if copy.source == KEEPER:
+            # A slow copy takes several attempts, and the last one counts only its own bytes.
+            if 0 < copy.attempt < ATTEMPTS and done.end and copy.position:
+                return max(0, done.end.end - copy.position)
+            return done.carried_bytes
+        case _:
+            return 0
+
+
+def keeper_fix(machine: Machine, policy: Policy) -> str:
+    """Return what makes the keeper stream again, or "" if it needs nothing."""
     report = keeper_report(machine, policy)
     standbys = standbys_served_by_keeper(machine, policy)
     match report and report.state:
         case KeeperState.FULL:
             catch_up = f"let {' or '.join(standbys)} catch up, " if standbys else ""
-            return here(f"{catch_up}free space on the keeper's disk, or raise keeper.max_size")
+            return f"{catch_up}free space on the keeper's disk, or raise keeper.max_size"
         case KeeperState.GAP:
             node = shell_word(standbys[0]) if standbys else "NODE"
-            return here(f"failoverd rebuild {node}")
+            return f"failoverd rebuild {node}"
         case KeeperState.FAILING:
-            return here("repair the keeper's directory or its disk")
-        case KeeperState.CONNECTING:
-            return here("let failoverd's host log in to the primary as the replication role")
+            return "repair the keeper's directory or its disk"
+        case KeeperState.CONNECTING if report and report.detail and report is not NOT_STARTED:
+            return "let failoverd's host log in to the primary as the replication role"
         case _:
-            return None
-
-
-def set_aside_text(directories: tuple[str, ...]) -> str:
-    return f"{KEEPER} has moved WAL that the primary lacks to {listed(directories)}"
-
-
-SET_ASIDE_FIX = "inspect that WAL for lost commits with pg_waldump, then delete it"
+            return ""
 
 
 def why_commits_wait(machine: Machine, policy: Policy) -> str:
     """Name each receiver in `synchronous_standby_names` that does not acknowledge commits."""
     memory, server = machine.memory, machine.view.server(machine.memory.primary)
-    required = server and parse_setting(server.synchronous_standby_names)
+    required = None if server is None else parse_setting(server.synchronous_standby_names)
     if server is None or required is None:
         return ""
     working = {sender.application_name.lower() for sender in acknowledging_senders(machine, server)}
@@ -87,14 +90,14 @@ def why_commits_wait(machine: Machine, policy: Policy) -> str:
     return ", and ".join(reasons)
 
 
-def way_to_release_commits(machine: Machine, policy: Policy) -> Fix | None:
-    """Return how to allow asynchronous commits, or None unless `strict` is what makes them wait."""
+def way_to_release_commits(machine: Machine, policy: Policy) -> str:
+    """Return how to allow asynchronous commits, or "" unless `strict` is what makes them wait."""
     primary = machine.memory.primary
     if primary is None or not policy.synchronous_strict:
-        return None
+        return ""
     if machine.paused_by is not None or mode_of(machine, policy) is Mode.OBSERVE:
-        return as_postgres(primary, psql("alter system set synchronous_standby_names = ''", RELOAD))
-    return here("failoverd relax --for 1h") if is_strict(machine, policy) else None
+        return f"{_CLEAR_SETTING}   # on {primary} as postgres"
+    return "failoverd relax --for 1h" if is_strict(machine, policy) else ""
 
 
 def relaxation_end_text(before: Machine, after: Machine, policy: Policy) -> str:

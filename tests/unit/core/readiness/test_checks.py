@@ -428,6 +428,10 @@ def test_lost_host_fails_only_one_check():
     assert "ping 192.0.2.12" in failed[0].fix
 
 
+SYNCHRONOUS_ONLY = {"keeper", "synchronous_commit"}
+"""These checks do not apply to an asynchronous pair. test_keeper_checks.py covers them."""
+
+
 def test_healthy_pair_passes_every_check_with_a_message():
     results = run_checks(healthy())
     worse = [
@@ -437,7 +441,7 @@ def test_healthy_pair_passes_every_check_with_a_message():
     ]
     assert worse == []
     assert all(check.sentence for check in results)
-    assert {check.name for check in results} == set(NAMES)
+    assert {check.name for check in results} == set(NAMES) - SYNCHRONOUS_ONLY
 
 
 @pytest.mark.parametrize(
@@ -453,7 +457,7 @@ def test_fault_is_reported_by_its_check_with_a_fix(name, broken, verdict, senten
 
 
 def test_every_check_has_a_fault_case():
-    assert {case[0] for case in BROKEN} == set(NAMES)
+    assert {case[0] for case in BROKEN} == set(NAMES) - SYNCHRONOUS_ONLY
 
 
 def test_check_without_data_is_unknown():

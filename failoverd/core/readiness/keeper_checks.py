@@ -1,0 +1,165 @@
+"""Check the keeper, and that commits wait for synchronous replication at all."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import NodeName, SyncBypass
+from failoverd.core.facts.keeper import KeeperReport, KeeperState, is_keeper
+from failoverd.core.facts.keeper_text import SET_ASIDE_FIX, keeper_state_text, set_aside_text
+from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
+from failoverd.core.readiness.server_checks import enough_wal_senders
+from failoverd.core.readiness.survey import (
+    Check,
+    OfCluster,
+    Row,
+    Survey,
+    fails,
+    not_known,
+    passes,
+    warns,
+)
+from failoverd.text import listed, size, span, sql_identifier, visible
+
+SLOW_FLUSH_S = 0.1
+LEAST_ROOM_S = 300.0
+"""How long the keeper's room should last at least, which is about the reboot of a standby."""
+
+
+def keeper(survey: Survey) -> Check | None:
+    """The [keeper](keeper.md) streams from another host, and could follow any new primary.
+
+    It flushes within 0.1 s, has room for five minutes of WAL, and has set no WAL aside.
+    """
+    if not survey.policy.keeper:
+        return None
+    report = survey.keeper if survey.found.own.in_daemon else None
+    problems = [
+        *(() if report is None else _own_problems(survey, report)),
+        *_placement_problems(survey),
+        *(problem for node in _promotable(survey) for problem in _node_problems(survey, node)),
+    ]
+    if problems:
+        verdict = fails if any(problem.failed for problem in problems) else warns
+        fixes = dict.fromkeys(fix for problem in problems for fix in problem.fixes)
+        return verdict(visible("; ".join(problem.sentence for problem in problems)), *fixes)
+    if report is None:
+        return not_known("the keeper runs only while the daemon does")
+    if report.state is not KeeperState.STREAMING:
+        return not_known(keeper_state_text(report))
+    return replace(passes(_summary(survey, report)), is_note=True)
+
+
+def _promotable(survey: Survey) -> list[NodeName]:
+    return [name for name, node in sorted(survey.policy.nodes.items()) if not node.never]
+
+
+def _summary(survey: Survey, report: KeeperReport) -> str:
+    untried = [node for node in _promotable(survey) if node not in survey.found.keeper_logins]
+    return (
+        f"the keeper is streaming, flushes in {report.flush_s * 1000:.1f} ms, and has"
+        f" {_room_text(survey, report)}"
+        + ("; it shares its disk with the journal" if report.shares_disk else "")
+        + (f"; its login to {listed(untried)} is untested" if untried else "")
+    )
+
+
+def _room_text(survey: Survey, report: KeeperReport) -> str:
+    room, rate = f"room for {size(report.room_bytes)}", survey.memory.peak_wal_rate
+    if report.room_bytes >= rate * 86400:
+        return f"{room} (over a day of WAL at the recent peak rate)" if rate else room
+    return f"{room} ({span(float(int(report.room_bytes / rate)))} of WAL at the recent peak rate)"
+
+
+def _own_problems(survey: Survey, report: KeeperReport) -> Iterator[Check]:
+    if report.state is KeeperState.STREAMING:
+        if report.room_bytes < survey.memory.peak_wal_rate * LEAST_ROOM_S:
+            fix = here("raise keeper.max_size, or free space on the keeper's disk")
+            yield warns(f"the keeper has only {_room_text(survey, report)}", fix)
+        if report.flush_s > SLOW_FLUSH_S:
+            yield warns(
+                f"the keeper takes {report.flush_s * 1000:.0f} ms to flush, as does every commit"
+                " while the standby is away",
+                here("give the keeper's directory a faster disk of its own (docs/keeper.md)"),
+            )
+    elif survey.keeper_fix:
+        is_connecting = report.state is KeeperState.CONNECTING
+        if not is_connecting or survey.view.server(survey.primary) is not None:
+            yield warns(keeper_state_text(report), here(survey.keeper_fix))
+    if report.set_aside:
+        yield warns(set_aside_text(report.set_aside), here(SET_ASIDE_FIX))
+
+
+def _placement_problems(survey: Survey) -> Iterator[Check]:
+    """Warn if the keeper connects from a node's address, or over the primary's loopback."""
+    primary = survey.view.server(survey.primary)
+    for sender in () if primary is None else primary.senders:
+        address = sender.client_address.partition("/")[0]
+        nodes = (name for name, node in survey.policy.nodes.items() if node.host == address)
+        node = next(nodes, survey.primary if address in ("127.0.0.1", "::1") else None)
+        if node is not None and is_keeper(sender.application_name):
+            loses = "can lose commits" if node == survey.primary else "leaves no receiver"
+            yield warns(
+                f"the keeper runs on the host of {node}, so losing that host {loses}",
+                here("run failoverd on a host that is not a database host"),
+            )
+
+
+def _node_problems(survey: Survey, node: NodeName) -> Iterator[Check]:
+    """Yield what would keep the keeper from streaming from this node as the primary."""
+    policy, server = survey.policy, survey.found.servers.get(node)
+    if server is None:
+        return
+    # After a failover, the old primary is no receiver either.
+    is_needed = (
+        policy.synchronous_strict and len(_promotable(survey)) - 2 < policy.synchronous_count
+    )
+    would_hang = is_needed and node != survey.primary
+    verdict = fails if would_hang else warns
+    result = f", so commits would hang after a failover to {node}" if would_hang else ""
+    if refusal := survey.found.keeper_logins.get(node):
+        fix = here("failoverd setup --keeper", "this adds the keeper's login to pg_hba.conf")
+        yield verdict(f"the keeper cannot log in to {node} ({refusal}){result}", fix)
+    senders = server.settings.get("max_wal_senders", "")
+    if senders.isdecimal() and int(senders) < len(policy.nodes):
+        yield verdict(
+            f"max_wal_senders is {senders} on {node}, which leaves none for the keeper{result}",
+            alter_system(node, "max_wal_senders", str(enough_wal_senders(policy)), restart=True),
+        )
+    if server.settings.get("synchronous_commit") == "remote_apply":
+        yield warns(
+            f"synchronous_commit is remote_apply on {node}, and the keeper cannot acknowledge"
+            " such commits",
+            alter_system(node, "synchronous_commit", "on"),
+        )
+
+
+def synchronous_commit(survey: Survey) -> Check | None:
+    """With synchronous replication, no role or database has a `synchronous_commit` that skips it.
+
+    A session's own `SET` cannot be seen.
+    """
+    primary, server = survey.primary, survey.view.server(survey.primary)
+    if primary is None or server is None or not server.synchronous_standby_names:
+        return None
+    if not server.sync_bypasses:
+        return passes("no role or database skips the wait for synchronous replication")
+    return warns(
+        visible(
+            f"a failover can lose acknowledged commits of {listed(map(str, server.sync_bypasses))}"
+        ),
+        *(_bypass_fix(primary, bypass) for bypass in server.sync_bypasses),
+    )
+
+
+def _bypass_fix(primary: NodeName, bypass: SyncBypass) -> Fix:
+    role = sql_identifier(bypass.role) if bypass.role else "all"
+    scope = f" in database {sql_identifier(bypass.database)}" if bypass.database else ""
+    statements = [f"alter role {role}{scope} reset synchronous_commit"]
+    if not (bypass.role or bypass.database):
+        statements += ["alter system set synchronous_commit = on", RELOAD]
+    return as_postgres(primary, psql(*statements), "then reconnect its sessions")
+
+
+ROWS: tuple[Row, ...] = (OfCluster(synchronous_commit), OfCluster(keeper))

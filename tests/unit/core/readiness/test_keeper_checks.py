@@ -1,0 +1,134 @@
+"""The readiness checks know the keeper, `synchronous: strict`, and commits that skip the wait."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import SyncBypass
+from failoverd.core.facts.keeper import KeeperState
+from failoverd.core.readiness.checks import run_checks
+from failoverd.core.readiness.recovery_time import FailoverTiming
+from failoverd.core.readiness.survey import Verdict
+from failoverd.daemon.readiness import ReadinessFindings, survey_of
+from tests.support.builders import PG1, PG2
+from tests.support.keeper import DORMANT, WITH_KEEPER, keeper_row
+from tests.support.readiness import (
+    checks_of,
+    differs,
+    finds,
+    healthy,
+    policy,
+    remembers,
+    sees,
+    setting,
+    whole,
+)
+from tests.support.strict_pair import FULL, MB, StrictPair, keeper
+
+
+def changed(survey, *changes):
+    for change in changes:
+        survey = change(survey)
+    return survey
+
+
+def keeper_at(address):
+    (standby,) = healthy().view.server(PG1).senders
+    return sees(PG1, senders=(replace(standby, sync_state="quorum"), keeper_row(address=address)))
+
+
+def strict(*changes):
+    return changed(
+        healthy(),
+        policy(synchronous_managed=True, synchronous_strict=True, keeper=True),
+        sees(PG1, synchronous_standby_names=WITH_KEEPER),
+        keeper_at("192.0.2.1"),
+        setting(PG1, "synchronous_standby_names", WITH_KEEPER),
+        setting(PG2, "synchronous_standby_names", DORMANT),
+        differs("synchronous_standby_names", WITH_KEEPER, DORMANT),
+        finds(keeper_logins={PG1: "", PG2: ""}),
+        remembers(peak_wal_rate=MB),
+        whole(keeper=keeper()),
+        *changes,
+    )
+
+
+def test_keeper_and_dormant_setting_cause_no_warning():
+    assert [check for check in run_checks(strict()) if check.verdict is not Verdict.PASS] == []
+
+
+def test_keeper_is_unknown_receiver_only_if_not_configured():
+    (check,) = checks_of(strict(policy(keeper=False)), "unknown_walsenders")
+    assert check.verdict is Verdict.WARN
+
+
+def test_healthy_keeper_is_described_and_shared_disk_is_only_mentioned():
+    (check,) = checks_of(strict(whole(keeper=keeper(shares_disk=True))), "keeper")
+    assert (check.verdict, check.is_note) == (Verdict.PASS, True)
+    assert check.sentence == (
+        "the keeper is streaming, flushes in 2.0 ms, and has room for 4 GB (68 min of WAL at the"
+        " recent peak rate); it shares its disk with the journal"
+    )
+
+
+REFUSED = finds(keeper_logins={PG1: "", PG2: "no pg_hba.conf entry"})
+
+
+@pytest.mark.parametrize(
+    ("changes", "verdict", "sentence", "fix"),
+    [
+        ([whole(keeper=keeper(room_bytes=60 * MB))], "warn", "room for 60 MB", "max_size"),
+        ([whole(keeper=keeper(flush_s=0.25))], "warn", "takes 250 ms", "faster disk"),
+        ([whole(keeper=keeper(set_aside=("/wal/aside",)))], "warn", "/wal/aside", "pg_waldump"),
+        ([whole(keeper=keeper(KeeperState.DETACHED))], "unknown", "is detached", ""),
+        ([keeper_at("127.0.0.1")], "warn", "host of pg1, so losing that host can lose", "host"),
+        ([keeper_at("192.0.2.12")], "warn", "host of pg2", "host"),
+        ([setting(PG1, "synchronous_commit", "remote_apply")], "warn", "remote_apply", "= on"),
+        ([setting(PG2, "max_wal_senders", "1")], "fail", "none for the keeper", "senders = 4"),
+        ([REFUSED], "fail", "entry), so commits would hang after a failover", "setup --keeper"),
+        ([REFUSED, policy(synchronous_strict=False)], "warn", "log in to pg2", "setup --keeper"),
+        ([finds(keeper_logins={PG1: ""})], "pass", "login to pg2 is untested", ""),
+    ],
+)
+def test_keeper_problem_is_reported_with_fix(changes, verdict, sentence, fix):
+    (check,) = checks_of(strict(*changes), "keeper")
+    assert check.verdict == verdict
+    assert sentence in check.sentence
+    assert fix in check.fix
+
+
+def test_waiting_commits_get_fixes_that_strict_does_not_undo():
+    pair = StrictPair().runs().runs(5, FULL, has_standby=False)
+    findings = ReadinessFindings(servers={PG1: strict().found.servers[PG1]})
+    survey = survey_of(findings, pair.machine, pair.now, pair.policy, FailoverTiming())
+    fixes = {check.name: check.fix for check in run_checks(survey) if check.fix}
+    assert "raise keeper.max_size" in fixes["keeper"]
+    assert fixes["synchronous"].startswith("failoverd relax --for 1h")
+    advice = " ".join(fixes.values())
+    assert "synchronous_standby_names" not in advice
+    assert "synchronous: managed" not in advice
+
+
+def test_strict_cluster_is_not_advised_to_become_managed():
+    gap = whole(host_loss_gap="commits could be lost")
+    survey = strict(policy(max_data_loss_bytes=0, fences_without_host=True), gap)
+    (check,) = checks_of(survey, "not_covered")
+    assert check.fix.startswith("failoverd status")
+
+
+def test_every_bypass_is_named_with_fix_in_unmanaged_cluster():
+    bypasses = (
+        SyncBypass("", "", "local"),
+        SyncBypass("", "shop", "off"),
+        SyncBypass('a"pp', "", "remote_write"),
+    )
+    survey = sees(PG1, synchronous_standby_names="pg2", sync_bypasses=bypasses)(healthy())
+    (check,) = checks_of(survey, "synchronous_commit")
+    assert check.verdict is Verdict.WARN
+    assert all(str(bypass) in check.sentence for bypass in bypasses)
+    server, database, role = check.fix.splitlines()
+    assert "alter system set synchronous_commit = on" in server
+    assert 'alter role all in database "shop" reset synchronous_commit' in database
+    assert 'alter role "a""pp" reset synchronous_commit' in role
