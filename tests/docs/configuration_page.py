@@ -26,7 +26,7 @@ ORDER = (
     "Rung", "Agent", "OwnCommand", "DeadMan", "NodeAgent", "Limits", "Target", "Haproxy",
     "AgentCheck", "HaproxyReaders", "PgBouncer", "PgBouncerReaders", "VirtualIp", "Dns", "DnsKey",
     "DnsReaders", "RedirectCommand", "Application", "Replication",
-    "Rebuild", "PgBackRest", "Switchover", "HealthChecks",
+    "Keeper", "Rebuild", "PgBackRest", "Switchover", "HealthChecks",
     "Daemon", "Tls", "Log", "Leadership", "Notify", "Webhook", "NotifyCommand",
 )  # fmt: skip
 

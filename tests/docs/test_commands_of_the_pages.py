@@ -19,6 +19,7 @@ NOT_RUN = {
     "make demo": "tests/cluster/test_demo.py runs what it runs",
     "make test": "it is what runs the tests",
     "make package": "packaging/build, which tests/lab/install/test_package.py runs",
+    "failoverd relax": "tests/lab/integrity/test_keeper_readiness.py runs it",
     "ssh-keygen": "tests/lab/install/test_newcomer.py creates its credentials in the same way",
     "< failoverd-host.pg1": "tests/lab/install/test_installed_program.py installs it directly",
 }

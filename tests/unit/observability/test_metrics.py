@@ -56,7 +56,8 @@ def test_every_served_metric_is_documented():
 
 def test_every_documented_metric_exists_at_startup():
     metrics = Metrics()
-    metrics.add("main", replace(POLICY, targets={TargetName("haproxy"): TargetPolicy()}))
+    policy = replace(POLICY, targets={TargetName("haproxy"): TargetPolicy()})
+    metrics.add("main", replace(policy, synchronous_strict=True, keeper=True))
     metrics.notifying("webhook")
     names = {name for name, _ in served(metrics)}
     absent_where_unknown = {

@@ -1,0 +1,43 @@
+"""`check` tries the keeper's login on the standby, and `status` leads to `relax`."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.checks import becomes, results
+from tests.lab.harness.planned import planned
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
+
+
+def test_standby_that_refuses_keeper_fails_check_and_relax_releases_commits(lab):
+    w = planned(
+        lab, rate=20, synchronous="strict", keeper={"max_size": "1GB"}, failover={"restart": False}
+    )
+    sentence = becomes(lab, "pass", "keeper", "")["sentence"]
+    assert "is streaming" in sentence
+    assert "untested" not in sentence
+    assert results(lab)["unknown_walsenders", ""]["verdict"] == "pass"
+
+    for server in (w.pg2, w.pg1):
+        rules = server.data / "pg_hba.conf"
+        reject = f"host replication all {lab.monitor.address}/32 reject\n"
+        rules.write_text(reject + rules.read_text())
+        server.sql("select pg_reload_conf()")
+    assert "cannot log in to pg2" in becomes(lab, "fail", "keeper", "")["sentence"]
+
+    w.pg2.pg_ctl_stop("immediate")
+    w.pg1.sql("select pg_terminate_backend(pid) from pg_stat_replication")
+    w.wait(lambda: w.status()["keeper"]["stopped"], 60, "the keeper is reported as stopped")
+    screen = lab.monitor.failoverd("status").stdout
+    print(screen)
+    assert "Commits hang: pg1 is the primary, but pg2 is down, and the keeper is not" in screen
+    assert "failoverd relax --for 1h" in screen
+    assert "so it acknowledges no commits" in w.daemon.log_text
+
+    lab.monitor.failoverd("relax", "--for", "1h")
+    w.pg1.wait_for_sql("show synchronous_standby_names", "", 60)
+    assert not w.status()["synchronous"]["in_force"]
+    assert lab.monitor.metric("failoverd_synchronous_relaxed") == 1
+    lab.monitor.failoverd("relax", "--cancel")
+    w.wait(lambda: w.status()["commits_hang"], 60, "commits wait again")
