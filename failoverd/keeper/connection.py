@@ -23,7 +23,7 @@ CONNECT_S = 2.0
 SILENCE_S = 5.0
 """How long the server may stay silent. An idle server is asked for a reply once a second."""
 
-READ_BYTES = 256 * 1024
+TLS_RECORD_BYTES = 16 * 1024
 NO_RULE = "28000"
 
 OPTIONS = "-c default_transaction_read_only=off -c wal_sender_timeout=10s"
@@ -78,7 +78,7 @@ class ReplicationConnection:
         while (message := self._message()).kind != b"Z":
             if message.kind == b"R":
                 is_logged_in = message.body == bytes(4)
-                if (reply := authentication.answer(message.body)) is not None:
+                if (reply := authentication.answer(bytes(message.body))) is not None:
                     self.send(protocol.encode(b"p", reply))
         if not is_logged_in:
             raise ProtocolError("the server skipped the authentication")
@@ -101,12 +101,12 @@ class ReplicationConnection:
         if self._message().kind != b"W":
             raise ProtocolError("the server did not begin to stream")
 
-    def receive(self, deadline: float) -> WalData | Keepalive | None:
-        """Return the next message of the stream, or None at the deadline.
+    def receive(self) -> WalData | Keepalive | None:
+        """Return the next message of the stream that `read` has fetched, or None.
 
         Raises EOFError at the end of a timeline. Another stream can then be started.
         """
-        message = self._message_until(deadline)
+        message = self._fetched_message()
         if message is None:
             return None
         if message.kind == b"d":
@@ -135,43 +135,61 @@ class ReplicationConnection:
         row: tuple[str, ...] = ()
         while (message := self._message()).kind != b"Z":
             if message.kind == b"D":
-                row = protocol.parse_row(message.body)
+                row = protocol.parse_row(bytes(message.body))
         if len(row) < columns:
             raise ProtocolError(f"{command} returned too few columns")
         return row[:columns]
 
     def _message(self) -> Message:
-        message = self._message_until(clock.monotonic() + SILENCE_S)
-        if message is None:
-            raise TimeoutError("the server does not answer")
+        deadline = clock.monotonic() + SILENCE_S
+        while (message := self._fetched_message()) is None:
+            if not self.read(deadline) or clock.monotonic() > deadline + SILENCE_S:
+                raise TimeoutError("the server does not answer")
         return message
 
-    def _message_until(self, deadline: float) -> Message | None:
-        while True:
-            message = self._reader.next_message()
-            if message is None:
-                if not self._read(deadline):
-                    return None
-            elif message.kind == b"E":
-                raise protocol.parse_error(message.body)
-            elif message.kind not in b"NS":  # Notices and changed settings may come at any time.
-                return message
+    def _fetched_message(self) -> Message | None:
+        while (message := self._reader.next_message()) is not None:
+            if message.kind == b"E":
+                raise protocol.parse_error(bytes(message.body))
+            if message.kind not in b"NS":  # Notices and changed settings may come at any time.
+                break
+        return message
 
-    def _read(self, deadline: float) -> bool:
+    def read(self, deadline: float) -> bool:
+        """Fetch all that has arrived, and return False if nothing does until the deadline."""
         stream = self._socket
-        is_decrypted = isinstance(stream, ssl.SSLSocket) and stream.pending() > 0
-        if not is_decrypted and not self._wait(stream.fileno(), select.POLLIN, deadline):
+        if not self._wait(stream.fileno(), select.POLLIN, deadline):
             return False
-        with contextlib.suppress(BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
-            data = stream.recv(READ_BYTES)
-            if not data:
-                raise ConnectionError("the server closed the connection")
-            self._reader.feed(data)
+        space = self._reader.space()
+        try:
+            count = stream.recv_into(space)
+        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            return True
+        if not count:
+            raise ConnectionError("the server closed the connection")
+        if isinstance(stream, ssl.SSLSocket):
+            count += _read_more_records(stream, space[count:])
+        self._reader.commit(count)
         return True
 
     def _await(self, events: int) -> None:
         if not self._wait(self._socket.fileno(), events, clock.monotonic() + SILENCE_S):
             raise TimeoutError("the server does not answer")
+
+
+def _read_more_records(stream: ssl.SSLSocket, space: memoryview) -> int:
+    """Read the other TLS records that have arrived, so that their commits share one flush.
+
+    Only whole records are read, because `poll` cannot see the rest of one. An error is left to the
+    next read, so that the messages before it are handled first.
+    """
+    count = 0
+    try:
+        while len(space) - count >= TLS_RECORD_BYTES and (more := stream.recv_into(space[count:])):
+            count += more
+    except OSError:
+        pass
+    return count
 
 
 def connect(source: Source, application_name: str, wait: Wait) -> ReplicationConnection:
@@ -184,7 +202,10 @@ def connect(source: Source, application_name: str, wait: Wait) -> ReplicationCon
         may_help = not isinstance(error, ServerError) or error.sqlstate == NO_RULE
         if source.sslmode != "prefer" or not may_help:
             raise
-        return _connect(source, application_name, wait, with_tls=False)
+        try:
+            return _connect(source, application_name, wait, with_tls=False)
+        except ServerError as plain:
+            raise (error if plain.sqlstate == NO_RULE else plain) from None
 
 
 def _connect(source: Source, name: str, wait: Wait, *, with_tls: bool) -> ReplicationConnection:
@@ -200,7 +221,10 @@ def _connect(source: Source, name: str, wait: Wait, *, with_tls: bool) -> Replic
 
 def _open_socket(source: Source, wait: Wait) -> socket.socket:
     code = errno.EHOSTUNREACH
-    addresses = socket.getaddrinfo(source.host, source.port, type=socket.SOCK_STREAM)
+    try:
+        addresses = socket.getaddrinfo(source.host, source.port, type=socket.SOCK_STREAM)
+    except UnicodeError:
+        raise LoginError(f"{source.host} is not a valid host name") from None
     for family, kind, _, _, address in addresses:
         with contextlib.ExitStack() as on_error:
             stream = on_error.enter_context(socket.socket(family, kind | socket.SOCK_NONBLOCK))
@@ -229,6 +253,7 @@ def _tls_context(source: Source) -> ssl.SSLContext:
         if not verifies:
             context.verify_mode = ssl.CERT_NONE
         elif file in ("", "system"):
+            context.check_hostname = True  # A public authority certifies anyone.
             context.load_default_certs()
         else:
             context.load_verify_locations(file)

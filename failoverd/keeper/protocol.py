@@ -12,8 +12,11 @@ from typing import NamedTuple
 
 from failoverd.core.facts.cluster import Lsn
 
-LONGEST_MESSAGE = 2 << 20
+LONGEST_MESSAGE = (1 << 20) + 1024
 """A WAL sender sends at most 16 pages of at most 64 kB in one message."""
+
+BUFFER_BYTES = LONGEST_MESSAGE + (128 << 10)
+"""The most that is read at once. Some room is left even beside the longest incomplete message."""
 
 SSL_REQUEST = struct.pack("!ii", 8, 80877103)
 PROTOCOL_VERSION = 3 << 16
@@ -39,7 +42,7 @@ class ServerError(Exception):
 
 class Message(NamedTuple):
     kind: bytes
-    body: bytes
+    body: memoryview
 
 
 class WalData(NamedTuple):
@@ -54,27 +57,38 @@ class Keepalive(NamedTuple):
 
 
 class MessageReader:
-    """Splits a byte stream into messages."""
+    """Splits a byte stream into messages without copying them.
+
+    The caller reads into `space`, calls `commit`, and takes all messages before it reads again,
+    because that overwrites their bodies.
+    """
 
     def __init__(self) -> None:
-        self._buffer = bytearray()
+        self._buffer = memoryview(bytearray(BUFFER_BYTES))
+        self._begin = self._end = 0
 
-    def feed(self, data: bytes) -> None:
-        self._buffer += data
+    def space(self) -> memoryview:
+        if self._begin:
+            rest = self._end - self._begin
+            self._buffer[:rest] = self._buffer[self._begin : self._end]
+            self._begin, self._end = 0, rest
+        return self._buffer[self._end :]
+
+    def commit(self, count: int) -> None:
+        self._end += count
 
     def next_message(self) -> Message | None:
         """Return the next complete message, or None if more bytes are needed."""
-        buffer = self._buffer
-        if len(buffer) < _HEAD.size:
+        begin = self._begin
+        if self._end - begin < _HEAD.size:
             return None
-        kind, length = _HEAD.unpack_from(buffer)
+        kind, length = _HEAD.unpack_from(self._buffer, begin)
         if not _HEAD.size - 1 <= length <= LONGEST_MESSAGE:
             raise ProtocolError(f"a message has the invalid length {length}")
-        if len(buffer) <= length:
+        if self._end - begin <= length:
             return None
-        body = bytes(memoryview(buffer)[_HEAD.size : length + 1])
-        del buffer[: length + 1]
-        return Message(kind, body)
+        self._begin = begin + 1 + length
+        return Message(kind, self._buffer[begin + _HEAD.size : self._begin])
 
 
 def encode(kind: bytes, body: bytes = b"") -> bytes:
@@ -94,10 +108,10 @@ def status_update(flushed: int, unix_time: float, *, wants_reply: bool = False) 
     )
 
 
-def parse_copy_data(body: bytes) -> WalData | Keepalive:
+def parse_copy_data(body: memoryview) -> WalData | Keepalive:
     if body[:1] == b"w" and len(body) >= _WAL_DATA.size:
         _, position, server_end, _ = _WAL_DATA.unpack_from(body)
-        return WalData(position, server_end, memoryview(body)[_WAL_DATA.size :])
+        return WalData(position, server_end, body[_WAL_DATA.size :])
     if body[:1] == b"k" and len(body) == _KEEPALIVE.size:
         _, server_end, _, wants_reply = _KEEPALIVE.unpack(body)
         return Keepalive(server_end, wants_reply)

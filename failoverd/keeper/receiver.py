@@ -14,6 +14,7 @@ import contextlib
 import errno
 import os
 import select
+import ssl
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -25,14 +26,18 @@ from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.keeper.authentication import LoginError
 from failoverd.keeper.connection import SILENCE_S, ReplicationConnection, ServerIdentity, connect
 from failoverd.keeper.control import Order, Source, decode_order, encode_report
-from failoverd.keeper.protocol import Keepalive, ProtocolError, ServerError, WalData, status_update
-from failoverd.keeper.store import Diverged, Store, StoreError, StoreFull, new_name
+from failoverd.keeper.directory import StoreError
+from failoverd.keeper.protocol import ProtocolError, ServerError, WalData, status_update
+from failoverd.keeper.store import Diverged, Store, StoreFull, new_name
 from failoverd.keeper.wal_format import MOST_UNFLUSHED_BYTES
 
 REPORT_EVERY_S = 1.0
 FIRST_RETRY_S, LONGEST_RETRY_S = 0.02, 0.5
 REFUSED_RETRY_S = 2.0
 """The delay after an error that a quick retry would only repeat, and the server would log."""
+
+BACKLOG_WAIT_S = 0.01
+"""How long a flush is put off for WAL that the server has announced."""
 
 WAL_REMOVED, CANNOT_CONNECT_NOW, SHUT_DOWN = "58P01", "57P03", "57P01"
 LONGEST_DETAIL = 300
@@ -57,6 +62,9 @@ class Keeper:
         os.set_blocking(reports, False)
         self._unparsed = b""
         self._order = Order("", 0, "")
+        self._poll = select.poll()
+        self._poll.register(orders, select.POLLIN)
+        self._polled: tuple[int, int] | None = None
         self._store: Store | None = None
         self._report = KeeperReport(KeeperState.CONNECTING)
         self._report_at = 0.0
@@ -66,7 +74,9 @@ class Keeper:
         """Work until the daemon closes its end of the pipe."""
         while True:
             try:
-                self._pause(self._work() if self._order.directory else float("inf"))
+                while not self._order.directory:
+                    self._read_orders()
+                self._pause(self._work())
             except _OrderChanged:
                 self._retry_s = FIRST_RETRY_S
                 self._report = replace(self._report, state=KeeperState.CONNECTING, detail="")
@@ -87,7 +97,8 @@ class Keeper:
                     self._follow(order.source, store)
         except _NotStreaming as stopped:
             self._store = None
-            self._enter(stopped.state, str(stopped)[:LONGEST_DETAIL])
+            detail = "".join(c if c.isprintable() else " " for c in str(stopped)[:LONGEST_DETAIL])
+            self._enter(stopped.state, detail)
             self._retry_s = min(LONGEST_RETRY_S, 2 * self._retry_s)
             return stopped.retry_s or self._retry_s
         finally:
@@ -95,9 +106,10 @@ class Keeper:
         return 0.0
 
     def _follow(self, source: Source, store: Store) -> None:
+        """Stream until that fails. Return if the keeper must log in again under a new name."""
         self._tend_store(store)
-        with self._store_errors():
-            if not self._may_skip(store):
+        if _is_current(store, source):
+            with self._store_errors():
                 store.require_room()
         name = store.name or new_name()
         try:
@@ -105,100 +117,113 @@ class Keeper:
                 server = connection.identify()
                 _check_server(server, source)
                 with self._store_errors():
-                    position = self._position_to_stream_from(server, name, store)
-                while True:
-                    position = self._stream(connection, position, store)
+                    is_aligned = self._align_store(store, server, name)
+                if is_aligned:
+                    self._stream(connection, server, store)
+        except ServerError as error:
+            retry_s = 0 if error.sqlstate in (CANNOT_CONNECT_NOW, SHUT_DOWN) else REFUSED_RETRY_S
+            raise _NotStreaming(KeeperState.CONNECTING, str(error), retry_s) from None
+        except (LoginError, ProtocolError) as error:
+            raise _NotStreaming(KeeperState.CONNECTING, str(error), REFUSED_RETRY_S) from None
+        except ssl.SSLCertVerificationError as error:
+            detail = f"the server's certificate is not trusted: {error.verify_message}"
+            raise _NotStreaming(KeeperState.CONNECTING, detail, REFUSED_RETRY_S) from None
+        except OSError as error:
+            raise _NotStreaming(KeeperState.CONNECTING, error.strerror or str(error)) from None
+        self._enter(KeeperState.CONNECTING)
+
+    def _align_store(self, store: Store, server: ServerIdentity, name: str) -> bool:
+        """Bring the store in line with the server's history. Return False if that cost the name."""
+        keep_from, old_name = self._order.keep_from, store.name
+        needed_from = server.flushed if keep_from is None else min(keep_from, server.flushed)
+        if store.layout is None:
+            store.begin(server.layout, needed_from, server.flushed)
+        elif fork := store.layout.fork_from(server.layout):
+            store.follow_timeline(server.layout, fork)
+        elif store.layout != server.layout or store.end > server.flushed:
+            store.abandon()
+        if store.layout is None or store.name != old_name:
+            return False
+        if keep_from is not None and server.layout.segment_of(needed_from) > store.end:
+            store.skip_to(needed_from)
+        store.resume(name)
+        return True
+
+    def _stream(
+        self, connection: ReplicationConnection, server: ServerIdentity, store: Store
+    ) -> None:
+        """Receive one timeline after another. Return after giving up the stored WAL."""
+        position = store.repeat_from
+        try:
+            while True:
+                timeline = server.layout.timeline_at(position)
+                connection.start_streaming(position, timeline)
+                position = self._receive(connection, position, server.flushed, store)
+                if server.layout.timeline_at(position) == timeline:
+                    raise ProtocolError(f"timeline {timeline} ended early")
         except Diverged:
             with self._store_errors():
                 store.abandon()
         except ServerError as error:
-            raise self._after_server_error(error, store) from None
-        except (LoginError, ProtocolError) as error:
-            raise _NotStreaming(KeeperState.CONNECTING, str(error), REFUSED_RETRY_S) from None
-        except OSError as error:
-            raise _NotStreaming(KeeperState.CONNECTING, error.strerror or str(error)) from None
-
-    def _after_server_error(self, error: ServerError, store: Store) -> _NotStreaming:
-        if error.sqlstate != WAL_REMOVED or store.layout is None:
-            is_brief = error.sqlstate in (CANNOT_CONNECT_NOW, SHUT_DOWN)
-            return _NotStreaming(
-                KeeperState.CONNECTING, str(error), 0 if is_brief else REFUSED_RETRY_S
-            )
-        if self._order.keep_from is None:
+            if error.sqlstate != WAL_REMOVED:
+                raise
+            if self._order.keep_from is not None:
+                detail = (
+                    f"the primary has removed its WAL at {Lsn(store.end)}, which no standby has"
+                )
+                raise _NotStreaming(KeeperState.GAP, detail, REFUSED_RETRY_S) from None
             with self._store_errors():
                 store.discard()
-            return _NotStreaming(KeeperState.CONNECTING, str(error))
-        detail = f"the primary has removed its WAL at {Lsn(store.end)}, which no standby has"
-        return _NotStreaming(KeeperState.GAP, detail, REFUSED_RETRY_S)
+            raise _NotStreaming(KeeperState.CONNECTING, str(error)) from None
 
-    def _position_to_stream_from(self, server: ServerIdentity, name: str, store: Store) -> int:
-        """Bring the store in line with the server's history. May raise Diverged."""
-        keep_from = self._order.keep_from
-        needed_from = server.flushed if keep_from is None else min(keep_from, server.flushed)
-        if store.layout is None:
-            store.begin(name, server.layout, needed_from)
-            return store.end
-        fork = store.layout.fork_from(server.layout)
-        if (store.end > server.flushed) if fork is None else (fork < store.start or not fork):
-            raise Diverged
-        if not store.name:
-            store.rename(name)
-        if fork is not None:
-            store.follow_timeline(server.layout, fork)
-        if self._may_skip(store) and needed_from >= store.end:
-            store.skip_to(needed_from)
-        store.remove_later_segments()
-        return store.verified_from
+    def _receive(
+        self, connection: ReplicationConnection, position: int, server_end: int, store: Store
+    ) -> int:
+        """Store and acknowledge WAL from `position` on, and return where its timeline ended.
 
-    def _may_skip(self, store: Store) -> bool:
-        """Return whether the standbys are in a later segment than all the stored WAL."""
-        keep_from, layout = self._order.keep_from, store.layout
-        return (
-            keep_from is not None
-            and layout is not None
-            and layout.segment_of(keep_from) > store.end
-        )
-
-    def _stream(self, connection: ReplicationConnection, position: int, store: Store) -> int:
-        """Receive one timeline from `position` on, and return where it ended."""
-        assert store.layout is not None
-        timeline = store.layout.timeline_at(position)
-        connection.start_streaming(position, timeline)
-        # The server ignores a receiver's old position, so this releases nothing that is unverified.
-        connection.send(status_update(position, clock.wall(), wants_reply=True))
-        flushed, is_behind = position, False
-        heard_at: float = clock.monotonic()
+        Each round writes all the WAL that has arrived, so that its commits share one flush.
+        """
+        begin = flushed = position
+        heard_at = clock.monotonic()
+        is_silent = wants_reply = True
         while True:
             try:
-                message = connection.receive(heard_at if is_behind else clock.monotonic() + 1.0)
+                while (message := connection.receive()) is not None:
+                    if isinstance(message, WalData):
+                        self._write(message, position, store)
+                        position, server_end = position + len(message.data), message.server_end
+                    else:
+                        wants_reply |= message.wants_reply
             except EOFError:
-                if store.layout.timeline_at(position) == timeline:
-                    raise ProtocolError(f"timeline {timeline} ended early") from None
-                return position
-            if isinstance(message, WalData):
-                self._write(message, position, store)
-                position += len(message.data)
-                is_behind = position < message.server_end
-            is_behind = is_behind and isinstance(message, WalData)
-            heard_at = _heard_at(message, heard_at)
-            if is_behind and position - flushed < MOST_UNFLUSHED_BYTES // 2:
-                continue
-            if position > flushed:
                 self._flush(store)
-                flushed = position
-                connection.send(status_update(flushed, clock.wall()))
-            elif not isinstance(message, Keepalive) or message.wants_reply:
-                connection.send(status_update(flushed, clock.wall(), wants_reply=message is None))
-            if self._report.state is not KeeperState.STREAMING and message is not None:
-                self._retry_s = FIRST_RETRY_S
-                self._enter(KeeperState.STREAMING)
+                return position
+            is_batching = (
+                position < server_end and 0 < position - flushed < MOST_UNFLUSHED_BYTES // 2
+            )
+            if is_silent or wants_reply or (position > flushed and not is_batching):
+                if position > flushed:
+                    self._flush(store)
+                flushed, wants_reply, is_batching = position, False, False
+                # Until the repeated WAL has matched, the stored WAL may be of another history.
+                acknowledged = flushed if flushed >= store.end else 0
+                connection.send(status_update(acknowledged, clock.wall(), wants_reply=is_silent))
+                is_new = self._report.state is not KeeperState.STREAMING
+                if is_new and acknowledged and (position > begin or position >= server_end):
+                    self._retry_s = FIRST_RETRY_S
+                    self._enter(KeeperState.STREAMING)
+            now = clock.monotonic()
+            if not is_silent:
+                heard_at = now
+            elif now - heard_at > SILENCE_S:
+                raise TimeoutError("the server does not answer")
+            is_silent = not connection.read(now + (BACKLOG_WAIT_S if is_batching else 1.0))
 
     def _write(self, message: WalData, position: int, store: Store) -> None:
         if message.position != position:
             raise ProtocolError(f"WAL for {Lsn(message.position)} arrived at {Lsn(position)}")
         try:
             store.write(position, message.data, message.server_end)
-        except (OSError, StoreError, StoreFull) as error:
+        except (OSError, StoreError) as error:
             raise self._store_failure(error) from None
 
     def _flush(self, store: Store) -> None:
@@ -211,7 +236,7 @@ class Keeper:
     def _store_errors(self) -> Iterator[None]:
         try:
             yield
-        except (OSError, StoreError, StoreFull) as error:
+        except (OSError, StoreError) as error:
             raise self._store_failure(error) from None
 
     def _store_failure(self, error: Exception) -> _NotStreaming:
@@ -230,15 +255,18 @@ class Keeper:
 
     def _wait(self, descriptor: int | None, events: int, deadline: float) -> bool:
         """Wait for events on a descriptor, while reading orders and sending reports."""
-        poll = select.poll()
-        poll.register(self._orders, select.POLLIN)
-        if descriptor is not None:
-            poll.register(descriptor, events)
+        wanted = None if descriptor is None else (descriptor, events)
+        if wanted != self._polled:
+            if self._polled is not None:
+                self._poll.unregister(self._polled[0])
+            if wanted is not None:
+                self._poll.register(*wanted)
+            self._polled = wanted
         while True:
             now = clock.monotonic()
             if now >= self._report_at:
                 self._send_report()
-            ready = dict(poll.poll(max(0.0, min(deadline, self._report_at) - now) * 1000))
+            ready = dict(self._poll.poll(max(0.0, min(deadline, self._report_at) - now) * 1000))
             if self._orders in ready:
                 self._read_orders()
             if descriptor in ready:
@@ -280,16 +308,16 @@ class Keeper:
         store.max_bytes, store.may_drop_oldest = order.max_bytes, order.keep_from is None
         with self._store_errors():
             store.verify()
-            if order.source is not None:
+            if order.source is not None and _is_current(store, order.source):
                 store.trim(order.keep_from or 0)
             self._report = replace(
                 self._report,
                 wal=store.wal,
-                used_bytes=store.used_bytes(),
+                used_bytes=store.directory.used_bytes(),
                 room_bytes=store.room_bytes(),
                 flush_s=store.flush_s or self._report.flush_s,
-                set_aside=tuple(map(str, store.set_aside()[-MOST_SET_ASIDE_NAMED:])),
-                shares_disk=store.shares_disk,
+                set_aside=tuple(map(str, store.directory.set_aside[-MOST_SET_ASIDE_NAMED:])),
+                shares_disk=store.directory.shares_disk,
             )
 
 
@@ -305,9 +333,11 @@ def _check_server(server: ServerIdentity, source: Source) -> None:
         raise _NotStreaming(KeeperState.CONNECTING, detail, REFUSED_RETRY_S)
 
 
-def _heard_at(message: WalData | Keepalive | None, before: float) -> float:
-    """Return when the server last sent something. Raises TimeoutError if that is too long ago."""
-    now = clock.monotonic()
-    if message is None and now - before > SILENCE_S:
-        raise TimeoutError("the server does not answer")
-    return before if message is None else now
+def _is_current(store: Store, source: Source) -> bool:
+    """Return whether `keep_from` refers to the stored history, and not to one that has left it."""
+    layout = store.layout
+    return (
+        layout is not None
+        and layout.system_identifier == source.system_identifier
+        and layout.timeline >= source.timeline
+    )

@@ -1,21 +1,21 @@
-"""The keeper's directory: ordinary WAL segments, and two small files that describe them.
+"""The keeper's WAL: ordinary segments, and two small files that describe them.
 
-`identity` holds the keeper's name and the layout of its WAL. `position` holds where the WAL starts
-and how far it was flushed. A commit waits only for the flush of its segment, so after a power cut
-`position` is a lower bound, and the records themselves show the rest. If the segments end before
-it, acknowledged WAL is missing, and the keeper gives up its name (rule 27).
+`identity` holds the keeper's name and the layout of its WAL. `position` holds the name too, where
+the WAL starts, and how far it was flushed. A commit waits only for the flush of its segment, so
+after a power cut `position` is a lower bound, and the records themselves show the rest.
+
+The name is valid only if both files have it and the segments reach the noted position (rule 27).
+One write to `position` can therefore give up the name, even on a full disk, and no crash can leave
+the name with a position that hides a loss.
 """
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import json
 import os
-import re
 import secrets
 import struct
-import time
 import zlib
 from dataclasses import asdict
 from pathlib import Path
@@ -24,29 +24,23 @@ from failoverd import clock
 from failoverd.core.facts.cluster import Lsn, SystemIdentifier, Timeline
 from failoverd.core.facts.keeper import KEEPER_PREFIX, KeptWal
 from failoverd.durable_file import write_file
+from failoverd.keeper.directory import NEW_SEGMENT, ZEROS, StoreError, WalDirectory, sync_path
 from failoverd.keeper.wal_format import WalLayout, WalTail, find_tail
 from failoverd.text import size
 
-IDENTITY, POSITION, SET_ASIDE = "identity", "position", "set-aside-"
-SEGMENT_NAME = re.compile("[0-9A-F]{24}")
+IDENTITY, POSITION = "identity", "position"
 
 SPARE_SEGMENTS = 8
 """How many old segments are kept for reuse. Overwriting a file is quicker than creating one."""
 
-DELETIONS_AT_ONCE = 32
-JOURNAL_RESERVE_BYTES = 256 << 20
-"""The free space that the keeper leaves on a file system that it shares with the journal."""
+DELETED_AT_ONCE_BYTES = 128 << 20
+"""Commits wait while files are deleted, so a large backlog is released in steps."""
 
-OWN_RESERVE_BYTES = 1 << 20
-_POSITION = struct.Struct("!QQ")
-_ZEROS = memoryview(bytes(1 << 20))
+_POSITION = struct.Struct("!32sQQ")
+_CRC_BYTES = 4
 
 
-class StoreError(Exception):
-    """The directory cannot be used as it is, and must be opened again."""
-
-
-class StoreFull(Exception):  # noqa: N818 - named after the state
+class StoreFull(StoreError):  # noqa: N818 - named after the state
     """There is no room for another segment."""
 
 
@@ -62,6 +56,8 @@ def read_identity(directory: Path) -> tuple[str, WalLayout] | None:
     """Return the keeper's name and the layout of its WAL, or None if they are unreadable."""
     try:
         fields = json.loads((directory / IDENTITY).read_bytes())
+        if fields.pop("crc") != _crc_of(fields):
+            return None
         name, history = fields.pop("name"), tuple(map(tuple, fields.pop("history")))
         return name, WalLayout(**fields, history=history)
     except (FileNotFoundError, ValueError, LookupError, TypeError, AttributeError):
@@ -78,30 +74,33 @@ def read_wal(directory: Path, layout: WalLayout, position: int, length: int) -> 
 
 
 class Store:
-    """Holds the WAL from `start` to `end` without a gap. The methods raise OSError."""
+    """Holds the WAL from `start` to `end` without a gap. The methods raise OSError and StoreError.
+
+    Before the first `write`, the caller must call `begin` if `layout` is None, and then `resume`.
+    """
 
     def __init__(self, directory: Path, max_bytes: int, journal_directory: Path) -> None:
-        self.directory, self.max_bytes = directory, max_bytes
+        self.max_bytes = max_bytes
         self.name = ""
         self.layout: WalLayout | None = None
         self.start = self.end = self.flushed = 0
-        self.verified_from = 0
+        self.repeat_from = 0
         """A position before the last record. The next stream repeats the WAL from here."""
         self.may_drop_oldest = False
         self.flush_s = 0.0
         self._records = WalTail(0, 0, 0)
-        self._segment: tuple[int, int] | None = None
-        """The start position and the descriptor of the segment that is being written."""
-        self._descriptors = contextlib.ExitStack()
-        with contextlib.ExitStack() as on_error:
-            on_error.callback(self.close)
-            self._open_directory(journal_directory)
+        self._segment, self._segment_begins = -1, -1
+        """The descriptor and the position of the segment that is being written."""
+        self._cleared_until = 0
+        with contextlib.ExitStack() as opened:
+            self.directory = WalDirectory(directory, journal_directory)
+            opened.callback(self.directory.close)
+            self._position = os.open(directory / POSITION, os.O_RDWR | os.O_CREAT, 0o600)
+            opened.callback(os.close, self._position)
+            self._identity, self._noted = read_identity(directory), self._read_position()
             self._recover()
-            on_error.pop_all()
-
-    def close(self) -> None:
-        self._close_segment()
-        self._descriptors.close()
+            opened.callback(self._close_segment)
+            self.close = opened.pop_all().close
 
     @property
     def wal(self) -> KeptWal | None:
@@ -114,230 +113,227 @@ class Store:
         timeline = Timeline(self.layout.timeline)
         return KeptWal(self.name, identifier, timeline, Lsn(self.start), Lsn(end), Lsn(last))
 
-    # Opening.
-
-    def _open_directory(self, journal_directory: Path) -> None:
-        if not self.directory.is_dir():
-            self.directory.mkdir(0o700, parents=True)
-            _sync_directory(self.directory.parent)
-        self._directory = self._open(self.directory, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            fcntl.flock(self._directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise StoreError("another keeper uses this directory") from None
-        self._position = self._open(self.directory / POSITION, os.O_RDWR | os.O_CREAT)
-        self.shares_disk = journal_directory.stat().st_dev == os.fstat(self._directory).st_dev
-
-    def _open(self, path: Path, flags: int) -> int:
-        descriptor = os.open(path, flags, 0o600)
-        self._descriptors.callback(os.close, descriptor)
-        return descriptor
+    # Reading what is on disk.
 
     def _recover(self) -> None:
-        identity, noted = read_identity(self.directory), os.pread(self._position, 64, 0)
-        positions = noted[: _POSITION.size]
-        if identity is None or len(positions) < _POSITION.size or noted != _with_crc(positions):
+        if self._identity is None or not self._noted:
             return
-        name, layout = identity
-        self.layout, (self.start, flushed) = layout, _POSITION.unpack(positions)
-        complete_until = self.start
-        while _file_size(self._path(complete_until)) == layout.segment_bytes:
+        name, layout = self._identity
+        noted_name, self.start, flushed = _POSITION.unpack_from(self._noted)
+        self.layout, complete_until = layout, self.start
+        while self.directory.segments.get(layout.file_name(complete_until)) == layout.segment_bytes:
             complete_until += layout.segment_bytes
-        readable_until = complete_until + _file_size(self._path(complete_until))
 
         def read(position: int, length: int) -> bytes:
-            is_readable = position < readable_until
-            return read_wal(self.directory, layout, position, length) if is_readable else b""
+            is_readable = position < complete_until + layout.segment_bytes
+            return read_wal(self.directory.path, layout, position, length) if is_readable else b""
 
-        self._records = find_tail(read, layout, self.start, min(flushed, readable_until))
+        # A truncated file can have a hole, so only its records show how much of it is left.
+        self._records = find_tail(read, layout, self.start, min(flushed, complete_until))
         self.end = self.flushed = self._records.end
-        self.verified_from = max(
-            self.start, layout.page_of(min(flushed, self._records.last_record))
-        )
-        self.name = name if self.end >= flushed else ""
-        # A keeper that was killed may have left WAL that is only in the page cache.
-        for position in range(layout.segment_of(flushed), self.end, layout.segment_bytes):
-            with self._path(position).open("rb") as file:
-                os.fdatasync(file.fileno())
+        self.repeat_from = max(self.start, layout.page_of(min(flushed, self._records.last_record)))
+        if self.end >= flushed and noted_name.rstrip(b"\0") == name.encode():
+            self.name = name
+        if self.end > flushed:  # A keeper that was killed may have left WAL in the page cache.
+            for file_name in self._held(layout.segment_of(flushed)):
+                sync_path(self.directory.path / file_name)
+            self._note_position()  # The next attempt need not verify these records again.
+
+    def _read_position(self) -> bytes:
+        """Return the contents of `position`, or nothing if they are damaged."""
+        noted = os.pread(self._position, _POSITION.size + _CRC_BYTES, 0)
+        is_whole = len(noted) > _POSITION.size and noted == _with_crc(noted[: _POSITION.size])
+        return noted if is_whole else b""
 
     def verify(self) -> None:
-        """Raise StoreError if a file was removed while the store was open."""
-        if not os.path.samestat(os.fstat(self._directory), self.directory.stat()):
-            raise StoreError("the directory was replaced")
-        needed = {IDENTITY, POSITION, *self._held()} if self.layout is not None else set()
-        if missing := needed.difference(self._file_names()):
-            raise StoreError(f"{min(missing)} was removed")
+        """Raise StoreError if a file was removed or damaged while the store was open."""
+        before, path = self.directory.segments, self.directory.path
+        self.directory.scan()
+        for name in self._held():
+            if self.directory.segments.get(name) != before.get(name):
+                raise StoreError(f"{name} was removed or truncated")
+        if read_identity(path) != self._identity:
+            raise StoreError(f"the file {IDENTITY} was removed or damaged")
+        is_in_place = os.fstat(self._position).st_nlink and (path / POSITION).exists()
+        if not is_in_place or self._read_position() != self._noted:
+            raise StoreError(f"the file {POSITION} was removed or damaged")
 
     # Choosing where to continue.
 
-    def begin(self, name: str, layout: WalLayout, position: int) -> None:
-        """Start an empty store at the segment that contains `position`."""
-        self._move_aside(self._segment_files())
-        # The old name must not survive a crash between the next two writes.
-        self.discard()
-        os.fsync(self._directory)
-        self.layout, self.name = layout, name
-        self._truncate(layout.segment_of(position), layout.segment_of(position))
+    def begin(self, layout: WalLayout, position: int, server_end: int) -> None:
+        """Start an empty store without a name, at the segment that contains `position`.
+
+        A damaged store's segments are deleted if the server has written them, or else set aside.
+        """
+        if self._identity is not None or self._noted:
+            self.directory.remove(self._on_history(layout, before=server_end))
+        self.directory.move_aside(self.directory.segments)
+        self._cut(layout.segment_of(position), layout.segment_of(position))
+        self.layout = layout
         self._write_identity()
-
-    def rename(self, name: str) -> None:
-        """Continue under a new name, after the end of the WAL was found damaged."""
-        self.name = name
-        self._write_identity()
-        if self.layout is not None and self.end % self.layout.segment_bytes:
-            os.truncate(self._path(self.end), self.layout.segment_bytes)
-        self._note_position(is_durable=True)
-
-    def abandon(self) -> None:
-        """Set the stored WAL aside and give up the name, because the primary lacks that WAL."""
-        self._move_aside(set(self._held()))
-        self.discard()
-
-    def discard(self) -> None:
-        """Delete the stored WAL and give up the name, because nothing can be appended to it."""
-        self._close_segment()
-        for name in self._segment_files():
-            (self.directory / name).unlink()
-        (self.directory / IDENTITY).unlink(missing_ok=True)
-        self.layout, self.name = None, ""
 
     def follow_timeline(self, layout: WalLayout, fork: int) -> None:
-        """Continue on a descendant timeline that leaves the stored one at `fork`."""
-        self._close_segment()
-        if self.end > fork:
-            end = layout.segment_of(fork)
-            beyond = self._held(end)
-            if self._records.records_end > fork:
-                self._move_aside(set(beyond))
-            self._truncate(self.start, end)
-        old_names, self.layout = self._held(), layout
-        for old, new in zip(old_names, self._held(), strict=True):
-            (self.directory / old).rename(self.directory / new)
+        """Continue on a descendant timeline that leaves the stored one at `fork`.
+
+        Complete records beyond the fork are set aside, which costs the name. A part of a record
+        holds no commit, and is dropped.
+        """
+        assert self.layout is not None
+        segment = layout.segment_of(fork)
+        if self._records.records_end > max(fork, self.start):
+            self._give_up_name()
+            self.directory.move_aside(self._held(max(segment, self.start)))
+            self._cut(min(segment, self.start), segment)
+        elif fork < self.start:
+            self._cut(segment, segment)
+        elif fork < self.end:
+            repeat_from = self.repeat_from
+            self._cut(self.start, fork)
+            self.repeat_from = min(repeat_from, fork)
+        if self.end > segment:
+            # The file has both names until `resume`, so it is found with either identity.
+            self.directory.link(self.layout.file_name(segment), layout.file_name(segment))
+        self.layout = layout
         self._write_identity()
 
     def skip_to(self, position: int) -> None:
         """Drop all WAL, and continue at the later segment that contains `position`."""
         assert self.layout is not None
-        self._truncate(self.layout.segment_of(position), self.layout.segment_of(position))
+        self._cut(self.layout.segment_of(position), self.layout.segment_of(position))
 
-    def remove_later_segments(self) -> None:
-        """Remove the files beyond the end, whose records could be mistaken for new ones."""
+    def resume(self, name: str) -> None:
+        """Prepare to append under `name`, which must be new unless it is the current one."""
         assert self.layout is not None
-        held, first = self._held(), self.layout.file_name(self.start)
-        for name in self._segment_files().difference(held):
-            if name[8:] >= first[8:]:
-                (self.directory / name).unlink()
+        if name != self.name:
+            self.name = name
+            self._write_identity()
+            self._note_position(is_durable=True)
+        held = self._held()
+        # The records in later files could be mistaken for new ones.
+        unneeded = self.directory.segments.keys() - {*held, *self._spares()}
+        self.directory.remove([*unneeded, NEW_SEGMENT])
+        if held and self.directory.segments[held[-1]] < self.layout.segment_bytes:
+            self.directory.extend(held[-1], self.layout.segment_bytes)
+        self.directory.sync()
 
-    def _truncate(self, start: int, end: int) -> None:
+    def abandon(self) -> None:
+        """Set the stored WAL aside and give up the name, because the primary lacks that WAL."""
+        self._give_up_name()
+        self.directory.move_aside(self._held())
+        self.discard()
+
+    def discard(self) -> None:
+        """Delete the stored WAL and give up the name, because nothing can be appended to it."""
+        self._give_up_name()
+        self.directory.remove([*self.directory.segments, IDENTITY])
+        self.layout = self._identity = None
+
+    def _give_up_name(self) -> None:
         self._close_segment()
+        self.name = ""
+        self._note_position(is_durable=True)
+
+    def _cut(self, start: int, end: int) -> None:
         self.start = start
-        self.end = self.flushed = self.verified_from = end
+        self.end = self.flushed = self.repeat_from = end
         self._records = WalTail(end, end, end)
         self._note_position(is_durable=True)
 
-    def _move_aside(self, names: set[str]) -> None:
-        if not names:
-            return
-        stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(clock.wall()))
-        target = self.directory / f"{SET_ASIDE}{stamp}-{secrets.token_hex(2)}"
-        target.mkdir(0o700)
-        for name in names:
-            (self.directory / name).rename(target / name)
-        _sync_directory(target)
-        os.fsync(self._directory)
-
     def _write_identity(self) -> None:
         assert self.layout is not None
-        write_file(self.directory / IDENTITY, json.dumps({"name": self.name} | asdict(self.layout)))
-        os.fsync(self._directory)
+        fields = {"name": self.name} | asdict(self.layout)
+        write_file(self.directory.path / IDENTITY, json.dumps(fields | {"crc": _crc_of(fields)}))
+        self.directory.sync()
+        self._identity = self.name, self.layout
 
     def _note_position(self, *, is_durable: bool = False) -> None:
-        os.pwrite(self._position, _with_crc(_POSITION.pack(self.start, self.flushed)), 0)
+        self._noted = _with_crc(_POSITION.pack(self.name.encode(), self.start, self.flushed))
+        os.pwrite(self._position, self._noted, 0)
         if is_durable:
             os.fdatasync(self._position)
 
     # Writing.
 
     def write(self, position: int, data: memoryview, server_end: int) -> None:
-        """Write WAL at or before the end. What overlaps the stored WAL must be equal to it."""
+        """Write WAL at or before the end. Raises Diverged if it differs from the stored WAL."""
         layout = self.layout
         assert layout is not None
         while data:
             offset = position % layout.segment_bytes
-            piece, data = (
-                data[: layout.segment_bytes - offset],
-                data[layout.segment_bytes - offset :],
-            )
-            descriptor = self._segment_at(position - offset, server_end)
+            if position - offset != self._segment_begins:
+                self._open_segment(position - offset, server_end)
+            piece = data[: layout.segment_bytes - offset]
+            data = data[len(piece) :]
             if position < self.end:
-                known = piece[: self.end - position]
-                if os.pread(descriptor, len(known), offset) != known:
+                known = bytes(piece[: self.end - position])
+                if os.pread(self._segment, len(known), offset) != known:
                     raise Diverged
             position += len(piece)
-            # Clear the rest of the last page, which may hold records of a recycled segment.
-            padding = _ZEROS[: -position % layout.block_bytes if position >= self.end else 0]
-            if os.pwritev(descriptor, (piece, padding), offset) < len(piece) + len(padding):
+            padding = 0
+            if position > self._cleared_until and position >= self.end:
+                # Clear the rest of the page, which may hold records of a recycled segment.
+                padding = -position % layout.block_bytes
+                self._cleared_until = position + padding
+            if os.pwritev(self._segment, (piece, ZEROS[:padding]), offset) < len(piece) + padding:
                 raise StoreError("a write to a segment was incomplete")
             self.end = max(self.end, position)
 
     def flush(self) -> None:
         """Make all WAL that was written durable."""
-        if self._segment is None or self.layout is None:
+        if self._segment < 0 or self.layout is None:
             return
-        descriptor, began = self._segment[1], clock.monotonic()
-        os.fdatasync(descriptor)
+        began = clock.monotonic()
+        try:
+            os.fdatasync(self._segment)
+        except OSError:
+            # The cached pages now count as clean, and would pass for flushed WAL at the next open.
+            os.posix_fadvise(self._segment, 0, 0, os.POSIX_FADV_DONTNEED)
+            raise
         took_s = clock.monotonic() - began
         self.flush_s += (took_s - self.flush_s) / 16 if self.flush_s else took_s
-        status = os.fstat(descriptor)
+        status = os.fstat(self._segment)
         if not status.st_nlink or status.st_size != self.layout.segment_bytes:
             raise StoreError("the current segment was removed or truncated")
         self.flushed = self.end
         self._note_position()
 
-    def _segment_at(self, begins: int, server_end: int) -> int:
-        if self._segment is None or self._segment[0] != begins:
-            self.flush()
-            self._close_segment()
-            if begins >= self.end:
-                self._create_segment(begins, server_end)
-            self._segment = begins, os.open(self._path(begins), os.O_RDWR)
-        return self._segment[1]
-
-    def _create_segment(self, begins: int, server_end: int) -> None:
+    def _open_segment(self, begins: int, server_end: int) -> None:
         assert self.layout is not None
-        self.require_room()
-        os.fdatasync(self._position)  # This bounds the search for the end after a power cut.
-        if spares := self._spares():
-            source = self.directory / spares[0]
-        else:
-            source = self.directory / "segment.new"
-            # Flushes are quicker on blocks that were written before. That is not worth a second
-            # write of the segment if the server already has all of it.
-            is_backlog = server_end >= begins + self.layout.segment_bytes
-            _allocate(source, self.layout.segment_bytes, with_zeros=not is_backlog)
-        source.rename(self._path(begins))
-        os.fsync(self._directory)
+        self.flush()
+        self._close_segment()
+        name, segment_bytes = self.layout.file_name(begins), self.layout.segment_bytes
+        if begins >= self.end:
+            self.require_room()
+            os.fdatasync(self._position)  # This bounds the search for the end after a power cut.
+            if spares := self._spares():
+                self.directory.rename(spares[0], name)
+            else:
+                # Flushes are quicker on blocks that were written before. That is not worth a
+                # second write of the segment if the server already has all of it.
+                is_backlog = server_end >= begins + segment_bytes
+                self.directory.create(name, segment_bytes, with_zeros=not is_backlog)
+        self._segment, self._segment_begins = os.open(self.directory.path / name, os.O_RDWR), begins
 
     def _close_segment(self) -> None:
-        segment, self._segment = self._segment, None
-        if segment is not None:
-            os.close(segment[1])
+        descriptor, self._segment, self._segment_begins = self._segment, -1, -1
+        if descriptor >= 0:
+            os.close(descriptor)
 
     # Space.
 
     def require_room(self) -> None:
         """Raise StoreFull unless the next byte can be written."""
-        if self.layout is None or self.end % self.layout.segment_bytes or self._spares():
+        if self.layout is None or self.end % self.layout.segment_bytes:
             return
         segment_bytes = self.layout.segment_bytes
         if self.room_bytes() >= segment_bytes:
             return
         if self.may_drop_oldest and self.start + segment_bytes < self.end:
             self.trim(self.start + segment_bytes)
-        elif self.used_bytes() + segment_bytes > self.max_bytes:
+        elif self.directory.used_bytes() + segment_bytes > self.max_bytes:
             raise StoreFull(f"it has reached keeper.max_size ({size(self.max_bytes)})")
         else:
-            raise StoreFull(f"the disk of {self.directory} is nearly full")
+            raise StoreFull(f"the disk of {self.directory.path} is nearly full")
 
     def trim(self, keep_from: int) -> None:
         """Release the segments that end at or before `keep_from`."""
@@ -345,40 +341,30 @@ class Store:
             return
         start = self.layout.segment_of(min(keep_from, self.flushed))
         if start > self.start:
-            self.start, self.verified_from = start, max(start, self.verified_from)
+            self.start, self.repeat_from = start, max(start, self.repeat_from)
             self._note_position(is_durable=True)
-        kept = SPARE_SEGMENTS if self.used_bytes() <= self.max_bytes else 0
-        for name in self._spares()[kept:][:DELETIONS_AT_ONCE]:
-            (self.directory / name).unlink()
-
-    def used_bytes(self) -> int:
-        segment_bytes = 0 if self.layout is None else self.layout.segment_bytes
-        aside = (file for directory in self.set_aside() for file in directory.iterdir())
-        return len(self._segment_files()) * segment_bytes + sum(map(_file_size, aside))
+        kept = SPARE_SEGMENTS if self.directory.used_bytes() <= self.max_bytes else 0
+        at_once = max(1, DELETED_AT_ONCE_BYTES // self.layout.segment_bytes)
+        self.directory.remove(self._spares()[kept:][:at_once])
 
     def room_bytes(self) -> int:
         """Return how much more WAL fits, counting the segments that can be reused."""
-        disk = os.fstatvfs(self._directory)
-        reserve = JOURNAL_RESERVE_BYTES if self.shares_disk else OWN_RESERVE_BYTES
-        free = min(self.max_bytes - self.used_bytes(), disk.f_bavail * disk.f_frsize - reserve)
+        free = min(self.max_bytes - self.directory.used_bytes(), self.directory.free_bytes())
         reusable = 0 if self.layout is None else len(self._spares()) * self.layout.segment_bytes
         return max(0, free) + reusable
-
-    def set_aside(self) -> list[Path]:
-        return sorted(path for path in self.directory.glob(f"{SET_ASIDE}*") if path.is_dir())
 
     def _spares(self) -> list[str]:
         """Return the complete files before the start, oldest first."""
         assert self.layout is not None
-        first, segment_bytes = self.layout.file_name(self.start), self.layout.segment_bytes
-        older = sorted(name for name in self._segment_files() if name[8:] < first[8:])
-        return [name for name in older if _file_size(self.directory / name) == segment_bytes]
+        sizes, segment_bytes = self.directory.segments, self.layout.segment_bytes
+        older = self._on_history(self.layout, before=self.start)
+        return [name for name in older if sizes[name] == segment_bytes]
 
-    def _segment_files(self) -> set[str]:
-        return set(filter(SEGMENT_NAME.fullmatch, self._file_names()))
-
-    def _file_names(self) -> list[str]:
-        return [path.name for path in self.directory.iterdir()]
+    def _on_history(self, layout: WalLayout, before: int) -> list[str]:
+        """Return the files that belong to a history and begin before a position, oldest first."""
+        limit = layout.file_name(before + -before % layout.segment_bytes)[8:]
+        older = (name for name in self.directory.segments if name[8:] < limit)
+        return sorted(name for name in older if name == layout.file_name(layout.position_of(name)))
 
     def _held(self, begins: int | None = None) -> list[str]:
         """Return the names of the files that hold the WAL from the start, or from `begins` on."""
@@ -387,39 +373,10 @@ class Store:
         first = self.start if begins is None else begins
         return list(map(self.layout.file_name, range(first, self.end, self.layout.segment_bytes)))
 
-    def _path(self, position: int) -> Path:
-        assert self.layout is not None
-        return self.directory / self.layout.file_name(position)
 
-
-def _allocate(path: Path, size_bytes: int, *, with_zeros: bool) -> None:
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    try:
-        os.posix_fallocate(descriptor, 0, size_bytes)
-        for offset in range(0, size_bytes if with_zeros else 0, len(_ZEROS)):
-            os.pwrite(descriptor, _ZEROS, offset)
-        os.fsync(descriptor)
-    except OSError:
-        path.unlink()
-        raise
-    finally:
-        os.close(descriptor)
-
-
-def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def _file_size(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except FileNotFoundError:
-        return 0
+def _crc_of(fields: object) -> int:
+    return zlib.crc32(json.dumps(fields).encode())
 
 
 def _with_crc(data: bytes) -> bytes:
-    return data + zlib.crc32(data).to_bytes(4)
+    return data + zlib.crc32(data).to_bytes(_CRC_BYTES)

@@ -17,6 +17,9 @@ from typing import NamedTuple
 
 SHORT_PAGE_HEADER, LONG_PAGE_HEADER, RECORD_HEADER = 24, 40, 24
 CRC_OFFSET = 20
+PAGE_MAGIC_PREFIX = 0xD
+"""The first digit of every version's magic number, which shows the byte order."""
+
 CONTINUES_RECORD = 0x0001
 LONGEST_RECORD = 1 << 30
 XLOG_SWITCH = (0, 0x40)
@@ -57,6 +60,9 @@ class WalLayout:
     def file_name(self, position: int) -> str:
         number = position % (1 << 32) // self.segment_bytes
         return f"{self.timeline_at(position):08X}{position >> 32:08X}{number:08X}"
+
+    def position_of(self, file_name: str) -> int:
+        return (int(file_name[8:16], 16) << 32) + int(file_name[16:], 16) * self.segment_bytes
 
     def fork_from(self, newer: WalLayout) -> int | None:
         """Return where `newer` leaves this history, 0 if it is unrelated, or None if equal."""
@@ -222,7 +228,7 @@ class _RecordReader:
         is_first = position % self._layout.segment_bytes == 0
         for byte_order in "<>":
             magic, flags, _, address, remaining = struct.unpack_from(f"{byte_order}HHIQI", data)
-            if magic and address == position:
+            if magic >> 12 == PAGE_MAGIC_PREFIX and address == position:
                 header_bytes = LONG_PAGE_HEADER if is_first else SHORT_PAGE_HEADER
                 return _Page(data, byte_order, header_bytes, flags & CONTINUES_RECORD and remaining)
         return None

@@ -28,9 +28,12 @@ class KeeperProcess:
     def __init__(self) -> None:
         self.report: KeeperReport | None = None
         self._order: Order | None = None
+        self._last_number = 0
         self._done = -1
         """The number of the order to which `report` refers."""
         self._process: asyncio.subprocess.Process | None = None
+        self._is_urgent = False
+        """Whether the next process is started without the usual delay."""
         self._changed = asyncio.Event()
 
     @property
@@ -43,19 +46,22 @@ class KeeperProcess:
         if order is None:
             self._order = self.report = None
             self._kill()
+            self._notify()
         elif old is None or replace(order, number=old.number) != old:
+            self._is_urgent |= old is None or old.source != order.source
             self._send(order)
 
     async def detach(self, timeout_s: float) -> KeeperReport | None:
         """Detach the keeper, and return what it then finds on its disk, or None if it is silent."""
         if self._order is None:
             return None
+        self._is_urgent = True
         number = self._send(replace(self._order, source=None))
         loop = asyncio.get_running_loop()
         replacing = loop.call_later(DETACH_S, self._kill_if_silent, self._process)
         try:
             async with asyncio.timeout(timeout_s):
-                while self._done < number or self._is_connecting:
+                while self._order is not None and (self._done < number or self._is_connecting):
                     await self._changed.wait()
         except TimeoutError:
             return None
@@ -73,13 +79,14 @@ class KeeperProcess:
         while True:
             while self._order is None:
                 await self._changed.wait()
-            began = loop.time()
+            began, self._is_urgent = loop.time(), False
             self._fail(await self._run_once())
             is_brief = loop.time() - began < LONGEST_RESTART_DELAY_S
             delay_s = min(2 * delay_s, LONGEST_RESTART_DELAY_S) if is_brief else RESTART_DELAY_S
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(delay_s):
-                    await self._changed.wait()
+                    while not self._is_urgent:
+                        await self._changed.wait()
 
     async def _run_once(self) -> str:
         """Run the process until it ends, and return why it ended."""
@@ -120,17 +127,20 @@ class KeeperProcess:
             if not line.endswith(b"\n") or self._order is None:
                 return
             silent_s = 0.0
-            self._done, self.report = decode_report(line)
+            try:
+                self._done, self.report = decode_report(line)
+            except (ValueError, TypeError, LookupError):
+                return
+            self._is_urgent &= self._done < self._last_number
             self._notify()
 
     def _send(self, order: Order) -> int:
-        number = max(self._done, 0 if self._order is None else self._order.number) + 1
+        number = self._last_number = self._last_number + 1
         self._order = replace(order, number=number)
         stdin = None if self._process is None else self._process.stdin
         if stdin is not None and not stdin.is_closing():
             stdin.write(encode_order(self._order))
-        if order.source is None or self.report is None:
-            self._notify()
+        self._notify()
         return number
 
     def _fail(self, why: str) -> None:
@@ -140,6 +150,7 @@ class KeeperProcess:
 
     def _kill_if_silent(self, process: asyncio.subprocess.Process | None) -> None:
         if process is self._process:
+            self._is_urgent = True
             self._kill()
 
     def _kill(self) -> None:
