@@ -166,7 +166,9 @@ def _end_daemon(obj: Context, here: Shell, state_dir: Path | None) -> None:
         connection.connect(obj.daemon)
         process, _ = peer_of(connection)
     # Stop the systemd unit first, if there is one, or it would restart the daemon.
-    here.run(f"systemctl disable --now failoverd 2>/dev/null; kill {process} 2>/dev/null")
+    instance = here.run(f"grep -o 'failoverd@[^/]*[.]service$' /proc/{process}/cgroup").output
+    unit = shell_word(next(iter(instance.split()), "failoverd"))
+    here.run(f"systemctl disable --now {unit} 2>/dev/null; kill {process} 2>/dev/null")
     for _ in range(END_S * 10):
         if here.run(f"kill -0 {process}").status != 0:
             return

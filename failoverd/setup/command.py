@@ -6,7 +6,7 @@ import os
 import shlex
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import click
@@ -102,6 +102,8 @@ class Wanted:
     """The port for load balancer health checks on each database host, or None to serve none."""
     keeper: bool | None = None
     """Whether to add the keeper, or None if no flag was given."""
+    unanswered: list[str] = field(default_factory=list)
+    """The questions at which the input had ended. A terminal reports that only once."""
 
     def say(self, text: str) -> None:
         """Print a message, on stderr if stdout is reserved for commands to paste."""
@@ -159,6 +161,7 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
     scope = scope_of(wanted.file, existing[0] if existing else wanted.cluster or "main")
     record = Record(this_machine(wanted.file.parent), str(wanted.file.parent), scope)
     managers: list[str] = []
+    asks_for_keeper_later = False
     with logged_in() as logins:
         servers, to_add = _discover_members(wanted, existing, imported, logins, record)
         if to_add and existing is None:
@@ -171,7 +174,9 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
             draft = _draft(wanted, existing, imported, servers, grows=bool(to_add))
             draft = replace(draft, new_nodes=len(to_add))
             draft = _with_requested_keeper(wanted, draft, servers, record.local)
-            _set_up_servers(wanted, draft, servers, record, confirm)
+            asks_for_keeper_later = _offers_keeper(wanted, draft) and wanted.asks and bool(to_add)
+            first = replace(wanted, keeper=False) if asks_for_keeper_later else wanted
+            _set_up_servers(first, draft, servers, record, confirm)
             if draft.cluster.failover.mode is Mode.OBSERVE:
                 managers = _other_managers(servers)
     if wanted.to_print:
@@ -184,6 +189,8 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
     for host in to_add:
         wanted.say("")
         add(host)
+    if asks_for_keeper_later:
+        return set_up(replace(wanted, hosts=(), before=(), auto_recovery=False), confirm, add)
     status = _run_check(record.local, wanted.file)
     if status and managers:
         wanted.say(
@@ -553,12 +560,16 @@ def _with_requested_keeper(
     return draft.with_keeper(offer)
 
 
+def _offers_keeper(wanted: Wanted, draft: Draft) -> bool:
+    is_pair = len(draft.cluster.nodes) + draft.new_nodes == 2
+    return is_pair and draft.cluster.keeper is None and wanted.keeper is None
+
+
 def _accepted_keeper(
     wanted: Wanted, draft: Draft, servers: Sequence[Member], local: Shell
 ) -> keeper.Offer | None:
     """Offer the keeper to a cluster of two nodes, and return the offer if the operator accepts."""
-    is_pair = len(draft.cluster.nodes) + draft.new_nodes == 2
-    if draft.cluster.keeper is not None or wanted.keeper is False or not is_pair:
+    if not _offers_keeper(wanted, draft):
         return None
     try:
         offer = keeper.offer_keeper(draft.text, draft.name, servers, local)
@@ -584,11 +595,15 @@ def _keeper_notes(draft: Draft, servers: Sequence[Member], local: Shell) -> Iter
 
 def _ask(wanted: Wanted, question: str, *, default: bool) -> bool:
     """Ask a yes-or-no question. The end of input selects the default, and Ctrl-C aborts."""
+    if wanted.unanswered:
+        wanted.say(f"{question} {'yes' if default else 'no'}")
+        return default
     try:
         return click.confirm(question, default=default, err=wanted.to_print)
     except click.Abort as abort:
         if not isinstance(abort.__context__, EOFError):
             raise
+        wanted.unanswered.append(question)
         wanted.say("yes" if default else "no")
         return default
 

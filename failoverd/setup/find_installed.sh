@@ -35,6 +35,8 @@ for file in "$state_dir"/gate/*"$data_dir"/closed; do
 done
 as_owner sed -n "s/^primary_conninfo *=\(.*[ ']\)\{0,1\}user *= *'*\([^ ']*\).*/\2/p" \
 	"$data_dir/postgresql.auto.conf" 2>/dev/null | tail -n 1 | say_lines replication_user
+as_owner sed -n "s/^ *synchronous_standby_names *= *'\(.*\)' *\$/\1/p" \
+	"$data_dir/postgresql.auto.conf" 2>/dev/null | tail -n 1 | say_lines synchronous
 
 [ -n "$hba_file" ] || hba_file=/etc/postgresql/$debian_cluster/pg_hba.conf
 [ -e "$hba_file" ] || hba_file=$data_dir/pg_hba.conf

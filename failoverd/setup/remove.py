@@ -30,7 +30,11 @@ from failoverd.setup.session import (
     running_members,
 )
 from failoverd.setup.steps import Step
-from failoverd.setup.synchronous import refuse_if_commits_would_hang, synchronous_steps
+from failoverd.setup.synchronous import (
+    refuse_if_commits_would_hang,
+    refuse_if_strict_would_hang,
+    synchronous_steps,
+)
 from failoverd.setup.undo import Result, label, undo_entry
 from failoverd.text import listed, shell_word, sql_literal
 
@@ -88,6 +92,8 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
     status = session.daemon.require("it has to take the node out of service before the removal")
     _refuse_if_not_removable(status, name)
     removal, missing = _inspect(session, name, status)
+    cluster, primary = session.configuration.cluster, removal.members[0]
+    refuse_if_strict_would_hang(cluster, primary, name, removal.notes["addresses"])
     edit, shells = session.configuration.without_node(name), removal.shells
     release, stop = list(_release_steps(removal)), list(_stop_steps(removal))
     cleanup = [*_slot_steps(removal), *_rule_steps(removal)]
@@ -288,7 +294,7 @@ def _daemon_acts(status: Status) -> bool:
 def _daemon_manages_synchronous(removal: _Removal) -> bool:
     """Return whether the daemon takes the node out of synchronous replication by itself."""
     cluster = removal.session.configuration.cluster
-    return _daemon_acts(removal.status) and cluster.synchronous == "managed"
+    return _daemon_acts(removal.status) and cluster.synchronous != "unmanaged"
 
 
 def _release_steps(removal: _Removal) -> Iterator[Step]:
@@ -355,7 +361,11 @@ def _rule_steps(removal: _Removal) -> Iterator[Step]:
         for block, arguments in removal.session.record.rules_on(member.name).items():
             rules = arguments["rules"].splitlines()
             # The first rule admits failoverd itself or the local health checks.
-            staying = rules[:1] + [r for r in rules[1:] if not any(at in r for at in leaving)]
+            staying = rules[:1] + [
+                rule
+                for rule in rules[1:]
+                if rule.startswith(steps.KEEPER_RULE) or not any(at in rule for at in leaving)
+            ]
             step = steps.access_rules(member, staying)
             # The record is written first, so after an interruption it may be ahead of the file.
             if staying != rules or removal.session.unfinished.of(removal.name):
@@ -401,11 +411,15 @@ def _consequences(removal: _Removal) -> Iterator[str]:
     )
     for follower in _followers(removal.notes["addresses"], removal.members, status, name):
         yield f"{follower} streams from {name}, and will be pointed at {status['primary']}."
+    cluster = removal.session.configuration.cluster
     if _daemon_manages_synchronous(removal) and status["nodes"][name]["synchronous"]:
-        yield (
-            f"Commits will no longer wait for {name}. If too few standbys remain, failoverd will"
-            " lower the number of synchronous standbys that a commit waits for."
+        lowers = (
+            " If too few standbys remain, failoverd will lower the number of synchronous standbys"
+            " that a commit waits for."
         )
+        yield f"Commits will no longer wait for {name}.{lowers * (cluster.synchronous != 'strict')}"
+    if len(status["nodes"]) == 2 and cluster.keeper is not None:
+        yield "WARNING: commits will wait for the keeper alone, and stall while failoverd is down."
     if len(status["nodes"]) == 2:
         yield f"WARNING: {status['primary']} will be the only node, so no failover is possible."
 

@@ -1,26 +1,46 @@
-"""Takes a node out of a `synchronous_standby_names` that failoverd does not manage, without I/O.
+"""Plans the changes to `synchronous_standby_names` for `remove` and `setup --undo`, without I/O.
 
-The number of standbys that a commit waits for never changes. Only the operator may lower it.
+`remove` never lowers the number of standbys that a commit waits for. `--undo` clears a value that
+failoverd wrote, because without the daemon nobody would drop a lost standby from it.
 """
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Collection, Iterator, Sequence
 
+from failoverd.config.models import Cluster
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.setup.findings import Member
 from failoverd.setup.hosts import SetupError
-from failoverd.setup.steps import RELOAD, Step, sql_step
+from failoverd.setup.steps import RELOAD, Step, server_arguments, sql_step
 from failoverd.text import sql_identifier, sql_literal
 
 SETTING = "synchronous_standby_names"
+_DAEMONS_FORMAT = re.compile(r'ANY \d+ \("[^"]+"(, "[^"]+")*\)')
 
 
 def names_keeper(setting: str) -> bool:
     requirement = parse_setting(setting)
     return requirement is not None and any(map(is_keeper, requirement.names))
+
+
+def is_only_the_daemons(setting: str) -> bool:
+    """Return whether a value has a name that nobody but failoverd writes."""
+    return names_keeper(setting) or '"failoverd_no_standby"' in setting
+
+
+def clearing_step(member: Member, setting: str, *, is_managed: bool) -> Step | None:
+    """Return the step whose undoing clears this value of postgresql.auto.conf, if failoverd's."""
+    if not (is_only_the_daemons(setting) or (is_managed and _DAEMONS_FORMAT.fullmatch(setting))):
+        return None
+    arguments = {
+        **server_arguments(member), "path": f"{member.server.data_dir}/postgresql.auto.conf",
+    }  # fmt: skip
+    title = f"{SETTING} = '{setting}', so commits become asynchronous"
+    return Step(member.name, title, "synchronous", arguments, undoes_partly=True)
 
 
 def setting_without(setting: str, names: Collection[str]) -> str | None:
@@ -60,6 +80,7 @@ def refuse_if_commits_would_hang(
         and standby["name"] not in names
         and standby["address"] not in addresses
     ]
+    staying += filter(requirement.covers, primary.server.sql["keepers"])
     if len(staying) < requirement.count:
         reset = shlex.quote(f"alter system set {SETTING} = ''")
         raise SetupError(
@@ -68,6 +89,33 @@ def refuse_if_commits_would_hang(
             f"Add another synchronous standby first, or change the setting on {primary.name}. To"
             " turn synchronous replication off:\n"
             f"  psql -c {reset} -c 'select pg_reload_conf()'"
+        )
+
+
+def refuse_if_strict_would_hang(
+    cluster: Cluster, primary: Member, node: str, addresses: Collection[str]
+) -> None:
+    """Raise SetupError if too few receivers would be left for `synchronous: strict`."""
+    if cluster.synchronous != "strict" or node not in cluster.nodes:
+        return
+    count, has_keeper = cluster.synchronous_count, cluster.keeper is not None
+    promotable = [n for n, keys in cluster.nodes.items() if n != node and keys.priority != "never"]
+    relax = "write `synchronous: managed` and run: failoverd reload"
+    if max(0, len(promotable) - 1) + has_keeper < count:
+        other = "lower synchronous_count" if count > 1 else "run `failoverd setup --keeper`"
+        raise SetupError(
+            f"refused: with `synchronous: strict`, commits would wait for ever without {node}."
+            f"\nFirst add another standby, or {other}, or {relax}"
+        )
+    never = {name for name, keys in cluster.nodes.items() if keys.priority == "never"}
+    streaming = [row for row in primary.server.sql["standbys"] if row["name"] not in never]
+    staying = [row for row in streaming if row["address"] not in addresses]
+    keepers = min(len(primary.server.sql["keepers"]), has_keeper)
+    if staying != streaming and len(staying) + keepers < count:
+        raise SetupError(
+            f"refused: with `synchronous: strict`, commits would wait without {node}, because too"
+            " few other receivers are streaming (see failoverd status)."
+            f"\nBring them back first, or {relax}"
         )
 
 

@@ -1,8 +1,9 @@
 """Implements `failoverd setup --undo`, and undoes recorded steps for `failoverd remove`.
 
 The record says what this host has changed, and installed.py finds the rest on the hosts. The order
-keeps the primary safe: stop the daemon, open the primary's start gate and stop its watcher, verify
-that, and only then remove the roles and rules on which the watcher depends.
+keeps the primary safe: stop the daemon, let commits stop waiting for its keeper, open the primary's
+start gate and stop its watcher, verify that, and only then remove the roles and rules on which the
+watcher depends.
 """
 
 from __future__ import annotations
@@ -17,13 +18,15 @@ import click
 
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
-from failoverd.config.models import Configuration, Daemon
+from failoverd.config.models import Configuration, Daemon, Keeper
+from failoverd.config.policy import keeper_directory
 from failoverd.setup import steps
 from failoverd.setup.hosts import SetupError, Shell, logged_in, this_machine
 from failoverd.setup.installed import live_daemons
 from failoverd.setup.plan import REPLICATION
 from failoverd.setup.record import Entry, Record, arguments_of, entry_of
 from failoverd.setup.steps import TO_DO, Step
+from failoverd.setup.synchronous import SETTING
 from failoverd.setup.undo_survey import Survey, nodes_to_survey, survey_nodes
 from failoverd.text import listed, they
 
@@ -153,12 +156,51 @@ def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon:
         _refuse_live_daemons(survey, but_own=False)
         undo = _Undo(record, survey, undo.shells, file, configuration)
         is_complete = undo.run()
-        for where, note in survey_nodes(logins, nodes).leftovers():
+        after = survey_nodes(logins, nodes)
+        if late := [entry_of(step, target) for step, target in after.synchronous_steps()]:
+            is_complete &= _clear_again(late, after)
+            after = survey_nodes(logins, nodes)
+        for where, note in (*after.leftovers(), *_keepers_left(survey, local, configuration)):
             click.echo(f"left  {where}: {note}")
     listing = f"find {shlex.join(map(str, (file.parent, state_dir)))} -maxdepth 1 -type f"
     if is_complete and (files := sorted(local.run(listing).output.splitlines())):
         click.echo(f"left  this machine: {listed(files)}")
     return int(not is_complete)
+
+
+def _clear_again(entries: Sequence[Entry], survey: Survey) -> bool:
+    """Clear values of synchronous_standby_names that an unnoticed daemon has written meanwhile.
+
+    That daemon can no longer log in, so ending its sessions is final. Return whether all are gone.
+    """
+    _end_daemon_sessions(survey)
+    results = [undo_entry(e, [survey.hosts[e["target"]].member.host.machine]) for e in entries]
+    for undone in results:
+        click.echo(undone)
+    return all(undone.result is Result.GONE for undone in results)
+
+
+def _end_daemon_sessions(survey: Survey) -> None:
+    for member in survey.running:
+        if addresses := list(member.server.sql["daemons"]):
+            member.host.machine.run(steps.end_sessions(member, addresses).act)
+
+
+def _keepers_left(
+    survey: Survey, local: Shell, configuration: Configuration | None
+) -> Iterator[tuple[str, str]]:
+    """Yield the host and a description of each directory in which a keeper has stored WAL."""
+    daemon = configuration.daemon if configuration else Daemon()
+    clusters = configuration.clusters if configuration else {}
+    directories = [keeper_directory(daemon, n, c.keeper or Keeper()) for n, c in clusters.items()]
+    for directory in directories or [daemon.state_dir / "wal"]:
+        path = shlex.quote(str(directory))
+        if local.run(f"test -d {path}").status == 0:
+            note = f"{directory}, the keeper's WAL, which holds table data"
+            yield "this machine", f"{note}\n      To delete it: rm -r {path}"
+    for address in survey.other_keepers:
+        usual = Daemon().state_dir / "wal"
+        yield address, f"the keeper's directory (by default {usual}), which holds table data"
 
 
 def _refuse_live_daemons(survey: Survey, *, but_own: bool) -> None:
@@ -233,7 +275,8 @@ class _Undo:
         self._found = [entry_of(step, target) for step, target in survey.steps()]
         subjects = set(map(_subject, self._found))
         recorded = [entry for entry in reversed(record.made) if _subject(entry) not in subjects]
-        self.entries = sorted([*self._found, *recorded], key=self._rank)
+        first = [entry_of(step, target) for step, target in survey.synchronous_steps()]
+        self.entries = [*first, *sorted([*self._found, *recorded], key=self._rank)]
 
     def _rank(self, entry: Entry) -> int:
         if _is_gate(entry):
@@ -277,13 +320,13 @@ class _Undo:
 
     def run(self) -> bool:
         """Undo the changes and print the result of each. Return whether none had to be kept."""
-        for member in self._survey.running:
-            if addresses := list(member.server.sql["daemons"]):
-                member.host.machine.run(steps.end_sessions(member, addresses).act)
+        _end_daemon_sessions(self._survey)
         on_hosts = [entry for entry in self.entries if entry["node"]]
         results = [self._undo(entry) for entry in on_hosts]
         for target, error in self._survey.failures.items():
             click.echo(f"kept  {target}: whatever is installed there\n      {error}")
+            if self._survey.managed or any(self._survey.synchronous_steps()):
+                click.echo(f"      If it is promoted, its {SETTING} may make commits wait.")
         are_hosts_done = Result.KEPT not in results and not self._survey.failures
         # Until then, the record and the configuration tell the next run where the cluster is.
         if are_hosts_done:

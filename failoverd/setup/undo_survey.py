@@ -15,7 +15,8 @@ from failoverd.setup.installed import ROLES, Installed, find_on, installed_on
 from failoverd.setup.record import Record, arguments_of
 from failoverd.setup.record_scope import scope_of
 from failoverd.setup.run_steps import look_at
-from failoverd.setup.steps import PASSFILE, Step
+from failoverd.setup.steps import KEEPER_RULE, PASSFILE, Step
+from failoverd.setup.synchronous import SETTING, clearing_step, is_only_the_daemons
 from failoverd.text import listed, sql_literal
 
 _SERVER_ARGUMENTS = ("data_dir", "bin_dir", "socket_dir", "owner", "superuser", "state_dir")
@@ -29,6 +30,8 @@ class KnownNode:
     cluster: str = ""
     server: Mapping[str, str] = field(default_factory=dict)
     """The server's paths and port, under the names of the steps' arguments."""
+    is_managed: bool = False
+    """Whether the configuration lets the daemon write synchronous_standby_names."""
 
 
 def nodes_to_survey(
@@ -58,7 +61,9 @@ def nodes_to_survey(
             }  # fmt: skip
             if "port" not in postgres.model_fields_set:
                 del server["port"]
-            nodes[target] = KnownNode(name, scope.cluster, server)
+            nodes[target] = KnownNode(
+                name, scope.cluster, server, is_managed=settings.synchronous != "unmanaged"
+            )
     return nodes or {host: KnownNode(host) for host in named}
 
 
@@ -80,6 +85,7 @@ def survey_nodes(logins: Logins, nodes: Mapping[str, KnownNode]) -> Survey:
         {target: host for target, host in results.items() if isinstance(host, Installed)},
         {target: reason for target, reason in results.items() if isinstance(reason, str)},
         {target: node.cluster for target, node in nodes.items()},
+        frozenset(node.cluster for node in nodes.values() if node.is_managed),
     )
 
 
@@ -92,6 +98,8 @@ class Survey:
     """The reason why each of the other hosts could not be inspected."""
     clusters: Mapping[str, str] = field(default_factory=dict)
     """The cluster to which each host belongs."""
+    managed: frozenset[str] = frozenset()
+    """The clusters whose synchronous_standby_names the configuration lets the daemon write."""
 
     @property
     def running(self) -> list[Member]:
@@ -153,6 +161,27 @@ class Survey:
             roles = host.roles if target in self.primaries else ()
             yield from ((step, target) for step in (*host.steps, *roles))
 
+    def synchronous_steps(self) -> Iterator[tuple[Step, str]]:
+        """Yield a step for each synchronous_standby_names that failoverd wrote, primaries first."""
+        values = {target: host.value("synchronous") for target, host in self.hosts.items()}
+        marked = {self.clusters.get(t) for t, value in values.items() if is_only_the_daemons(value)}
+        for target in sorted(self.hosts, key=lambda target: target not in self.primaries):
+            is_managed = self.clusters.get(target) in self.managed | marked
+            member = self.hosts[target].member
+            if step := clearing_step(member, values[target], is_managed=is_managed):
+                yield step, target
+
+    @property
+    def other_keepers(self) -> list[str]:
+        """Return the addresses of the other hosts whose keeper pg_hba.conf admits."""
+        return sorted({
+            block.arguments["from"]
+            for host in self.hosts.values()
+            for block in host.rule_blocks
+            if KEEPER_RULE in block.arguments["rules"]
+            and block.arguments["from"] != host.member.host.machine.seen_from
+        })  # fmt: skip
+
     def leftovers(self) -> Iterator[tuple[str, str]]:
         """Yield the host and a description of each thing that `--undo` does not remove."""
         for target, host in self.hosts.items():
@@ -205,10 +234,21 @@ def _settings_left(member: Member) -> Iterator[str]:
             f"max_slot_wal_keep_size = {limit}, which failoverd sets at a failover\n"
             "      To reset it: psql -c 'alter system reset max_slot_wal_keep_size'"
         )
+    if setting := sql["synchronous"]:
+        reset = shlex.quote(f"alter system set {SETTING} = ''")
+        yield (
+            f"{SETTING} = '{setting}', so commits wait while those standbys are away\n"
+            f"      To clear it: psql -c {reset} -c 'select pg_reload_conf()'"
+        )
     for slot in sql["slots"]:
-        if not slot["active"]:
-            statement = f"select pg_drop_replication_slot({sql_literal(slot['name'])})"
+        drop = shlex.quote(f"select pg_drop_replication_slot({sql_literal(slot['name'])})")
+        if slot["active"]:
+            yield (
+                f"the replication slot {slot['name']}, which is in use and retains WAL while its"
+                f" standby is away\n      To drop it once that is gone for good: psql -c {drop}"
+            )
+        else:
             yield (
                 f"the replication slot {slot['name']}, which is unused and may retain WAL\n"
-                f"      To drop it: psql -c {shlex.quote(statement)}"
+                f"      To drop it: psql -c {drop}"
             )

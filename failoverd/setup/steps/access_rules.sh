@@ -46,14 +46,15 @@ act() {
 	put
 }
 
-# Remove the rules for failoverd's roles from the block, except those for $keep_role. Any line that
-# someone else has added there stays.
+# Remove the rules for failoverd's roles from the block, except those with which nodes log in as
+# $keep_role. Any line that someone else has added there stays.
 take_back() {
 	find_file
 	grep -qsxF "$begin" "$file" || return 0
 	roles=$(printf '%s\n' "$rules" | cut -d ' ' -f 3 | grep -vxF "\"${keep_role-}\"" | sed 's/.*/ & /') || :
+	keeper=$(printf '%s\n' "$rules" | grep '^host replication "') || :
 	{
-		sed -n "/^$begin\$/,/^$end\$/p" "$file" | grep -vF -e "$begin" -e "$end" -e "${roles:-$end}" || :
+		sed -n "/^$begin\$/,/^$end\$/p" "$file" | grep -vF -e "$begin" -e "$end" -e "${roles:-$end}" -e "${keeper:-$end}" || :
 		sed "/^$begin\$/,/^$end\$/d" "$file"
 	} >"$file.new"
 	put

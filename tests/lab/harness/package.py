@@ -1,4 +1,4 @@
-"""Builds the release artifacts from the checkout."""
+"""Builds the release artifacts from the checkout, and provides hosts to install them on."""
 
 from __future__ import annotations
 
@@ -7,7 +7,22 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.powered import PoweredMonitor
 from tests.lab.harness.python_tree import CHECKOUT
+
+
+class EmptyMonitor(PoweredMonitor):
+    """Has neither failoverd nor a view of the checkout."""
+
+    shown = {}  # noqa: RUF012
+
+    def _install_failoverd(self) -> None:
+        """Leave that to the package."""
+
+
+class PackagedSite(FailoverdSite):
+    monitor_kind = EmptyMonitor
 
 
 def build(to: Path) -> dict[str, bytes]:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.lab.harness.booted_cluster import FailoverdSite
-from tests.lab.harness.package import build
-from tests.lab.harness.powered import DebianServer, PoweredMonitor
+from tests.lab.harness.package import PackagedSite, build
+from tests.lab.harness.powered import DebianServer
 from tests.lab.harness.server import APPLICATION_ROLE
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
@@ -15,19 +14,6 @@ DIRECT, YES = "1", "y"
 IS_BALANCED = """
 select (select sum(abalance) from pgbench_accounts) = (select sum(delta) from pgbench_history)
 """
-
-
-class EmptyMonitor(PoweredMonitor):
-    """Has neither failoverd nor a view of the checkout."""
-
-    shown = {}  # noqa: RUF012
-
-    def _install_failoverd(self):
-        """Leave that to the package."""
-
-
-class PackagedSite(FailoverdSite):
-    monitor_kind = EmptyMonitor
 
 
 def start_pgbench(site):

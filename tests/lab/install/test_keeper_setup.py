@@ -1,0 +1,109 @@
+"""The keeper is installed by `setup`, runs in the shipped sandbox, and is removed by `--undo`."""
+
+from __future__ import annotations
+
+import pytest
+import yaml
+
+from tests.lab.harness.booted_cluster import HAS_SYNCHRONOUS_KEEPER
+from tests.lab.harness.growing import Growing, our_files
+from tests.lab.harness.host import UNPRIVILEGED
+from tests.lab.harness.package import PackagedSite, build
+from tests.lab.harness.powered import DebianServer
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(900)]
+
+SETTING = "show synchronous_standby_names"
+KEEPER_RULE = 'host replication "failoverd_replication" 192.0.2.1/32 scram-sha-256'
+INSTANCE = {
+    "listen": "127.0.0.1:9188",
+    "state_dir": "/var/lib/failoverd/two",
+    "control_socket": "/run/failoverd-two/control.sock",
+}
+
+
+def rules(server):
+    return server.run(["cat", server.sql("show hba_file")]).stdout
+
+
+def assert_keeper_is_sandboxed(site, unit, directory):
+    """Check the keeper's process and files, and that it alone can acknowledge commits."""
+    monitor, primary, (standby,) = site.monitor, site.primary, site.standbys
+    site.wait(lambda: primary.sql(HAS_SYNCHRONOUS_KEEPER) == "t", "the keeper is synchronous")
+    site.wait(lambda: "failoverd_keeper_" in standby.sql(SETTING), "the standby names the keeper")
+    pid = monitor.run(["pgrep", "-f", "python -P -m failoverd.keeper"]).stdout.strip()
+    facts = monitor.run(["cat", *(f"/proc/{pid}/{n}" for n in ("cmdline", "cgroup", "status"))])
+    for expected in ("/usr/lib/failoverd/bin/python", f"/{unit}.service", "Seccomp:\t2"):
+        assert expected in facts.stdout
+    listing = monitor.run(["find", directory, "-printf", "%u %m\n"]).stdout
+    assert set(listing.splitlines()) == {"failoverd 700", "failoverd 600"}
+    standby.systemctl("stop", standby.service)
+    site.wait_for_writes(10)
+
+
+@pytest.mark.systemd
+def test_packaged_keeper_runs_under_both_units_and_undo_releases_commits(lab, tmp_path):
+    (package,) = (name for name in build(tmp_path) if name.endswith(".deb"))
+    site = PackagedSite(lab, 1, DebianServer)
+    monitor, (pg1, pg2) = site.monitor, site.servers
+    site.create_cluster()
+    site.prepare_login()
+    monitor.path("/root/failoverd.deb").write_bytes((tmp_path / package).read_bytes())
+    monitor.run(["dpkg", "--install", "/root/failoverd.deb"], timeout_s=180)
+    site.repeat_setup("--no-auto-recovery")
+    assert "ms longer. That is an estimate" in site.setup_output
+    assert (site.has_keeper, KEEPER_RULE in rules(pg1)) == (False, False)
+    site.start_clients()
+
+    postmasters = [server.postmaster.pid for server in site.servers]
+    site.repeat_setup("--keeper")
+    site.wait_until_protected()
+    assert [server.postmaster.pid for server in site.servers] == postmasters
+    assert all(KEEPER_RULE in rules(server) for server in site.servers)
+    assert_keeper_is_sandboxed(site, "failoverd", "/var/lib/failoverd/wal/main")
+
+    pg2.systemctl("start", pg2.service)
+    site.wait_until_protected()
+    monitor.systemctl("disable", "--now", "failoverd")
+    document = yaml.safe_load((monitor.etc / "config.yaml").read_text())
+    document["clusters"]["main"] |= {
+        "sql": {"password_file": "/etc/failoverd/two.password"},
+        "ssh": {"key_file": "/etc/failoverd/two.key"},
+    }
+    (monitor.etc / "two.yaml").write_text(yaml.safe_dump({"daemon": INSTANCE, **document}))
+    copy = "install -m 600 password two.password; install -m 600 id_ed25519 two.key"
+    monitor.run(["sh", "-ec", f"cd /etc/failoverd; {copy}; chmod 644 two.yaml"])
+    monitor.systemctl("start", "failoverd@two")
+    assert_keeper_is_sandboxed(site, "failoverd@two", "/var/lib/failoverd/two/wal/main")
+
+    # The standby is stopped, so commits depend on the keeper that the undo stops.
+    undo = monitor.failoverd(
+        "setup", "--undo", "--yes", config="/etc/failoverd/two.yaml", timeout_s=250, check=False
+    )
+    assert undo.returncode == 0, undo.stdout + undo.stderr
+    assert "/var/lib/failoverd/two/wal/main, the keeper's WAL" in undo.stdout
+    site.wait_for_writes(10)
+    pg2.systemctl("start", pg2.service)
+    site.wait_until_recovered()
+    assert monitor.run(["pgrep", "-u", "failoverd"], check=False).stdout == ""
+    for server in site.servers:
+        assert (server.sql(SETTING), our_files(server)) == ("", [])
+    assert pg1.sql("select count(*) from pg_roles where rolname ~ '^failoverd'") == "0"
+    site.assert_nothing_lost()
+
+
+def test_keeper_is_kept_through_add_and_remove(lab):
+    operator = Growing(lab)
+    pg1, pg2 = lab.servers
+    operator.sets_up("pg1", more="    synchronous: strict\n    keeper: {}\n")
+    operator.types("failoverd setup --yes")
+    operator.runs(f"chown {UNPRIVILEGED} /etc/failoverd/config.yaml")
+    operator.sees(lambda: pg1.sql(HAS_SYNCHRONOUS_KEEPER) == "t", "the keeper is synchronous")
+    operator.runs("failoverd add pg2 --yes")
+    assert KEEPER_RULE in rules(pg2)
+    operator.sees(lambda: '"pg2"' in pg1.sql(SETTING), "pg2 is synchronous")
+
+    assert "wait for the keeper alone" in operator.runs("failoverd remove pg2 --yes")
+    operator.sees(lambda: '"pg2"' not in pg1.sql(SETTING), "commits no longer wait for pg2")
+    pg1.sql("create table acknowledged_by_the_keeper ()")
+    assert KEEPER_RULE in rules(pg1)
