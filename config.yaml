@@ -96,8 +96,11 @@ clusters:
       redirect: 10s
       # rejoin: 12h                     # for each step of a rejoin or rebuild; by default there is no limit
       stall: 10min                      # how long a replay, rewind or copy may make no progress
-    synchronous: unmanaged
+    synchronous: unmanaged              # or managed, or strict, which never commits asynchronously
     synchronous_count: 1
+    # keeper:                           # this host stores WAL and acknowledges commits (docs/keeper.md)
+    #   directory: /var/lib/failoverd/wal   # holds table data
+    #   max_size: 8GB
     replication:                        # how standbys connect; switchover and rejoin require a user
       user: ""                          # a role with REPLICATION (docs/switchover.md)
       # password_file: /etc/failoverd/replication   # or password: {credential: NAME}

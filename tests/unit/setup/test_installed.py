@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import subprocess
 from dataclasses import replace
@@ -10,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from failoverd.config.grants import verifier
-from failoverd.setup import installed, steps
+from failoverd.setup import command, installed, steps
 from failoverd.setup.findings import Member
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.setup.installed import Installed, live_daemons
-from failoverd.setup.plan import REPLICATION
+from failoverd.setup.plan import REPLICATION, cluster_of, configuration_text
 from failoverd.setup.replacement import (
     Replacement,
     other_monitors,
@@ -29,6 +30,7 @@ from tests.support.inspected_hosts import KEY, SECRETS, host, lines, pair, query
 GATE = {"start-gate": ["0  /usr/local/libexec/failoverd-start-gate"], "gate_closed": ["yes"]}
 STANDBY = {"data_file": ["standby.signal"]}
 OLD_KEY = "ssh-ed25519 AAAAold failoverd"
+WITH_KEEPER = 'ANY 1 ("pg2", "failoverd_keeper_0123abcd")'
 
 
 def node(name, facts=None, *, runs=True, **sql):
@@ -163,10 +165,88 @@ def test_conninfo_with_the_current_password_is_left_alone():
 
 def test_package_removal_names_the_hosts_unless_setup_was_undone(tmp_path):
     def notice():
-        command = ["sh", Path(__file__).parents[3] / "packaging/removal-notice", tmp_path]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+        words = ["sh", Path(__file__).parents[3] / "packaging/removal-notice", tmp_path]
+        return subprocess.run(words, capture_output=True, text=True, check=True).stdout
 
     assert notice() == ""
     entries = [{"target": target, "node": ""} for target in ("", "me@pg2", "pg1", "pg1")]
     (tmp_path / "setup.json").write_text(json.dumps(entries, indent=1))
     assert notice().endswith("  failoverd setup --undo me@pg2 pg1\n")
+    assert "synchronous_standby_names" not in notice()
+    (tmp_path / "config.yaml").write_text("    synchronous: unmanaged\n    # keeper: {}\n")
+    assert "synchronous_standby_names" not in notice()
+    (tmp_path / "config.yaml").write_text("    synchronous: strict\n")
+    assert "alter system set synchronous_standby_names = ''" in notice()
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_managed", "expected"),
+    [
+        (WITH_KEEPER, WITH_KEEPER, False, ["pg2", "pg1"]),
+        (WITH_KEEPER, 'ANY 1 ("pg1")', False, ["pg2", "pg1"]),
+        (WITH_KEEPER, "mine", False, ["pg1"]),
+        ("", 'ANY 1 ("failoverd_no_standby")', False, ["pg2"]),
+        ("", 'ANY 1 ("pg1")', True, ["pg2"]),
+        ("", 'ANY 1 ("pg1")', False, []),
+    ],
+)
+def test_undo_clears_only_the_settings_that_failoverd_wrote(first, second, is_managed, expected):
+    nodes = (
+        node("pg1", {"synchronous": [first]}, runs=False),
+        node("pg2", {"synchronous": [second]}),
+    )
+    cluster = replace(
+        survey(*nodes), clusters={"pg1": "c", "pg2": "c"}, managed=frozenset("c" * is_managed)
+    )
+    assert [target for _, target in cluster.synchronous_steps()] == expected
+
+
+def test_slots_and_a_synchronous_setting_that_stay_are_named():
+    slots = [{"name": "pg2", "active": True}, {"name": "pg3", "active": False}]
+    notes = [note for _, note in survey(node("pg1", slots=slots, synchronous="mine")).leftovers()]
+    assert [note.partition(",")[0] for note in notes] == [
+        "synchronous_standby_names = 'mine'",
+        "the replication slot pg2",
+        "the replication slot pg3",
+    ]
+
+
+def test_keeper_on_another_monitor_is_found_by_its_rule():
+    def with_keeper_at(address):
+        facts = monitor_at(address, KEY)
+        facts["hba"].insert(1, steps.keeper_rule(REPLICATION, address))
+        return survey(node("pg1", facts))
+
+    assert with_keeper_at("192.0.2.9").other_keepers == ["192.0.2.9"]
+    assert with_keeper_at("192.0.2.1").other_keepers == []
+    assert survey(node("pg1", monitor_at("192.0.2.9", KEY, "192.0.2.12"))).other_keepers == []
+
+
+class Terminal(io.StringIO):
+    def isatty(self):
+        return True
+
+
+@pytest.mark.parametrize(
+    ("typed", "yes", "live", "revoked"),
+    [
+        ("y\n", False, [], ["192.0.2.9"]),
+        ("\n", False, [], []),
+        ("", False, [], []),
+        ("y\n", True, [], []),
+        ("y\n", False, ["192.0.2.9"], []),
+    ],
+)
+def test_silent_monitor_is_revoked_only_if_the_operator_says_it_is_gone(
+    tmp_path, monkeypatch, capsys, typed, yes, live, revoked
+):
+    facts, servers = monitor_at("192.0.2.9", OLD_KEY), pair()
+    monkeypatch.setattr(command, "installed_on", lambda member: Installed(member, facts))
+    monkeypatch.setattr(command, "live_daemons", lambda _: live)
+    monkeypatch.setattr("sys.stdin", Terminal(typed))
+    wanted = command.Wanted((), tmp_path / "config.yaml", yes=yes)
+    cluster = cluster_of(configuration_text(servers, "/etc/failoverd", "main", observe=False))
+    replacement = command._replacement(wanted, cluster, Shell(""), servers, SECRETS)
+    assert (replacement.addresses, replacement.roles) == (revoked, ())
+    assert ("192.0.2.9 has access" in capsys.readouterr().out) == (not live)
+    assert len(replacement.added_to([], KEY)) == 4 * len(revoked)

@@ -4,9 +4,16 @@ from __future__ import annotations
 
 import pytest
 
+from failoverd.config.models import Cluster
 from failoverd.setup.hosts import SetupError
-from failoverd.setup.synchronous import refuse_if_commits_would_hang, setting_without
+from failoverd.setup.synchronous import (
+    refuse_if_commits_would_hang,
+    refuse_if_strict_would_hang,
+    setting_without,
+)
 from tests.support.inspected_hosts import pair
+
+KEEPER = "failoverd_keeper_0123abcd"
 
 
 @pytest.mark.parametrize(
@@ -31,3 +38,26 @@ def test_last_streaming_synchronous_standby_is_not_removed(setting):
     with pytest.raises(SetupError, match="would hang without it"):
         refuse_if_commits_would_hang(primary, "pg2", ["pg2"], ["192.0.2.12"])
     refuse_if_commits_would_hang(primary, "pg3", ["pg3"], ["192.0.2.13"])
+
+
+def strict(**keys):
+    nodes = {"pg1": {"host": "192.0.2.11"}, "pg2": {"host": "192.0.2.12"}}
+    return Cluster.model_validate({"nodes": nodes, "synchronous": "strict", **keys})
+
+
+def test_last_standby_of_a_strict_cluster_is_removed_only_with_a_streaming_keeper():
+    def remove(cluster, *keepers, address="192.0.2.12"):
+        refuse_if_strict_would_hang(cluster, pair({"keepers": keepers})[0], "pg2", [address])
+
+    with pytest.raises(SetupError, match=r"wait for ever without pg2.\n.*setup --keeper"):
+        remove(strict())
+    with pytest.raises(SetupError, match="too few other receivers are streaming"):
+        remove(strict(keeper={}))
+    remove(strict(keeper={}), KEEPER)
+    remove(strict(keeper={}), address="192.0.2.99")
+    remove(strict(synchronous="managed"))
+
+
+def test_streaming_keeper_counts_while_the_daemon_is_paused():
+    primary, _ = pair({"synchronous": f"ANY 1 (pg2, {KEEPER})", "keepers": [KEEPER]})
+    refuse_if_commits_would_hang(primary, "pg2", ["pg2"], ["192.0.2.12"])

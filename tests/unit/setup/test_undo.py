@@ -109,3 +109,20 @@ def test_undo_removes_only_setups_hba_rules_while_the_server_is_stopped(tmp_path
     file.write_text(file.read_text().replace("begin\n", "begin\nlocal all me peer\n"))
     assert undo_entry(entry, [Shell("")], keep_role="replicator").result is Result.GONE
     assert file.read_text().splitlines() == ["local all me peer", rules[1], "local all all peer"]
+
+
+def test_keepers_rule_is_removed_although_standbys_still_use_its_role(tmp_path):
+    file, (member, _) = tmp_path / "pg_hba.conf", pair()
+    file.touch()
+    standby = hba_rule("postgres", "copier", "192.0.2.12", replication=True)
+    rules = [standby, steps.keeper_rule("copier", "192.0.2.1")]
+    (entry,) = make(tmp_path, steps.access_rules(member, rules, file=str(file))).made
+    assert undo_entry(entry, [Shell("")], keep_role="copier").result is Result.GONE
+    assert file.read_text().splitlines() == [standby]
+
+
+def test_keepers_directory_is_named_and_not_deleted(tmp_path):
+    make(tmp_path, config_step(tmp_path))
+    (directory := tmp_path / "state/wal/main").mkdir(parents=True)
+    assert f"{directory}, the keeper's WAL, which holds table data" in undo(tmp_path).output
+    assert directory.exists()
