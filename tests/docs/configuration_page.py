@@ -66,6 +66,7 @@ _KEY = {
     "OwnCommand": "clusters.NAME.fencing.ladder[].command",
     "DeadMan": "clusters.NAME.fencing.ladder[].dead_man",
     "NodeAgent": "clusters.NAME.nodes.NODE.agent",
+    "Keeper": "clusters.NAME.keeper",
     "Rebuild": "clusters.NAME.rebuild",
     "PgBackRest": "clusters.NAME.rebuild.pgbackrest",
     "Target": "clusters.NAME.redirect[]",
