@@ -44,6 +44,8 @@ class ReplicationConnection:
     def __init__(self, stream: socket.socket, wait: Wait) -> None:
         self._socket, self._wait = stream, wait
         self._reader = protocol.MessageReader()
+        self._arrivals = select.poll()
+        self._arrivals.register(stream.fileno(), select.POLLIN)
 
     def close(self) -> None:
         with contextlib.suppress(OSError):
@@ -106,11 +108,15 @@ class ReplicationConnection:
 
         Raises EOFError at the end of a timeline. Another stream can then be started.
         """
-        message = self._fetched_message()
-        if message is None:
-            return None
+        while True:
+            if (wal := self._reader.next_wal()) is not None:
+                return wal
+            if (message := self._reader.next_message()) is None:
+                return None
+            if _is_answer(message):
+                break
         if message.kind == b"d":
-            return protocol.parse_copy_data(message.body)
+            return protocol.parse_keepalive(message.body)
         if message.kind == b"C":
             raise ConnectionError("the server is shutting down")
         if message.kind != b"c":
@@ -142,17 +148,9 @@ class ReplicationConnection:
 
     def _message(self) -> Message:
         deadline = clock.monotonic() + SILENCE_S
-        while (message := self._fetched_message()) is None:
-            if not self.read(deadline) or clock.monotonic() > deadline + SILENCE_S:
+        while (message := self._reader.next_message()) is None or not _is_answer(message):
+            if message is None and (clock.monotonic() > deadline or not self.read(deadline)):
                 raise TimeoutError("the server does not answer")
-        return message
-
-    def _fetched_message(self) -> Message | None:
-        while (message := self._reader.next_message()) is not None:
-            if message.kind == b"E":
-                raise protocol.parse_error(bytes(message.body))
-            if message.kind not in b"NS":  # Notices and changed settings may come at any time.
-                break
         return message
 
     def read(self, deadline: float) -> bool:
@@ -168,28 +166,38 @@ class ReplicationConnection:
         if not count:
             raise ConnectionError("the server closed the connection")
         if isinstance(stream, ssl.SSLSocket):
-            count += _read_more_records(stream, space[count:])
+            count = self._read_more_records(space, count)
         self._reader.commit(count)
         return True
+
+    def _read_more_records(self, space: memoryview, count: int) -> int:
+        """Read the other TLS records that have arrived, so that their commits share one flush.
+
+        Only whole records are read, because `poll` cannot see the rest of one. An error is left to
+        the next read, so that the messages before it are handled first.
+        """
+        last = count
+        # A read that finds nothing raises an error, which costs much more than the poll.
+        while len(space) - count >= TLS_RECORD_BYTES and (
+            last == TLS_RECORD_BYTES or (last and self._arrivals.poll(0))
+        ):
+            try:
+                last = self._socket.recv_into(space[count:])
+            except OSError:
+                break
+            count += last
+        return count
 
     def _await(self, events: int) -> None:
         if not self._wait(self._socket.fileno(), events, clock.monotonic() + SILENCE_S):
             raise TimeoutError("the server does not answer")
 
 
-def _read_more_records(stream: ssl.SSLSocket, space: memoryview) -> int:
-    """Read the other TLS records that have arrived, so that their commits share one flush.
-
-    Only whole records are read, because `poll` cannot see the rest of one. An error is left to the
-    next read, so that the messages before it are handled first.
-    """
-    count = 0
-    try:
-        while len(space) - count >= TLS_RECORD_BYTES and (more := stream.recv_into(space[count:])):
-            count += more
-    except OSError:
-        pass
-    return count
+def _is_answer(message: Message) -> bool:
+    """Return False for a notice or a changed setting, which may come at any time."""
+    if message.kind == b"E":
+        raise protocol.parse_error(bytes(message.body))
+    return message.kind not in b"NS"
 
 
 def connect(source: Source, application_name: str, wait: Wait) -> ReplicationConnection:

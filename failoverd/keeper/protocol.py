@@ -23,7 +23,7 @@ PROTOCOL_VERSION = 3 << 16
 POSTGRES_EPOCH = 946_684_800
 
 _HEAD = struct.Struct("!ci")
-_WAL_DATA = struct.Struct("!cQQq")
+_WAL_MESSAGE = struct.Struct("!cicQQ8x")
 _KEEPALIVE = struct.Struct("!cQq?")
 _STATUS = struct.Struct("!cicQQQq?")
 
@@ -45,10 +45,8 @@ class Message(NamedTuple):
     body: memoryview
 
 
-class WalData(NamedTuple):
-    position: int
-    server_end: int
-    data: memoryview
+WalData = tuple[int, int, memoryview]
+"""The position of some WAL, the end of the server's WAL, and the bytes."""
 
 
 class Keepalive(NamedTuple):
@@ -76,6 +74,18 @@ class MessageReader:
 
     def commit(self, count: int) -> None:
         self._end += count
+
+    def next_wal(self) -> WalData | None:
+        """Take the next message if it is complete and holds WAL. Every commit takes this path."""
+        begin = self._begin
+        if self._end - begin < _WAL_MESSAGE.size:
+            return None
+        kind, length, subkind, position, server_end = _WAL_MESSAGE.unpack_from(self._buffer, begin)
+        first, end = begin + _WAL_MESSAGE.size, begin + 1 + length
+        if kind != b"d" or subkind != b"w" or not first <= end <= self._end:
+            return None
+        self._begin = end
+        return position, server_end, self._buffer[first:end]
 
     def next_message(self) -> Message | None:
         """Return the next complete message, or None if more bytes are needed."""
@@ -108,10 +118,7 @@ def status_update(flushed: int, unix_time: float, *, wants_reply: bool = False) 
     )
 
 
-def parse_copy_data(body: memoryview) -> WalData | Keepalive:
-    if body[:1] == b"w" and len(body) >= _WAL_DATA.size:
-        _, position, server_end, _ = _WAL_DATA.unpack_from(body)
-        return WalData(position, server_end, body[_WAL_DATA.size :])
+def parse_keepalive(body: memoryview) -> Keepalive:
     if body[:1] == b"k" and len(body) == _KEEPALIVE.size:
         _, server_end, _, wants_reply = _KEEPALIVE.unpack(body)
         return Keepalive(server_end, wants_reply)

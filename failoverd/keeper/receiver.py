@@ -27,7 +27,7 @@ from failoverd.keeper.authentication import LoginError
 from failoverd.keeper.connection import SILENCE_S, ReplicationConnection, ServerIdentity, connect
 from failoverd.keeper.control import Order, Source, decode_order, encode_report
 from failoverd.keeper.directory import StoreError
-from failoverd.keeper.protocol import ProtocolError, ServerError, WalData, status_update
+from failoverd.keeper.protocol import Keepalive, ProtocolError, ServerError, WalData, status_update
 from failoverd.keeper.store import Diverged, Store, StoreFull, new_name
 from failoverd.keeper.wal_format import MOST_UNFLUSHED_BYTES
 
@@ -189,11 +189,10 @@ class Keeper:
         while True:
             try:
                 while (message := connection.receive()) is not None:
-                    if isinstance(message, WalData):
-                        self._write(message, position, store)
-                        position, server_end = position + len(message.data), message.server_end
-                    else:
+                    if isinstance(message, Keepalive):
                         wants_reply |= message.wants_reply
+                    else:
+                        position, server_end = self._write(message, position, store)
             except EOFError:
                 self._flush(store)
                 return position
@@ -218,13 +217,16 @@ class Keeper:
                 raise TimeoutError("the server does not answer")
             is_silent = not connection.read(now + (BACKLOG_WAIT_S if is_batching else 1.0))
 
-    def _write(self, message: WalData, position: int, store: Store) -> None:
-        if message.position != position:
-            raise ProtocolError(f"WAL for {Lsn(message.position)} arrived at {Lsn(position)}")
+    def _write(self, message: WalData, expected: int, store: Store) -> tuple[int, int]:
+        """Write a message's WAL, and return where it ends and where the server's WAL ends."""
+        position, server_end, data = message
+        if position != expected:
+            raise ProtocolError(f"WAL for {Lsn(position)} arrived at {Lsn(expected)}")
         try:
-            store.write(position, message.data, message.server_end)
+            store.write(position, data, server_end)
         except (OSError, StoreError) as error:
             raise self._store_failure(error) from None
+        return position + len(data), server_end
 
     def _flush(self, store: Store) -> None:
         try:
@@ -266,7 +268,8 @@ class Keeper:
             now = clock.monotonic()
             if now >= self._report_at:
                 self._send_report()
-            ready = dict(self._poll.poll(max(0.0, min(deadline, self._report_at) - now) * 1000))
+            until = min(deadline, self._report_at)
+            ready = dict(self._poll.poll((until - now) * 1000 if until > now else 0))
             if self._orders in ready:
                 self._read_orders()
             if descriptor in ready:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import signal
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -61,7 +62,7 @@ class KeeperProcess:
         replacing = loop.call_later(DETACH_S, self._kill_if_silent, self._process)
         try:
             async with asyncio.timeout(timeout_s):
-                while self._order is not None and (self._done < number or self._is_connecting):
+                while self._is_pending(number):
                     await self._changed.wait()
         except TimeoutError:
             return None
@@ -69,9 +70,10 @@ class KeeperProcess:
             replacing.cancel()
         return self.report
 
-    @property
-    def _is_connecting(self) -> bool:
-        return self.report is not None and self.report.state is KeeperState.CONNECTING
+    def _is_pending(self, number: int) -> bool:
+        """Return whether the keeper has yet to carry out the order to detach."""
+        is_opening = self.report is not None and self.report.state is KeeperState.CONNECTING
+        return self._order is not None and (self._done < number or is_opening)
 
     async def run(self) -> None:
         """Keep the process running while there is an order, until the task is cancelled."""
@@ -154,9 +156,10 @@ class KeeperProcess:
             self._kill()
 
     def _kill(self) -> None:
-        if self._process is not None:
+        if self._process is not None and self._process.returncode is None:
+            # `Process.kill` would reap a process that has ended, and asyncio would lose its status.
             with contextlib.suppress(ProcessLookupError):
-                self._process.kill()
+                os.kill(self._process.pid, signal.SIGKILL)
 
     def _notify(self) -> None:
         self._changed.set()
