@@ -107,12 +107,12 @@ class KeeperProcess:
                 await self._read_reports(process)
         finally:
             self._kill()
-            self._process = None
             process.stdin.close()
             # A process that waits for a hung disk cannot be killed. It still holds its lock.
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(DETACH_S):
                     await process.wait()
+            self._process = None
         return f"its process has ended (status {process.returncode})"
 
     async def _read_reports(self, process: asyncio.subprocess.Process) -> None:
