@@ -93,7 +93,7 @@ def measure_commits(samples: Samples, rounds: int, seconds: int) -> None:
                 for clients in CLIENTS:
                     options = f"--client={clients}", f"--time={seconds}", "--protocol=prepared"
                     tps = re.search(r"tps = ([\d.]+)", pgbench(w.pg1, "--no-vacuum", *options))
-                    record(samples, f"tps {clients}", contender, float(tps[1]))
+                    record(samples, f"tps {clients}", contender, float(tps[1]) if tps else 0.0)
                 total_late_s, total_polls = lateness(w)
                 late_ms = 1000 * (total_late_s - late_s) / (total_polls - polls)
                 record(samples, "late ms", contender, late_ms)

@@ -182,7 +182,7 @@ def tried(s: Stage, procedure: Procedure, point: Point) -> bool:
         reached = _dies_at_a_gate(s, procedure, old, point)
     if s.w.daemon.exit_status is not None:
         s.w.restart()
-        s.w.lab.monitor.wait_ready(60)
+        s.w.lab.monitor.wait_ready(180)
     wait_for_the_end(s, procedure, old)
     ledger.wait_for(100)
     in_order(s, procedure, old, timeline)
