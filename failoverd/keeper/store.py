@@ -137,6 +137,8 @@ class Store:
         if self.end > flushed:  # A keeper that was killed may have left WAL in the page cache.
             for file_name in self._held(layout.segment_of(flushed)):
                 sync_path(self.directory.path / file_name)
+            if self.name:  # The search takes seconds, so a failover must not have to repeat it.
+                self._note_position()
             self._note_position()  # The next attempt need not verify these records again.
 
     def _read_position(self) -> bytes:

@@ -192,3 +192,17 @@ def test_segments_that_no_keeper_wrote_are_set_aside_and_count_as_used(place):
             append(store, WAL)
         assert store.flushed == 3 * SEGMENT
         assert len(list(store.directory.set_aside[0].iterdir())) == 1
+
+
+def test_end_that_was_found_after_a_power_cut_is_noted_for_the_next_opening(place):
+    position = place / "wal" / "position"
+    fill(place / "wal", WAL.records[3][2])
+    outdated = position.read_bytes()
+    with opened(place / "wal") as store:
+        store.resume(OLD)
+        append(store, WAL)
+    current = position.read_bytes()
+    position.write_bytes(outdated)
+    with opened(place / "wal") as store:
+        assert (store.name, store.end) == (OLD, END)
+    assert position.read_bytes() == current != outdated
