@@ -8,6 +8,7 @@ from typing import Any
 
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Timeline, WalLoss
 from failoverd.core.facts.dead_man import Arming
+from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.state import effects
 from failoverd.core.state.effects import (
     CloseTarget,
@@ -35,7 +36,7 @@ from failoverd.core.state.results import (
     StillAlive,
     TargetClosed,
 )
-from tests.explore import leases, restarts, standbys
+from tests.explore import keeper, leases, restarts, standbys
 from tests.explore.fences import (
     armed_on,
     disarmed,
@@ -105,6 +106,8 @@ def _others_serve(world: World, but: NodeName) -> bool:
 
 
 def _salvage(world: World, effect: Salvage) -> Done:
+    if effect.source == KEEPER:
+        return keeper.salvaged_from_keeper(world, effect)
     return (
         (world, NotConfigured(EVIDENCE))
         if effect.source is None
@@ -151,6 +154,8 @@ WITHOUT_EPOCH: dict[type, Callable[[World, Any], Done]] = {
     effects.MeasureDivergence: standbys.measured,
     effects.Checkpoint: _checkpoint,
     effects.Confirm: _confirm,
+    effects.FreezeKeeper: keeper.freeze_keeper,
+    effects.SetSynchronous: keeper.set_synchronous,
 }
 ON_HOSTS: dict[type, Callable[[World, Any], Done]] = {
     effects.Freeze: standbys.freeze,
@@ -173,5 +178,5 @@ TIMED_ON_HOSTS: dict[type, Callable[[World, Any, Instant], Done]] = {
 }
 SPECIAL_CASES = (effects.Promote, effects.ReadSettings)
 """The effects that `performed` handles itself, because they do not take an epoch."""
-NOT_MODELLED = (effects.SetSynchronous, effects.StopAndStart)
-"""The effects that only synchronous replication and rolling restarts use."""
+NOT_MODELLED = (effects.StopAndStart,)
+"""The effects that only rolling restarts use."""

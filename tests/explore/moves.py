@@ -28,7 +28,7 @@ from failoverd.core.state.events import (
 )
 from failoverd.core.state.results import EffectFailed, Salvaged
 from failoverd.core.state.states import Blocked, Reverting, Settling, State
-from tests.explore import leases
+from tests.explore import keeper, leases
 from tests.explore.effects import performed
 from tests.explore.fences import half_fenced
 from tests.explore.node import (
@@ -69,6 +69,7 @@ def moves(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
     yield from expiries(node)
     yield from watchers(node)
     yield from lease_faults(node)
+    yield from replication(node)
     yield from orders(node, policy)
     if node.budget.kills:
         yield from kills(node, policy)
@@ -246,6 +247,21 @@ def lease_faults(node: Node) -> Iterator[tuple[str, Node]]:
         )  # fmt: skip
         after = without_power(world.having(name, image), name)
         yield f"{name} is restored from an image", replace(node, world=after, budget=spent)
+
+
+def replication(node: Node) -> Iterator[tuple[str, Node]]:
+    """Yield the commits, their arrival at a receiver, and the loss of the keeper's directory."""
+    world, budget = node.world, node.budget
+    if world.keeper is None:
+        return
+    for what, after in keeper.deliveries(world):
+        yield what, replace(node, world=after)
+    for what, after in keeper.commits(world) if budget.commits else ():
+        yield what, replace(node, world=after, budget=replace(budget, commits=budget.commits - 1))
+    if budget.lost_directories:
+        spent = replace(budget, lost_directories=budget.lost_directories - 1)
+        emptied = keeper.without_directory(world)
+        yield "the keeper's directory is lost", replace(node, world=emptied, budget=spent)
 
 
 def orders(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:

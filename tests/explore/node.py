@@ -15,6 +15,7 @@ from failoverd.core.facts.cluster import (
     WallTime,
 )
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.state.effect_traits import effect_queue
 from failoverd.core.state.effects import (
     Effect,
@@ -31,8 +32,9 @@ from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Watching
 from failoverd.core.step import step
 from tests.explore.effects import performed
+from tests.explore.keeper import keeper_report, obeyed, with_acknowledgments
 from tests.explore.probes import view_of
-from tests.explore.world import World, beginning
+from tests.explore.world import Keeper, World, beginning
 
 BEGAN_AT = 1000.0
 LONG = 31
@@ -71,6 +73,9 @@ class Budget:
     """A frozen standby gets its own settings back without the daemon's knowledge."""
     restores: int = 0
     """The first primary's disk is replaced by an image from the beginning, outside a failover."""
+    commits: int = 0
+    lost_directories: int = 0
+    """The keeper's directory is emptied."""
     has_aftermath: bool = True
     """Whether to go on after a failover or after repeated failures, which multiplies the states."""
 
@@ -92,6 +97,8 @@ class Node:
     round: int
     changed_by_hand: bool = False
     vouched: bool = False
+    is_strict: bool = False
+    """Whether `synchronous: strict` is configured."""
     owner: int = 0
     """The daemon's number if there are two, and otherwise 0."""
 
@@ -111,12 +118,16 @@ def first(
 ) -> Node:
     """Return a healthy initial state, already probed and calibrated unless `known` is false."""
     world = beginning(standbys, agent=agent, gated=gated)
+    if policy.keeper:
+        world = replace(world, keeper=Keeper(is_empty=True))
     node = Node(Machine(), world, world, BEGAN_AT, (), (), BEGAN_AT, budget, 1)
+    node = replace(node, is_strict=policy.synchronous_strict)
     if not known:
         return node
-    for _ in range(3):
+    for _ in range(6 if policy.keeper else 3):
         _, node = tick(node, policy)
-        while gated and node.under_way:  # Close the gates and arm the dead-man switch.
+        # Close the gates, arm the dead-man switch and name the receivers.
+        while (gated or policy.keeper) and node.under_way:
             visit, effect, _ = node.under_way[0]
             world, result = performed(node.world, effect, Instant(node.now))
             node = answer(replace(node, world=world), visit, effect)
@@ -135,7 +146,7 @@ def tick(node: Node, policy: Policy) -> tuple[str, Node]:
 
 def looked(node: Node, later: float, policy: Policy) -> tuple[str, Node]:
     seen = replace(node, now=later, seen=node.world, seen_at=later, round=node.round + 1)
-    return "seen", happens(seen, Observed(view(seen), ways(seen)), policy)
+    return "seen", happens(seen, _observed(seen, view(seen)), policy)
 
 
 def wakes_at(node: Node, policy: Policy) -> float | None:
@@ -150,7 +161,11 @@ def stale(node: Node, policy: Policy) -> Node:
     nodes = dict(fresh.nodes)
     if primary is not None:
         nodes[primary] = view(seen).nodes[primary]
-    return happens(seen, Observed(ClusterView(nodes), ways(seen)), policy)
+    return happens(seen, _observed(seen, ClusterView(nodes)), policy)
+
+
+def _observed(node: Node, cluster: ClusterView) -> Observed:
+    return Observed(cluster, ways(node), keeper=keeper_report(node.world))
 
 
 def view(node: Node) -> ClusterView:
@@ -185,6 +200,9 @@ def happens(node: Node, event: Event, policy: Policy) -> Node:
         for e in decided.effects
         if (visit, e) not in asked and e not in going_on
     )
+    if node.world.keeper is not None:
+        world = with_acknowledgments(obeyed(node.world, keeper_order(decided.machine)))
+        node = replace(node, world=world)
     return replace(
         node, machine=decided.machine, under_way=(*node.under_way, *new), answered=answered
     )

@@ -25,6 +25,7 @@ from failoverd.core.facts.cluster import (
     Timeline,
 )
 from failoverd.core.facts.dead_man import FIRED
+from tests.explore.keeper import senders
 from tests.explore.world import (
     CLEAN,
     HUNG,
@@ -98,7 +99,10 @@ def server_facts(world: World, name: NodeName, now: Instant) -> ServerFacts:
         replayed_lsn=None,
         receiver=receiver,
         markers=frozenset({LEASE_NAME} if server.marker else ()),
-        senders=tuple(
+        synchronous_standby_names=server.synchronous,
+        senders=senders(world, name)
+        if world.keeper is not None
+        else tuple(
             Sender(n, f"10.0.0.{NAMES.index(n) + 1}", "streaming", "async", None)
             for n in world.names
             if upstream == name and world.streams(n)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import GateState, ProofKind
+from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.policy import Policy
 from failoverd.core.state.effects import Effect, Fence, Promote, Restart
 from failoverd.core.state.events import Trigger
@@ -22,6 +23,7 @@ from failoverd.core.state.states import (
     Watching,
 )
 from tests.explore.effect_rules import effect_violation
+from tests.explore.keeper import deliveries
 from tests.explore.moves import replies
 from tests.explore.node import Budget, Node, tick
 from tests.explore.world import FREEZE, HUNG, UP
@@ -52,9 +54,35 @@ def invariants(before: Node, after: Node) -> None:
         kept = isinstance(m.state, Blocked) and m.state.returns_to is not None
         assert kept or type(m.state).__name__ == "Starting", "an incident outlives its procedure"
     _check_not_killed(before, after)
+    if after.world.keeper is not None:
+        _check_commits(before, after)
     for asked in after.under_way:
         if asked not in before.under_way:
             asked_for(asked[1], after)
+
+
+def _check_commits(before: Node, after: Node) -> None:
+    """Check that acknowledged commits are on a receiver, and survive a promotion (rule 5)."""
+    world, keeper = after.world, after.world.keeper
+    assert keeper is not None
+    promise, primary = before.machine.memory.promise, before.machine.memory.primary
+    is_promised = after.is_strict or (promise is not None and promise.kept and not promise.void)
+    for name in world.names:
+        was, server = before.world[name], world[name]
+        others = [world[other] for other in world.names if other != name]
+        if was.recovery and server.timeline > was.timeline and server.writable:
+            acknowledged = max(other.acknowledged for other in others)
+            assert server.position >= acknowledged or not is_promised, f"{name} lacks a commit"
+            assert server.synchronous or not after.is_strict, f"{name} is promoted asynchronous"
+        elif server.acknowledged > was.acknowledged and server.synchronous:
+            assert all(other.timeline <= server.timeline for other in others), (
+                f"{name} acknowledges a commit, although it was replaced"
+            )
+            has_standby = any(other.position >= server.acknowledged for other in others)
+            is_kept = keeper.start < server.acknowledged <= keeper.end
+            assert has_standby or is_kept, f"{name} acknowledges a commit that no receiver has"
+        elif server.acknowledged > was.acknowledged and name == primary:
+            assert not is_promised, f"{name} commits asynchronously, which is not journaled"
 
 
 def _check_not_killed(before: Node, after: Node) -> None:
@@ -125,11 +153,14 @@ def settles(node: Node, policy: Policy, *, rounds: int = 60) -> Node:
             if not node.under_way:
                 break
             _, node = next(replies(node, policy))
+        while node.world.keeper is not None and (delivery := next(deliveries(node.world), None)):
+            node = replace(node, world=delivery[1])
         _, node = tick(node, policy)
         waiting = (*node.machine.jobs.values(), *node.machine.targets.values())
         due = any(job.retry_at is not None for job in waiting)
         restarts = node.machine.restarts.values()
         due = due or any(restart.phase is RestartPhase.FAILED for restart in restarts)
+        due = due or node.machine.synchronous is not None
         is_idle = isinstance(node.machine.state, Watching) and not node.under_way and not due
         if is_idle and was_idle:  # The probe that ends another state is not yet diagnosed.
             return node
@@ -142,6 +173,12 @@ def in_order(node: Node) -> str | None:
     m, world = node.machine, node.world
     if world.writable() != [m.memory.primary]:
         return f"{m.memory.primary} is watched, {world.writable()} take writes"
+    if world.keeper is not None:
+        required = parse_setting(world[world.writable()[0]].synchronous)
+        if world.keeper.follows != m.memory.primary:
+            return f"the keeper follows {world.keeper.follows or 'nobody'}"
+        if required is None or not required.covers(world.keeper.name):
+            return "commits do not wait for the keeper"
     for name in world.names:
         job = m.jobs[name].job if name in m.jobs else None
         if world[name].process != UP and job is Job.OWED_THAW:

@@ -30,6 +30,8 @@ class Scenario:
     """Whether an old primary rejoins automatically."""
     gated: bool = False
     """Whether the hosts have start gates and leases, and the settings are those of `setup`."""
+    keeper: bool = False
+    strict: bool = False
 
     @property
     def policy(self) -> Policy:
@@ -46,12 +48,22 @@ class Scenario:
                 restart_without_standbys=True,
                 fences_without_host=self.agent,
             )
+        if self.keeper:
+            policy = replace(
+                policy, keeper=True, synchronous_managed=True, synchronous_strict=self.strict
+            )
         return replace(policy, targets=targets, dead_man=on, nodes=nodes)
 
 
 def _race(budget: Budget, standbys: int = 1) -> Scenario:
     """Return a scenario with leases, which leaves out the aftermath of the failover."""
     return Scenario(replace(budget, has_aftermath=False), standbys, dead_man=True, gated=True)
+
+
+def _kept(budget: Budget, *, strict: bool = True) -> Scenario:
+    """Return a scenario with the keeper, in which a primary that dies takes its disk with it."""
+    budget = replace(budget, has_aftermath=False)
+    return Scenario(budget, agent=True, keeper=True, strict=strict)
 
 
 SCENARIOS = {
@@ -202,5 +214,13 @@ SCENARIOS = {
     ),
     "lease: an image is restored before or after a failover": Scenario(
         Budget(crashes=1, restores=1), gated=True
+    ),
+    "keeper: a crash, the daemon killed": _kept(Budget(commits=1, crashes=1, kills=1)),
+    "keeper: a crash, the directory lost": _kept(Budget(commits=1, crashes=1, lost_directories=1)),
+    "keeper: a crash, an action that fails": _kept(Budget(commits=1, crashes=1, failures=1)),
+    "keeper: a crash, a late reply": _kept(Budget(commits=1, crashes=1, pauses=1)),
+    "keeper: the old primary returns": _kept(Budget(commits=1, losses=1, restarts=1)),
+    "keeper: managed, a change of the setting in flight": _kept(
+        Budget(commits=1, standbys_lost=1, lost_directories=1), strict=False
     ),
 }

@@ -119,7 +119,8 @@ def salvaged(world: World, effect: Salvage) -> Done:
     source, server = world[effect.source], world[effect.candidate]
     if not source.host or not server.answers or not server.recovery:
         return world, NotSalvaged(EVIDENCE)
-    if server.frozen != effect.epoch:
+    is_disk_lost = world.keeper is not None and source.process == DEAD
+    if server.frozen != effect.epoch or is_disk_lost:
         return world, NotSalvaged(EVIDENCE)
     position = max(server.position, source.position)
     end = WalEnd(Timeline(source.timeline), Lsn(position - 1), Lsn(position))
@@ -139,6 +140,9 @@ def promoted(world: World, effect: Promote, now: Instant) -> Done:
         return world, EffectFailed("refused", EVIDENCE)
     timeline = max(s.timeline for s in world.servers) + 1
     new = replace(server, recovery=False, timeline=timeline)
+    if effect.synchronous is not None:
+        at = server.position
+        new = replace(new, synchronous=effect.synchronous, fork=at, acknowledged=at)
     return world.having(effect.candidate, new), Promoted(EVIDENCE)
 
 

@@ -12,6 +12,8 @@ from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import Frozen, Lsn, SavedSettings
 from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.divergence import DivergenceCount
+from failoverd.core.facts.keeper import KeptWal
+from failoverd.core.facts.sync_guarantee import SyncChange, SyncGuarantee
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.jobs import NodeJob, TargetJob
 from failoverd.core.state.recovery import Gate, PendingPowerOff, PrimaryRecord, ServerRestart
@@ -55,7 +57,7 @@ def daemon_key(node: Node, digits: int | None = None) -> Hashable:
 
 
 def repr_of(effect: Effect) -> str:
-    variant = getattr(effect, "mode", getattr(effect, "closed", ""))
+    variant = getattr(effect, "mode", getattr(effect, "closed", getattr(effect, "names", "")))
     return f"{type(effect).__name__} {variant} {node_of(effect)}"
 
 
@@ -69,7 +71,8 @@ def shape(value: object, now: float, digits: int | None = None) -> Hashable:
 
 def _shape_of(kind: type) -> Shape:
     """Return the function that builds keys for values of this type."""
-    if issubclass(kind, (enum.Enum, str, int, frozenset, Lsn, SavedSettings, type(None))):
+    plain = (enum.Enum, str, int, frozenset, Lsn, SavedSettings, KeptWal, SyncGuarantee, type(None))
+    if issubclass(kind, plain):
         PLAIN.add(kind)
         return _itself
     for base, how in _BY_BASE:
@@ -95,7 +98,19 @@ def _memory(value: Memory, now: float, digits: int | None) -> Hashable:
         value.primary, value.timeline, value.seen_healthy, heard, min(4, value.failed_rounds),
         tuple(sorted(value.standby_timelines.items())), value.primary_lsn,
         value.primary_since > now - 1, shape(value.maintenance, now, digits),
+        value.promise, value.keep_from, _receivers_away_s(value),
     )  # fmt: skip
+
+
+def _receivers_away_s(memory: Memory) -> Hashable:
+    return tuple(
+        None if progress.away_since is None else min(4, int(progress.seen_at - progress.away_since))
+        for progress in memory.keeping.values()
+    )
+
+
+def _sync_change(value: SyncChange, now: float, digits: int | None) -> Hashable:
+    return value.names, value.standby, value.retry_at is not None
 
 
 def _node_job(value: NodeJob, now: float, digits: int | None) -> Hashable:
@@ -150,6 +165,7 @@ _BY_BASE: tuple[tuple[type, Shape], ...] = (
     (float, _moment),
     (Memory, _memory),
     (NodeJob, _node_job),
+    (SyncChange, _sync_change),
     (Gate, _gate),
     (Arming, _arming),
     (PrimaryRecord, _record),

@@ -17,6 +17,7 @@ from failoverd.core.facts.cluster import (
     SystemIdentifier,
     TargetName,
 )
+from failoverd.core.facts.keeper import KEEPER_PREFIX
 from failoverd.core.policy import NodePolicy, Policy, TargetPolicy
 from failoverd.core.state.results import EffectFailed
 
@@ -72,6 +73,12 @@ class Server:
     """The witness whose marker the watcher has dropped in order to release the lease."""
     marker: bool = False
     """Whether this standby has the marker slot of a lease."""
+    synchronous: str = ""
+    """Its `synchronous_standby_names`."""
+    acknowledged: int = 100
+    """The position up to which it has acknowledged commits as a primary."""
+    fork: int = 0
+    """The position at which it was promoted."""
 
     @property
     def keeps_lease(self) -> bool:
@@ -109,12 +116,30 @@ class Server:
 
 
 @dataclass(frozen=True, slots=True)
+class Keeper:
+    """The keeper, which holds the WAL from `start` to `end`."""
+
+    number: int = 0
+    """Counts the names that it has taken."""
+    is_empty: bool = False
+    timeline: int = 0
+    start: int = 0
+    end: int = 0
+    follows: str = ""
+
+    @property
+    def name(self) -> str:
+        return f"{KEEPER_PREFIX}{self.number:08x}"
+
+
+@dataclass(frozen=True, slots=True)
 class World:
     servers: tuple[Server, ...]
     agent: bool = False
     """Whether a fence agent can power off an unreachable host."""
     leads_to: str = ""
     """The node that the redirect target points at, or an empty string if it is closed."""
+    keeper: Keeper | None = None
 
     def __getitem__(self, name: NodeName) -> Server:
         return self.servers[NAMES.index(name)]

@@ -18,7 +18,7 @@ from time import perf_counter
 from tests.explore.explorer import explore
 from tests.explore.rules import invariants
 from tests.explore.scenarios import SCENARIOS
-from tests.sim.model.plan import RECOVERY_SEEDS, plan_of
+from tests.sim.model.plan import KEEPER_SEEDS, RECOVERY_SEEDS, plan_of
 from tests.sim.scenarios.catalog import scenarios
 from tests.sim.simulation import run_plan
 from tests.sim.timeline import format_run, shrink
@@ -128,6 +128,11 @@ def run(names: list[str], workers: int, worlds: list[str], seconds: float) -> Fi
     return figures
 
 
+def seeds_of(number: int) -> tuple[int, ...]:
+    """Return one seed of each range. Only every fifth number also has one with the keeper."""
+    return number, RECOVERY_SEEDS + number, *(() if number % 5 else (KEEPER_SEEDS + number // 5,))
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--first", type=int, default=1)
@@ -138,7 +143,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=1e9, help="start no run after this long")
     options = parser.parse_args()
     numbers = range(options.first, options.first + options.seeds // 2)
-    seeds = [str(offset + number) for number in numbers for offset in (0, RECOVERY_SEEDS)]
+    seeds = [str(seed) for number in numbers for seed in seeds_of(number)]
     named = []
     if options.scenarios:
         named = [*(name for name, _ in scenarios()), *map(str, REGRESSION_SEEDS)]

@@ -17,6 +17,7 @@ from tests.explore.world import policy_of
 from tests.sim.model.plan import plan_of
 from tests.sim.scenarios.catalog import plan, scenarios
 from tests.sim.scenarios.dead_man_and_targets import dead_man_and_target_scenarios
+from tests.sim.scenarios.keeper import keeper_scenarios
 from tests.sim.scenarios.leases import lease_scenarios
 from tests.sim.scenarios.primary_lease import primary_lease_scenarios
 from tests.sim.scenarios.single_safeguard import single_safeguard_scenarios
@@ -43,6 +44,7 @@ def runs(names: Iterable[str], every: int, seeds: Iterable[int]) -> Iterator[str
         *names,
         *(n for n, _ in unattended_scenarios(plan, every * 3)),
         *(n for n, _ in primary_lease_scenarios(plan, every)),
+        *(n for n, _ in keeper_scenarios(plan, every * 3)),
         *(n for n, _ in targets),
         *(n for n, _ in alone),
         *(n for n, _ in others),
@@ -69,7 +71,7 @@ def size(scenario: Scenario) -> int:
               budget.standbys_lost, budget.lost_answers, budget.failures, budget.kills,
               budget.pauses, budget.hands, budget.power_cuts, len(budget.orders),
               budget.reconnections, budget.releases, budget.stalled_starts, budget.lost_freezes,
-              budget.restores)  # fmt: skip
+              budget.restores, budget.commits, budget.lost_directories)  # fmt: skip
     return sum(counts) * scenario.standbys
 
 

@@ -14,6 +14,7 @@ from tests.sim.invariants.invariants import Invariants
 from tests.sim.invariants.liveness import BOUND_S, Liveness
 from tests.sim.model.applications import writes, writes_through
 from tests.sim.model.daemon import Daemon
+from tests.sim.model.keeper import Keeper
 from tests.sim.model.kernel import Kernel
 from tests.sim.model.plan import INSTALLATIONS, Plan, plan_of
 from tests.sim.model.postgres import FOREIGN_SYSTEM, Host, Server
@@ -57,6 +58,10 @@ class Simulation:
         self.world.targets = {name: Target(name, names[0]) for name in plan.policy.targets}
         self._begin(hosts)
         self.world.store = Store(plan.lease_s, plan.seed) if plan.lease_s else None
+        if plan.policy.keeper:
+            self.world.keeper = Keeper(self.world, "d1", plan.keeper_records)
+        if plan.policy.keeper or plan.policy.synchronous_strict:
+            self.kernel.spawn(self.world.retransmit())
         self.daemons: list[Daemon] = []
         self.invariants = Invariants(self.world, self.daemons, metrics=plan.seed % 10 == 0)
         for n in range(plan.daemons):
@@ -118,6 +123,11 @@ class Simulation:
         if not server.serving(self.world.now) or server.recovery:
             self.invariants.fail(f"{server.name} does not serve, and must by now")
 
+    def _check_longest_wait(self) -> None:
+        limit_s, waited_s = self.plan.longest_wait_s, self.invariants.receivers.longest_wait_s
+        if limit_s is not None and waited_s > limit_s:
+            self.invariants.fail(f"a commit waited for {waited_s:.1f} s, of {limit_s} s")
+
     def _checked(self, d: Daemon, due: StepDone | EffectsToStart) -> None:
         if isinstance(due, StepDone) and due.before.visit != due.after.visit:
             why = "" if due.entry is None else due.entry.sentence
@@ -157,6 +167,7 @@ class Simulation:
             first = self.world.servers()[0]
             if self.plan.is_harmless and not (first.life == 1 and first.postmaster):
                 self.invariants.fail(f"{first.name} was stopped, although nothing was wrong")
+            self._check_longest_wait()
         except AssertionError as broken:
             outcome.broken = str(broken) or repr(broken)
         except Exception as bug:  # noqa: BLE001  # any exception would crash the daemon

@@ -8,14 +8,15 @@ import pytest
 
 from failoverd.core.state.effects import Effect
 from tests.sim.model.effect_runner import HANDLERS
-from tests.sim.model.plan import NAMES, RECOVERY_SEEDS, plan_of
+from tests.sim.model.plan import KEEPER_SEEDS, NAMES, RECOVERY_SEEDS, plan_of
 from tests.sim.model.postgres import SyncNames
 from tests.sim.scenarios.catalog import CRASH, plan
+from tests.sim.scenarios.keeper import DISK_LOST, STANDBY_CUT, keeper_plan
 from tests.sim.scenarios.unattended import outages, unattended_scenarios
 from tests.sim.simulation import Simulation, run, run_plan
 from tests.sim.timeline import format_run, shrink
 
-FEW = (*range(1, 9), *range(RECOVERY_SEEDS + 1, RECOVERY_SEEDS + 5))
+FEW = (*range(1, 9), *range(RECOVERY_SEEDS + 1, RECOVERY_SEEDS + 5), KEEPER_SEEDS + 1)
 UNATTENDED = dict(unattended_scenarios(plan, 1))
 
 
@@ -77,6 +78,16 @@ def test_restarted_daemon_knows_only_its_journal():
     assert daemon.machine.incident == before.incident
     assert daemon.machine.view.nodes == {}
     assert daemon.machine.memory.last_alive_at is None
+
+
+def test_commits_that_only_the_keeper_has_survive_the_primarys_disk():
+    simulation = Simulation(keeper_plan(plan, STANDBY_CUT, DISK_LOST, failovers=1))
+    simulation.kernel.run_until(DISK_LOST.at)
+    standby = simulation.world.server(NAMES[1])
+    only_kept = simulation.invariants.receivers.guaranteed.difference(standby.wal)
+    assert only_kept
+    assert simulation.run().broken == ""
+    assert only_kept <= set(standby.wal)
 
 
 def test_synchronous_commit_waits_for_its_standbys():

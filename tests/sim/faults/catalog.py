@@ -15,6 +15,7 @@ from tests.sim.faults.daemons import DAEMONS
 from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.faults.followers import FOLLOWERS
 from tests.sim.faults.hosts import SERVERS, STORAGE
+from tests.sim.faults.keepers import KEEPERS, LOST_WAL
 from tests.sim.faults.leases import LEASES
 from tests.sim.faults.links import LINKS
 from tests.sim.faults.operators import MANUAL_CHANGES, ORDERS, OTHERS, SCRIPTED_ONLY
@@ -26,7 +27,7 @@ from tests.sim.model.world import World
 HANDLERS: dict[str, Injector] = {
     **SERVERS, **LINKS, **DAEMONS, **MANUAL_CHANGES, **OTHERS, **SCRIPTED_ONLY, **TARGETS,
     **LEASES, **FOLLOWERS,
-    **STORAGE, **BOOTS, **SCRIPTED_BOOTS, **WATCHERS, **RESTORES,
+    **STORAGE, **BOOTS, **SCRIPTED_BOOTS, **WATCHERS, **RESTORES, **KEEPERS, **LOST_WAL,
 }  # fmt: skip
 TROUBLE_BEGINS, TROUBLE_ENDS = 4.0, 40.0
 DEADLY = (
@@ -160,6 +161,29 @@ def draw_watcher_faults(rng: random.Random, others: tuple[Fault, ...]) -> tuple[
     return tuple(sorted((f for f in faults if f.at + f.lasts < 60.0), key=lambda f: f.at))
 
 
+OF_RECEIVERS = (*KEEPERS, "cut from standbys", "one link", "cut from daemon", "monitor loses power",
+                "daemon dies at a write", "order")  # fmt: skip
+
+
+def draw_keeper_faults(rng: random.Random, others: tuple[Fault, ...]) -> tuple[Fault, ...]:
+    """Let receivers fall behind shortly before a primary fails, and add some of `others`."""
+    at = rng.uniform(9.0, 18.0)
+    kind = rng.choice(("disk lost", "disk lost", "host lost", "crash", "isolated", "power loss"))
+    faults = [Fault(at, kind, "writer", 2 * _duration(rng), rng.randrange(60))]
+    faults += [replace(f, at=f.at + 3.0) for f in others if rng.random() < 0.4]
+    if rng.random() < 0.6:
+        lasts = rng.uniform(0.5, 6.0)
+        faults.append(Fault(at - lasts, "cut from standbys", "writer", lasts + rng.random()))
+    for _ in range(rng.choice((0, 1, 1, 2, 3))):
+        kind, when = (
+            rng.choice(OF_RECEIVERS),
+            at + rng.choice((-5.0, -1.5, 1.0, 8.0)) * rng.random(),
+        )
+        whom = rng.choice(("relax", "maintenance", "switchover")) if kind == "order" else "writer"
+        faults.append(Fault(when, kind, whom, _duration(rng), rng.randrange(60)))
+    return tuple(sorted((f for f in faults if f.at + f.lasts < 60.0), key=lambda f: f.at))
+
+
 def over_at(faults: tuple[Fault, ...], latest: float = TROUBLE_ENDS) -> float:
     """Return when the fault period ends: a few seconds after the last fault does."""
     ends = [f.at + f.lasts for f in faults]
@@ -221,6 +245,7 @@ __all__ = [
     "draw_faults",
     "draw_follower_faults",
     "draw_isolation",
+    "draw_keeper_faults",
     "draw_lease_faults",
     "draw_outages",
     "draw_watcher_faults",

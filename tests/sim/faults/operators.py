@@ -16,6 +16,7 @@ from failoverd.core.state.events import (
     OperatorMaintains,
     OperatorPause,
     OperatorRebuilds,
+    OperatorRelaxes,
     OperatorRestarts,
     OperatorResume,
     OperatorSwitchover,
@@ -45,6 +46,8 @@ def _order(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
         "failover": OperatorFailover(Trigger.COMMAND, by),
         "failover to": OperatorFailover(Trigger.COMMAND, by, other),
         "accept loss": OperatorFailover(Trigger.COMMAND, by, None, 1 << 30),
+        "overrule": OperatorVouches(by, primary, "it is lost", overrule_synchronous=True),
+        "relax": OperatorRelaxes(by, WallTime(d.now().wall + 10.0)),
         "pause": OperatorPause(by),
         "pause for 5 s": OperatorPause(by, until),
         "maintenance": OperatorMaintains(by, other, WallTime(d.now().wall + 15.0)),
@@ -162,6 +165,7 @@ def _synchronous(s: Stage, f: Fault, host: Host) -> None:
         SyncNames(any_of=True, count=len(others), names=others),
     )
     server.sync, server.sync_since = choices[f.number % 4], s.world.now
+    s.world.happened("setting changed by hand", server)
     s.world.release(server)
 
 

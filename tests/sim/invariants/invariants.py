@@ -37,12 +37,14 @@ from tests.sim.invariants.dead_man import DeadManChecks
 from tests.sim.invariants.failovers import DaemonHistory, Failovers
 from tests.sim.invariants.followers import FollowerChecks
 from tests.sim.invariants.losses import Losses
+from tests.sim.invariants.receivers import ReceiverChecks
 from tests.sim.invariants.recovery import RecoveryChecks
 from tests.sim.invariants.redirects import RedirectChecks
 from tests.sim.invariants.visibility import Visibility
 from tests.sim.model.connections import connect_outcome
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.host_request import Act
+from tests.sim.model.keeper import Keeper
 from tests.sim.model.postgres import Host, Server
 from tests.sim.model.targets import Target
 from tests.sim.model.world import Acknowledged, World
@@ -78,6 +80,7 @@ class Invariants:
         self.begun = Failovers(world, self.fail, self.visibility, self.beliefs, self.losses)
         self.followers = FollowerChecks(world, self.fail, daemons)
         self.recovery = RecoveryChecks(world, self.fail)
+        self.receivers = ReceiverChecks(world, self.fail, daemons)
         self.armed_at_freeze: set[tuple[str, int]] = set()
         """The epochs in which each daemon requested a freeze while it could rely on its switch."""
         self.failovers = 0
@@ -117,6 +120,8 @@ class Invariants:
                     self.losses.sample(d)
                 if d.machine.gates:
                     self.recovery.sample(d)
+            if (d.policy.keeper or d.policy.synchronous_strict) and (alive or d.store is None):
+                self.receivers.sample(d)
             outcomes = {name: connect_outcome(world, d.name, name) for name in world.hosts}
             self.visibility.sample(d.name, outcomes, saw_well, alive=alive)
             self.beliefs.sample(d, outcomes, receivers)
@@ -127,7 +132,8 @@ class Invariants:
 
     def happened(self, what: str, about: object) -> None:
         match what, about:
-            case "acknowledged", (Acknowledged(), Server() as server):
+            case "acknowledged", (Acknowledged() as commit, Server() as server):
+                self.receivers.acknowledged(commit, server)
                 self._one_acknowledges(server)
             case "wrote", Server() as server:
                 self.begun.wrote_at[server.name] = self.world.now
@@ -187,6 +193,11 @@ class Invariants:
                 self._started_again(host.server)
             case "rejoining", Host() as host:
                 self.recovery.starting(host)
+            case "keeper released", Keeper() as keeper:
+                self.receivers.released(keeper)
+            case "setting changed by hand", _:
+                self.receivers.was_changed_by_hand = True
+                self.receivers.suspend()
             case _:
                 pass
 
@@ -226,6 +237,7 @@ class Invariants:
         writers = self._writers(server)
         if writers:
             self.fail(f"{d.name} asks {server.name} to promote, and {writers} can take commits")
+        self.receivers.asked(server, d)
         wrong = fits(self.world, server, effect, d, self.of(d).stood)
         if wrong is not None:
             self.fail(wrong)
@@ -320,6 +332,7 @@ class Invariants:
         self.states.add(name_of(after.state))
         self.beliefs.saw(d, due)
         self.recovery.stepped(d, due)
+        self.receivers.stepped(d, due)
         if isinstance(due.event, Observed):
             self.followers.saw(d, after, self.visibility.silent_at)
         if self.metrics is not None:
@@ -376,7 +389,9 @@ class Invariants:
     def _durable(self, m: Machine) -> Machine:
         """Return the state that a restart would restore, without values that each probe changes."""
         of_now = restore_machine(replace(m, view=ClusterView({})), Instant(0.0))
-        memory = replace(of_now.memory, primary_lsn=None, primary_lsn_at=None, peak_wal_rate=0.0)
+        memory = replace(
+            of_now.memory, primary_lsn=None, primary_lsn_at=None, peak_wal_rate=0.0, keep_from=None
+        )
         return replace(of_now, memory=memory)
 
     def _metric(self, d: Daemon, due: StepDone) -> None:

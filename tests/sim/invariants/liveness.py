@@ -14,6 +14,7 @@ from failoverd.core.policy import Mode
 from failoverd.core.state.jobs import TO_FOLLOW, Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, BlockReason, Suspect, Watching, name_of
+from tests.sim.invariants.receivers import unprotected
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.postgres import Host
 from tests.sim.model.world import World
@@ -80,7 +81,8 @@ class Liveness:
             ours = ours and server.stream is None
             if ours and job is None and not self._kept_by_other(d, host):
                 return f"{host.name} is guarded, and {d.name} owes it nothing"
-        return self._idle_standby(m, writers[0]) if self.unattended else None
+        idle = self._idle_standby(m, writers[0]) if self.unattended else None
+        return idle or unprotected(self.world, d)
 
     def _idle_standby(self, m: Machine, primary: NodeName) -> str | None:
         """Describe a standby that does not stream, except one stopped after a failed promotion."""

@@ -118,7 +118,7 @@ class Losses:
 
     def promises_kept(self, d: Daemon, m: Machine, server: Server) -> None:
         promise = m.memory.promise
-        if promise is None or promise.void:
+        if promise is None or promise.void or (m.incident and m.incident.overrule_synchronous):
             return
         names = {promise.standby_names, "" if promise.kept is None else promise.kept.standby_names}
         held = set(server.wal)

@@ -100,12 +100,27 @@ class RecoveryChecks:
         before, after = due.before.state, due.after.state
         if isinstance(due.event, OperatorAcknowledges):
             self.failed_starts.clear()
+        if due.after.gates is not due.before.gates:
+            self._check_opened_gates(d, due)
         if not (isinstance(before, Electing | Salvaging) and isinstance(after, Reverting)):
             return
         all_frozen = due.after.frozen.keys() >= d.policy.nodes.keys() - {after.primary}
         for_loss = any(words in after.why for words in LOSS_REFUSALS)
         if before.proof.kind is ProofKind.POWERED_OFF and all_frozen and for_loss:
             self.fail(f"{d.name} powered {after.primary} off and then refused: {after.why}")
+
+    def _check_opened_gates(self, d: Daemon, due: StepDone) -> None:
+        """Check that a pause opens no stopped primary's gate while another node is unseen."""
+        machine, primary = due.after, due.after.memory.primary
+        if primary is None or primary in machine.writers or self.world.server(primary).processes:
+            return
+        before, after = due.before.gates.get(primary), machine.gates.get(primary)
+        if before is None or after is None or not (before.closed and after.this_boot):
+            return
+        for name, host in self.world.hosts.items():
+            is_unseen = not host.up and not machine.view.report(name).is_standby
+            if name != primary and is_unseen and not machine.kept_out(name):
+                self.fail(f"{d.name} opens the gate of {primary}, and cannot see {name}")
 
     def sample(self, d: Daemon) -> None:
         """Check that start gates are closed while failoverd is watching.

@@ -9,6 +9,7 @@ from dataclasses import replace
 from failoverd.core.facts.cluster import ClusterView, Instant, NodeName, Now, WallTime
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.state.daemon_restart import restore_machine, take_over_machine
 from failoverd.core.state.effect_traits import effect_queue
 from failoverd.core.state.effects import Effect, Salvage
@@ -47,6 +48,7 @@ class Life:
 
     def __init__(self, machine: Machine, d: Daemon) -> None:
         self.owner = Owner()
+        self.keeper_owner = Owner()
         self.course = JournaledMachine("main", machine, immediate_result)
         self.queue: deque[Event] = deque()
         self.consuming = False
@@ -145,6 +147,8 @@ class Daemon:
             )
         self.life = life = Life(machine, self)
         life.rounds.begin(self.spawn)
+        if self.world.keeper is not None:
+            self.world.keeper.begin(life.keeper_owner)
         if self.policy.dead_man is not None:
             life.renewal = start_renewals(self)
         for target in self.world.targets:
@@ -161,7 +165,9 @@ class Daemon:
 
     def _ends(self) -> None:
         if self.life is not None:
-            self.life.owner.alive = False
+            self.life.owner.alive = self.life.keeper_owner.alive = False
+            if self.world.keeper is not None:
+                self.world.keeper.end()
             self.life = None
             self.restarts += 1
 
@@ -360,6 +366,8 @@ class Daemon:
     def _start(self, ask: EffectsToStart) -> None:
         life = self.life
         assert life is not None
+        if self.world.keeper is not None:
+            self.world.keeper.obey(keeper_order(self.machine))
         for effect in ask.effects:
             if (ask.visit, effect) in life.under_way:
                 self.world.happened("asked twice", (self, effect))

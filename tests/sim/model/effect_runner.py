@@ -15,6 +15,7 @@ from failoverd.core.state.results import EffectFailed
 from tests.sim.model.effects import (
     dead_man,
     fence,
+    keeper,
     new_primary,
     old_primary,
     redirects,
@@ -45,6 +46,7 @@ HANDLERS: dict[type, Callable[[Daemon, Any], Steps]] = {
     effects.Fence: fence.fence,
     effects.ReadSettings: standbys.read_settings,
     effects.Freeze: standbys.freeze,
+    effects.FreezeKeeper: keeper.freeze_keeper,
     effects.Thaw: standbys.thaw,
     effects.Salvage: standbys.salvage,
     effects.Promote: new_primary.promote,

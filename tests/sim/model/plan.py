@@ -23,6 +23,7 @@ from tests.sim.faults.catalog import (
     draw_faults,
     draw_follower_faults,
     draw_isolation,
+    draw_keeper_faults,
     draw_lease_faults,
     draw_outages,
     draw_watcher_faults,
@@ -72,6 +73,10 @@ class Plan:
     """A time at which the first primary must be accepting writes."""
     adds_node: bool = False
     """Whether the last node is missing from the configuration until a fault adds it."""
+    keeper_records: int = 10_000
+    """The keeper's `max_size`."""
+    longest_wait_s: float | None = None
+    """The longest time that a commit may wait for a receiver."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +102,8 @@ INSTALLATIONS = {
 
 RECOVERY_SEEDS = 1_000_000
 """Seeds from this one on add start gates, restarts and power cuts."""
+KEEPER_SEEDS = 2_000_000
+"""Seeds from this one on add the keeper, `synchronous: strict`, or both."""
 
 
 def setup_policy(names: tuple[NodeName, ...]) -> Policy:
@@ -115,7 +122,33 @@ def setup_policy(names: tuple[NodeName, ...]) -> Policy:
 
 def plan_of(seed: int) -> Plan:
     plan = _basic_plan(seed)
+    if seed >= KEEPER_SEEDS:
+        return _with_receivers(plan, random.Random(seed * 37 + 19))
     return plan if seed < RECOVERY_SEEDS else _with_recovery(plan, random.Random(seed * 31 + 17))
+
+
+def _with_receivers(plan: Plan, rng: random.Random) -> Plan:
+    """Let failoverd manage the synchronous receivers, and add faults that are aimed at them."""
+    names = tuple(plan.policy.nodes)[: rng.choice((2, 2, 3))]
+    keeper, strict = rng.choices(((True, True), (True, False), (False, True)), (5, 2, 2))[0]
+    policy = replace(
+        plan.policy,
+        nodes={name: plan.policy.nodes[name] for name in names},
+        keeper=keeper,
+        synchronous_managed=True,
+        synchronous_strict=strict,
+        synchronous_count=min(rng.choice((1, 1, 1, 2)), len(names) - 1 + keeper),
+        can_rejoin=True,
+    )
+    is_shared = bool(plan.lease_s) and not keeper
+    plan = replace(
+        plan, policy=policy, sync=None, foreign=False, small=False,
+        agents=plan.agents[: len(names)], rate_s=max(0.25, plan.rate_s),
+        daemons=plan.daemons if is_shared else 1, lease_s=plan.lease_s if is_shared else 0.0,
+        keeper_records=rng.choice((24, 10_000, 10_000)),
+    )  # fmt: skip
+    plan = _with_recovery(plan, rng) if rng.random() < 0.6 else plan
+    return replace(plan, faults=draw_keeper_faults(rng, plan.faults), trouble_ends=60.0)
 
 
 def _with_recovery(plan: Plan, rng: random.Random) -> Plan:

@@ -76,7 +76,8 @@ class Poller:
             self.reports[name] = report
             if name == d.machine.memory.primary:
                 self.doubt = not (report.held.ok and report.fresh.ok) and not report.our_fault
-            d.happens(Observed(self._view(report), self.looks.seen))
+            keeper = None if world.keeper is None else world.keeper.report
+            d.happens(Observed(self._view(report), self.looks.seen, keeper=keeper))
             if world.now < beat and name not in self._hurried:
                 self._waiting.add(name)
                 yield beat - world.now

@@ -104,6 +104,10 @@ class Server:
     slot: str = ""
     marker_slots: frozenset[str] = frozenset()
     """The IDs of the leases that this server is a witness of."""
+    slots: dict[NodeName, int] = field(default_factory=dict[NodeName, int])
+    """The position of each standby's replication slot. Only runs with a keeper have slots."""
+    oldest: int = 0
+    """The first position that is still in `pg_wal`."""
     sync: SyncNames | None = None
     sync_since: float = -1e9
     directory: int = 1

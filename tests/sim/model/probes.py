@@ -18,18 +18,22 @@ from failoverd.core.facts.cluster import (
     Receiver,
     Sender,
     ServerFacts,
+    Slot,
     SystemIdentifier,
     Timeline,
+    slot_name,
 )
 from failoverd.probe.node import HESITATION_S, Attention
 from tests.sim.model.connections import Session, connect_outcome, held_outcome, look
 from tests.sim.model.host_program import facts
 from tests.sim.model.kernel import Steps
-from tests.sim.model.postgres import Server, lsn
+from tests.sim.model.postgres import RECORD_BYTES, Server, lsn
 from tests.sim.model.world import World
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
+
+KEEPER_ADDRESS = "10.0.0.100"
 
 
 @dataclass(slots=True)
@@ -150,6 +154,7 @@ def _server(world: World, name: NodeName, began: float) -> ServerFacts:
         position_unknown=server.recovery and not server.has_received,
         receiver=receiver,
         senders=() if server.recovery else _senders(world, server),
+        slots=() if server.recovery else _slots(world, server),
         synchronous_standby_names="" if server.sync is None else server.sync.setting,
         sync_waiters=sum(not one.client.endswith("local") for one in server.waiting),
         primary_slot_name=server.slot,
@@ -159,8 +164,17 @@ def _server(world: World, name: NodeName, began: float) -> ServerFacts:
     )
 
 
+def _slots(world: World, server: Server) -> tuple[Slot, ...]:
+    retained = {name: (len(server.wal) - at) * RECORD_BYTES for name, at in server.slots.items()}
+    return tuple(
+        Slot(slot_name(name), world.connected(server, name), "reserved", retained_bytes)
+        for name, retained_bytes in retained.items()
+    )
+
+
 def _senders(world: World, server: Server) -> tuple[Sender, ...]:
-    connected = [n for n in world.hosts if world.connected(server, n)]
+    receivers = (*world.hosts, *(() if world.keeper is None else (world.keeper.name,)))
+    connected = [n for n in receivers if world.connected(server, n)]
     sync = server.sync
     listed = () if sync is None else tuple(n for n in sync.names if n in connected)
     found: list[Sender] = []
@@ -170,7 +184,8 @@ def _senders(world: World, server: Server) -> tuple[Sender, ...]:
             chosen = name in listed[: sync.count]
             word = "quorum" if sync.any_of else "sync" if chosen else "potential"
         flushed = lsn(server.flushed[name])
-        found.append(Sender(name, address(world, name), "streaming", word, flushed))
+        client = address(world, name) if name in world.hosts else KEEPER_ADDRESS
+        found.append(Sender(name, client, "streaming", word, flushed))
     return tuple(found)
 
 

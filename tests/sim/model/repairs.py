@@ -16,6 +16,8 @@ def end_all_faults(world: World, daemons: list[Daemon], unattended: bool) -> Non
     if world.store is not None:
         world.store.down = False
     world.slow.clear()
+    if world.keeper is not None:
+        world.keeper.is_disk_full, world.keeper.hung_since = False, None
     for target in world.targets.values():
         target.down = False
     for host in world.hosts.values():
@@ -74,4 +76,6 @@ def _rebuilt(world: World, host: Host, primary: Server) -> None:
     server.by_hand = server.powered_off = False
     server.directory += 1
     host.kept_down = False
+    if host.lost:  # Only its disk was lost, and has been replaced.
+        host.lost = host.wal_unreadable = host.starts_fail = False
     world.start(host.name, by="its operator")

@@ -20,6 +20,7 @@ from tests.sim.model.postgres import (
 )
 
 if TYPE_CHECKING:
+    from tests.sim.model.keeper import Keeper
     from tests.sim.model.store import Store
     from tests.sim.model.targets import Target
 
@@ -41,6 +42,8 @@ class Acknowledged:
     setting: str
     """The `synchronous_standby_names` that it waited for, in force since `promised_since`."""
     promised_since: float
+    is_local: bool
+    """Whether the session chose not to wait, with `synchronous_commit = local`."""
 
 
 @dataclass(slots=True)
@@ -57,6 +60,7 @@ class World:
     checks: list[Callable[[str, object], None]] = field(default_factory=list[Callable])  # type: ignore[type-arg]
     targets: dict[str, Target] = field(default_factory=dict)
     store: Store | None = None
+    keeper: Keeper | None = None
     lied: bool = False
     hands: bool = False
     promotes_in: float | None = None
@@ -334,6 +338,7 @@ class World:
             and upstream.system == server.system
             and server.replayed >= len(server.wal)
             and upstream.descends(server.timeline, len(server.wal))
+            and upstream.oldest <= len(server.wal)
         )
         if not possible:
             self.kernel.after(RECEIVER_RETRY_S, self._receive, server, life)
@@ -384,6 +389,8 @@ class World:
         def acknowledge() -> None:
             if upstream.life == life and upstream.flushed.get(standby.name, 0) < flushed:
                 upstream.flushed[standby.name] = flushed
+                if self.keeper is not None:
+                    upstream.slots[standby.name] = flushed
                 self.release(upstream)
 
         self.kernel.after(self.delay(standby.name, upstream.name), acknowledge)
@@ -398,6 +405,22 @@ class World:
                 else:
                     server.stream = None
                     self._again(server)
+
+    def retransmit(self) -> Steps:
+        """Deliver the WAL and the resets that a link dropped, without waiting for a new commit."""
+        while True:
+            yield RECEIVER_RETRY_S
+            for server in self.servers():
+                stream = server.stream
+                if stream is None or not self.both_ways(stream.upstream, server.name):
+                    continue
+                upstream = self.server(stream.upstream)
+                is_gone = upstream.life != stream.life or not upstream.processes
+                if is_gone and self.hosts[upstream.name].runs:
+                    server.stream = None
+                    self._again(server)
+                elif upstream.flushed.get(server.name, 0) < len(upstream.wal):
+                    self.deliver_soon(server, upstream)
 
     def detach(self, server: Server) -> None:
         server.conninfo, server.stream = None, None
@@ -421,6 +444,8 @@ class World:
         for other in self.servers():
             if self.streams(other, server):
                 self.deliver_soon(other, server)
+        if self.keeper is not None:
+            self.keeper.deliver_soon(server)
         return self.commits
 
     def release(self, server: Server) -> None:
@@ -445,16 +470,19 @@ class World:
         return len(enough) >= sync.count
 
     def connected(self, server: Server, name: NodeName) -> bool:
-        standby = self.server(name)
-        stream = standby.stream
+        if name not in self.hosts:
+            keeper = self.keeper
+            return keeper is not None and keeper.name == name and keeper.is_connected(server)
+        stream = self.server(name).stream
         return name in server.flushed and stream is not None and stream.upstream == server.name
 
     def _acknowledge(self, server: Server, one: Waiting, *, synchronous: bool) -> None:
         if one.client.startswith("check") or not self.passes(server.name, APPLICATIONS):
             return
         setting = "" if server.sync is None else server.sync.setting
+        is_local = one.client.endswith("local")
         told = Acknowledged(
-            one.number, server.name, self.now, synchronous, setting, server.sync_since
+            one.number, server.name, self.now, synchronous, setting, server.sync_since, is_local
         )
         self.acknowledged.append(told)
         self.happened("acknowledged", (told, server))
@@ -504,6 +532,7 @@ class World:
         left = len(server.wal)
         server.history = (*server.history, (server.timeline, left))
         server.timeline += 1
+        server.slots, server.oldest = {}, 0
         server.wal.append(NEW_TIMELINE)
         server.replayed = len(server.wal)
         server.checkpoint = len(server.wal)

@@ -13,9 +13,10 @@ from tests.sim.mutations.defects_in_diagnosis import DIAGNOSIS, EVIDENCE, MEMORY
 from tests.sim.mutations.defects_in_jobs import OTHERS
 from tests.sim.mutations.defects_in_primary_lease import PRIMARY_LEASE
 from tests.sim.mutations.defects_in_procedure import MACHINE, SITUATION, STEP
+from tests.sim.mutations.defects_in_receivers import RECEIVERS
 from tests.sim.mutations.defects_in_recovery import RECOVERY
 
 MUTATIONS: tuple[Mutation, ...] = (
     *DECISION, *PROOF, *ELECTION, *MEMORY, *DIAGNOSIS, *EVIDENCE, *STEP, *MACHINE, *SITUATION,
-    *OTHERS, *DEAD_MAN, *TARGETS, *LEASES, *RECOVERY, *PRIMARY_LEASE,
+    *OTHERS, *DEAD_MAN, *TARGETS, *LEASES, *RECOVERY, *PRIMARY_LEASE, *RECEIVERS,
 )  # fmt: skip

@@ -159,7 +159,7 @@ ELECTION = of(
     ),
     (
         "behind-the-promised",
-        "if position is not None and position < furthest:",
+        "if is_final and position < furthest:",
         "if False:",
         "A standby behind a promised one may win.",
     ),

@@ -17,8 +17,8 @@ OTHERS = [
     *of(
         (
             "loss-after-salvage",
-            "policy, state.proof, None), curable=False\n",
-            "policy, state.proof, None)\n",
+            "replace(terms, curable=False, from_keeper=False,",
+            "replace(terms, from_keeper=False,",
             "What salvage finds to be lost is not held to `max_data_loss`.",
         ),
     ),

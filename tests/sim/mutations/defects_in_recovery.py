@@ -14,6 +14,10 @@ RECOVERY = of(
         "    return is_open or node in machine.writers or not unseen_nodes(machine, policy)\n",
         "    return False\n",
      "A paused primary cannot restart."),
+    ("gate-opened-beside-the-unseen",
+        "    return is_open or node in machine.writers or not unseen_nodes(machine, policy)\n",
+        "    return True\n",
+     "A pause opens a stopped primary's gate although an unreachable node may have been promoted."),
     ("powered-off-with-open-gate",
         "    if gate is not None and not gate.holds:\n"
         "        return (\n"

@@ -190,6 +190,11 @@ def _restarts(plan: Planned) -> Iterator[tuple[str, Plan]]:
         "a standby is promoted by hand and lost while the daemon is away",
         attended(_monitor_off(5.0), CRASH, promoted, _off("writer", 20.0, AT + 2.0)),
     )
+    unseen = (_off("a standby", 20.0), replace(CRASH, at=AT + 3.0), replace(pause, at=AT + 6.0))
+    yield (
+        "a pause while the primary is down and its standby is unreachable",
+        attended(*unseen, policy=cautious, trouble_ends=60.0),
+    )
 
 
 def _power_offs(plan: Planned) -> Iterator[tuple[str, Plan]]:

@@ -30,7 +30,7 @@ from failoverd.core.state.results import (
     SynchronousSet,
 )
 from tests.sim.model.connections import connect_outcome, session_outcome
-from tests.sim.model.effects.on_host import failed, serves
+from tests.sim.model.effects.on_host import LAST_LOOK_S, failed, serves
 from tests.sim.model.host_request import Act
 from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import SyncNames, lsn, position_of
@@ -133,8 +133,10 @@ def _named(names: str) -> SyncNames | None:
 
 def set_synchronous(d: Daemon, effect: SetSynchronous) -> Steps:
     """Set `synchronous_standby_names` and reload. Waiting commits then use the new list."""
-    if not (yield from serves(d, effect.node)):
-        return failed("not_set", "it does not answer as a primary")
+    outcome = session_outcome(d, effect.node)
+    yield LAST_LOOK_S if outcome is Outcome.TIMED_OUT else 0.004
+    if outcome is not Outcome.OK:
+        return failed("not_set", "it does not answer")
     server = d.world.server(effect.node)
     server.sync, server.sync_since = _named(effect.names), d.world.now
     d.world.log(effect.node, f"is told by {d.name} to wait for {effect.names or 'nobody'}")

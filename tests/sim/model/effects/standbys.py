@@ -12,6 +12,7 @@ from failoverd.core.facts.cluster import (
     WalLoss,
 )
 from failoverd.core.facts.divergence import Divergence
+from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.state.effects import (
     Freeze,
     MeasureDivergence,
@@ -38,6 +39,7 @@ from failoverd.core.state.results import (
     Thawed,
 )
 from tests.sim.model.connections import CallResult, call
+from tests.sim.model.effects.keeper import salvage_from_keeper
 from tests.sim.model.effects.on_host import LOOK_LIMIT_S, act_now, act_on, failed, look_at, wal_end
 from tests.sim.model.host_request import Act
 from tests.sim.model.kernel import Steps
@@ -100,6 +102,8 @@ def salvage(d: Daemon, effect: Salvage) -> Steps:
     if source is None:
         yield 0.001
         return NotConfigured(Evidence("nobody's disk is read"))
+    if source == KEEPER:
+        return (yield from salvage_from_keeper(d, effect))
     heard: CallResult = yield from call(d.world, d.name, source, Act("wal_end"), LOOK_LIMIT_S)
     if not heard.done or heard.answer is None:
         return NotSalvaged(Evidence(heard.why))
