@@ -154,7 +154,7 @@ def measure_failover(samples: Samples, megabytes: int, number: int, backlog_roun
         fill(w.pg1, megabytes)
         w.pg1.sql("create table last_commit ()", timeout_s=LIMIT_S)
         wait_until_caught_up(w.pg1, IS_KEEPER)
-        lab.monitor.run(["cp", "-al", KEEPER_DIR, SEGMENTS_DIR])
+        lab.monitor.run(["cp", "-a", KEEPER_DIR, SEGMENTS_DIR], timeout_s=LIMIT_S)
         measure_backlog(samples, w, backlog_rounds)
         contenders: dict[str, Callable[[], float]] = {
             KEEPER: lambda: failover_s(w),
