@@ -107,7 +107,8 @@ clusters:
       sslcert: ""                       # client certificate and key, if the servers require them;
       sslkey: ""                        # both paths are on the database hosts
     rejoin: auto                        # auto | manual (failoverd rejoin NODE)
-    rejoin_delay: 60s                   # how long an old primary stays stopped before it rejoins
+    rejoin_delay: 60s                   # how long an old primary stays stopped before it rejoins;
+                                        # without this key, only one with lost commits waits
     rebuild:                            # how a full copy of a node is made (docs/rebuild.md)
       max_rate: 0                       # limit per second for pg_basebackup, such as 50MB
       # pgbackrest: {stanza: main}      # restore a backup first, and use pg_basebackup only if that fails

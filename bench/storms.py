@@ -11,7 +11,7 @@ directory is named after failoverd's source code, so a change to the code starts
 
 No setting is shortened. A cluster is reused for another storm if all its nodes stream again and,
 for failoverd, no failover has ever begun on it. No storm therefore inherits a cooldown or a used-up
-max_per_day. After a failover, the verdict takes at least the 60 s of rejoin_delay.
+max_per_day. After a failover that lost commits, the verdict takes the 60 s of rejoin_delay.
 """
 
 from __future__ import annotations

@@ -1626,6 +1626,7 @@ class Cluster(Section):
     rejoin_delay: Duration = duration("60s")
     """How long an old primary stays stopped for inspection before it rejoins.
 
+    Unless this key is set, an old primary rejoins at once if the new primary has all its commits.
     The delay doubles after each failed attempt.
     """
     rebuild: Rebuild = Rebuild()

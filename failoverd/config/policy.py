@@ -159,6 +159,7 @@ def to_policy(cluster: Cluster) -> Policy:
         dead_man=_dead_man(cluster),
         rejoin=cluster.rejoin,
         rejoin_delay_s=cluster.rejoin_delay,
+        quick_rejoin="rejoin_delay" not in cluster.model_fields_set,
         can_rejoin=bool(cluster.replication.user),
         switchover_max_lag_bytes=cluster.switchover.max_lag,
         limits=StepLimits(

@@ -105,6 +105,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "max_unseen_writes_s",
             "on_crash",
             "power_off_s",
+            "quick_rejoin",
             "restart",
             "restart_without_standbys",
         }

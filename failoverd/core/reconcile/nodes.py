@@ -342,10 +342,32 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
             continue  # It may hold the only copy of some commits.
         if node in machine.memory.maintenance or not report.host.look.ok or report.writable:
             continue
-        if job.rejoin_at is None:
-            at = in_seconds(now, policy.rejoin_delay_s * 2**job.failures)
-            machine = machine.with_job(node, replace(job, rejoin_at=at))
-        elif job.rejoin_at <= now.monotonic:
+        is_due = job.rejoin_at is not None and job.rejoin_at <= now.monotonic
+        if is_due or _may_skip_delay(machine, node, policy):
             next_job = NodeJob(Job.REJOINING, machine.epoch, failures=job.failures)
             machine = machine.with_job(node, next_job)
+        elif job.rejoin_at is None:
+            at = in_seconds(now, policy.rejoin_delay_s * 2**job.failures)
+            machine = machine.with_job(node, replace(job, rejoin_at=at))
     return machine
+
+
+def _may_skip_delay(machine: Machine, node: NodeName, policy: Policy) -> bool:
+    """Return whether a fenced old primary has nothing to inspect, and nothing still needs its disk.
+
+    Only a measurement of the timeline before the primary's counts. Any other may stem from an
+    earlier failover, or from a control file that does not show the node's last timeline yet.
+    """
+    job, primary, loss = machine.jobs[node], machine.memory.primary, machine.unmeasured
+    count = machine.divergences.get(node)
+    divergence = None if count is None else count.divergence
+    if not policy.quick_rejoin or job.job is not Job.QUARANTINED or job.failures or not divergence:
+        return False
+    is_current = (divergence.against, divergence.timeline + 1) == (primary, machine.memory.timeline)
+    has_no_commit = divergence.complete and not divergence.running and not divergence.commits
+    is_disk_needed = (loss is not None and loss.node == node) or any(
+        other.job is Job.EQUIPPING for other in machine.jobs.values()
+    )
+    # A KeepDown action that is still in progress would stop the rejoined server.
+    is_kept_down = job.told or not policy.nodes[node].has_service
+    return is_current and has_no_commit and is_kept_down and not is_disk_needed

@@ -110,6 +110,7 @@ def setup_policy(names: tuple[NodeName, ...]) -> Policy:
         restart_without_standbys=True,
         can_rejoin=True,
         rejoin_delay_s=3.0,
+        quick_rejoin=True,
     )
 
 
@@ -190,6 +191,7 @@ def _basic_plan(seed: int) -> Plan:
         synchronous_count=more.choice((1, 1, 2)),
         can_rejoin=more.random() < 0.5,
         rejoin_delay_s=more.choice((1.0, 20.0)),
+        quick_rejoin=seed % 3 > 0,
     )
     beside = random.Random(seed * 15485863 + 11)
     if not foreign and beside.random() < 0.3:

@@ -15,6 +15,7 @@ from failoverd.core.facts.cluster import (
     Epoch,
     Evidence,
     Guard,
+    Lsn,
     Timeline,
     slot_name,
 )
@@ -24,7 +25,7 @@ from failoverd.core.policy import RejoinChoice, StepLimits
 from failoverd.core.reconcile.nodes import TRIES
 from failoverd.core.state.effects import Fence, Rejoin
 from failoverd.core.state.events import OperatorRejoins
-from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.jobs import Job, LossToMeasure, NodeJob
 from failoverd.core.state.results import REJOIN_FAILED, EffectFailed, Rejoining
 from failoverd.core.state.states import Blocked, BlockReason, Fencing
 from failoverd.effects.conninfo import (
@@ -93,6 +94,55 @@ def test_node_that_wrote_on_primarys_timeline_id_is_copied(wrote_on, copied):
     primary = healthy(timeline=2)
     daemon.sees(primary, dead()).sees(primary, dead(), after=61)
     assert [effect.copied for effect in daemon.asked(Rejoin)] == [copied]
+
+
+QUICK = replace(AUTO, quick_rejoin=True, nodes={
+    name: replace(node, has_service=True) for name, node in AUTO.nodes.items()
+})  # fmt: skip
+KEPT_DOWN = NodeJob(Job.QUARANTINED, Epoch(0), told=True)
+
+
+def rejoins_at_once(policy=QUICK, jobs=None, unmeasured=None, **measured):
+    """Return whether pg2, which pg1 has replaced on timeline 2, rejoins without a delay."""
+    daemon = watching(policy)
+    count = DivergenceCount(divergence(**{"node": PG2, "against": PG1, "commits": 0, **measured}))
+    daemon.machine = replace(
+        daemon.machine,
+        jobs={PG2: KEPT_DOWN, **(jobs or {})},
+        divergences={PG2: count},
+        unmeasured=unmeasured,
+        memory=replace(daemon.machine.memory, timeline=Timeline(2)),
+    )
+    return bool(daemon.sees(healthy(timeline=2), dead()).asked(Rejoin))
+
+
+def test_old_primary_without_lost_commits_rejoins_at_once_unless_a_delay_is_set():
+    assert rejoins_at_once()
+    assert not rejoins_at_once(replace(QUICK, quick_rejoin=False))
+
+
+@pytest.mark.parametrize(
+    "measured",
+    [{"commits": 1}, {"complete": False}, {"running": True}, {"against": PG2}, {"timeline": 2}],
+    ids=str,
+)
+def test_old_primary_that_may_have_lost_commits_waits(measured):
+    assert not rejoins_at_once(**measured)
+
+
+@pytest.mark.parametrize(
+    "pending",
+    [
+        {"unmeasured": LossToMeasure(PG2, Epoch(0), Timeline(1), Lsn(100))},
+        {"jobs": {PG1: NodeJob(Job.EQUIPPING, Epoch(0))}},
+        {"jobs": {PG2: replace(KEPT_DOWN, told=False)}},
+        {"jobs": {PG2: replace(KEPT_DOWN, failures=1)}},
+        {"jobs": {PG2: replace(KEPT_DOWN, job=Job.SUPERSEDED)}},
+    ],
+    ids=["loss", "archive", "keep_down", "backoff", "unfenced"],
+)
+def test_quick_rejoin_waits_for_other_work_on_the_old_primary(pending):
+    assert not rejoins_at_once(**pending)
 
 
 def test_automatic_rejoin_requires_policy_and_credentials():
