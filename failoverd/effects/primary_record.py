@@ -40,6 +40,8 @@ async def write_record(effect: WriteRecord, context: EffectContext) -> RecordWri
     """Store the primary's timeline and peers on its host, and drop its leftover markers."""
     attempt = Attempt(context, effect.node, "not_recorded", effect.epoch)
     arguments = await record_arguments(attempt, effect.timeline, effect.peers)
+    if effect.restarts:
+        arguments["restarts"] = "yes"
     server = context.view.server(effect.node)
     if server is None or server.markers:
         arguments["slots"] = MARKER_SLOT

@@ -3,6 +3,7 @@
 # LEASE is a durable directory for each data directory. It contains:
 #   record     shell assignments: the confirmed primary's timeline, its peers and its server settings
 #   pgpass     the password for the peers
+#   restarts   exists if the watcher may restart the primary after a crash
 #   armed      a link to armed.ID, which exists while the lease is armed. It holds one line:
 #              ID EPOCH GRANT HOLD MODE WITNESS...
 #   responder  a link to a directory that the health check responder can read, if one is installed
@@ -93,7 +94,7 @@ record_text() {
 	printf '# %s %s\n' "$SYSTEM_IDENTIFIER" "$FD_timeline"
 	[ -z "$AS_WATCHER" ] || FD_become=
 	for name in bin_dir port system_identifier socket_dir superuser become service debian_cluster start_command \
-		command_seconds start_seconds server_log timeline role peers; do
+		command_seconds start_seconds server_log unrelated_managers timeline role peers; do
 		eval "value=\$FD_$name"
 		case $value in *\'*) value=$(in_quotes "$value") ;; *) value="'$value'" ;; esac
 		printf 'FD_%s=%s\n' "$name" "$value"
@@ -120,6 +121,12 @@ drop_own_markers() {
 
 verb_record() {
 	may_act
+	find_lease
+	if [ "$FD_restarts" = yes ]; then
+		store restarts yes || : # On a full disk, the record matters more.
+	elif [ -e "$LEASE/restarts" ]; then
+		{ rm -f "$LEASE/restarts" && sync "$LEASE"; } || not_done not_recorded "cannot write to $LEASE"
+	fi
 	write_record not_recorded
 	exec 9<&-
 	[ -z "$FD_slots" ] || drop_own_markers
@@ -143,7 +150,7 @@ is_released() { read_watcher && ! is_armed_phase "$WATCHER_PHASE"; }
 forget_lease() {
 	find_lease
 	[ -e "$LEASE/record" ] || return 0
-	rm -f "$LEASE/record" "$LEASE/armed"
+	rm -f "$LEASE/record" "$LEASE/armed" "$LEASE/restarts"
 	release_lease || :
 	! watcher_runs || send_event load 0
 }

@@ -54,6 +54,7 @@ NEWER_ARGUMENTS = frozenset(
         "peers",
         "rate",
         "request",
+        "restarts",
         "restore",
         "role",
         "secret_logins",

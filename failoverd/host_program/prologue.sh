@@ -26,7 +26,7 @@ unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSWORD PGPASSFILE PGSERVICE
 : "${FD_count=}" "${FD_inline=}" "${FD_packer=}"
 # An older daemon sends FD_standbys. It is named here so that an installed program accepts it.
 : "${FD_arming=}" "${FD_sent=}" "${FD_ttl=}" "${FD_hold=}" "${FD_program=}"
-: "${FD_peers=}" "${FD_witnesses=}" "${FD_role=}"
+: "${FD_peers=}" "${FD_witnesses=}" "${FD_role=}" "${FD_restarts=}"
 : "${FD_source=}" "${FD_method=auto}" "${FD_history=}" "${FD_timeline=}" "${FD_slot=}" "${FD_total=}" "${FD_tablespaces=0}"
 : "${FD_limit=3600}" "${FD_source_conninfo=}" "${FD_secret_passfile=}" "${FD_secret_settings=}" "${FD_forward=}"
 : "${FD_request=}" "${FD_stall=600}" "${FD_rate=}" "${FD_in_place=}" "${FD_again=}" "${FD_restore=}" "${FD_copy_command=}"

@@ -37,14 +37,18 @@ name_unit() {
 # mode, and Debian's unit removes that file after a crash. Only the exit status tells them apart.
 read_unit_crashed() {
 	UNIT_CRASHED=no
-	{ [ -z "$PROCESSES$PID_FILE_PID" ] && [ "$GUARD" = foreign ]; } || return 0
+	[ -n "$PROCESSES$PID_FILE_PID" ] || [ "$GUARD" != foreign ] || ! has_unit_crashed || UNIT_CRASHED=yes
+}
+
+has_unit_crashed() {
 	name_unit
-	[ -n "$UNIT" ] || return 0
+	[ -n "$UNIT" ] || return 1
 	unit_exit=$(timeout -k 1 3 systemctl show -p ActiveState -p Result -p ExecMainStatus "$UNIT" 2>/dev/null </dev/null 9<&-)
 	case $unit_exit in
-	*Result=protocol*) UNIT_CRASHED=yes ;; # the last start failed before it wrote a PID file
-	*ExecMainStatus=0* | *Result=timeout*) ;; # after a timeout, systemd kills a server that it was told to stop
-	*ActiveState=failed*) UNIT_CRASHED=yes ;;
+	*Result=protocol*) ;; # the last start failed before it wrote a PID file
+	*ExecMainStatus=0* | *Result=timeout*) return 1 ;; # after a timeout, systemd kills a server that it was told to stop
+	*ActiveState=failed*) ;;
+	*) return 1 ;;
 	esac
 }
 

@@ -51,11 +51,13 @@ watch() {
 	IN_UNIT=${FAILOVERD_WATCHER_UNIT:-no} STOPPING=no TIMER='' TIMER_DUE=0 PSQL='' OPENED=0 SENT=0 SAMPLED=0
 	IS_SERVING=no NOT_SERVING=0 WHY_RELEASE='' WITNESSES='' SPARED=no GUARDED=0 CHECKS=0
 	ASKED=0 PASSED=0 LEFTOVER='' LEFTOVER_ON='' CLEANED=0 RELEASED=0 BASE_LSN=0 LAST_LSN=0 PENDING_LSN=''
+	SERVER='' SEARCHED=0 GONE=0 EXITED=no CRASH_STARTS=0 CRASH_STARTED=0
 	read_started "$$" && BEGAN=$STARTED && become_only_watcher && open_run || exit 1
 	resume
 	trap last_resort EXIT
 	while :; do
 		keep_lease
+		notice_exit
 		keep_starting
 		keep_cleaning
 		write_state
@@ -118,9 +120,10 @@ resume() {
 
 # load SENT: read the record and the lease. SENT is the time of a new lease's first renewal, or 0.
 load() {
-	HAS_RECORD=no NEEDED=$NOW
+	HAS_RECORD=no RESTARTS=no NEEDED=$NOW
 	# shellcheck disable=SC1091 # written by write_record
 	[ ! -r "$LEASE/record" ] || { . "$LEASE/record" && is_same_cluster && HAS_RECORD=yes; }
+	[ ! -e "$LEASE/restarts" ] || RESTARTS=$HAS_RECORD
 	if [ "$HAS_RECORD" = no ] || ! read_armed; then
 		! is_armed_phase "$PHASE" || release "it is no longer armed on disk"
 		return 0
@@ -275,7 +278,7 @@ must_stay() {
 	fi
 	[ "$IN_UNIT" = no ] && [ "$PHASE" != armed ] || return 0
 	[ -d "$LEASE" ] && [ -d "$DATA" ] || return 1
-	[ "$PHASE" != expired ] && [ "$WANTS_START" = no ] && [ -z "$PSQL" ] || NEEDED=$NOW
+	[ "$PHASE" != expired ] && [ "$WANTS_START" = no ] && [ -z "$PSQL$SERVER" ] || NEEDED=$NOW
 	case $LEFTOVER_ON in *[!\ ]*) idle_limit=6000 ;; *) idle_limit=1000 ;; esac
 	[ "$((NOW - NEEDED))" -lt "$idle_limit" ]
 }
@@ -301,7 +304,8 @@ is_starting() { [ "$PASSED" != 0 ] && [ "$((NOW - PASSED))" -lt 3000 ]; }
 # Make sure that a tick arrives in time. The trap also delivers it if `sleep` cannot be started.
 set_timer() {
 	period=500
-	[ "$WANTS_START" = no ] && [ -z "$PSQL" ] || period=50
+	[ -z "$SERVER" ] && ! is_starting || period=100
+	[ "$WANTS_START $GONE" = 'no 0' ] && [ -z "$PSQL" ] || period=50
 	case $PHASE in
 	armed) if is_missed; then period=10; else period=100; fi ;;
 	expired) if is_starting || [ "$((NOW - KILLED))" -lt 100 ]; then period=2; elif [ ! -e "$DATA/standby.signal" ]; then period=20; else period=50; fi ;;

@@ -1,7 +1,39 @@
 # The watcher starts a primary without the daemon if every peer vouches for it (rule 19). It does
-# that for a start that the gate holds or has held, and for a server that it has killed.
+# that for a start that the gate holds or has held, for a server that it has killed, and for one that
+# has crashed while no daemon looks after it.
 
 RETRY_START=300 MOST_STARTS=20
+CRASH_WAIT=250 # how long a crash is left to the daemon
+MOST_CRASH_STARTS=3 CRASH_STARTS_EXPIRE=60000
+
+# Request a start check once the postmaster, SERVER, has been gone for CRASH_WAIT. A daemon that
+# renews the lease can see the crash, and decides itself. While the server runs, this starts no process.
+notice_exit() {
+	[ "$RESTARTS" = yes ] || { SERVER='' GONE=0 EXITED=no && return; }
+	if [ -n "$SERVER" ]; then
+		! read_stat "/proc/$SERVER" || return 0
+		SERVER='' GONE=$NOW
+	fi
+	[ "$((NOW - SEARCHED))" -ge 45 ] || return 0
+	SEARCHED=$NOW
+	scan
+	each_process note_postmaster
+	[ -z "$SERVER" ] && [ "$KILLED" = 0 ] || GONE=0 EXITED=no
+	[ "$GONE" != 0 ] && [ "$((NOW - GONE))" -ge "$CRASH_WAIT" ] && { ! is_armed_phase "$PHASE" || is_missed; } || return 0
+	[ "$((NOW - CRASH_STARTED))" -lt "$CRASH_STARTS_EXPIRE" ] || CRASH_STARTS=0
+	GONE=0 EXITED=yes
+	want_start
+}
+
+note_postmaster() { ! is_in_scan "$3" || SERVER=$3; }
+
+# Succeed if the server that has exited should be restarted. An immediate shutdown is deliberate, and
+# may precede a promotion by hand. Unlike a crash, it removes postmaster.pid and exits with status 0.
+has_crashed() {
+	[ "$EXITED $GATE_STATE" = 'yes closed' ] && [ -z "$OTHER_MANAGER" ] && [ "$CRASH_STARTS" -lt "$MOST_CRASH_STARTS" ] || return 1
+	case $CONTROL_STATE in 'in production' | 'in crash recovery') ;; *) return 1 ;; esac
+	[ "$PID_FILE_STATUS" != stopping ] && { [ -n "$PROCESSES$PID_FILE_PID" ] || has_unit_crashed; }
+}
 
 want_start() { WANTS_START=yes WANTED_SINCE=$NOW CHECKED=0 LAST_REFUSAL='' STARTS=0; }
 
@@ -19,9 +51,9 @@ keep_starting() {
 handle_start_event() {
 	case $event in
 	checked) [ "$CHECKS" = 0 ] || CHECKS=$((CHECKS - 1)) ;;
-	requested) want_start ;;
-	passed) PASSED=$NOW KILLED=0 WANTS_START=no ;;
-	unneeded) [ "$first" -lt "$WANTED_SINCE" ] || WANTS_START=no KILLED=0 ;;
+	requested) GONE=0 EXITED=no && want_start ;;
+	passed) PASSED=$NOW KILLED=0 WANTS_START=no GONE=0 EXITED=no ;;
+	unneeded) [ "$first" -lt "$WANTED_SINCE" ] || WANTS_START=no KILLED=0 EXITED=no ;;
 	refused)
 		[ "$WANTS_START" = no ] || [ "$first $second $third" = "$LAST_REFUSAL" ] || report "not starting PostgreSQL: $first $second $third $fourth."
 		LAST_REFUSAL="$first $second $third"
@@ -35,6 +67,10 @@ handle_start_event() {
 		# The start may fail before it reaches the gate, so check again later.
 		PASSED=$NOW WANTED_SINCE=$NOW CHECKED=$((NOW + RETRY_START)) STARTS=$((STARTS + 1))
 		[ "$STARTS" -lt "$MOST_STARTS" ] || WANTS_START=no
+		if [ "$EXITED" = yes ]; then
+			CRASH_STARTED=$NOW CRASH_STARTS=$((CRASH_STARTS + 1))
+			cause="it has exited and $cause (attempt $CRASH_STARTS of $MOST_CRASH_STARTS)"
+		fi
 		report "starting PostgreSQL, because $cause."
 		in_background permit_start "$expiry"
 		;;
@@ -72,7 +108,7 @@ check_start() {
 is_start_needed() {
 	[ "$GUARD" = none ] && [ "$SYSTEM_IDENTIFIER" = "$FD_system_identifier" ] || return 1
 	if find_postmaster && read_started "$POSTMASTER" && [ "$STARTED" -gt "$KILLED" ]; then return 1; fi
-	[ "$KILLED" != 0 ] || read_start_request
+	[ "$KILLED" != 0 ] || read_start_request || has_crashed
 }
 
 # PostgreSQL takes a zombie for a running postmaster, and some init processes are slow to reap one.

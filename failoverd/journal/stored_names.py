@@ -110,6 +110,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "restart_without_standbys",
         }
     ),
+    "PrimaryRecord": frozenset({"restarts"}),
     "Rejoin": frozenset({"rebuild"}),
     "Rejoining": frozenset({"progress"}),
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
@@ -119,6 +120,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "SyncGuarantee": frozenset({"impostor"}),
     "Suspect": frozenset({"counted"}),
     "WalLoss": frozenset({"synchronous_only"}),
+    "WriteRecord": frozenset({"restarts"}),
 }
 """Fields added since the first release, as `"ClassInCode": {"name_in_code"}`.
 

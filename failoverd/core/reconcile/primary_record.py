@@ -33,7 +33,10 @@ def update_primary_record(machine: Machine, policy: Policy) -> Machine:
     is_supported = facts.recorded_timeline is not None if facts else old is not None
     if not is_supported or not (node in machine.gates or policy.dead_man is not None):
         return machine
-    wanted = PrimaryRecord(node, timeline, peers, peers, machine.view.login_stamp)
+    is_allowed = policy.restart and mode_of(machine, policy) is Mode.AUTOMATIC
+    restarts = is_allowed and bool(peers) and node in machine.gates
+    stamp = machine.view.login_stamp
+    wanted = PrimaryRecord(node, timeline, peers, peers, stamp, restarts=restarts)
     if old is not None:
         is_news = facts is not None and old.confirmed and facts.seen_at > old.since
         is_lost = is_news and facts is not None and facts.recorded_timeline != timeline
@@ -45,7 +48,7 @@ def update_primary_record(machine: Machine, policy: Policy) -> Machine:
 
 
 def _content(record: PrimaryRecord) -> object:
-    return record.node, record.timeline, record.peers, record.login_stamp
+    return record.node, record.timeline, record.peers, record.login_stamp, record.restarts
 
 
 def _confirmed_primary(machine: Machine) -> tuple[NodeName, Timeline] | None:
@@ -70,8 +73,9 @@ def primary_record_effects(machine: Machine) -> Iterator[effects.WriteRecord]:
         return
     if _confirmed_primary(machine) == (record.node, record.timeline):
         yield effects.WriteRecord(
-            record.node, machine.epoch, record.timeline, record.peers, record.number
-        )
+            record.node, machine.epoch, record.timeline, record.peers, record.number,
+            record.restarts,
+        )  # fmt: skip
 
 
 def record_primary_record(

@@ -314,6 +314,8 @@ class WriteRecord(OnNode):
     timeline: Timeline
     peers: frozenset[NodeName]
     number: int
+    restarts: bool = False
+    """Whether the host's watcher may restart the primary after a crash."""
 
 
 @dataclass(frozen=True, slots=True)

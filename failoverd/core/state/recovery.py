@@ -106,6 +106,8 @@ class PrimaryRecord:
     since: Instant = Instant(0.0)
     """When the host confirmed the record. Older probe results are ignored."""
     retry_at: Instant | None = None
+    restarts: bool = False
+    """Whether the host's watcher may restart the primary after a crash."""
 
 
 @dataclass(frozen=True, slots=True)

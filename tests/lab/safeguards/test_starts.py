@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import time
 
 import pytest
@@ -43,6 +45,75 @@ def test_primary_restarts_without_the_daemon(lab, absence):
     remove_daemon(site, absence)
     primary.systemctl("restart", primary.service)
     assert_same_primary_serves(site, primary, 10)
+
+
+@pytest.mark.parametrize(
+    "absence", [pytest.param("daemon_stopped", marks=pytest.mark.campaign), "monitor_off"]
+)
+def test_crashed_primary_is_restarted_without_the_daemon(lab, absence):
+    """A stopped daemon has released the lease, and a lost one has left it armed."""
+    site = FailoverdSite.build(lab)
+    primary = site.primary
+    remove_daemon(site, absence)
+    site.kill_postmasters(primary)
+    site.wait(lambda: primary.postmaster, "the primary is starting", 3 + STARTS_WITHIN_S)
+    assert_same_primary_serves(site, primary, 15)
+
+
+@pytest.mark.campaign
+def test_watcher_undoes_no_deliberate_stop_and_ends_a_crash_loop(lab):
+    site = FailoverdSite.build(lab)
+    primary = site.primary
+    remove_daemon(site, "daemon_stopped")
+
+    def assert_stays_down_until_started():
+        site.wait(lambda: primary.postmaster is None, "the primary is down")
+        site.assert_holds(lambda: primary.postmaster is None, 7, "the primary stays down")
+        primary.systemctl("start", primary.service)
+        site.wait_for_writes(15)
+        time.sleep(2)  # The watcher must have seen the server running.
+
+    for shutdown in (signal.SIGINT, signal.SIGQUIT):
+        os.kill(primary.postmaster.outer_pid, shutdown)
+        assert_stays_down_until_started()
+    for _ in range(3):
+        site.kill_postmasters(primary)
+        site.wait_for_writes(20)
+        time.sleep(2)
+    site.kill_postmasters(primary)
+    assert_stays_down_until_started()
+
+
+@pytest.mark.campaign
+def test_watcher_does_not_restart_a_crashed_primary_if_restarts_are_off(lab):
+    site = FailoverdSite.build(lab, settings={"failover": {"restart": False}})
+    primary = site.primary
+    remove_daemon(site, "daemon_stopped")
+    site.kill_postmasters(primary)
+    site.assert_holds(lambda: primary.postmaster is None, 8, "the primary stays down")
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("fault", ["crash", "power_cut"])
+def test_old_primary_without_lost_commits_streams_soon_after_it_is_reachable(lab, fault):
+    site = FailoverdSite.build(lab)
+    old = site.primary
+    if fault == "crash":
+        site.kill_postmasters(old)
+        site.wait(site.promotions, "a standby is promoted")
+    else:
+        for client in site.clients:
+            client.stop()
+        time.sleep(2)  # The standby receives the last commit.
+        site.power_off(old)
+        site.wait(site.promotions, "a standby is promoted")
+        site.monitor.systemctl("restart", "failoverd")
+        site.power_on(old)
+    site.wait(
+        lambda: any("is a standby of" in record["event"] for record in site.log_records()),
+        "the old primary streams",
+        15,
+    )
 
 
 @pytest.mark.campaign

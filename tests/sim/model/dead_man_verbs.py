@@ -21,6 +21,7 @@ def write_record(world: World, host: Host, act: Act) -> Steps:
     problem = _store_record(host, act)
     if problem:
         return Answer(NOT_DONE, problem)
+    host.watcher_restarts = act.restarts
     if host.server.lets_in(world.now):
         host.server.marker_slots = frozenset()
     return Answer(DONE)

@@ -34,6 +34,7 @@ class Act:
     standbys: tuple[NodeName, ...] = ()
     """The witnesses of a dead-man switch."""
     peers: tuple[NodeName, ...] = ()
+    restarts: bool = False
     outdated_markers: frozenset[str] = frozenset()
     ttl_s: float = 0.0
     arming: str = ""

@@ -237,6 +237,8 @@ class Host:
     wal_unreadable: bool = False
     """Whether the host program fails to find the end of the WAL."""
     starts_fail: bool = False
+    watcher_restarts: bool = False
+    """Whether the record lets the watcher restart the primary after a crash."""
     stopped_on_purpose_at: float | None = None
     powers_off_at: float = 0.0
     """When a power-off that its fence agent has reported as failed takes effect."""

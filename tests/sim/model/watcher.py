@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field
 
-from failoverd.core.facts.cluster import FROZEN_SLOT, GateState, Guard, NodeName
+from failoverd.core.facts.cluster import FROZEN_SLOT, ControlState, GateState, Guard, NodeName
 from failoverd.core.facts.dead_man import FIRED, HOLD_S
 from tests.sim.model.kernel import Join, Owner, Process, Steps
 from tests.sim.model.postgres import Host, Lease
@@ -22,6 +22,8 @@ WITNESS_GRANT_S = 3.0
 OVERSLEPT_GRACE_S = 1.8
 BEHIND_LIMIT_S = 2.0
 CLEAN_EVERY_S = 5.0
+CRASH_WAIT_S = 3.0
+MOST_CRASH_STARTS = 3
 RESTART_S = 0.2
 """How soon systemd restarts a watcher that has died."""
 
@@ -78,6 +80,8 @@ class Watcher:
     _handled: float = 0.0
     _asked: float = -math.inf
     _checked: float = -math.inf
+    _has_exited: bool = False
+    _crash_starts: int = 0
     _is_spared: bool = False
     _serving_since: float = 0.0
     _sampled: float = -math.inf
@@ -116,7 +120,7 @@ class Watcher:
         if self.is_running or self.host.watcher is not self:
             return
         self._handled = self.world.now
-        self.process = Owner()
+        self.process, self._has_exited, self._crash_starts = Owner(), False, 0
         self._loop = self.world.kernel.spawn(self._watch(), self.process)
         self.load()
         if self.host.server.processes:
@@ -310,7 +314,25 @@ class Watcher:
         self.wake()
 
     def note_passed(self) -> None:
-        self.has_killed, self.wanted_since = False, None
+        self.has_killed, self.wanted_since, self._has_exited = False, None, False
+
+    def notice_exit(self) -> None:
+        if self.is_running and self.host.watcher_restarts and not self.has_killed:
+            self._spawn(self._wait_for_daemon(self.host.server.life))
+
+    def _wait_for_daemon(self, life: int) -> Steps:
+        yield CRASH_WAIT_S
+        while not self.host.runs or (self.is_armed and not self._is_missed):
+            yield ASK_EVERY_S
+        if self.host.server.life == life:
+            self._has_exited = True
+            self.want_start()
+
+    @property
+    def _has_crashed(self) -> bool:
+        host = self.host
+        is_allowed = host.gate is GateState.CLOSED and self._crash_starts < MOST_CRASH_STARTS
+        return self._has_exited and is_allowed and host.server.control is ControlState.IN_PRODUCTION
 
     def _keep_starting(self) -> None:
         host, now = self.host, self.world.now
@@ -319,7 +341,7 @@ class Watcher:
         is_needed = host.server.guard is Guard.NONE and not host.server.postmaster
         if host.record is None:
             self.wanted_since = None
-        elif not is_needed or not (self.has_killed or host.start_requested):
+        elif not is_needed or not (self.has_killed or host.start_requested or self._has_crashed):
             self.note_passed()
         elif host.record.peers and not host.server.processes:
             self._checked = now
@@ -339,6 +361,7 @@ class Watcher:
             return
         if self.is_armed:
             self._extend(began + WITNESS_GRANT_S)
+        self._crash_starts += self._has_exited
         self.note_passed()
         world.log(host.name, "its peers permit a start")
         if host.gate is GateState.CLOSED:

@@ -217,6 +217,8 @@ class World:
         self._end_streams_from(server)
         self.happened("died", server)
         host = self.hosts[server.name]
+        if host.watcher is not None:
+            host.watcher.notice_exit()
         if host.restarts and host.enabled and not host.kept_down:
             self.kernel.after(1.0, self._restarted, host)
 
@@ -294,7 +296,7 @@ class World:
 
     def forget_lease(self, host: Host) -> None:
         """Remove the record and the lease of a server that is becoming a standby."""
-        host.record = None
+        host.record, host.watcher_restarts = None, False
         self.release_lease(host, "the server becomes a standby")
 
     # Replication.

@@ -21,8 +21,9 @@ if TYPE_CHECKING:
 def write_record(d: Daemon, effect: WriteRecord) -> Steps:
     peers = tuple(sorted(effect.peers))
     result: CallResult = yield from act_now(
-        d, effect.node, "record", effect.epoch, timeline=effect.timeline, peers=peers
-    )
+        d, effect.node, "record", effect.epoch, timeline=effect.timeline, peers=peers,
+        restarts=effect.restarts,
+    )  # fmt: skip
     return RecordWritten(Evidence("done")) if result.done else failed("not_recorded", result.why)
 
 

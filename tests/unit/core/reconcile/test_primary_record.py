@@ -53,6 +53,15 @@ def test_record_names_every_other_node_and_is_written_once():
     assert requests(recorded(cluster).sees(*nodes_of(TRIO))) == []
 
 
+@pytest.mark.parametrize(
+    ("changes", "restarts"),
+    [({}, True), ({"restart": False}, False), ({"mode": Mode.MANUAL}, False)],
+)
+def test_watcher_may_restart_a_crashed_primary_only_if_the_daemon_may(changes, restarts):
+    (request,) = gated_cluster(replace(PAIR, **changes)).asked(WriteRecord)
+    assert request.restarts is restarts
+
+
 def test_older_host_program_gets_no_record():
     assert healthy_cluster().machine.primary_record is None
 
