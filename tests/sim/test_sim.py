@@ -11,6 +11,7 @@ from tests.sim.model.effect_runner import HANDLERS
 from tests.sim.model.plan import NAMES, RECOVERY_SEEDS, plan_of
 from tests.sim.model.postgres import SyncNames
 from tests.sim.scenarios.catalog import CRASH, plan
+from tests.sim.scenarios.primary_lease import primary_lease_scenarios
 from tests.sim.scenarios.unattended import outages, unattended_scenarios
 from tests.sim.simulation import Simulation, run, run_plan
 from tests.sim.timeline import format_run, shrink
@@ -27,6 +28,12 @@ def test_first_seeds_violate_no_invariant():
 @pytest.mark.parametrize("name", [name for name, _, _ in outages()])
 def test_ordinary_outage_ends_without_an_operator(name):
     assert run_plan(UNATTENDED[f"unattended: {name}"]).broken == ""
+
+
+@pytest.mark.parametrize("absence", ["daemon stops", "monitor loses power"])
+def test_watcher_restarts_a_primary_that_crashes_without_a_daemon(absence):
+    scenarios = dict(primary_lease_scenarios(plan, 1))
+    assert run_plan(scenarios[f"lease: a crash after the {absence}"]).broken == ""
 
 
 def test_blocked_deadline_does_not_cause_a_busy_loop():

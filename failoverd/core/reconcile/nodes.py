@@ -370,4 +370,7 @@ def _may_skip_delay(machine: Machine, node: NodeName, policy: Policy) -> bool:
     )
     # A KeepDown action that is still in progress would stop the rejoined server.
     is_kept_down = job.told or not policy.nodes[node].has_service
-    return is_current and has_no_commit and is_kept_down and not is_disk_needed
+    # A standby that missed the failover is repointed only while its old upstream does not stream.
+    others = policy.nodes.keys() - machine.jobs.keys() - {primary}
+    do_all_follow = all(streams_on(machine.view.server(n), machine.memory) for n in others)
+    return is_current and has_no_commit and is_kept_down and do_all_follow and not is_disk_needed

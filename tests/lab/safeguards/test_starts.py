@@ -102,7 +102,7 @@ def test_old_primary_without_lost_commits_streams_soon_after_it_is_reachable(lab
         site.kill_postmasters(old)
         site.wait(site.promotions, "a standby is promoted")
     else:
-        for client in site.clients:
+        for client in (site.application, site.second_client):
             client.stop()
         time.sleep(2)  # The standby receives the last commit.
         site.power_off(old)
@@ -111,8 +111,8 @@ def test_old_primary_without_lost_commits_streams_soon_after_it_is_reachable(lab
         site.power_on(old)
     site.wait(
         lambda: any("is a standby of" in record["event"] for record in site.log_records()),
-        "the old primary streams",
-        15,
+        "the old primary streams before rejoin_delay has passed",
+        45,
     )
 
 

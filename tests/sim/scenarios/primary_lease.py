@@ -40,7 +40,7 @@ def primary_lease_scenarios(plan: Planned, every: int) -> Scenarios:
     for group in (
         _harmless, _late_grants, _lost_freezes, _releases, _three_nodes, _stalled_starts,
         _starts_during_fences, _deaths, _lag, _restores, _new_nodes, _promotions_by_hand,
-        _starts, _salvage, _older_hosts, _no_successor,
+        _starts, _salvage, _older_hosts, _no_successor, _unattended_crashes,
     ):  # fmt: skip
         for name, scenario in group(set_up, every):
             yield f"lease: {name}", scenario
@@ -74,6 +74,20 @@ def _no_successor(plan: Planned, every: int) -> Scenarios:
         "the standby is lost before a hung primary could be fenced",
         plan(hangs, replace(NO_SSH, lasts=9.0), lost, policy=NO_SWITCH, is_harmless=True),
     )
+
+
+def _unattended_crashes(plan: Planned, every: int) -> Scenarios:
+    """The watcher restarts a crashed primary, and races with a daemon that returns."""
+    for absence in ("daemon stops", "monitor loses power"):
+        away = Fault(AT - 1.0, absence, FIRST, 15.0)
+        yield f"a crash after the {absence}", plan(away, CRASH, failovers=0)
+        for n in range(0, 10, every):
+            returns = replace(away, lasts=3.0 + n * 0.15)
+            yield f"a crash, the {absence} and returns {n}", plan(returns, CRASH, seed=n)
+    for n in range(0, 10, every):
+        late = Fault(AT, "peers answer late", FIRST, 20.0, n)
+        crash = replace(CRASH, at=AT + n * 0.3)
+        yield f"a crash out of the daemon's reach {n}", plan(NO_DAEMON, crash, late, seed=n)
 
 
 def _late_grants(plan: Planned, every: int) -> Scenarios:

@@ -43,6 +43,8 @@ from tests.support.builders import (
     PAIR,
     PG1,
     PG2,
+    PG3,
+    TRIO,
     cut_off,
     dead,
     gone,
@@ -143,6 +145,10 @@ def test_old_primary_that_may_have_lost_commits_waits(measured):
 )
 def test_quick_rejoin_waits_for_other_work_on_the_old_primary(pending):
     assert not rejoins_at_once(**pending)
+
+
+def test_quick_rejoin_waits_for_a_standby_that_missed_the_failover():
+    assert not rejoins_at_once(replace(QUICK, nodes={**QUICK.nodes, PG3: TRIO.nodes[PG3]}))
 
 
 def test_automatic_rejoin_requires_policy_and_credentials():
