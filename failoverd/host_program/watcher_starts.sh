@@ -3,7 +3,9 @@
 # has crashed while no daemon looks after it.
 
 RETRY_START=300 MOST_STARTS=20
-CRASH_WAIT=250 # how long a crash is left to the daemon
+# How long a crash is left to the daemon. With an armed lease, a daemon that cannot reach this host
+# fails over too, but needs longer to begin. That would lose the restarted server's commits.
+CRASH_WAIT=250 ARMED_CRASH_WAIT=500
 MOST_CRASH_STARTS=3 CRASH_STARTS_EXPIRE=60000
 
 # Request a start check once the postmaster, SERVER, has been gone for CRASH_WAIT. A daemon that
@@ -19,7 +21,8 @@ notice_exit() {
 	scan
 	each_process note_postmaster
 	[ -z "$SERVER" ] && [ "$KILLED" = 0 ] || GONE=0 EXITED=no
-	[ "$GONE" != 0 ] && [ "$((NOW - GONE))" -ge "$CRASH_WAIT" ] && { ! is_armed_phase "$PHASE" || is_missed; } || return 0
+	[ "$GONE" != 0 ] && [ "$((NOW - GONE))" -ge "$CRASH_WAIT" ] || return 0
+	! is_armed_phase "$PHASE" || { is_missed && [ "$((NOW - GONE))" -ge "$ARMED_CRASH_WAIT" ]; } || return 0
 	[ "$((NOW - CRASH_STARTED))" -lt "$CRASH_STARTS_EXPIRE" ] || CRASH_STARTS=0
 	GONE=0 EXITED=yes
 	want_start

@@ -56,7 +56,7 @@ def test_crashed_primary_is_restarted_without_the_daemon(lab, absence):
     primary = site.primary
     remove_daemon(site, absence)
     site.kill_postmasters(primary)
-    site.wait(lambda: primary.postmaster, "the primary is starting", 3 + STARTS_WITHIN_S)
+    site.wait(lambda: primary.postmaster, "the primary is starting", 6 + STARTS_WITHIN_S)
     assert_same_primary_serves(site, primary, 15)
 
 

@@ -23,6 +23,7 @@ OVERSLEPT_GRACE_S = 1.8
 BEHIND_LIMIT_S = 2.0
 CLEAN_EVERY_S = 5.0
 CRASH_WAIT_S = 3.0
+ARMED_CRASH_WAIT_S = 5.0
 MOST_CRASH_STARTS = 3
 RESTART_S = 0.2
 """How soon systemd restarts a watcher that has died."""
@@ -321,7 +322,7 @@ class Watcher:
             self._spawn(self._wait_for_daemon(self.host.server.life))
 
     def _wait_for_daemon(self, life: int) -> Steps:
-        yield CRASH_WAIT_S
+        yield ARMED_CRASH_WAIT_S if self.is_armed else CRASH_WAIT_S
         while not self.host.runs or (self.is_armed and not self._is_missed):
             yield ASK_EVERY_S
         if self.host.server.life == life:

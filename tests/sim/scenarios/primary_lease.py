@@ -78,11 +78,11 @@ def _no_successor(plan: Planned, every: int) -> Scenarios:
 
 def _unattended_crashes(plan: Planned, every: int) -> Scenarios:
     """The watcher restarts a crashed primary, and races with a daemon that returns."""
-    for absence in ("daemon stops", "monitor loses power"):
+    for absence, away_s in (("daemon stops", 2.5), ("monitor loses power", 5.0)):
         away = Fault(AT - 1.0, absence, FIRST, 15.0)
         yield f"a crash after the {absence}", plan(away, CRASH, failovers=0)
         for n in range(0, 10, every):
-            returns = replace(away, lasts=3.0 + n * 0.15)
+            returns = replace(away, lasts=away_s + n * 0.15)
             yield f"a crash, the {absence} and returns {n}", plan(returns, CRASH, seed=n)
     for n in range(0, 10, every):
         late = Fault(AT, "peers answer late", FIRST, 20.0, n)
