@@ -122,7 +122,8 @@ safeguards: .venv/ready ## check that the start gate and the dead-man switch cau
 	  $(if $(ONLY),-k '$(ONLY)')
 
 harm: .venv/ready ## check that no harmless condition of `make detection` stops a protected primary (root; LABS=3, ONLY=words)
-	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m campaign tests/lab/safeguards/test_harm.py $(if $(ONLY),-k '$(ONLY)')
+	$(BIN)/pytest --numprocesses $(or $(LABS),3) --dist loadgroup --verbose -m campaign \
+	  tests/lab/safeguards/test_harm.py $(if $(ONLY),-k '$(ONLY)')
 
 long-run: .venv/ready ## FAULTS=200 of those scenarios in random order on one cluster; resumes where it stopped (root; SEED, MINUTES)
 	$(BIN)/python -m tests.lab.unattended.long_run --faults $(or $(FAULTS),200) --seed $(or $(SEED),1) \

@@ -6,11 +6,15 @@ conditions expect them. The daemon runs as a plain process, which some condition
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import os
 import random
+import select
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 import yaml
 
@@ -19,11 +23,13 @@ from tests.lab.detection.condition import Condition, nothing
 from tests.lab.detection.pooler import BEHIND_POOLER
 from tests.lab.detection.trial import COMMITS_A_SECOND
 from tests.lab.harness import python_tree
+from tests.lab.harness.claims import assert_claims_are_true
 from tests.lab.harness.cluster import Watched, wait_until_it_would_work
 from tests.lab.harness.host import UNPRIVILEGED_ID
 from tests.lab.harness.lab import Lab, make_synchronous
 from tests.lab.harness.monitor import CLUSTER, DAEMON_SECTION, merged
 from tests.lab.harness.powered import PgdgServer
+from tests.lab.harness.replaying import every_decision_comes_out_the_same
 from tests.lab.harness.safeguards import SSH_PORT, is_gate_open, postmaster_pid
 
 HOST_PROGRAM = "/usr/local/libexec/failoverd-host"
@@ -86,6 +92,72 @@ def sample(seed: str) -> tuple[Case, Case]:
     return first, generator.choice(others)
 
 
+class ProtectedPairs:
+    """Provides a pair for each case. Setup is slow, so cases that leave a pair intact share it."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._count = 0
+        self._pair: Watched | None = None
+        self._preparation: object = None
+        self._lab = contextlib.ExitStack()
+
+    @contextlib.contextmanager
+    def pair_for(self, case: Case) -> Iterator[Watched]:
+        condition = case.condition
+        preparation = (condition.prepare, condition.sections, condition.synchronous)
+        if preparation != self._preparation:
+            self.stop()
+        try:
+            if self._pair is None:
+                self._count += 1
+                directory = self._directory / str(self._count)
+                directory.mkdir()
+                lab = self._lab.enter_context(Lab.start(directory))
+                self._pair, self._preparation = protected_pair(lab, case), preparation
+            else:
+                _enter_daemon_state(self._pair, case)
+            yield self._pair
+            if _is_reversible(condition):
+                _restore(self._pair, case)
+            else:
+                self.stop()
+        except BaseException as error:
+            pair, self._pair = self._pair, None
+            with self._lab:
+                if pair is not None:
+                    error.add_note(pair.lab.evidence())
+            raise
+
+    def stop(self) -> None:
+        """Stop the current pair, and verify what its daemon reported and decided."""
+        pair, self._pair = self._pair, None
+        if pair is not None:
+            with self._lab:
+                assert_claims_are_true(pair.lab)
+            every_decision_comes_out_the_same(pair.lab.directory)
+
+
+def _is_reversible(condition: Condition) -> bool:
+    is_ended = condition.end is not nothing or condition.begin is nothing
+    return is_ended or not (condition.own or condition.sections)
+
+
+def _restore(w: Watched, case: Case) -> None:
+    """Give the daemon back, and wait until the same postmaster is protected again."""
+    pid = postmaster_pid(w.pg1)
+    if case.daemon is DaemonState.STOPPED:
+        w.restart()
+    elif case.daemon is DaemonState.WITHOUT_SSH:
+        for server in w.lab.servers:
+            server.run_in_network(["nft", "delete", "table", "inet", "no_ssh"])
+    w.wait(lambda: w.status().get("diagnosis") == "healthy", 60, "the primary is healthy")
+    w.pg1.wait_for_sql(f"select ({LAG_BYTES}) < 1e6", "t", timeout_s=60)
+    wait_until_it_would_work(w.lab)
+    _wait_until_protected(w, case.condition)
+    assert postmaster_pid(w.pg1) == pid, f"stopped while the pair recovered: {case}"
+
+
 def protected_pair(lab: Lab, case: Case) -> Watched:
     """Set a pair up, wait until its switch is armed, and put the daemon into the case's state."""
     condition, monitor = case.condition, lab.monitor
@@ -100,16 +172,27 @@ def protected_pair(lab: Lab, case: Case) -> Watched:
     daemon = monitor.start_daemon()
     wait_until_it_would_work(lab)
     w = Watched(lab, pg1, pg2, daemon, lab.app.start_ledger([pg1, pg2], rate=COMMITS_A_SECOND))
+    journal = ["journalctl", "--no-pager", "-n", "30", "-t", "failoverd-watcher"]
+    lab.add_evidence(lambda: pg1.run(journal, check=False).stdout + pg1.server_log_text[-3000:])
+    _wait_until_protected(w, condition)
+    _enter_daemon_state(w, case)
+    return w
+
+
+def _wait_until_protected(w: Watched, condition: Condition) -> None:
     # The switch cannot be armed through PgBouncer, which rejects the options of its connection.
     if condition.sections is not BEHIND_POOLER:
         w.wait(lambda: w.status()["dead_man"]["armed"], 60, "the switch is armed")
-    w.wait(lambda: not is_gate_open(pg1), 30, "the gate is closed")
+    w.wait(lambda: not is_gate_open(w.pg1), 30, "the gate is closed")
+    w.ledger.wait_for(5, 30)  # Some conditions need the application's session.
+
+
+def _enter_daemon_state(w: Watched, case: Case) -> None:
     if case.daemon is DaemonState.STOPPED:
-        assert daemon.stop() == 0
+        assert w.daemon.stop() == 0
     elif case.daemon is DaemonState.WITHOUT_SSH:
-        for server in lab.servers:
+        for server in w.lab.servers:
             server.run_in_network(["nft", "-f", "-"], input=REFUSE_SSH)
-    return w
 
 
 def _run_setup(lab: Lab, condition: Condition) -> None:
@@ -151,9 +234,11 @@ def assert_harmless(w: Watched, case: Case) -> None:
 
     def hold(seconds: float, phase: str) -> None:
         began = time.monotonic()
-        while (elapsed_s := time.monotonic() - began) < seconds:
-            assert postmaster_pid(w.pg1) == pid, f"stopped {elapsed_s:.1f} s {phase}: {case}"
-            time.sleep(0.2)
+        # The descriptor becomes readable when the process ends.
+        with contextlib.suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid)) as process:
+            select.select([process], [], [], seconds)
+        elapsed_s = time.monotonic() - began
+        assert postmaster_pid(w.pg1) == pid, f"stopped {elapsed_s:.1f} s {phase}: {case}"
 
     if case.has_lag:
         w.lab.network.limit_rate(w.pg1, w.pg2, LAG_RATE)

@@ -12,8 +12,9 @@ import time
 
 import pytest
 
+from tests.lab.detection.catalog import CONDITIONS
 from tests.lab.harness.python_tree import CHECKOUT
-from tests.lab.safeguards.harm import CASES, assert_harmless, protected_pair, sample
+from tests.lab.safeguards.harm import CASES, ProtectedPairs, assert_harmless, protected_pair, sample
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(300)]
 
@@ -26,10 +27,24 @@ def commit_id() -> str:
     return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
 
 
+@pytest.fixture(scope="module")
+def pairs(tmp_path_factory):
+    running = ProtectedPairs(tmp_path_factory.mktemp("pairs"))
+    yield running
+    running.stop()
+
+
+def grouped(case):
+    """Keep the cases of one condition on one worker, where they can share a pair."""
+    group = pytest.mark.xdist_group(str(CONDITIONS.index(case.condition)))
+    return pytest.param(case, id=str(case), marks=group)
+
+
 @pytest.mark.campaign
-@pytest.mark.parametrize("case", CASES, ids=str)
-def test_postmaster_survives_harmless_condition(lab, case):
-    assert_harmless(protected_pair(lab, case), case)
+@pytest.mark.parametrize("case", [grouped(case) for case in CASES])
+def test_postmaster_survives_harmless_condition(pairs, case):
+    with pairs.pair_for(case) as w:
+        assert_harmless(w, case)
 
 
 def test_postmaster_survives_a_sample_of_harmless_conditions(lab):
