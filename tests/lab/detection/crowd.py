@@ -77,11 +77,12 @@ class Crowd:
             psql = [f"{BIN_DIR}/psql", "-X", "-h", SOCKET_DIR, "-d", DATABASE]
             self._running.append(w.pg1.spawn([*psql, "-c", SLEEP], user="postgres"))
         if self._superusers:
-            sleeping = [f"postgres: pg1: postgres {DATABASE} [local] SELECT"] * self._superusers
+            sleeping = f"postgres: pg1: postgres {DATABASE} [local] SELECT"
+            # The watcher of a protected primary has local sessions too.
             wait_until(
                 lambda: (
-                    [p.command for p in w.pg1.processes("postgres") if "[local]" in p.command]
-                    == sleeping
+                    sum(p.command == sleeping for p in w.pg1.processes("postgres"))
+                    >= self._superusers
                 ),
                 10,
                 "the reserved slots are taken, too",

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
+from pathlib import Path
 
 from tests.lab.harness.cluster import Watched
 from tests.lab.harness.host import Process
@@ -22,8 +24,23 @@ def lose_a_backend(w: Watched) -> None:
     """Kill a backend, as the OOM killer would, and suspend the crash recovery that follows."""
     _write_much(w)
     victim = next(p for p in w.pg1.processes("postgres") if APPLICATION_ROLE in p.command)
+    postmaster = w.pg1.postmaster
+    assert postmaster is not None
     os.kill(victim.outer_pid, signal.SIGKILL)
-    _hold_recovery(w)
+    startup_pid = wait_until(
+        lambda: _startup_pid(postmaster.outer_pid), 10, "the server recovers", interval_s=0.005
+    )
+    os.kill(startup_pid, signal.SIGSTOP)
+
+
+def _startup_pid(postmaster_pid: int) -> int | None:
+    """Look only at the postmaster's children. On a busy machine, a full scan outlasts recovery."""
+    children = Path(f"/proc/{postmaster_pid}/task/{postmaster_pid}/children").read_text()
+    for pid in children.split():
+        with contextlib.suppress(OSError):
+            if b": startup" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                return int(pid)
+    return None
 
 
 def restart_in_immediate_mode(w: Watched) -> None:
@@ -37,7 +54,7 @@ def _write_much(w: Watched) -> None:
     w.pg1.sql("checkpoint; create table if not exists churn (id bigint);" + MUCH_WAL)
 
 
-def _hold_recovery(w: Watched, title: str = ": startup") -> None:
+def _hold_recovery(w: Watched, title: str) -> None:
     startup = wait_until(
         lambda: startup_process(w.pg1, title), 10, "the server recovers", interval_s=0.005
     )
