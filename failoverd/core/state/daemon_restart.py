@@ -162,9 +162,10 @@ def _unseen_since(machine: Machine, now: Instant, ago_s: float | None) -> Instan
     if seen_at is None or _last_diagnosis(machine) in SEEN_DEAD:
         return None
     by_boot = [seen_at] if seen_at <= now else []
-    by_wall = (
-        [] if ago_s is None else [Instant(now - ago_s - max(0.0, machine.entered_at - seen_at))]
-    )
+    # The state may have been journaled long after it was entered, while probes kept failing.
+    doubt = machine.memory.doubt
+    journaled_at = max(seen_at, machine.entered_at, seen_at if doubt is None else doubt.began_at)
+    by_wall = [] if ago_s is None else [Instant(now - ago_s - (journaled_at - seen_at))]
     return min([*by_boot, *by_wall], default=None)
 
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import WallTime
+from failoverd.core.facts.cluster import Instant, WallTime
 from failoverd.core.failover.preconditions import cooldown_remaining_s
 from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.events import (
@@ -21,7 +21,7 @@ from failoverd.daemon.journaled_machine import (
     JournalWritten,
     StepDone,
 )
-from tests.support.builders import PAIR, PG2, TRIO, healthy, streaming, watching
+from tests.support.builders import PAIR, PG2, TRIO, cut_off, gone, healthy, streaming, watching
 
 HOUR = 3600.0
 SET = pytest.mark.parametrize("by_s", [-HOUR, HOUR, 86400.0])
@@ -139,3 +139,13 @@ def test_future_timestamp_from_another_daemon_does_not_extend_cooldown():
     assert cooldown_remaining_s(daemon.wakes(1).machine, daemon.now, PAIR) == PAIR.cooldown_s
     daemon.at += PAIR.cooldown_s
     assert cooldown_remaining_s(daemon.machine, daemon.now, PAIR) == 0
+
+
+def test_time_since_the_primary_was_seen_survives_a_reboot_during_a_doubt():
+    daemon = watching()
+    seen_at = daemon.machine.memory.primary_lsn_at
+    daemon.sees(gone(), cut_off()).sees(gone(), cut_off())
+    unseen_s = daemon.machine.memory.doubt.began_at - seen_at
+    assert daemon.machine.entered_at - seen_at < unseen_s
+    restored = restore_machine(daemon.machine, Instant(0.0), ago_s=30.0)
+    assert restored.memory.primary_lsn_at == pytest.approx(-30.0 - unseen_s)
