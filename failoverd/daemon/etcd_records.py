@@ -160,6 +160,9 @@ REPORT_EVERY_S = 10.0
 If any daemon cannot reach the primary, a report is written after every probe instead.
 """
 
+OLDEST_REPORT_S = 3600.0
+"""More than the lifetime of a report, which expires with its daemon's lease."""
+
 
 class PeerReports:
     """What the other daemons last reported about the primary."""
@@ -169,7 +172,8 @@ class PeerReports:
         self._prefix = prefix
         self.reports: Mapping[str, DaemonReport] = {}
         self._revisions: dict[str, int] = {}
-        self._previous_read_at = Instant(0.0)
+        # The clock starts at boot, and a report that the first read finds may be older than that.
+        self._previous_read_at = Instant(-OLDEST_REPORT_S)
 
     @property
     def doubt(self) -> bool:

@@ -214,6 +214,12 @@ def test_peer_report_is_dated_from_the_previous_read():
     assert others.reports["d2"].name == "d2"
 
 
+def test_peer_report_from_before_a_boot_is_not_dated_at_the_boot():
+    others = PeerReports("d1", DAEMONS_PREFIX)
+    others.note(peer_keys(0.0, 3), Instant(5.0))
+    assert others.reports["d2"].looked_at < -60
+
+
 def test_rereading_a_peer_report_does_not_refresh_its_date():
     others = PeerReports("d1", DAEMONS_PREFIX)
     for at in (50.0, 51.0, 60.0):
