@@ -512,8 +512,11 @@ _SERVES_NO_CLIENT = frozenset({Diagnosis.CRASHED, Diagnosis.HUNG, Diagnosis.RECO
 
 
 def _fence_times(records: Told) -> list[WallTime]:
-    """Return each time at which a fence was proved before the first promotion."""
-    before = takewhile(lambda record: record[1].to_state is not StateName.PROMOTING, records)
+    """Return each time at which a fence was proved before a promotion succeeded.
+
+    The last check before a promotion may find the old primary running, which is then fenced again.
+    """
+    before = takewhile(lambda record: record[1].to_state is not StateName.CONFIRMING, records)
     return [
         at
         for at, entry in before

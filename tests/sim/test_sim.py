@@ -43,6 +43,23 @@ def test_blocked_deadline_does_not_cause_a_busy_loop():
     assert found.turns < 1000
 
 
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(1000504, id="the monitor reboots while it suspects the primary"),
+        pytest.param(1000714, id="a report in etcd is older than its reader's boot"),
+        pytest.param(1000766, id="the oldest host program's switch fires before a reboot"),
+    ],
+)
+def test_rare_sequence_violates_no_invariant(seed):
+    assert run(seed).broken == ""
+
+
+def test_minimum_outage_allows_for_a_start_after_a_power_off():
+    plans = [p for name, p in primary_lease_scenarios(plan, 1) if "races with the fence" in name]
+    assert {run_plan(p).broken for p in plans} == {""}
+
+
 def test_the_same_seed_is_the_same_run():
     one, other = run(3), run(3)
     assert one.story == other.story

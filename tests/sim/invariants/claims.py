@@ -101,10 +101,6 @@ class ClaimChecks:
         was_blind = self.blind_at.get((d.name, old), -1e9) > self.records[d.name][0][0] - 5.0
         if least is None or (was_blind and report["diagnosis"] not in UNSEEN):
             return  # The daemon cannot know when, during a partition, the primary really failed.
-        fenced_at = (at for at, e in self.records[d.name] if e.to_state is StateName.ELECTING)
-        was_restarted = self.world.server(old).started_at > next(fenced_at, self.world.now)
-        if was_restarted and self.world.hosts[old].record is not None:
-            return  # The report does not see a start between a power-off and its last check.
         until = self.world.now
         if report["diagnosis"] == "hung":
             # A hung primary may wake up while it is being fenced, which no probe can see.

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from failoverd.core.facts.cluster import Epoch, NodeName
+from failoverd.core.facts.cluster import Epoch, GateState, NodeName
 from failoverd.core.leadership import frozen_slot
 from failoverd.core.policy import Mode
 from failoverd.core.state.jobs import TO_FOLLOW, Job
@@ -146,6 +146,8 @@ class Liveness:
             return isinstance(m.state, Blocked | Suspect)
         if primary is not None and not self._calibrated(d, primary):
             return True  # an uncalibrated host probe cannot prove a crash
+        if primary is not None and self._is_guarded_by_oldest_switch(primary):
+            return True  # after a reboot, that host program cannot say who laid the guard
         if not isinstance(m.state, Blocked):
             return False
         match m.state.reason:
@@ -163,6 +165,12 @@ class Liveness:
                 return any(self._promoted_and_down(m, n) for n in m.promotion_requested)
             case _:
                 return False
+
+    def _is_guarded_by_oldest_switch(self, name: NodeName) -> bool:
+        host = self.world.hosts[name]
+        marker = host.server.marker if host.server.standby_signal else None
+        has_forgotten = host.gate is GateState.UNSUPPORTED and host.older_switch is None
+        return has_forgotten and marker is not None and marker[1] == "dead_man"
 
     def _promoted_and_down(self, m: Machine, name: NodeName) -> bool:
         server = self.world.server(name)
