@@ -88,6 +88,11 @@ def _stricter(unlimited: str) -> Condition:
     )
 
 
+def _retains_much_less(primary: str, standby: str) -> bool:
+    """Tolerate similar limits, because failoverd derives each from that host's free space."""
+    return standby != "-1" and (primary == "-1" or _number(standby) < _number(primary) / 2)
+
+
 def _standby_has(value: str) -> Condition:
     return lambda _, standby: standby == value
 
@@ -197,7 +202,7 @@ _TABLE: tuple[tuple[str, Rule], ...] = (
     ("wal_summary_keep_time", _warning("incremental backups might fail", _stricter("0"))),
     ("wal_keep_size", _warning("less WAL would be kept for standbys and backups", _lower)),
     ("max_slot_wal_keep_size",
-     _warning("replication slots would be invalidated sooner", _stricter("-1"))),
+     _warning("replication slots would be invalidated sooner", _retains_much_less)),
     ("idle_replication_slot_timeout",
      _warning("replication slots would be invalidated sooner", _stricter("0"))),
 )  # fmt: skip
