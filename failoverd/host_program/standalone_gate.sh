@@ -212,7 +212,7 @@ run_gate() {
 }
 
 case $ACTION in
-watch) ;;
+watch) OVERRIDE_COMMAND=$(override_command) ;;
 disarm | forget) FD_mode=$ACTION ;;
 *)
 	run_gate

@@ -19,6 +19,7 @@ keep_down() {
 	if [ -n "$PROCESSES" ] && { { [ "$KILLED" = 0 ] && [ "$((NOW - DEADLINE))" -le 200 ] && has_walwriter; } || may_accept_writes; }; then
 		each_process kill_one KILL
 		hint=" To override that, start the server and follow the start gate's message."
+		[ -z "${OVERRIDE_COMMAND-}" ] || hint=" If you are sure that no other node was promoted, run: $OVERRIDE_COMMAND"
 		[ "$MODE" != bare ] || hint=
 		[ "$((NOW - KILLED))" -lt 100 ] || report "stopped PostgreSQL, because neither failoverd nor a standby vouches for this primary.$hint"
 		KILLED=$NOW

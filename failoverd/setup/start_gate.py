@@ -140,7 +140,8 @@ class StartGate:
     @property
     def watcher_text(self) -> str:
         server = self.member.server
-        words = [self.path, "--state-dir", self.state_dir, "--watch", server.data_dir]
+        unit = ["--unit", f"{self.unit}.service"]  # for the override command that the watcher logs
+        words = [self.path, "--state-dir", self.state_dir, *unit, "--watch", server.data_dir]
         return WATCHER_UNIT.format(
             unit=self.unit,
             mounts=f"{_unit_word(self.state_dir)} {_unit_word(server.data_dir)}",

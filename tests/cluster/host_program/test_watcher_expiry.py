@@ -64,6 +64,24 @@ async def test_start_that_bypasses_the_gate_is_killed(gated, standby):
     gated.wait_until_down()
 
 
+async def test_watcher_logs_the_override_when_it_stops_the_server(gated, standby):
+    gated.restart_through_gate()
+    gated.end_watcher()
+    began = uptime_cs()
+    watcher = gated.gate.spawn("--unit", "pg.service", "--watch", new_session=True)
+    try:
+        gated.wait_for_beat(began)
+        await gated.arm(standby)
+        await freeze(standby)
+        gated.wait_until_down()
+        message = next(line for line in watcher.stderr if "stopped PostgreSQL" in line)
+    finally:
+        gated.end_watcher()
+        watcher.communicate(timeout=30)
+    assert f"run: sudo {gated.gate.command[0]} " in message
+    assert message.endswith(f" --unit pg.service --override {gated.server.data_dir}\n")
+
+
 async def test_watcher_that_cannot_fork_still_stops_the_server(gated, standby):
     await gated.arm(standby)
     forbid_forks(gated)
