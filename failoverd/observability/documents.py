@@ -351,6 +351,8 @@ class NodeStatus(TypedDict):
     """Whether an operator ran `confirm-fenced` for this node, which failoverd has yet to stop."""
     last_error: str
     """If the server is down, the last fatal error in its log, with its detail and hint."""
+    stopped_by_dead_man: bool
+    """Whether the server is down, and its host reports that the dead-man switch has stopped it."""
     boot_warning: str
     """A message that says what a replaced primary would do if its unreachable host booted now."""
     changed: Mapping[str, str]

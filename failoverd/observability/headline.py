@@ -32,6 +32,8 @@ def _outage(status: Status) -> str:
     if down_s is None or down_s < 1:
         return ""
     lasted = span(float(int(down_s)))
+    if status["diagnosis"] == "unreachable":  # It may still serve other clients.
+        return f"No write has been seen for {lasted}."
     return f"Writes have been down for {lasted}."
 
 
@@ -74,8 +76,10 @@ def node_notes(status: Status) -> Iterator[str]:
     for name, node in status["nodes"].items():
         restart, window = node.get("restart"), node.get("maintenance")
         notes = [node["job_detail"], node.get("boot_warning", "")]
+        if node.get("stopped_by_dead_man") and not node["expected_primary"]:
+            notes.insert(0, f"{name} was stopped by its dead-man switch.")
         if progress := node.get("progress"):
-            notes.insert(1, progress_bar(progress))
+            notes.insert(-1, progress_bar(progress))
         if restart is not None:
             notes.append(_RESTART_NOTES[restart["phase"]].format(node=name, why=restart["why"]))
         error = node.get("last_error", "")
@@ -107,7 +111,10 @@ def _other_primaries(status: Status) -> str:
     if len(writers) > 1:
         return f"Needs you: {listed(writers)} accept writes; `failoverd check` shows the fix. "
     if writers and status["primary"] not in (None, *writers):
-        return f"{writers[0]} was promoted and accepts writes; do not start {status['primary']}. "
+        return (
+            f"{writers[0]} was promoted and accepts writes; do not start {status['primary']}."
+            f" To keep {writers[0]} as the primary, run `failoverd adopt {writers[0]}`. "
+        )
     return ""
 
 
@@ -181,6 +188,8 @@ def outage_text(incident: IncidentSummary) -> str:
         return f"at least {_seconds(least)}"
     if most - least < 0.1 or _seconds(least) == _seconds(most):
         return _seconds(most)
+    if least < most / 4:  # Such a lower bound only says that the start was not observed.
+        return f"at most {_seconds(most)}"
     return f"{least:.1f} to {most:.1f} s" if most < 120 else f"{span(least)} to {span(most)}"
 
 

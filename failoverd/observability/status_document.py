@@ -298,6 +298,11 @@ def _target(name: TargetName, machine: Machine, now: Now) -> TargetStatus:
     }
 
 
+def _is_stopped_by_switch(report: NodeReport) -> bool:
+    facts = report.host.facts
+    return not report.heard and facts is not None and facts.dead_man == FIRED
+
+
 def _last_error(report: NodeReport) -> str:
     """Return the last error in the log of a server that is down, if that could be the cause."""
     facts = report.host.facts
@@ -369,6 +374,7 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
         "fence_confirmed": job is not None and job.job is Job.OWED_GUARD and job.told,
         "held_by": None if hold is None else str(hold),
         "last_error": _last_error(report),
+        "stopped_by_dead_man": _is_stopped_by_switch(report),
         "boot_warning": hold_text(name, hold) if hold is not None and may_boot else "",
         "changed": changed_identity(machine.memory, report),
     }

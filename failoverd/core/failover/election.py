@@ -435,7 +435,7 @@ def _why_lag_or_time_too_large(lag_bytes: int, memory: Memory, terms: ElectionTe
         return None
     period = "an unknown time" if unseen_s is None else span(unseen_s)
     return (
-        f"may lose whatever the primary wrote while it was unreachable for {period};"
+        f"may lose whatever the primary wrote while failoverd did not see it, for {period};"
         f" the longest such period allowed by max_unseen_writes is {span(terms.max_unseen_s)}"
     )
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from failoverd.core.state.events import OperatorPause
-from failoverd.observability.headline import is_well, node_state
+from failoverd.observability.headline import is_well, node_notes, node_state
 from failoverd.observability.incident_report import summary
 from failoverd.observability.status_document import status_document
+from tests.support.builders import PG2
 from tests.support.scripted_failover import Story, failover
 from tests.support.unattended import down_primary, healthy_cluster, standby
 
@@ -79,3 +82,11 @@ def test_last_error_is_not_blamed_for_a_stop_by_the_switch(switch, is_quoted):
     cluster = healthy_cluster().sees(down, standby())
     status = status_document("main", cluster.machine, cluster.now, cluster.policy)
     assert bool(status["nodes"]["pg1"]["last_error"]) is is_quoted
+
+
+@pytest.mark.parametrize(("switch", "is_named"), [("armed", False), ("fired", True)])
+def test_status_says_that_the_switch_stopped_an_old_primary(switch, is_named):
+    cluster = healthy_cluster().sees(down_primary(dead_man=switch), standby())
+    machine = replace(cluster.machine, memory=replace(cluster.machine.memory, primary=PG2))
+    notes = node_notes(status_document("main", machine, cluster.now, cluster.policy))
+    assert ("pg1 was stopped by its dead-man switch." in notes) is is_named

@@ -39,7 +39,7 @@ def test_unreachable_primary_may_have_served_until_it_was_fenced():
     cluster = crashed(reported(NO_RESTARTS, GateState.NONE)).promotes_pg2()
     records = cluster.happened[cluster.machine.epoch]
     row = summary("main", 1, [(r.at, replace(r.entry, diagnosis="unreachable")) for r in records])
-    assert outage_text(row) == "0.0 to 2.0 s"
+    assert outage_text(row) == "at most 2.0 s"
 
 
 def test_outage_includes_the_time_blocked_by_the_cooldown():
@@ -54,7 +54,7 @@ def test_outage_of_a_healthy_primary_begins_when_it_is_stopped():
     order = OperatorFailover(Trigger.COMMAND, "ann", accept_loss_bytes=1 << 30)
     cluster = reported(NO_RESTARTS, GateState.NONE).told(order)
     cluster.sees(dead(), cut_off(), after=2)
-    assert outage_text(summary_of(cluster.promotes_pg2())) == "0.0 to 2.0 s"
+    assert outage_text(summary_of(cluster.promotes_pg2())) == "at most 2.0 s"
 
 
 async def test_outage_lasts_until_commits_no_longer_hang(tmp_path):
@@ -70,4 +70,4 @@ async def test_outage_lasts_until_commits_no_longer_hang(tmp_path):
     assert await reported_outage("hanging") == "at least 1.0 s"
     resumed = healthy(timeline=2, sync="pg1", senders=(sender(PG1, "sync"),))
     cluster.sees(dead(), resumed, after=5)
-    assert await reported_outage("resumed") == "1.0 to 12.0 s"
+    assert await reported_outage("resumed") == "at most 12.0 s"
