@@ -7,6 +7,7 @@ import pytest
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.package import build
 from tests.lab.harness.powered import DebianServer, PoweredMonitor
+from tests.lab.harness.safeguards import postmaster_pid
 from tests.lab.harness.server import APPLICATION_ROLE
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
@@ -53,10 +54,9 @@ def wait_for_pgbench(site):
     site.wait(lambda: count() > before + 300, "pgbench commits")
 
 
-def test_first_cluster_survives_a_lost_host_under_pgbench(lab, tmp_path):
+def first_cluster(lab, tmp_path):
     (package,) = (name for name in build(tmp_path) if name.endswith(".deb"))
     site = PackagedSite(lab, 1, DebianServer)
-    pg1, pg2 = site.servers
     site.create_cluster(with_standbys=False)
     site.prepare_login()
     site.monitor.path("/root/failoverd.deb").write_bytes((tmp_path / package).read_bytes())
@@ -68,10 +68,20 @@ def test_first_cluster_survives_a_lost_host_under_pgbench(lab, tmp_path):
     )
     site.start_clients()
     site.wait_until_protected()
-    start_pgbench(site)
-    wait_for_pgbench(site)
+    return site
+
+
+def wait_until_a_lost_host_is_covered(site):
     promise = "If pg1 crashed or its host were lost, pg2 would take over."
     site.wait(lambda: promise in site.monitor.failoverd_output("status"), "a lost host is covered")
+
+
+def test_first_cluster_survives_a_lost_host_under_pgbench(lab, tmp_path):
+    site = first_cluster(lab, tmp_path)
+    pg1, pg2 = site.servers
+    start_pgbench(site)
+    wait_for_pgbench(site)
+    wait_until_a_lost_host_is_covered(site)
 
     site.power_off(pg1)
     site.wait_until_recovered()
@@ -82,4 +92,35 @@ def test_first_cluster_survives_a_lost_host_under_pgbench(lab, tmp_path):
     site.power_on(pg1)
     site.wait_until_protected(240)
     assert site.primary is pg2
+    site.assert_never_two_primaries()
+
+
+def test_without_the_package_a_replaced_primary_stays_fenced_and_a_primary_restarts(lab, tmp_path):
+    site = first_cluster(lab, tmp_path)
+    pg1, pg2 = site.servers
+    wait_until_a_lost_host_is_covered(site)
+    site.power_off(pg1)
+    site.wait_until_protected()
+    assert site.primary is pg2
+
+    site.monitor.run(["dpkg", "--remove", "failoverd"], timeout_s=180)
+    site.power_on(pg1)
+    pg1.wait_for_systemd()
+    site.wait(
+        lambda: "not starting" in pg1.run(["journalctl", "-u", pg1.service]).stdout,
+        "the gate has refused the start at boot",
+    )
+    assert postmaster_pid(pg1) is None
+    site.wait_for_writes()
+
+    # A primary starts without failoverd only if its peers are standbys, so let pg1 rejoin first.
+    site.monitor.run(["dpkg", "--install", "/root/failoverd.deb"], timeout_s=180)
+    site.monitor.systemctl("start", "failoverd")
+    site.wait_until_protected(240)
+    site.monitor.run(["dpkg", "--remove", "failoverd"], timeout_s=180)
+    old_pid = postmaster_pid(pg2)
+    pg2.systemctl("restart", pg2.service)
+    site.wait_until_recovered()
+    assert site.primary is pg2
+    assert postmaster_pid(pg2) != old_pid
     site.assert_never_two_primaries()
