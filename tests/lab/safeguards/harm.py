@@ -31,6 +31,7 @@ from tests.lab.harness.monitor import CLUSTER, DAEMON_SECTION, merged
 from tests.lab.harness.powered import PgdgServer
 from tests.lab.harness.replaying import every_decision_comes_out_the_same
 from tests.lab.harness.safeguards import SSH_PORT, is_gate_open, postmaster_pid
+from tests.lab.safeguards.repairs import REPAIRS
 
 HOST_PROGRAM = "/usr/local/libexec/failoverd-host"
 HOLD_S = 12
@@ -140,12 +141,14 @@ class ProtectedPairs:
 
 def _is_reversible(condition: Condition) -> bool:
     is_ended = condition.end is not nothing or condition.begin is nothing
+    is_ended = is_ended or condition.name in REPAIRS
     return is_ended or not (condition.own or condition.sections)
 
 
 def _restore(w: Watched, case: Case) -> None:
     """Give the daemon back, and wait until the same postmaster is protected again."""
     pid = postmaster_pid(w.pg1)
+    REPAIRS.get(case.condition.name, nothing)(w)
     if case.daemon is DaemonState.STOPPED:
         w.restart()
     elif case.daemon is DaemonState.WITHOUT_SSH:
