@@ -9,8 +9,8 @@ Each storm leaves its logs, a merged timeline.txt and result.json in a directory
 that has a result is not played again, so the same command resumes an interrupted run. The default
 directory is named after failoverd's source code, so a change to the code starts afresh.
 
-No setting is shortened. A cluster is reused for another storm if all its nodes stream again and,
-for failoverd, no failover has ever begun on it. No storm therefore inherits a cooldown or a used-up
+No setting is shortened. A cluster is reused for another storm if all its nodes stream again.
+`failoverd ack` is run between two storms, so that none inherits a cooldown or a used-up
 max_per_day. After a failover that lost commits, the verdict takes the 60 s of rejoin_delay.
 """
 
@@ -119,9 +119,7 @@ def is_reusable(site: Site, outcome: Outcome) -> bool:
     """Return whether the cluster is as good as new, and wait until it is ready for a fault."""
     if outcome.streaming_after_s is None or outcome.stale:
         return False
-    if isinstance(site, FailoverdSite) and any(
-        record.get("state") == "fencing" for record in site.log_records()
-    ):
+    if isinstance(site, FailoverdSite) and site.monitor.failoverd("ack", check=False).returncode:
         return False
     try:
         site.wait_until_protected(30)
@@ -133,7 +131,9 @@ def is_reusable(site: Site, outcome: Outcome) -> bool:
 def take_storm(pending: MutableSequence[Storm], lock, cluster: Cluster | None) -> Storm | None:
     """Remove and return the next storm, or the next one for `cluster` if that is given."""
     with lock:
-        for index, storm in enumerate(pending[:LOOKAHEAD]):
+        storms = pending[:]
+        is_comparison = len({storm.cluster.tool for storm in storms}) > 1
+        for index, storm in enumerate(storms[:LOOKAHEAD] if is_comparison else storms):
             if cluster in (None, storm.cluster):
                 return pending.pop(index)
     return None
