@@ -45,6 +45,7 @@ async def main():
 asyncio.run(main())
 """
 SLEEP = "select pg_sleep(600)"
+SLEEPING = f"postgres: pg1: postgres {DATABASE} [local] SELECT"
 
 
 class Crowd:
@@ -77,11 +78,10 @@ class Crowd:
             psql = [f"{BIN_DIR}/psql", "-X", "-h", SOCKET_DIR, "-d", DATABASE]
             self._running.append(w.pg1.spawn([*psql, "-c", SLEEP], user="postgres"))
         if self._superusers:
-            sleeping = f"postgres: pg1: postgres {DATABASE} [local] SELECT"
             # The watcher of a protected primary has local sessions too.
             wait_until(
                 lambda: (
-                    sum(p.command == sleeping for p in w.pg1.processes("postgres"))
+                    sum(p.command == SLEEPING for p in w.pg1.processes("postgres"))
                     >= self._superusers
                 ),
                 10,
@@ -96,6 +96,8 @@ class Crowd:
             self._running.pop().communicate(timeout=10)
         # A busy backend does not notice that its client has gone.
         _signal(w.pg1, f"postgres: pg1: {APPLICATION_ROLE} ", signal.SIGTERM)
+        if self._superusers:
+            _signal(w.pg1, SLEEPING, signal.SIGTERM)
 
 
 def _signal(host: Host, words: str, number: signal.Signals) -> None:
