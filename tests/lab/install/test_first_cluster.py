@@ -100,7 +100,8 @@ def test_without_the_package_a_replaced_primary_stays_fenced_and_a_primary_resta
     pg1, pg2 = site.servers
     wait_until_a_lost_host_is_covered(site)
     site.power_off(pg1)
-    site.wait_until_protected()
+    site.wait_until_recovered()
+    site.wait(lambda: site.status()["state"] == "watching", "the failover has ended")
     assert site.primary is pg2
 
     site.monitor.run(["dpkg", "--remove", "failoverd"], timeout_s=180)
