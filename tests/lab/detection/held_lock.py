@@ -9,6 +9,7 @@ from tests.lab.harness.server import BIN_DIR, DATABASE, SOCKET_DIR
 from tests.support.waiting import wait_until
 
 LOCKED = "locked\n"
+PSQL = [f"{BIN_DIR}/psql", "-X", "-q", "-h", SOCKET_DIR, "-d", DATABASE]
 
 
 class HeldLock:
@@ -19,8 +20,7 @@ class HeldLock:
         self._psql: subprocess.Popen[str] | None = None
 
     def begin(self, w: Watched) -> None:
-        command = [f"{BIN_DIR}/psql", "-X", "-q", "-h", SOCKET_DIR, "-d", DATABASE]
-        psql = self._psql = w.pg1.spawn(command, user="postgres")
+        psql = self._psql = w.pg1.spawn(PSQL, user="postgres")
         assert psql.stdin is not None
         assert psql.stdout is not None
         psql.stdin.write(f"begin;\nlock table {self._table};\n\\echo {LOCKED}")
@@ -32,4 +32,10 @@ class HeldLock:
         psql, self._psql = self._psql, None
         assert psql is not None, "the lock was never held"
         psql.communicate(timeout=10)
-        wait_until(lambda: not w.pg1.processes("psql"), 10, "the lock is given up")
+        # The watcher of a protected primary runs psql too.
+        ours = " ".join(PSQL)
+        wait_until(
+            lambda: all(process.command != ours for process in w.pg1.processes("psql")),
+            10,
+            "the lock is given up",
+        )
