@@ -121,12 +121,14 @@ ADDED: Mapping[str, frozenset[str]] = {
             "max_unseen_writes_s",
             "on_crash",
             "power_off_s",
+            "quick_rejoin",
             "restart",
             "restart_without_standbys",
             "synchronous_strict",
         }
     ),
     "Promote": frozenset({"is_strict"}),
+    "PrimaryRecord": frozenset({"restarts"}),
     "Rejoin": frozenset({"rebuild"}),
     "Rejoining": frozenset({"progress"}),
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
@@ -139,6 +141,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "SyncGuarantee": frozenset({"bypasses", "impostor"}),
     "Suspect": frozenset({"counted"}),
     "WalLoss": frozenset({"synchronous_only"}),
+    "WriteRecord": frozenset({"restarts"}),
 }
 """Fields added since the first release, as `"ClassInCode": {"name_in_code"}`.
 

@@ -12,6 +12,7 @@ from tests.sim.model.plan import KEEPER_SEEDS, NAMES, RECOVERY_SEEDS, plan_of
 from tests.sim.model.postgres import SyncNames
 from tests.sim.scenarios.catalog import CRASH, plan
 from tests.sim.scenarios.keeper import DISK_LOST, STANDBY_CUT, keeper_plan
+from tests.sim.scenarios.primary_lease import primary_lease_scenarios
 from tests.sim.scenarios.unattended import outages, unattended_scenarios
 from tests.sim.simulation import Simulation, run, run_plan
 from tests.sim.timeline import format_run, shrink
@@ -30,11 +31,34 @@ def test_ordinary_outage_ends_without_an_operator(name):
     assert run_plan(UNATTENDED[f"unattended: {name}"]).broken == ""
 
 
+@pytest.mark.parametrize("absence", ["daemon stops", "monitor loses power"])
+def test_watcher_restarts_a_primary_that_crashes_without_a_daemon(absence):
+    scenarios = dict(primary_lease_scenarios(plan, 1))
+    assert run_plan(scenarios[f"lease: a crash after the {absence}"]).broken == ""
+
+
 def test_blocked_deadline_does_not_cause_a_busy_loop():
     """In this seed a revert is due while no standby can take over."""
     found = run(452)
     assert found.broken == ""
     assert found.turns < 1000
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(1000504, id="the monitor reboots while it suspects the primary"),
+        pytest.param(1000714, id="a report in etcd is older than its reader's boot"),
+        pytest.param(1000766, id="the oldest host program's switch fires before a reboot"),
+    ],
+)
+def test_rare_sequence_violates_no_invariant(seed):
+    assert run(seed).broken == ""
+
+
+def test_minimum_outage_allows_for_a_start_after_a_power_off():
+    plans = [p for name, p in primary_lease_scenarios(plan, 1) if "races with the fence" in name]
+    assert {run_plan(p).broken for p in plans} == {""}
 
 
 def test_the_same_seed_is_the_same_run():
