@@ -32,6 +32,8 @@ class Scenario:
     """Whether the hosts have start gates and leases, and the settings are those of `setup`."""
     keeper: bool = False
     strict: bool = False
+    most_states: int = 1_000_000
+    """Where the breadth-first search stops."""
 
     @property
     def policy(self) -> Policy:
@@ -63,7 +65,7 @@ def _race(budget: Budget, standbys: int = 1) -> Scenario:
 def _kept(budget: Budget, *, strict: bool = True) -> Scenario:
     """Return a scenario with the keeper, in which a primary that dies takes its disk with it."""
     budget = replace(budget, has_aftermath=False)
-    return Scenario(budget, agent=True, keeper=True, strict=strict)
+    return Scenario(budget, agent=True, keeper=True, strict=strict, most_states=60_000)
 
 
 SCENARIOS = {

@@ -34,6 +34,7 @@ def findings(name: str) -> Findings:
         known=scenario.known,
         agent=scenario.agent,
         gated=scenario.gated,
+        limit=scenario.most_states,
     )
     print(f"\n{name}: {found.states} states, {found.steps} steps, {found.depth} deep")  # noqa: T201
     return found

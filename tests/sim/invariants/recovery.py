@@ -30,6 +30,7 @@ class RecoveryChecks:
     fail: Callable[[str], None]
     failed_starts: Counter[NodeName] = field(default_factory=Counter[NodeName])
     """The consecutive starts by a daemon that have failed, for each node."""
+    daemon_restarts: Counter[str] = field(default_factory=Counter[str])
     wrong_gate_since: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
 
     def started(self, server: Server, promoted: NodeName | None) -> None:
@@ -69,6 +70,10 @@ class RecoveryChecks:
     def restart_checked(self, d: Daemon, effect: Restart, began: float) -> None:
         """Check a restart that has passed the daemon's last checks, which started at `began`."""
         host = self.world.hosts[effect.node]
+        if self.daemon_restarts[d.name] != d.restarts:
+            # A daemon that died before it journaled a failure repeats that start.
+            self.daemon_restarts[d.name] = d.restarts
+            self.failed_starts -= Counter([host.name])
         stopped_at = host.stopped_on_purpose_at
         probed_at = d.machine.view.report(host.name).began_at - d.clock_offset
         if (
