@@ -190,8 +190,20 @@ def nothing_runs(view: PrimaryView) -> HostFacts | None:
     facts = view.host
     if facts is None or facts.processes or facts.listener or not sql_is_silent(view):
         return None
-    streams = any(streams_directly(r, view.primary.name, view.policy) for r in view.standbys)
+    connected = (standby for standby in view.standbys if not _is_cut_off(standby, view))
+    streams = any(streams_directly(r, view.primary.name, view.policy) for r in connected)
     return None if streams else facts
+
+
+def _is_cut_off(standby: NodeReport, view: PrimaryView) -> bool:
+    """Return whether a standby cannot notice a crash, because its link to the primary is down.
+
+    It keeps showing a stream until `wal_receiver_timeout`.
+    """
+    look, receiver = standby.reach_primary, standby.server and standby.server.receiver
+    has_no_route = look.outcome in (Outcome.TIMED_OUT, Outcome.HOST_UNREACHABLE)
+    silent_s = 0.0 if receiver is None else receiver.message_age_s or 0.0
+    return has_no_route and silent_s >= view.policy.threshold_s
 
 
 SHUT_DOWN = frozenset({ControlState.SHUT_DOWN, ControlState.SHUT_DOWN_IN_RECOVERY})

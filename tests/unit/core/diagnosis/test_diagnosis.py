@@ -296,3 +296,12 @@ def test_failing_journal_is_diagnosed_as_blind():
 def test_veto_and_blind_diagnoses_cannot_be_overridden():
     assert {D.BLIND, D.PARTITIONED, D.SPLIT_BRAIN, D.DEMOTED, D.UNCLEAR}.isdisjoint(OVERRIDABLE)
     assert FINE <= OVERRIDABLE
+
+
+@pytest.mark.parametrize(
+    ("age", "reach", "is_crash"),
+    [(4, Outcome.TIMED_OUT, True), (1, Outcome.TIMED_OUT, False), (20, Outcome.NOT_TRIED, False)],
+)
+def test_stale_stream_hides_a_crash_unless_the_standby_is_cut_off(age, reach, is_crash):
+    daemon = watching().sees(dead(), streaming(age=age, reach=reach))
+    assert (daemon.machine.diagnosis is D.CRASHED) == is_crash
