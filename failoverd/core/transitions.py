@@ -108,6 +108,8 @@ def starting(
     """Wait until every node has been probed, then start watching or resume a failover."""
     if not all(machine.view.report(node).round for node in policy.nodes):
         return state
+    if policy.keeper and machine.keeper_seen is None:
+        return state  # An election would take the keeper for lost. It soon reports, or is failing.
     if state.resuming and machine.incident is not None and machine.memory.primary is not None:
         return resume_incident(machine.incident, machine.memory.primary, machine, now, policy)
     if state.settling is not None and state.settling.primary == machine.memory.primary:

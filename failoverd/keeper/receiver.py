@@ -67,7 +67,7 @@ class Keeper:
         self._polled: tuple[int, int] | None = None
         self._store: Store | None = None
         self._report = KeeperReport(KeeperState.CONNECTING)
-        self._report_at = 0.0
+        self._report_at: float = clock.monotonic() + REPORT_EVERY_S  # The first order comes sooner.
         self._retry_s = FIRST_RETRY_S
 
     def run(self) -> NoReturn:

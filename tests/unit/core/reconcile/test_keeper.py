@@ -5,11 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import Lsn, Slot
+from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.reporting.journal_entry import durable_change
-from failoverd.core.state.effects import Confirm, Promote, Salvage
+from failoverd.core.state.effects import Confirm, Fence, Promote, Salvage
 from failoverd.core.state.events import OperatorPause
 from failoverd.core.state.results import Promoted
+from failoverd.core.state.states import Starting
 from tests.support.builders import HERE, PG1, PG2, WORDS, gone, healthy
 from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.keeper import (
@@ -51,6 +53,14 @@ def test_restarted_daemon_attaches_the_keeper_once_it_has_seen_the_primary():
     assert followed(daemon.sees(healthy(), gone())) == (PG1, 1)
 
 
+def test_restarted_daemon_decides_nothing_before_the_keepers_first_report():
+    daemon = with_keeper().restarted()
+    report, daemon.report = daemon.report, None
+    assert isinstance(daemon.loses_primary().state, Starting)
+    daemon.report = report
+    assert daemon.loses_primary().asked(Fence)
+
+
 def test_paused_daemon_keeps_the_keeper_attached_and_follows_a_promotion_by_hand():
     daemon = with_keeper().told(OperatorPause("ann"))
     assert followed(daemon) == (PG1, 1)
@@ -74,7 +84,9 @@ def test_advancing_standby_releases_wal_without_a_journal_write():
 
 def test_slot_shows_the_position_of_a_standby_that_was_never_seen():
     primary = healthy(slots=(Slot("pg2", False, "reserved", 700),))
-    daemon = KeeperDaemon(KEPT).keeps_seeing(primary, gone())
+    daemon = KeeperDaemon(KEPT, report=KeeperReport(KeeperState.DETACHED)).keeps_seeing(
+        primary, gone()
+    )
     assert keeper_order(daemon.machine).keep_from == Lsn(HERE - 700)
 
 
