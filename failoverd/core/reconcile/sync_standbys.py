@@ -48,20 +48,20 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
         return _with_change(
             _confirm_in_force(machine, report.server), _dormant_change(machine, policy)
         )
-    change = machine.synchronous
-    if change is not None and (change.standby, change.names) == (None, wanted):
-        return machine
     # After a name is removed, an earlier commit may be on none of the receivers that are left. A
     # failover then either honors both settings until they have caught up, or neither.
     honors_both = policy.synchronous_strict or policy.keeper
     lowers = wanted_count < count or not (honors_both or names <= wanted_names)
+    # A poll may replace the guarantee while the change is in flight, so it is marked every time.
     promise = machine.memory.promise
     if promise is not None and lowers:
         promise = replace(promise, void=True, earlier=None, pending="")
     elif promise is not None:
         promise = replace(promise, pending=wanted)
-    memory = replace(machine.memory, promise=promise)
-    return replace(machine, memory=memory, synchronous=SyncChange(wanted, lowers))
+    change = machine.synchronous
+    if change is None or (change.standby, change.names) != (None, wanted):
+        change = SyncChange(wanted, lowers)
+    return replace(machine, memory=replace(machine.memory, promise=promise), synchronous=change)
 
 
 def _with_change(machine: Machine, change: SyncChange | None) -> Machine:

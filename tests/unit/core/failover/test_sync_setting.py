@@ -167,3 +167,20 @@ def test_cloned_keeper_suspends_the_guarantee_until_it_is_gone():
     assert daemon.machine.memory.promise.impostor.name == NAME
     daemon.keeps_seeing(healthy(sync=WITH_KEEPER, senders=rows[:2]), standby())
     assert daemon.machine.memory.promise.in_force
+
+
+@pytest.mark.parametrize("is_seen_late", [False, True])
+def test_setting_in_flight_is_honored_when_the_current_one_takes_force(is_seen_late):
+    policy, both = replace(STRICT, nodes=TRIO.nodes), 'ANY 1 ("pg2", "pg3")'
+    before = 'FIRST 1 ("pg2")' if is_seen_late else ONLY_PG2
+    daemon = KeeperDaemon(policy).keeps_seeing(
+        healthy(sync=before), streaming(100), gone(), polls=1
+    )
+    rows = standby_row(HERE - 100), sender(PG3)
+    daemon.sees(healthy(sync=before, senders=rows), streaming(100), streaming())
+    assert daemon.settings == {PG1: both}
+    rows = standby_row(), sender(PG3)
+    daemon.sees(healthy(sync=ONLY_PG2, senders=rows), streaming(), streaming())
+    assert daemon.settings == {PG1: both}
+    daemon.sees(gone(), streaming(), gone())
+    assert trial_election(None, daemon.machine, policy, disk_is_lost=True).candidate is None
