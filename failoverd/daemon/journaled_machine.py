@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import Epoch, Instant, Now
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.keeper import update_keep_from
 from failoverd.core.reporting.journal_entry import JournalEntry, incident_of_step, journal_entry
 from failoverd.core.state.effect_traits import effect_queue
 from failoverd.core.state.effects import Effect
@@ -256,7 +257,9 @@ class JournaledMachine:
         if isinstance(event, Observed):
             view = replace(event.view, journal_failing=self.journal_failing)
             before = self.machine
-            self.machine = before.with_view(Observed(view, keeper=event.keeper), policy)
+            after = before.with_view(Observed(view, keeper=event.keeper), policy)
+            # Otherwise the keeper would fill up with WAL that the standbys have.
+            self.machine = after if after.in_procedure else update_keep_from(after, policy)
             yield StepDone(before, event, self.machine, None)
 
     def _effects_to_start(self, wanted: tuple[Effect, ...]) -> EffectsToStart:

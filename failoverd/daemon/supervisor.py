@@ -405,6 +405,8 @@ class Supervisor:
                         self._effects.end_salvage()
                     self._order_keeper()
                     self._effects.begin(group, request)
+        if not done:
+            self._order_keeper()  # Commits may wait for it, even if the journal cannot be written.
         self.stepped_at = clock.monotonic()
         self.read_routing.stepped()
         self.end_to_end.stepped()

@@ -281,6 +281,8 @@ class Daemon:
                 case EffectsToStart():
                     self._check(self, due)
                     self._start(due)
+        if not done and self.world.keeper is not None:
+            self.world.keeper.obey(keeper_order(self.machine))
         if done and primary != self.machine.memory.primary:
             life.rounds.look_at_everyone()
             life.looks.hasten()

@@ -92,6 +92,14 @@ def _absent_receivers(plan: Planned) -> Scenarios:
     yield "the standby returns, the daemon leaves", plan(
         replace(STANDBY_CUT, lasts=9.4), replace(returns, at=17.5), longest_wait_s=1.0
     )  # fmt: skip
+    no_journal = Fault(8.0, "journal fails", "writer", 22.0)
+    yield "the daemon restarts without its journal", plan(
+        cut, no_journal, Fault(9.0, "daemon dies", "writer", 1.0), longest_wait_s=8.0
+    )  # fmt: skip
+    yield "it releases WAL while the journal fails", plan(
+        no_journal, Fault(8.5, "order", "pause for 5 s"), replace(STANDBY_CUT, at=26.0),
+        keeper_records=40, longest_wait_s=NO_PAUSE_S,
+    )  # fmt: skip
     full = Fault(10.0, "keeper's disk full", "writer", 14.0)
     for word, strict in (("strict", True), ("managed", False)):
         yield f"{word}, a full disk", plan(cut, full, strict=strict, failovers=0)
