@@ -52,7 +52,8 @@ def keeper_order(machine: Machine) -> KeeperOrder | None:
 def update_keep_from(machine: Machine, policy: Policy) -> Machine:
     """Record up to where the standbys have the WAL, so that the keeper may release it.
 
-    While none is streaming, the position stays where it was, because any of them may return.
+    While none is streaming, the position stays where it was, because any of them may return. It
+    advances only if the keeper has missed WAL that a standby got, which the primary may remove.
     """
     memory = machine.memory
     primary = machine.view.server(memory.primary)
@@ -79,8 +80,18 @@ def _keep_from(machine: Machine, primary: ServerFacts, policy: Policy) -> Lsn | 
     streaming = [_streamed_position(machine, primary, node) for node in standbys]
     if not standbys or any(streaming):
         return min(filter(None, streaming), default=None)
-    last_known = (_last_position(machine, primary, node) for node in standbys)
-    return machine.memory.keep_from or max(filter(None, last_known), default=None)
+    memory, report = machine.memory, machine.keeper_seen
+    known = {n: at for n in standbys if (at := _last_position(machine, primary, n)) is not None}
+    if memory.keep_from is None or report is None:
+        return memory.keep_from or max(known.values(), default=None)
+    end = Lsn(0) if report.wal is None else report.wal.end
+    # A slot shows a standby's position only once that standby has streamed from this primary.
+    ahead = (
+        position
+        for node, position in known.items()
+        if position > end and memory.standby_timelines.get(node) == memory.timeline
+    )
+    return max([memory.keep_from, *ahead])
 
 
 def _streamed_position(machine: Machine, primary: ServerFacts, node: NodeName) -> Lsn | None:

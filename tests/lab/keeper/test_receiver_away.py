@@ -87,3 +87,24 @@ def test_strict_without_keeper_lets_commits_wait_until_an_operator_relaxes_it(la
     w.pg2.start()
     w.ledger.wait_for(20, 60)
     assert w.ledger.check(w.pg1, enough=40).lost == ()
+
+
+@pytest.mark.campaign
+def test_keeper_that_returns_after_the_standby_has_left_releases_the_commits(lab):
+    w = kept(lab, failover={"restart": False})
+    w.pg1.sql("alter system set wal_keep_size = 0")
+    w.pg1.reload()
+    w.daemon.kill()
+    for _ in range(3):
+        w.ledger.wait_for(20, 60)
+        w.pg1.sql("select pg_switch_wal()")
+    w.ledger.wait_for(20, 60)
+    w.pg1.sql("checkpoint")
+    w.pg2.pg_ctl_stop("immediate")
+    assert_commits_wait(w, w.pg1, 1)
+    w.restart()
+    w.ledger.wait_for(50, 40)
+    lab.part(w.pg1, w.pg2)
+    w.pg2.start()
+    destroy_primary(w)
+    assert_failover_loses_nothing(w)

@@ -59,7 +59,7 @@ RECEIVERS = of(
         "        keep_from = _keep_from(machine, primary, policy)\n", "        keep_from = primary.written_lsn\n",
      "The keeper starts at the primary's position, and releases WAL that no standby has."),
     ("absent-standby-forgotten",
-        "    return machine.memory.keep_from or max(filter(None, last_known), default=None)\n", "    return None\n",
+        "    if memory.keep_from is None or report is None:\n", "    if True:\n        return None\n    if report is None:\n",
      "A full keeper drops the WAL that an absent standby needs."),
     ("old-disk-believed-over-keeper",
         "    if kept is None or proof.wal_end is None or kept.end <= proof.wal_end.end:\n", "    if True:\n",

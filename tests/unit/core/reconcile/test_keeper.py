@@ -16,6 +16,7 @@ from tests.support.builders import HERE, PG1, PG2, WORDS, gone, healthy
 from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.keeper import (
     KEPT,
+    SEGMENT,
     WITH_KEEPER,
     KeeperDaemon,
     keeper_row,
@@ -102,3 +103,17 @@ def test_new_primary_retains_wal_for_the_lost_one_and_thus_for_the_keeper():
     daemon.answered(Confirm, replace(CONFIRMED, switch_point=Lsn(HERE + 8)))
     assert [slot.name for slot in daemon.machine.memory.slots_owed] == ["pg1"]
     assert keeper_order(daemon.machine).keep_from == Lsn(HERE + 8)
+
+
+def test_wal_that_the_standby_got_during_the_keepers_absence_is_not_required():
+    later = HERE + 20 * SEGMENT
+    slot = Slot("pg2", False, "reserved", 700)
+    daemon = with_keeper().restarted(3600)
+    daemon.sees(healthy(later, sync=WITH_KEEPER, slots=(slot,)), gone())
+    assert keeper_order(daemon.machine).keep_from == Lsn(later - 700)
+
+
+def test_slot_does_not_release_wal_that_the_keeper_has():
+    daemon = with_keeper(lag=500)
+    daemon.sees(healthy(sync=WITH_KEEPER, slots=(Slot("pg2", False, "reserved", 0),)), gone())
+    assert keeper_order(daemon.machine).keep_from == Lsn(HERE - 500)
