@@ -312,7 +312,7 @@ class Keeper:
         with self._store_errors():
             store.verify()
             if order.source is not None and _is_current(store, order.source):
-                store.trim(order.keep_from or 0)
+                store.release(order.keep_from or 0)
             self._report = replace(
                 self._report,
                 wal=store.wal,

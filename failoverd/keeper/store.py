@@ -337,6 +337,19 @@ class Store:
         else:
             raise StoreFull(f"the disk of {self.directory.path} is nearly full")
 
+    def release(self, standby_end: int) -> None:
+        """Release the WAL that the standbys have, except for the start of an unfinished record.
+
+        A standby that has restarted reports only its last complete record, and a failover must be
+        able to append to that.
+        """
+        if self.layout is None:
+            return
+        self.trim(max(0, standby_end - self.layout.segment_bytes // 16))
+        # The primary need not have kept an earlier segment than the standbys'.
+        retained_from = self.layout.segment_of(min(standby_end, self.flushed))
+        self.repeat_from = max(self.repeat_from, retained_from)
+
     def trim(self, keep_from: int) -> None:
         """Release the segments that end at or before `keep_from`."""
         if self.layout is None:

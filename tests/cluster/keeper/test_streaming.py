@@ -66,7 +66,7 @@ async def test_segments_before_keep_from_are_recycled(shared, keeper):
     end = write_wal(shared, 20 * MB)
     await keeper.catch_up(shared)
 
-    keeper.send(keep_from=end - 1)
+    keeper.send(keep_from=end - 1 + MB // 16)
     await keeper.until(lambda: len(keeper.segments()) == SPARE_SEGMENTS + 1, "it trims")
     inodes = {file.stat().st_ino for file in keeper.segments()}
     write_wal(shared, 3 * MB)
@@ -243,3 +243,18 @@ async def test_each_major_version_streams_across_a_promotion(
     sql(new, message(1))
     wal = await keeper.assert_holds(new, begin)
     assert (wal.name, wal.timeline) == (name, 2)
+
+
+async def test_start_of_a_record_that_the_standby_has_in_part_is_kept(shared, keeper):
+    """After a restart, a standby reports only the end of its last complete record."""
+    await keeper.follow(shared, keep_from=flushed(shared))
+    boundary = write_wal(shared, 4 * MB) // MB * MB
+    await keeper.catch_up(shared)
+
+    keeper.send(keep_from=boundary)
+
+    def start():
+        return 0 if keeper.report.wal is None else keeper.report.wal.start.bytes
+
+    await keeper.until(lambda: start() >= boundary - MB, "it trims")
+    assert start() == boundary - MB
