@@ -119,7 +119,7 @@ def status_update(flushed: int, unix_time: float, *, wants_reply: bool = False) 
 
 
 def parse_keepalive(body: memoryview) -> Keepalive:
-    if body[:1] == b"k" and len(body) == _KEEPALIVE.size:
+    if bytes(body[:1]) == b"k" and len(body) == _KEEPALIVE.size:
         _, server_end, _, wants_reply = _KEEPALIVE.unpack(body)
         return Keepalive(server_end, wants_reply)
     raise ProtocolError("a replication message is neither WAL nor a keepalive")

@@ -200,8 +200,8 @@ def _is_cut_off(standby: NodeReport, view: PrimaryView) -> bool:
 
     It keeps showing a stream until `wal_receiver_timeout`.
     """
-    look, receiver = standby.reach_primary, standby.server and standby.server.receiver
-    has_no_route = look.outcome in (Outcome.TIMED_OUT, Outcome.HOST_UNREACHABLE)
+    receiver = None if standby.server is None else standby.server.receiver
+    has_no_route = standby.reach_primary.outcome in (Outcome.TIMED_OUT, Outcome.HOST_UNREACHABLE)
     silent_s = 0.0 if receiver is None else receiver.message_age_s or 0.0
     return has_no_route and silent_s >= view.policy.threshold_s
 
