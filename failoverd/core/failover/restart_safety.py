@@ -20,6 +20,7 @@ from failoverd.core.facts.cluster import (
     Outcome,
 )
 from failoverd.core.facts.dead_man import FIRED
+from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine, mode_of
@@ -213,6 +214,9 @@ def required_position(machine: Machine) -> Lsn | None:
     ]
     if memory.primary_lsn is not None:
         positions.append(Lsn(max(0, memory.primary_lsn.bytes - UNFLUSHED_BYTES)))
+    kept = observed_keeper(machine)
+    if kept is not None and kept.last_record < kept.end:  # Otherwise it may end inside a record.
+        positions.append(kept.end)
     return max(positions, default=None)
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from failoverd.core.facts.cluster import Lsn, SyncBypass, Timeline, WalEnd, WalLoss
 from failoverd.core.facts.keeper import KEEPER, KeeperReport, KeeperState
+from failoverd.core.failover.restart_safety import required_position
 from failoverd.core.state.effects import Fence, FreezeKeeper, Promote, Salvage
 from failoverd.core.state.results import Fenced, NotSalvaged, Salvaged
 from failoverd.core.state.states import Blocked, Electing, Promoting, Reverting, Salvaging
@@ -141,3 +142,12 @@ def test_keeper_that_was_named_only_briefly_still_counts_until_the_standby_catch
     for names in (WITH_KEEPER, alone):
         daemon.sees(healthy(HERE + 900, sync=names, senders=(standby_row(),)), standby())
     assert isinstance(daemon.loses_primary().state, Blocked)
+
+
+@pytest.mark.parametrize(("last_record", "required"), [(8960, 9000), (9000, 0)])
+def test_restarted_primary_must_have_the_keepers_complete_records(last_record, required):
+    """A keeper that has not read its WAL again may report a position inside a record."""
+    daemon = with_keeper()
+    wal = replace(kept(HERE + 9000), last_record=Lsn(HERE + last_record))
+    daemon.report = KeeperReport(KeeperState.CONNECTING, wal)
+    assert required_position(daemon.sees(dead(), standby()).machine) == Lsn(HERE + required)
