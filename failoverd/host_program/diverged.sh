@@ -42,14 +42,17 @@ find_oldest() {
 
 # Count the commits in pg_waldump's output, and pass on the error with which it stops. That error
 # reads "error in WAL record at LAST: invalid record length at END: ...", but some variants omit
-# END.
+# END. A transaction that is still prepared counts too, because its coordinator relies on it.
 count_commits() {
 	awk '
 		/ desc: COMMIT(_PREPARED)? / { commits++; when = $0; sub(/.* desc: COMMIT(_PREPARED)? /, "", when)
 			sub(/^[0-9]+: /, "", when); sub(/;.*/, "", when); if (!first) first = when; last = when }
+		/ desc: PREPARE / { xid = $0; sub(/.* tx: */, "", xid); prepared[xid + 0] }
+		/ desc: (COMMIT|ABORT)_PREPARED / { xid = $0; sub(/.*_PREPARED /, "", xid); delete prepared[xid + 0] }
 		/^pg_waldump: / { if (!said) said = $0 }
 		END {
-			print "commits=" commits + 0
+			for (xid in prepared) undecided++
+			print "commits=" commits + undecided
 			if (commits) { print "first_commit=" first; print "last_commit=" last }
 			if (said) print "said=" said
 		}'

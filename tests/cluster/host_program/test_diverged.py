@@ -94,6 +94,20 @@ async def test_server_without_writes_after_the_fork_has_no_commits_to_lose(diver
     assert Lsn.parse(answer.field("end")) - Lsn.parse(fork) < 8192
 
 
+async def test_transaction_that_is_still_prepared_counts_once(diverged):
+    primary, standby = diverged
+    fork = await fork_of(standby)
+    postgres.sql(primary, "alter system set max_prepared_transactions = 3;")
+    postgres.stop(primary)
+    postgres.start(primary)
+    for name in "abc":
+        postgres.sql(primary, f"begin; insert into t values (1); prepare transaction '{name}';")
+    postgres.sql(primary, "commit prepared 'a';")
+    postgres.sql(primary, "rollback prepared 'b';")
+    answer = await (await client_for(primary)).call("diverged", timeline="1", start=fork)
+    assert answer.field("commits") == "2", answer.run
+
+
 async def test_removed_wal_makes_the_count_incomplete(diverged):
     primary, standby = diverged
     fork = await fork_of(standby)
