@@ -530,7 +530,7 @@ def _fence_times(records: Told) -> list[WallTime]:
     return [
         at
         for at, entry in before
-        if entry.to_state is StateName.ELECTING
+        if entry.to_state in (StateName.ELECTING, StateName.PROMOTING)
         and entry.from_state in (StateName.FENCING, StateName.BLOCKED)
     ]
 

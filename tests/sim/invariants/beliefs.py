@@ -288,6 +288,8 @@ class Beliefs:
             stream = world.server(other.name).stream
             if other.server is None or stream is None or stream.upstream != name:
                 continue
+            if other.reach_primary.outcome in (Outcome.TIMED_OUT, Outcome.HOST_UNREACHABLE):
+                continue  # It is cut off, so it cannot notice the crash.
             if stream.heard_at < min(began, other.server.seen_at - d.clock_offset):
                 self.fail(
                     f"{d.name} says that {name} is {m.diagnosis}, and {other.name} streams from it"
