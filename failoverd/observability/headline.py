@@ -516,7 +516,10 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
     if lost is None:
         return "not known yet"
     if incident.get("synchronous_only"):
-        return "no synchronous commit"
+        if proven:
+            return "no synchronous commit"
+        # Some role or database skips the wait, so acknowledged commits may be missing.
+        return f"{f'{size(lost)} (estimate)' if lost else 'unknown'}, but no synchronous commit"
     if proven:
         return size(lost) if lost else "nothing"
     return f"{size(lost)} (estimate)" if lost else "unknown"

@@ -715,8 +715,8 @@ METRICS = (
     ),
     Metric(
         "failoverd_wal_lost_exact", "gauge", (),
-        "1 if `failoverd_wal_lost_bytes` was read from the old primary's disk, 0 if it is an"
-        " estimate (docs/data-loss.md).",
+        "1 if `failoverd_wal_lost_bytes` was read from the old primary's disk, or is 0 because no"
+        " synchronous commit was lost. 0 if it is an estimate (docs/data-loss.md).",
         lambda cluster: _single(cluster.wal_lost_exact),
     ),
     Metric(

@@ -194,7 +194,8 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
             return _salvaging_text(state, election)
         case states.Promoting() as state:
             stated = stated_loss(after, state.loss)
-            loss = "No data is lost" if stated.nothing else capital(stated.sentence)
+            is_lossless = stated.nothing and not stated.synchronous_only
+            loss = "No data is lost" if is_lossless else capital(stated.sentence)
             return f"Promoting {state.candidate}. {qualified(loss, after.left_behind)}."
         case states.Confirming() as state:
             return f"Checking that {state.candidate} accepts writes."

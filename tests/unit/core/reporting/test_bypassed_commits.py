@@ -13,7 +13,7 @@ from failoverd.core.state.effects import Confirm, MeasureLoss, Promote, Salvage
 from failoverd.core.state.events import Replied
 from failoverd.core.state.results import Confirmed, LossMeasured, Promoted, Salvaged
 from failoverd.daemon.notifications import notice, with_keeper_wal
-from failoverd.observability.headline import account
+from failoverd.observability.headline import account, lost_text
 from failoverd.observability.incident_report import document, markdown, summary
 from failoverd.observability.metrics import ClusterMetrics
 from tests.support.builders import HERE, PG2, WORDS, cut_off, dead
@@ -130,3 +130,17 @@ def test_old_disk_proves_loss_if_every_commit_was_flushed(failover):
     pair = failover()
     assert pair.headline.endswith("and no data was lost.")
     assert pair.metrics.wal_lost_exact
+
+
+def test_log_claims_only_synchronous_commits_while_old_disk_is_unread():
+    unread, read = (" ".join(e.sentence for e in p.entries) for p in (loses_disk(), crashes()))
+    assert "Promoting pg2. No commit that waited for synchronous replication is lost." in unread
+    assert "Promoting pg2. No data is lost." in read
+
+
+@pytest.mark.parametrize(
+    ("failover", "start"), [(lambda: loses_disk(LOCAL), ""), (lambda: crashes(OFF), "unknown")]
+)
+def test_lost_column_shows_that_bypassed_commits_may_be_lost(failover, start):
+    text = lost_text(summary("main", 1, failover().records))
+    assert text.startswith(start) and text.endswith(", but no synchronous commit")
