@@ -257,7 +257,7 @@ def journal_entry(
     parts += [restart_change_text(before, after), rolling_restart_change_text(before, after)]
     is_relax = isinstance(event, events.OperatorRelaxes)
     parts += [
-        dead_man_change_text(before, after),
+        "" if _failed_to_disarm(event) else dead_man_change_text(before, after),
         "" if is_relax else relaxation_end_text(before, after, policy),
         _synchronous_text(before, after, policy),
     ]
@@ -305,6 +305,15 @@ def journal_entry(
         failed_s_ago=failed_s_ago,
         commits_hang=confirmed.sync_blocked if confirmed else lacks_synchronous_standbys(after),
     )
+
+
+def _failed_to_disarm(event: events.Event) -> bool:
+    """Return whether disarming failed. The daemon may then forget a switch that is still armed."""
+    match event:
+        case events.Replied(effect=effects.DisarmDeadMan(), result=results.EffectFailed()):
+            return True
+        case _:
+            return False
 
 
 def _is_undone(before: Machine, after: Machine) -> bool:

@@ -21,7 +21,7 @@ from failoverd.core.state.events import (
     OperatorResume,
     Replied,
 )
-from failoverd.core.state.results import DeadManDisarmed, EffectFailed
+from failoverd.core.state.results import STALE_EPOCH, DeadManDisarmed, EffectFailed
 from failoverd.core.state.states import Paused, Watching
 from failoverd.core.wanted_effects import wanted_effects
 from failoverd.journal.codec import decode, encode
@@ -243,6 +243,19 @@ def test_daemon_shutdown_disarms(answer):
     assert not daemon.machine.dead_man.can_prove
     daemon.answered(DisarmDeadMan, answer)
     assert daemon.machine.dead_man is None or daemon.machine.dead_man.failed == 1
+
+
+@pytest.mark.parametrize(
+    ("answer", "is_disarmed"),
+    [(DeadManDisarmed(WORDS), True), (EffectFailed(STALE_EPOCH, WORDS), False)],
+)
+def test_log_says_disarmed_only_if_host_confirmed_it(answer, is_disarmed):
+    daemon = armed().told(OperatorPause("dba"))
+    before = daemon.machine
+    reply = Replied(before.visit, daemon.asked(DisarmDeadMan)[0], answer)
+    assert daemon.happens(reply).machine.dead_man is None
+    entry = journal_entry(before, reply, daemon.machine, daemon.policy)
+    assert ("is disarmed" in entry.sentence) is is_disarmed
 
 
 @pytest.mark.parametrize("change", [{"dead_man": None}, {"mode": Mode.OBSERVE}])
