@@ -130,7 +130,8 @@ def check_lines(cluster: str, document: Readiness, *, everything: bool) -> Itera
                 shown_fixes.add(result["fix"])
     for result in document["checks"]:
         if result.get("note"):  # The daemon of an earlier release omits this field.
-            yield f"note  {cluster}/{result['node']}: {result['sentence']}"
+            where = f"{cluster}/{result['node']}" if result["node"] else cluster
+            yield f"note  {where}: {result['sentence']}"
     yield from _skipped_check_lines(cluster, document["checks"], everything=everything)
     if everything:
         yield from _passed_check_lines(cluster, document["checks"])

@@ -402,6 +402,8 @@ def _restart(node: NodeName, machine: Machine, policy: Policy) -> RestartStatus 
     """Return the restart in progress, or the reason why a server that is down is not restarted."""
     restart = machine.restarts.get(node)
     if restart is not None and restart.phase is not RestartPhase.RUNNING:
+        if restart.phase is RestartPhase.REFUSED and machine.view.report(node).heard:
+            return None  # The request was withdrawn because the server is up.
         is_pending = restart.phase in (RestartPhase.REQUESTED, RestartPhase.STARTED)
         failed = max(0, len(restart.failed_starts) - is_pending)
         return {"phase": str(restart.phase), "why": restart.why, "failed_starts": failed}

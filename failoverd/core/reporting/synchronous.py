@@ -58,8 +58,10 @@ def keeper_fix(machine: Machine, policy: Policy) -> str:
     standbys = standbys_served_by_keeper(machine, policy)
     match report and report.state:
         case KeeperState.FULL:
-            catch_up = f"let {' or '.join(standbys)} catch up, " if standbys else ""
-            return f"{catch_up}free space on the keeper's disk, or raise keeper.max_size"
+            catch_up = f"let {' or '.join(standbys)} catch up, or " if standbys else ""
+            if report and "keeper.max_size" in report.detail:
+                return f"{catch_up}raise keeper.max_size and run `failoverd reload`"
+            return f"{catch_up}free space on the keeper's disk"
         case KeeperState.GAP:
             node = shell_word(standbys[0]) if standbys else "NODE"
             return f"failoverd rebuild {node}"

@@ -1,4 +1,4 @@
-"""`failoverd check` checks all clusters concurrently."""
+"""`failoverd check` checks all clusters concurrently, and prints its results."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from threading import Barrier
 from click.testing import CliRunner
 
 from failoverd.cli import check_direct
+from failoverd.cli.check import check_lines
 from failoverd.cli.main import cli
 from failoverd.config import load as load_module
 from tests.support.config_files import SHORT
@@ -34,3 +35,8 @@ def test_clusters_are_checked_concurrently_and_reported_in_order(tmp_path, monke
     result = CliRunner().invoke(cli, ["-c", str(config), "check", "--direct", "--json"])
     assert [item["of"] for item in json.loads(result.stdout)["clusters"].values()] == names
     assert result.exit_code == 0
+
+
+def test_note_without_node_names_only_the_cluster():
+    note = {"check": "keeper", "verdict": "pass", "node": "", "sentence": "streams", "note": True}
+    assert "note  main: streams" in check_lines("main", {"checks": [note]}, everything=False)

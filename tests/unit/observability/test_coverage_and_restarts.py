@@ -98,6 +98,15 @@ def test_refused_restart_gives_the_reason():
     assert "pg2 is not restarted: failover.restart is false" in cluster.reads()["status"]
 
 
+def test_withdrawn_restart_is_not_shown_for_running_server():
+    cluster = reported(replace(PAIR, on_crash=OnCrash.RESTART))
+    for _ in range(2):
+        cluster.sees(down_primary(), detached_standby(), after=0.25)
+    cluster.sees(primary(), standby()).sees(primary(), standby())
+    assert cluster.machine.restarts["pg1"].phase == "refused"
+    assert "is not restarted" not in cluster.reads()["status"]
+
+
 def test_giving_up_quotes_the_server_log_everywhere():
     cluster = reported(PAIR)
     for _ in range(3):

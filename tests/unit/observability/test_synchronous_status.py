@@ -62,6 +62,18 @@ def test_waiting_commits_come_first_with_causes_and_relax_command():
     assert ">failoverd relax --for 1h</pre>" in html and "raise keeper.max_size" in html
 
 
+@pytest.mark.parametrize(
+    ("detail", "fix"),
+    [
+        (FULL.detail, "raise keeper.max_size and run `failoverd reload`"),
+        ("the disk of /wal is nearly full", "free space on the keeper's disk"),
+    ],
+)
+def test_fix_for_full_keeper_matches_the_cause(detail, fix):
+    pair = StrictPair().runs().runs(5, replace(FULL, detail=detail), has_standby=False)
+    assert pair.status["keeper"]["fix"] == f"let pg2 catch up, or {fix}"
+
+
 def test_paused_daemon_offers_sql_instead_of_relax():
     pair = StrictPair().runs().told(OperatorPause("ann")).runs(5, FULL, has_standby=False)
     assert pair.screen.startswith("main: Commits on pg1 hang, because pg2 is down, and the keeper")
