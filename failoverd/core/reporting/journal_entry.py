@@ -29,7 +29,7 @@ from failoverd.core.failover.election import Election
 from failoverd.core.failover.preconditions import final_election
 from failoverd.core.failover.salvage import exact_loss
 from failoverd.core.failover.sync_setting import is_strict
-from failoverd.core.policy import Policy
+from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import dead_man_change_text
 from failoverd.core.reconcile.restarts import restart_change_text
 from failoverd.core.reconcile.split_brain import stale_writers
@@ -52,7 +52,7 @@ from failoverd.core.reporting.sentences import (
 from failoverd.core.reporting.synchronous import bytes_from_keeper, relaxation_end_text
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.jobs import Job
-from failoverd.core.state.machine import Machine
+from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import BlockReason, StateName, name_of
 from failoverd.text import as_sentence, size
 
@@ -391,6 +391,13 @@ def _synchronous_text(before: Machine, after: Machine, policy: Policy) -> str:
     was, now = before.synchronous, after.synchronous
     if now is None or (was is not None and (was.standby, was.names) == (now.standby, now.names)):
         return ""
+    is_paused = isinstance(after.state, states.Paused)
+    if is_paused or mode_of(after, policy) is Mode.OBSERVE:
+        when = "while paused" if is_paused else "in observe mode"
+        return (
+            f"synchronous_standby_names on {now.standby or after.memory.primary} should be"
+            f" '{now.names}', but failoverd does not change it {when}."
+        )
     if now.standby is not None:
         return (
             f"If {now.standby} is promoted, its commits will wait for {now.names or 'no standby'}."

@@ -11,6 +11,7 @@ from failoverd.api.page import ClusterOnPage, page
 from failoverd.cli.status import _at_rest
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.facts.keeper import KeeperState
+from failoverd.core.policy import Mode
 from failoverd.core.state.events import DeadlinePassed, OperatorPause, OperatorRelaxes
 from failoverd.observability.metrics import Metrics
 from tests.support.builders import HERE, PAIR, PG2, cut_off, hung, sender
@@ -79,6 +80,20 @@ def test_paused_daemon_offers_sql_instead_of_relax():
     assert pair.screen.startswith("main: Commits on pg1 hang, because pg2 is down, and the keeper")
     assert "alter system set synchronous_standby_names" in pair.screen
     assert "failoverd relax" not in pair.screen
+
+
+@pytest.mark.parametrize(
+    "passive",
+    [
+        lambda: StrictPair().runs().told(OperatorPause("ann")),
+        lambda: StrictPair(replace(STRICT, mode=Mode.OBSERVE)).runs(),
+    ],
+)
+def test_passive_daemon_does_not_log_that_it_restored_the_setting(passive):
+    pair = passive().runs(sync="")
+    log = " ".join(entry.sentence for entry in pair.entries)
+    assert f"""on pg1 should be 'ANY 1 ("pg2", "{NAME}")', but failoverd does not change""" in log
+    assert "Commits now wait" not in log
 
 
 def test_managed_cluster_is_not_told_to_relax():
