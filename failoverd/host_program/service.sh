@@ -13,7 +13,7 @@ find_unit() {
 # Succeed if UNIT is an umbrella for other units, like Debian's postgresql.service, or if it runs a
 # different server.
 runs_others() {
-	unit_properties=$(timeout -k 1 3 systemctl show -p Type -p ConsistsOf -p MainPID "$UNIT" 2>/dev/null </dev/null 9<&-)
+	unit_properties=$(timeout -k 1 3 systemctl show -p Type -p ConsistsOf -p MainPID -p ControlPID -p SubState "$UNIT" 2>/dev/null </dev/null 9<&-)
 	case $unit_properties in *Type=oneshot*) case $unit_properties in *ConsistsOf=[a-zA-Z0-9]*) return 0 ;; esac ;; esac
 	pid=${unit_properties#*MainPID=}
 	pid=${pid%%"$LINE_END"*}
@@ -62,11 +62,19 @@ service_stops() {
 	fi
 }
 
+# Cancel a start that can never end, because a new start would only wait for it. Debian's unit has no
+# timeout, and keeps waiting for the PID file of a server that was killed while it started.
+cancel_stuck_start() {
+	case $unit_properties in *SubState=start"$LINE_END"* | *SubState=start) ;; *) return 0 ;; esac
+	case $unit_properties in *MainPID=[1-9]* | *ControlPID=[1-9]*) ;; *) unit stop 10 >/dev/null || : ;; esac
+}
+
 # Start the server. On failure, MESSAGE holds the reason if one is known.
 start_service() {
 	MESSAGE=
 	find_unit
 	release_service || return 1
+	[ -z "$UNIT" ] || cancel_stuck_start
 	if [ -n "$FD_start_command" ]; then
 		run_command "$FD_command_seconds" "$FD_start_command" setsid
 	elif [ -n "$UNIT" ] && MESSAGE=$(unit start "$FD_start_seconds"); then

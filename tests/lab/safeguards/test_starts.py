@@ -251,3 +251,30 @@ def test_primary_restarts_after_a_pause_and_a_stop_of_the_daemon(lab):
     site.monitor.systemctl("stop", "failoverd")
     primary.systemctl("restart", primary.service)
     assert_same_primary_serves(site, primary, 10)
+
+
+NEVER_ENDING_START = """[Service]
+ExecStart=
+ExecStart=/bin/sh -c 'sleep 600 &'
+"""
+
+
+@pytest.mark.campaign
+def test_start_that_waits_for_a_killed_server_does_not_block_a_restart(lab):
+    """The drop-in leaves the unit waiting for a PID file, as a kill during the start can."""
+    site = FailoverdSite.build(lab)
+    (standby,) = site.standbys
+    directory = f"/run/systemd/system/{standby.service.removesuffix('.service')}.service.d"
+    standby.run(["mkdir", "-p", directory])
+    standby.run(["tee", f"{directory}/stuck.conf"], input=NEVER_ENDING_START)
+    site.monitor.systemctl("stop", "failoverd")
+    standby.systemctl("daemon-reload")
+    standby.systemctl("restart", "--no-block", standby.service)
+    state = ["systemctl", "show", "--value", "-p", "SubState", standby.service]
+    site.wait(lambda: standby.run(state).stdout == "start\n", "the start is stuck", 30)
+    standby.run(["rm", f"{directory}/stuck.conf"])
+    standby.systemctl("daemon-reload")
+    site.monitor.systemctl("start", "failoverd")
+    site.wait(lambda: site.status()["state"] == "watching", "failoverd is watching", 30)
+    site.monitor.failoverd("rejoin", standby.name, "--yes", timeout_s=50)
+    site.wait_until_recovered(20)
