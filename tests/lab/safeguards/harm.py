@@ -20,6 +20,7 @@ import yaml
 
 from tests.lab.detection.catalog import CONDITIONS
 from tests.lab.detection.condition import Condition, nothing
+from tests.lab.detection.names import NAMES
 from tests.lab.detection.pooler import BEHIND_POOLER
 from tests.lab.detection.trial import COMMITS_A_SECOND
 from tests.lab.harness import python_tree
@@ -170,6 +171,9 @@ def protected_pair(lab: Lab, case: Case) -> Watched:
     pg2.clone_from(pg1, slot="pg2")
     if condition.synchronous:
         make_synchronous(pg1, "pg2")
+    for server in lab.servers:  # The watcher asks a standby by the name in the configuration.
+        lines = "".join(f"{peer.address} {NAMES[peer.name]}\n" for peer in lab.servers)
+        server.run(["tee", "-a", "/etc/hosts"], input=lines)
     condition.prepare(lab)
     _run_setup(lab, condition)
     daemon = monitor.start_daemon()
