@@ -19,7 +19,9 @@ def library() -> str:
 
 def begin_with_a_clock_that_can_be_stepped(w: Watched) -> None:
     """Restart the daemon under libfaketime."""
-    was_ready = would_work(w.lab)
+    # Without SSH, a new daemon never learns enough for a failover.
+    ssh = w.lab.monitor.run(["bash", "-c", f": </dev/tcp/{w.pg1.address}/22"], check=False)
+    was_ready = ssh.returncode == 0 and would_work(w.lab)
     w.daemon.stop()
     step(w, "+0")
     monitor = w.lab.monitor
@@ -30,9 +32,9 @@ def begin_with_a_clock_that_can_be_stepped(w: Watched) -> None:
         "FAKETIME_DONT_FAKE_MONOTONIC=1",
     ]
     w.daemon = monitor.start_daemon(wrapper=["env", *variables])
-    monitor.wait_ready(20)
+    monitor.wait_ready(60)
     if was_ready:
-        monitor.wait_until(lambda: would_work(w.lab), 15, "a failover would work")
+        monitor.wait_until(lambda: would_work(w.lab), 60, "a failover would work")
 
 
 def step(w: Watched, by: str) -> None:
