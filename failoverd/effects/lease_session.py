@@ -15,10 +15,13 @@ READ_WATCHER = """
 select application_name as name, extract(epoch from clock_timestamp() - query_start)::float8 as age
   from pg_stat_get_activity(null)
  where starts_with(application_name, 'failoverd_wa')
-   and usesysid in (select oid from pg_roles where rolsuper)
+   and pg_has_role(usesysid, 10::oid, 'usage')
  order by query_start desc limit 1
 """
-"""Only a superuser's session counts, because any client can choose its application_name."""
+"""Only a superuser's session counts, because any client can choose its application_name.
+
+Role 10 is the bootstrap superuser. Unlike pg_roles, the function works while pg_authid is locked.
+"""
 
 SET_NAME = "select set_config('application_name', $1, false)"
 _WATCHER = re.compile(r"failoverd_(watcher|waiting) ([0-9a-z]{1,32}) ([0-9]{1,15})")
