@@ -4,7 +4,7 @@
 # a restart, so a frozen standby that has it shows that the lease was not released.
 
 MARKER=failoverd_armed_
-ASK_SECONDS=2.5
+ASK_SECONDS=2.5 ASK_OPTIONS=''
 
 # on_peer NAME ARGUMENT...: run psql on a replication connection to that peer. It uses a WAL sender,
 # so it works even if all ordinary connections are taken.
@@ -16,13 +16,13 @@ on_peer() {
 	! read -r password_line <"$LEASE/pgpass" || [ -z "$password_line" ] || passfile=PGPASSFILE=$LEASE/pgpass
 	# shellcheck disable=SC2086 # split the command prefix into words
 	timeout -k 1 "$ASK_SECONDS" $AS_WATCHER env "$passfile" PGGSSENCMODE=disable "$FD_bin_dir/psql" -X -w -q -A -t -v VERBOSITY=sqlstate \
-		-d "${conninfo%%"$LINE_END"*} replication=true options='-c default_transaction_read_only=off'" "$@" </dev/null
+		-d "${conninfo%%"$LINE_END"*} replication=true $ASK_OPTIONS options='-c default_transaction_read_only=off'" "$@" </dev/null
 }
 
-# vouches NAME: succeed if that peer is a standby of this cluster that is neither frozen nor on a
-# later timeline. Set PEER_BYTES to its WAL position on our timeline, or else PEER_PROBLEM.
+# vouches NAME [ARGUMENT...]: succeed if that peer is a standby of this cluster that is neither frozen
+# nor on a later timeline. Set PEER_BYTES to its WAL position on our timeline, or else PEER_PROBLEM.
 vouches() {
-	reply=$(on_peer "$1" -c IDENTIFY_SYSTEM -c 'SHOW primary_slot_name' -c 'SHOW transaction_read_only' 2>&1)
+	reply=$(on_peer "$@" -c IDENTIFY_SYSTEM -c 'SHOW primary_slot_name' -c 'SHOW transaction_read_only' 2>&1)
 	peer_status=$? peer=$1 PEER_BYTES=0
 	PEER_PROBLEM="$peer does not answer${reply:+: ${reply%%"$LINE_END"*}}"
 	[ "$peer_status" = 0 ] || return 1

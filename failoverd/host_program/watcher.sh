@@ -213,7 +213,17 @@ ask_witnesses() {
 	for witness in $WITNESSES; do in_background ask_witness "$witness"; done
 }
 
-ask_witness() { vouches "$1" && emit vouched "$ID" "$ASKED" "$1" "$PEER_BYTES"; }
+# The grant counts from the end of the login, which takes most of the round trips. On a link that
+# replication saturates, a grant that included the login would have ended before it arrived.
+ask_witness() {
+	ASK_SECONDS=6 ASK_OPTIONS=connect_timeout=5
+	# shellcheck disable=SC2016 # psql's shell expands it
+	vouches "$1" -c '\! read -r seconds _ </proc/uptime && echo "logged_in=${seconds%.*}${seconds#*.};"' || return
+	logged_in=${reply#*logged_in=}
+	logged_in=${logged_in%%;*}
+	! is_number "$logged_in" || [ "$logged_in" -le "$ASKED" ] || ASKED=$logged_in
+	emit vouched "$ID" "$ASKED" "$1" "$PEER_BYTES"
+}
 
 # note_witness ASKED NAME BYTES
 note_witness() {

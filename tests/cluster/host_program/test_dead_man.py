@@ -137,6 +137,17 @@ async def test_witness_keeps_the_primary_running_until_it_is_frozen(pair):
 
 
 @pytest.mark.long
+async def test_witness_vouches_although_its_login_takes_longer_than_a_grant(gated, standby):
+    gated.restart_through_gate()
+    postmaster = postgres.postmaster_pid(gated.server)
+    await gated.arm(standby, ttl="600")
+    postgres.sql(standby, "alter system set pre_auth_delay = 3; select pg_reload_conf();")
+    gated.wait_for_beat(gated.watcher().renewed + 1100)
+    assert gated.watcher().phase == "armed"
+    assert postgres.postmaster_pid(gated.server) == postmaster
+
+
+@pytest.mark.long
 async def test_primary_that_the_switch_stopped_starts_when_its_peer_returns(gated, standby):
     gated.restart_through_gate()
     await gated.arm(standby)
