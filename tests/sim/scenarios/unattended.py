@@ -160,7 +160,9 @@ def _restarts(plan: Planned) -> Iterator[tuple[str, Plan]]:
     prefers = replace(policy, on_crash=OnCrash.RESTART)
     yield "on_crash is restart", plan(CRASH, policy=prefers, failovers=0)
     fails = Fault(AT, "starts fail", "writer", 25.0)
-    yield "on_crash is restart, and starts fail", plan(fails, policy=prefers, failovers=1)
+    # A rejoin is tried three times. An immediate first attempt would end them before the fault.
+    delayed = replace(prefers, quick_rejoin=False)
+    yield "on_crash is restart, and starts fail", plan(fails, policy=delayed, failovers=1)
     snapshot = Fault(AT, "restored from a snapshot")
     yield "on_crash is restart, and WAL is missing", plan(snapshot, policy=prefers, failovers=1)
     later = replace(LOST, at=30.0)
