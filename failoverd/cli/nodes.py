@@ -60,7 +60,11 @@ class Link:
         return self.wait(_why_starting)
 
     def act(self, verb: str, body: Mapping[str, Any]) -> None:
-        self.obj.act(verb, dict(body))
+        if body.get("cancel"):
+            # A refusal means that there is nothing to cancel, as during an ordinary rejoin.
+            self.obj.ask("POST", f"/api/v1/clusters/{self.obj.cluster}/{verb}", dict(body))
+        else:
+            self.obj.act(verb, dict(body))
 
     def reload(self) -> None:
         _, answer = self.obj.ask("POST", "/api/v1/reload")
