@@ -21,7 +21,8 @@ COMMENTS = ("# Our production cluster.\n", "    synchronous: managed  # keeps co
 def test_cluster_grows_from_one_server_and_shrinks_back(lab):
     operator = Growing(lab, empty=2)
     pg1, pg2, pg3 = lab.servers
-    operator.sets_up("pg1", more=COMMENTS[1])
+    # The delay keeps the former primary fenced until it is removed.
+    operator.sets_up("pg1", more="    rejoin_delay: 60s\n" + COMMENTS[1])
     operator.config.write_text(before := COMMENTS[0] + operator.config.read_text())
     assert "fix: failoverd add HOST" in operator.runs("failoverd check")
 
