@@ -150,7 +150,8 @@ class Pair:
         finished = await self.old_host().act("rejoin_finish", **authorization)
         assert finished.done, finished.run.output
         repeated = await self.old_host().act("rejoin_finish", **authorization)
-        assert finished.field("kept") in repeated.field("kept")
+        for directory in finished.field("kept").split(", "):
+            assert directory in repeated.field("kept")
         postgres.sql(self.new, "insert into kept values (3);")
         count = "select count(*) from kept;"
         postgres.wait_for(lambda: postgres.sql(self.old, count) == "3", "it follows")
