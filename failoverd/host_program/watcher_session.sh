@@ -59,8 +59,13 @@ hold_view() {
 	printf 'create temporary view "%s" as select;\n' "$MARKER$ID"
 }
 
-# Succeed if psql has exited. Check the parent too, because the PID may have been reused.
-has_ended() { ! { [ -n "$PSQL" ] && read_stat "/proc/$PSQL" && [ "$PARENT" = "$$" ]; }; }
+# Succeed if psql has exited, even if its PID has been reused. Its standard input usually settles
+# that without read_stat, which costs a system call per byte.
+has_ended() {
+	[ -n "$PSQL" ] || return 0
+	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
+	! { [ "/proc/$PSQL/fd/0" -ef "$RUN/queries" ] || { read_stat "/proc/$PSQL" && [ "$PARENT" = "$$" ]; }; }
+}
 
 close_session() {
 	[ -n "$PSQL" ] || return 0
