@@ -108,6 +108,8 @@ class PollSchedule:
     def __init__(self, budget: PollBudget) -> None:
         self._budget = budget
         self._host_at = self._fresh_at = self._wrote_at = Instant(-math.inf)
+        self._was_silent = False
+        """Whether the server was not responding when its host was last probed."""
 
     def attention(
         self,
@@ -123,10 +125,12 @@ class PollSchedule:
         primary = machine.memory.primary
         calm = is_calm(machine.state)
         soon = now + BEATS_APART_S  # Allow for the previous poll having started late.
+        report = machine.view.report(name)
         due = (
             soon - self._host_at >= self._budget.host_look_every_s
             or name not in machine.memory.calibrations
             or _is_fenced_but_streaming(machine, name)
+            or (self._was_silent and report.heard and not report.host.look.ok)
             or (soon - self._host_at >= DOWN_HOST_EVERY_S and _may_be_down(machine, name))
         )
         host = not calm or (due and self._budget.may_look(now))
@@ -140,7 +144,8 @@ class PollSchedule:
             fresh_every_s = 0.0  # Another daemon cannot reach the primary and needs our report.
         # A poll that starts slightly early must not skip the probe.
         fresh = now - self._fresh_at >= fresh_every_s - policy.interval_s / 2
-        self._host_at = now if host else self._host_at
+        if host:
+            self._host_at, self._was_silent = now, not report.heard
         self._wrote_at = now if write else self._wrote_at
         self._fresh_at = now if fresh else self._fresh_at
         return Attention(

@@ -75,6 +75,21 @@ def test_host_of_a_fenced_node_is_probed_often_only_until_it_responds(node, expe
     assert probed == expected
 
 
+def test_unreachable_host_is_probed_once_more_when_its_server_responds_again():
+    """Otherwise a switchover would be refused for ten seconds after a partition."""
+    schedule = PollSchedule(PollBudget())
+    away = watching().sees(healthy(), gone()).machine
+    report = replace(watching().machine.view.report(PG2), host=away.view.report(PG2).host)
+    back = replace(away, view=replace(away.view, nodes={**away.view.nodes, PG2: report}))
+    probed = [
+        schedule.attention(
+            PG2, Instant(100.0 + after), machine, PAIR, doubt=False, primary_address=None
+        ).host
+        for after, machine in enumerate([away, back, back, back])
+    ]
+    assert probed == [True, True, False, False]
+
+
 def test_new_connection_is_tried_every_second_on_primary_and_every_ten_on_standby():
     daemon = watching()
     for node, expected in ((PG1, list(range(21))), (PG2, [0, 10, 20])):
