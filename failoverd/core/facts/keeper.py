@@ -80,6 +80,11 @@ class KeeperReport:
     def name(self) -> str:
         return "" if self.wal is None else self.wal.name
 
+    @property
+    def is_starting(self) -> bool:
+        """Return whether the keeper has found no WAL yet, and nothing has failed so far."""
+        return self.state is KeeperState.CONNECTING and self.wal is None and not self.detail
+
 
 @dataclass(frozen=True, slots=True)
 class KeeperOrder:

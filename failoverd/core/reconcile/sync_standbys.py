@@ -33,8 +33,8 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
     report = machine.primary_report
     if report.server is None or not report.writable or not report.round:
         return machine if policy.synchronous_managed else _with_change(machine, None)
-    if policy.keeper and machine.keeper_seen is None:
-        return machine  # Its process is starting, so its name is not known yet.
+    if policy.keeper and (machine.keeper_seen is None or machine.keeper_seen.is_starting):
+        return machine  # Its name is not known yet.
     current = report.server.synchronous_standby_names
     if policy.synchronous_managed:
         machine = _note_progress(machine, report.server, policy)

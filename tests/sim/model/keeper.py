@@ -268,7 +268,8 @@ class Keeper:
             self.world.log(KEEPER, f"is {state}")
         used_bytes = 0 if wal is None else wal.end - wal.start
         room_bytes = max(0, self.max_records * RECORD_BYTES - used_bytes)
-        self.report = KeeperReport(state, wal, used_bytes=used_bytes, room_bytes=room_bytes)
+        detail = "timed out" if state is KeeperState.CONNECTING else ""
+        self.report = KeeperReport(state, wal, detail, used_bytes, room_bytes)
 
     def _report_failing(self) -> None:
         if self._process is not None:

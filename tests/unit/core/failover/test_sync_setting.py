@@ -58,6 +58,13 @@ def test_strict_names_a_standby_that_is_away():
     assert KeeperDaemon(STRICT).keeps_seeing(healthy(), gone()).settings == {PG1: ONLY_PG2}
 
 
+def test_setting_is_not_written_before_a_starting_keeper_has_reported_its_name():
+    daemon = KeeperDaemon(KEPT, report=KeeperReport(KeeperState.CONNECTING))
+    assert daemon.keeps_seeing(healthy(), gone()).settings == {}
+    daemon.report = KeeperReport(KeeperState.CONNECTING, detail="timed out")
+    assert daemon.keeps_seeing(healthy(), gone()).settings == {PG1: ONLY_PG2}
+
+
 def test_strict_keeps_its_last_standby_even_in_maintenance():
     daemon = strict_pair()
     daemon.told(OperatorMaintains("ann", PG2, WallTime(daemon.now.wall + 600)))
