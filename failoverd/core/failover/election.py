@@ -246,7 +246,7 @@ class Election:
         """Return a message that names the standby to promote, or says why none can be promoted."""
         if self.candidate is not None:
             return f"{self.candidate} can take over"
-        return f"no standby can take over, since {self.what_is_lacking}"
+        return f"no standby can take over: {self.what_is_lacking}"
 
     @property
     def what_is_lacking(self) -> str:

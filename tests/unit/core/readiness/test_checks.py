@@ -113,7 +113,7 @@ def agent_would_be_skipped(survey):
 
 
 def needs_the_old_disk(survey):
-    lacks = Backlog(why_disk_is_needed="no standby can take over, since pg2 may lack commits")
+    lacks = Backlog(why_disk_is_needed="no standby can take over: pg2 may lack commits")
     agent = FailoverTiming((RungTiming("agent"),))
     return replace(survey, objectives=objectives(survey.policy, agent, lacks))
 

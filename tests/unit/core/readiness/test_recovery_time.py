@@ -56,7 +56,7 @@ def test_ladder_determines_which_faults_are_covered():
 
 
 def test_lost_host_is_not_covered_if_the_old_disk_is_needed():
-    why = "no standby can take over, since pg2 may lack acknowledged commits"
+    why = "no standby can take over: pg2 may lack acknowledged commits"
     needs_disk = Backlog(why_disk_is_needed=why)
     assert objective_for(Fault.CRASH, backlog=needs_disk).worst_s is not None
     for fault in (Fault.HOST_LOST, Fault.ISOLATED):
