@@ -13,8 +13,8 @@ MOST_CRASH_STARTS=3 CRASH_STARTS_EXPIRE=60000
 notice_exit() {
 	[ "$RESTARTS" = yes ] || { SERVER='' GONE=0 EXITED=no && return; }
 	if [ -n "$SERVER" ]; then
-		# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
-		if [ "/proc/$SERVER/cwd" -ef "$DATA" ] || read_stat "/proc/$SERVER"; then return 0; fi
+		# A zombie has no open files. This test is much cheaper than read_stat.
+		if [ -L "/proc/$SERVER/fd/0" ] || read_stat "/proc/$SERVER"; then return 0; fi
 		SERVER='' GONE=$NOW
 	fi
 	[ "$((NOW - SEARCHED))" -ge 45 ] || return 0
