@@ -49,7 +49,7 @@ replay.
 
 STARTS_WITHIN_S = 10
 INTERRUPTIONS = 3
-"""How many times a base backup is retried after losing its connection to the same primary."""
+"""How many times a rejoin is repeated after a base backup or the started server was cut short."""
 
 LAST_STEPS_S, LAST_STEPS_POLL_S = 2.0, 0.1
 """How long to keep polling, and at what interval, once a rejoin is nearly finished.
@@ -310,10 +310,20 @@ async def _wait_for_streaming(
 ) -> Rejoining | Rejoined:
     """Finish the rejoin if the standby is streaming.
 
-    If its WAL replay has stalled instead, fall back to a new base backup.
+    If it has exited, start it again. If its WAL replay has stalled, fall back to a new base backup.
     """
     if await _both_ends_stream(attempt, effect.primary):
         return await _finish(attempt, effect)
+    is_cancelled = effect.rebuild is not None and effect.rebuild.cancelled
+    if status.field("server_exited") and not is_cancelled:
+        if not effect.begun or (status.number("tries") or 0) < INTERRUPTIONS:
+            return await _start_on_host(attempt, effect)
+        if status.field("replay_position") or status.field("method") == "copy":
+            _, facts = await attempt.status()
+            why = "" if facts is None else facts.log_quote
+            raise attempt.not_done(
+                f"{effect.node} was started as a standby, but keeps exiting{why}"
+            )
     idle_s = status.number("replay_idle_seconds")
     idle_s = _seconds_in_phase(status) if idle_s is None else idle_s
     limits = attempt.context.limits
@@ -332,7 +342,6 @@ async def _wait_for_streaming(
     )
     if not has_stalled and lacks_wal is None:
         return _in_progress(attempt, effect, status)
-    is_cancelled = effect.rebuild is not None and effect.rebuild.cancelled
     if is_cancelled or (status.field("method") == "copy" and not status.field("resumed")):
         _, facts = await attempt.status()
         why = "" if facts is None else facts.log_quote

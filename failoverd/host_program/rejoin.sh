@@ -65,8 +65,10 @@ say_progress() {
 		;;
 	started)
 		# Measure the replay only after three seconds, because most servers begin to stream at once.
-		{ [ "$1" -ge 3 ] && cd -P "$FD_data_dir" && DATA=$PWD && cd / && OWNER=$(stat -c %u "$DATA"); } 2>/dev/null || return 0
+		[ "$1" -ge 3 ] || [ "$REJOIN_BOOT" != "$BOOT_ID" ] || return 0
+		{ cd -P "$FD_data_dir" && DATA=$PWD && cd / && OWNER=$(stat -c %u "$DATA"); } 2>/dev/null || return 0
 		scan
+		[ -n "$PROCESSES" ] || say server_exited yes
 		measure_replay
 		say replay_idle_seconds "$REPLAY_IDLE_S" replay_busy "$REPLAY_BUSY" replay_position "$REPLAY_POSITION"
 		;;
@@ -122,6 +124,7 @@ verb_rejoin_start() {
 	may_be_stopped || finish "$EXIT_ALIVE" alive "$PROBLEM"
 	forget_lease
 	read_rejoin
+	[ "$PHASE" != started ] || [ -n "$FD_again" ] || REJOIN_CAUSE=interrupted
 	if [ "$REJOIN_CAUSE/$REJOIN_REQUEST/$REJOIN_SOURCE" = "interrupted/$FD_request/$FD_source" ]; then
 		REJOIN_TRIES=$((REJOIN_TRIES + 1))
 	else

@@ -556,6 +556,25 @@ async def resume_without_data_directory(pair):
     assert "rebuilt from a base backup" in sentence
 
 
+@pytest.mark.long
+async def test_standby_that_crashes_before_its_rejoin_is_finished_is_started_again(pair):
+    postgres.stop(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    await pair.start("auto")
+    assert (await pair.wait_until_finished()).field("phase") == "started"
+    postgres.sql(pair.new, "insert into kept values (3);")
+    postgres.wait_until_streaming(pair.new, pair.old)
+    os.kill(int((pair.old.data_dir / "postmaster.pid").read_text().split()[0]), signal.SIGKILL)
+    context = context_with_credentials(pair.new, pair.old)
+    rejoin = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7), begun=True)
+    answer = await poll_until(
+        lambda: perform(rejoin, context), lambda answer: not isinstance(answer, Rejoining)
+    )
+    assert isinstance(answer, Rejoined), answer
+    assert "no rewind was needed" in answer.evidence.sentence
+
+
 def behind_a_link(context, server):
     """Return a context that refers to the server's data directory through a symlink."""
     link = server.directory / "link"
