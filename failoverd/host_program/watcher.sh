@@ -245,7 +245,9 @@ note_sample() {
 # starting, shutting down or suspended commits nothing, so its lease stays armed.
 should_release() {
 	if [ "$STOPPING" = yes ]; then
+		# When the host shuts down, an answer may arrive after the server has exited.
 		WHY_RELEASE="the watcher is being stopped"
+		! scan || [ -n "$PROCESSES" ]
 	elif [ "$((NOW - RENEWED))" -ge "$HOLD" ] && [ "$IS_SERVING $MODE" != 'no supervised' ]; then
 		WHY_RELEASE="failoverd has not renewed it for $(((NOW - RENEWED) / 100)) s"
 	elif [ "$IS_SERVING" = no ]; then

@@ -1,0 +1,23 @@
+"""When a watcher that is being stopped gives up its lease."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from failoverd.host_program import program
+
+WATCHER = Path(program.__file__).with_name("watcher.sh")
+
+
+@pytest.mark.parametrize(("processes", "releases"), [("41:S:1", True), ("", False)])
+def test_stopping_watcher_releases_only_the_lease_of_a_running_server(processes, releases):
+    """After an orderly shutdown of the host, the failover needs the lease as its fence."""
+    script = f"""
+        . '{WATCHER}'
+        scan() {{ PROCESSES='{processes}'; }}
+        STOPPING=yes
+        if should_release; then echo True; else echo False; fi
+    """
+    result = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True)
+    assert result.stdout.strip() == str(releases)
