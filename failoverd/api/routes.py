@@ -14,7 +14,7 @@ from failoverd.api.page import POLICY, ClusterOnPage, incident_page, page
 from failoverd.api.server import LARGEST_BYTES
 from failoverd.observability.documents import RecentSeries, Status
 from failoverd.observability.history import Incidents
-from failoverd.observability.incident_report import Number
+from failoverd.observability.incident_records import Number
 from failoverd.text import visible
 
 DIGITS = 18

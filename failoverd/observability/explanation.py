@@ -13,7 +13,7 @@ from failoverd.core.reporting.sentences import observation_lines
 from failoverd.core.state.events import Observed
 from failoverd.journal.codec import encode
 from failoverd.journal.records import Replayed
-from failoverd.observability.incident_report import Number
+from failoverd.observability.incident_records import Number
 
 NOT_KEPT = (
     "The inputs of this decision are not stored here. Either another daemon made the decision (run"

@@ -23,7 +23,8 @@ from failoverd.observability import incident_report as report
 from failoverd.observability.documents import IncidentSummary, IncidentWithTimeline
 from failoverd.observability.end_to_end_report import is_result
 from failoverd.observability.headline import WELL
-from failoverd.observability.incident_report import Number
+from failoverd.observability.incident_records import Number
+from failoverd.observability.incident_summary import summary
 
 KEPT_REPORTS = 200
 
@@ -115,7 +116,7 @@ class Incidents(IncidentReader):
     def latest(self, cluster: str) -> IncidentSummary | None:
         """Read the last failover or switchover from the journal. Return None if there is none."""
         for epoch in self._journal.incidents(cluster, 1):
-            self._latest[cluster] = report.summary(cluster, epoch, self.told(cluster, epoch))
+            self._latest[cluster] = summary(cluster, epoch, self.told(cluster, epoch))
         return self.latest_known(cluster)
 
     def latest_known(self, cluster: str) -> IncidentSummary | None:
@@ -195,7 +196,7 @@ class Incidents(IncidentReader):
                 number = f"s{doubts[-1].number}"
             records = self.told(cluster, number)
             if isinstance(number, int):
-                self._latest[cluster] = report.summary(cluster, number, records)
+                self._latest[cluster] = summary(cluster, number, records)
             file = report.write(directory, cluster, number, records)
             report.forget_all_but(directory, cluster, KEPT_REPORTS)
         except (OSError, JournalError) as error:

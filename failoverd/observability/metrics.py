@@ -74,7 +74,7 @@ from failoverd.core.state.results import EffectFailed, LossMeasured, Salvaged
 from failoverd.core.state.states import BlockReason, State, StateName, name_of
 from failoverd.core.transitions import declared_transitions
 from failoverd.observability.documents import EndToEndStatus, ReadersStatus
-from failoverd.observability.incident_report import UNDER_WAY
+from failoverd.observability.incident_summary import UNDER_WAY
 from failoverd.observability.log import DROPPED
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.status_document import lag_bytes, role_of

@@ -28,7 +28,8 @@ from failoverd.journal.records import (
 from failoverd.journal.schema import records_leading_to
 from failoverd.observability import explanation
 from failoverd.observability.headline import HISTORY, history_row
-from failoverd.observability.incident_report import markdown, summary
+from failoverd.observability.incident_report import markdown
+from failoverd.observability.incident_summary import summary
 from failoverd.observability.status_document import readiness_document, status_document
 from tests.support import readiness
 from tests.support.builders import PG1, Daemon

@@ -9,7 +9,7 @@ from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.reporting.recovery import Hold
 from failoverd.core.state.states import StateName
 from failoverd.observability.documents import IncidentSummary
-from failoverd.observability.incident_report import summary
+from failoverd.observability.incident_summary import summary
 from tests.sim.invariants.losses import Losses
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.world import World

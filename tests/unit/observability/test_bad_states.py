@@ -15,7 +15,8 @@ from failoverd.core.state.effects import Fence
 from failoverd.core.state.results import EffectFailed
 from failoverd.core.state.states import Fencing
 from failoverd.observability.headline import history_row, node_columns, node_row
-from failoverd.observability.incident_report import markdown, summary
+from failoverd.observability.incident_report import markdown
+from failoverd.observability.incident_summary import summary
 from failoverd.observability.recent_samples import RecentHours
 from tests.support.builders import HERE, PAIR, PG1, PG2, gone, healthy, sender, streaming
 from tests.support.reported import reported

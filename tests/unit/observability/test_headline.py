@@ -8,7 +8,7 @@ import pytest
 
 from failoverd.core.state.events import OperatorPause
 from failoverd.observability.headline import is_well, node_notes, node_state
-from failoverd.observability.incident_report import summary
+from failoverd.observability.incident_summary import summary
 from failoverd.observability.status_document import status_document
 from tests.support.builders import PG2
 from tests.support.scripted_failover import Story, failover

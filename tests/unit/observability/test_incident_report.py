@@ -32,11 +32,12 @@ from failoverd.core.state.results import (
 from failoverd.core.state.states import StateName
 from failoverd.core.wanted_effects import effects_of_state
 from failoverd.journal.records import TimedEntry, false_alarms
-from failoverd.observability import incident_report as parted
+from failoverd.observability import incident_records, log
 from failoverd.observability import incident_report as report
-from failoverd.observability import log
 from failoverd.observability.headline import HISTORY, account, history_row
-from failoverd.observability.incident_report import MOST_STEPS, ProcedureStep
+from failoverd.observability.incident_checklist import ProcedureStep
+from failoverd.observability.incident_summary import outcome as outcome_of
+from failoverd.observability.incident_timeline import MOST_STEPS
 from failoverd.observability.metrics import exposition
 from failoverd.observability.status_document import status_document
 from failoverd.text import span
@@ -138,7 +139,7 @@ def test_cancelled_failover_with_pending_work_is_not_called_undone():
 
 def test_cancelled_failover_reports_that_nothing_changed():
     rows = entries_of(Story().all_well().primary_dies().answers(StillAlive))
-    assert report.outcome(rows) == "cancelled"
+    assert outcome_of(rows) == "cancelled"
     assert not any(done(rows).values())
     text = report.markdown("main", 1, rows)
     assert "all changes were undone, and pg1 was not replaced" in text
@@ -157,7 +158,7 @@ def blocked_story():
 
 def test_blocked_failover_is_reported_as_under_way():
     rows = entries_of(blocked_story())
-    assert report.outcome(rows) == "under_way"
+    assert outcome_of(rows) == "under_way"
     assert "To do: failoverd confirm-fenced pg1" in report.markdown("main", 1, rows)
 
 
@@ -166,7 +167,7 @@ def test_report_names_operator_who_confirmed_the_fence():
     story.happens(OperatorVouches("alice", PG1, "I pulled its plug"))
     story.answers()
     rows = entries_of(story)
-    assert report.outcome(rows) == "succeeded"
+    assert outcome_of(rows) == "succeeded"
     text = next(text for _, _, text in report.procedure(rows))
     assert text.startswith("alice confirmed that pg1 is off: I pulled its plug")
 
@@ -224,7 +225,7 @@ def false_alarm():
 
 def test_primary_that_recovers_by_itself_is_reported_as_false_alarm():
     (rows,) = false_alarms_of(false_alarm())
-    assert report.outcome(rows) == "false_alarm"
+    assert outcome_of(rows) == "false_alarm"
     text = report.markdown("main", "s7", rows)
     assert text.startswith("# False alarm s7 of cluster main\n")
     assert "pg1: new connection: timeout, 0.01 s earlier" in text
@@ -234,7 +235,7 @@ def test_primary_that_recovers_by_itself_is_reported_as_false_alarm():
 
 def test_ongoing_suspicion_is_reported_as_under_way():
     (rows,) = false_alarms_of(Story().all_well().stumbles())
-    assert report.outcome(rows) == "under_way"
+    assert outcome_of(rows) == "under_way"
 
 
 def test_suspicion_that_leads_to_failover_is_not_a_false_alarm():
@@ -246,7 +247,7 @@ def test_refused_failover_is_reported_with_its_reason():
     story.policy = replace(POLICY, nodes={n: replace(p, never=True) for n, p in NEVER.items()})
     story.all_well().primary_dies()
     (rows,) = false_alarms_of(story)
-    assert report.outcome(rows) == "refused"
+    assert outcome_of(rows) == "refused"
     assert report.markdown("main", "s9", rows).startswith("# Refusal s9")
     assert "no standby can take over" in rows[-1][1].sentence
 
@@ -255,7 +256,7 @@ def test_observe_mode_gives_one_report_per_suspicion():
     story = Story(policy=replace(POLICY, mode=Mode.OBSERVE)).all_well().primary_dies()
     story.primary_dies().all_well()
     (rows,) = false_alarms_of(story)
-    assert report.outcome(rows) == "observed"
+    assert outcome_of(rows) == "observed"
     assert "failoverd would fail over from pg1" in report.summary("main", "s7", rows)["sentence"]
 
 
@@ -419,7 +420,7 @@ def test_split_brain_report_gives_divergence_and_command_to_inspect_it(split_bra
 
 
 def test_latest_divergence_measurement_is_used(split_brain_teller):
-    (latest,) = parted.latest([(at, entry) for _, at, entry in split_brain_teller.rows])
+    (latest,) = incident_records.latest([(at, entry) for _, at, entry in split_brain_teller.rows])
     assert (latest.commits, latest.running) == (7, False)
 
 

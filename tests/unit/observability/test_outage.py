@@ -10,7 +10,7 @@ from failoverd.core.state.events import OperatorAcknowledges, OperatorFailover, 
 from failoverd.core.state.states import Blocked
 from failoverd.observability.headline import outage_text
 from failoverd.observability.history import Incidents
-from failoverd.observability.incident_report import summary
+from failoverd.observability.incident_summary import summary
 from tests.support.builders import PAIR, PG1, cut_off, dead, healthy, sender
 from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.reported import reported

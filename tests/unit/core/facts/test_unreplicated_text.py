@@ -11,7 +11,8 @@ from failoverd.core.state.effects import Checkpoint
 from failoverd.core.state.events import Observed, OperatorSwitchover
 from failoverd.core.state.results import Checkpointed
 from failoverd.observability.headline import account
-from failoverd.observability.incident_report import document, markdown, summary
+from failoverd.observability.incident_report import document, markdown
+from failoverd.observability.incident_summary import summary
 from tests.support.builders import HERE, PAIR, WORDS, cut_off, dead, watching
 from tests.support.reported import reported
 

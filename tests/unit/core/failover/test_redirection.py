@@ -33,7 +33,7 @@ from failoverd.core.state.results import (
     Unfenced,
 )
 from failoverd.core.state.states import Fencing, Reverting, Settling, Watching
-from failoverd.observability.incident_report import ProcedureStep, procedure
+from failoverd.observability.incident_checklist import ProcedureStep, procedure
 from failoverd.observability.metrics import Metrics, exposition
 from failoverd.observability.status_document import status_document
 from tests.support.builders import (

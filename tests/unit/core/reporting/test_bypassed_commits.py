@@ -14,7 +14,8 @@ from failoverd.core.state.events import Replied
 from failoverd.core.state.results import Confirmed, LossMeasured, Promoted, Salvaged
 from failoverd.daemon.notifications import notice, with_keeper_wal
 from failoverd.observability.headline import account, lost_text
-from failoverd.observability.incident_report import document, markdown, summary
+from failoverd.observability.incident_report import document, markdown
+from failoverd.observability.incident_summary import summary
 from failoverd.observability.metrics import ClusterMetrics
 from tests.support.builders import HERE, PG2, WORDS, cut_off, dead
 from tests.support.keeper import DORMANT, KEPT, kept

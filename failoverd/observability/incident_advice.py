@@ -1,0 +1,181 @@
+"""The report's section "What to do next"."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from failoverd.core.reporting.journal_entry import IncidentOutcome
+from failoverd.core.reporting.recovery import hold_text
+from failoverd.core.state import results
+from failoverd.core.state.states import StateName
+from failoverd.journal.records import COMMITS_RESUMED, Told
+from failoverd.observability import end_to_end_report as end_to_end
+from failoverd.observability.documents import (
+    IncidentSummary,
+)
+from failoverd.observability.incident_checklist import (
+    ProcedureStep,
+    StepDone,
+    procedure,
+)
+from failoverd.observability.incident_records import (
+    bypasses_of,
+    confirmations_of,
+    entries_with_result,
+    is_unconfigured,
+    last_loss,
+    latest,
+    left_behind,
+    other_standbys,
+    rejoin_of,
+)
+from failoverd.observability.incident_summary import (
+    FALSE_ALARM,
+    RESTART_FAILED,
+    RESTARTS,
+    SPLIT_BRAIN,
+)
+from failoverd.text import listed, shell_word
+
+ACKNOWLEDGE = (
+    "Automatic failovers are limited until `failover.cooldown` has passed. `failoverd status` says"
+    " what would happen now, and `failoverd ack` lifts the limit."
+)
+
+
+def next_steps(head: IncidentSummary, records: Told) -> list[str]:
+    """Return what the operator should do next about an incident.
+
+    `head` is the incident's summary. The report may be read much later, so the steps refer to
+    `failoverd status` for the current state.
+    """
+    old, new = head["old_primary"] or "the primary", head["new_primary"] or "the new primary"
+    match head["outcome"]:
+        case outcome if outcome == SPLIT_BRAIN:
+            return list(_split_brain_steps(records))
+        case IncidentOutcome.SUCCEEDED:
+            skipped = [step for step in procedure(records) if not step.done]
+            steps = [_manual_step(step, old, new, records) for step in skipped] + _loss_steps(
+                records, old
+            )
+            steps = [*end_to_end.next_steps(records), *steps]
+            if _commits_still_hang(records):
+                steps.insert(
+                    0,
+                    f"Commits on {new} were waiting for a synchronous standby. If they still are,"
+                    " bring one back, or follow the advice of `failoverd status`.",
+                )
+            if left_behind(records).objects:
+                steps.append("Repair the data that was not replicated, as this report describes.")
+            if any(entry.trigger == "automatic" and entry.outcome for _, entry in records):
+                steps.append(ACKNOWLEDGE)
+            return [*filter(None, steps)]
+        case IncidentOutcome.CANCELLED if any(entry.undo_incomplete for _, entry in records):
+            return [
+                "The failover was cancelled, but at that time the cluster was not yet back in its"
+                " earlier state: some changes may still have to be undone. Run `failoverd status`"
+                " to see what is still pending."
+            ]
+        case IncidentOutcome.CANCELLED:
+            return [f"No action is needed: all changes were undone, and {old} was not replaced."]
+        case IncidentOutcome.REVERTED | IncidentOutcome.REFUSED | IncidentOutcome.OBSERVED:
+            return [f"If {old} is still down, run `failoverd status` for the command to use."]
+        case outcome if outcome == RESTART_FAILED:
+            return ["Fix the cause that the server logged. To try again, run `failoverd ack`."]
+        case outcome if outcome in RESTARTS:
+            return [f"Look for the cause in the server log of {listed(head['restarted'])}."]
+        case outcome if outcome == FALSE_ALARM:
+            return [
+                "failoverd took no action. If this happens often, see the full report for the"
+                " failed probes. Typical causes are packet loss, a server out of connections, or a"
+                " timeout that is too short (`detection`, docs/detection.md)."
+            ]
+        case _ if head["blocked"]:
+            return ["Run `failoverd status` for the command that lets the failover continue."]
+        case _:
+            return ["The incident is in progress. Run `failoverd status` for its current state."]
+
+
+def _split_brain_steps(records: Told) -> Iterator[str]:
+    if records[-1][1].to_state in (StateName.BLOCKED, StateName.PAUSED):
+        yield "Only one node may accept writes. Run `failoverd status` for the command to use."
+    else:
+        yield "Only one node accepts writes now."
+    for divergence in latest(records):
+        if divergence.complete and not divergence.commits:
+            continue
+        if rejoin := rejoin_of(divergence.node, records):
+            yield (
+                f"{rejoin} The transactions that only {divergence.node} had are no longer in its"
+                " data directory. To inspect them, run pg_waldump on the WAL that was kept"
+                " (docs/recovery.md)."
+            )
+        else:
+            yield (
+                f"Before {divergence.node} is rebuilt, inspect the transactions that only it has"
+                " and reapply those you need, because pg_rewind and pg_basebackup discard them. To"
+                " inspect them, start the node read-only next to the primary, or read its WAL with"
+                " pg_waldump as shown below (docs/recovery.md)."
+            )
+
+
+def _commits_still_hang(records: Told) -> bool:
+    """Return whether commits hung after the promotion, and were not seen to resume."""
+    hung = any(entry.commits_hang for entry in entries_with_result(records, results.Confirmed))
+    return hung and all(entry.answer != COMMITS_RESUMED for _, entry in records)
+
+
+def _manual_step(step: StepDone, old: str, new: str, records: Told) -> str:
+    """Return advice to the operator for a failover checklist item that was not done, or ""."""
+    match step.step:
+        case ProcedureStep.REDIRECT:
+            if is_unconfigured(records, StateName.SETTLING):
+                return (
+                    f"Check that applications have reconnected to {new}. No `redirect` is"
+                    " configured; libpq finds the primary with `target_session_attrs=read-write`."
+                )
+            return f"Check that applications can reach {new}: {step.evidence}."
+        case ProcedureStep.REPOINT:
+            others = listed(other_standbys(records, old), "the other standbys")
+            return (
+                f"Check in `failoverd status` that {new} is streaming to {others}. If a standby has"
+                " diverged, run `failoverd rejoin` with its name."
+            )
+        case ProcedureStep.REJOIN:
+            return (
+                f"Do not start {old} by hand or remove a `standby.signal` from it: it may have"
+                f" commits that {new} lacks. {_boot_warning(records, old)} `failoverd status` shows"
+                " when it will rejoin as a standby; to rejoin it now, run"
+                f" `failoverd rejoin {shell_word(old)}`."
+            )
+        case _:
+            return ""
+
+
+def _boot_warning(records: Told, old: str) -> str:
+    """Return a warning about what happens when the old primary's host boots again.
+
+    The journal normally records whether the old primary can still start as a primary. Journals from
+    earlier releases do not, so the warning then says that it may. If an operator had to confirm
+    that the old primary was down, the warning also states that failoverd did not stop it.
+    """
+    hold = next((entry.old_primary_hold for _, entry in records if entry.old_primary_hold), None)
+    if hold is not None:
+        return hold_text(old, hold, past=True)
+    risk = "the old primary can start as a second primary when its host boots"
+    remedy = "keep PostgreSQL from starting on that host"
+    if confirmations_of(records):
+        return f"failoverd did not stop {old} itself, so {risk}: {remedy}."
+    return f"If failoverd could not reach the host, {risk}: in that case, {remedy}."
+
+
+def _loss_steps(records: Told, old: str) -> list[str]:
+    loss = last_loss(records)
+    if loss is None or loss.nothing:
+        return []
+    if loss.proven or bypasses_of(records):
+        return [f"Inform the owners of the data: {loss.sentence}."]
+    return [
+        f"The amount of data lost is an estimate. This report is updated once the disk of {old} is"
+        " readable."
+    ]

@@ -1,0 +1,131 @@
+"""Look up facts in the journal entries of one incident."""
+
+from __future__ import annotations
+
+from failoverd.core.facts.cluster import NodeName, SyncBypass, WalLoss, WallTime
+from failoverd.core.facts.divergence import Divergence
+from failoverd.core.facts.unreplicated import Inventory
+from failoverd.core.failover.election import Election
+from failoverd.core.reporting.bypassed_commits import with_unflushed
+from failoverd.core.reporting.journal_entry import JournalEntry
+from failoverd.core.state import results
+from failoverd.core.state.results import ANSWERS, Result
+from failoverd.core.state.states import StateName
+from failoverd.journal.records import Told
+from failoverd.text import on_one_line
+
+Number = int | str
+"""The ID of an incident, such as 3, or of an event without a failover, such as `s41`.
+
+An event's ID is `s` followed by the number of its first journal record.
+"""
+
+
+def entries_with_result(records: Told, result: type[Result]) -> list[JournalEntry]:
+    return [entry for _, entry in records if entry.answer == ANSWERS[result]]
+
+
+def last_election(records: Told) -> Election | None:
+    return next((entry.election for _, entry in reversed(records) if entry.election), None)
+
+
+def last_loss(records: Told) -> WalLoss | None:
+    loss = next((entry.loss for _, entry in reversed(records) if entry.loss), None)
+    return loss and with_unflushed(loss, bypasses_of(records))
+
+
+def bypasses_of(records: Told) -> list[SyncBypass]:
+    """Return the roles and databases that may have lost commits, even by a later measurement."""
+    is_measured = any(entry.answer == ANSWERS[results.LossMeasured] for _, entry in records)
+    bypasses = (bypass for _, entry in records for bypass in entry.bypasses)
+    return [bypass for bypass in bypasses if bypass.skips_flush or not is_measured]
+
+
+def left_behind(records: Told) -> Inventory:
+    """Return the objects, such as unlogged tables, that were not replicated to the new primary."""
+    inventories = (entry.left_behind for _, entry in records if entry.left_behind.objects)
+    return next(inventories, Inventory())
+
+
+def is_split(records: Told) -> bool:
+    """Return whether the incident is a split brain rather than a failover."""
+    return any(entry.split for _, entry in records)
+
+
+def latest(records: Told) -> list[Divergence]:
+    """Return, for each former primary, the latest measurement of the WAL that only it has."""
+    by_node: dict[NodeName, Divergence] = {}
+    for _, entry in records:
+        if entry.divergence is not None:
+            by_node.pop(entry.divergence.against, None)  # An operator has kept that side instead.
+            by_node[entry.divergence.node] = entry.divergence
+    return [by_node[name] for name in sorted(by_node)]
+
+
+def rejoin_of(node: NodeName, records: Told) -> str:
+    """Return the message about a node's rejoin as a standby, or "" if it has not rejoined.
+
+    The message says where the node's old WAL was saved.
+    """
+    rejoins = entries_with_result(records, results.Rejoined)
+    of_node = (entry for entry in rejoins if entry.runs and entry.runs[-1].node == node)
+    return next((on_one_line(entry.statement) for entry in of_node), "")
+
+
+def confirmations_of(records: Told) -> list[JournalEntry]:
+    """Return the journal entries in which an operator confirmed that the old primary is down.
+
+    An operator does that when failoverd cannot verify it.
+    """
+    return [
+        entry
+        for _, entry in records
+        if entry.from_state is StateName.BLOCKED and entry.to_state is StateName.ELECTING
+    ]
+
+
+def is_unconfigured(records: Told, state: StateName) -> bool:
+    """Return whether failoverd skipped a failover stage because it was not configured."""
+    return any(
+        entry.from_state is state for entry in entries_with_result(records, results.NotConfigured)
+    )
+
+
+def other_standbys(records: Told, old: str) -> list[str]:
+    election = last_election(records)
+    return sorted(node for node in election.refused if node != old) if election else []
+
+
+def old_primary_of(records: Told) -> str | None:
+    """Return the name of the incident's old primary, or None if the journal does not name it.
+
+    Entries that only record a suspected failure are consulted last. In a split brain, the suspected
+    node is not necessarily the outdated primary.
+    """
+    if is_split(records) and len(losers := latest(records)) == 1:
+        return losers[0].node  # An operator may have kept the side that failoverd did not favor.
+    named = [entry for _, entry in records if entry.old_primary]
+    named.sort(key=lambda entry: entry.to_state is StateName.SUSPECT)
+    return named[0].old_primary if named else None
+
+
+def decision_record(records: Told) -> tuple[WallTime, JournalEntry]:
+    """Return the journal record of the incident's main decision.
+
+    This is the first record that starts fencing or reports a split brain. If there is none, it is
+    the refusal to fail over. If there is no refusal either, it is the incident's first record.
+    """
+    decided = (
+        record for record in records if record[1].to_state is StateName.FENCING or record[1].split
+    )
+    refused = (record for record in records if record[1].outcome is not None)
+    return next(decided, next(refused, records[0]))
+
+
+def salvaged_bytes(records: Told) -> int:
+    """Return how many bytes of WAL were copied from the old primary before the promotion."""
+    return sum(entry.salvaged_bytes for _, entry in records)
+
+
+def keeper_bytes_of(records: Told) -> int:
+    return sum(entry.keeper_bytes for _, entry in records)

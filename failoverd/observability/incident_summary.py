@@ -1,0 +1,154 @@
+"""Summarize an incident: how it ended, its outage and its loss."""
+
+from __future__ import annotations
+
+from failoverd.clock import iso_time
+from failoverd.core.facts.cluster import WallTime
+from failoverd.core.facts.unreplicated_text import exceptions_text
+from failoverd.core.reporting.journal_entry import JournalEntry
+from failoverd.core.reporting.recovery import RestartResult
+from failoverd.core.state.results import ANSWERS, Fenced
+from failoverd.core.state.states import StateName
+from failoverd.journal.records import Told
+from failoverd.observability.documents import (
+    IncidentSummary,
+    Takeover,
+)
+from failoverd.observability.incident_outage import outage
+from failoverd.observability.incident_records import (
+    Number,
+    bypasses_of,
+    decision_record,
+    is_split,
+    keeper_bytes_of,
+    last_election,
+    last_loss,
+    latest,
+    left_behind,
+    old_primary_of,
+)
+from failoverd.text import on_one_line
+
+SPLIT_BRAIN = "split_brain"
+"""The outcome of an incident that was a split brain rather than a failover."""
+
+
+FALSE_ALARM = "false_alarm"
+
+
+UNDER_WAY = "under_way"
+
+
+RESTARTED, STANDBY_RESTARTED, RESTART_FAILED = "restarted", "standby_restarted", "restart_failed"
+
+
+RESTARTS = frozenset({RESTARTED, STANDBY_RESTARTED, RESTART_FAILED})
+
+
+def outcome(records: Told) -> str:
+    """Return how the incident ended, or `under_way` if it has not.
+
+    The result is a value of `IncidentOutcome`, or one of these:
+
+    - `split_brain`: there were two primaries, and no failover of ours caused that.
+    - A value in `RESTARTS`: failoverd restarted a server, or tried to.
+    - `false_alarm`: the primary was suspected of failing, but recovered.
+    """
+    if is_split(records):
+        return SPLIT_BRAIN
+    ends = [entry.outcome for _, entry in records if entry.outcome is not None]
+    if ends:
+        return str(ends[-1])
+    begun = any(entry.to_state is StateName.FENCING for _, entry in records)
+    restarts = [] if begun else _restarts(records)
+    if restarts and restarts[-1].gave_up:
+        return RESTART_FAILED
+    if begun or records[-1][1].to_state is StateName.SUSPECT:
+        return UNDER_WAY
+    if restarts:
+        return RESTARTED if restarts[-1].as_primary else STANDBY_RESTARTED
+    return FALSE_ALARM
+
+
+def _restarts(records: Told) -> list[RestartResult]:
+    """Return the result of the primary's last restart in this incident.
+
+    If the primary was not restarted, return the results of the last standby restarts.
+    """
+    steps = [entry.restarts for _, entry in records if entry.restarts]
+    of_primary = [result for step in steps for result in step if result.as_primary]
+    return of_primary[-1:] or list(steps[-1] if steps else ())
+
+
+def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
+    """Return the incident's row in `failoverd history`. Times are UTC, durations are seconds."""
+    decided_at, decided = decision_record(records)
+    ended_at, ended = _final_record(records)
+    restarts = _restarts(records) if outcome(records) in RESTARTS else []
+    restart_text = " ".join(result.sentence for result in restarts)
+    block = _lasting_block(records)
+    ended = block or ended
+    diverged = latest(records) if is_split(records) else []
+    is_exact = bool(diverged) and all(node.complete and not node.running for node in diverged)
+    return {
+        "id": number,
+        "cluster": cluster,
+        "outcome": outcome(records),
+        "blocked": block is not None,
+        "trigger": str(decided.trigger),
+        "diagnosis": decided.diagnosis,
+        "suspected": iso_time(records[0][0]),
+        "began": iso_time(decided_at),
+        "ended": iso_time(ended_at),
+        "duration_s": round(ended_at - records[0][0], 3),
+        "sentence": on_one_line(restart_text or ended.sentence),
+        "restarted": [result.node for result in restarts],
+        "statement": on_one_line(restart_text or ended.statement),
+        "diverged_commits": sum(node.commits for node in diverged) if diverged else None,
+        "diverged_commits_exact": is_exact,
+        **_takeover(records),
+    }
+
+
+def _lasting_block(records: Told) -> JournalEntry | None:
+    """Return the journal entry that says why an unfinished failover is blocked, or None.
+
+    The result is None if the failover has advanced since. Retrying the blocked step does not count
+    as advancing.
+    """
+    if outcome(records) != UNDER_WAY:
+        return None
+    block = None
+    for _, entry in records:
+        if entry.to_state is StateName.BLOCKED:
+            block = block if entry.from_state is StateName.BLOCKED else entry
+        elif block is not None and entry.to_state is not block.from_state:
+            block = None
+    return block
+
+
+def _takeover(records: Told) -> Takeover:
+    """Return the names of the old and new primary, the length of the outage, and the data loss."""
+    confirmed = next(((a, e) for a, e in records if e.to_state is StateName.SETTLING), None)
+    election, loss, length = last_election(records), last_loss(records), outage(records)
+    fenced = (entry.runs for _, entry in records if entry.answer == ANSWERS[Fenced] and entry.runs)
+    return {
+        "old_primary": old_primary_of(records) or next((runs[0].node for runs in fenced), None),
+        "new_primary": election.candidate if election and confirmed is not None else None,
+        "outage_s": length.measured_s,
+        "outage_min_s": length.min_s,
+        "outage_max_s": length.max_s,
+        "lost_bytes": None if loss is None else loss.lost_bytes,
+        "loss_proven": loss is not None and loss.proven,
+        "synchronous_only": loss is not None and loss.synchronous_only,
+        "bypasses": list(map(str, bypasses_of(records))),
+        "keeper_bytes": keeper_bytes_of(records),
+        "not_replicated": exceptions_text(left_behind(records)),
+    }
+
+
+def _final_record(records: Told) -> tuple[WallTime, JournalEntry]:
+    at, entry = next(
+        (record for record in reversed(records) if record[1].outcome is not None), records[-1]
+    )
+    return entry.repeated_until or at, entry

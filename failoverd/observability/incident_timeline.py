@@ -1,0 +1,78 @@
+"""The milestones of an incident, for the report and the status page."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from failoverd.clock import iso_time
+from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
+from failoverd.core.state import results
+from failoverd.core.state.results import ANSWERS
+from failoverd.core.state.states import StateName
+from failoverd.journal.records import COMMITS_RESUMED, Told
+from failoverd.observability.documents import (
+    Milestone,
+)
+from failoverd.observability.headline import (
+    what_happened_to,
+)
+from failoverd.text import on_one_line, size
+
+_STATES_WITH_REASON = frozenset({StateName.BLOCKED, StateName.REVERTING})
+
+
+_RESULTS_QUOTED = frozenset(
+    {ANSWERS[results.Repointed], ANSWERS[results.Rejoined], COMMITS_RESUMED}
+)
+
+
+MOST_STEPS = 24
+"""Maximum milestones in a timeline. A longer one keeps its beginning and its end."""
+
+
+def course(records: Told, old: str | None, new: str | None) -> list[Milestone]:
+    """Return the timeline: each milestone with its time and its offset from the first entry."""
+    steps: dict[str, Milestone] = {}
+    for at, entry in records:
+        texts = _milestones(entry, old or "the primary", new or "the new primary", first=not steps)
+        for what in (f"T{text[1:]}" if text.startswith("the ") else text for text in texts):
+            after_s = round(at - records[0][0], 3)
+            steps.setdefault(what, {"at": iso_time(at), "after_s": after_s, "what": what})
+    half = MOST_STEPS // 2
+    timeline = list(steps.values())
+    return timeline if len(timeline) <= MOST_STEPS else [*timeline[:half], *timeline[-half:]]
+
+
+def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iterator[str]:
+    moved = entry.from_state is not entry.to_state
+    is_confirmation = entry.from_state is StateName.BLOCKED and entry.to_state is StateName.ELECTING
+    if entry.restarts:
+        yield from (on_one_line(result.sentence) for result in entry.restarts)
+    elif first and entry.to_state is StateName.SUSPECT:
+        yield f"{old} does not respond normally"
+    elif first or (moved and (entry.to_state in _STATES_WITH_REASON or is_confirmation)):
+        yield on_one_line(entry.statement)
+    elif moved and entry.from_state is StateName.SUSPECT and entry.to_state is StateName.FENCING:
+        yield f"Failover started: {what_happened_to(old, entry.diagnosis)}"
+    elif entry.answer == ANSWERS[results.Fenced]:
+        yield f"{old} is fenced"
+    elif entry.answer == ANSWERS[results.Salvaged] and entry.salvaged_bytes:
+        source = KEEPER if entry.keeper_bytes else old
+        yield f"Copied {size(entry.salvaged_bytes)} of WAL from {source}"
+    elif entry.answer == ANSWERS[results.Promoted]:
+        yield f"{new} is promoted"
+    elif entry.answer == ANSWERS[results.Confirmed]:
+        waits = ", but commits wait for a synchronous standby" if entry.commits_hang else ""
+        yield f"{new} accepts writes{waits}"
+    elif entry.answer == ANSWERS[results.Redirected]:
+        yield f"Applications are redirected to {new}" + (
+            f" by {entry.target}" if entry.target else ""
+        )
+    elif entry.answer in _RESULTS_QUOTED or entry.outcome not in (
+        None,
+        IncidentOutcome.SUCCEEDED,
+    ):
+        yield on_one_line(entry.sentence)
+    if entry.election is not None and entry.election.candidate is not None:
+        yield f"{entry.election.candidate} is elected"
