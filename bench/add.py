@@ -92,7 +92,7 @@ def time_add(operator: Growing, host: DatabaseHost) -> Addition:
     if os.environ.get("VERBOSE"):
         sys.stderr.write(transcript)
     sys.stderr.write(f"failoverd add took {total_s:.1f} s.\n")
-    before_copy_s = next(at_s for at_s, line in lines if "is being rebuilt" in line)
+    before_copy_s = next(at_s for at_s, line in lines if "is being copied" in line)
     operator.runs(f"failoverd remove {host.name} --yes")
     empty(host)
     return Addition(total_s, before_copy_s)

@@ -27,6 +27,7 @@ _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
 @click.command("setup")
 @click.argument("hosts", nargs=-1, metavar="HOST...")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--verbose", is_flag=True, help="Show each file, rule and setting that is changed.")
 @click.option(
     "--applications",
     type=click.Choice(["direct", "other"]),
@@ -36,16 +37,14 @@ _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
 @click.option(
     "--auto-recovery/--no-auto-recovery",
     default=None,
-    help="Add the settings for recovery without an operator. They include the dead-man switch,"
-    " which stops an isolated primary. With --yes, a new configuration gets these settings by"
-    " default, and an existing one only if you pass this option.",
+    help="Add the settings for recovery without an operator, including the dead-man switch. With"
+    " --yes, an existing configuration gets them only if you pass this option.",
 )
 @click.option(
     "--start-gate/--no-start-gate",
     default=None,
-    help="Install the start gate, a script that keeps a replaced primary from starting. With --yes,"
-    " it is added to an existing installation only if you pass this option or"
-    " --auto-recovery.",
+    help="Install the start gate. With --yes, an existing installation gets it only if you pass"
+    " this option or --auto-recovery.",
 )
 @click.option(
     "--keeper/--no-keeper",
@@ -56,8 +55,7 @@ _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
 )
 @click.option("--health-port", type=click.IntRange(1, 65535), metavar="PORT", help="Answer"
               " Patroni-compatible health checks on this port of each host, usually 8008. This"
-              " also installs the start gate, a script that keeps a replaced primary from"
-              " starting.")  # fmt: skip
+              " also installs the start gate.")  # fmt: skip
 @click.option("--port", type=int, help="Select the server by port, if a host runs several.")
 @click.option("--data-dir", help="Select the server by data directory, if a host runs several.")
 @click.option("--print", "to_print", is_flag=True, help="Print the commands for the hosts instead"
@@ -89,11 +87,7 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
     file = Path(obj.config).absolute()
     wanted = Wanted(file=file, cluster=obj.wanted, **typed)
     if wanted.health_port is not None and wanted.start_gate is False:
-        fail(
-            "--health-port requires the start gate, a script that keeps a replaced primary from"
-            " starting: leave out --no-start-gate",
-            EXIT_USAGE,
-        )
+        fail("--health-port requires the start gate: leave out --no-start-gate", EXIT_USAGE)
     obj.yes = wanted.yes
 
     def agreed(text: str) -> None:
@@ -118,7 +112,7 @@ def _refuse_options_that_undo_ignores() -> None:
     for option in context.command.params:
         source = context.get_parameter_source(option.name or "")
         is_given = source is click.core.ParameterSource.COMMANDLINE
-        if is_given and option.name not in ("undo", "hosts", "yes", "to_print"):
+        if is_given and option.name not in ("undo", "hosts", "yes", "to_print", "verbose"):
             name = "/".join([*option.opts, *option.secondary_opts])
             fail(f"--undo removes everything that setup made, so {name} does not apply", EXIT_USAGE)
 

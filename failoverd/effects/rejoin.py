@@ -222,7 +222,7 @@ def _in_progress(
         rate = status.number("rate_kb") or 0
         progress = CopyProgress(phase, min(copied, total) << 10, total << 10, rate << 10)
         activity += f" ({size(progress.done_bytes)} of {size(progress.total_bytes)})"
-    doing = "rejoining" if effect.rebuild is None else "being rebuilt"
+    doing = "rejoining" if effect.rebuild is None else "being copied"
     return Rejoining(begun, attempt.evidence(f"{effect.node} is {doing}: {activity}"), progress)
 
 
@@ -348,7 +348,7 @@ async def _wait_for_streaming(
         if lacks_wal is not None:
             why = f". {effect.primary} has removed WAL that it needs; check max_slot_wal_keep_size"
         raise attempt.not_done(
-            f"{effect.node} was rebuilt from a base backup but is not streaming from"
+            f"{effect.node} started from a new base backup but is not streaming from"
             f" {effect.primary}{why}"
         )
     return await _start_on_host(attempt, effect, again=True)
@@ -418,7 +418,7 @@ def rejoin_text(method: str, kept: str, note: str = "") -> str:
 METHOD_TEXTS = {
     "follow": "no rewind was needed",
     "rewind": "it was rewound",
-    "copy": "it was rebuilt from a base backup",
+    "copy": "it started from a new base backup",
     "restore": "it was restored from a backup",
 }
 

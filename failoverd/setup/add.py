@@ -32,8 +32,9 @@ from failoverd.setup.plan import (
     with_found,
     with_recorded_rules,
 )
+from failoverd.setup.plan_text import describe_plan
 from failoverd.setup.preconditions import refuse_impossible
-from failoverd.setup.run_steps import describe_plan, read_password, read_secrets, what_is_left
+from failoverd.setup.run_steps import read_password, read_secrets, what_is_left
 from failoverd.setup.session import (
     Session,
     member_on,

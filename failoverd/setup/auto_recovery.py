@@ -50,25 +50,21 @@ def as_lines(settings: Settings) -> Iterator[str]:
 def explanation(settings: Settings) -> str:
     """Explain the benefits and risks of the proposed settings for automatic recovery."""
     failover = settings.get("failover", {})
-    lines = ["failoverd can recover from more failures without an operator:"]
+    lines = ["With automatic recovery (docs/install.md):"]
     if "fencing" in settings or "max_unseen_writes" in failover:
         lines.append("  - A primary whose host is lost or isolated stops itself and is replaced.")
     if "max_unseen_writes" in failover:
-        lines += [
-            "    With asynchronous replication, an isolated primary can lose the commits of its",
-            f"    last {failover['max_unseen_writes']}, plus the standby's lag at that time"
-            f" (at most {failover.get('max_data_loss', 'the configured max_data_loss')}).",
-        ]
+        lines.append(
+            f"    If asynchronous, it can lose its last {failover['max_unseen_writes']}, plus the"
+            f" standby's lag (at most {failover.get('max_data_loss', 'max_data_loss')})."
+        )
     elif "fencing" in settings:
         lines.append("    Your limits on data loss stay as they are.")
     if "restart_without_standbys" in failover:
         lines += [
-            "  - A crashed primary is restarted even while a standby is unreachable. If someone",
-            "    has promoted that standby by hand in the meantime, there are then two primaries.",
+            "  - A crashed primary is restarted even while a standby is unreachable.",
+            "    If someone has promoted that standby by hand, there are then two primaries.",
         ]
     if "cooldown_mode" in failover:
-        lines.append(
-            "  - If the primary cannot be restarted, it is replaced even soon after another"
-            " failover."
-        )
-    return "\n".join([*lines, "The settings:", *(f"  {line}" for line in as_lines(settings))])
+        lines.append("  - A primary that cannot be restarted is replaced despite the cooldown.")
+    return "\n".join(lines)

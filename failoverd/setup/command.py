@@ -45,6 +45,7 @@ from failoverd.setup.plan import (
     with_found,
     with_recorded_rules,
 )
+from failoverd.setup.plan_text import describe_plan, hosts_of, summarize_plan
 from failoverd.setup.preconditions import refuse_impossible
 from failoverd.setup.record import Record, Unfinished
 from failoverd.setup.record_scope import scope_of
@@ -57,7 +58,6 @@ from failoverd.setup.replacement import (
 )
 from failoverd.setup.run_steps import (
     carry_out,
-    describe_plan,
     look_at,
     read_password,
     read_secrets,
@@ -89,6 +89,7 @@ class Wanted:
     to_print: bool = False
     """Whether to print the commands for the database hosts instead of running them."""
     yes: bool = False
+    verbose: bool = False
     before: tuple[Path, ...] = ()
     """Configuration files of the previous failover manager, which describe its nodes."""
     auto_recovery: bool | None = None
@@ -199,7 +200,7 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
             f" observes. For that reason, this command exits with status {status}."
         )
     if not (to_add or _has_service(record.local)):
-        click.echo(f"\nStart it: failoverd -c {shlex.quote(str(wanted.file))} run")
+        click.echo(f"Start it: failoverd -c {shlex.quote(str(wanted.file))} run")
     return status
 
 
@@ -237,7 +238,8 @@ def _set_up_servers(
     to_confirm = [*pending, *final]
     if to_confirm:
         refuse_impossible([*to_confirm, record.step], shells)
-        confirm("\n".join([*describe_plan(to_confirm, shells), *replacement.notice]))
+        lines = describe_plan(to_confirm, shells) if wanted.verbose else summarize_plan(to_confirm)
+        confirm("\n".join([*lines, *replacement.notice]))
     # The questions about automatic recovery and the keeper come last, so that scripts which pipe
     # answers to the earlier questions keep working.
     recovers = _should_recover(wanted, draft)
@@ -247,17 +249,23 @@ def _set_up_servers(
     pending += _final_steps(draft, local, pending, recovers=recovers, starts=not by_hand)
     record.add_missing([(step, shells[step.node].called) for step in done])
     if pending:
-        for step in carry_out(pending, shells, record):
-            wanted.say(f"done  {step.node or 'here'}: {step.title.splitlines()[0].rstrip(':')}")
+        _apply(wanted, pending, shells, record)
     elif not by_hand:
         wanted.say("Everything is already set up.")
     if by_hand:
         click.echo("\n".join(_to_paste(by_hand, shells)))
-    for gate in gates:
-        if gate.reminder:
-            wanted.say(gate.reminder)
-    for note in _keeper_notes(draft, servers, local):
+    reminders = [gate.reminder for gate in gates if gate.reminder]
+    for note in (*reminders, *_keeper_notes(draft, servers, local)):
         wanted.say(note)
+
+
+def _apply(
+    wanted: Wanted, plan: Sequence[Step], shells: Mapping[str, Shell], record: Record
+) -> None:
+    for step in carry_out(plan, shells, record):
+        if wanted.verbose or not step.summary:
+            wanted.say(f"done  {step.node or 'here'}: {step.title.splitlines()[0].rstrip(':')}")
+    wanted.say(f"\nChanged {hosts_of(plan)}.")
 
 
 def _sorted_out(
@@ -505,10 +513,7 @@ def _should_gate(wanted: Wanted, draft: Draft, servers: Sequence[Member]) -> boo
     if is_in_use or wanted.auto_recovery or wanted.health_port or not (draft.exists and wanted.yes):
         return True
     wanted.say(
-        "\n"
-        "The start gate, which keeps a replaced primary from starting, is not installed. With"
-        " --yes, setup adds it to an existing installation only if you ask for it"
-        " (docs/start-gate.md). To install it:\n"
+        "\nThe start gate is not installed, and --yes alone does not add it. To install it:\n"
         "  failoverd setup --start-gate"
     )
     return False
@@ -522,6 +527,8 @@ def _should_recover(wanted: Wanted, draft: Draft) -> bool:
     if not draft.offer or wanted.auto_recovery is False:
         return False
     wanted.say(f"\n{auto_recovery.explanation(draft.offer)}")
+    if wanted.verbose or draft.exists:
+        wanted.say("\n  ".join(["The settings:", *auto_recovery.as_lines(draft.offer)]))
     if draft.text_with_offer is None:
         advice = (
             f"setup cannot add these settings to {draft.file} safely, for example because YAML"
@@ -578,7 +585,7 @@ def _accepted_keeper(
         return None
     wanted.say(f"\n{offer.explanation}")
     if not wanted.asks:
-        wanted.say("The keeper was not added. To add it:\n  failoverd setup --keeper")
+        wanted.say("To add the keeper: failoverd setup --keeper")
         return None
     return offer if _ask(wanted, "Add the keeper?", default=False) else None
 
@@ -619,8 +626,8 @@ def _final_steps(
     path, final = str(draft.file), []
     if not draft.exists:
         group = f":{daemon}" if (daemon := _daemon_user(local)) else ""
-        title = f"{path}: the configuration"
-        final.append(steps.new_file("", title, path, text, mode="640", owner=group))
+        step = steps.new_file("", f"{path}: the configuration", path, text, mode="640", owner=group)
+        final.append(step.routine(path))
     else:
         if draft.keeper_settings:
             lines = [f"{path}: the keeper for cluster {draft.name}", *draft.keeper_settings]
@@ -633,7 +640,7 @@ def _final_steps(
     is_stopped = local.run("systemctl is-active failoverd").status != 0
     if starts and _has_service(local) and (changes_locally or is_stopped):
         title = "enable and start failoverd.service"
-        final.append(Step("", title, "service", undoes_partly=True))
+        final.append(Step("", title, "service", undoes_partly=True, summary="failoverd.service"))
     return final
 
 
@@ -704,7 +711,8 @@ def _plan(
     ):
         if file is not None and local.run(f"test -s {shlex.quote(str(file))}").status != 0:
             what = f"{file}: {title}"
-            plan.append(steps.new_file("", what, str(file), content, mode="400", owner=daemon))
+            step = steps.new_file("", what, str(file), content, mode="400", owner=daemon)
+            plan.append(step.routine("credentials"))
     plan.append(host_keys_step(str(cluster.ssh.host_keys), servers))
     plan += steps_of(cluster, servers, secrets)
     return plan
@@ -720,7 +728,7 @@ def _health_steps(
     password = read_password(local, file)
     title = f"{file}: the password for health checks"
     return [
-        steps.new_file("", title, str(file), f"{password}\n", mode="400"),
+        steps.new_file("", title, str(file), f"{password}\n", mode="400").routine("credentials"),
         *health_responder.responder_steps(gates, wanted.health_port, password, file),
     ]
 

@@ -88,13 +88,10 @@ def latency_sentence(primary: str, round_trip_s: float | None, flush_s: float | 
         "not measurable" if seconds is None else f"{seconds * 1000:.2f} ms"
         for seconds in (round_trip_s, flush_s)
     )
-    parts = f"a round trip to {primary} ({trip}) and a flush on this host ({flush})"
+    parts = f"a round trip to {primary} ({trip}) and a flush ({flush})"
     if round_trip_s is None or flush_s is None:
-        return f"Each commit waits longer, by\n    {parts}."
-    total_ms = (round_trip_s + flush_s) * 1000
-    return (
-        f"Each commit takes about {total_ms:.2f} ms longer. That is an estimate from\n    {parts}."
-    )
+        return f"Each commit waits longer, by {parts}."
+    return f"Each commit takes about {(round_trip_s + flush_s) * 1000:.2f} ms longer: {parts}."
 
 
 def max_size_for(free_bytes: int | None) -> int:
@@ -158,16 +155,15 @@ def offer_keeper(
         raise SetupError("\n".join(problems))
     round_trip_s = measure_round_trip_s(cluster.nodes[primary.name].host, primary.server.port)
     lines = [
-        "With the keeper, this host stores WAL, so that no acknowledged commit is lost when any",
-        "one host is lost with its disk (docs/keeper.md).",
+        "With the keeper, losing any one host loses no acknowledged commit (docs/keeper.md):",
         "  - Commits wait for a standby or for this host, and stall while both are away.",
         f"  - {latency_sentence(primary.name, round_trip_s, flush_s)}",
-        f"  - {directory} holds table data, up to {size(max_bytes)}.",
-        f"  - pg_hba.conf admits this host as {cluster.replication.user}, for replication.",
+        f"  - This host may replicate, and holds up to {size(max_bytes)} of table data in"
+        f" {directory}.",
     ]
     if "synchronous" in settings[0] and (current := primary.server.sql["synchronous"]):
         lines.append(f"  - failoverd replaces synchronous_standby_names = '{current}'.")
-    lines.append(f"The settings: {', '.join(settings)}")
+    lines.append(f"  - The settings are {listed(f'`{text}`' for text in settings)}.")
     return Offer(edited, cluster, settings, "\n".join(lines))
 
 

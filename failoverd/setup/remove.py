@@ -19,9 +19,9 @@ from failoverd.setup import steps
 from failoverd.setup.addresses import resolved
 from failoverd.setup.findings import Found, Member, known_addresses
 from failoverd.setup.hosts import SetupError, Shell
+from failoverd.setup.plan_text import describe_plan
 from failoverd.setup.preconditions import refuse_impossible
 from failoverd.setup.record import Entry, Notes, arguments_of
-from failoverd.setup.run_steps import describe_plan
 from failoverd.setup.session import (
     Session,
     member_on,
@@ -485,11 +485,11 @@ def _clean_host(removal: _Removal) -> bool:
         results = []
     else:
         results = [undo_entry(entry, [removal.host.machine]) for entry in removal.entries]
-        record.forget(*(undone.entry for undone in results if undone.result is Result.GONE))
+        record.forget(*(undone.entry for undone in results if undone.result is Result.UNDONE))
     for undone in results:
         click.echo(undone)
     _forget_host_keys(session, removal.notes["addresses"])
-    return all(undone.result is Result.GONE for undone in results)
+    return all(undone.result is Result.UNDONE for undone in results)
 
 
 def _forget_host_keys(session: Session, addresses: Sequence[str]) -> None:

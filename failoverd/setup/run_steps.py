@@ -133,13 +133,3 @@ def _failure(step: Step, result: Answer) -> SetupError:
         f"failed on {step.node or 'this machine'}: {step.title}\n  {result.complaint}\n"
         "The earlier steps remain applied. Fix the error, then run the same command again."
     )
-
-
-def describe_plan(pending: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[str]:
-    """Yield the lines that list the pending changes, grouped by host."""
-    for node, steps in _by_node(pending).items():
-        where = f"{node} ({shells[node].called})" if node else "this machine"
-        yield f"\nTo be changed on {where}:"
-        for step in steps:
-            yield "  - " + step.title.replace("\n", "\n      ")
-    yield ""

@@ -46,10 +46,8 @@ TimeoutStopSec=40
 WantedBy=multi-user.target"""
 
 COST = (
-    "The start gate keeps a replaced primary from accepting writes when its host boots again.\n"
-    "Drawback: a starting primary waits until failoverd or every other node confirms its role,\n"
-    "or you run the override command that the gate logs. A bare `pg_ctl start` bypasses the gate.\n"
-    "See docs/dead-man.md."
+    "With the start gate, a starting primary waits until failoverd or every other node confirms\n"
+    "its role. A bare `pg_ctl start` bypasses the gate. See docs/dead-man.md."
 )
 
 
@@ -101,15 +99,9 @@ class StartGate:
         """
         line, name = self.line_for_start_script, self.member.name
         if line and "patroni" in self.member.host.managers and not self.postgres.start_command:
-            return (
-                f"\nOn {name}, the start gate has no effect while Patroni starts PostgreSQL. The"
-                " gate is a script that keeps a replaced primary from starting."
-            )
-        request = (
-            "The line below keeps a replaced primary from starting.\n"
-            f"On {name}, the script that starts PostgreSQL must run this line first:"
-        )
-        return line and f"\n{request}\n  {line}"
+            return f"On {name}, the start gate has no effect while Patroni starts PostgreSQL."
+        request = f"On {name}, the script that starts PostgreSQL must run this line first:"
+        return line and f"{request}\n  {line}"
 
     @property
     def drop_in(self) -> str:
@@ -178,7 +170,7 @@ class StartGate:
         return Step(
             self.member.name, f"{self.path}: the start gate, run by {caller}", "start_gate",
             arguments, needs_root=bool(self.unit), instead="\n".join(to_paste),
-            undoes_partly=True,
+            undoes_partly=True, summary="the start gate",
         )  # fmt: skip
 
 

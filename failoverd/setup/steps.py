@@ -59,10 +59,15 @@ class Step:
     """
     removes: bool = False
     """Whether running the step removes what its arguments describe, instead of creating it."""
+    summary: str = ""
+    """A few words for a routine step, which `setup` shows instead of `title` without --verbose."""
+
+    def routine(self, summary: str) -> Step:
+        return replace(self, summary=summary)
 
     def removal(self, title: str) -> Step:
         """Return the step that removes what this one creates."""
-        return replace(self, title=title, removes=True, reversible=False, instead="")
+        return replace(self, title=title, removes=True, reversible=False, instead="", summary="")
 
     def _text(self, *without: str) -> str:
         """Return the step's shell variables and functions.
@@ -147,7 +152,8 @@ def new_file(
 
 
 def known_hosts(path: str, lines: Sequence[str], title: str) -> Step:
-    return Step("", title, "lines", {"path": path, "text": "\n".join(lines)}, undoes_partly=True)
+    arguments = {"path": path, "text": "\n".join(lines)}
+    return Step("", title, "lines", arguments, undoes_partly=True, summary="known_hosts")
 
 
 def server_arguments(member: Member) -> dict[str, str]:
@@ -201,6 +207,7 @@ def role(
             session_options=UNLOGGED,
         ),
         on_primary=True,
+        summary=f"the role {user}",
         # Never drop a role that existed before setup.
         reversible=user not in primary.server.sql["passwords"],
     )  # fmt: skip
@@ -235,7 +242,7 @@ def synchronous_privileges(primary: Member, user: str) -> Iterator[Step]:
             f"select has_parameter_privilege({name}, '{MANAGED}', 'alter system')"
             f" and has_function_privilege({name}, 'pg_catalog.pg_reload_conf()', 'execute')",
             "\n".join(grant_statements(MANAGED, user)), session_options=UNWAITED,
-        )  # fmt: skip
+        ).routine(f"the role {user}")  # fmt: skip
 
 
 def replication_role(primary: Member, user: str, secret: str) -> Step:
@@ -258,7 +265,8 @@ def access_rules(member: Member, rules: Sequence[str], block: str = "", file: st
         "from": block or member.host.machine.seen_from,
         "hba_file": file or member.server.sql["hba_file"],
     }
-    return with_rules(Step(member.name, "", "access_rules", arguments, undoes_partly=True), rules)
+    step = Step(member.name, "", "access_rules", arguments, undoes_partly=True)
+    return with_rules(step.routine("pg_hba.conf rules"), rules)
 
 
 def keeper_rule(user: str, address: str) -> str:
@@ -281,6 +289,7 @@ def host_program(member: Member, text: str) -> Step:
         step,
         arguments={**step.arguments, "owner": member.server.owner},
         instead=f"{made}install -D -m 755 failoverd-host {path}",
+        summary="the host program",
     )
 
 
@@ -292,6 +301,7 @@ def authorized_key(member: Member, public_key: str, address: str = "", path: str
         f"failoverd's key for {member.server.owner}, from {address}, restricted to that program",
         "authorized_key",
         {**server_arguments(member), "from": address, "command": path, "key": public_key},
+        summary="a restricted SSH key",
     )
 
 
@@ -304,7 +314,7 @@ def sudo_rules(member: Member, unit: str) -> Step:
     )
     title = f"{SUDOERS}: {owner} may start and stop {unit}"
     step = new_file(member.name, title, SUDOERS, text, mode="440", check="visudo -cqf")
-    return replace(step, needs_root=True)
+    return replace(step, needs_root=True, summary="sudo rules")
 
 
 def kept_wal(member: Member) -> Step:
@@ -317,7 +327,7 @@ def kept_wal(member: Member) -> Step:
         f"alter system reset wal_keep_size;\n{RELOAD}",
         gone="select current_setting('wal_keep_size') <> '1GB'",
         auto_conf_line="wal_keep_size = '1GB'",
-    )
+    ).routine("wal_keep_size = 1GB")
 
 
 def primary_conninfo(member: Member, title: str, options: Mapping[str, str]) -> Step:

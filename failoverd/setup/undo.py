@@ -32,7 +32,7 @@ from failoverd.text import listed, they
 
 
 class Result(enum.StrEnum):
-    GONE = "gone"
+    UNDONE = "undone"
     LEFT = "left"
     """The change was deliberately not undone. This does not count as a failure."""
     KEPT = "kept"
@@ -88,7 +88,7 @@ def undo_entry(entry: Entry, shells: Sequence[Shell], keep_role: str = "") -> Un
     for shell in shells:
         answer = shell.run(undo_script(entry, keep_role))
         if answer.status == 0:
-            return Undone(entry, Result.GONE)
+            return Undone(entry, Result.UNDONE)
         if answer.status != TO_DO:
             complaints.append(answer.complaint)
     return Undone(entry, Result.KEPT, [*complaints, _CHANGED][0])
@@ -177,7 +177,7 @@ def _clear_again(entries: Sequence[Entry], survey: Survey) -> bool:
     results = [undo_entry(e, [survey.hosts[e["target"]].member.host.machine]) for e in entries]
     for undone in results:
         click.echo(undone)
-    return all(undone.result is Result.GONE for undone in results)
+    return all(undone.result is Result.UNDONE for undone in results)
 
 
 def _end_daemon_sessions(survey: Survey) -> None:

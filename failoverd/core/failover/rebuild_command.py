@@ -124,7 +124,7 @@ def request_rebuild(machine: Machine, command: events.OperatorRebuilds, now: Now
     sentence = f"The rebuild of {node} was interrupted by another command"
     interrupted = RebuildResult(False, sentence, None if previous is None else previous.damaged)
     machine = with_result(with_epoch(machine), node, interrupted)
-    said = f"{node} is being rebuilt: preparing the copy"
+    said = f"{node} is being copied: preparing"
     job = NodeJob(Job.REJOINING, machine.epoch, said=said, rebuild=request)
     return machine.with_job(node, job)
 

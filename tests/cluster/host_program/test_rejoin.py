@@ -553,7 +553,7 @@ async def resume_without_data_directory(pair):
     )
     assert isinstance(answer, Rejoined), answer
     sentence = answer.evidence.sentence
-    assert "rebuilt from a base backup" in sentence
+    assert "started from a new base backup" in sentence
 
 
 @pytest.mark.long

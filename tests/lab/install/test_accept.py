@@ -85,7 +85,7 @@ def test_setup_regenerates_host_program_after_accept(lab):
     assert operator.types("failoverd accept pg2 --yes").returncode == 0
     refused = operator.types("failoverd check").stdout
     assert "fix: failoverd setup " in refused, refused
-    result = operator.types("failoverd setup --yes")
+    result = operator.types("failoverd setup --yes --verbose")
     assert "done  pg2: /opt/failoverd/failoverd-host" in result.stdout, result
     operator.sees(
         lambda: (

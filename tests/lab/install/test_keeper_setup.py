@@ -51,7 +51,7 @@ def test_packaged_keeper_runs_under_both_units_and_undo_releases_commits(lab, tm
     monitor.path("/root/failoverd.deb").write_bytes((tmp_path / package).read_bytes())
     monitor.run(["dpkg", "--install", "/root/failoverd.deb"], timeout_s=180)
     site.repeat_setup("--no-auto-recovery")
-    assert "ms longer. That is an estimate" in site.setup_output
+    assert "ms longer: a round trip" in site.setup_output
     assert (site.has_keeper, KEEPER_RULE in rules(pg1)) == (False, False)
     site.start_clients()
 

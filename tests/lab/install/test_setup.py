@@ -64,6 +64,7 @@ def test_setup_leads_to_a_passing_check_and_undo_removes_everything(lab, hosts, 
     written(lab.directory, "setup.txt", done.stdout)
     assert done.returncode == 0, done.stdout
     assert warnings(done.stdout) == expected, done.stdout
+    assert len(done.stdout.splitlines()) <= 50, done.stdout
     assert "A bare `pg_ctl start` bypasses the gate" in done.stdout
     assert ("/15/main || exit" in done.stdout) is (hosts is FreshHost)
     assert "dead_man" in operator.types(f"cat {CONFIG}").stdout

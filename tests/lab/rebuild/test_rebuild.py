@@ -79,7 +79,7 @@ def test_new_node_on_mount_points_is_copied_from_a_standby_and_rebuilt_later(lab
     sys.stdout.write(output)
     assert command.returncode == 0, output
     assert BAR.search(output), output
-    assert "pg3 is a standby of pg1: it was rebuilt from a base backup." in output
+    assert "pg3 is a standby of pg1: it started from a new base backup." in output
 
     def assert_layout():
         assert_has_all_rows(pg3, pg1, "orders")

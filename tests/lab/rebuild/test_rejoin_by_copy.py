@@ -41,7 +41,7 @@ def test_wal_stays_on_its_own_disk(lab):
     w = planned(lab, servers=servers, rate=20, failover=LOSSY)
     fail_over_so_that_a_copy_is_needed(w)
     wait_until_all_stream(w, 180)
-    assert "it was rebuilt from a base backup" in w.daemon.log_text
+    assert "it started from a new base backup" in w.daemon.log_text
     assert disk_of(pg1, f"{wal}/") == "/wal"
     assert pg1.data_from_inside("pg_wal") == "/wal/15"
 

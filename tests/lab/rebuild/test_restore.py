@@ -35,7 +35,7 @@ start-fast=y
 pg1-path={DATA_DIR}
 pg1-socket-path={SOCKET_DIR}
 """
-RESTORED, COPIED = "it was restored from a backup", "it was rebuilt from a base backup"
+RESTORED, COPIED = "it was restored from a backup", "it started from a new base backup"
 
 
 def send(source, target, name):

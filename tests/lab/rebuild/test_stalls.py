@@ -132,7 +132,7 @@ def test_stalled_rewind_fails_and_the_next_attempt_makes_a_copy(lab):
     w.wait(lambda: "pg_rewind made no progress for 8 s" in w.daemon.log_text, 60, "it fails")
     pg2.sigcont_all()
     wait_until_all_stream(w, 200)
-    assert "it was rebuilt from a base backup" in w.daemon.log_text
+    assert "it started from a new base backup" in w.daemon.log_text
     assert pg1.sql("show cluster_name") == "pg1"
 
 

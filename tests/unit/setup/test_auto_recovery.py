@@ -32,7 +32,7 @@ def accepted(tmp_path, text):
 
 def test_default_cluster_gets_all_settings_once(tmp_path):
     message = explanation(draft_of(tmp_path).offer)
-    assert "10s, plus the standby's lag at that time (at most 128MB)" in message
+    assert "10s, plus the standby's lag (at most 128MB)" in message
     assert "two primaries" in message
     draft = accepted(tmp_path, PAIR)
     failover = draft.cluster.failover

@@ -93,7 +93,7 @@ def decide(tmp_path, listening, monkeypatch):
 )
 def test_keeper_is_added_only_on_request(decide, capsys, text, options, typed, is_shown, is_added):
     draft = decide(text, typed, **options)
-    assert ("ms longer. That is an estimate" in capsys.readouterr().out) == is_shown
+    assert ("ms longer: a round trip" in capsys.readouterr().out) == is_shown
     assert bool(draft.keeper_settings) == is_added
 
 

@@ -107,7 +107,7 @@ def test_undo_removes_only_setups_hba_rules_while_the_server_is_stopped(tmp_path
     (entry,) = record.made
     assert arguments_of(entry)["rules"].splitlines() == rules
     file.write_text(file.read_text().replace("begin\n", "begin\nlocal all me peer\n"))
-    assert undo_entry(entry, [Shell("")], keep_role="replicator").result is Result.GONE
+    assert undo_entry(entry, [Shell("")], keep_role="replicator").result is Result.UNDONE
     assert file.read_text().splitlines() == ["local all me peer", rules[1], "local all all peer"]
 
 
@@ -117,7 +117,7 @@ def test_keepers_rule_is_removed_although_standbys_still_use_its_role(tmp_path):
     standby = hba_rule("postgres", "copier", "192.0.2.12", replication=True)
     rules = [standby, steps.keeper_rule("copier", "192.0.2.1")]
     (entry,) = make(tmp_path, steps.access_rules(member, rules, file=str(file))).made
-    assert undo_entry(entry, [Shell("")], keep_role="copier").result is Result.GONE
+    assert undo_entry(entry, [Shell("")], keep_role="copier").result is Result.UNDONE
     assert file.read_text().splitlines() == [standby]
 
 
