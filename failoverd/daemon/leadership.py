@@ -421,7 +421,8 @@ class EtcdLeadership(Leadership):
 
     def _document(self, machine: Machine) -> str:
         group = self._group or TermRecord(self._journal.identity, Term(0))
-        bare = replace(machine, view=ClusterView({}))
+        # An outage's times mean nothing to another process, and older daemons reject the field.
+        bare = replace(machine, view=ClusterView({}), memory=replace(machine.memory, outage=None))
         document = {"version": VERSION, "group": group.group, "terms_from": group.term}
         return json.dumps({**document, "machine": dumps(bare)})
 

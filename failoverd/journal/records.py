@@ -114,6 +114,11 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
         elif suspected or timed.entry.outcome is not None or timed.entry.restarts:
             alarms.append(FalseAlarm(first, (*suspected, timed)))
             suspected = ()
+        elif timed.entry.from_state is StateName.BLOCKED and alarms:
+            # The primary is back, which ends the outage in which a failover was refused.
+            refusal = alarms[-1]
+            if refusal.told[-1].entry.to_state is StateName.BLOCKED and timed.entry.ends_outage:
+                alarms[-1] = replace(refusal, told=(*refusal.told, timed))
     return (*alarms, *([FalseAlarm(first, suspected)] if suspected else []))
 
 

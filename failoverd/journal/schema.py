@@ -786,5 +786,5 @@ _SELECT_ENTRIES = "SELECT id, version, at, epoch, entry FROM records WHERE clust
 _IS_SUSPICION = (
     "(json_extract(entry, '$.from_state') = 'suspect' OR json_extract(entry, '$.to_state') ="
     " 'suspect' OR (epoch = 0 AND coalesce(json_extract(entry, '$.outcome'),"
-    " json_extract(entry, '$.restarts')) IS NOT NULL))"
+    " json_extract(entry, '$.restarts'), json_extract(entry, '$.last_failed_s_ago')) IS NOT NULL))"
 )

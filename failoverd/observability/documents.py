@@ -75,13 +75,15 @@ class Takeover(TypedDict):
     old_primary: str | None
     new_primary: str | None
     outage_s: float | None
-    """The seconds from the first failed probe until the new primary was seen to accept commits."""
+    """The seconds from the last commit seen until the first one after it."""
     outage_min_s: float | None
     outage_max_s: float | None
     """The longest that the outage can have lasted for applications, or None if that is unknown.
 
     `outage_min_s` is the corresponding lower bound.
     """
+    outage_observed: NotRequired[bool]
+    """Whether failoverd watched the whole outage. If not, only the bounds are reliable."""
     lost_bytes: int | None
     loss_proven: bool
     synchronous_only: bool

@@ -231,10 +231,12 @@ def account(incident: IncidentSummary) -> str:
 
 
 def outage_text(incident: IncidentSummary) -> str:
-    """Format the write outage, as a range if its bounds differ. Return "" if there was none."""
+    """Format the write outage, as a range if not all of it was observed, or return ""."""
     outage = incident["outage_s"]
     if outage is None:
         return ""
+    if incident.get("outage_observed"):
+        return _seconds(outage)
     least, most = incident.get("outage_min_s"), incident.get("outage_max_s", outage)
     least = outage if least is None else least
     if most is None:

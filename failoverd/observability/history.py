@@ -137,6 +137,8 @@ class Incidents(IncidentReader):
             doubted = isinstance(before.state, Suspect) and not isinstance(after.state, Suspect)
             if doubted or entry.outcome is not None or entry.restarts:
                 self.write_soon(cluster, None, say=True)
+            elif entry.ends_outage:
+                self.write_soon(cluster, None, say=False)
             return
         if entry.of_incident is not None:
             self.write_soon(cluster, number, say=True)
@@ -195,7 +197,7 @@ class Incidents(IncidentReader):
                     return
                 number = f"s{doubts[-1].number}"
             records = self.told(cluster, number)
-            if isinstance(number, int):
+            if isinstance(number, int) and (number,) == self._journal.incidents(cluster, 1):
                 self._latest[cluster] = summary(cluster, number, records)
             file = report.write(directory, cluster, number, records)
             report.forget_all_but(directory, cluster, KEPT_REPORTS)

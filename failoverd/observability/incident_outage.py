@@ -12,12 +12,131 @@ from failoverd.core.state.events import Trigger
 from failoverd.core.state.results import ANSWERS
 from failoverd.core.state.states import StateName
 from failoverd.journal.records import COMMITS_RESUMED, Told
-from failoverd.observability.incident_records import (
-    decision_record,
-)
+from failoverd.observability.incident_records import decision_record
 
 
-def outage_began(records: Told) -> WallTime:
+class OutageLength(NamedTuple):
+    """The length of a write outage, and its bounds."""
+
+    measured_s: float | None = None
+    min_s: float | None = None
+    max_s: float | None = None
+    is_observed: bool = False
+    """Whether failoverd watched all of it. If not, only the bounds are reliable."""
+
+
+class _Moment(NamedTuple):
+    """The start or the end of an outage. A bound is None if it is unknown."""
+
+    measured: float
+    earliest: float | None
+    latest: float | None
+    is_observed: bool
+
+
+def outage(records: Told) -> OutageLength:
+    """Return the time from the last commit before an incident to the first one after it.
+
+    It includes any time in which the failover was blocked, and any time in which commits hung after
+    the promotion.
+    """
+    if any(entry.to_state is StateName.SETTLING for _, entry in records):
+        return _length(_start_of_failover(records), _end_of_failover(records))
+    recoveries = [record for record in records if record[1].ends_outage]
+    if not recoveries:
+        return OutageLength()
+    at, entry = recoveries[-1]
+    start = _start(records, at, entry.last_worked_s_ago, entry.failed_s_ago or 0.0)
+    last_failed = at - (entry.last_failed_s_ago or 0.0)
+    end = _Moment(at, last_failed, None if entry.commits_hang else at, not entry.outage_has_gap)
+    if not entry.restarts and all(e.diagnosis not in _SEEN_DOWN for _, e in records):
+        # A primary that was only unreachable may have served other clients all the time.
+        start = start._replace(latest=at, is_observed=False)
+    return _length(start, end)
+
+
+def _length(start: _Moment, end: _Moment) -> OutageLength:
+    most = None if start.earliest is None or end.latest is None else end.latest - start.earliest
+    least = 0.0 if start.latest is None or end.earliest is None else end.earliest - start.latest
+    return OutageLength(
+        round(max(0.0, end.measured - start.measured), 3),
+        round(max(0.0, least), 3),
+        None if most is None else round(most, 3),
+        most is not None and start.is_observed and end.is_observed,
+    )
+
+
+_SERVES_NO_CLIENT = frozenset({Diagnosis.CRASHED, Diagnosis.HUNG, Diagnosis.RECOVERING})
+"""Diagnoses in which the primary fails for every client, not only for failoverd."""
+_SEEN_DOWN = _SERVES_NO_CLIENT | {Diagnosis.STOPPED, Diagnosis.BUSY, Diagnosis.UNWRITABLE}
+_SILENT = frozenset({Diagnosis.HUNG, Diagnosis.UNREACHABLE, Diagnosis.UNWRITABLE})
+"""Diagnoses of failures that only the next probe notices. Others end failoverd's session."""
+_UNSEEN = frozenset({Diagnosis.BLIND, Diagnosis.PARTITIONED})
+
+
+def _start(records: Told, at: float, worked_s_ago: float | None, failed_s_ago: float) -> _Moment:
+    """Return the start of an outage from the ages that were journaled at the time `at`."""
+    failed_at = at - failed_s_ago
+    if worked_s_ago is None:
+        return _Moment(failed_at, None, failed_at, is_observed=False)
+    worked_at = min(failed_at, at - worked_s_ago)
+    was_silent = any(entry.diagnosis in _SILENT for when, entry in records if when <= at)
+    return _Moment(worked_at if was_silent else failed_at, worked_at, failed_at, is_observed=True)
+
+
+def _start_of_failover(records: Told) -> _Moment:
+    decided_at, decided = decision_record(records)
+    began, fences = _outage_began(records), _fence_times(records)
+    fenced_at = fences[-1] if fences else began
+    while_fencing = [entry for at, entry in records if decided_at < at < fenced_at]
+    is_observed = not any(
+        entry.from_state is StateName.STARTING or entry.diagnosis in _UNSEEN or entry.ends_outage
+        for entry in while_fencing
+    )
+    if decided.diagnosis in FINE:  # The primary served until failoverd stopped it.
+        was_blocked = any(entry.to_state is StateName.BLOCKED for entry in while_fencing)
+        return _Moment(began, began, max(began, fenced_at), is_observed and not was_blocked)
+    failed_s_ago = decided_at - began if decided.failed_s_ago is None else decided.failed_s_ago
+    start = _start(records, decided_at, decided.last_worked_s_ago, failed_s_ago)
+    served_until: float
+    if len(fences) > 1:  # Its peers may have let it start between two fences.
+        served_until = fenced_at
+    elif decided.diagnosis in _SERVES_NO_CLIENT:
+        served_until = 0.0
+    elif decided.diagnosis == Diagnosis.STOPPED:  # Sessions keep committing in a smart shutdown.
+        served_until = decided_at
+    else:  # It may have served other clients until it was fenced.
+        served_until = fenced_at
+    is_observed = is_observed and decided.failed_s_ago is not None and not decided.outage_has_gap
+    return start._replace(
+        latest=max(decided_at - failed_s_ago, served_until), is_observed=is_observed
+    )
+
+
+def _end_of_failover(records: Told) -> _Moment:
+    confirmed_at, confirmed = next(r for r in records if r[1].to_state is StateName.SETTLING)
+    promotions = [at for at, entry in records if entry.to_state is StateName.PROMOTING]
+    # The server may accept writes long before failoverd reads the result of the promotion.
+    earliest = promotions[0] if promotions else confirmed_at
+    is_observed = not any(
+        entry.to_state in (StateName.STARTING, StateName.BLOCKED)
+        or entry.from_state is StateName.STARTING
+        for at, entry in records
+        if earliest < at < confirmed_at
+    )
+    redirected = [
+        at
+        for at, entry in records
+        if entry.from_state is StateName.SETTLING and entry.answer == ANSWERS[results.Redirected]
+    ]
+    resumed = [at for at, entry in records if entry.answer == COMMITS_RESUMED]
+    ended = max([confirmed_at, *redirected, *resumed])
+    if confirmed.commits_hang:
+        return _Moment(ended, confirmed_at, ended if resumed else None, is_observed=True)
+    return _Moment(ended, earliest, ended, is_observed)
+
+
+def _outage_began(records: Told) -> WallTime:
     """Return when the primary was first suspected or, in a switchover, was told to stop."""
     prepared = [
         at
@@ -27,52 +146,6 @@ def outage_began(records: Told) -> WallTime:
         and (entry.answer == ANSWERS[results.Checkpointed] or entry.target)
     ]
     return prepared[-1] if prepared else records[0][0]
-
-
-class Outage(NamedTuple):
-    """The measured length of a write outage, and its bounds."""
-
-    measured_s: float | None = None
-    min_s: float | None = None
-    max_s: float | None = None
-
-
-def outage(records: Told) -> Outage:
-    """Return the length of an incident's write outage.
-
-    It includes any time in which the failover was blocked, and any time in which commits hung after
-    the promotion.
-    """
-    confirmed = next((r for r in records if r[1].to_state is StateName.SETTLING), None)
-    if confirmed is None:
-        return Outage()
-
-    def times(answer: str) -> list[WallTime]:
-        return [at for at, entry in records if entry.answer == answer]
-
-    earliest, measured, latest = _outage_start(records)
-    ended: float = confirmed[0]
-    # The server may accept writes long before failoverd reads the result of the promotion.
-    first_end: float = next((at for at, e in records if e.to_state is StateName.PROMOTING), ended)
-    redirected = (
-        at
-        for at, entry in records
-        if entry.from_state is StateName.SETTLING and entry.answer == ANSWERS[results.Redirected]
-    )
-    last_end: float | None = max([ended, *redirected])
-    if confirmed[1].commits_hang:
-        resumed = times(COMMITS_RESUMED)
-        first_end, ended = ended, max([ended, *resumed])
-        last_end = max(ended, last_end or ended) if resumed else None
-    return Outage(
-        round(ended - measured, 3),
-        round(max(0.0, first_end - latest), 3),
-        None if earliest is None or last_end is None else round(last_end - earliest, 3),
-    )
-
-
-_SERVES_NO_CLIENT = frozenset({Diagnosis.CRASHED, Diagnosis.HUNG, Diagnosis.RECOVERING})
-"""Diagnoses in which the primary fails for every client, not only for failoverd."""
 
 
 def _fence_times(records: Told) -> list[WallTime]:
@@ -87,28 +160,3 @@ def _fence_times(records: Told) -> list[WallTime]:
         if entry.to_state in (StateName.ELECTING, StateName.PROMOTING)
         and entry.from_state in (StateName.FENCING, StateName.BLOCKED)
     ]
-
-
-def _outage_start(records: Told) -> tuple[float | None, float, float]:
-    """Return when the outage began, as three times: earliest possible, measured, latest possible.
-
-    The earliest is None if it is unknown.
-    """
-    decided_at, decided = decision_record(records)
-    began = outage_began(records)
-    fences = _fence_times(records)
-    fenced_at = fences[-1] if fences else began
-    if decided.diagnosis in FINE:  # The primary served until failoverd stopped it.
-        return began, began, max(began, fenced_at)
-    worked_s_ago, failed_s_ago = decided.last_worked_s_ago, decided.failed_s_ago
-    measured = began if failed_s_ago is None else decided_at - failed_s_ago
-    if len(fences) > 1:  # Its peers may have let it start between two fences.
-        latest = max(measured, fenced_at)
-    elif decided.diagnosis in _SERVES_NO_CLIENT:
-        latest = measured
-    elif decided.diagnosis == Diagnosis.STOPPED:  # Sessions keep committing in a smart shutdown.
-        latest = max(measured, decided_at)
-    else:  # It may have served other clients until it was fenced.
-        latest = max(measured, fenced_at)
-    earliest = None if worked_s_ago is None else min(measured, decided_at - worked_s_ago)
-    return earliest, measured, latest

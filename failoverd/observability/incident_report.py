@@ -202,8 +202,10 @@ def _figures(head: IncidentSummary) -> Iterator[str]:
     is_over = head["outcome"] != UNDER_WAY
     took = f"took {head['duration_s']:.1f} s" if is_over else "has not ended"
     yield f"- Began {began} UTC and {took}; {head['trigger']}"
-    if head["new_primary"]:
-        yield f"- Write outage: {outage_text(head)}"
+    if outage := outage_text(head):
+        unseen = "" if head.get("outage_observed") else " (failoverd did not see all of it)"
+        yield f"- Write outage: {outage}{unseen}"
+    if head["new_primary"] or head["outcome"] == SPLIT_BRAIN:
         yield f"- Lost: {lost_text(head)}"
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from failoverd.clock import iso_time
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.facts.unreplicated_text import exceptions_text
-from failoverd.core.reporting.journal_entry import JournalEntry
+from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.reporting.recovery import RestartResult
 from failoverd.core.state.results import ANSWERS, Fenced
 from failoverd.core.state.states import StateName
@@ -89,6 +89,9 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
     block = _lasting_block(records)
     ended = block or ended
     diverged = latest(records) if is_split(records) else []
+    suspected_at, first = records[0]
+    if first.ends_outage:  # The suspicion is listed with the failover that was refused.
+        suspected_at = WallTime(suspected_at - (first.failed_s_ago or 0.0))
     is_exact = bool(diverged) and all(node.complete and not node.running for node in diverged)
     return {
         "id": number,
@@ -97,10 +100,10 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
         "blocked": block is not None,
         "trigger": str(decided.trigger),
         "diagnosis": decided.diagnosis,
-        "suspected": iso_time(records[0][0]),
+        "suspected": iso_time(suspected_at),
         "began": iso_time(decided_at),
         "ended": iso_time(ended_at),
-        "duration_s": round(ended_at - records[0][0], 3),
+        "duration_s": round(ended_at - suspected_at, 3),
         "sentence": on_one_line(restart_text or ended.sentence),
         "restarted": [result.node for result in restarts],
         "statement": on_one_line(restart_text or ended.statement),
@@ -138,6 +141,7 @@ def _takeover(records: Told) -> Takeover:
         "outage_s": length.measured_s,
         "outage_min_s": length.min_s,
         "outage_max_s": length.max_s,
+        "outage_observed": length.is_observed,
         "lost_bytes": None if loss is None else loss.lost_bytes,
         "loss_proven": loss is not None and loss.proven,
         "synchronous_only": loss is not None and loss.synchronous_only,
@@ -151,4 +155,6 @@ def _final_record(records: Told) -> tuple[WallTime, JournalEntry]:
     at, entry = next(
         (record for record in reversed(records) if record[1].outcome is not None), records[-1]
     )
-    return entry.repeated_until or at, entry
+    if entry.outcome is not IncidentOutcome.SUCCEEDED:
+        at = max([at, *(when for when, other in records if other.ends_outage)])
+    return max(at, entry.repeated_until or at), entry

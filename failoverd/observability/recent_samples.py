@@ -8,8 +8,9 @@ from __future__ import annotations
 import math
 from array import array
 
+from failoverd.core.diagnosis.outage import CANNOT_WRITE
 from failoverd.core.facts.cluster import Instant, NodeReport, Now, Outcome
-from failoverd.core.reporting.outage import CANNOT_WRITE, lacks_synchronous_standbys
+from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.state.machine import Machine
 from failoverd.observability.documents import RecentSeries
 from failoverd.observability.status_document import lag_bytes

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, diagnose, fault_text
 from failoverd.core.diagnosis.memory import backlog_bytes, backlog_sentence, changed_identity
+from failoverd.core.diagnosis.outage import accepts_no_writes
 from failoverd.core.facts.cluster import (
     GateState,
     NodeName,
@@ -34,7 +35,7 @@ from failoverd.core.reporting.advice import (
     expectation,
 )
 from failoverd.core.reporting.health import is_synchronous
-from failoverd.core.reporting.outage import CANNOT_WRITE, lacks_synchronous_standbys, outage_start
+from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.reporting.recovery import Hold, hold_of, hold_text
 from failoverd.core.reporting.sentences import primary_message, state_sentence
 from failoverd.core.state.jobs import Job, NodeJob
@@ -146,7 +147,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "diagnosis_sentence": ROW_OF[diagnosis].sentence if diagnosis is not None else None,
         "diagnosis_detail": _diagnosis_detail(machine, now, policy),
         "fault": fault_text(machine.memory.primary, diagnosis),
-        "writes_down_s": _writes_down_s(machine, now, policy, ongoing),
+        "writes_down_s": _writes_down_s(machine, now, ongoing),
         "commits_hang": lacks_synchronous_standbys(machine),
         "journal_failing": machine.view.journal_failing,
         "would": machine.state.would if isinstance(machine.state, Suspect) else "",
@@ -198,12 +199,11 @@ def status_document(  # noqa: PLR0913 - all but four are optional
     return document
 
 
-def _writes_down_s(machine: Machine, now: Now, policy: Policy, ongoing: Ongoing) -> float | None:
-    since = ongoing.commits_hang_since
-    is_down = machine.diagnosis in CANNOT_WRITE and not machine.promoted_by_others
-    start = outage_start(machine, policy) if is_down else None
-    if start is not None:
-        since = start.failed_by or start.last_worked or machine.entered_at
+def _writes_down_s(machine: Machine, now: Now, ongoing: Ongoing) -> float | None:
+    since, outage = ongoing.commits_hang_since, machine.memory.outage
+    is_down = accepts_no_writes(machine.diagnosis, machine.memory)
+    if outage is not None and is_down and not machine.promoted_by_others:
+        since = outage.failed_by
     return None if since is None else round(max(0.0, now.monotonic - since), 1)
 
 

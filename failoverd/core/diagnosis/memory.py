@@ -234,6 +234,21 @@ class Doubt:
         return self.began_at if self.previous_began_at is None else self.previous_began_at
 
 
+@dataclass(frozen=True, slots=True)
+class Outage:
+    """A period in which the primary has not been seen to work. A time is None if it is unknown."""
+
+    last_worked: Instant | None
+    failed_by: Instant | None = None
+    """Since when the primary has been seen to accept no writes."""
+    last_failed: Instant | None = None
+    """When the primary was last seen to accept no writes."""
+    has_gap: bool = False
+    """Whether failoverd was not watching when the outage began."""
+    incident: Epoch = Epoch(0)
+    """The number of the last failover that was attempted during the outage, or 0."""
+
+
 @dataclass(frozen=True)
 class Memory:
     primary: NodeName | None = None
@@ -304,6 +319,7 @@ class Memory:
         default_factory=dict[NodeName, ManagedStandbys]
     )
     doubt: Doubt | None = None
+    outage: Outage | None = None
     writable_since: Mapping[NodeName, Instant] = field(default_factory=dict[NodeName, Instant])
     """For each writable node, since when every probe has seen it writable."""
     shutting_down_since: Instant | None = None
@@ -692,6 +708,7 @@ OF_ONE_PROCESS = (
     "replay_stands",
     "keeping",
     "doubt",
+    "outage",
     "shutting_down_since",
     "blinded",
     "seen_since",

@@ -10,8 +10,15 @@ import enum
 import operator
 from dataclasses import dataclass, field, fields, replace
 
-from failoverd.core.diagnosis.diagnosis import diagnose
-from failoverd.core.diagnosis.memory import NO_MATTER, OF_ONE_PROCESS, Memory, capped_wal_rate
+from failoverd.core.diagnosis.diagnosis import FINE, diagnose
+from failoverd.core.diagnosis.memory import (
+    NO_MATTER,
+    OF_ONE_PROCESS,
+    Memory,
+    Outage,
+    capped_wal_rate,
+)
+from failoverd.core.diagnosis.outage import is_gap
 from failoverd.core.diagnosis.restored_primary import fork_advice, rewound_bytes
 from failoverd.core.facts.cluster import (
     CommandRun,
@@ -35,7 +42,7 @@ from failoverd.core.reconcile.restarts import restart_change_text
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.bypassed_commits import bypasses_at_risk, stated_loss
-from failoverd.core.reporting.outage import lacks_synchronous_standbys, outage_start
+from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.reporting.recovery import Hold, RestartResult, hold_of, restart_results
 from failoverd.core.reporting.rolling_restart import rolling_restart_change_text
 from failoverd.core.reporting.sentences import (
@@ -71,6 +78,10 @@ def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Ep
     incident = after.incident or before.incident
     if incident is not None:
         return incident.epoch
+    outage = _ended_outage(before, after)
+    is_own_event = isinstance(before.state, states.Suspect) or restart_results(before, after)
+    if outage is not None and outage.incident and not is_own_event:
+        return outage.incident  # The primary is back after a failover that was undone.
     match event:
         case events.Replied(
             effect=effects.MeasureDivergence(node=node), result=results.DivergenceMeasured()
@@ -198,9 +209,16 @@ class JournalEntry:
     restarts: tuple[RestartResult, ...] = ()
     """The server restarts that this entry records as completed or abandoned."""
     last_worked_s_ago: float | None = None
-    """The seconds since the primary was last known to work, if this entry starts a failover."""
+    """The seconds since the primary was last known to work.
+
+    This and the next field are set if the entry starts a failover, or ends an outage without one.
+    """
     failed_s_ago: float | None = None
-    """The seconds since the primary was first seen failing, if this entry starts a failover."""
+    """The seconds since the primary was first seen failing."""
+    last_failed_s_ago: float | None = None
+    """The seconds since the primary was last seen failing, if this entry ends an outage."""
+    outage_has_gap: bool = False
+    """Whether failoverd was not watching when that outage began or ended."""
     commits_hang: bool = False
     """Whether the primary has too few synchronous standbys to acknowledge a commit."""
     left_behind: Inventory = field(default_factory=Inventory)
@@ -213,6 +231,11 @@ class JournalEntry:
     def statement(self) -> str:
         """The entry's text without its advice, which may be out of date when a report is read."""
         return self.sentence.partition(ADVICE_SEPARATOR)[0]
+
+    @property
+    def ends_outage(self) -> bool:
+        """Whether the primary was down, and now works again without having been replaced."""
+        return self.last_failed_s_ago is not None
 
     @property
     def is_news(self) -> bool:
@@ -272,8 +295,7 @@ def journal_entry(
     number = incident_of_step(before, event, after)
     outcome = outcome_of(before, event, after)
     succeeded = outcome is IncidentOutcome.SUCCEEDED
-    last_worked_s_ago, failed_s_ago = _outage_ages(before, after, policy)
-    return JournalEntry(
+    entry = JournalEntry(
         kind=_kind(before, event, after, policy),
         from_state=name_of(before.state),
         to_state=name_of(after.state),
@@ -301,10 +323,9 @@ def journal_entry(
         old_primary_hold=hold_of(after, before.memory.primary) if succeeded else None,
         left_behind=before.left_behind if succeeded else Inventory(),
         restarts=restart_results(before, after),
-        last_worked_s_ago=last_worked_s_ago,
-        failed_s_ago=failed_s_ago,
         commits_hang=confirmed.sync_blocked if confirmed else lacks_synchronous_standbys(after),
     )
+    return _with_outage(entry, before, after, policy)
 
 
 def _failed_to_disarm(event: events.Event) -> bool:
@@ -326,21 +347,36 @@ def _is_undone(before: Machine, after: Machine) -> bool:
     return same_primary and not (pending or after.saved or after.targets_to_redirect)
 
 
-def _outage_ages(
-    before: Machine, after: Machine, policy: Policy
-) -> tuple[float | None, float | None]:
-    """Return how long ago the primary last worked, and how long ago it first failed.
+def _ended_outage(before: Machine, after: Machine) -> Outage | None:
+    """Return the outage that has just ended because the same primary works again, or None."""
+    outage = before.memory.outage
+    is_back = after.diagnosis in FINE and after.memory.primary == before.memory.primary
+    return outage if is_back and outage is not None and outage.failed_by is not None else None
 
-    Both are None unless a failover begins between the cluster states `before` and `after`.
-    """
-    if before.incident is not None or after.incident is None:
-        return None, None
-    start = outage_start(replace(after, state=before.state), policy)
-    worked, failed = (
-        None if at is None else round(max(0.0, after.entered_at - at), 3)
-        for at in start or (None, None)
+
+def _with_outage(
+    entry: JournalEntry, before: Machine, after: Machine, policy: Policy
+) -> JournalEntry:
+    """Add the times of the outage to an entry that starts a failover or ends the outage."""
+    if outage := _ended_outage(before, after):
+        now = after.primary_report.held.ended_at
+        has_gap = outage.has_gap or is_gap(outage.last_failed, now, policy)
+    elif before.incident is None and after.incident and (outage := after.memory.outage):
+        now, has_gap = after.entered_at, outage.has_gap
+        outage = replace(outage, last_failed=None)
+    else:
+        return entry
+    worked, failed, last_failed = (
+        None if at is None else round(max(0.0, now - at), 3)
+        for at in (outage.last_worked, outage.failed_by, outage.last_failed)
     )
-    return worked, failed
+    return replace(
+        entry,
+        last_worked_s_ago=worked,
+        failed_s_ago=failed,
+        last_failed_s_ago=last_failed,
+        outage_has_gap=has_gap,
+    )
 
 
 def _old_primary(

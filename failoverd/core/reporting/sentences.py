@@ -229,7 +229,7 @@ def _outage_text(before: Machine, after: Machine) -> str:
     """Describe a switchover's outage, from the stop request to the new primary's first commit."""
     if before.stopping_since is None or isinstance(before.state, states.Settling):
         return ""
-    return f" Writes were unavailable for at most {span(after.entered_at - before.stopping_since)}."
+    return f" Writes were unavailable for {span(after.entered_at - before.stopping_since)}."
 
 
 def state_sentence(machine: Machine) -> str:

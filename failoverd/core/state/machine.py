@@ -17,6 +17,7 @@ from failoverd.core.diagnosis.memory import (
     without_process_fields,
     writable_servers,
 )
+from failoverd.core.diagnosis.outage import track_outage
 from failoverd.core.diagnosis.restored_primary import detect_forks, forks_after_adopting
 from failoverd.core.facts.cluster import (
     FROZEN_SLOT,
@@ -196,7 +197,12 @@ class Machine:
         if event.inventory is not None and self.incident is None:
             memory = replace(memory, inventory=event.inventory)
         report = None if memory.primary is None else view.report(memory.primary)
-        probed = report is not None and report.round > 0
+        diagnosis = diagnose(view, memory, policy) if report and report.round > 0 else None
+        if report is not None and diagnosis is not None:
+            outage = track_outage(self.memory, memory, report, diagnosis, policy)
+            if outage is not None and self.incident is not None:
+                outage = replace(outage, incident=self.incident.epoch)
+            memory = memory if outage is memory.outage else replace(memory, outage=outage)
         writable = report is not None and report.writable
         return replace(
             without_known_loss(self) if writable else self,
@@ -204,7 +210,7 @@ class Machine:
             memory=memory,
             targets_seen=event.targets,
             keeper_seen=event.keeper,
-            diagnosis=diagnose(view, memory, policy) if probed else None,
+            diagnosis=diagnosis,
         )
 
     @property

@@ -324,7 +324,7 @@ def test_switchover_outage_starts_when_old_primary_is_stopped():
     assert line["old_primary"] == "pg1"
     assert line["duration_s"] > 30
     assert 0 < line["outage_s"] < 1
-    assert f"Writes were unavailable for at most {span(line['outage_s'])}." in line["sentence"]
+    assert f"Writes were unavailable for {span(line['outage_s'])}." in line["sentence"]
 
 
 def test_switchover_clears_its_outage_start_time():
@@ -335,7 +335,7 @@ def test_switchover_clears_its_outage_start_time():
 def test_short_report_fits_one_page_and_omits_evidence(succeeded):
     page = report.markdown("main", 1, succeeded, full=False)
     assert len(page.splitlines()) < 40
-    assert "pg1 crashed, pg2 took over in 0.4 to 0.7 s" in page
+    assert "pg1 crashed, pg2 took over in 0.4 s" in page
     assert "## What to do next" in page
     assert "- +0.37 s pg2 is promoted" in page
     assert "kill -0 70" not in page
@@ -357,7 +357,7 @@ def test_history_row_has_the_same_columns_for_every_outcome(succeeded):
     rows = [history_row(report.summary("main", n, story)) for n, story in enumerate(stories)]
     assert {len(row) for row in rows} == {len(HISTORY)}
     assert rows[0][1:] == (
-        "failover: pg1 crashed", "pg1", "pg2", "0.4 to 0.7 s", "unknown", "0",
+        "failover: pg1 crashed", "pg1", "pg2", "0.4 s", "unknown", "0",
     )  # fmt: skip
     assert [row[1] for row in rows[1:]] == [
         "false alarm about pg1", "blocked: pg1 crashed", "cancelled, pg1 was not replaced",

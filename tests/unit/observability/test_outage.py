@@ -1,19 +1,21 @@
-"""The reported outage has bounds that include blocked time and commits that hang."""
+"""An outage is one figure, or a range if failoverd was not watching."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import GateState
+from failoverd.core.facts.cluster import GateState, Outcome
 from failoverd.core.state.effects import Redirect
 from failoverd.core.state.events import OperatorAcknowledges, OperatorFailover, Trigger
+from failoverd.core.state.recovery import RestartPhase, ServerRestart
 from failoverd.core.state.states import Blocked
 from failoverd.observability.headline import outage_text
 from failoverd.observability.history import Incidents
 from failoverd.observability.incident_summary import summary
-from tests.support.builders import PAIR, PG1, cut_off, dead, healthy, sender
+from tests.support.builders import PAIR, PG1, cut_off, dead, healthy, says, sender, streaming
 from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.reported import reported
+from tests.support.unattended import detached_standby, down_primary, primary, standby
 
 NO_RESTARTS = replace(PAIR, restart=False)
 
@@ -32,14 +34,14 @@ def crashed(cluster, rounds=2):
 def test_outage_begins_between_the_last_good_probe_and_the_first_failed_one():
     row = summary_of(crashed(reported(NO_RESTARTS, GateState.NONE)).promotes_pg2())
     assert (row["outage_min_s"], row["outage_s"]) == (1.0, 1.0)
-    assert outage_text(row) == "1.0 to 2.0 s"
+    assert outage_text(row) == "1.0 s"
 
 
 def test_unreachable_primary_may_have_served_until_it_was_fenced():
     cluster = crashed(reported(NO_RESTARTS, GateState.NONE)).promotes_pg2()
     records = cluster.happened[cluster.machine.epoch]
     row = summary("main", 1, [(r.at, replace(r.entry, diagnosis="unreachable")) for r in records])
-    assert outage_text(row) == "at most 2.0 s"
+    assert (outage_text(row), row["outage_min_s"]) == ("2.0 s", 0.0)
 
 
 def test_outage_includes_the_time_blocked_by_the_cooldown():
@@ -47,14 +49,14 @@ def test_outage_includes_the_time_blocked_by_the_cooldown():
     cluster.machine = replace(cluster.machine, last_confirmed=cluster.now.wall)
     assert isinstance(crashed(cluster, 12).state, Blocked)
     crashed(cluster.told(OperatorAcknowledges("ann"))).promotes_pg2()
-    assert outage_text(summary_of(cluster)) == "13.0 to 14.0 s"
+    assert outage_text(summary_of(cluster)) == "13.0 s"
 
 
 def test_outage_of_a_healthy_primary_begins_when_it_is_stopped():
     order = OperatorFailover(Trigger.COMMAND, "ann", accept_loss_bytes=1 << 30)
     cluster = reported(NO_RESTARTS, GateState.NONE).told(order)
     cluster.sees(dead(), cut_off(), after=2)
-    assert outage_text(summary_of(cluster.promotes_pg2())) == "at most 2.0 s"
+    assert outage_text(summary_of(cluster.promotes_pg2())) == "2.0 s"
 
 
 async def test_outage_lasts_until_commits_no_longer_hang(tmp_path):
@@ -70,4 +72,56 @@ async def test_outage_lasts_until_commits_no_longer_hang(tmp_path):
     assert await reported_outage("hanging") == "at least 1.0 s"
     resumed = healthy(timeline=2, sync="pg1", senders=(sender(PG1, "sync"),))
     cluster.sees(dead(), resumed, after=5)
-    assert await reported_outage("resumed") == "at most 12.0 s"
+    assert await reported_outage("resumed") == "11.0 s"
+
+
+def test_outage_keeps_its_start_through_a_slow_shutdown():
+    cluster = reported(NO_RESTARTS, GateState.NONE)
+    for _ in range(40):
+        cluster.sees(says(Outcome.SHUTTING_DOWN), streaming())
+    assert cluster.status()["writes_down_s"] == 39
+    crashed(cluster)
+    assert cluster.status()["writes_down_s"] == 41
+    assert outage_text(summary_of(cluster.promotes_pg2())) == "41.0 s"
+
+
+def test_outage_is_a_range_if_it_began_while_the_daemon_was_stopped():
+    cluster = reported(NO_RESTARTS, GateState.NONE).restarted(away_s=60)
+    row = summary_of(crashed(cluster, 3).promotes_pg2())
+    assert not row["outage_observed"]
+    assert outage_text(row).startswith("at most 6")
+
+
+async def history_of(cluster, directory):
+    journal = await cluster.written_to(directory)
+    rows = Incidents(journal).listed("main")
+    journal.close()
+    return [(row["outcome"], outage_text(row), round(row["duration_s"])) for row in rows]
+
+
+async def test_primary_that_comes_back_by_itself_has_an_outage(tmp_path):
+    cluster = crashed(reported(NO_RESTARTS, GateState.NONE), 1)
+    for _ in range(5):
+        cluster.sees(says(Outcome.STARTING_UP), cut_off())
+    cluster.sees(healthy(), streaming())
+    assert await history_of(cluster, tmp_path) == [("false_alarm", "6.0 s", 6)]
+
+
+async def test_refused_failover_has_an_outage_once_the_primary_is_back(tmp_path):
+    cluster = reported(NO_RESTARTS, GateState.NONE)
+    cluster.machine = replace(cluster.machine, last_confirmed=cluster.now.wall)
+    crashed(cluster, 12).sees(healthy(), streaming())
+    assert await history_of(cluster, tmp_path) == [("refused", "12.0 s", 12)]
+
+
+async def test_restart_after_a_refused_failover_covers_the_whole_outage(tmp_path):
+    cluster = reported(NO_RESTARTS)
+    cluster.machine = replace(cluster.machine, last_confirmed=cluster.now.wall)
+    for _ in range(20):
+        cluster.sees(down_primary(), detached_standby())
+    assert isinstance(cluster.state, Blocked)
+    cluster.policy = PAIR
+    restart = ServerRestart(RestartPhase.STARTED, as_primary=True, why="it crashed")
+    cluster.machine = replace(cluster.machine, restarts={PG1: restart})
+    cluster.sees(primary(), standby())
+    assert (await history_of(cluster, tmp_path))[0] == ("restarted", "20.0 s", 20)

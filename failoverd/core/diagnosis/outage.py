@@ -1,0 +1,70 @@
+"""Follow one outage of the primary from its last commit, through every change of the diagnosis.
+
+failoverd only samples the primary, so an outage begins between the last probe that worked and the
+first that failed. Both times are kept. They are only reported, and affect no decision.
+"""
+
+from __future__ import annotations
+
+from failoverd.core.diagnosis.diagnosis import FINE, GONE, Diagnosis
+from failoverd.core.diagnosis.memory import Memory, Outage
+from failoverd.core.facts.cluster import Instant, NodeReport
+from failoverd.core.policy import Policy
+from failoverd.fast_replace import replace
+
+CANNOT_WRITE = GONE | {Diagnosis.RECOVERING, Diagnosis.UNWRITABLE}
+"""Diagnoses in which the primary accepts no writes."""
+
+_FELL_SILENT = frozenset({Diagnosis.CRASHED, Diagnosis.HUNG, Diagnosis.UNREACHABLE})
+
+
+def accepts_no_writes(diagnosis: Diagnosis | None, memory: Memory) -> bool:
+    """Return whether the primary is seen to be down, or to be shutting down."""
+    is_shutting_down = diagnosis is Diagnosis.BUSY and memory.shutting_down_since is not None
+    return diagnosis in CANNOT_WRITE or is_shutting_down
+
+
+def is_gap(earlier: Instant | None, later: Instant | None, policy: Policy) -> bool:
+    """Return whether two observations are further apart than two rounds of probes take."""
+    longest_s = 2 * (policy.interval_s + policy.timeout_s)
+    return earlier is None or later is None or later - earlier > longest_s
+
+
+def track_outage(
+    before: Memory, memory: Memory, primary: NodeReport, diagnosis: Diagnosis, policy: Policy
+) -> Outage | None:
+    """Return the current outage, given the memory before and after the latest probes."""
+    known = before.outage
+    if diagnosis in FINE:
+        return None
+    if not accepts_no_writes(diagnosis, memory):
+        return known or Outage(before.primary_lsn_at)
+    if known is not None and not is_gap(known.last_failed, primary.began_at, policy):
+        return replace(known, last_failed=primary.began_at)
+    last_worked: Instant | None
+    if diagnosis is Diagnosis.UNWRITABLE:
+        # Queries still work, and the test write runs less often than the other probes.
+        last_worked = Instant(primary.began_at - policy.write_check_interval_s - policy.interval_s)
+        failed_by = primary.began_at
+    else:
+        # An answer such as "starting up" has just ended the doubt in which the outage began.
+        evidence = before if memory.doubt is None else memory
+        last_worked, failed_by = _start(evidence, primary.began_at, diagnosis, policy)
+    if known is not None and known.failed_by is not None and known.last_worked is not None:
+        last_worked = min(known.last_worked, last_worked or known.last_worked)
+    return Outage(last_worked, failed_by, primary.began_at, is_gap(last_worked, failed_by, policy))
+
+
+def _start(
+    memory: Memory, now: Instant, diagnosis: Diagnosis, policy: Policy
+) -> tuple[Instant | None, Instant]:
+    """Return when a primary that no longer answers last worked, and by when it had failed."""
+    poll_s = policy.interval_s + policy.timeout_s
+    worked, alive, doubt = memory.primary_lsn_at, memory.last_alive_at, memory.doubt
+    if doubt is None or alive is None:
+        return worked, now
+    if alive > doubt.since:  # Others heard from it after our probes had begun to fail.
+        return worked, min(doubt.began_at, Instant(alive + poll_s))
+    if worked is not None and diagnosis in _FELL_SILENT and alive - worked <= poll_s:
+        worked = max(worked, alive)  # A standby heard from it after our last probe.
+    return worked, doubt.since
