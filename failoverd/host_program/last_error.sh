@@ -13,23 +13,33 @@ newest_log() {
 	ls -t $logs 2>/dev/null | head -n 1
 }
 
-# Read a server log from standard input and print the last FATAL or PANIC with its DETAIL and HINT.
-# Skip errors that only reject or end a session, and errors that the server has since recovered from
-# or that belong to a requested shutdown.
+# last_words [running]: read a server log from standard input, and print the error with which the
+# server last stopped or failed to start, with its DETAIL and HINT. The log begins with a start,
+# unless the argument is given. While the server runs, a FATAL ends only one session or helper
+# process, so it counts only if the postmaster then reports a failed process or exits.
 last_words() {
-	quoted='' in_error='' stopping=''
+	quoted='' latest='' in_error='' stopping='' running=${1-}
 	while IFS= read -r entry || [ -n "$entry" ]; do
 		case $entry in
-		*'ready to accept'*) quoted='' in_error='' stopping='' ;;
-		*' shutdown request'*) quoted='' in_error='' stopping=yes ;;
-		*'database system is shut down'*) in_error='' stopping='' ;;
-		*'the database system is'* | *FATAL*'terminating '*) in_error='' ;;
-		*PANIC*) quoted="PANIC: $(after_label PANIC)" in_error=yes ;;
-		*FATAL*) [ -n "$stopping" ] || quoted="FATAL: $(after_label FATAL)" in_error=yes ;;
-		*DETAIL*) [ -z "$in_error" ] || quoted="$quoted DETAIL: $(after_label DETAIL)" ;;
-		*HINT*) [ -z "$in_error" ] || quoted="$quoted HINT: $(after_label HINT)" ;;
+		*'starting PostgreSQL'*) quoted='' latest='' in_error='' stopping='' running='' ;;
+		*'ready to accept'*) quoted='' latest='' in_error='' stopping='' running=yes ;;
+		*' shutdown request'*) quoted='' latest='' in_error='' stopping=yes ;;
+		*'database system is shut down'*)
+			[ -z "$in_error" ] || quoted=$latest
+			latest='' in_error='' stopping='' running=''
+			;;
+		*'the database system is'* | *FATAL*'terminating '* | *'background worker "'*) in_error='' ;;
+		*PANIC*) latest="PANIC: $(after_label PANIC)" in_error=cause ;;
+		*FATAL*)
+			[ -n "$stopping" ] || latest="FATAL: $(after_label FATAL)" in_error=yes
+			[ -n "$stopping$running" ] || in_error=cause
+			;;
+		*DETAIL*) [ -z "$in_error" ] || latest="$latest DETAIL: $(after_label DETAIL)" ;;
+		*HINT*) [ -z "$in_error" ] || latest="$latest HINT: $(after_label HINT)" ;;
+		*'exited with exit code'*) quoted=${latest:-$quoted} in_error='' ;;
 		*LOG:* | *WARNING:* | *ERROR:*) in_error='' ;;
 		esac
+		[ "$in_error" != cause ] || quoted=$latest
 	done
 	printf '%.1000s' "$quoted"
 }
@@ -41,6 +51,10 @@ after_label() {
 	printf '%s' "${entry#"${entry%%[! ]*}"}"
 }
 
+# The server rewrites postmaster.opts at each start, so an older log belongs to an earlier run.
 say_last_error() {
-	say last_error "$(tail -n 50 "$(newest_log)" 2>/dev/null | last_words)"
+	newest=$(newest_log)
+	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -nt
+	[ ! "$DATA/postmaster.opts" -nt "$newest" ] || newest=''
+	say last_error "$(tail -n 50 "$newest" 2>/dev/null | last_words running)"
 }

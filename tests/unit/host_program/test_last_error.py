@@ -21,6 +21,8 @@ DETAIL = "DETAIL:  max_connections = 50 is a lower setting than on the primary s
 HINT = "HINT:  You can restart the server after making the necessary configuration changes."
 QUOTE = " ".join(f"{FATAL} {DETAIL} {HINT}".split())
 STOP = ("LOG:  received fast shutdown request", "FATAL:  canceling authentication")
+REJECTED = 'FATAL:  no pg_hba.conf entry for host "192.0.2.1", user "probe"'
+STARTUP_FAILED = "LOG:  startup process (PID 7) exited with exit code 1"
 DOWN = "LOG:  database system is shut down"
 
 
@@ -38,12 +40,32 @@ DOWN = "LOG:  database system is shut down"
     ],
 )
 def test_only_the_last_relevant_error_is_quoted(entries, quote):
+    assert last_words(entries) == quote
+
+
+@pytest.mark.parametrize(
+    ("entries", "quote"),
+    [
+        ((REJECTED,), ""),
+        ((REJECTED, "LOG:  server process (PID 9) was terminated by signal 9: Killed", DOWN), ""),
+        ((REJECTED, 'LOG:  background worker "x" (PID 9) exited with exit code 1'), ""),
+        (("PANIC:  disk is full", "LOG:  reinitializing", REJECTED), "PANIC: disk is full"),
+        ((REJECTED, FATAL, DETAIL, HINT, "CONTEXT:  WAL redo", STARTUP_FAILED, DOWN), QUOTE),
+        ((*STOP, DOWN, FATAL, DETAIL, HINT), QUOTE),
+        (("LOG:  starting PostgreSQL 16.4", FATAL, DETAIL, HINT), QUOTE),
+        ((FATAL, STARTUP_FAILED, DOWN, "LOG:  starting PostgreSQL 16.4"), ""),
+    ],
+)
+def test_error_of_a_running_server_is_quoted_only_if_it_stopped_the_server(entries, quote):
+    assert last_words(entries, "running") == quote
+
+
+def last_words(entries, argument=""):
     log = "".join(f"2030-01-01 00:00:00 UTC [7] {entry}\n" for entry in entries)
-    script = f"{FUNCTIONS}\nlast_words"
-    run = subprocess.run(
+    script = f"{FUNCTIONS}\nlast_words {argument}"
+    return subprocess.run(
         ["sh", "-uc", script], input=log, capture_output=True, text=True, check=True
-    )
-    assert run.stdout == quote
+    ).stdout
 
 
 def test_status_quotes_a_standby_that_shut_itself_down():
