@@ -133,8 +133,8 @@ def _overrule_fields(reason: str | None) -> dict[str, Any]:
 @click.option("--reason", required=True, help="Why you are sure that NODE cannot accept writes.")
 @click.option(
     "--accept-loss",
-    help="Allow the failover to lose up to this much WAL, such as 64MB. failoverd status shows"
-    " the amount.",
+    help="Accept a loss, and raise max_data_loss to this size, such as 64MB. failoverd status"
+    " shows the size to use.",
 )
 @click.option("--off-since", help="When NODE went down, if known: 03:12 or 2026-05-01T03:12.")
 @overrule_option
@@ -290,8 +290,7 @@ def adopt(obj: Context, node: str) -> None:
 @click.option("--to", help="Standby to promote.")
 @click.option(
     "--accept-loss",
-    help="Allow this failover to lose up to this much WAL, such as 64MB. This overrides the"
-    " configured limit, max_data_loss.",
+    help="Accept a loss, and raise max_data_loss to this size for this failover, such as 64MB.",
 )
 @overrule_option
 @click.option("--reason", help="With --overrule-synchronous: why you accept losing commits.")
@@ -566,8 +565,8 @@ def tell_dry_run(obj: Context, request: dict[str, Any]) -> NoReturn:
 READY_S = 30.0
 """How long `maintenance on` waits until the node can be stopped safely.
 
-A node can be stopped once commits no longer wait for it, and the primary's dead-man switch (which
-stops an isolated primary) no longer relies on it.
+A node can be stopped once commits no longer wait for it, and the primary's dead-man switch no
+longer relies on it.
 """
 
 
@@ -664,6 +663,10 @@ def _wait_until_it_may_stop(obj: Context, node: str) -> None:
         fail(f"The maintenance of {node} has already ended.")
     until = clock_time(window["until"])
     click.echo(f"{node} may be stopped or rebooted now. Its maintenance ends at {until}.")
+    click.echo(
+        "If a load balancer checks its health port, first take it out of the read pools there:"
+        " touch /etc/failoverd-health/noloadbalance"
+    )
     click.echo(after["headline"][1])
     click.echo(f"To end the maintenance sooner: failoverd maintenance off {node}")
 

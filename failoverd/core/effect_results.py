@@ -165,24 +165,27 @@ def _note_loss_to_measure(machine: Machine, reply: Replied, *_: object) -> Machi
         case results.Confirmed(switch_point=at), states.Confirming(loss=loss, end=end) if (
             reply.visit == machine.visit
         ):
-            old, pending = machine.memory.primary, None
-            if old is not None and at is not None and end is None and not loss.proven:
-                pending = LossToMeasure(old, machine.epoch, machine.memory.timeline, at)
-            return replace(machine, unmeasured=pending)
+            old = machine.memory.primary
+            if old is None or at is None or end is not None or loss.proven:
+                return machine
+            pending = LossToMeasure(old, machine.epoch, machine.memory.timeline, at)
+            return machine.with_losses_to_measure((*machine.losses_to_measure, pending))
         case _:
             return machine
 
 
 def _record_measured_loss(
-    machine: Machine, reply: Replied, _: effects.MeasureLoss, now: Now
+    machine: Machine, reply: Replied, effect: effects.MeasureLoss, now: Now
 ) -> Machine:
-    pending, result = machine.unmeasured, reply.result
-    if pending is None:
-        return machine
-    should_retry = isinstance(result, results.EffectFailed) and result.reason != GONE
-    at = next_retry(now, pending.attempt, RETRY_S, LONGEST_LOSS_RETRY_S)
-    later = replace(pending, attempt=pending.attempt + 1, retry_at=at)
-    return replace(machine, unmeasured=later if should_retry else None)
+    should_retry = isinstance(reply.result, results.EffectFailed) and reply.result.reason != GONE
+    at = next_retry(now, effect.attempt, RETRY_S, LONGEST_LOSS_RETRY_S)
+    return machine.with_losses_to_measure(
+        replace(loss, attempt=loss.attempt + 1, retry_at=at)
+        if loss.incident == effect.incident
+        else loss
+        for loss in machine.losses_to_measure
+        if should_retry or loss.incident != effect.incident
+    )
 
 
 def _record_divergence(
@@ -433,7 +436,7 @@ def _retry_times(machine: Machine) -> list[Instant]:
         *machine.divergences.values(),
         *machine.gates.values(),
         machine.synchronous,
-        machine.unmeasured,
+        *machine.losses_to_measure,
         machine.dead_man,
         machine.primary_record,
     )
@@ -446,8 +449,9 @@ def resume_due(machine: Machine, now: Now) -> Machine:
     """Clear the retry timers that have expired, so that the failed actions run again."""
     if not any(at <= now.monotonic for at in _retry_times(machine)):
         return machine
+    losses = (_without_expired_timer(loss, now) for loss in machine.losses_to_measure)
     return replace(
-        machine,
+        machine.with_losses_to_measure(losses),
         jobs={
             node: _job_without_expired_timers(job, node, machine, now)
             for node, job in machine.jobs.items()
@@ -458,7 +462,6 @@ def resume_due(machine: Machine, now: Now) -> Machine:
             for node, pending in machine.divergences.items()
         },
         synchronous=machine.synchronous and _without_expired_timer(machine.synchronous, now),
-        unmeasured=machine.unmeasured and _without_expired_timer(machine.unmeasured, now),
         dead_man=machine.dead_man and _without_expired_timer(machine.dead_man, now),
         primary_record=machine.primary_record
         and _without_expired_timer(machine.primary_record, now),

@@ -157,16 +157,16 @@ def effects_ahead(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...
 def upkeep_effects(machine: Machine, policy: Policy) -> Iterator[effects.Effect]:
     """Yield the background actions that are due, such as rejoining or repointing a node."""
     yield from node_job_effects(machine)
-    primary, change, loss = machine.memory.primary, machine.synchronous, machine.unmeasured
+    primary, change = machine.memory.primary, machine.synchronous
     if primary is not None and change is not None and change.retry_at is None:
         node = change.standby or primary
         yield effects.SetSynchronous(node, change.names, machine.epoch, change.attempt)
     yield from thaw_effects(machine)
-    if loss is not None and loss.retry_at is None and machine.view.report(loss.node).host.look.ok:
-        # Measure the loss of the last failover from the old primary's disk.
-        yield effects.MeasureLoss(
-            loss.node, loss.incident, loss.timeline, loss.switch_point, loss.attempt
-        )
+    for loss in machine.losses_to_measure:
+        if loss.retry_at is None and machine.view.report(loss.node).host.look.ok:
+            yield effects.MeasureLoss(
+                loss.node, loss.incident, loss.timeline, loss.switch_point, loss.attempt
+            )
     yield from rejoin_effects(machine, policy)
 
 

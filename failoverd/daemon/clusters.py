@@ -509,7 +509,7 @@ class Clusters:
             self._tasks.arrived(cluster)
         self._metrics.clusters[cluster].stepped(before, event, after, clock.now(), policy)
         self.readiness[cluster].stepped()
-        log.step_logged(cluster, before, event, after, entry)
+        log.step_logged(cluster, before, event, after, entry, policy)
         watch = self._metrics.clusters[cluster].ongoing.keeper
         if watch.has_changed or watch.newly_set_aside or watch.has_connected:
             self.readiness[cluster].judge_again()

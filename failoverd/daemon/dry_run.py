@@ -182,7 +182,7 @@ def _describe_fence_method(name: str, node: Node, incident: Incident) -> str:
     data = node.arguments.get("data_dir", "the data directory")
     return (
         f"failoverd's helper program on {node.name}: stop mode={stop_mode(incident)}"
-        f" epoch={incident.epoch} (the number of this failover). It writes standby.signal and"
+        f" epoch={incident.epoch}. It writes standby.signal and"
         f" failoverd.guard in {data} to prevent a start as a primary. It may send SIGQUIT, then"
         " SIGKILL to the server's processes"
     )

@@ -145,10 +145,7 @@ def _why_skip(rung: AnyRung, effect: Fence, attempt: Attempt) -> str:
     time_left_s = _time_before_dead_man_s(attempt)
     too_late = time_left_s is not None and time_left_s <= 0
     return effect.keep_power_on or (
-        "no time is left for this fencing method, because the dead-man switch (which stops an"
-        " isolated primary) must be checked now, before it disarms itself"
-        if too_late
-        else ""
+        "skipped, to check the dead-man switch before it disarms itself" if too_late else ""
     )
 
 
@@ -171,10 +168,7 @@ async def _try_rung_in_time(rung: AnyRung, effect: Fence, attempt: Attempt) -> F
         async with asyncio.timeout(_time_before_dead_man_s(attempt) if is_slow else None):
             return await _try_rung(rung, effect, attempt)
     except TimeoutError:
-        raise NoProof(
-            "this fencing method was cancelled, to leave time to check the dead-man switch"
-            " (which stops an isolated primary) before it disarms itself"
-        ) from None
+        raise NoProof("cancelled, to check the dead-man switch before it disarms itself") from None
 
 
 async def _try_rung(rung: AnyRung, effect: Fence, attempt: Attempt) -> FenceProof:

@@ -100,6 +100,7 @@ def _branch_bytes(branch: Branch, answer: HostAnswer) -> int:
 
 
 LIMIT_S = 30.0
+_NO_LOSS = WalLoss(0, True, "no data is lost")
 ANOTHER_TIMELINE = "gone"
 """The result code with which a host reports that its WAL is now on a later timeline."""
 
@@ -115,9 +116,23 @@ async def measure(effect: MeasureLoss, context: EffectContext) -> LossMeasured:
         seconds=str(round(LIMIT_S)),
     )
     wal = wal_on_disk(answer, effect.incident)
-    if wal is None:
-        gone = answer.done or answer.field("verdict") == ANOTHER_TIMELINE
-        raise attempt.not_done(failure_text(answer), GONE if gone else "")
-    loss = exact_loss(WalLoss(0, True, "nothing"), wal.end, effect.switch_point)
+    has_moved_on = answer.field("verdict") == ANOTHER_TIMELINE
+    if wal is not None:
+        loss = exact_loss(_NO_LOSS, wal.end, effect.switch_point)
+    elif has_moved_on and await _ends_at_switch_point(attempt, effect):
+        loss = _NO_LOSS
+    else:
+        raise attempt.not_done(failure_text(answer), GONE if answer.done or has_moved_on else "")
     lost = "no WAL is lost" if loss.nothing else loss.sentence
     return LossMeasured(loss, attempt.evidence(f"Read the WAL on {effect.node}'s disk: {lost}"))
+
+
+async def _ends_at_switch_point(attempt: Attempt, effect: MeasureLoss) -> bool:
+    """Return whether an old primary that already follows the new one wrote nothing more.
+
+    It may have booted as a standby. Its last segment of the old timeline is then still in place,
+    but any later ones are removed, so a loss above zero cannot be measured.
+    """
+    branch = Branch(effect.timeline, effect.switch_point, None)
+    answer = await _count_commits(attempt, branch)
+    return answer.field("own_wal") == "yes" and not _branch_bytes(branch, answer)

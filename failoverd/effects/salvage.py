@@ -89,7 +89,7 @@ async def salvage(
 
     If that fails, the result says how much WAL is missing, as far as that is known. Safe to repeat.
     """
-    no_source = NotConfigured(Evidence(f"no WAL is copied to {effect.candidate}"))
+    no_source = NotConfigured(Evidence(f"No WAL is copied to {effect.candidate}"))
     if effect.position is None:
         return no_source
     began = context.monotonic()

@@ -75,6 +75,18 @@ read_end() {
 	esac
 }
 
+# Succeed if the data directory may have been rewound or copied since this server wrote on
+# FD_timeline. Its WAL of that timeline is then another server's. Both methods leave a backup label.
+may_be_replaced() {
+	label=$DATA/backup_label.old
+	[ ! -e "$DATA/backup_label" ] || return 0
+	[ -e "$label" ] || return 1
+	began_on=$(sed -n 's/^START WAL LOCATION: .*(file \([0-9A-F]\{8\}\).*/\1/p' "$label")
+	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -nt
+	[ -z "$began_on" ] || [ "$((0x$began_on))" -ge "$FD_timeline" ] ||
+		[ "$label" -nt "$DATA/pg_wal/$(printf '%08X' "$FD_timeline").history" ]
+}
+
 # Count the transactions committed on FD_timeline from FD_start to FD_until, or to the end of the
 # WAL. Also report the exact command that lists them.
 verb_diverged() {
@@ -117,6 +129,7 @@ verb_diverged() {
 		complete=no # pg_waldump was interrupted, or the end is unknown
 	fi
 	say complete "$complete"
+	may_be_replaced || say own_wal "$complete"
 	say waldump_said "$output"
 	say command "$(waldump_words)"
 	finish 0 counted ""

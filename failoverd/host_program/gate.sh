@@ -44,13 +44,13 @@ revoke_permit() { [ ! -L "$GATE/permit" ] || rm -f "$GATE/permit"; }
 
 # Succeed if this server's start path goes through the gate. Otherwise GATE_PROBLEM is the reason.
 is_gate_attached() {
-	GATE_PROBLEM="the start gate, a script that keeps a replaced primary from starting, is not installed"
+	GATE_PROBLEM="the start gate is not installed"
 	[ "$GATE_STATE" != none ] || return 1
 	find_unit
-	GATE_PROBLEM="the running server was started in a way that bypasses the start gate, the script that keeps a replaced primary from starting"
+	GATE_PROBLEM="the running server was started in a way that bypasses the start gate"
 	if [ -z "$FD_start_command" ] && [ -n "$UNIT" ]; then
 		! unit_calls_gate || return 0
-		GATE_PROBLEM="$UNIT does not run the start gate (the script that keeps a replaced primary from starting) for this data directory"
+		GATE_PROBLEM="$UNIT does not run the start gate for this data directory"
 	fi
 	script_called_gate
 }

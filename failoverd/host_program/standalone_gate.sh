@@ -119,7 +119,7 @@ wait_for_permit() {
 	while sleep 0.02 && read_clock; do
 		if [ -e "$DATA/standby.signal" ]; then
 			rm -f "$GATE/request"
-			hold "not starting $DATA: failoverd has fenced this server. It can rejoin as a standby."
+			hold "not starting $DATA: failoverd has fenced this server. For the next step: failoverd status"
 		fi
 		! may_start || return 0
 		if [ "$logged" = no ] && [ "$((NOW - began))" -ge "$NOTICE_CS" ]; then

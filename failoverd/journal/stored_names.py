@@ -67,6 +67,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "JournalEntry": frozenset(
         {
             "bypasses",
+            "command",
             "commits_hang",
             "failed_s_ago",
             "keeper_bytes",
@@ -85,6 +86,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Look": frozenset({"code"}),
     "Machine": frozenset(
         {
+            "earlier_unmeasured",
             "gates",
             "keeper_frozen",
             "keeper_seen",

@@ -22,6 +22,7 @@ from failoverd.observability.incident_records import (
     bypasses_of,
     confirmations_of,
     entries_with_result,
+    is_still_split,
     is_unconfigured,
     last_loss,
     latest,
@@ -97,7 +98,7 @@ def next_steps(head: IncidentSummary, records: Told) -> list[str]:
 
 
 def _split_brain_steps(records: Told) -> Iterator[str]:
-    if records[-1][1].to_state in (StateName.BLOCKED, StateName.PAUSED):
+    if is_still_split(records):
         yield "Only one node may accept writes. Run `failoverd status` for the command to use."
     else:
         yield "Only one node accepts writes now."
@@ -130,10 +131,7 @@ def _manual_step(step: StepDone, old: str, new: str, records: Told) -> str:
     match step.step:
         case ProcedureStep.REDIRECT:
             if is_unconfigured(records, StateName.SETTLING):
-                return (
-                    f"Check that applications have reconnected to {new}. No `redirect` is"
-                    " configured; libpq finds the primary with `target_session_attrs=read-write`."
-                )
+                return f"Check that applications have reconnected to {new}."
             return f"Check that applications can reach {new}: {step.evidence}."
         case ProcedureStep.REPOINT:
             others = listed(other_standbys(records, old), "the other standbys")
@@ -175,7 +173,6 @@ def _loss_steps(records: Told, old: str) -> list[str]:
         return []
     if loss.proven or bypasses_of(records):
         return [f"Inform the owners of the data: {loss.sentence}."]
-    return [
-        f"The amount of data lost is an estimate. This report is updated once the disk of {old} is"
-        " readable."
-    ]
+    if any(entry.of_incident for _, entry in records):
+        return [f"The loss remains an estimate, because {old} no longer has its own WAL."]
+    return [f"The loss is an estimate. This report is updated once the disk of {old} is readable."]

@@ -52,6 +52,11 @@ def is_split(records: Told) -> bool:
     return any(entry.split for _, entry in records)
 
 
+def is_still_split(records: Told) -> bool:
+    """Return whether the incident is a split brain that has not ended."""
+    return is_split(records) and records[-1][1].to_state in (StateName.BLOCKED, StateName.PAUSED)
+
+
 def latest(records: Told) -> list[Divergence]:
     """Return, for each former primary, the latest measurement of the WAL that only it has."""
     by_node: dict[NodeName, Divergence] = {}

@@ -40,6 +40,7 @@ from failoverd.observability.incident_records import (
     decision_record,
     entries_with_result,
     is_split,
+    is_still_split,
     keeper_bytes_of,
     last_election,
     last_loss,
@@ -183,7 +184,7 @@ def markdown(cluster: str, number: Number, records: Told, *, full: bool = True) 
         "",
         markdown_text(what_happened(head)),
         "",
-        *_figures(head),
+        *_figures(head, records),
     ]
     for heading, content in _first_page(head, records):
         lines += ["", f"## {heading}", "", *content]
@@ -197,9 +198,9 @@ def markdown(cluster: str, number: Number, records: Told, *, full: bool = True) 
     return "\n".join(lines) + "\n"
 
 
-def _figures(head: IncidentSummary) -> Iterator[str]:
+def _figures(head: IncidentSummary, records: Told) -> Iterator[str]:
     began = head["suspected"][:19].replace("T", " ")
-    is_over = head["outcome"] != UNDER_WAY
+    is_over = head["outcome"] != UNDER_WAY and not is_still_split(records)
     took = f"took {head['duration_s']:.1f} s" if is_over else "has not ended"
     yield f"- Began {began} UTC and {took}; {head['trigger']}"
     if outage := outage_text(head):

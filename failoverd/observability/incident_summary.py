@@ -20,6 +20,7 @@ from failoverd.observability.incident_records import (
     bypasses_of,
     decision_record,
     is_split,
+    is_still_split,
     keeper_bytes_of,
     last_election,
     last_loss,
@@ -85,7 +86,7 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
     decided_at, decided = decision_record(records)
     ended_at, ended = _final_record(records)
     restarts = _restarts(records) if outcome(records) in RESTARTS else []
-    restart_text = " ".join(result.sentence for result in restarts)
+    own_text = " ".join(result.sentence for result in restarts) or _split_brain_text(records)
     block = _lasting_block(records)
     ended = block or ended
     diverged = latest(records) if is_split(records) else []
@@ -104,13 +105,25 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
         "began": iso_time(decided_at),
         "ended": iso_time(ended_at),
         "duration_s": round(ended_at - suspected_at, 3),
-        "sentence": on_one_line(restart_text or ended.sentence),
+        "sentence": on_one_line(own_text or ended.sentence),
         "restarted": [result.node for result in restarts],
-        "statement": on_one_line(restart_text or ended.statement),
+        "statement": on_one_line(own_text or ended.statement),
         "diverged_commits": sum(node.commits for node in diverged) if diverged else None,
         "diverged_commits_exact": is_exact,
         **_takeover(records),
     }
+
+
+def _split_brain_text(records: Told) -> str:
+    """Summarize a split brain, or return "" for any other incident."""
+    if not is_split(records):
+        return ""
+    verb = "accepts" if is_still_split(records) else "accepted"
+    sentences = [
+        f"{side.node} {verb} writes beside {side.against}. {side.sentence}."
+        for side in latest(records)
+    ]
+    return " ".join(sentences) or decision_record(records)[1].statement
 
 
 def _lasting_block(records: Told) -> JournalEntry | None:
@@ -152,9 +165,9 @@ def _takeover(records: Told) -> Takeover:
 
 
 def _final_record(records: Told) -> tuple[WallTime, JournalEntry]:
-    at, entry = next(
-        (record for record in reversed(records) if record[1].outcome is not None), records[-1]
-    )
+    # A split brain ends with the last entry that belongs to it. A rejoin may follow much later.
+    ends = (record for record in reversed(records) if record[1].outcome or record[1].split)
+    at, entry = next(ends, records[-1])
     if entry.outcome is not IncidentOutcome.SUCCEEDED:
         at = max([at, *(when for when, other in records if other.ends_outage)])
     return max(at, entry.repeated_until or at), entry

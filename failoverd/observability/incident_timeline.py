@@ -23,7 +23,12 @@ _STATES_WITH_REASON = frozenset({StateName.BLOCKED, StateName.REVERTING})
 
 
 _RESULTS_QUOTED = frozenset(
-    {ANSWERS[results.Repointed], ANSWERS[results.Rejoined], COMMITS_RESUMED}
+    {
+        ANSWERS[results.Repointed],
+        ANSWERS[results.Rejoined],
+        ANSWERS[results.LossMeasured],
+        COMMITS_RESUMED,
+    }
 )
 
 
@@ -46,12 +51,13 @@ def course(records: Told, old: str | None, new: str | None) -> list[Milestone]:
 
 def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iterator[str]:
     moved = entry.from_state is not entry.to_state
-    is_confirmation = entry.from_state is StateName.BLOCKED and entry.to_state is StateName.ELECTING
+    if entry.command and not first:
+        yield on_one_line(entry.command)
     if entry.restarts:
         yield from (on_one_line(result.sentence) for result in entry.restarts)
     elif first and entry.to_state is StateName.SUSPECT:
         yield f"{old} does not respond normally"
-    elif first or (moved and (entry.to_state in _STATES_WITH_REASON or is_confirmation)):
+    elif first or (moved and entry.to_state in _STATES_WITH_REASON):
         yield on_one_line(entry.statement)
     elif moved and entry.from_state is StateName.SUSPECT and entry.to_state is StateName.FENCING:
         yield f"Failover started: {what_happened_to(old, entry.diagnosis)}"

@@ -25,9 +25,10 @@ from prometheus_client import Counter
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.dead_man import Phase
+from failoverd.core.policy import Policy
 from failoverd.core.reconcile.rebuilds import finds_new_damage
-from failoverd.core.reporting.journal_entry import EntryKind, JournalEntry, integrity_text
-from failoverd.core.state.events import DaemonStops, Event, Replied
+from failoverd.core.reporting.journal_entry import EntryKind, JournalEntry, entry_parts
+from failoverd.core.state.events import Command, DaemonStops, Event, Replied
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import EffectFailed
 from failoverd.core.state.states import Blocked, Settling, StateName, Suspect
@@ -318,14 +319,15 @@ def _needs_operator(before: Machine, after: Machine) -> bool:
     return becomes_blocked(before, after) or split or (overdue and not was_overdue)
 
 
-def _is_routine(event: Event, after: Machine, entry: JournalEntry) -> bool:
-    """Return whether a journal entry is routine, rather than a sign of a new problem."""
-    match entry.kind:
+def _is_routine(event: Event, after: Machine, kind: EntryKind) -> bool:
+    """Return whether an event of this kind is routine, rather than a sign of a new problem."""
+    match kind:
         case EntryKind.TARGET | EntryKind.KNOWLEDGE | EntryKind.RESTART:
             return False
         case EntryKind.DEAD_MAN:
             phase = None if after.dead_man is None else after.dead_man.phase
-            return phase in (Phase.ASKED, Phase.ARMED) or isinstance(event, DaemonStops)
+            is_planned = isinstance(event, (DaemonStops, Command, Replied))
+            return phase in (Phase.ASKED, Phase.ARMED) or (is_planned and phase is not Phase.LOST)
         case EntryKind.SYNCHRONOUS:
             return after.synchronous is None or not after.synchronous.lowers
         case EntryKind.DIAGNOSIS:
@@ -349,37 +351,62 @@ def entry_fields(cluster: str, entry: JournalEntry, incident: int | None) -> dic
 
 
 def step_logged(
-    cluster: str, before: Machine, event: Event, after: Machine, entry: JournalEntry | None
+    cluster: str,
+    before: Machine,
+    event: Event,
+    after: Machine,
+    entry: JournalEntry | None,
+    policy: Policy,
 ) -> None:
-    """Log one line for a journal entry. Anything that needs an operator is logged as an error."""
+    """Log one line for each event in a journal entry. Bookkeeping is logged only for debugging."""
     if after.incident is None:
         under_way.pop(cluster, None)
     else:
         under_way[cluster] = after.incident.epoch
     if entry is None:
         return
-    moved, incident = entry.from_state is not entry.to_state, after.incident or before.incident
-    number = None if incident is None else incident.epoch
-    fields = entry_fields(cluster, entry, number)
+    incident = after.incident or before.incident
+    fields = entry_fields(cluster, entry, None if incident is None else incident.epoch)
     if incident is None:
         del fields["trigger"]
-    late = moved and isinstance(before.state, Settling) and after.targets_to_redirect
-    failed = isinstance(event, Replied) and isinstance(event.result, EffectFailed)
-    gave_up = any(result.gave_up for result in entry.restarts)
-    damaged = finds_new_damage(before, after)
-    if (
-        late
-        or gave_up
-        or damaged
-        or integrity_text(before, after)
-        or _needs_operator(before, after)
-    ):
-        level = logging.ERROR
-    elif failed or (moved and entry.to_state in _ALERTING):
-        level = logging.WARNING
-    elif entry.kind is EntryKind.KNOWLEDGE and not entry.is_news:
-        level = logging.DEBUG
-    else:
-        level = logging.INFO if _is_routine(event, after, entry) else logging.WARNING
-    present = {name: value for name, value in fields.items() if value is not None}
-    logger().log(level, entry.sentence, **present)
+    fields = {name: value for name, value in fields.items() if value is not None}
+    parts = entry_parts(before, event, after, policy, entry.election)
+    if not parts:
+        has_moved = entry.from_state is not entry.to_state
+        logger().log(logging.INFO if has_moved else logging.DEBUG, entry.sentence, **fields)
+        return
+    # Only one line carries the change of state, so that a search for it finds it once.
+    main = max(parts, key=lambda part: (part.is_state, part.kind is entry.kind))
+    shared = {name: value for name, value in fields.items() if name not in _OF_MAIN_LINE}
+    for part in parts:
+        level = _level(before, event, after, entry, part.kind)
+        if part is main:
+            level = max(level, _level_of_step(before, after, entry))
+        logger().log(level, part.text, **(fields if part is main else shared | {"kind": part.kind}))
+
+
+_OF_MAIN_LINE = ("from_state", "outcome")
+
+
+def _level(
+    before: Machine, event: Event, after: Machine, entry: JournalEntry, kind: EntryKind
+) -> int:
+    """Return the log level for one event of a journal entry."""
+    gave_up = kind is EntryKind.RESTART and any(result.gave_up for result in entry.restarts)
+    if gave_up or kind is EntryKind.INTEGRITY:
+        return logging.ERROR
+    is_result = kind in (EntryKind.REPLY, entry.kind)
+    if is_result and isinstance(event, Replied) and isinstance(event.result, EffectFailed):
+        return logging.ERROR if finds_new_damage(before, after) else logging.WARNING
+    if kind is EntryKind.KNOWLEDGE and not entry.is_news:
+        return logging.DEBUG
+    return logging.INFO if _is_routine(event, after, kind) else logging.WARNING
+
+
+def _level_of_step(before: Machine, after: Machine, entry: JournalEntry) -> int:
+    """Return the lowest level for a step's main line. Whatever needs an operator is an error."""
+    moved = entry.from_state is not entry.to_state
+    is_late = moved and isinstance(before.state, Settling) and after.targets_to_redirect
+    if is_late or _needs_operator(before, after):
+        return logging.ERROR
+    return logging.WARNING if moved and entry.to_state in _ALERTING else logging.DEBUG

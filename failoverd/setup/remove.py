@@ -400,15 +400,11 @@ def _consequences(removal: _Removal) -> Iterator[str]:
     if removal.is_former_primary and isinstance(removal.host, Found):
         yield (
             f"{name} may hold the data of a former primary, so its standby.signal and start gate"
-            " stay in place, if it has them. The start gate is a script that keeps a replaced"
-            " primary from starting."
+            " stay in place, if it has them."
         )
     if name not in status["nodes"]:
         return
-    yield (
-        f"failoverd will no longer promote {name} or send reads to it. The dead-man switch, which"
-        f" stops an isolated primary, will no longer rely on {name}."
-    )
+    yield (f"failoverd will no longer promote {name} or send reads to it.")
     for follower in _followers(removal.notes["addresses"], removal.members, status, name):
         yield f"{follower} streams from {name}, and will be pointed at {status['primary']}."
     cluster = removal.session.configuration.cluster

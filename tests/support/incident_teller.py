@@ -21,7 +21,7 @@ class Teller:
             happens(event)
             entry = journal_entry(before, event, daemon.machine, PAIR)
             self.metrics.clusters["main"].stepped(before, event, daemon.machine, now, PAIR)
-            log.step_logged("main", before, event, daemon.machine, entry)
+            log.step_logged("main", before, event, daemon.machine, entry, PAIR)
             if entry is not None:
                 number = incident_of_step(before, event, daemon.machine) or Epoch(0)
                 self.rows.append((number, now.wall, entry))

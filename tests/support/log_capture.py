@@ -22,4 +22,4 @@ def written(reader, writer):
 
 def tell(story):
     for before, event, after, entry, _ in story.steps:
-        log.step_logged("main", before, event, after, entry)
+        log.step_logged("main", before, event, after, entry, story.policy)

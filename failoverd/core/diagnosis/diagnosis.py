@@ -317,17 +317,12 @@ class Row:
     summary: str
     """The diagnosis in words, phrased to follow the primary's name, as in "has crashed"."""
     detail: str = ""
-    """An optional explanation of the diagnosis, which messages show after its summary."""
-
-    def describe(self, subject: str) -> str:
-        """Describe this diagnosis of the node named `subject`, as a clause without a full stop."""
-        clause = f"{subject} {self.summary}"
-        return f"{clause}: {self.detail}" if self.detail else clause
+    """An optional explanation of the diagnosis."""
 
     @property
     def sentence(self) -> str:
         """Describe this diagnosis in a full sentence that refers to the primary as "It"."""
-        return f"{self.describe('It')}."
+        return f"It {self.summary}: {self.detail}." if self.detail else f"It {self.summary}."
 
 
 ROWS: tuple[Row, ...] = (
@@ -374,7 +369,21 @@ ROW_OF = {row.diagnosis: row for row in ROWS}
 
 def describe(node: str, diagnosis: Diagnosis) -> str:
     """Describe the diagnosis as a clause that starts with the node's name, without a full stop."""
-    return ROW_OF[diagnosis].describe(node)
+    row = ROW_OF[diagnosis]
+    # Where no failover follows, the detail is the reason, and tells the operator where to look.
+    has_reason = row.detail and row.fails_over is FailsOver.NEVER
+    return f"{node} {row.summary}: {row.detail}" if has_reason else f"{node} {row.summary}"
+
+
+def how_it_stopped(primary: NodeReport, diagnosis: Diagnosis | None) -> str:
+    """Describe a primary that counts as crashed but did not crash as the primary, or return ""."""
+    facts = primary.host.facts
+    if diagnosis is not Diagnosis.CRASHED or facts is None:
+        return ""
+    if facts.dead_man == FIRED:
+        return f"{primary.name} was stopped by its dead-man switch"
+    ran_as_standby = facts.control_state is ControlState.IN_ARCHIVE_RECOVERY
+    return f"{primary.name} is down, and last ran as a standby" if ran_as_standby else ""
 
 
 def fault_text(node: str | None, diagnosis: Diagnosis | None) -> str:

@@ -55,11 +55,10 @@ class Divergence:
 
     @property
     def sentence(self) -> str:
-        # A running node is not measured again until it stops.
         at_least = "" if self.complete and not self.running else "at least "
         running = ", and may still accept writes" if self.running else ""
         if self.complete and not self.commits and not self.wal_bytes:
-            has = "at first had" if self.running else "has"
+            has = "so far has" if self.running else "has"
             return f"{self.node} {has} no transaction that {self.against} lacks{running}"
         when = f" (the last at {self.last_commit})" if self.last_commit and not self.running else ""
         noun = "transaction" if self.commits == 1 else "transactions"
@@ -74,7 +73,7 @@ class Divergence:
 class DivergenceCount:
     """A measurement of the WAL that only one node has.
 
-    It is repeated once the node stops writing.
+    It is repeated until the node has stopped writing.
     """
 
     divergence: Divergence | None = None

@@ -290,6 +290,8 @@ class ElectionTerms:
     """The longest time that an isolated primary can write before its dead-man switch kills it."""
     fence_takes_s: float = 0.0
     """How much longer the old primary may keep writing until its host has been powered off."""
+    why_unlimited: str = ""
+    """Why a configured dead-man switch does not limit the time for which the primary writes."""
     unseen_accepted: bool = False
     """Whether to skip the `max_unseen_writes` check, because it passed before the power-off."""
     synchronous_overruled: bool = False
@@ -461,9 +463,10 @@ def _why_lag_or_time_too_large(lag_bytes: int, memory: Memory, terms: ElectionTe
     if unseen_s is not None and unseen_s <= terms.max_unseen_s:
         return None
     period = "an unknown time" if unseen_s is None else span(unseen_s)
+    because = f", because {terms.why_unlimited}" if terms.why_unlimited else ""
     return (
-        f"may lose whatever the primary wrote while failoverd did not see it, for {period};"
-        f" the longest such period allowed by max_unseen_writes is {span(terms.max_unseen_s)}"
+        f"may lose what the primary wrote unseen for {period}"
+        f" (max_unseen_writes is {span(terms.max_unseen_s)}){because}"
     )
 
 

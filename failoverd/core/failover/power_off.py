@@ -26,11 +26,7 @@ def why_not_power_off(incident: Incident | None, machine: Machine, policy: Polic
         return ""  # The promotion cannot be canceled, so the old primary must stop.
     gate = machine.gates.get(primary)
     if gate is not None and not gate.holds:
-        return (
-            f"the start gate of {primary} is open (PostgreSQL may start without failoverd's"
-            " permission), so nothing would keep that server from starting as a primary after the"
-            " next boot"
-        )
+        return f"the start gate of {primary} is open, so it could boot as a second primary"
     election = election_after_power_off(incident, machine, policy)
     return "" if election.candidate is not None else election.sentence
 

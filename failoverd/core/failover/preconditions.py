@@ -8,7 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
-from failoverd.core.diagnosis.diagnosis import FINE, SEEN_DEAD, Diagnosis, describe, diagnose
+from failoverd.core.diagnosis.diagnosis import (
+    FINE,
+    SEEN_DEAD,
+    Diagnosis,
+    describe,
+    diagnose,
+    how_it_stopped,
+)
 from failoverd.core.facts.cluster import (
     FenceProof,
     Frozen,
@@ -82,7 +89,8 @@ def start_failover(
         advice = f"restart {primary}; check its log to see why it stopped" if down else ""
         return block(BlockReason.NO_CANDIDATE, election.sentence, now, advice)
     mode = stop_mode(incident)
-    why = f"{describe(primary, incident.diagnosis)}; {election.sentence}"
+    stopped = how_it_stopped(machine.primary_report, incident.diagnosis)
+    why = f"{stopped or describe(primary, incident.diagnosis)}; {election.sentence}"
     return Fencing(
         incident, primary, mode, machine.standbys(policy), why, wal_from=election.position
     )
@@ -308,8 +316,14 @@ def trial_election(
         if machine.dead_man is not None and machine.dead_man.can_prove:
             terms = replace(terms, stops_within_s=_unseen_bound_s(policy))
         else:
-            terms = replace(terms, fence_takes_s=policy.power_off_s)
+            why = "" if policy.dead_man is None else _why_switch_is_no_limit(machine)
+            terms = replace(terms, fence_takes_s=policy.power_off_s, why_unlimited=why)
     return elect(machine.view, machine.memory, policy, terms)
+
+
+def _why_switch_is_no_limit(machine: Machine) -> str:
+    why = "" if machine.dead_man is None else machine.dead_man.why
+    return f"its dead-man switch was not armed{f': {why}' if why else ''}"
 
 
 def election_after_power_off(

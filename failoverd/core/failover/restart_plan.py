@@ -104,10 +104,7 @@ def _why_cluster_not_ready(machine: Machine, request: RestartRequest, policy: Po
         cause = machine.other_managers_text or "failover.mode is observe"
         return f"{cause}, so failoverd only monitors"
     if machine.scheduled is not None:
-        return (
-            "a switchover or drill (a switchover and back) is pending. To cancel it: failoverd"
-            " switchover --cancel"
-        )
+        return "a switchover or drill is pending. To cancel it: failoverd switchover --cancel"
     if primary is None or machine.diagnosis is None:
         return "the primary is not known yet"
     if machine.diagnosis not in FINE:

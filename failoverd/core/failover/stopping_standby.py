@@ -27,10 +27,7 @@ def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str
         return ""
     dead_man = machine.dead_man
     if dead_man is not None and node in dead_man.standbys:
-        return (
-            f"the dead-man switch on {primary}, which stops an isolated primary, still relies on"
-            f" contact with {node}, and could stop the primary if that standby went down"
-        )
+        return f"the dead-man switch on {primary} still relies on {node}"
     if is_awaited_alone(machine, node, policy):
         return f"{node} is being taken out of synchronous_standby_names"
     return ""

@@ -113,9 +113,7 @@ def refuse_switchover(machine: Machine, command: OperatorSwitchover, policy: Pol
     if machine.scheduled is not None:
         drill = machine.scheduled.home
         conflict = (
-            "a drill (a switchover and back) is already in progress"
-            if drill
-            else "a switchover is already scheduled"
+            "a drill is already in progress" if drill else "a switchover is already scheduled"
         )
         return f"{conflict}. To cancel it: failoverd switchover --cancel"
     if command.at is not None:

@@ -361,14 +361,14 @@ def _may_skip_delay(machine: Machine, node: NodeName, policy: Policy) -> bool:
     Only a measurement of the timeline before the primary's counts. Any other may stem from an
     earlier failover, or from a control file that does not show the node's last timeline yet.
     """
-    job, primary, loss = machine.jobs[node], machine.memory.primary, machine.unmeasured
+    job, primary = machine.jobs[node], machine.memory.primary
     count = machine.divergences.get(node)
     divergence = None if count is None else count.divergence
     if not policy.quick_rejoin or job.job is not Job.QUARANTINED or job.failures or not divergence:
         return False
     is_current = (divergence.against, divergence.timeline + 1) == (primary, machine.memory.timeline)
     has_no_commit = divergence.complete and not divergence.running and not divergence.commits
-    is_disk_needed = (loss is not None and loss.node == node) or any(
+    is_disk_needed = any(loss.node == node for loss in machine.losses_to_measure) or any(
         other.job is Job.EQUIPPING for other in machine.jobs.values()
     )
     # A KeepDown action that is still in progress would stop the rejoined server.

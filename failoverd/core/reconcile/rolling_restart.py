@@ -296,7 +296,7 @@ def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     if plan.step is RollingStep.VERIFYING:
         return _why_not_verified(machine, plan)
     if plan.is_at(RestartMethod.IN_PLACE, RollingStep.DRAINING) and machine.dead_man is not None:
-        return f"the dead-man switch on {node}, which stops an isolated primary, is being disarmed"
+        return f"the dead-man switch on {node} is being disarmed"
     return _why_not_drained(machine, plan, policy) if plan.method is RestartMethod.STANDBY else ""
 
 
@@ -326,10 +326,7 @@ def _why_not_drained(machine: Machine, plan: RollingRestart, policy: Policy) -> 
     if plan.step is RollingStep.DRAINING and machine.primary_report.began_at < plan.since + DRAIN_S:
         return f"{node} is being taken out of service"
     if arming is not None and arming.phase is Phase.ASKED and not arming.failed:
-        return (
-            "the dead-man switch, which stops an isolated primary, is being reconfigured so that it"
-            f" does not depend on {node}"
-        )
+        return f"the dead-man switch is being armed without {node}"
     return why_not_to_stop_yet(machine, node, policy)
 
 

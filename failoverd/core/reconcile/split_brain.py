@@ -21,6 +21,10 @@ from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, Suspect, Watching
 from failoverd.text import listed, they
 
+REFRESH_S = 10.0
+"""The shortest time between two measurements of a node that still writes. Each reads its WAL."""
+_IN_RECOVERY = frozenset({ControlState.IN_ARCHIVE_RECOVERY, ControlState.SHUT_DOWN_IN_RECOVERY})
+
 
 def stale_writers(machine: Machine) -> dict[NodeName, NodeName]:
     """Map each node on the losing side of a split brain to the node whose writes are valid.
@@ -57,7 +61,8 @@ def timeline_of(machine: Machine, node: NodeName) -> Timeline:
 def measure_divergence_effects(machine: Machine) -> Iterator[MeasureDivergence]:
     """Yield the actions that measure the extra WAL on the losing node of a split brain.
 
-    It is measured when the split brain is first seen, and again when the node stops writing.
+    It is measured when the split brain is first seen, at growing intervals while the node keeps
+    writing, and once more when it has stopped.
     """
     if machine.in_procedure or not isinstance(machine.state, (Watching, Suspect, Blocked)):
         return
@@ -69,13 +74,16 @@ def measure_divergence_effects(machine: Machine) -> Iterator[MeasureDivergence]:
         if server is not None and server.in_recovery and server.timeline == other_timeline:
             continue  # It is a standby now, so its WAL on that timeline came from the other node.
         is_rebuilt = node in machine.jobs and machine.jobs[node].rebuild is not None
-        if is_rebuilt and timeline_of(machine, node) == other_timeline:
-            continue  # It is a standby that was stopped to be rebuilt.
+        was_standby = is_rebuilt or facts.control_state in _IN_RECOVERY
+        if was_standby and timeline_of(machine, node) == other_timeline:
+            continue  # It is such a standby, and has been stopped.
         previous = machine.divergences.get(node, DivergenceCount())
         unmeasured = previous.divergence is None or previous.divergence.against != against
         was_running = previous.divergence is not None and previous.divergence.running
         ended = was_running and not may_write(facts) and facts.seen_at > previous.at
-        if previous.retry_at is None and (unmeasured or ended):
+        refresh_s = max(REFRESH_S, (previous.at - machine.entered_at) / 4)
+        is_outdated = was_running and facts.seen_at - previous.at >= refresh_s
+        if previous.retry_at is None and (unmeasured or ended or is_outdated):
             own_timeline = timeline_of(machine, node)
             yield MeasureDivergence(node, against, own_timeline, other_timeline, previous.attempt)
 

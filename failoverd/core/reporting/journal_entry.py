@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 import operator
 from dataclasses import dataclass, field, fields, replace
+from typing import NamedTuple
 
 from failoverd.core.diagnosis.diagnosis import FINE, diagnose
 from failoverd.core.diagnosis.memory import (
@@ -32,6 +33,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import qualified
+from failoverd.core.failover import salvage
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.preconditions import final_election
 from failoverd.core.failover.salvage import exact_loss
@@ -58,6 +60,7 @@ from failoverd.core.reporting.sentences import (
 )
 from failoverd.core.reporting.synchronous import bytes_from_keeper, relaxation_end_text
 from failoverd.core.state import effects, events, results, states
+from failoverd.core.state.effect_traits import traits_of
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import BlockReason, StateName, name_of
@@ -107,9 +110,11 @@ def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Ep
 
 
 def earlier_incident(event: events.Event) -> Epoch | None:
+    """Return the failover whose loss has just been measured, or found to be unmeasurable."""
     match event:
         case events.Replied(
-            effect=effects.MeasureLoss(incident=incident), result=results.LossMeasured()
+            effect=effects.MeasureLoss(incident=incident),
+            result=results.LossMeasured() | results.EffectFailed(reason=salvage.GONE),
         ):
             return incident
         case _:
@@ -219,6 +224,8 @@ class JournalEntry:
     """The seconds since the primary was last seen failing, if this entry ends an outage."""
     outage_has_gap: bool = False
     """Whether failoverd was not watching when that outage began or ended."""
+    command: str = ""
+    """The operator's command in words, if it was given during an incident."""
     commits_hang: bool = False
     """Whether the primary has too few synchronous standbys to acknowledge a commit."""
     left_behind: Inventory = field(default_factory=Inventory)
@@ -255,39 +262,10 @@ def journal_entry(
     if not is_command_or_reply and not owed and not durable_change(before, after):
         return None
     election = _election_of_step(before, after, policy)
-    is_progress = isinstance(event, events.Progressed)
-    moved = not is_progress and (before.visit != after.visit or before.state != after.state)
-    if isinstance(before.state, states.Blocked) and isinstance(after.state, states.Blocked):
-        # A command may only move the next retry forward, which is not a state change.
-        commanded = not isinstance(event, (events.Observed, events.DeadlinePassed, events.Replied))
-        moved = moved and not (commanded and before.state.why == after.state.why)
-    parts = [event_text(event)]
-    if moved:
-        advice = as_sentence(advice_to_unblock(after, policy))
-        parts.append(with_advice(state_change_text(before, after, election), advice))
-        parts = parts[1:] if _is_failure_already_described(event, after) else parts
-    elif before.diagnosis is not after.diagnosis:
-        parts.append(diagnosis_text(after))
-    if isinstance(event, events.Observed):
-        parts.append(misdirected_text(before, after))
-    if after.plan_ended != before.plan_ended:
-        parts.append(after.plan_ended)
-    if before.split_brain and not after.split_brain:
-        parts.append("The split brain is over: only one node accepts writes.")
-    if isinstance(event, (events.Observed, events.DeadlinePassed)):
-        parts.append(_maintenance_over(before, after))
-    parts.append(integrity_text(before, after))
-    parts += [restart_change_text(before, after), rolling_restart_change_text(before, after)]
-    is_relax = isinstance(event, events.OperatorRelaxes)
-    parts += [
-        "" if _failed_to_disarm(event) else dead_man_change_text(before, after),
-        "" if is_relax else relaxation_end_text(before, after, policy),
-        _synchronous_text(before, after, policy),
-    ]
-    if not any(parts):
-        names = (*_DURABLE_MEMORY, "peak_wal_rate")
-        was, now = before.memory, after.memory
-        parts = [learnt_text([name for name in names if getattr(was, name) != getattr(now, name)])]
+    parts = [part.text for part in entry_parts(before, event, after, policy, election)]
+    # The advice comes last, because it ends with a command and is cut off in reports.
+    parts.sort(key=lambda text: ADVICE_SEPARATOR in text)
+    is_held = before.incident is not None or isinstance(before.state, states.Blocked)
     result = event.result if isinstance(event, events.Replied) else None
     confirmed = result if isinstance(result, results.Confirmed) else None
     effect = event.effect if isinstance(event, events.Replied) else None
@@ -300,7 +278,7 @@ def journal_entry(
         from_state=name_of(before.state),
         to_state=name_of(after.state),
         trigger=trigger_of(before, event, after),
-        sentence=" ".join(part for part in parts if part),
+        sentence=" ".join(parts) or _bookkeeping_text(before, event, after),
         runs=() if result is None else result.evidence.runs,
         diagnosis=diagnose(after.view, after.memory, policy) if after.looked_at else "",
         outcome=outcome,
@@ -323,9 +301,68 @@ def journal_entry(
         old_primary_hold=hold_of(after, before.memory.primary) if succeeded else None,
         left_behind=before.left_behind if succeeded else Inventory(),
         restarts=restart_results(before, after),
+        command=event_text(event)
+        if number and isinstance(event, events.Command) and is_held
+        else "",
         commits_hang=confirmed.sync_blocked if confirmed else lacks_synchronous_standbys(after),
     )
     return _with_outage(entry, before, after, policy)
+
+
+class EntryPart(NamedTuple):
+    """One of the events that a journal entry describes. Each gets its own log record."""
+
+    kind: EntryKind
+    text: str
+    is_state: bool = False
+    """Whether it describes the state that the cluster has entered."""
+
+
+def entry_parts(
+    before: Machine, event: events.Event, after: Machine, policy: Policy, election: Election | None
+) -> list[EntryPart]:
+    """Describe each thing that happened in a step. The result is empty for mere bookkeeping."""
+    is_poll = isinstance(event, (events.Observed, events.DeadlinePassed))
+    is_reply = isinstance(event, (events.Replied, events.Progressed))
+    is_progress = isinstance(event, events.Progressed)
+    moved = not is_progress and (before.visit != after.visit or before.state != after.state)
+    if isinstance(before.state, states.Blocked) and isinstance(after.state, states.Blocked):
+        # A command may only move the next retry forward, which is not a state change.
+        moved = moved and (is_poll or is_reply or before.state.why != after.state.why)
+    own_kind = EntryKind.REPLY if is_reply else EntryKind.COMMAND
+    parts = [EntryPart(own_kind, event_text(event))]
+    if moved:
+        advice = as_sentence(advice_to_unblock(after, policy))
+        text = with_advice(state_change_text(before, after, election), advice)
+        parts = [] if _is_failure_already_described(event, after) else parts
+        parts.append(EntryPart(_kind(before, event, after, policy), text, is_state=True))
+    elif before.diagnosis is not after.diagnosis:
+        parts.append(EntryPart(EntryKind.DIAGNOSIS, diagnosis_text(after)))
+    is_split_over = before.split_brain and not after.split_brain
+    is_relax = isinstance(event, events.OperatorRelaxes)
+    others = (
+        (EntryKind.TARGET, isinstance(event, events.Observed) and misdirected_text(before, after)),
+        (EntryKind.COMMAND, after.plan_ended != before.plan_ended and after.plan_ended),
+        (EntryKind.DIAGNOSIS, is_split_over and "The split brain is over."),
+        (EntryKind.COMMAND, is_poll and _maintenance_over(before, after)),
+        (EntryKind.INTEGRITY, integrity_text(before, after)),
+        (EntryKind.RESTART, restart_change_text(before, after)),
+        (EntryKind.COMMAND, rolling_restart_change_text(before, after)),
+        (EntryKind.DEAD_MAN, not _failed_to_disarm(event) and dead_man_change_text(before, after)),
+        (EntryKind.COMMAND, not is_relax and relaxation_end_text(before, after, policy)),
+        (EntryKind.SYNCHRONOUS, _synchronous_text(before, after, policy)),
+    )
+    parts += [EntryPart(kind, text) for kind, text in others if isinstance(text, str)]
+    return [part for part in parts if part.text]
+
+
+def _bookkeeping_text(before: Machine, event: events.Event, after: Machine) -> str:
+    """Describe a step that is journaled although it has no news for an operator."""
+    if isinstance(event, events.Replied):
+        action = traits_of(event.effect).description.format(node=effects.node_of(event.effect))
+        return f"Recorded the reply to the request to {action}."
+    names, was, now = (*_DURABLE_MEMORY, "peak_wal_rate"), before.memory, after.memory
+    return learnt_text([name for name in names if getattr(was, name) != getattr(now, name)])
 
 
 def _failed_to_disarm(event: events.Event) -> bool:
@@ -442,7 +479,7 @@ def _synchronous_text(before: Machine, after: Machine, policy: Policy) -> str:
     if not now.lowers:
         return f"{change}."
     if is_strict(after, policy):
-        return f"{change}, which is fewer receivers than before."
+        return f"{change}, fewer receivers than before."
     return (
         f"{change}, because a synchronous standby is unavailable. If the primary fails before"
         " another standby has caught up, acknowledged commits may be lost."

@@ -97,10 +97,8 @@ def hold_text(node: str, hold: Hold, *, past: bool = False) -> str:
             )
         case Hold.START_GATE:
             return (
-                f"failoverd {stopped} {node} itself. When last checked, the start gate on that host"
-                " was closed. The gate is a check that runs before the PostgreSQL service starts."
-                " While closed, it keeps the service from starting as a primary."
-                " Running `pg_ctl start` directly bypasses the gate."
+                f"failoverd {stopped} {node} itself, but its start gate was last seen closed. Do"
+                " not bypass it with `pg_ctl start` (docs/start-gate.md)."
             )
         case Hold.NOTHING:
             return (

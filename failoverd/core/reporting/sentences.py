@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from failoverd.core.diagnosis.diagnosis import Diagnosis, describe, fault_text
+from failoverd.core.diagnosis.diagnosis import Diagnosis, describe, fault_text, how_it_stopped
 from failoverd.core.diagnosis.memory import backlog_sentence
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.facts.cluster import (
@@ -31,7 +31,7 @@ from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.effect_traits import traits_of
 from failoverd.core.state.jobs import Job, start_by_hand_advice
 from failoverd.core.state.machine import Machine
-from failoverd.text import as_sentence, capital, listed, on_one_line, size, span, they
+from failoverd.text import as_sentence, capital, listed, on_one_line, size, span, they, typed_size
 
 ADVICE_SEPARATOR = " To do: "
 """Separates the statement from the advice in a journal entry.
@@ -81,7 +81,7 @@ _OVERRULED = "A standby may be promoted even if it lacks synchronous commits"
 def _command_text(command: events.ClusterCommand) -> str:
     match command:
         case events.OperatorFailover(trigger=trigger, by=by, to=to, accept_loss_bytes=accepted):
-            loss = f", accepting the loss of up to {size(accepted)} of WAL" if accepted else ""
+            loss = f", with --accept-loss {typed_size(accepted)}" if accepted else ""
             kind = "switchover" if trigger is events.Trigger.SWITCHOVER else "failover"
             overruled = command.overrule_synchronous
             waiver = overruled and f" {_OVERRULED}: {as_sentence(overruled)}"
@@ -106,16 +106,13 @@ def _command_text(command: events.ClusterCommand) -> str:
         case events.OperatorRejoins() | events.OperatorRebuilds():
             return _rejoin_command_text(command)
         case events.OperatorSwitchover(by=by, to=to, at=at, drill=drill):
-            kind = "a drill (a switchover and back)" if drill else "a switchover"
+            kind = "a drill" if drill else "a switchover"
             verb = "requested" if at is None else "scheduled"
             return f"{by} {verb} {kind}{f' to {to}' if to else ''}."
         case events.OperatorCancels(by=by):
             return f"{by} cancelled the scheduled switchover or drill."
         case events.OperatorAcknowledges(by=by):
-            return (
-                f"{by} acknowledged the last failover, so another one is allowed immediately,"
-                " without waiting for the cooldown."
-            )
+            return f"{by} acknowledged the last failover, which ends the cooldown."
 
 
 def _period_command_text(command: events.OperatorMaintains | events.OperatorRelaxes) -> str:
@@ -177,13 +174,8 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
             return _watching_text(before, after)
         case states.Suspect(diagnosis=diagnosis, would=would, overdue=overdue):
             primary = after.memory.primary or "the primary"
-            text = f"{describe(primary, diagnosis)}{primary_message(after)}."
-            text += (
-                " The primary has refused connections for longer than detection.busy_limit, the"
-                " time after which failoverd raises an alert."
-                if overdue
-                else ""
-            )
+            text = _diagnosis_sentence(primary, diagnosis, after)
+            text += " This has lasted longer than detection.busy_limit." if overdue else ""
             but = after.other_managers_text or "failover.mode is not automatic"
             return f"{text} failoverd would {would}, but {but}." if would else text
         case states.Fencing() as state:
@@ -200,16 +192,18 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
         case states.Confirming() as state:
             return f"Checking that {state.candidate} accepts writes."
         case states.Settling() as state:
-            text = f"Redirecting applications and standbys to {state.primary}."
+            redirects = f"Redirecting applications to {state.primary}."
+            text = redirects if after.targets else f"{state.primary} has taken over."
             return text + _outage_text(before, after)
         case states.Reverting() as state:
             return _reverting_text(state)
         case states.Paused(by=by):
             # If this step requested the pause, the same line has already named the operator.
             paused = "Paused" if before.paused_by is None else f"Paused by {by}"
-            return f"{paused}: failoverd monitors the cluster but takes no action."
+            return f"{paused}: failoverd takes no action."
         case states.Blocked() as state:
             fault = fault_text(after.memory.primary, after.diagnosis)
+            fault = fault and (how_it_stopped(after.primary_report, after.diagnosis) or fault)
             return f"Needs you: {f'{fault}; ' if fault else ''}{as_sentence(state.why)}"
 
 
@@ -256,7 +250,15 @@ def diagnosis_text(machine: Machine) -> str:
         return ""
     if machine.diagnosis is None:
         return f"Probing {primary}, the new primary."
-    return f"{describe(primary, machine.diagnosis)}{primary_message(machine)}."
+    return _diagnosis_sentence(primary, machine.diagnosis, machine)
+
+
+def _diagnosis_sentence(primary: str, diagnosis: Diagnosis, machine: Machine) -> str:
+    report = machine.primary_report
+    stopped = how_it_stopped(report, diagnosis)
+    return (
+        f"{stopped}." if stopped else f"{describe(primary, diagnosis)}{primary_message(machine)}."
+    )
 
 
 def primary_message(machine: Machine) -> str:
@@ -266,7 +268,7 @@ def primary_message(machine: Machine) -> str:
     message = next((_error_text(look) for look in looks if not look.ok and look.detail), "")
     facts = report.host.facts
     if machine.diagnosis is Diagnosis.CRASHED and facts is not None and facts.dead_man == FIRED:
-        message = "its dead-man switch, which stops an isolated primary, stopped it"
+        message = "stopped by its dead-man switch"
     elif machine.diagnosis is Diagnosis.RECOVERING and facts is not None and facts.recovering:
         message = f"replaying {facts.recovering}"
     elif other := other_cluster_at(machine.memory, report):
@@ -413,7 +415,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
 def learnt_text(names: list[str]) -> str:
     """Return a sentence that lists which facts about the cluster were newly recorded."""
     facts = ", ".join(_MEMORY_FIELDS.get(name, name) for name in names)
-    return f"Recorded {facts}." if facts else "Nothing has changed."
+    return f"Recorded {facts or 'the pending work and its timers'}."
 
 
 def observation_lines(view: ClusterView, at: Instant) -> tuple[str, ...]:

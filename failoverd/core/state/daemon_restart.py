@@ -43,8 +43,9 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
         primary_lsn_at=_unseen_since(machine, now, ago_s),
         peak_wal_rate=capped_wal_rate(machine.memory.peak_wal_rate),
     )
+    losses = (replace(loss, retry_at=None) for loss in machine.losses_to_measure)
     restored = replace(
-        without_known_loss(machine),
+        without_known_loss(machine.with_losses_to_measure(losses)),
         state=state,
         visit=machine.visit + 1,
         entered_at=now,
@@ -56,7 +57,6 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
         freezes_from=machine.visit + 1,
         memory=memory,
         synchronous=machine.synchronous and replace(machine.synchronous, retry_at=None),
-        unmeasured=machine.unmeasured and replace(machine.unmeasured, retry_at=None),
         dead_man=_restored_dead_man(machine, now),
         dead_man_unlike_since=None,
         jobs={

@@ -6,7 +6,7 @@ before any action runs, and a restarted daemon resumes from it (daemon_restart.p
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis, diagnose
@@ -142,6 +142,8 @@ class Machine:
     """A change of synchronous standbys that has been decided but not yet seen in effect."""
     unmeasured: LossToMeasure | None = None
     """The last failover, if its data loss is still only an estimate."""
+    earlier_unmeasured: tuple[LossToMeasure, ...] = ()
+    """The same for earlier failovers, at most one for each old primary."""
     diagnosis: Diagnosis | None = None
     """The primary's health according to the latest probes, or None if it has not been probed."""
     scheduled: Scheduled | None = None
@@ -253,6 +255,15 @@ class Machine:
         """Return the redirect targets that are not yet known to point at the primary."""
         primary = self.memory.primary
         return sorted(name for name, job in self.targets.items() if job.points_at != primary)
+
+    @property
+    def losses_to_measure(self) -> tuple[LossToMeasure, ...]:
+        """Return the failovers whose data loss is still only an estimate, oldest first."""
+        return (*self.earlier_unmeasured, *filter(None, [self.unmeasured]))
+
+    def with_losses_to_measure(self, losses: Iterable[LossToMeasure]) -> Machine:
+        kept = tuple({loss.node: loss for loss in losses}.values())
+        return replace(self, earlier_unmeasured=kept[:-1], unmeasured=kept[-1] if kept else None)
 
     @property
     def writers(self) -> list[NodeName]:

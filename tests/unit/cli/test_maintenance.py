@@ -37,8 +37,5 @@ def test_hanging_commits_are_reported_without_waiting_for_dead_man_switch(
         assert (result.exit_code, waits) == (1, [])
         assert "(synchronous_standby_names = 'pg2') and would hang" in result.output
     else:
-        assert waits == [
-            "the dead-man switch on pg1, which stops an isolated primary, still relies on contact"
-            " with pg2, and could stop the primary if that standby went down"
-        ]
+        assert waits == ["the dead-man switch on pg1 still relies on pg2"]
         assert "would hang" not in result.output

@@ -120,8 +120,13 @@ def test_giving_up_quotes_the_server_log_everywhere():
     assert notice["kind"] == "restart_failed"
     _, last = cluster.journal[-1]
     with capture_logs() as lines:
-        log.step_logged("main", last.basis.before, last.basis.event, last.machine, last.entry)
-    assert [(line["log_level"], FATAL in line["event"]) for line in lines] == [("error", True)]
+        log.step_logged(
+            "main", last.basis.before, last.basis.event, last.machine, last.entry, last.basis.policy
+        )
+    assert [(line["log_level"], FATAL in line["event"]) for line in lines] == [
+        ("warning", True),
+        ("error", True),
+    ]
     assert cluster.metric("restart_given_up", node="pg2") == 1
     assert cluster.metric("restarts_total", node="pg2", role="standby") == 0
 
@@ -129,7 +134,7 @@ def test_giving_up_quotes_the_server_log_everywhere():
 @pytest.mark.parametrize(
     ("gate", "held_by", "warning"),
     [
-        (GateState.CLOSED, "start_gate", "the start gate on that host was closed"),
+        (GateState.CLOSED, "start_gate", "its start gate was last seen closed"),
         (GateState.NONE, "nothing", "it can start as a second primary when its host boots"),
     ],
 )

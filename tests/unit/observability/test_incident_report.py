@@ -12,6 +12,7 @@ import pytest
 from failoverd.core.facts.cluster import CommandRun, Evidence, GateState, ProofKind
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
+from failoverd.core.state.effects import Fence
 from failoverd.core.state.events import (
     OperatorAdopts,
     OperatorPause,
@@ -41,7 +42,17 @@ from failoverd.observability.incident_timeline import MOST_STEPS
 from failoverd.observability.metrics import exposition
 from failoverd.observability.status_document import status_document
 from failoverd.text import span
-from tests.support.builders import PAIR, PG2, WORDS, dead, healthy, sender, streaming, watching
+from tests.support.builders import (
+    FAILED,
+    PAIR,
+    PG2,
+    WORDS,
+    dead,
+    healthy,
+    sender,
+    streaming,
+    watching,
+)
 from tests.support.divergence import divergence
 from tests.support.incident_teller import Teller
 from tests.support.reported import reported
@@ -263,7 +274,7 @@ def test_observe_mode_gives_one_report_per_suspicion():
 def test_next_steps_omit_what_is_already_done():
     rows = entries_of(failover())
     text = "\n".join(report.document("main", 1, rows)["next"])
-    assert "reconnected to pg2. No `redirect` is configured" in text
+    assert "reconnected to pg2." in text
     assert "Do not start pg1 by hand" in text
     assert "has diverged" not in text
     back = replace(rows[-1][1], answer="Rejoined", sentence="pg1 streams from pg2", outcome=None)
@@ -554,3 +565,27 @@ def test_repointing_is_done_only_when_every_other_standby_was_repointed(succeede
 
     assert not done([*rows, repointed("pg3")])[ProcedureStep.REPOINT]
     assert done([*rows, repointed("pg3"), repointed("pg4")])[ProcedureStep.REPOINT]
+
+
+def test_split_brain_is_summarized_by_its_discarded_side(split_brain_teller):
+    (number,) = {incident for incident, *_ in split_brain_teller.rows if incident}
+    rows = split_brain_teller.of(number)
+    assert "has not ended" in report.markdown("main", number, rows[:2])
+    statement = report.summary("main", number, rows)["statement"]
+    assert statement.startswith("pg1 accepted writes beside pg2. pg1 has 7 transactions")
+
+
+def test_timeline_says_who_confirmed_the_fence_and_why():
+    cluster = reported(replace(PAIR, restart=False), GateState.NONE).loses_primary_host()
+    cluster.answered(Fence, FAILED).told(OperatorVouches("ann", PG1, "unplugged", 1 << 30))
+    records = [(r.at, r.entry) for r in cluster.happened[cluster.machine.epoch]]
+    assert "ann confirmed that pg1 is off: unplugged." in report.markdown(
+        "main", 1, records, full=False
+    )
+
+
+def test_report_stops_promising_a_measurement_once_the_wal_is_gone(succeeded):
+    assert "This report is updated once" in report.markdown("main", 1, succeeded)
+    at, last = succeeded[-1]
+    gone = replace(last, answer=ANSWERS[EffectFailed], of_incident=1)
+    assert "remains an estimate" in report.markdown("main", 1, [*succeeded, (at, gone)])

@@ -13,13 +13,15 @@ import pytest
 import structlog
 
 from failoverd.core.facts.cluster import Evidence
+from failoverd.core.reporting.journal_entry import journal_entry
+from failoverd.core.state.effects import Redirect
 from failoverd.core.state.events import Replied
-from failoverd.core.state.results import EffectFailed
+from failoverd.core.state.results import EffectFailed, NotConfigured
 from failoverd.core.wanted_effects import effects_of_state
 from failoverd.observability import log
 from failoverd.observability.log import message_id, without_repeats
 from tests.support.log_capture import tell, written
-from tests.support.scripted_failover import Story, failover
+from tests.support.scripted_failover import PG2, POLICY, Story, failover
 
 
 @pytest.fixture
@@ -37,16 +39,29 @@ def dropped():
     return family.samples[0].value
 
 
-def test_each_journal_entry_is_logged_as_one_line(pipe):
+def test_each_event_is_logged_as_one_line(pipe):
     log.start_logging("debug", "json", pipe[1])
     story = failover()
     tell(story)
     lines = [json.loads(line) for line in written(*pipe)]
-    assert [line["event"] for line in lines] == [e.sentence for e in story.entries]
+    events = [line["event"] for line in lines]
+    assert " ".join(events) == " ".join(entry.sentence for entry in story.entries)
+    assert "Reading the WAL position of pg2." in events
+    moves = [entry for entry in story.entries if entry.from_state is not entry.to_state]
+    assert [line["state"] for line in lines if "from_state" in line] == [e.to_state for e in moves]
     assert {line["cluster"] for line in lines} == {"main"}
     confirmed = next(line for line in lines if line.get("outcome"))
     assert confirmed["incident"] == 1
     assert confirmed["level"] == "info"
+
+
+def test_reply_without_news_is_not_logged(pipe):
+    log.start_logging("info", "json", pipe[1])
+    machine = failover().machine
+    event = Replied(machine.visit, Redirect(PG2), NotConfigured(Evidence("")))
+    entry = journal_entry(machine, event, machine, POLICY)
+    log.step_logged("main", machine, event, machine, entry, POLICY)
+    assert written(*pipe) == []
 
 
 def test_log_contains_no_password(pipe):
@@ -194,12 +209,13 @@ def test_journald_receives_searchable_fields(pipe, journald):
     story = failover()
     tell(story)
     log.logger().error("a\nb")
-    lines = [journald.recv(65536).decode() for _ in story.entries]
+    lines = []
+    while "PRIORITY=3\n" not in (line := journald.recv(65536).decode()):
+        lines.append(line)
     assert all("\nFAILOVERD_CLUSTER=main\n" in line for line in lines)
     (promoting,) = [line for line in lines if "\nFAILOVERD_FROM_STATE=salvaging\n" in line]
     assert "\nFAILOVERD_STATE=promoting\n" in promoting
     assert f"\nMESSAGE_ID={message_id('transition')}\n" in promoting
-    assert "PRIORITY=3\n" in journald.recv(65536).decode()
     assert written(*pipe) == []
 
 

@@ -121,7 +121,9 @@ async def test_restart_after_a_refused_failover_covers_the_whole_outage(tmp_path
         cluster.sees(down_primary(), detached_standby())
     assert isinstance(cluster.state, Blocked)
     cluster.policy = PAIR
-    restart = ServerRestart(RestartPhase.STARTED, as_primary=True, why="it crashed")
+    restart = ServerRestart(
+        RestartPhase.STARTED, as_primary=True, why="crashed", since=cluster.now.monotonic
+    )
     cluster.machine = replace(cluster.machine, restarts={PG1: restart})
     cluster.sees(primary(), standby())
     assert (await history_of(cluster, tmp_path))[0] == ("restarted", "20.0 s", 20)

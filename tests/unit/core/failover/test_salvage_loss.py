@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from failoverd.core.facts.cluster import Lsn, Timeline, WalLoss
+from failoverd.core.facts.cluster import Epoch, Lsn, Timeline, WalLoss
 from failoverd.core.failover.salvage import GONE, exact_loss
 from failoverd.core.reporting.journal_entry import journal_entry
 from failoverd.core.state.effects import Confirm, MeasureLoss, Promote, Redirect, Salvage
+from failoverd.core.state.jobs import LossToMeasure
 from failoverd.core.state.results import (
     Confirmed,
     EffectFailed,
@@ -14,7 +15,7 @@ from failoverd.core.state.results import (
     Promoted,
 )
 from failoverd.core.state.states import Confirming, Watching
-from tests.support.builders import HERE, PG1, WORDS, dead, healthy
+from tests.support.builders import HERE, PG1, PG2, WORDS, dead, healthy
 from tests.support.salvage import END, UNREADABLE, WHOLE, replied, salvaging, unreachable
 
 
@@ -85,3 +86,14 @@ def test_proven_loss_is_not_measured_again():
     confirmed = Confirmed(Timeline(2), Lsn(HERE), False, (), "", WORDS, switch_point=Lsn(HERE))
     daemon.answered(Confirm, confirmed)
     assert daemon.machine.unmeasured is None
+
+
+def test_losses_of_two_failovers_are_measured_independently():
+    machine = failed_over_at_a_loss().machine
+    later = LossToMeasure(PG2, Epoch(machine.epoch + 1), Timeline(2), Lsn(HERE))
+    daemon = failed_over_at_a_loss()
+    daemon.machine = machine.with_losses_to_measure((*machine.losses_to_measure, later))
+    daemon.sees(dead(), healthy(HERE + 100, timeline=2))
+    assert [ask.node for ask in daemon.asked(MeasureLoss)] == [PG1, PG2]
+    daemon.answered(MeasureLoss, LossMeasured(WalLoss(0, True, "nothing"), WORDS))
+    assert daemon.machine.losses_to_measure == (later,)

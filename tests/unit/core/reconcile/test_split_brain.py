@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
-from failoverd.core.facts.cluster import ClusterView, Guard, Timeline
+from failoverd.core.facts.cluster import ClusterView, ControlState, Guard, Timeline
 from failoverd.core.policy import Mode, OnSplitBrain
 from failoverd.core.reconcile.split_brain import split_brain_text
 from failoverd.core.reporting.journal_entry import incident_of_step
@@ -250,3 +250,15 @@ def test_rejoining_node_is_not_measured_on_its_new_timeline():
     for follows in (cut_off(timeline=2), streaming(timeline=2, upstream=HOSTS[PG2])):
         daemon.sees(follows, NEW)
         assert [asked.timeline for asked in counts(daemon)] in ([], [1])
+
+
+def test_count_is_refreshed_while_the_stale_primary_writes():
+    daemon = counted(watching().sees(healthy(), NEW), running=True)
+    assert counts(daemon.sees(healthy(), NEW, after=5)) == []
+    assert [count.node for count in counts(daemon.sees(healthy(), NEW, after=6))] == [PG2]
+
+
+def test_wal_that_a_stopped_standby_received_is_not_counted_as_its_own():
+    stopped = dead(ControlState.SHUT_DOWN_IN_RECOVERY, timeline=2)
+    assert counts(isolated().sees(stopped, NEW)) == []
+    assert counts(isolated().sees(dead(timeline=2), NEW)) != []

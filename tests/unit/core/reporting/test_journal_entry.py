@@ -31,7 +31,7 @@ def outcomes(story):
 def test_failover_is_journaled_step_by_step():
     text = " | ".join(entry.sentence for entry in failover().entries)
     for sentence in (
-        "pg1 has crashed: its PostgreSQL processes are gone, and it was not shut down",
+        "pg1 has crashed (connection refused).",
         "Failing over: fencing pg1.",
         "Fenced pg1: no process of its data directory is left",
         "pg2 has WAL up to 0/3000148. pg2 can take over.",
@@ -151,9 +151,7 @@ def test_command_entry_names_operator_and_request():
     story.happens(OperatorFailover(Trigger.SWITCHOVER, "alice", to=PG2, accept_loss_bytes=4096))
     entry = story.entries[-1]
     assert entry.trigger is Trigger.SWITCHOVER
-    assert entry.sentence.startswith(
-        "alice requested a switchover to pg2, accepting the loss of up to 4 kB of WAL."
-    )
+    assert entry.sentence.startswith("alice requested a switchover to pg2, with --accept-loss 4kB.")
 
 
 def test_pause_and_resume_are_journaled_as_commands():

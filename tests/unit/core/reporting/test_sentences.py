@@ -24,7 +24,9 @@ from failoverd.core.facts.cluster import (
     Timeline,
     WalLoss,
 )
+from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.reporting.sentences import (
+    diagnosis_text,
     event_text,
     learnt_text,
     observation_lines,
@@ -51,6 +53,7 @@ from failoverd.core.state.states import (
     Suspect,
     Watching,
 )
+from tests.support.builders import gone
 from tests.support.scripted_failover import (
     PG1,
     PG2,
@@ -63,6 +66,7 @@ from tests.support.scripted_failover import (
     server,
     well,
 )
+from tests.support.unattended import detached_standby, down_primary, healthy_cluster
 
 DONE = Evidence("it was done")
 LOSS = WalLoss(0, True, "nothing")
@@ -87,8 +91,7 @@ CONFIRMED = Confirmed(Timeline(2), Lsn(5), True, (), "", DONE)
         (OperatorFailover(Trigger.COMMAND, "alice"), "alice requested a failover."),
         (
             OperatorAcknowledges("alice"),
-            "alice acknowledged the last failover, so another one is allowed immediately, without"
-            " waiting for the cooldown.",
+            "alice acknowledged the last failover, which ends the cooldown.",
         ),
     ],
 )
@@ -170,7 +173,7 @@ def test_unknown_primary_is_reported():
 def test_memory_change_names_changed_fields():
     assert learnt_text(["promise"]) == "Recorded the synchronous replication guarantee."
     assert learnt_text(["a_field_of_later"]) == "Recorded a_field_of_later."
-    assert learnt_text([]) == "Nothing has changed."
+    assert learnt_text([]) == "Recorded the pending work and its timers."
 
 
 def test_additional_freeze_result_is_not_announced_as_new_election():
@@ -241,3 +244,23 @@ def test_round_with_fault_on_daemon_side_is_marked():
 
 def test_probe_age_is_never_negative():
     assert "0.00 s earlier" in observations(NodeReport(PG1, held=look(Outcome.OK, 50.0)))[0]
+
+
+@pytest.mark.parametrize(
+    ("facts", "sentence"),
+    [
+        ({}, "pg1 has crashed"),
+        ({"dead_man": FIRED}, "pg1 was stopped by its dead-man switch."),
+        ({"control": ControlState.IN_ARCHIVE_RECOVERY}, "pg1 is down, and last ran as a standby."),
+    ],
+)
+def test_only_a_primary_that_crashed_is_said_to_have_crashed(facts, sentence):
+    cluster = healthy_cluster().sees(down_primary(**facts), detached_standby())
+    assert diagnosis_text(cluster.machine).startswith(sentence)
+
+
+def test_block_by_unseen_writes_says_that_the_switch_was_not_armed():
+    cluster = healthy_cluster()
+    cluster.machine = replace(cluster.machine, dead_man=None)
+    cluster.sees(gone(), detached_standby(), after=20).loses_primary_host()
+    assert "because its dead-man switch was not armed" in cluster.state.why

@@ -1,0 +1,50 @@
+"""The loss of a failover is measured on an old primary that already follows the new one."""
+
+import pytest
+
+from failoverd.core.facts.cluster import Epoch, Lsn, NodeName, Timeline
+from failoverd.core.failover.salvage import GONE
+from failoverd.core.state.effects import MeasureLoss
+from failoverd.core.state.results import EffectFailed, LossMeasured
+from failoverd.demo import postgres
+from failoverd.effects.perform import perform
+from tests.cluster.harness import servers
+from tests.cluster.harness.effect_context import effect_context
+
+TIMELINE = "select received_tli from pg_stat_wal_receiver;"
+REWIND_LABEL = "START WAL LOCATION: 0/3000028 (file 000000010000000000000003)\n"
+
+
+@pytest.fixture
+def swapped(installation, work_dir, running):
+    """Provide a primary that was shut down cleanly and started as its successor's standby."""
+    old = running(servers.start_primary(installation, work_dir))
+    new = running(servers.start_standby(installation, work_dir, old))
+    postgres.stop(old)
+    postgres.sql(new, "select pg_promote();")
+    (old.data_dir / "standby.signal").touch()
+    with (old.data_dir / "postgresql.auto.conf").open("a") as settings:
+        conninfo = f"host=127.0.0.1 port={new.port} user={postgres.SUPERUSER}"
+        settings.write(f"primary_conninfo = '{conninfo}'\n")
+    servers.start(old)
+    servers.wait_until(lambda: postgres.sql(old, TIMELINE) == "2", "it follows the new timeline")
+    return old, new
+
+
+async def measured(old, new):
+    switch_point = Lsn.parse((new.data_dir / "pg_wal/00000002.history").read_text().split()[1])
+    effect = MeasureLoss(NodeName(old.name), Epoch(1), Timeline(1), switch_point)
+    return await perform(effect, effect_context(new, old))
+
+
+async def test_nothing_is_lost_if_its_own_wal_ends_at_the_switch_point(swapped):
+    result = await measured(*swapped)
+    assert isinstance(result, LossMeasured), result
+    assert result.loss.nothing
+
+
+async def test_wal_of_a_rewound_node_proves_nothing(swapped):
+    (swapped[0].data_dir / "backup_label.old").write_text(REWIND_LABEL)
+    result = await measured(*swapped)
+    assert isinstance(result, EffectFailed)
+    assert result.reason == GONE

@@ -1,0 +1,53 @@
+"""Reports give the figures that the clients measured, also after ordinary operator actions."""
+
+from __future__ import annotations
+
+import json
+import time
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(400)]
+
+
+def last_report(site):
+    return json.loads(site.monitor.failoverd("report", "--json").stdout)
+
+
+def test_estimate_is_replaced_if_the_rebooted_primary_follows_the_new_one(lab):
+    site = FailoverdSite.build(lab)
+    # Only a node that was once a standby has a primary_conninfo to follow after its boot.
+    site.monitor.failoverd("switchover", "--yes", timeout_s=120)
+    site.wait_until_protected()
+    old = site.primary
+    site.shut_down(old)
+    site.wait_for_writes()
+    site.monitor.failoverd("pause")
+    site.power_on(old)
+    site.wait_until_recovered()
+    site.monitor.failoverd("resume", "--yes")
+
+    site.wait(lambda: last_report(site)["loss_proven"], "the loss is measured", 20)
+    assert "estimate" not in site.monitor.failoverd("history").stdout
+
+
+def test_split_brain_counts_only_the_standby_that_was_promoted_by_hand(lab):
+    site = FailoverdSite.build(lab)
+    primary, (standby,) = site.primary, site.standbys
+    since = time.time()
+    standby.sql("select pg_promote()")
+    site.wait(lambda: site.status()["split_brain"], "the split brain is seen", 20)
+    first = site.wait(lambda: last_report(site)["diverged_commits"], "commits are counted", 20)
+    site.wait(lambda: last_report(site)["diverged_commits"] > first, "the count is refreshed", 30)
+    assert "has not ended" in site.monitor.failoverd("report").stdout
+
+    site.monitor.failoverd("fence", standby.name, "--yes")
+    site.wait(lambda: last_report(site)["diverged_commits_exact"], "the count is final", 30)
+    report = last_report(site)
+    lost = site.lost_commits(site.application, since) + site.lost_commits(site.second_client, since)
+    assert report["old_primary"] == standby.name
+    assert report["diverged_commits"] == pytest.approx(len(lost), abs=5)
+    assert report["statement"].startswith(f"{standby.name} accepted writes")
+    assert primary.name in report["statement"]
