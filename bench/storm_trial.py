@@ -15,6 +15,7 @@ from datetime import datetime
 from pathlib import Path
 
 from tests.lab.harness.booted_cluster import FailoverdSite, Site
+from tests.lab.harness.figures import ClientRecords, Report, false_figures, reports_since
 from tests.lab.harness.machine import run
 from tests.lab.harness.powered import PoweredServer
 from tests.lab.unattended import storms
@@ -50,6 +51,8 @@ class Outcome:
     promotions: int
     late_s: float
     """The most by which a fault started or ended later than scheduled."""
+    false_figures: Sequence[str] = ()
+    """The statements in failoverd's reports that the clients' records contradict."""
 
 
 class Trial:
@@ -60,6 +63,7 @@ class Trial:
         self._hosts = dict(zip(storms.host_roles(self._standbys), hosts, strict=True))
         self._began = 0.0
         self._events: list[Event] = []
+        self._reports: list[Report] = []
 
     def run(self) -> Outcome:
         site = self._site
@@ -83,7 +87,20 @@ class Trial:
             lost_by_second_client=lost_by_second_client,
             promotions=sum(at > began for at, _ in site.promotions()),
             late_s=late_s,
+            false_figures=[] if streaming_after_s is None else self._false_figures(),
         )
+
+    def _false_figures(self) -> list[str]:
+        site = self._site
+        if not isinstance(site, FailoverdSite):
+            return []
+        clients, since = (site.application, site.second_client), self._began - 1
+        records = ClientRecords(
+            commits=[client.commits_since(since) for client in clients],
+            lost=[commit for client in clients for commit in site.lost_commits(client, since)],
+        )
+        self._reports = reports_since(site, self._began)
+        return list(false_figures(self._reports, records))
 
     def _play(self) -> float:
         """Inject and repair the faults, and return the longest delay in doing so."""
@@ -142,6 +159,8 @@ class Trial:
             text = "".join(f"{json.dumps(record)}\n" for record in records)
             (directory / "failoverd.jsonl").write_text(text)
             logs["failoverd"] = [(_time_of(r), "failoverd", r["event"]) for r in records]
+            (directory / "reports.json").write_text(json.dumps(self._reports, indent=1))
+            (directory / "history.txt").write_text(site.monitor.failoverd_output("history"))
             (directory / "status.txt").write_text(site.monitor.failoverd_output("status"))
         for name, events in logs.items():
             (directory / f"{name}.txt").write_text(self._format(events))

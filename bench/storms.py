@@ -4,7 +4,8 @@
     python -m bench.storms --seeds 100 --first 101 --mix --without-patroni
     python -m bench.storms --seeds 50 --keeper
 
-tests/lab/unattended/storms.py defines a storm. Needs root.
+tests/lab/unattended/storms.py defines a storm. Needs root. After each storm, the figures and node
+names in failoverd's reports are compared with the clients' records.
 
 Each storm leaves its logs, a merged timeline.txt and result.json in a directory of its own. A storm
 that has a result is not played again, so the same command resumes an interrupted run. The default
@@ -108,6 +109,7 @@ class Storm:
             else f"lost commits {outcome.lost} / {outcome.lost_by_second_client}",
             f"promotions {outcome.promotions}",
             f"faults up to {outcome.late_s:.1f} s late",
+            *(f"FALSE FIGURE in {error}" for error in outcome.false_figures),
         ]
         return f"seed {self.seed:3} {self.cluster.tool:9} {self.cluster.layout}: {', '.join(facts)}"
 
@@ -116,6 +118,7 @@ class Storm:
         return (
             outcome.streaming_after_s is None
             or outcome.stale > 0
+            or bool(outcome.false_figures)
             or (self.cluster.is_synchronous and has_loss)
         )
 
