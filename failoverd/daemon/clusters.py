@@ -88,7 +88,6 @@ from failoverd.observability.rolling_restart import restart_plan_document
 from failoverd.observability.status_document import changes as changed_checks
 from failoverd.observability.status_document import readiness_document, status_document
 from failoverd.probe.readiness import daemon_host_readiness
-from failoverd.text import capital
 
 NewCluster = tuple[Supervisor, Mapping[tuple[str, str, str], int], Mapping[tuple[str, str], int]]
 """A supervisor that has not started yet, with the journal's transition and failover counts."""
@@ -148,6 +147,7 @@ class Clusters:
         self.readiness[supervisor.name].accepted_differences = lambda: (
             self._section_of(supervisor.name).accept_differences
         )
+        supervisor.handover.findings = self.readiness[supervisor.name].findings
         supervisor.surveyed_inventory = self.readiness[supervisor.name].inventory
         self.readiness[supervisor.name].end_to_end = lambda: supervisor.end_to_end.findings
         supervisor.end_to_end.on_findings = self.readiness[supervisor.name].judge_again
@@ -595,11 +595,6 @@ class Clusters:
         for verdict, sentence in changed_checks(before, checks):
             write_log = log.logger().warning if verdict is Verdict.FAIL else log.logger().info
             write_log(sentence, cluster=cluster, kind=READINESS)
-        if not before:
-            for objective in objectives:
-                log.logger().info(
-                    f"{capital(objective.sentence)}.", cluster=cluster, kind=READINESS
-                )
 
     def renewed(self, cluster: str, outcome: RenewalResult, why: str) -> None:
         self._metrics.clusters[cluster].renewals[outcome] += 1

@@ -19,8 +19,10 @@ from failoverd.core.facts.cluster import Instant, NodeName
 from failoverd.core.readiness.comparison.compare import compare
 from failoverd.core.readiness.comparison.description import Description, Pair
 from failoverd.core.readiness.comparison.difference import Comparison
+from failoverd.core.readiness.comparison.missing_data import MissingData, with_data
 from failoverd.core.readiness.survey import Findings
 from failoverd.core.state.machine import Machine
+from failoverd.effects.compare_data import OUTDATED_PROGRAM, NotCompared, missing_data
 from failoverd.effects.context import Node
 from failoverd.probe.description import describe_over_sql, description_from_host
 
@@ -34,10 +36,8 @@ AFTER_PROBLEM_S = 300.0
 
 It applies while a difference fails a readiness check, or if a node's settings could not be read.
 """
-HOST_S, SQL_S = 8.0, 3.0
+HOST_S, SQL_S, DATA_S = 8.0, 3.0, 4.0
 RESERVED_FOR_SQL_S = 0.5
-
-OUTDATED_PROGRAM = "failoverd's helper program on the host is too old: run failoverd setup"
 
 
 async def describe(node: Node, findings: Findings, until: Instant) -> Description | None:
@@ -75,7 +75,7 @@ async def compare_nodes(
     findings: Findings,
     machine: Machine,
 ) -> dict[NodeName, Comparison]:
-    """Compare the settings and files of each standby with those of the primary.
+    """Compare the settings, files and data of each standby with those of the primary.
 
     A standby whose description is None is skipped. If the primary's is None, the result is empty.
     """
@@ -98,7 +98,32 @@ async def compare_nodes(
         if name != primary
     }
     # Two long and different pg_hba.conf files can take seconds, which must not delay the polls.
-    return await asyncio.to_thread(lambda: {name: compare(pair) for name, pair in pairs.items()})
+    comparisons = await asyncio.to_thread(lambda: {n: compare(pair) for n, pair in pairs.items()})
+    standbys = [name for name in pairs if not comparisons[name].is_partial]
+    results = await asyncio.gather(
+        *(_missing_data(nodes[primary], nodes[name], findings, machine) for name in standbys)
+    )
+    for name, missing in zip(standbys, results, strict=True):
+        comparisons[name] = with_data(comparisons[name], name, missing)
+    return comparisons
+
+
+async def _missing_data(
+    primary: Node, standby: Node, findings: Findings, machine: Machine
+) -> tuple[MissingData, ...] | str:
+    """Return the data that a standby lacks, or the reason why that is not known."""
+    for node in (primary, standby):
+        host = findings.hosts.get(node.name)
+        if host is not None and not host.can_list_relations:
+            return f"on {node.name}, {OUTDATED_PROGRAM}"
+    # On another timeline, the same WAL position does not mean the same pages.
+    server = machine.view.server(standby.name)
+    if server is None or not server.in_recovery or server.timeline != machine.memory.timeline:
+        return f"{standby.name} does not follow the primary's timeline"
+    try:
+        return await missing_data(primary, standby, DATA_S)
+    except NotCompared as error:
+        return str(error)
 
 
 def _addresses(
@@ -173,9 +198,9 @@ def _fingerprint(findings: Findings, machine: Machine) -> object:
     return (
         machine.memory.primary,
         {name: server.started_us for name, server in findings.servers.items()},
-        {name: host.can_describe for name, host in findings.hosts.items()},
+        {n: (host.can_describe, host.can_list_relations) for n, host in findings.hosts.items()},
         {
-            name: report.server.settings_loaded
+            name: (report.server.settings_loaded, report.server.timeline)
             for name, report in machine.view.nodes.items()
             if report.server is not None
         },

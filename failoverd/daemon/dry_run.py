@@ -64,7 +64,8 @@ def dry_run_document(
         return {"refused": refused, "election": None, "steps": [], "obstacles": [], "warnings": []}
     incident = incident_by_order(machine, order, policy)
     election = trial_election(incident, machine, policy)
-    inventory = inventory or machine.memory.inventory.with_slots(machine.memory.slots)
+    standbys = [machine.view.server(election.candidate)] if election.candidate else []
+    inventory = (inventory or machine.memory.inventory).with_slots(machine.memory.slots, *standbys)
     affected = inventory.affected(has_all_wal=incident.trigger is Trigger.SWITCHOVER)
     warnings = [*effects_of(affected)]
     if incident.trigger is Trigger.SWITCHOVER:

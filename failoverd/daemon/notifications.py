@@ -31,6 +31,7 @@ from failoverd.core.facts.cluster import Epoch, WallTime
 from failoverd.core.facts.keeper_text import SET_ASIDE_FIX, keeper_state_text, set_aside_text
 from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.policy import Policy
+from failoverd.core.readiness.end_to_end import HANDOVER_ANSWERS
 from failoverd.core.reconcile.rebuilds import finds_new_damage
 from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.bypassed_commits import stated_loss
@@ -129,6 +130,8 @@ class NoticeKind(enum.StrEnum):
     """Copying a data directory failed because a page on the source has a wrong checksum."""
     END_TO_END_FAILED = "end_to_end_failed"
     """A connection through a redirect target, or the application's login or query, fails."""
+    HANDOVER_FAILED = "handover_failed"
+    """A new primary does not archive WAL, or lacks the old primary's data or slots."""
 
 
 def notice(
@@ -219,8 +222,13 @@ def end_to_end_notice(
     cluster: str, machine: Machine, entry: JournalEntry, incident: Epoch | None
 ) -> dict[str, Any]:
     """Return the notification that applications do not reach the primary, or cannot use it."""
-    advice = f"failoverd check --cluster {cluster}"
-    message = _message(NoticeKind.END_TO_END_FAILED, entry.sentence, advice)
+    kind, advice = NoticeKind.END_TO_END_FAILED, f"failoverd check --cluster {cluster}"
+    if entry.answer in HANDOVER_ANSWERS.values():
+        kind, advice = (
+            NoticeKind.HANDOVER_FAILED,
+            f"failoverd report {incident} --cluster {cluster}",
+        )
+    message = _message(kind, entry.sentence, advice)
     return message | _context(cluster, machine, entry, incident, clock.wall())
 
 

@@ -446,6 +446,9 @@ class ReadinessMonitor:
         as_configured = self._watched.nodes is self._nodes
         return as_configured and self._judged.is_still(self._situation())
 
+    def findings(self) -> Findings:
+        return self._findings
+
     def inventory(self) -> Inventory | None:
         """Return the primary's unreplicated data, such as unlogged tables, or None if unknown.
 
@@ -577,7 +580,9 @@ class ReadinessMonitor:
         has_passed = all(
             check.verdict is Verdict.PASS
             for check in self.checks
-            if check.node == node and check.name in rehearsal_checks.NAMES
+            if check.node == node
+            if check.name in rehearsal_checks.NAMES
+            or (check.name in rehearsal_checks.OF_OTHER_ROLE and check.fixes)
         )
         if has_passed and self.is_of_now and now - last < REHEARSE_EVERY_S:
             return False

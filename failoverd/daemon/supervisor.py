@@ -47,6 +47,7 @@ from failoverd.core.wanted_effects import effects_ahead
 from failoverd.daemon.dead_man_renewal import DeadManRenewal, RenewalResult
 from failoverd.daemon.effect_runner import EffectRunner
 from failoverd.daemon.end_to_end import ChangedResult, EndToEnd
+from failoverd.daemon.handover import Handover
 from failoverd.daemon.journaled_machine import (
     JOURNAL_RETRY_S,
     EffectsToStart,
@@ -145,6 +146,7 @@ class Supervisor:
         self._queue: asyncio.Queue[_Queued] = asyncio.Queue()
         self._application = setup.application
         self.end_to_end = EndToEnd(self, self._effect_context, self._queue.put_nowait)
+        self.handover = Handover(self, self._effect_context, self._queue.put_nowait)
         self._polling = Polling(self, shared, self._on_report, self._on_poll, observer.began_late)
         self._effects = EffectRunner(
             lambda: replace(self._effect_context(), may_act=leadership.may_act),
@@ -235,6 +237,7 @@ class Supervisor:
                 background = [*self._polling.begin(group), *self._target_probes.begin(group)]
                 background += self.read_routing.begin(group, self._readers)
                 background += self.end_to_end.begin(group, self._application)
+                background.append(group.create_task(self.handover.run()))
                 background.append(group.create_task(self._renewals.run()))
                 background.append(group.create_task(self.leadership.run(self._queue.put_nowait)))
                 await self._consume(group)
@@ -400,6 +403,8 @@ class Supervisor:
                     self.stepped_at = clock.monotonic()
                     self._observer.stepped(self.name, request)
                     self.end_to_end.note_change_of_roles(request.after)
+                    if self._journaled.leads:
+                        self.handover.note_change_of_roles(request.after)
                 case EffectsToStart():
                     if not isinstance(self.machine.state, Salvaging):
                         self._effects.end_salvage()

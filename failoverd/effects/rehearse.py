@@ -17,6 +17,7 @@ from failoverd.core.readiness.rehearsal_results import (
     LoginPurpose,
     LoginTrial,
     NodeRehearsal,
+    RoleFacts,
     WriteObstacle,
 )
 from failoverd.effects.conninfo import parse_conninfo
@@ -86,6 +87,11 @@ async def _try_logins(
 def _parse_rehearsal(answer: HostAnswer) -> NodeRehearsal:
     code, _, error = answer.field("unwritable").partition(" ")
     obstacles = {obstacle.value: obstacle for obstacle in WriteObstacle}
+    role = RoleFacts(
+        dict(line.partition("=")[::2] for line in answer.fields.get("next_setting", ())),
+        answer.fields.get("signal_file", ()),
+        answer.fields.get("unusable_directory", ()),
+    )
     return NodeRehearsal(
         data_dir=answer.field("data_dir"),
         in_recovery=answer.field("in_recovery") == "true",
@@ -94,6 +100,9 @@ def _parse_rehearsal(answer: HostAnswer) -> NodeRehearsal:
         start_tried=answer.field("start_tried") == "yes",
         start_problems=answer.fields.get("start_problem", ()),
         start_timeout=answer.field("start_timeout"),
+        role=role if answer.field("role_files") else None,
+        archive_problem=answer.field("archive_problem"),
+        restore_command_ends=answer.number("restore_command_ends"),
     )
 
 

@@ -14,9 +14,11 @@ from dataclasses import replace
 from failoverd.config.files import SecretMissing
 from failoverd.config.policy import password
 from failoverd.core.facts.cluster import Instant, NodeName, Outcome
+from failoverd.core.readiness.comparison.missing_data import missing_text
 from failoverd.core.state.effects import Checkpoint, Rejoin
 from failoverd.core.state.rebuild import CopyProgress, DamagedFile
 from failoverd.core.state.results import (
+    ONLY_COPY,
     REBUILD_REFUSED,
     REJOIN_FAILED,
     Checkpointed,
@@ -24,6 +26,7 @@ from failoverd.core.state.results import (
     Rejoined,
     Rejoining,
 )
+from failoverd.effects.compare_data import NotCompared, missing_data
 from failoverd.effects.context import (
     Attempt,
     EffectContext,
@@ -40,6 +43,7 @@ from failoverd.transport.inventory import parse_inventory
 
 STATUS_LIMIT_S = 10.0
 SOURCE_LIMIT_S = 40.0
+COMPARE_LIMIT_S = 30.0
 STREAMS_WITHIN_S = 60
 """How long a started standby may wait for WAL before a full copy is made instead.
 
@@ -242,6 +246,8 @@ async def _start_on_host(attempt: Attempt, effect: Rejoin, *, again: bool = Fals
             f" {failure_text(ready)}"
         )
         return Rejoining(False, attempt.evidence(sentence))
+    if effect.compares_data and not (effect.begun or effect.copied):
+        await _keep_only_copy(attempt, primary)
     source = primary if request is None or request.source is None else attempt.at(request.source)
     if source.name not in context.nodes:
         raise _failed(attempt, effect, f"{source.name} is no longer in the configuration")
@@ -270,6 +276,24 @@ async def _start_on_host(attempt: Attempt, effect: Rejoin, *, again: bool = Fals
     if started.outcome is Outcome.OK and started.exit_status in refusals:
         raise _failed(attempt, effect, failure_text(started), REBUILD_REFUSED)
     return _in_progress(attempt, effect, attempt.done(started, "not_started"))
+
+
+async def _keep_only_copy(attempt: Attempt, primary: Attempt) -> None:
+    """End an automatic rejoin that would overwrite data that the primary should have, but lacks."""
+    try:
+        missing = await missing_data(attempt.node, primary.node, COMPARE_LIMIT_S)
+    except NotCompared as error:
+        if error.is_transient:
+            why = f"{attempt.name} could not be compared with {primary.name} yet: {error}"
+            raise attempt.not_done(why, "no_answer") from None
+        return
+    if missing:
+        why = (
+            f"{attempt.name} is kept stopped, because {primary.name} lacks {missing_text(missing)}."
+            f" Save that data first (docs/recovery.md), then:"
+            f" failoverd rejoin {shell_word(attempt.name)}"
+        )
+        raise attempt.not_done(why, ONLY_COPY)
 
 
 async def _why_source_is_not_ready(source: Attempt, ready: HostAnswer) -> str:

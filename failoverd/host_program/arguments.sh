@@ -31,3 +31,4 @@ made_of 'A-Za-z0-9+/=' names_b64 restore_primary_conninfo_b64 restore_primary_sl
 	restore_max_standby_archive_delay_b64 restore_max_standby_streaming_delay_b64
 made_of 'A-Za-z0-9+/=:, ' secret_logins
 made_of 'a-z0-9: ' consumers
+made_of 'A-Za-z0-9_./: ' pages

@@ -2,6 +2,7 @@
 #
 # secret_PART=HEX   one part of the description as JSON, which may contain bytes of any encoding;
 #                   a part is missing if its query failed
+# secret_trial=LINE something that was tried: `?KEY`, followed by `=ANSWER` or `!ERROR`
 # locale=NAME       a locale of this host
 # limit=LINE        a line of the postmaster's /proc/PID/limits
 # unit_limit=NAME=VALUE
@@ -9,15 +10,17 @@ DESCRIBED_UNIT_LIMITS=LimitNOFILESoft,LimitNPROCSoft,LimitMEMLOCKSoft,LimitASSof
 DESCRIBED_UNIT_LIMITS=$DESCRIBED_UNIT_LIMITS,LimitSTACKSoft,TasksMax,MemoryMax,MemoryHigh,CPUQuotaPerSecUSec
 DESCRIBED_UNIT_LIMITS=$DESCRIBED_UNIT_LIMITS,TimeoutStartUSec,TimeoutStopUSec,OOMScoreAdjust
 
-# Run the queries on standard input, continuing after errors. Options in the connection string would
-# hide the server's own values from pg_settings.reset_val, so the session is configured with SET.
+# Options in the connection string would hide the server's own values from pg_settings.reset_val, so
+# a session is configured with SET.
+print_session_settings() {
+	printf '%s\n' "set default_transaction_isolation = 'read committed';" 'set search_path = pg_catalog, pg_temp;' \
+		'set standard_conforming_strings = on; set client_encoding = SQL_ASCII; set exit_on_error = off;' \
+		"set statement_timeout = '3s'; set jit = off; set log_min_error_statement = panic;" "$SET_SESSION"
+}
+
+# run_describing_queries SECONDS: run the queries on standard input, continuing after errors.
 run_describing_queries() {
-	{
-		printf '%s\n' 'set search_path = pg_catalog, pg_temp;' "set default_transaction_isolation = 'read committed';" \
-			'set standard_conforming_strings = on; set client_encoding = SQL_ASCII; set exit_on_error = off;' \
-			"set statement_timeout = '3s'; set jit = off; set log_min_error_statement = panic;" "$SET_SESSION"
-		cat
-	} | run_psql 'timeout -k 1 4' 3 -d 'dbname=postgres connect_timeout=2' -f - 2>/dev/null
+	run_psql "timeout -k 1 $1" 3 -d 'dbname=postgres connect_timeout=2' -v VERBOSITY=terse -f - 2>&1
 }
 
 print_server_queries() {
@@ -71,7 +74,20 @@ with preloaded as (
 )
 select 'secret_libraries=' || encode(textsend(json_build_object(
   'installed', array(select distinct file from folders, pg_ls_dir(folder, true, false) file where file like '%.so'),
-  'in_use', array(select path from preloaded where path <> ''))::text), 'hex');
+  'in_use', array(select path from preloaded where path <> ''))::text), 'hex')
+union all select 'load=' || path from preloaded where path <> ''
+union all select 'load=' || unnest(array['libpqwalreceiver', 'pgoutput'])
+union all select 'load=' || current_setting('jit_provider') from pg_config
+           where name = 'PKGLIBDIR' and (select reset_val from pg_settings where name = 'jit') = 'on'
+             and (pg_stat_file(setting || '/' || current_setting('jit_provider') || '.so', true)).size is not null
+union all select 'library_path=' || current_setting('dynamic_library_path');
+
+select 'secret_time_zones=' || encode(textsend(to_json(array(
+  select name from pg_timezone_names where name !~ '^(posix|right/|localtime)'))::text), 'hex');
+
+select format('select %L', 'secret_trial=?session:' || c),
+       format($$select 'secret_trial==' || left(set_config(%L, %L, true), 0)$$, split_part(c, '=', 1), substr(c, strpos(c, '=') + 1))
+  from (select distinct unnest(setconfig) from pg_db_role_setting) s(c) where c ~* '^(timezone|lc_)[[:print:]]*$' \gexec
 
 select 'secret_text_search=' || encode(textsend(to_json(array(
   select pg_ls_dir(setting || '/tsearch_data', true, false) from pg_config where name = 'SHAREDIR'))::text), 'hex');
@@ -94,25 +110,44 @@ select format($$select %L || encode(textsend(to_json(%s)::text), 'hex')
   from pg_settings
  where name in ('ssl_cert_file', 'ssl_key_file', 'ssl_ca_file', 'ssl_crl_file') and setting <> '' and current_setting('ssl') = 'on' \gexec
 
-select 'database_count=' || count(*) from pg_database where datallowconn and datconnlimit <> -2 and not pg_is_in_recovery();
+select 'database_count=' || count(*) from pg_database where datallowconn and datconnlimit <> -2;
 select 'connect=' || format('\connect -reuse-previous=on "dbname=''%s''"',
                             replace(regexp_replace(datname, '[\\'']', '\\\&', 'g'), '"', '""'))
   from pg_database
- where datallowconn and datconnlimit <> -2 and datname !~ '[[:cntrl:]]' and not pg_is_in_recovery() order by oid limit 50;
+ where datallowconn and datconnlimit <> -2 and datname !~ '[[:cntrl:]]' order by oid limit 50;
 END
 }
 
-# Print the query for the locales, libraries and text search files that a database's objects use.
-# Objects with an OID below 16384 were created by initdb.
+# Print the queries that list the locales, libraries and files that a database's objects use, and try
+# them. None loads a library, because a damaged one could crash the server. Objects with an OID below
+# 16384 were created by initdb.
 print_database_query() {
+	print_session_settings
 	cat <<'END'
-set search_path = pg_catalog, pg_temp; set client_encoding = SQL_ASCII;
 select 'secret_in_use=' || encode(textsend(json_build_object(
   'locale', array(select unnest(array[collcollate::text, collctype::text]) from pg_collation where collprovider = 'c'
                      and oid in (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass)),
   'library', array(select distinct probin from pg_proc where oid >= 16384 and probin is not null),
   'text_search', array(select m[1] || ' ' || m[2] from pg_ts_dict, regexp_matches(dictinitoption, '([a-z]+) = ''([a-z0-9_]+)''', 'g') m
                         where oid >= 16384))::text), 'hex');
+select distinct 'load=' || probin from pg_proc where probin is not null;
+
+select format('select %L', 'secret_trial=?' || key), format($$select 'secret_trial==' || (%s)$$, question) from (
+  select 'collation:' || current_database() || '.' || collname,
+         format($$select string_agg(word, ' ' order by word collate %s)
+                    from unnest('{1-1,11,a-b,ab,aa,A,b,B,_a,ch,d,z}'::text[]) word$$, oid::regcollation)
+    from pg_collation
+   where collname = 'default' or oid in (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass)
+  union
+  select 'text_search:' || file, format('select left(sha256(pg_read_binary_file(%L))::text, 18)', setting || '/tsearch_data/' || file)
+    from pg_config, pg_ts_dict, regexp_matches(dictinitoption, '([a-z]+) = ''([a-z0-9_]+)''', 'g') m,
+         unnest(array['stop', 'dict', 'ths', 'affix', 'syn', 'rules']) suffix, concat(m[2], '.', suffix) file
+   where name = 'SHAREDIR' and oid >= 16384 and (pg_stat_file(setting || '/tsearch_data/' || file, true)).size is not null
+  union
+  select 'file:' || option_value, format($$select length(pg_read_binary_file(%L, 0, 0))::text$$, option_value)
+    from pg_foreign_table, pg_options_to_table(ftoptions) where option_name = 'filename'
+     and ftserver in (select s.oid from pg_foreign_server s join pg_foreign_data_wrapper w on w.oid = srvfdw where fdwname = 'file_fdw')
+) trial(key, question) where key !~ '[[:cntrl:]]' order by key limit 200 \gexec
 END
 }
 
@@ -124,17 +159,50 @@ say_limits() {
 	[ -z "$UNIT" ] || timeout -k 1 2 systemctl show -p "$DESCRIBED_UNIT_LIMITS" "$UNIT" 2>/dev/null | sed 's/^/unit_limit=/'
 }
 
+# loads_libraries LIST: load these libraries, separated by commas, in a trial postmaster. It then exits,
+# because the last one does not exist. Return 1 if a library fails, and 2 if there is no result.
+loads_libraries() {
+	run_trial_postmaster -D "$SCRATCH" -c config_file=/dev/null -c dynamic_library_path="$LIBRARY_PATH" \
+		-c shared_preload_libraries="$1,failoverd_end_of_trial" || return 2
+	case $TRIAL in *failoverd_end_of_trial*) ;; *) return 1 ;; esac
+}
+
+# Try the libraries that `described` names: all at once, or else one by one for up to two seconds.
+say_library_trials() {
+	LIBRARY_PATH=$(printf '%s\n' "$described" | sed -n 's/^library_path=//p')
+	libraries=$(printf '%s\n' "$described" | sed -n -E 's,^load=([A-Za-z0-9_$/.+-]+)$,\1,p' | awk '!seen[$0]++')
+	find_data_dir
+	make_scratch && prepare_trial_postmaster || return 0
+	loads_libraries "$(printf '%s' "$libraries" | tr '\n' ,)"
+	together=$?
+	read_now
+	until=$((NOW + 200))
+	for library in $libraries; do
+		status=$together
+		if [ "$status" = 1 ]; then
+			read_now
+			[ "$NOW" -lt "$until" ] || return 0
+			loads_libraries "$library"
+			status=$?
+		fi
+		case $status in
+		0) say secret_trial "?library:$library" secret_trial = ;;
+		1) say secret_trial "?library:$library" secret_trial "!$(trial_error)" ;;
+		esac
+	done
+}
+
 verb_describe() {
-	described=$(print_server_queries | run_describing_queries)
+	described=$({ print_session_settings && print_server_queries; } | run_describing_queries 4)
 	case $described in *secret_settings=*) ;; *) not_done not_described "PostgreSQL did not answer over the Unix socket" ;; esac
-	printf '%s\n' "$described" | grep -aE '^(secret_[a-z_]+|tls_files|database_count)='
-	case $described in *"${LINE_END}connect="*)
-		database_query=$(print_database_query)
-		printf '%s\n' "$described" | sed -n 's/^connect=//p' | while IFS= read -r line; do
-			printf '%s\n' "$line" "$database_query"
-		done | sql 2 | grep -a '^secret_in_use='
-		;;
-	esac
+	database_query=$(print_database_query)
+	described=$described$LINE_END$(printf '%s\n' "$described" | sed -n 's/^connect=//p' | while IFS= read -r line; do
+		printf '%s\n' "$line" "$database_query"
+	done | run_describing_queries 2)
+	# Only the error of a trial is passed on, because another may quote a configuration file.
+	printf '%s\n' "$described" | awk 'is_asked && sub(/^psql:[^ ]* ERROR: +/, "") { print "secret_trial=!" $0 }
+		{ is_asked = /^secret_trial=[?]/ } /^(secret_[a-z_]+|tls_files|database_count)=/'
+	say_library_trials | grep -a '^secret_trial='
 	timeout -k 1 2 locale -a 2>/dev/null | sed 's/^/locale=/'
 	say_limits
 	{ read -r name </proc/sys/kernel/hostname && say host_name "$name"; } 2>/dev/null

@@ -28,6 +28,9 @@ verb_freeze() {
 	name_frozen_slot
 	case $CONTROL_STATE in 'in archive recovery') ;; *) not_done not_frozen "the server is not in recovery" ;; esac
 	forget_lease # A lease from an earlier time as the primary would kill the server once it is promoted.
+	# A promotion ends with a fatal error if it cannot remove the file that the server started with.
+	[ -e "$DATA/standby.signal" ] || [ -e "$DATA/recovery.signal" ] ||
+		{ true >>"$DATA/standby.signal" && owned "$DATA/standby.signal"; } 2>/dev/null
 	NEW_SETTINGS="primary_slot_name = '$FROZEN_SLOT'
 primary_conninfo = ''
 max_standby_archive_delay = '0'

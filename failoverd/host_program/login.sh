@@ -1,14 +1,16 @@
 # Log in to other servers from this host, as its WAL receiver or pg_rewind would, and disconnect.
 # No slot is used and no WAL is requested.
 
-# Set SERVER_ENVIRONMENT to shell commands that export what libpq and the postmaster read from the
-# running server's environment, such as the home directory that holds .pgpass.
+# read_server_environment [NAMES]: set SERVER_ENVIRONMENT to shell commands that export variables of the
+# running server. NAMES is a regular expression. It defaults to what libpq and the postmaster read,
+# such as the home directory that holds .pgpass.
+# shellcheck disable=SC2120 # other files pass NAMES
 read_server_environment() {
 	SERVER_ENVIRONMENT='export LC_ALL=C'
 	read_pid_file
 	is_number "$PID_FILE_PID" || return 0
 	SERVER_ENVIRONMENT=$SERVER_ENVIRONMENT$LINE_END$(tr '\n\0' ' \n' 2>/dev/null <"/proc/$PID_FILE_PID/environ" |
-		sed -n -E "s/'/'\\\\''/g; s/^(PG[A-Z]+|HOME|KRB5[A-Z_]+|LD_LIBRARY_PATH|SSL_CERT_[A-Z]+)=(.*)/export \\1='\\2'/p")
+		sed -n -E "s/'/'\\\\''/g; s/^(${1:-PG[A-Z]+|HOME|KRB5[A-Z_]+|LD_LIBRARY_PATH|SSL_CERT_[A-Z]+})=(.*)/export \\1='\\2'/p")
 }
 
 # The functions that pg_rewind calls on its source. Source: PostgreSQL documentation, "pg_rewind".

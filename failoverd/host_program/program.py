@@ -51,6 +51,7 @@ NEWER_ARGUMENTS = frozenset(
         "in_place",
         "locations",
         "packer",
+        "pages",
         "peers",
         "rate",
         "request",

@@ -101,10 +101,8 @@ say_local_sql() {
 	[ "$output" = 1 ] || say local_sql "$(complaint "$output")"
 }
 
-# Report a configuration error that would block a reload. On a standby, also report the exit status
-# of restore_command for a file that no archive has: above 125, PostgreSQL shuts down once streaming
-# ends. The command runs in the data directory, as it would under the server. Source: PostgreSQL
-# documentation, "Archive Recovery". Fail if the server cannot be queried.
+# Report a configuration error that would block a reload, and try a standby's restore_command. Fail
+# if the server cannot be queried.
 say_settings() {
 	output=$(printf '%s\n' "$FIND_MISTAKE" \
 		"select current_setting('restore_command') where pg_is_in_recovery() and current_setting('restore_command') <> ''" |
@@ -114,8 +112,15 @@ say_settings() {
 		output=$(printf '%s\n' "$output" | sed 1,2d)
 		;;
 	esac
-	[ -n "$output" ] || return 0
-	output=$(printf '%s\n' "$output" | sed 's/%p/failoverd.tried/g; s/%f/7FFFFFFF.history/g; s/%r/000000010000000000000001/g; s/%%/%/g')
+	try_restore_command "$output"
+}
+
+# try_restore_command COMMAND: report its exit status for a file that no archive has. Above 125,
+# PostgreSQL shuts down once streaming ends. The command runs in the data directory, as it would under
+# the server. Source: PostgreSQL documentation, "Archive Recovery".
+try_restore_command() {
+	[ -n "$1" ] || return 0
+	output=$(printf '%s\n' "$1" | sed 's/%p/failoverd.tried/g; s/%f/7FFFFFFF.history/g; s/%r/000000010000000000000001/g; s/%%/%/g')
 	{ read -r pid <"$FD_data_dir/postmaster.pid"; } 2>/dev/null || return 0
 	path=$(tr '\0' '\n' <"/proc/$pid/environ" 2>/dev/null | sed -n 's/^PATH=//p')
 	(
@@ -166,7 +171,7 @@ verb_readiness() {
 		finish "$EXIT_NO_DATA_DIR" no_data_dir "no data directory at $FD_data_dir"
 	say user "$(id -un)"
 	say program "$DIGEST"
-	say knows_gate yes knows_describe yes knows_rehearsal yes
+	say knows_gate yes knows_describe yes knows_rehearsal yes knows_relations yes
 	say_tools
 	if [ "$ME" = 0 ] || [ "$ME" = "$identity" ]; then
 		say owns_data yes

@@ -1,6 +1,7 @@
-# Try out, on copies, a change of postgresql.auto.conf and a start of the server. The server and its
-# files are not touched. The copies are in a directory whose name starts with pgsql_tmp, which base
-# backups and pg_rewind skip. Source: PostgreSQL documentation, "Making a Base Backup".
+# Try out a change of postgresql.auto.conf, a start of the server, and what it would do in the other
+# role. The server and its files are not touched. Copies are in a directory whose name starts with
+# pgsql_tmp, which base backups and pg_rewind skip. Source: PostgreSQL documentation, "Making a Base
+# Backup".
 SCRATCH_NAME=pgsql_tmp.failoverd
 
 # Print the values that a start would use, and the errors that PostgreSQL can already see in its
@@ -11,7 +12,8 @@ say_next_settings() {
 		  else coalesce((select setting from file where name = s.name order by seqno desc limit 1),
 		    case when source = 'configuration file' and not exists (select from file where name is null)
 		         then boot_val else setting end) end as setting
-		  from pg_settings s where name ~ '^(max_|ssl_)' or name in ('primary_conninfo', 'port', 'huge_pages',
+		  from pg_settings s where name ~ '^(max_|ssl_|recovery_target|archive_)' or name in ('primary_conninfo', 'port',
+		    'huge_pages', 'hot_standby', 'recovery_min_apply_delay', 'restore_command',
 		    'listen_addresses', 'unix_socket_directories', 'logging_collector', 'log_directory'))
 		select case when name = 'primary_conninfo' then 'saved_conninfo_b64=' ||
 		              translate(encode(decode(replace(setting, '\\', '\\\\'), 'escape'), 'base64'), chr(10), '')
@@ -65,22 +67,44 @@ why_settings_are_unwritable() {
 # src/backend/postmaster/postmaster.c, CreateOptsFile.
 last_start_arguments() { sed -n '1{s/^[^"]*"//;s/"$//;s/" "/\n/g;p;}' "$DATA/postmaster.opts" 2>/dev/null; }
 
-# Run the postmaster on SCRATCH with the server's own configuration, and set TRIAL to its output. It
-# parses the configuration, checks the directory's mode, and loads the preloaded libraries and the
-# TLS files. Version 15 and later then print the size of the shared memory and exit. Older versions
-# exit because they have nowhere to listen. No version opens a socket or starts another process.
-# The program runs under another name, so that nothing mistakes it for a server.
-run_trial_postmaster() {
-	find_configuration
+# Put into SCRATCH what a postmaster needs until it has loaded its libraries.
+prepare_trial_postmaster() {
 	read_server_environment
 	{
 		mkdir "$SCRATCH/global" "$SCRATCH/base" "$SCRATCH/pg_notify" "$SCRATCH/pg_dynshmem" &&
 			cp "$DATA/PG_VERSION" "$SCRATCH/" && cp "$DATA/global/pg_control" "$SCRATCH/global/" &&
 			ln -s "$FD_bin_dir/postgres" "$SCRATCH/failoverd-trial" &&
-			{ [ ! -e "$DATA/postgresql.auto.conf" ] || ln -s -f "$DATA/postgresql.auto.conf" "$SCRATCH/"; } &&
 			owned "$SCRATCH" "$SCRATCH/PG_VERSION" "$SCRATCH/global" "$SCRATCH/global/pg_control" "$SCRATCH/base" \
 				"$SCRATCH/pg_notify" "$SCRATCH/pg_dynshmem"
-	} 2>/dev/null || return 1
+	} 2>/dev/null
+}
+
+# run_trial_postmaster ARGUMENT...: run a postmaster on SCRATCH, and set TRIAL to its output. Fail if
+# that shows nothing. The program runs under another name, so that nothing mistakes it for a server.
+run_trial_postmaster() {
+	# shellcheck disable=SC2016,SC2086 # the inner shell expands $@; split the command prefix into words
+	TRIAL=$(printf '%s\nexec "$@" </dev/null\n' "$SERVER_ENVIRONMENT" | timeout -k 1 3 $FD_become sh -s -- \
+		"$SCRATCH/failoverd-trial" "$@" -c data_directory="$SCRATCH" \
+		-c listen_addresses= -c unix_socket_directories= -c logging_collector=off -c log_destination=stderr \
+		-c log_min_messages=warning -c log_line_prefix= -c lc_messages=C 2>&1)
+	case $? in 124 | 125 | 137 | 143) return 1 ;; esac
+	case $TRIAL in *'checksum in control file'* | *'"root" execution'*) return 1 ;; esac # the copy was torn, or we cannot switch users
+}
+
+trial_error() {
+	error=$(printf '%s\n' "$TRIAL" | grep -v -E 'system is shut down|LOG:  starting |^(WARNING|HINT|LOCATION)' |
+		sed -E 's/^(FATAL|LOG|DETAIL): +//' | tail -n 2 | tr '\n' ';' | sed "s/;\$//; s/;/; /g; s,/$SCRATCH_NAME.$$,,g")
+	printf '%s' "${error:-the postmaster exits without a message}"
+}
+
+# Start a trial postmaster with the server's own configuration. It parses the configuration, and loads
+# the preloaded libraries and the TLS files. Version 15 and later then print the size of the shared
+# memory and exit. Older versions exit because they have nowhere to listen. No version opens a socket
+# or starts another process.
+say_trial_start() {
+	find_configuration
+	prepare_trial_postmaster || return 1
+	[ ! -e "$DATA/postgresql.auto.conf" ] || ln -s -f "$DATA/postgresql.auto.conf" "$SCRATCH/" 2>/dev/null || return 1
 	# Only report a wrong mode. Giving it to the scratch directory could let other users write there.
 	case $(stat -c %a "$DATA") in 700 | 750 | 2700 | 2750) ;; *) say start_problem "the mode of $DATA must be 0700 or 0750" ;; esac
 	IFS=$LINE_END
@@ -99,30 +123,10 @@ run_trial_postmaster() {
 	else
 		set -- "$@" -c shared_buffers=1MB -c huge_pages=off
 	fi
-	# shellcheck disable=SC2016,SC2086 # the inner shell expands $@; split the command prefix into words
-	TRIAL=$(printf '%s\nexec "$@" </dev/null\n' "$SERVER_ENVIRONMENT" | timeout -k 1 3 $FD_become sh -s -- \
-		"$SCRATCH/failoverd-trial" "$@" -D "$CONFIG_DIR" -c config_file="$CONFIG_FILE" -c data_directory="$SCRATCH" \
-		-c listen_addresses= -c unix_socket_directories= -c logging_collector=off -c log_destination=stderr \
-		-c log_min_messages=warning -c log_line_prefix= -c lc_messages=C 2>&1)
-	case $? in 124 | 125 | 137 | 143) return 1 ;; esac
-}
-
-say_trial_start() {
-	run_trial_postmaster || return 1
-	case $TRIAL in
-	*'no socket created for listening'*) ;;
-	*'checksum in control file'* | *'"root" execution'*) return 1 ;; # the copy was torn, or we cannot switch users
-	*)
-		megabytes=${TRIAL##*"$LINE_END"}
-		if is_number "$megabytes"; then
-			say_memory_problem "$megabytes"
-		else
-			error=$(printf '%s\n' "$TRIAL" | grep -v -E 'system is shut down|LOG:  starting |^(WARNING|HINT|LOCATION)' |
-				sed -E 's/^(FATAL|LOG|DETAIL): +//' | tail -n 2 | tr '\n' ';' | sed "s/;\$//; s/;/; /g; s,/$SCRATCH_NAME.$$,,g")
-			say start_problem "${error:-the postmaster exits without a message}"
-		fi
-		;;
-	esac
+	run_trial_postmaster "$@" -D "$CONFIG_DIR" -c config_file="$CONFIG_FILE" || return 1
+	case $TRIAL in *'no socket created for listening'*) return 0 ;; esac
+	megabytes=${TRIAL##*"$LINE_END"}
+	if is_number "$megabytes"; then say_memory_problem "$megabytes"; else say start_problem "$(trial_error)"; fi
 }
 
 # say_memory_problem MEGABYTES: report if the kernel would refuse that much shared memory. Source:
@@ -215,6 +219,77 @@ say_start_timeout() {
 	case ${limit%%"$LINE_END"*} in 0 | infinity) ;; *) say start_timeout "${limit%%"$LINE_END"*}" ;; esac
 }
 
+# Report the settings and files that decide how the server behaves as a standby or in a promotion.
+# Source: PostgreSQL documentation, "Database File Layout".
+say_role_files() {
+	printf '%s\n' "$NEXT_SETTINGS" | sed -n -E 's/^(recovery_[a-z_]+|hot_standby)=/next_setting=&/p'
+	for file in standby.signal recovery.signal; do
+		[ ! -e "$DATA/$file" ] || say signal_file "$file"
+	done
+	# shellcheck disable=SC2016,SC2086 # the inner shell expands the script; split the prefix
+	timeout -k 1 2 $FD_become sh -c 'cd "$0" && for path; do [ -d "$path" ] && [ -w "$path" ] || echo "unusable_directory=$path"; done' \
+		"$DATA" base global pg_commit_ts pg_dynshmem pg_logical/mappings pg_logical/snapshots pg_multixact/members \
+		pg_multixact/offsets pg_notify pg_replslot pg_serial pg_snapshots pg_subtrans pg_tblspc pg_twophase pg_wal \
+		pg_wal/archive_status pg_xact 2>/dev/null
+	say role_files yes
+}
+
+# run_as_archiver SCRIPT: run shell commands as the server would run its archive_command, and set
+# OUTPUT. The script travels through a pipe, because it may contain secrets.
+run_as_archiver() {
+	# shellcheck disable=SC2016,SC2086 # the inner shell expands $1; split the command prefix into words
+	OUTPUT=$(printf '%s\ncd "$1" && {\n%s\n} </dev/null\n' "$SERVER_ENVIRONMENT" "$1" |
+		timeout -k 1 3 $FD_become sh -s -- "$DATA" 2>&1)
+}
+
+# print_archive_check COMMAND: print the archive tool's own check, with the options of this
+# archive_command. Print nothing for another tool, or if the command does more than call the tool.
+# pgBackRest's `check` needs the primary, and switches its WAL file. So it is asked for a file that no
+# archive has instead: it verifies the paths, the repository and the stanza, and then exits with 1.
+print_archive_check() {
+	case $1 in *[\;\&\|\<\>\`]* | *\$\(*) return 0 ;; esac
+	case " $1" in
+	*[\ /]pgbackrest\ *archive-push*)
+		printf '%s ' "$1" | sed -E 's/ archive-push / /; s/ [^ ]*%p[^ ]*//; s/ --(no-)?(archive|compress|log)-[^ ]*//g'
+		echo '--log-level-console=error --log-level-file=off archive-get 7FFFFFFF.history failoverd.tried || [ $? = 1 ]'
+		;;
+	*[\ /]barman-wal-archive\ * | *[\ /]barman-cloud-wal-archive\ *) printf '%s\n' "$1" | sed 's/wal-archive /&--test /' ;;
+	esac
+}
+
+# Test a standby's archive_command without archiving anything: its programs and local directories
+# must exist, and the tool's own check must pass. A check that times out shows nothing.
+say_archiving() {
+	next_setting archive_mode
+	case $VALUE in off | false | no | 0) return 0 ;; esac
+	next_setting archive_library
+	[ -z "$VALUE" ] || return 0
+	next_setting archive_command
+	case $VALUE in '' | '(disabled)') return 0 ;; esac
+	read_server_environment '[A-Za-z][A-Za-z0-9_]*'
+	case " $VALUE" in *PATH=* | *[\ \;]cd\ * | *[\ \;].\ * | *source\ *) return 0 ;; esac # it changes where programs are found
+	for program in $(printf '%s\n' "$VALUE" | sed -E "s/'[^']*'|\"[^\"]*\"/?/g; s/[<>]&/>/g" | tr ';&|' '\n' |
+		sed -n -E 's,^ *([A-Za-z/][A-Za-z0-9_./-]*)( .*)?$,\1,p'); do
+		run_as_archiver "program=\$(command -v $program) && case \$program in /*) test -x \"\$program\" ;; esac"
+		case $? in 1 | 127) say archive_problem "the program $program is missing or not executable" && return ;; esac
+	done
+	case $VALUE in *cp\ * | *zip\ * | *zstd\ * | *lz4\ * | *xz\ * | *rsync\ *) is_copy=yes ;; *) is_copy=no ;; esac
+	case $VALUE in *ssh* | *mkdir* | *:*) is_copy=no ;; esac
+	[ "$is_copy" = no ] || for directory in $(printf '%s\n' "$VALUE" | tr " >\"'" '\n' | sed -n -E 's,^(/[A-Za-z0-9_./-]*)/[^/]*%f[^/]*$,\1,p'); do
+		is_writable_directory "$directory" || { say archive_problem "the directory $directory is missing or not writable" && return; }
+	done
+	script=$(print_archive_check "$VALUE")
+	[ -n "$script" ] || return 0
+	run_as_archiver "$script"
+	case $? in
+	0 | 124 | 137 | 143) ;;
+	*)
+		error=$(printf '%s\n' "$OUTPUT" | sed -n -E 's/.*ERROR: (\[[0-9]+\]: .{1,200}).*/: \1/p' | head -n 1)
+		say archive_problem "a test with the archive tool fails$error"
+		;;
+	esac
+}
+
 verb_rehearse() {
 	need mkdir cp mv rm ln tail
 	find_data_dir
@@ -222,6 +297,13 @@ verb_rehearse() {
 	next_setting in_recovery
 	[ -n "$VALUE" ] || not_done not_read "$(complaint "$NEXT_SETTINGS")"
 	say in_recovery "$VALUE" data_dir "$DATA"
+	# Try the command that only the other role runs. It may wait for a network, so it runs alongside.
+	if [ "$VALUE" = true ]; then
+		say_archiving &
+	else
+		next_setting restore_command
+		try_restore_command "$VALUE" &
+	fi
 	next_setting saved_conninfo_b64
 	say saved_conninfo_b64 "$VALUE"
 	if make_scratch; then
@@ -232,5 +314,7 @@ verb_rehearse() {
 	fi
 	say_later_start_problems
 	say_start_timeout
+	say_role_files
+	wait
 	finish 0 rehearsed ""
 }

@@ -111,7 +111,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "outage",
         }
     ),
-    "NodeJob": frozenset({"rebuild", "progress"}),
+    "NodeJob": frozenset({"compares_data", "rebuild", "progress"}),
     "NodeReport": frozenset({"installation"}),
     "NotSalvaged": frozenset({"damaged_at", "timed_out"}),
     "Observed": frozenset({"inventory", "keeper"}),
@@ -134,7 +134,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     ),
     "Promote": frozenset({"is_strict"}),
     "PrimaryRecord": frozenset({"restarts"}),
-    "Rejoin": frozenset({"rebuild"}),
+    "Rejoin": frozenset({"compares_data", "rebuild"}),
     "Rejoining": frozenset({"progress"}),
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
     "ServerFacts": frozenset(

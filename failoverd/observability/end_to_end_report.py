@@ -1,17 +1,19 @@
-"""Extracts from an incident's journal entries whether applications reached the new primary."""
+"""Extracts from an incident's journal entries whether the new primary was seen to work."""
 
 from __future__ import annotations
 
-from failoverd.core.readiness.end_to_end import ANSWERS, Reach
+from failoverd.core.readiness.end_to_end import ANSWERS, HANDOVER_ANSWERS, Duty, Reach
 from failoverd.core.reporting.journal_entry import JournalEntry
 from failoverd.journal.records import Told
+from failoverd.text import listed
 
 _REACH = {answer: reach for reach, answer in ANSWERS.items()}
+_HANDOVER = {answer: reach for reach, answer in HANDOVER_ANSWERS.items()}
 
 
 def is_result(entry: JournalEntry) -> bool:
-    """Return whether a journal entry is the result of connecting as an application."""
-    return entry.answer in _REACH
+    """Return whether a journal entry is the result of a verification, and not a decision."""
+    return entry.answer in _REACH or entry.answer in _HANDOVER
 
 
 def _latest(records: Told) -> dict[str, JournalEntry]:
@@ -19,7 +21,7 @@ def _latest(records: Told) -> dict[str, JournalEntry]:
 
     The test of the application's own login is included under an empty name.
     """
-    latest = {entry.target: entry for _, entry in records if is_result(entry)}
+    latest = {entry.target: entry for _, entry in records if entry.answer in _REACH}
     return dict(sorted(latest.items()))
 
 
@@ -34,10 +36,43 @@ def sentences(records: Told) -> list[str]:
 
 
 def next_steps(records: Told) -> list[str]:
-    """Return what an operator should do if applications did not reach the new primary."""
-    if Reach.FAILED not in verdicts(records).values():
-        return []
-    return ["Applications may not be working: see below, and run `failoverd check` for the fix."]
+    """Return what an operator should do about each verification that has failed."""
+    steps = [
+        f"{entry.sentence} {_ADVICE[Duty(entry.target)]}"
+        for entry in _duties(records)
+        if _HANDOVER[entry.answer] is Reach.FAILED
+    ]
+    if Reach.FAILED in verdicts(records).values():
+        steps.append(
+            "Applications may not be working: see below, and run `failoverd check` for the fix."
+        )
+    return steps
+
+
+_ADVICE = {
+    Duty.DATA: "Save that data first: docs/recovery.md#data-that-the-new-primary-lacks.",
+    Duty.SLOTS: "The clients of a missing slot cannot resume where they stopped.",
+    Duty.ARCHIVE: "Its server log gives the cause. Take a new base backup after the repair.",
+}
+
+
+def _duties(records: Told) -> list[JournalEntry]:
+    """Return the latest result for each duty that the new primary has taken over."""
+    latest = {entry.target: entry for _, entry in records if entry.answer in _HANDOVER}
+    return [latest[duty] for duty in Duty if duty in latest]
+
+
+def handover(records: Told) -> list[dict[str, str]]:
+    """Return as JSON whether the new primary has the old one's data and slots, and archives."""
+    return [
+        {"duty": entry.target, "result": _HANDOVER[entry.answer], "sentence": entry.sentence}
+        for entry in _duties(records)
+    ]
+
+
+def with_missing_data(exceptions: str, records: Told) -> str:
+    """Add the data that the new primary was found to lack to a list of what was not replicated."""
+    return listed(filter(None, [*(e.target_result for e in _duties(records)), exceptions]), "")
 
 
 def document(records: Told) -> list[dict[str, str | None]]:

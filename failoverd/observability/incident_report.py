@@ -156,6 +156,7 @@ def document(cluster: str, number: Number, records: Told) -> dict[str, Any]:
             for step, done, evidence in procedure(records)
         ],
         "end_to_end": end_to_end.document(records),
+        "handover": end_to_end.handover(records),
         "server_log": lines,
         "server_log_unreadable": unreadable,
         "next": next_steps(head, records),
@@ -212,6 +213,8 @@ def _figures(head: IncidentSummary, records: Told) -> Iterator[str]:
 
 def _first_page(head: IncidentSummary, records: Told) -> Iterator[tuple[str, list[str]]]:
     yield "What to do next", [f"- {step}" for step in next_steps(head, records)]
+    if duties := end_to_end.handover(records):
+        yield "The new primary", [f"- {_text(duty['sentence'])}" for duty in duties]
     if sentences := end_to_end.sentences(records):
         yield "Applications", [f"- {_text(sentence)}" for sentence in sentences]
     steps = course(records, head["old_primary"], head["new_primary"])

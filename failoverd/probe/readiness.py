@@ -124,6 +124,7 @@ def host_readiness(
         address_secondary=answer.field("address") == "secondary",
         knows_rehearsal=answer.field("knows_rehearsal") == "yes",
         can_describe=answer.field("knows_describe") == "yes",
+        can_list_relations=answer.field("knows_relations") == "yes",
         program_outdated=answer.field("program") != digest(),
         login_s=max(0.0, round_trip_s - int(answer.field("took")) / CENTISECONDS),
         clock_ahead_s=_clock_ahead_s(int(answer.field("clock")), asked_at, answered_at),
@@ -219,6 +220,8 @@ select current_setting('server_version_num')::int as version,
                         nullif(current_setting('cluster_name'), ''))
           from pg_settings where name = 'primary_conninfo') as own_name,
        (select setting from pg_settings where name = 'restore_command') as restore_command,
+       (select json_object_agg(slot_name, age(xmin))::text from pg_get_replication_slots()
+         where not active and xmin is not null) as held_transactions,
        (select last_failed_wal from pg_stat_archiver
          where last_failed_time > coalesce(last_archived_time, '-infinity')) as archiving_fails
 """
@@ -293,5 +296,6 @@ def server_readiness(row: Mapping[str, Any]) -> ServerReadiness:
         server_port=row["server_port"],
         own_name=row["own_name"] or "",
         restore_command=row["restore_command"] or "",
+        held_transactions=json.loads(row.get("held_transactions") or "{}"),
         archiving_fails=row["archiving_fails"] or "",
     )

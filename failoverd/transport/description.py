@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import ipaddress
+import itertools
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -24,6 +25,7 @@ from failoverd.core.readiness.comparison.description import (
     Setting,
     Tablespace,
     TlsFiles,
+    Trial,
 )
 from failoverd.core.readiness.comparison.setting_rules import library_name
 from failoverd.transport.setting_values import locale_name, settings_with_files
@@ -53,6 +55,7 @@ def parse_description(fields: Fields) -> Description | None:
     installed = {
         Resource.LIBRARY: _optional(_libraries, fields),
         Resource.TEXT_SEARCH: _optional(lambda f: _names(_json(f, "text_search")), fields),
+        Resource.TIME_ZONE: _optional(lambda f: _names(_json(f, "time_zones")), fields),
         Resource.LOCALE: frozenset(map(locale_name, fields.get("locale", ()))) or None,
     }
     database_count = _optional(lambda f: int(f["database_count"][0]), fields) or 0
@@ -65,6 +68,7 @@ def parse_description(fields: Fields) -> Description | None:
         tablespaces=_optional(_tablespaces, fields),
         installed={kind: names for kind, names in installed.items() if names is not None},
         in_use=frozenset(_in_use(fields)),
+        trials=dict(_trials(fields.get("secret_trial", ()))),
         uninspected_databases=max(0, database_count - len(fields.get("secret_in_use", ()))),
         limits=_limits(fields),
     )
@@ -127,6 +131,19 @@ def _in_use(fields: Fields) -> Iterator[tuple[Resource, str]]:
                     yield Resource.TEXT_SEARCH, f"{name}.{ending}"
     yield from ((Resource.LIBRARY, library_name(path)) for path in libraries)
     yield from ((Resource.LOCALE, locale_name(name)) for name in locales)
+
+
+def _trials(lines: Sequence[str]) -> Iterator[tuple[str, Trial]]:
+    """Pair each trial with its result. One that was interrupted has none."""
+    for question, result in itertools.pairwise(lines):
+        if question[:1] != "?" or result.startswith("!canceling statement"):
+            continue
+        kind, _, name = question[1:].partition(":")
+        key = f"{kind}:{library_name(name) if kind == Resource.LIBRARY else name}"
+        if result[:1] == "=":
+            yield key, Trial(answer=result[1:])
+        elif result[:1] == "!":
+            yield key, Trial(error=result[1:])
 
 
 def _access_rules(fields: Fields) -> AccessRules:

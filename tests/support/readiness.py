@@ -27,6 +27,7 @@ from failoverd.core.readiness.rehearsal_results import (
     LoginPurpose,
     LoginTrial,
     NodeRehearsal,
+    RoleFacts,
 )
 from failoverd.core.readiness.server_checks import PRIVILEGES
 from failoverd.core.readiness.survey import (
@@ -116,7 +117,8 @@ def rehearsal(node, *others) -> NodeRehearsal:
         LoginTrial(purpose, other, LoginOutcome.OK, "replicator", "postgres")
         for purpose, other in (*own, *of_role)
     )
-    return NodeRehearsal("/data", node != PG1, logins=logins)
+    role = RoleFacts({}, () if node == PG1 else ("standby.signal",))
+    return NodeRehearsal("/data", node != PG1, logins=logins, role=role)
 
 
 def facts(report):

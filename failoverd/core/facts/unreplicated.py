@@ -1,7 +1,7 @@
 """The inventory of a primary's objects whose state physical replication does not carry.
 
 A standby that has all of the primary's WAL still lacks the rows of unlogged tables and the logical
-slots that are not failover slots. A standby that lacks some WAL may also lack changes that a
+slots that it has not synchronized. A standby that lacks some WAL may also lack changes that a
 subscription has already confirmed to its publisher.
 """
 
@@ -11,13 +11,13 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from failoverd.core.facts.cluster import Slot
+from failoverd.core.facts.cluster import ServerFacts, Slot
 
 
 class UnreplicatedKind(enum.StrEnum):
     UNLOGGED_TABLE = "unlogged_table"
     LOGICAL_SLOT = "logical_slot"
-    """A permanent logical slot that is not a failover slot."""
+    """A permanent logical slot that the standby has not synchronized."""
     SUBSCRIPTION = "subscription"
     """A logical subscription that confirms changes to its publisher before a standby has them."""
     UNINSPECTED_DATABASE = "uninspected_database"
@@ -49,13 +49,18 @@ class Inventory:
     def without(self, kind: UnreplicatedKind) -> Inventory:
         return replace(self, objects=tuple(item for item in self.objects if item.kind is not kind))
 
-    def with_slots(self, slots: Iterable[Slot]) -> Inventory:
-        """Add to this list of unreplicated objects any logical slots that were created since."""
+    def with_slots(self, slots: Iterable[Slot], *standbys: ServerFacts | None) -> Inventory:
+        """Add the primary's logical slots that one of these standbys lacks, and are not listed yet.
+
+        A failover slot is not lost only if each standby is seen to have a usable copy of it.
+        """
+        copies = [_synchronized_slots(standby) for standby in standbys]
         listed = {item.name for item in self.of_kind(UnreplicatedKind.LOGICAL_SLOT)}
         added = (
             Unreplicated(UnreplicatedKind.LOGICAL_SLOT, slot.name)
             for slot in slots
-            if slot.logical and not (slot.failover or slot.temporary or slot.name in listed)
+            if slot.logical and not (slot.temporary or slot.name in listed)
+            if not slot.failover or any(slot.name not in names for names in copies)
         )
         return replace(self, objects=(*self.objects, *added))
 
@@ -65,3 +70,8 @@ class Inventory:
         Subscriptions are left out if the promoted standby has all the WAL.
         """
         return self.without(UnreplicatedKind.SUBSCRIPTION) if has_all_wal else self
+
+
+def _synchronized_slots(standby: ServerFacts | None) -> set[str]:
+    slots = () if standby is None else standby.slots
+    return {s.name for s in slots if s.synced and not s.temporary and s.wal_status != "lost"}

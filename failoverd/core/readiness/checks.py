@@ -16,6 +16,7 @@ from failoverd.core.readiness import host_checks as host
 from failoverd.core.readiness import keeper_checks as keeper
 from failoverd.core.readiness import recovery_checks as recovery
 from failoverd.core.readiness import rehearsal_checks as rehearsal
+from failoverd.core.readiness import role_checks as role
 from failoverd.core.readiness import server_checks as server
 from failoverd.core.readiness import standby_checks as standby
 from failoverd.core.readiness import unreplicated_checks as unreplicated
@@ -23,8 +24,8 @@ from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdi
 
 ROWS: tuple[Row, ...] = (
     *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS, *difference.ROWS,
-    *unreplicated.ROWS,
-    *rehearsal.ROWS, *cluster.ROWS, *keeper.ROWS, *client.ROWS, *recovery.ROWS,
+    *unreplicated.ROWS, *rehearsal.ROWS, *role.ROWS,
+    *cluster.ROWS, *keeper.ROWS, *client.ROWS, *recovery.ROWS,
 )  # fmt: skip
 
 NAMES = tuple(row.judge.__name__ for row in ROWS)
@@ -82,7 +83,7 @@ def _downgrade(checks: tuple[Check, ...], survey: Survey) -> Iterator[Check]:
             check in disqualifying and check.node in survey.standbys and check.name not in ALONE
         )
         others = [name for name in eligible if name != check.node]
-        if replaceable and others and survey.primary is not None:
+        if replaceable and others and survey.primary is not None and not check.endangers_cluster:
             message = f"{check.sentence} ({' or '.join(others)} could take over)"
             yield replace(check, verdict=Verdict.WARN, sentence=message)
         else:

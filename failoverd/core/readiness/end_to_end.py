@@ -37,6 +37,22 @@ ANSWERS = {
 The codes must not change.
 """
 
+HANDOVER_ANSWERS = {
+    Reach.FAILED: "HandoverFailed",
+    Reach.UNVERIFIED: "HandoverUnverified",
+    Reach.VERIFIED: "HandoverVerified",
+}
+"""The same for the verification that a new primary performs a duty of the old one."""
+
+
+class Duty(enum.StrEnum):
+    """What a new primary takes over from the old one. The values are stored in the journal."""
+
+    DATA = "data"
+    SLOTS = "slots"
+    ARCHIVE = "archive"
+
+
 LABELS = {
     Reach.FAILED: "FAILS end to end",
     Reach.UNVERIFIED: "not verified end to end",

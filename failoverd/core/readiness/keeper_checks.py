@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 
 from failoverd.core.facts.cluster import NodeName, SyncBypass
 from failoverd.core.facts.keeper import KeeperReport, KeeperState, is_keeper
@@ -48,7 +47,7 @@ def keeper(survey: Survey) -> Check | None:
         return not_known("the keeper runs only while the daemon does")
     if report.state is not KeeperState.STREAMING:
         return not_known(keeper_state_text(report))
-    return replace(passes(_summary(survey, report)), is_note=True)
+    return passes(_summary(survey, report))
 
 
 def _promotable(survey: Survey) -> list[NodeName]:

@@ -32,7 +32,7 @@ from failoverd.core.readiness.survey import (
 from failoverd.text import hba_rule, listed, shell_word
 
 
-def _rehearsal(survey: Survey, node: NodeName) -> NodeRehearsal | Check:
+def rehearsal_of(survey: Survey, node: NodeName) -> NodeRehearsal | Check:
     """Return the results of a node's harmless trial of the failover steps (its rehearsal).
 
     If there are none, return a check result of "unknown" that says why.
@@ -41,18 +41,21 @@ def _rehearsal(survey: Survey, node: NodeName) -> NodeRehearsal | Check:
     if host is None:
         return not_known("the node's host did not respond over SSH")
     if not host.knows_rehearsal:
-        return not_known(
-            "failoverd's helper program on the node's host is too old for this test; failoverd"
-            " setup updates it"
-        )
+        return TOO_OLD
     if host.local_sql or not host.owns_data:
         return not_known("failoverd cannot query the server on its host")
     return rehearsal or not_known("the node's host did not finish this test in time")
 
 
+TOO_OLD = not_known(
+    "failoverd's helper program on the node's host is too old for this test; failoverd setup"
+    " updates it"
+)
+
+
 def settings_writable(survey: Survey, node: NodeName) -> Check | None:
     """The node's `postgresql.auto.conf` can be replaced. This is tested on a copy of the file."""
-    rehearsal = _rehearsal(survey, node)
+    rehearsal = rehearsal_of(survey, node)
     if isinstance(rehearsal, Check):
         return rehearsal
     if rehearsal.write_obstacle is None:
@@ -91,7 +94,7 @@ def allow_alter_system(survey: Survey, node: NodeName, server: ServerReadiness) 
     """Settings can be changed with ALTER SYSTEM, or else by replacing `postgresql.auto.conf`."""
     if server.settings.get("allow_alter_system", "on") == "on":
         return passes("settings can be changed with ALTER SYSTEM")
-    rehearsal = _rehearsal(survey, node)
+    rehearsal = rehearsal_of(survey, node)
     if isinstance(rehearsal, Check):
         return rehearsal
     if rehearsal.write_obstacle is None:
@@ -108,7 +111,7 @@ def server_start(survey: Survey, node: NodeName) -> Check | None:
 
     Its systemd unit must not limit the time for crash recovery.
     """
-    rehearsal = _rehearsal(survey, node)
+    rehearsal = rehearsal_of(survey, node)
     if isinstance(rehearsal, Check):
         return rehearsal
     host = survey.found.hosts[node]
@@ -196,10 +199,19 @@ def _can_follow(survey: Survey, node: NodeName, upstream: NodeName | None) -> bo
     return not trials or not all(trial.failed for trial in trials)
 
 
-def _commits_would_hang(survey: Survey, candidate: NodeName) -> bool:
+def would_hang_without(survey: Survey, node: NodeName) -> list[NodeName]:
+    """Return the standbys on which, as the primary, commits would hang if `node` did not follow."""
+    candidates = (name for name in survey.standbys if not survey.policy.nodes[name].never)
+    return [name for name in candidates if name != node and _commits_would_hang(survey, name, node)]
+
+
+def _commits_would_hang(
+    survey: Survey, candidate: NodeName, without: NodeName | None = None
+) -> bool:
     """Return whether commits would hang if the standby `candidate` became the primary.
 
-    They would if too few of its synchronous standbys could log in to it.
+    They would if too few of its synchronous standbys could log in to it. The standby `without` is
+    assumed not to follow.
     """
     server = survey.found.servers.get(candidate)
     policy = survey.policy
@@ -207,12 +219,15 @@ def _commits_would_hang(survey: Survey, candidate: NodeName) -> bool:
     has_keeper_instead = policy.keeper and policy.synchronous_count == 1
     if server is None or candidate == survey.primary or needs_no_standby or has_keeper_instead:
         return False
-    required = parse_setting(server.settings.get("synchronous_standby_names", ""))
-    if required is None:
+    others = [name for name in survey.standbys if name != candidate]
+    if policy.synchronous_strict:  # The setting is written at the promotion.
+        covered, count = others, policy.synchronous_count - policy.keeper
+    elif required := parse_setting(server.settings.get("synchronous_standby_names", "")):
+        covered, count = [name for name in others if required.covers(name)], required.count
+    else:
         return False
-    covered = [name for name in survey.standbys if name != candidate and required.covers(name)]
-    following = [name for name in covered if _can_follow(survey, name, candidate)]
-    return len(following) < required.count <= len(covered)
+    following = [n for n in covered if n != without and _can_follow(survey, n, candidate)]
+    return len(following) < count <= len(covered)
 
 
 def rejoin_login(survey: Survey, node: NodeName) -> Check | None:
@@ -252,7 +267,7 @@ def _trials(survey: Survey, node: NodeName, *purposes: LoginPurpose) -> list[Log
     Logins that the node would never need are left out. If there are no results, return a check
     result of "unknown" that says why.
     """
-    rehearsal = _rehearsal(survey, node)
+    rehearsal = rehearsal_of(survey, node)
     if isinstance(rehearsal, Check):
         return rehearsal
     if rehearsal.logins is None:
@@ -341,3 +356,5 @@ ROWS: tuple[Row, ...] = (
 )
 
 NAMES = frozenset(row.judge.__name__ for row in ROWS)
+OF_OTHER_ROLE = frozenset({"other_role", "archiver"})
+"""Further checks that use rehearsals. They stay unknown with an older host program."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import NodeName
@@ -64,6 +65,18 @@ class WriteObstacle(enum.StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
+class RoleFacts:
+    """The settings and files that decide how a server would start, replay WAL and be promoted."""
+
+    next_settings: Mapping[str, str]
+    """The recovery settings that the next start would use, as they are written in the files."""
+    signal_files: tuple[str, ...] = ()
+    """Those of standby.signal and recovery.signal that exist."""
+    unusable_directories: tuple[str, ...] = ()
+    """The subdirectories of the data directory that are missing or not writable."""
+
+
+@dataclass(frozen=True, slots=True)
 class NodeRehearsal:
     """The results of testing the steps of a failover on one node's host, without changing it."""
 
@@ -78,3 +91,9 @@ class NodeRehearsal:
     """The systemd unit's `TimeoutStartSec`, if it could interrupt a long crash recovery, or ""."""
     logins: tuple[LoginTrial, ...] | None = None
     """The results of the node's test logins to other servers, or None if they timed out."""
+    role: RoleFacts | None = None
+    """This is None if the host program is from a release that does not report it."""
+    archive_problem: str = ""
+    """Why a standby's `archive_command` would fail after its promotion, if a reason is known."""
+    restore_command_ends: int | None = None
+    """The exit status of a primary's `restore_command` for a file that is not in the archive."""

@@ -75,8 +75,8 @@ REHEARSALS: Mapping[type[effects.Effect], Rehearsal] = {
     effects.MeasureDivergence: _READ_WAL,
     effects.Promote: Rehearsal(
         "failoverd works out which standby it would promote, and checks its privilege to call"
-        " `pg_promote`.",
-        ("failover_possible", "privileges", "equal_settings", "long_readers"),
+        " `pg_promote` and the files that a promotion needs.",
+        ("failover_possible", "privileges", "equal_settings", "long_readers", "other_role"),
     ),
     effects.Confirm: Rehearsal(
         "The monitoring role logs in to every standby, and failoverd counts the synchronous"

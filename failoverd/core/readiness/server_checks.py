@@ -9,6 +9,7 @@ from failoverd.core.facts.cluster import NodeName
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.difference_checks import harmful_differences, report
 from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
+from failoverd.core.readiness.rehearsal_checks import TOO_OLD, rehearsal_of
 from failoverd.core.readiness.survey import (
     Check,
     OfServer,
@@ -19,7 +20,7 @@ from failoverd.core.readiness.survey import (
     passes,
     warns,
 )
-from failoverd.text import span, sql_identifier
+from failoverd.text import span, sql_identifier, visible
 
 MANAGED = "synchronous_standby_names"
 PRIVILEGES: Mapping[str, tuple[int, str, tuple[str, ...]]] = {
@@ -162,11 +163,14 @@ def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> 
     if not server.restore_command:
         return None
     host = survey.found.hosts.get(node)
-    exit_status = None if host is None else host.restore_command_ends
+    tried = survey.found.rehearsals.get(node) if node == survey.primary else host
+    exit_status = None if tried is None else tried.restore_command_ends
     if exit_status is not None and exit_status > LAST_HARMLESS_STATUS:
-        return fails(
-            f"this node's restore_command cannot run (exit status {exit_status}): the standby"
-            " would shut down as soon as it loses its primary",
+        verdict, effect = fails, "the standby would shut down as soon as it loses its primary"
+        if node == survey.primary:
+            verdict, effect = warns, "this node could not start as a standby"
+        return verdict(
+            f"this node's restore_command cannot run (exit status {exit_status}): {effect}",
             as_postgres(
                 node,
                 psql("alter system reset restore_command", RELOAD),
@@ -200,9 +204,11 @@ MANY_FILES = 20
 
 
 def archiver(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """The primary archives its WAL without errors."""
-    if server.settings.get("archive_mode", "off") == "off" or node != survey.primary:
+    """The primary archives its WAL without errors, and a standby could do so too."""
+    if server.settings.get("archive_mode", "off") == "off":
         return None
+    if node != survey.primary:
+        return _archiver_of_standby(survey, node)
     host = survey.found.hosts.get(node)
     waiting = 0 if host is None else host.unarchived
     fix = as_postgres(node, psql("select * from pg_stat_archiver"), "also check the server log")
@@ -217,6 +223,22 @@ def archiver(survey: Survey, node: NodeName, server: ServerReadiness) -> Check |
             f"{waiting} WAL files are waiting to be archived, which delays a switchover", fix
         )
     return passes("this node's WAL is archived")
+
+
+def _archiver_of_standby(survey: Survey, node: NodeName) -> Check | None:
+    if survey.policy.nodes[node].never:
+        return None
+    rehearsal = rehearsal_of(survey, node)
+    if isinstance(rehearsal, Check):
+        return rehearsal
+    if rehearsal.role is None:
+        return TOO_OLD
+    if not rehearsal.archive_problem:
+        return passes("no problem was found with this standby's archive_command")
+    return warns(
+        f"as the primary this node could not archive WAL: {visible(rehearsal.archive_problem)}",
+        as_postgres(node, psql("show archive_command"), "make this command work on that host"),
+    )
 
 
 def long_readers(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, slot_name
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.election import wal_loss
 from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
+from failoverd.core.readiness.rehearsal_checks import would_hang_without
 from failoverd.core.readiness.survey import (
     Check,
     OfNode,
@@ -13,18 +16,22 @@ from failoverd.core.readiness.survey import (
     Row,
     ServerReadiness,
     Survey,
+    Verdict,
     fails,
     not_known,
     passes,
     warns,
 )
-from failoverd.text import shell_word, size, sql_literal
+from failoverd.text import listed, shell_word, size, sql_literal
 
 MAX_RETAINED_BYTES = 10 << 30
 """The amount of WAL that an unused replication slot may retain before a check warns about it.
 
 A quarter of the free disk space is used instead if that is less.
 """
+
+MAX_HELD_TRANSACTIONS = 10_000
+"""The age of an unused slot's `xmin` above which a check warns that it holds back vacuum."""
 
 
 def streaming(survey: Survey, node: NodeName) -> Check | None:
@@ -139,11 +146,18 @@ def lag(survey: Survey, node: NodeName) -> Check | None:
 def slots(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     """The primary retains the WAL that each standby needs.
 
-    No unused replication slot retains too much WAL (over 10 GB, or over a quarter of the free
-    space), or is named after a node that streams without it.
+    No unused replication slot on any node retains too much WAL (over 10 GB, or over a quarter of
+    the free space), holds back vacuum by over 10,000 transactions, or is named after a node that
+    streams without it.
     """
-    if node == survey.primary:
-        return _unused_slots(survey, node)
+    unused = _unused_slots(survey, node, server)
+    own = None if node == survey.primary else _own_slot(survey, node, server)
+    results = [check for check in (own, unused) if check is not None]
+    problems = [check for check in results if check.verdict is not Verdict.PASS]
+    return next(iter(problems), unused if node == survey.primary else own)
+
+
+def _own_slot(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
     facts, primary = survey.view.server(node), survey.primary
     primary_facts = survey.view.server(primary)
     if facts is None or primary_facts is None or primary is None or not facts.in_recovery:
@@ -201,7 +215,7 @@ def _create_slot(name: str) -> str:
     return f"select pg_create_physical_replication_slot({sql_literal(name)}, true)"
 
 
-def _unused_slots(survey: Survey, node: NodeName) -> Check | None:
+def _unused_slots(survey: Survey, node: NodeName, readiness: ServerReadiness) -> Check | None:
     server = survey.view.server(node)
     if server is None:
         return None
@@ -215,17 +229,22 @@ def _unused_slots(survey: Survey, node: NodeName) -> Check | None:
         for name, standby in standbys.items()
         if standby is not None and standby.receiver is not None and standby.receiver.streams
     } - {standby.primary_slot_name for standby in standbys.values() if standby is not None}
+    held = {n: age for n, age in readiness.held_transactions.items() if age > MAX_HELD_TRANSACTIONS}
     unused = [
         slot
         for slot in server.slots
-        if not slot.active and ((slot.retained_bytes or 0) > limit_bytes or slot.name in replaced)
+        if not (slot.active or (slot.synced and server.in_recovery))
+        and ((slot.retained_bytes or 0) > limit_bytes or slot.name in replaced | held.keys())
     ]
     if not unused:
         return passes("no unused replication slot is filling this node's disk")
     slot = unused[0]
+    vacuum = (
+        f", and holds back vacuum by {held[slot.name]} transactions" if slot.name in held else ""
+    )
     return warns(
         f"this node's replication slot {slot.name} is unused and retains"
-        f" {size(slot.retained_bytes or 0)} of WAL",
+        f" {size(slot.retained_bytes or 0)} of WAL{vacuum}",
         as_postgres(
             node,
             psql(f"select pg_drop_replication_slot({sql_literal(slot.name)})"),
@@ -270,6 +289,15 @@ def primary_conninfo(survey: Survey, node: NodeName, server: ServerReadiness) ->
             "this standby's primary_conninfo names no host",
             alter_system(node, "primary_conninfo", "'host=PRIMARY user=REPLICATOR ...'"),
         )
+    if server.settings.get("recovery_target_timeline", "latest") != "latest":
+        hanging = would_hang_without(survey, node)
+        hang = f", and commits would hang after a failover to {listed(hanging)}" if hanging else ""
+        check = fails(
+            "this standby's recovery_target_timeline is not latest: it would not follow another"
+            f" primary{hang}",
+            alter_system(node, "recovery_target_timeline", "'latest'", restart=True),
+        )
+        return replace(check, endangers_cluster=bool(hanging))
     elsewhere = _replicates_elsewhere(survey, node, server, facts.upstream_host)
     if elsewhere is not None:
         return elsewhere
@@ -284,12 +312,6 @@ def primary_conninfo(survey: Survey, node: NodeName, server: ServerReadiness) ->
             f"this standby's application_name is {server.own_name}, not {node}, which is its name"
             " in failoverd's configuration",
             _name_in_conninfo(node),
-        )
-    if server.settings.get("recovery_target_timeline", "latest") != "latest":
-        return fails(
-            "this standby's recovery_target_timeline is not latest: it would not follow another"
-            " primary",
-            alter_system(node, "recovery_target_timeline", "'latest'", restart=True),
         )
     return passes(
         f"this standby is configured to follow {facts.upstream_host} with application_name"

@@ -54,6 +54,8 @@ class Check:
     """The node that was checked. Empty for a cluster-wide check."""
     is_note: bool = False
     """Whether `failoverd check` prints this result's message even though the check has passed."""
+    endangers_cluster: bool = False
+    """Whether a standby's failure would also do harm if another standby took over."""
 
     @property
     def fix(self) -> str:
@@ -118,6 +120,8 @@ class ServerReadiness:
     restore_command: str = field(default="", repr=False)
     archiving_fails: str = ""
     """The WAL file that last failed to archive, if nothing has been archived since."""
+    held_transactions: Mapping[str, int] = field(default_factory=dict[str, int])
+    """The age of the `xmin` of each inactive replication slot that has one."""
     certificate_ends_at: WallTime | None = None
     """When the server's certificate expires, if TLS is used."""
 
@@ -221,6 +225,8 @@ class HostReadiness:
 
     They are needed to compare the node with the primary.
     """
+    can_list_relations: bool = False
+    """Whether that program can also report the sizes of tables and indexes."""
     login_s: float = 0.0
     """The seconds that the network and the login shell add to each SSH command on this host."""
     clock_ahead_s: float = 0.0

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.facts.unreplicated_text import LIST_UNLOGGED, MOST_NAMED, effects_of, psql_in
-from failoverd.core.readiness.fixes import Fix, as_postgres
+from failoverd.core.readiness.fixes import Fix, as_postgres, here
 from failoverd.core.readiness.survey import Check, OfNode, Row, Survey, not_known, passes, warns
 from failoverd.text import sql_identifier
 
@@ -23,9 +23,25 @@ def unreplicated_data(survey: Survey, node: NodeName) -> Check | None:
         return not_known(
             "failoverd's helper program on the node's host did not inspect the databases"
         )
-    if not host.inventory.objects:
+    primary = survey.view.server(node)
+    candidates = (name for name in survey.standbys if not survey.policy.nodes[name].never)
+    standbys = filter(None, map(survey.view.server, candidates))
+    slots = [slot for slot in (() if primary is None else primary.slots) if slot.failover]
+    inventory = host.inventory.with_slots(slots, *standbys)
+    if not inventory.objects:
         return passes("no unlogged table, logical slot or subscription is affected by a failover")
-    return warns("; ".join(effects_of(host.inventory)), *_fixes(node, host.inventory))
+    fixes = list(_fixes(node, host.inventory))
+    if inventory != host.inventory:
+        fixes.append(
+            here(_SYNCHRONIZE, "a failover slot is not synchronized; the standby's log says why")
+        )
+    return warns("; ".join(effects_of(inventory)), *fixes)
+
+
+_SYNCHRONIZE = (
+    "give each standby sync_replication_slots, hot_standby_feedback, primary_slot_name, and a"
+    " dbname in primary_conninfo"
+)
 
 
 def _fixes(node: NodeName, inventory: Inventory) -> Iterator[Fix]:

@@ -307,8 +307,9 @@ def rejoin_effects(machine: Machine, policy: Policy) -> Iterator[effects.Rejoin]
         ):
             copied = job.rebuild is not None or needs_full_copy(machine, node)
             yield effects.Rejoin(
-                node, primary, machine.epoch, job.begun, job.attempt, copied, job.rebuild
-            )
+                node, primary, machine.epoch, job.begun, job.attempt, copied, job.rebuild,
+                job.compares_data,
+            )  # fmt: skip
 
 
 def _rebuild_must_wait(machine: Machine, node: NodeName, policy: Policy) -> bool:
@@ -347,7 +348,10 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
             continue
         is_due = job.rejoin_at is not None and job.rejoin_at <= now.monotonic
         if is_due or _may_skip_delay(machine, node, policy):
-            next_job = NodeJob(Job.REJOINING, machine.epoch, failures=job.failures)
+            is_old_primary = job.job is not Job.DIVERGED
+            next_job = NodeJob(
+                Job.REJOINING, machine.epoch, failures=job.failures, compares_data=is_old_primary
+            )
             machine = machine.with_job(node, next_job)
         elif job.rejoin_at is None:
             at = in_seconds(now, policy.rejoin_delay_s * 2**job.failures)

@@ -47,7 +47,9 @@ def record_rejoin(
             if job.rebuild is not None:
                 machine = with_result(machine, node, RebuildResult(True, polled.said))
             return machine.without_freeze(node).without_job(node)
-        case results.EffectFailed(reason=results.REJOIN_FAILED | results.REBUILD_REFUSED):
+        case results.EffectFailed(
+            reason=results.REJOIN_FAILED | results.REBUILD_REFUSED | results.ONLY_COPY
+        ):
             return _after_failure(machine, node, polled, result)
         case _:
             return machine.with_job(node, replace(polled, retry_at=in_seconds(now, RETRY_S)))
@@ -77,6 +79,7 @@ def _after_failure(
         return machine.without_job(node)
     # Another automatic copy would only read the whole cluster again and fail on the same page.
     failures = TRIES if failure.damaged and job.rebuild is None else job.failures + 1
+    failures = TRIES if failure.reason == results.ONLY_COPY else failures
     # Only a fenced server's service must be kept stopped. A standby or an empty node was never
     # fenced, and has no standby.signal of ours.
     is_harmless = job.rebuild is not None and not report.has_our_guard

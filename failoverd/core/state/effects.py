@@ -253,6 +253,8 @@ class Rejoin:
     That is needed if an operator asked for it, or if pg_rewind cannot find where the WAL diverged.
     """
     rebuild: RebuildRequest | None = None
+    compares_data: bool = False
+    """Whether to verify first that the primary has the node's data."""
 
 
 @dataclass(frozen=True, slots=True)

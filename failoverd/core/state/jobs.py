@@ -180,6 +180,8 @@ class NodeJob:
     rebuild: RebuildRequest | None = None
     """The operator's request, if this rejoin must replace the node's data with a full copy."""
     progress: CopyProgress | None = None
+    compares_data: bool = False
+    """Whether this rejoin is given up if the primary has lost data that the node still has."""
 
 
 def start_by_hand_advice(primary: NodeName) -> str:

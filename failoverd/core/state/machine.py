@@ -362,7 +362,10 @@ class Machine:
             and state.loss.nothing
             and state.end is not None
         ) or (self.incident is not None and self.incident.trigger is Trigger.SWITCHOVER)
-        return self.memory.inventory.with_slots(self.memory.slots).affected(has_all_wal=has_all_wal)
+        promoted = [state.candidate] if isinstance(state, (Promoting, Confirming)) else []
+        standbys = (r.server or r.last_server for r in map(self.view.report, promoted))
+        inventory = self.memory.inventory.with_slots(self.memory.slots, *standbys)
+        return inventory.affected(has_all_wal=has_all_wal)
 
     def standbys(self, policy: Policy) -> tuple[NodeName, ...]:
         """Return every standby that answers, including those that cannot be promoted."""

@@ -263,6 +263,9 @@ REJOIN_FAILED = "rejoin_failed"
 A rejoin that fails with any other code is simply retried.
 """
 
+ONLY_COPY = "only_copy"
+"""Failure code: a node was not rejoined, because it may have the only copy of some data."""
+
 REBUILD_REFUSED = "rebuild_refused"
 """Failure code: a rebuild failed before it stopped the node's server or changed its files."""
 

@@ -87,7 +87,7 @@ def test_check_passes_if_a_failover_would_work(running):
     assert "FAIL" not in checked.stdout
 
 
-def test_readiness_and_worst_case_outage_appear_in_status_metrics_and_log(running):
+def test_readiness_and_worst_case_outage_appear_in_status_and_metrics(running):
     wait_for(
         lambda: running.daemon.status().get("readiness", {}).get("ready"),
         "readiness has been checked",
@@ -100,10 +100,7 @@ def test_readiness_and_worst_case_outage_appear_in_status_metrics_and_log(runnin
     assert (
         'failoverd_recovery_time_objective_seconds{cluster="demo",fault="isolated"} +Inf' in metrics
     )
-    assert (
-        '"Worst-case outage if the primary crashes, but its host stays up:'
-        in running.place.joinpath("daemon.log").read_text()
-    )
+    assert "Worst-case outage" not in running.place.joinpath("daemon.log").read_text()
 
 
 def test_pause_lasts_until_resume_and_both_are_recorded_as_events(running):

@@ -231,3 +231,36 @@ async def test_shared_memory_beyond_the_hosts_is_a_start_problem(cluster):
     with appended(cluster["pg2"].data_dir / "postgresql.conf", changes):
         (problem,) = (await rehearsal_of(cluster, "pg2")).start_problems
     assert "MB" in problem
+
+
+@pytest.mark.parametrize(
+    ("command", "problem"),
+    [
+        ("test ! -f /tmp/%f && cp %p /tmp/%f", ""),
+        ('test ! -f /absent/%f && cp "%p" "/absent/%f"', "the directory /absent is missing"),
+        ("gzip < %p | absent-uploader --key=''a;secret'' %f", "the program absent-uploader is"),
+        ("/etc/passwd %p", "the program /etc/passwd is missing or not executable"),
+        ("cp %p backup:/absent/%f 2>&1 || true", ""),
+    ],
+)
+async def test_standbys_archive_command_is_tested_without_running_it(cluster, command, problem):
+    settings = f"archive_mode = on\narchive_command = '{command}'"
+    with appended(cluster["pg2"].data_dir / "postgresql.conf", settings):
+        found = (await rehearsal_of(cluster, "pg2")).archive_problem
+    assert found.startswith(problem)
+    assert bool(found) == bool(problem)
+
+
+async def test_dormant_settings_and_missing_files_are_reported(cluster):
+    dormant = "recovery_target_name = 'before'\nrestore_command = 'absent-fetcher %f %p'"
+    with appended(cluster.pg1.data_dir / "postgresql.conf", dormant):
+        rehearsal = await rehearsal_of(cluster, "pg1")
+    assert rehearsal.role.next_settings["recovery_target_name"] == "before"
+    assert (rehearsal.restore_command_ends, rehearsal.role.signal_files) == (127, ())
+    assert rehearsal.role.unusable_directories == ()
+
+    directory = cluster["pg2"].data_dir / "pg_twophase"
+    directory.chmod(0o500)
+    role = (await rehearsal_of(cluster, "pg2")).role
+    directory.chmod(0o700)
+    assert (role.signal_files, role.unusable_directories) == (("standby.signal",), ("pg_twophase",))

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from pathlib import Path
 
 import pytest
 
-from failoverd.core.readiness.comparison.description import Resource
+from failoverd.core.readiness.comparison.description import Resource, Trial
 from failoverd.demo import postgres
 from failoverd.demo.postgres import Binaries
 from failoverd.text import sql_literal
@@ -153,3 +154,40 @@ async def test_differences_in_files_are_found(installation, work_dir, running, p
         assert (kind, name) in description.in_use
         assert name in description.installed[kind]
     assert description.uninspected_databases == 0
+
+
+async def test_what_fails_only_in_use_is_found(installation, primary, standby):
+    folder = Path(postgres.sql(primary, "select setting from pg_config where name = 'PKGLIBDIR'"))
+    for server in (primary, standby):
+        shutil.copy(folder / "refint.so", server.directory / "own.so")
+        append(server, "postgresql.conf", f"dynamic_library_path = '$libdir:{server.directory}'")
+        reload(server)
+    (primary.data_dir / "rates.csv").write_text("1\n")
+    postgres.sql(
+        primary,
+        "create function f() returns trigger language c as 'own', 'check_primary_key';"
+        " create extension file_fdw; create server s foreign data wrapper file_fdw;"
+        " create foreign table rates (n int) server s options (filename 'rates.csv');"
+        " create text search dictionary d (template = simple, stopwords = english);"
+        " create role shop; alter role shop set timezone = 'Asia/Tokyo'",
+    )
+    applied = "select count(*) from pg_db_role_setting"
+    servers.wait_until(lambda: postgres.sql(standby, applied) == "1", "the role is replicated")
+    # A library that is cut short kills the process that loads it.
+    os.truncate(standby.directory / "own.so", 5000)
+    started = postgres.sql(standby, "select pid from pg_stat_wal_receiver")
+
+    comparison = await comparison_of(primary, standby)
+    assert unexpected(comparison) == {
+        "library:own": "failure",
+        "file:rates.csv": "failure",
+        "dynamic_library_path": "other",
+    }
+    assert "No such file" in next(d for d in comparison.differences if "rates" in d.key).effect
+    assert postgres.sql(standby, "select pid from pg_stat_wal_receiver") == started
+    description = await description_of(standby)
+    for key in ("library:plpgsql", "text_search:english.stop", "collation:postgres.default"):
+        assert not description.trials[key].error
+    assert description.trials["session:TimeZone=Asia/Tokyo"] == Trial()
+    assert "Asia/Tokyo" in description.installed[Resource.TIME_ZONE]
+    assert not list(standby.data_dir.glob("pgsql_tmp*"))

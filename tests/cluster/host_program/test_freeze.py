@@ -293,3 +293,9 @@ async def test_thaw_restores_a_password_with_arbitrary_bytes(primary, standby, e
     thawed = await thaw(Thaw(PG2, epoch, read.saved), context)
     assert isinstance(thawed, Thawed), thawed
     assert b"primary_conninfo = 'password=" + password + b"'\n" in conf.read_bytes()
+
+
+async def test_standby_whose_signal_file_was_removed_can_be_promoted_after_a_freeze(standby):
+    (standby.data_dir / "standby.signal").unlink()
+    assert (await servers.host_client(standby).act("freeze")).done
+    assert postgres.sql(standby, "select pg_promote()") == "t"

@@ -17,11 +17,12 @@ from failoverd.core.readiness.comparison.files import (
 )
 from failoverd.core.readiness.comparison.limits import limit_differences
 from failoverd.core.readiness.comparison.settings import knows_files, setting_differences
+from failoverd.core.readiness.comparison.trials import trial_differences
 from failoverd.text import listed
 
 _PARTS = (
     setting_differences, access_differences, user_map_differences, resource_differences,
-    tls_differences, tablespace_differences, limit_differences,
+    tls_differences, tablespace_differences, limit_differences, trial_differences,
 )  # fmt: skip
 
 

@@ -100,6 +100,15 @@ class Resource(enum.StrEnum):
     LIBRARY = "library"
     LOCALE = "locale"
     TEXT_SEARCH = "text_search"
+    TIME_ZONE = "time_zone"
+
+
+@dataclass(frozen=True, slots=True)
+class Trial:
+    """What a server answered when it was asked to do something, or the error that it got."""
+
+    answer: str = ""
+    error: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,10 +138,12 @@ class Description:
     in_use: frozenset[tuple[Resource, str]] = frozenset()
     """The libraries, locales and text search files that the server needs.
 
-    They are those named in its settings and, on a primary, those that its databases use.
+    They are those named in its settings, and those that its databases use.
     """
+    trials: Mapping[str, Trial] = field(default_factory=dict[str, Trial])
+    """The results of the trials by their keys, such as `library:llvmjit`."""
     uninspected_databases: int = 0
-    """The number of databases on a primary that could not be searched for the files they use."""
+    """The number of databases that could not be searched for the files they use."""
     limits: Mapping[str, str] | None = None
     """The resource limits of the postmaster and of its systemd unit."""
 

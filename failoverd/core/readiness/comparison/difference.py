@@ -80,3 +80,5 @@ class Comparison:
     """The parts of the two servers, such as pg_hba.conf, that could not be compared, and why."""
     is_partial: bool = False
     """Whether only the running settings could be compared, because a host did not report more."""
+    missing_data: str = ""
+    """A summary of the data that the standby lacks, or "" if none is known."""

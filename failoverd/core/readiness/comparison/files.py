@@ -13,11 +13,12 @@ _NOUNS = {
     Resource.LIBRARY: ("library", "sessions or functions that load this library would fail"),
     Resource.LOCALE: ("locale", "databases or columns that use this locale could not be read"),
     Resource.TEXT_SEARCH: ("text search file", "dictionaries that use this file would fail"),
+    Resource.TIME_ZONE: ("time zone", "clients and queries that name this zone would fail"),
 }
 
 
 def resource_differences(pair: Pair) -> Iterator[Difference]:
-    """Yield the libraries, locales and text search files that one of the hosts lacks."""
+    """Yield the libraries, locales and other resources that one of the hosts lacks."""
     in_use = pair.primary.in_use | pair.standby.in_use
     for kind in sorted(pair.primary.installed.keys() & pair.standby.installed.keys()):
         primary, standby = pair.primary.installed[kind], pair.standby.installed[kind]
@@ -26,6 +27,9 @@ def resource_differences(pair: Pair) -> Iterator[Difference]:
             key = f"{kind}:{name}"
             if name in standby:
                 yield Difference(key, ABSENT, "installed")
+            elif kind is Resource.TIME_ZONE:  # Any client may ask for one when it connects.
+                fix = here(f"install the primary's tzdata packages on {pair.standby_name}")
+                yield Difference(key, "installed", ABSENT, Consequence.WARNING, effect, (fix,))
             elif (kind, name) not in in_use:
                 yield Difference(key, "installed", ABSENT)
             else:

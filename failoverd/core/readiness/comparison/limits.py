@@ -24,6 +24,8 @@ def limit_differences(pair: Pair) -> Iterator[Difference]:
             continue
         is_lower = actual.isdecimal() and (not wanted.isdecimal() or int(actual) < int(wanted))
         consequence, effect = _judge(pair, name, int(actual)) if is_lower else _HARMLESS
+        if consequence is Consequence.OTHER and name.islower():  # It is not a limit of the unit.
+            consequence, effect = Consequence.EXPECTED, "this depends on who started the server"
         fix = here(f"raise {name} for PostgreSQL on {pair.standby_name}, and restart it")
         yield Difference(f"limit:{name}", wanted, actual, consequence, effect, (fix,))
 

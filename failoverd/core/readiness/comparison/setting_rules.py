@@ -89,8 +89,12 @@ def _stricter(unlimited: str) -> Condition:
 
 
 def _retains_much_less(primary: str, standby: str) -> bool:
-    """Tolerate similar limits, because failoverd derives each from that host's free space."""
-    return standby != "-1" and (primary == "-1" or _number(standby) < _number(primary) / 2)
+    """Return whether an operator has given the standby's slots a much lower limit.
+
+    failoverd's own limits are odd numbers of megabytes (host_program/archive.sh).
+    """
+    is_lower = primary == "-1" or _number(standby) < _number(primary) / 2
+    return is_lower and _number(standby) % 2 == 0
 
 
 def _standby_has(value: str) -> Condition:
@@ -203,6 +207,8 @@ _TABLE: tuple[tuple[str, Rule], ...] = (
     ("wal_keep_size", _warning("less WAL would be kept for standbys and backups", _lower)),
     ("max_slot_wal_keep_size",
      _warning("replication slots would be invalidated sooner", _retains_much_less)),
+    ("max_slot_wal_keep_size",
+     Rule(Consequence.EXPECTED, "failoverd derives this limit from each host's free space")),
     ("idle_replication_slot_timeout",
      _warning("replication slots would be invalidated sooner", _stricter("0"))),
 )  # fmt: skip

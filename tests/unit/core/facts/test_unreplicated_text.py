@@ -14,7 +14,9 @@ from failoverd.observability.headline import account
 from failoverd.observability.incident_report import document, markdown
 from failoverd.observability.incident_summary import summary
 from tests.support.builders import HERE, PAIR, WORDS, cut_off, dead, watching
+from tests.support.readiness import healthy
 from tests.support.reported import reported
+from tests.support.scripted_failover import PG2
 
 POLICY = replace(PAIR, restart=False, can_rejoin=True)
 TABLE = Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, "public.baskets", "shop")
@@ -80,6 +82,20 @@ def test_polled_slot_is_added_unless_it_survives_or_is_temporary():
         "reports",
         "new",
     ]
+
+
+def test_failover_slot_is_lost_unless_the_standby_has_a_usable_copy():
+    slot = Slot("cdc", True, "reserved", 0, logical=True, failover=True)
+    copy, standby = replace(slot, synced=True), healthy().view.server(PG2)
+
+    def is_lost(*slots):
+        return bool(Inventory().with_slots((slot,), replace(standby, slots=slots)).objects)
+
+    assert not is_lost(copy)
+    assert is_lost()
+    assert all(
+        map(is_lost, (slot, replace(copy, temporary=True), replace(copy, wal_status="lost")))
+    )
 
 
 def test_long_list_of_tables_is_counted():

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.diagnosis.memory import Memory
-from failoverd.core.facts.cluster import ClusterView, Outcome, Receiver, Sender
+from failoverd.core.facts.cluster import ClusterView, Outcome, Receiver, Sender, Slot
 from failoverd.core.facts.sync_guarantee import Impostor, SyncGuarantee
 from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
 from failoverd.core.leadership import LeadershipStatus
@@ -21,7 +21,12 @@ from failoverd.core.readiness.recovery_time import (
     RungTiming,
     objectives,
 )
-from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpose, WriteObstacle
+from failoverd.core.readiness.rehearsal_results import (
+    LoginOutcome,
+    LoginPurpose,
+    RoleFacts,
+    WriteObstacle,
+)
 from failoverd.core.readiness.survey import (
     DaemonHostReadiness,
     Findings,
@@ -248,6 +253,18 @@ BROKEN = [
     ("restore_command", restoring_in_vain, FAIL, "exit status 127", "reset restore_command"),
     ("archiver", of_server(PG1, archiving_fails="000000010000000000000007"), WARN,
      "000000010000000000000007 could not be archived", "pg_stat_archiver"),
+    ("archiver", rehearsed(PG2, archive_problem="the program wal-g is missing"), WARN,
+     "could not archive WAL: the program wal-g", "show archive_command"),
+    ("restore_command", rehearsed(PG1, restore_command_ends=127), WARN, "not start as a standby",
+     "reset restore_command"),
+    ("other_role", rehearsed(PG2, role=RoleFacts({})), WARN, "a second primary", "touch /data/"),
+    ("slots",
+     lambda s: of_server(PG2, held_transactions={"old": 20000})(
+         sees(PG2, slots=(Slot("old", False, "reserved", 0),))(s)),
+     WARN, "holds back vacuum by 20000", "pg_drop_"),
+    ("unreplicated_data",
+     sees(PG1, slots=(Slot("cdc", True, "reserved", 0, logical=True, failover=True),)), WARN,
+     "drops the logical slot cdc", "dbname"),
     ("archiver", of_host(PG1, unarchived=400), WARN, "400 WAL files are waiting",
      "pg_stat_archiver"),
     ("settings", setting(PG2, "track_activities", "off"), WARN, "track_activities is off",

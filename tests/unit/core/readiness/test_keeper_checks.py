@@ -66,7 +66,7 @@ def test_keeper_is_unknown_receiver_only_if_not_configured():
 
 def test_healthy_keeper_is_described_and_shared_disk_is_only_mentioned():
     (check,) = checks_of(strict(whole(keeper=keeper(shares_disk=True))), "keeper")
-    assert (check.verdict, check.is_note) == (Verdict.PASS, True)
+    assert (check.verdict, check.is_note) == (Verdict.PASS, False)
     assert check.sentence == (
         "the keeper is streaming, flushes in 2.0 ms, and has room for 4 GB (68 min of WAL at the"
         " recent peak rate); it shares its disk with the journal"

@@ -78,3 +78,18 @@ def test_login_to_a_node_that_is_down_or_never_promoted_is_not_reported():
     assert login_of_pg3(finds(servers=servers)(survey)).sentence.startswith(
         "this node logged in to pg1 "
     )
+
+
+def test_synchronous_standby_that_would_not_follow_fails_although_another_could_take_over():
+    survey = setting(PG3, "recovery_target_timeline", "current")(trio())
+    nodes = {**survey.view.nodes, PG3: replace(survey.view.report(PG2), name=PG3)}
+    survey = replace(survey, view=replace(survey.view, nodes=nodes))
+
+    def result(change):
+        return next(c for c in checks_of(change(survey), "primary_conninfo") if c.node == PG3)
+
+    assert not result(lambda unchanged: unchanged).endangers_cluster
+    strict = policy(synchronous_managed=True, synchronous_strict=True)
+    for change in (setting(PG2, "synchronous_standby_names", "pg3"), strict):
+        assert result(change).failed and result(change).endangers_cluster
+        assert "commits would hang after a failover to pg2" in result(change).sentence

@@ -26,7 +26,7 @@ from failoverd.core.reconcile.nodes import TRIES
 from failoverd.core.state.effects import Fence, Rejoin
 from failoverd.core.state.events import OperatorRejoins
 from failoverd.core.state.jobs import Job, LossToMeasure, NodeJob
-from failoverd.core.state.results import REJOIN_FAILED, EffectFailed, Rejoining
+from failoverd.core.state.results import ONLY_COPY, REJOIN_FAILED, EffectFailed, Rejoining
 from failoverd.core.state.states import Blocked, BlockReason, Fencing
 from failoverd.effects.conninfo import (
     passfile_line,
@@ -83,6 +83,17 @@ def test_quarantined_diverged_and_superseded_nodes_all_rejoin(job):
     daemon.machine = replace(daemon.machine, jobs={PG2: NodeJob(job, Epoch(0))})
     daemon.sees(healthy(), dead()).sees(healthy(), dead(), after=61)
     assert [effect.node for effect in daemon.asked(Rejoin)] == [PG2]
+
+
+def test_node_with_the_only_copy_rejoins_only_on_request():
+    daemon = quarantined().sees(healthy(), dead(), after=61)
+    (automatic,) = daemon.asked(Rejoin)
+    assert automatic.compares_data
+    daemon.answered(Rejoin, EffectFailed(ONLY_COPY, Evidence("pg1 lacks 2 MB of invoices")))
+    daemon.sees(healthy(), dead()).sees(healthy(), dead(), after=3600)
+    assert daemon.machine.jobs[PG2].job is Job.QUARANTINED
+    (requested,) = daemon.told(REJOIN).asked(Rejoin)
+    assert not requested.compares_data
 
 
 @pytest.mark.parametrize(("wrote_on", "copied"), [(2, True), (1, False)])

@@ -15,6 +15,7 @@ from failoverd.core.readiness.comparison.description import (
     Setting,
     Tablespace,
     TlsFiles,
+    Trial,
 )
 from failoverd.core.readiness.comparison.setting_rules import EXPECTED
 from tests.support.descriptions import pair_of, pair_with
@@ -41,7 +42,13 @@ def using_german(pair):
         (pair_with("statement_timeout", "5000", "0"), "other"),
         (pair_with("archive_mode", "on", "off"), "warning"),
         (pair_with("archive_mode", "on", "always"), "other"),
-        (pair_with("max_slot_wal_keep_size", "5990", "5946"), "other"),
+        (pair_with("max_slot_wal_keep_size", "5990", "5946"), "expected"),
+        (pair_with("max_slot_wal_keep_size", "5991", "1025"), "expected"),
+        (pair_with("max_slot_wal_keep_size", "5991", "-1"), "expected"),
+        (pair_of("trials", {"file:a": Trial()}, {"file:a": Trial(error="no")}), "failure"),
+        (pair_of("trials", {"library:a": Trial(error="no")}, {"library:a": Trial()}), "warning"),
+        (pair_of("trials", {"collation:a": Trial("ab")}, {"collation:a": Trial("ba")}), "warning"),
+        (pair_of("installed", *({Resource.TIME_ZONE: z} for z in ({"EST"}, set()))), "warning"),
         (pair_with("max_slot_wal_keep_size", "5990", "1024"), "warning"),
         (pair_with("max_slot_wal_keep_size", "-1", "5946"), "warning"),
         (pair_with("wal_level", "replica", "logical"), "other"),

@@ -1,0 +1,51 @@
+"""Compare what two servers answer when they are asked to do the same thing.
+
+A trial loads a library, applies a role's setting, sorts with a collation or reads a file that the
+catalog names. The primary's answer is the expected one, so the trials need no rules of their own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from failoverd.core.readiness.comparison.description import Pair, Resource
+from failoverd.core.readiness.comparison.difference import Consequence, Difference
+from failoverd.core.readiness.fixes import here
+
+_NOUNS = {"session": "role or database setting", "text_search": "text search file"}
+_WORKS, _FAILS = "works", "fails"
+
+
+def trial_differences(pair: Pair) -> Iterator[Difference]:
+    """Yield the trials that only one of the servers passes, or that they answer differently."""
+    for key in sorted(pair.primary.trials.keys() & pair.standby.trials.keys()):
+        primary, standby = pair.primary.trials[key], pair.standby.trials[key]
+        kind, _, name = key.partition(":")
+        if primary == standby or (primary.error and standby.error) or _is_absent(pair, kind, name):
+            continue
+        subject = f"the {_NOUNS.get(kind, kind)} {name}"
+        if standby.error:
+            yield Difference(
+                key, _WORKS, _FAILS, Consequence.FAILURE, standby.error,
+                (here(f"repair {subject} on {pair.standby_name}"),),
+                summary=f"{subject} works on the primary, but not on the standby",
+            )  # fmt: skip
+        elif primary.error:
+            yield Difference(
+                key, _FAILS, _WORKS, Consequence.WARNING, primary.error,
+                (here(f"repair {subject} on {pair.primary_name}"),),
+                summary=f"{subject} works on the standby, but not on the primary",
+            )  # fmt: skip
+        else:
+            yield Difference(
+                key, primary.answer, standby.answer, Consequence.WARNING,
+                "queries and indexes that use it could give other results",
+                (here(f"install the primary's version of {subject} on {pair.standby_name}"),),
+                summary=f"{subject} differs from the primary's",
+            )  # fmt: skip
+
+
+def _is_absent(pair: Pair, kind: str, name: str) -> bool:
+    """Return whether a host lacks a library, which the comparison of files reports."""
+    installed = (server.installed.get(Resource.LIBRARY) for server in (pair.primary, pair.standby))
+    return kind == Resource.LIBRARY and any(names and name not in names for names in installed)

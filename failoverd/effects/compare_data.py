@@ -1,0 +1,125 @@
+"""Find the pages of tables and indexes that a server lacks although it has replayed their WAL.
+
+A shorter file proves nothing by itself: the relation may be growing, or may end in empty pages that
+were never logged. So the first page that the copy lacks is read on the original. If that page last
+changed before the position up to which the copy is complete, replay must have created it.
+
+The original may be stopped. Nothing is changed, and no table is locked or scanned.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterator, Mapping, Sequence
+
+from failoverd.core.facts.cluster import HOST_PROGRAM, Lsn, Outcome
+from failoverd.core.readiness.comparison.missing_data import MissingData
+from failoverd.effects.context import Node, failure_text
+from failoverd.transport.host import HostAnswer
+
+MOST_FILES = 500
+"""How many of the shorter files are examined. Those that lack the most come first."""
+
+FIRST_POSITION = 1 << 20
+"""No WAL record has a lower position. A page with one is new, or belongs to an index build."""
+
+ROUND_TRIP_S = 3.0
+OUTDATED_PROGRAM = "failoverd's helper program on the host is too old: run failoverd setup"
+
+_FILE = re.compile(r"([0-9]{1,10}(?:\.[0-9]{1,10})?):([0-9]{1,12})")
+_PAGE = re.compile(r"(\S+) +([0-9]{1,10}) +([0-9]{1,10}) *")
+
+
+class NotCompared(Exception):  # noqa: N818  # named after the outcome
+    """Raised with the reason why the data of two servers could not be compared."""
+
+    def __init__(self, reason: str, *, is_transient: bool = False) -> None:
+        super().__init__(reason)
+        self.is_transient = is_transient
+        """Whether a host did not answer, so that another attempt may succeed."""
+
+
+async def missing_data(original: Node, copy: Node, limit_s: float) -> tuple[MissingData, ...]:
+    """Return the data that `copy` lacks and `original` has. Raises NotCompared.
+
+    `copy` is a standby of `original`, or has been promoted in its place. Each of up to three steps
+    takes at most `limit_s` on the hosts.
+    """
+    originals, copies = await asyncio.gather(
+        _call(original, "relation_sizes", limit_s),
+        _call(copy, "relation_sizes", limit_s, mode="position"),
+    )
+    _require_done(original, originals)
+    _require_done(copy, copies)
+    position = _shared_position(originals, copies)
+    if position is None:
+        raise NotCompared(
+            f"{copy.name} is not a standby or the direct successor of {original.name}"
+        )
+    shorter = await asyncio.to_thread(_shorter_files, originals, copies)
+    if not shorter:
+        return ()
+    pages = " ".join(f"{path}:{actual}" for path, (_, actual) in shorter.items())
+    positions = await _call(original, "page_positions", limit_s, pages=pages)
+    _require_done(original, positions)
+    paths = [
+        page[1]
+        for page in filter(None, map(_PAGE.fullmatch, positions.fields.get("page", ())))
+        if page[1] in shorter and FIRST_POSITION <= (int(page[2]) << 32 | int(page[3])) <= position
+    ]
+    if not paths:
+        return ()
+    named = await _call(copy, "relation_names", limit_s, pages=" ".join(paths))
+    _require_done(copy, named)
+    names = dict(line.partition(" ")[::2] for line in named.fields.get("relation", ()))
+    return tuple(
+        MissingData(names.get(path, path), path, shorter[path][0] << 10, shorter[path][1] << 10)
+        for path in paths
+        if path not in named.fields.get("obsolete", ())
+    )
+
+
+async def _call(node: Node, verb: str, limit_s: float, **extra: str) -> HostAnswer:
+    arguments = {**node.arguments, "seconds": f"{limit_s:.0f}", **extra}
+    return await node.host.call(verb, arguments, timeout_s=limit_s + ROUND_TRIP_S)
+
+
+def _require_done(node: Node, answer: HostAnswer) -> None:
+    if answer.code == HOST_PROGRAM:
+        raise NotCompared(f"on {node.name}, {OUTDATED_PROGRAM}")
+    if not answer.done:
+        is_transient = answer.outcome is not Outcome.OK
+        raise NotCompared(f"on {node.name}, {failure_text(answer)}", is_transient=is_transient)
+
+
+def _shared_position(originals: HostAnswer, copies: HostAnswer) -> int | None:
+    """Return the WAL position up to which the copy must have all of the original's pages.
+
+    Return None if the original is on neither a promoted copy's timeline nor the one before. Its
+    positions may then belong to another history, or a primary in between may have truncated tables.
+    """
+    lineage = copies.fields.get("lineage")
+    if lineage and originals.field("timeline") not in lineage:
+        return None
+    try:
+        return Lsn.parse(copies.field("position")).bytes
+    except ValueError:
+        return None
+
+
+def _shorter_files(originals: HostAnswer, copies: HostAnswer) -> dict[str, tuple[int, int]]:
+    """Return the files that are shorter in the copy, each with its two sizes in kilobytes."""
+    expected, actual = dict(_sizes(originals.fields)), dict(_sizes(copies.fields))
+    if (len(expected), len(actual)) != (originals.number("files"), copies.number("files")):
+        raise NotCompared("a list of files is incomplete")
+    paths = [path for path, kilobytes in expected.items() if actual.get(path, 0) < kilobytes]
+    paths.sort(key=lambda path: actual.get(path, 0) - expected[path])
+    return {path: (expected[path], actual.get(path, 0)) for path in paths[:MOST_FILES]}
+
+
+def _sizes(fields: Mapping[str, Sequence[str]]) -> Iterator[tuple[str, int]]:
+    for line in fields.get("secret_sizes", ()):
+        directory, _, files = line.partition(" ")
+        for file in _FILE.finditer(files):
+            yield f"{directory}/{file[1]}", int(file[2])

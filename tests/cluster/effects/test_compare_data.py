@@ -1,0 +1,110 @@
+"""Missing pages are found on real servers, and relations that merely differ in size are not."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from failoverd.demo import postgres
+from failoverd.demo.postgres import Binaries
+from failoverd.effects.compare_data import NotCompared, missing_data
+from failoverd.text import sql_literal
+from tests.cluster.harness import servers
+from tests.cluster.harness.effect_context import effect_context
+from tests.lab.harness.majors import programs_of_conda
+
+PAGE = 8192
+TABLE = "create table {} with (autovacuum_enabled = off) as select generate_series(1, 5000) as n;"
+MAJORS = [None, *(pytest.param(major, marks=pytest.mark.campaign) for major in (13, 15, 17))]
+
+
+@pytest.fixture(params=MAJORS)
+def installation(request, installations):
+    if request.param is None:
+        return installations(servers.binaries_by_major()[0])
+    return installations(Binaries(programs_of_conda(request.param) / "bin", f"{request.param}.0"))
+
+
+def replicate(primary, standby, statements, database="postgres"):
+    """Run statements, and wait until their pages are on both disks."""
+    postgres.sql(primary, f"{statements} checkpoint;", database=database)
+    end = postgres.sql(primary, "select pg_current_wal_lsn()")
+    has_replayed = f"select pg_last_wal_replay_lsn() >= '{end}'"
+    servers.wait_until(lambda: postgres.sql(standby, has_replayed) == "t", "it is replayed")
+    postgres.sql(standby, "checkpoint")
+
+
+def file_of(server, relation, database="postgres"):
+    path = postgres.sql(server, f"select pg_relation_filepath('{relation}')", database=database)
+    return server.data_dir / path
+
+
+async def missing(original, copy):
+    nodes = effect_context(original, copy).nodes
+    return {item.relation: item for item in await missing_data(nodes["pg1"], nodes["pg2"], 10)}
+
+
+async def test_short_missing_and_inaccessible_files_are_named(primary, standby):
+    postgres.sql(primary, 'create database "a\'b"')
+    replicate(primary, standby, TABLE.format("far") + " create index i on far (n);", "a'b")
+    replicate(primary, standby, "".join(map(TABLE.format, ("short", "closed", "intact"))))
+    assert await missing(primary, standby) == {}
+
+    os.truncate(file_of(standby, "short"), 3 * PAGE)
+    file_of(standby, "closed").chmod(0)
+    file_of(standby, "i", "a'b").unlink()
+    found = await missing(primary, standby)
+    assert found.keys() == {"postgres.public.short", "postgres.public.closed", "a'b.public.i"}
+    short = found["postgres.public.short"]
+    assert short.actual_bytes == 3 * PAGE
+    assert short.expected_bytes == file_of(primary, "short").stat().st_size
+
+
+async def test_lag_unlogged_tables_and_empty_pages_are_not_missing_data(primary, standby):
+    unlogged = TABLE.replace("table", "unlogged table").format("scratch")
+    replicate(primary, standby, TABLE.format("grows") + TABLE.format("padded") + unlogged)
+    postgres.sql(standby, "select pg_wal_replay_pause(), pg_sleep(0.3)")
+    postgres.sql(
+        primary, "insert into grows select generate_series(1, 9000);" + TABLE.format("new")
+    )
+    postgres.sql(primary, "create database copied; checkpoint")
+    padded = file_of(primary, "padded")
+    os.truncate(padded, padded.stat().st_size + 8 * PAGE)
+    assert await missing(primary, standby) == {}
+
+
+async def test_stopped_old_primary_is_compared_with_what_its_successor_kept(primary, standby):
+    tables = ("short", "vacuumed", "dropped", "emptied", "diverged")
+    replicate(primary, standby, "".join(map(TABLE.format, tables)))
+    postgres.stop(standby)
+    os.truncate(standby.data_dir / file_of(primary, "short").relative_to(primary.data_dir), PAGE)
+    postgres.sql(primary, "insert into diverged select generate_series(1, 9000); checkpoint")
+    postgres.kill(primary)
+    servers.start(standby)
+    postgres.sql(standby, "select pg_promote()")
+    postgres.sql(standby, "drop table dropped; truncate emptied; delete from vacuumed;")
+    postgres.sql(standby, "vacuum vacuumed")
+    counted = "select pg_stat_get_vacuum_count('vacuumed'::regclass)"
+    servers.wait_until(lambda: postgres.sql(standby, counted) == "1", "the vacuum is recorded")
+    assert file_of(standby, "vacuumed").stat().st_size == 0
+    assert (await missing(primary, standby)).keys() == {"postgres.public.short"}
+
+
+async def test_table_in_a_tablespace_is_compared(installation, work_dir, running, primary):
+    space = primary.directory / "space"
+    space.mkdir(mode=0o700)
+    if installation.become:
+        servers.chown_to_server_user(space)
+    standby = running(servers.start_standby(installation, work_dir, primary))
+    replicate(primary, standby, f"create tablespace space location {sql_literal(str(space))};")
+    replicate(primary, standby, TABLE.format("far").replace(" as ", " tablespace space as ", 1))
+    (link,) = (standby.data_dir / "pg_tblspc").iterdir()
+    link.unlink()
+    assert len(await missing(primary, standby)) == 1
+
+
+async def test_server_that_is_down_is_not_compared(primary, standby):
+    postgres.stop(standby)
+    with pytest.raises(NotCompared, match="on pg2"):
+        await missing(primary, standby)
