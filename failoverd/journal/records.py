@@ -114,12 +114,16 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
         elif suspected or timed.entry.outcome is not None or timed.entry.restarts:
             alarms.append(FalseAlarm(first, (*suspected, timed)))
             suspected = ()
-        elif timed.entry.from_state is StateName.BLOCKED and alarms:
-            # The primary is back, which ends the outage in which a failover was refused.
-            refusal = alarms[-1]
-            if refusal.told[-1].entry.to_state is StateName.BLOCKED and timed.entry.ends_outage:
-                alarms[-1] = replace(refusal, told=(*refusal.told, timed))
+        elif alarms and _ends_outage_of(alarms[-1], timed.entry):
+            alarms[-1] = replace(alarms[-1], told=(*alarms[-1].told, timed))
     return (*alarms, *([FalseAlarm(first, suspected)] if suspected else []))
+
+
+def _ends_outage_of(alarm: FalseAlarm, entry: JournalEntry) -> bool:
+    """Return whether writes resume after a refused failover, or after a return that hung."""
+    last = alarm.told[-1].entry
+    was_open = last.to_state is StateName.BLOCKED or (last.ends_outage and last.commits_hang)
+    return entry.ends_outage and was_open and entry.from_state is last.to_state
 
 
 @dataclass(frozen=True, slots=True)

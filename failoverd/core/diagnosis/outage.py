@@ -35,6 +35,10 @@ def track_outage(
 ) -> Outage | None:
     """Return the current outage, given the memory before and after the latest probes."""
     known = before.outage
+    if diagnosis is Diagnosis.SYNC_BLOCKED and known is not None and known.failed_by is not None:
+        # The primary is back, but its commits still hang.
+        has_gap = known.has_gap or is_gap(known.last_failed, primary.began_at, policy)
+        return replace(known, last_failed=primary.began_at, has_gap=has_gap)
     if diagnosis in FINE:
         return None
     if not accepts_no_writes(diagnosis, memory):

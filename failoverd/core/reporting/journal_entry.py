@@ -385,8 +385,13 @@ def _is_undone(before: Machine, after: Machine) -> bool:
 
 
 def _ended_outage(before: Machine, after: Machine) -> Outage | None:
-    """Return the outage that has just ended because the same primary works again, or None."""
+    """Return the outage that has just ended because the same primary works again, or None.
+
+    If its commits hang at first, the outage is returned a second time when they resume.
+    """
     outage = before.memory.outage
+    if before.diagnosis in FINE and after.memory.outage is not None:
+        return None
     is_back = after.diagnosis in FINE and after.memory.primary == before.memory.primary
     return outage if is_back and outage is not None and outage.failed_by is not None else None
 

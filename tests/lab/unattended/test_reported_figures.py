@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import time
 
 import pytest
@@ -24,12 +25,15 @@ def test_estimate_is_replaced_if_the_rebooted_primary_follows_the_new_one(lab):
     old = site.primary
     site.shut_down(old)
     site.wait_for_writes()
-    site.monitor.failoverd("pause")
+    site.monitor.systemctl("stop", "failoverd")
+    signal_file = old.data / "standby.signal"
+    signal_file.touch()  # as a dead-man switch that fires during the shutdown does
+    shutil.chown(signal_file, old.data.stat().st_uid)
     site.power_on(old)
-    site.wait_until_recovered()
-    site.monitor.failoverd("resume", "--yes")
+    site.wait_until_recovered(60)
+    site.monitor.systemctl("start", "failoverd")
 
-    site.wait(lambda: last_report(site)["loss_proven"], "the loss is measured", 20)
+    site.wait(lambda: last_report(site)["loss_proven"], "the loss is measured", 30)
     assert "estimate" not in site.monitor.failoverd("history").stdout
 
 

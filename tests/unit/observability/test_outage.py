@@ -127,3 +127,12 @@ async def test_restart_after_a_refused_failover_covers_the_whole_outage(tmp_path
     cluster.machine = replace(cluster.machine, restarts={PG1: restart})
     cluster.sees(primary(), standby())
     assert (await history_of(cluster, tmp_path))[0] == ("restarted", "20.0 s", 20)
+
+
+async def test_outage_without_a_failover_lasts_until_commits_no_longer_hang(tmp_path):
+    cluster = crashed(reported(NO_RESTARTS, GateState.NONE), 1)
+    for _ in range(8):
+        cluster.sees(healthy(sync="pg2", sync_waiters=1), cut_off())
+    assert await history_of(cluster, tmp_path / "hanging") == [("false_alarm", "at least 0.0 s", 1)]
+    cluster.sees(healthy(), streaming())
+    assert await history_of(cluster, tmp_path / "resumed") == [("false_alarm", "9.0 s", 9)]
