@@ -21,8 +21,7 @@ from failoverd.text import shell_word
 INSTALL_GATE = "failoverd setup --start-gate"
 _RISK = (
     "if this node is replaced as the primary while its host is down, it can accept writes again"
-    " when the host boots. The start gate, a script that runs before PostgreSQL starts, is meant"
-    " to prevent that"
+    " when the host boots"
 )
 
 
@@ -33,10 +32,7 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
     """
     gate = host.start_gate
     if gate is None:
-        return not_known(
-            "the node's host did not report the state of the start gate, the script that keeps a"
-            " replaced primary from starting"
-        )
+        return not_known("the node's host did not report the state of the start gate")
     if gate.is_attached and (gate.lacks_watcher or not gate.is_current):
         problem = "the watcher's unit is not running"
         if not gate.is_current:
@@ -46,10 +42,7 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
             here(INSTALL_GATE, "this restarts no server"),
         )
     if gate.is_attached:
-        return passes(
-            "the unit or script that starts PostgreSQL runs the start gate, which keeps a replaced"
-            " primary from starting"
-        )
+        return passes("the unit or script that starts PostgreSQL runs the start gate")
     install = here(
         INSTALL_GATE,
         "this asks for confirmation; see docs/start-gate.md for drawbacks and manual installation",
@@ -84,16 +77,12 @@ def logind(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     if survey.policy.dead_man is None:
         return None
     if not host.kills_processes_of:
-        return passes(
-            "logind would not kill the dead-man switch, the process that stops an isolated"
-            " primary, when failoverd's SSH session ends"
-        )
+        return passes("logind would not kill the dead-man switch when failoverd's SSH session ends")
     user, folder = host.kills_processes_of, "/etc/systemd/logind.conf.d"
     setting = shell_word(f"KillExcludeUsers=root {user}")
     return warns(
         f"logind kills the processes of {user} at logout (KillUserProcesses), so the dead-man"
-        " switch cannot be armed on this node. That switch is a background process that stops"
-        " PostgreSQL if this node is the primary and becomes isolated",
+        " switch cannot be armed on this node",
         as_root(
             node,
             f"mkdir -p {folder} && printf '%s\\n' '[Login]' {setting} > {folder}/failoverd.conf"
