@@ -374,6 +374,30 @@ tests:
               summary: "main: commits hang without a synchronous standby"
               description: "The primary has fewer synchronous standbys than it requires. Run `failoverd status` to see which are missing, and how to let commits continue."
               runbook_url: "docs/recovery.md#failoverdcommitshang"
+  - name: a full disk alerts at once, and degraded replication after a minute
+    interval: 10s
+    input_series:
+      - {series: 'failoverd_problem{cluster="main",kind="disk_full"}', values: '0 1x12'}
+      - {series: 'failoverd_problem{cluster="main",kind="replication"}', values: '0 1x12'}
+    alert_rule_test:
+      - {eval_time: 0s, alertname: FailoverdDiskFull}
+      - {eval_time: 30s, alertname: FailoverdReplicationDegraded}
+      - eval_time: 30s
+        alertname: FailoverdDiskFull
+        exp_alerts:
+          - exp_labels: {"severity": "critical", "cluster": "main", "kind": "disk_full"}
+            exp_annotations:
+              summary: "main: the primary's disk is nearly full"
+              description: "Less than 128 MB are free for the data or the WAL. Free space or enlarge the disk."
+              runbook_url: "docs/recovery.md#failoverddiskfull"
+      - eval_time: 120s
+        alertname: FailoverdReplicationDegraded
+        exp_alerts:
+          - exp_labels: {"severity": "warning", "cluster": "main", "kind": "replication"}
+            exp_annotations:
+              summary: "main: replication is degraded (problem: replication)"
+              description: "A standby does not receive or replay WAL, or commits have become asynchronous. Run `failoverd status`."
+              runbook_url: "docs/recovery.md#failoverdreplicationdegraded"
   - name: a stopped keeper alerts, unless it only reconnects or the primary is down
     interval: 10s
     input_series:

@@ -64,6 +64,29 @@ groups:
             see which are missing, and how to let commits continue.
           runbook_url: docs/recovery.md#failoverdcommitshang
 
+      - alert: FailoverdDiskFull
+        expr: >-
+          failoverd_problem{kind="disk_full"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.cluster }}: the primary's disk is nearly full"
+          description: >-
+            Less than 128 MB are free for the data or the WAL. Free space or enlarge the disk.
+          runbook_url: docs/recovery.md#failoverddiskfull
+
+      - alert: FailoverdReplicationDegraded
+        expr: >-
+          failoverd_problem{kind=~"replication|asynchronous"} == 1
+          unless on (instance, job, cluster) failoverd_ready_but_for_maintenance > failoverd_ready
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }}: replication is degraded (problem: {{ $labels.kind }})"
+          description: >-
+            A standby does not receive or replay WAL, or commits have become asynchronous. Run
+            `failoverd status`.
+          runbook_url: docs/recovery.md#failoverdreplicationdegraded
+
       - alert: FailoverdKeeperNotStreaming
         expr: >-
           failoverd_keeper_state{state="streaming"} == 0

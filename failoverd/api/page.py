@@ -36,8 +36,6 @@ from failoverd.observability.headline import (
     command_for_hanging_commits,
     end_to_end_notes,
     history_row,
-    is_in_trouble,
-    is_well,
     node_columns,
     node_lag,
     node_notes,
@@ -48,6 +46,7 @@ from failoverd.observability.headline import (
     what_happened_to,
 )
 from failoverd.observability.recent_samples import FAILED, WRITE
+from failoverd.observability.verdict import NOT_STREAMING, Level
 from failoverd.text import capital, size, span
 
 WIDTH = 320
@@ -134,10 +133,13 @@ def _arrow(card: _Card) -> Iterator[str]:
         return
     x, y = card.above.x + INDENT // 2, card.y + CARD // 2
     streams = card.node["receiver"] == "streaming" and card.node["upstream_is_up"]
+    streams = streams and card.node["replication_fault"] != NOT_STREAMING
     kind = "" if streams else " broken"
     yield f'<path class="wire{kind}" d="M{x} {card.above.y + card.above.height}V{y}H{card.x - 6}"/>'
     yield f'<path class="tip" d="M{card.x - 1} {y}l-7 -4v8z"/>'
-    lag = f"{node_lag(card.node)} behind" if card.node["lag_bytes"] else "up to date"
+    behind_bytes = card.node["replay_lag_bytes"]
+    lag = f"{size(behind_bytes)} behind" if behind_bytes else "up to date"
+    lag = "not replaying" if card.node["replay_paused"] and not behind_bytes else lag
     if not (streams and node_lag(card.node)):
         lag = "lag unknown" if streams else "not receiving"
     how = ", synchronous" if card.node["synchronous"] else ""
@@ -212,6 +214,9 @@ def last_hours(recent: RecentSeries, status: Status, incidents: Sequence[Inciden
     began = datetime.fromtimestamp(recent["until"] - recent["minutes"] * 60, UTC)
     parts.append(_text("small", 1, top + 60, f"{began:%H:%M} UTC"))
     parts.append(_text("small role", WIDTH - 1, top + 60, "now"))
+    if WRITE in series and any(series.get(FAILED, ())):
+        parts.append(f'<rect class="outage" x="110" y="{top + 50}" width="3" height="12"/>')
+        parts.append(_text("small", 119, top + 60, "writes were down"))
     return _svg(
         "Charts of recent write check latency, replication lag and which node was the primary",
         top + 66,
@@ -237,12 +242,11 @@ def _row(
         y = bottom - PLOT * value / scale
         path += f"{pen}{place * step:.1f} {y:.1f}" + ("h0" if pen == "M" else "")
         pen = "L"
-    yield _text("small", 1, top + 12, label, WIDTH - 120)
-    yield _text("small role", WIDTH - 1, top + 12, f"at most {unit(highest)}")
+    extent = f"peak {unit(highest)}" + (f", scale {unit(scale)}" if scale > highest else "")
+    yield _text("small", 1, top + 12, label, WIDTH - 7 * len(extent) - 7)
+    yield _text("small role", WIDTH - 1, top + 12, extent)
     yield f'<path class="base" d="M0 {bottom}H{WIDTH}M0 {bottom - PLOT}H{WIDTH}"/>'
     yield f'<path class="curve" d="{path}"/>'
-    yield _text("axis", 1, bottom - PLOT + 11, unit(scale))
-    yield _text("axis", 1, bottom - 3, "0")
 
 
 def _failures(values: Sequence[float | None]) -> Iterator[str]:
@@ -361,6 +365,10 @@ def _document(title: str, body: str, *, renewed: bool = True) -> str:
     )
 
 
+def is_well(status: Status) -> bool:
+    return status["verdict"]["level"] == Level.WELL
+
+
 def _title(clusters: Sequence[ClusterOnPage]) -> str:
     """Return the title for the browser tab, which names the unhealthy clusters."""
     bad = [cluster.status["cluster"] for cluster in clusters if not is_well(cluster.status)]
@@ -369,22 +377,22 @@ def _title(clusters: Sequence[ClusterOnPage]) -> str:
     return f"{', '.join(bad[:3])}{' ...' if len(bad) > 3 else ''}: attention needed - failoverd"
 
 
-def _urgency(status: Status) -> tuple[int, str]:
-    """Return a sort key that puts the clusters most in need of attention first.
+def _urgency(status: Status) -> tuple[bool, int, str]:
+    """Return a sort key that puts the clusters most in need of attention first."""
+    return not status["blocked"], -Level(status["verdict"]["level"]).rank, status["cluster"]
 
-    The order is: failover blocked, writes down or operator needed, otherwise unhealthy, healthy.
-    """
-    ranks = (bool(status["blocked"]), is_in_trouble(status), not is_well(status), True)
-    return ranks.index(True), status["cluster"]
+
+_ICONS = {
+    Level.WELL: ("well", "✓"),
+    Level.PENDING: ("", "…"),
+    Level.DEGRADED: ("warn", "!"),
+    Level.CRITICAL: ("bad", "!"),
+}
 
 
 def _icon(status: Status) -> str:
     """Return the status icon. It is decorative, since the headline says the same."""
-    is_planned = status["incident"] is not None and status["incident"]["trigger"] == "switchover"
-    kind, sign = ("", "…") if status["state"] == "starting" or is_planned else ("warn", "!")
-    if is_in_trouble(status) and (status["blocked"] or not is_planned):
-        kind, sign = "bad", "!"
-    kind, sign = ("well", "✓") if is_well(status) else (kind, sign)
+    kind, sign = _ICONS[Level(status["verdict"]["level"])]
     return f'<span class="mark {kind}" aria-hidden="true">{sign}</span>'
 
 
@@ -426,6 +434,7 @@ def _cluster(cluster: ClusterOnPage) -> str:
             f'<article id="cluster-{name}" data-live aria-labelledby="heading-{name}">',
             f'<p class="name">{name}</p>',
             f'<h2 id="heading-{name}">{_icon(status)}<span>{now}</span></h2><p>{forecast}</p>',
+            *(f"<p>{_with_commands(line)}</p>" for line in status["details"]),
             *_leadership(status.get("leadership")),
             *_problem_box(status),
             *(f"<p>{_with_commands(note)}</p>" for note in node_notes(status)),

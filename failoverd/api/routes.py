@@ -12,6 +12,9 @@ from aiohttp import web
 from failoverd.api.events import LIVE, EventStream, event_stream_response
 from failoverd.api.page import POLICY, ClusterOnPage, incident_page, page
 from failoverd.api.server import LARGEST_BYTES
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.reporting.health import CheckKind, HealthCheck, why_check_fails
+from failoverd.core.state.machine import Machine
 from failoverd.observability.documents import RecentSeries, Status
 from failoverd.observability.history import Incidents
 from failoverd.observability.incident_records import Number
@@ -29,6 +32,7 @@ class Source(Protocol):
 
     def clusters(self) -> Sequence[str]: ...
     def status(self, cluster: str) -> Status: ...
+    def machine_of(self, cluster: str) -> Machine: ...
     def ready(self, cluster: str) -> bool: ...
     def metrics(self, wanted: Collection[str]) -> Iterator[bytes]:
         """Yield the text of the requested metrics in chunks, letting other tasks run in between."""
@@ -252,13 +256,10 @@ async def _role(request: web.Request) -> web.Response:
 
     Read docs/http-api.md before using this to route writes.
     """
-    status = request.app[SOURCE].status(cluster_of(request))
-    node = status["nodes"].get(request.match_info["node"])
-    if node is None:
-        names = ", ".join(sorted(status["nodes"]))
-        raise web.HTTPNotFound(reason=f"no such node; expected one of {names}")
-    if request.match_info["role"] == "primary":
-        ok = node["expected_primary"] and node["role"] == "primary" and node["job"] == "ok"
-    else:
-        ok = node["role"] == "standby" and node["receiver"] == "streaming"
-    return web.json_response({"ok": bool(ok)}, status=200 if ok else 503)
+    source, cluster = request.app[SOURCE], cluster_of(request)
+    node, nodes = NodeName(request.match_info["node"]), source.status(cluster)["nodes"]
+    if node not in nodes:
+        raise web.HTTPNotFound(reason=f"no such node; expected one of {', '.join(sorted(nodes))}")
+    check = HealthCheck(CheckKind(request.match_info["role"]), streaming=True)
+    reason = why_check_fails(check, source.machine_of(cluster), node)
+    return web.json_response({"ok": not reason, "reason": reason}, status=503 if reason else 200)

@@ -16,6 +16,7 @@ import click
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_REFUSED, HTTP_FAILED, Context, fail
 from failoverd.observability.documents import CheckResult, Readiness, Status
+from failoverd.text import they
 
 CHECK_S = 30.0
 """How long to wait for the daemon to run the readiness checks.
@@ -56,7 +57,7 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
     def is_unmonitored(name: str) -> bool:
         return not direct and name not in running
 
-    def check_cluster(name: str) -> tuple[list[str], Readiness]:
+    def check_cluster(name: str) -> tuple[list[str], Readiness, str]:
         status = running.get(name)
         if status is not None and set(status["nodes"]) == set(configuration.clusters[name].nodes):
             return _fresh_status(obj, name)
@@ -66,13 +67,14 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
         lines = [f"{name}: checked directly from this host, without the daemon"]
         if is_unmonitored(name):
             lines = [f"{name}: WARNING: {UNMONITORED}", f"      fix: {fix}", *lines]
-        return lines, readiness
+        return lines, readiness, _verdict_of_checks(readiness, is_unmonitored=is_unmonitored(name))
 
+    verdicts: dict[str, str] = {}
     documents: dict[str, Readiness] = {}
     names = [name for name in configuration.clusters if obj.wanted in (None, name)]
     with ThreadPoolExecutor(AT_ONCE) as pool:
-        for name, (lines, document) in zip(names, pool.map(check_cluster, names), strict=True):
-            documents[name] = document
+        for name, results in zip(names, pool.map(check_cluster, names), strict=True):
+            lines, documents[name], verdicts[name] = results
             for line in lines:
                 echo(line)
     if as_json:
@@ -81,12 +83,22 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
     for name, document in documents.items():
         for line in check_lines(name, document, everything=everything):
             echo(line)
+    for name in sorted(names, key=lambda name: documents[name]["ready"] is False):
+        echo(f"{name}: {verdicts[name]}")
     unready = any(document["ready"] is False for document in documents.values())
     sys.exit(EXIT_REFUSED if unready else 0)
 
 
-def _fresh_status(obj: Context, name: str) -> tuple[list[str], Readiness]:
-    """Have the daemon run all readiness checks now. Return its status summary and the results."""
+def _verdict_of_checks(readiness: Readiness, *, is_unmonitored: bool = False) -> str:
+    """Return as much of a verdict as the checks allow. Only the daemon can say that all is well."""
+    failed = sorted({check["check"] for check in readiness["checks"] if check["verdict"] == "fail"})
+    if failed:
+        return f"The check{'s' * (len(failed) > 1)} {they(failed, 'fails', 'fail')}."
+    return f"No check fails{', but no daemon monitors this cluster' if is_unmonitored else ''}."
+
+
+def _fresh_status(obj: Context, name: str) -> tuple[list[str], Readiness, str]:
+    """Have the daemon run all checks now. Return the opening lines, the results and the verdict."""
     http_status, document = ask(
         obj.daemon, "POST", f"/api/v1/clusters/{name}/check", timeout_s=CHECK_S
     )
@@ -94,7 +106,10 @@ def _fresh_status(obj: Context, name: str) -> tuple[list[str], Readiness]:
         fail(f"the daemon could not run the checks (HTTP {http_status}); see its log")
     _, status = ask(obj.daemon, "GET", f"/api/v1/clusters/{name}")
     source = f"{name}: checked by the running daemon (use --direct to check from this host)"
-    return [source, *filter(None, status.get("headline", ()))], document
+    verdict, forecast = status.get("headline") or (_verdict_of_checks(document), "")
+    if document["ready"] is False and status.get("verdict", {}).get("level") in ("well", "pending"):
+        verdict = _verdict_of_checks(document)  # The cluster has changed since the checks ran.
+    return [source, *filter(None, [forecast])], document, verdict
 
 
 def _status_of_daemon(daemon: str | Remote) -> dict[str, Status]:

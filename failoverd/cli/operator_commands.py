@@ -103,7 +103,7 @@ def over_since(accepted_at: float) -> Callable[[Status], bool]:
 
 def result(after: Status) -> str:
     """Return a summary of the cluster's status, with the last failover's outage and data loss."""
-    return str((after.get("headline") or [after["sentence"]])[0])
+    return "\n".join([(after.get("headline") or [after["sentence"]])[0], *after.get("details", ())])
 
 
 overrule_option = click.option(
@@ -664,8 +664,8 @@ def _wait_until_it_may_stop(obj: Context, node: str) -> None:
     until = clock_time(window["until"])
     click.echo(f"{node} may be stopped or rebooted now. Its maintenance ends at {until}.")
     click.echo(
-        "If a load balancer checks its health port, first take it out of the read pools there:"
-        " touch /etc/failoverd-health/noloadbalance"
+        f"If a load balancer asks {node} itself for /replica, first run there:"
+        " touch /etc/failoverd-health/noloadbalance   # remove it afterwards"
     )
     click.echo(after["headline"][1])
     click.echo(f"To end the maintenance sooner: failoverd maintenance off {node}")

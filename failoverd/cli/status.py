@@ -46,7 +46,7 @@ def status_screen(status: Status) -> str:
         lines.append(f"To do: {advice}.")
     if command := command_for_hanging_commits(status):
         lines.append(f"{ALLOW_ASYNCHRONOUS}: {command}")
-    lines += ["", *(f"  {line}" for line in nodes)]
+    lines += [*status.get("details", ()), "", *(f"  {line}" for line in nodes)]
     lines += [
         *_changed_node_lines(status),
         *(f"  {note}" for note in node_notes(status)),
@@ -190,6 +190,8 @@ VOLATILE_KEYS = frozenset(
         "room_bytes",
         "flush_s",
         "headline",
+        "details",
+        "problems",
     }
 )
 """The status fields that change constantly, such as lag.

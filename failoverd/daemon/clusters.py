@@ -41,7 +41,13 @@ from failoverd.core.reconcile.nodes import pending_thaws
 from failoverd.core.reporting.journal_entry import incident_of_step
 from failoverd.core.reporting.sentences import state_sentence
 from failoverd.core.state.daemon_restart import restore_machine
-from failoverd.core.state.events import Command, OperatorRestarts, OperatorSwitchover, Order
+from failoverd.core.state.events import (
+    Command,
+    Observed,
+    OperatorRestarts,
+    OperatorSwitchover,
+    Order,
+)
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Starting, StateName, name_of
@@ -56,18 +62,18 @@ from failoverd.daemon.keeper_orders import KeeperSetup
 from failoverd.daemon.leadership import LeadershipSetup, leadership_document
 from failoverd.daemon.notifications import (
     Notifications,
+    StepNotices,
     end_to_end_notice,
     keeper_notices,
     log_keeper_notice,
-    notice,
-    relaxation_notices,
-    restart_notices,
-    with_keeper_wal,
+    log_verdict_notice,
+    verdict_notice,
 )
 from failoverd.daemon.poll_schedule import SharedResources, sleep_until_beat
 from failoverd.daemon.readiness import ReadinessMonitor
 from failoverd.daemon.single_instance import WatchedAlready, WatchedClusters
 from failoverd.daemon.supervisor import LET_GO_WITHIN_S, ClusterSetup, Supervisor
+from failoverd.daemon.verdict_watch import VerdictWatch
 from failoverd.effects.redirect.application import application_of
 from failoverd.journal.schema import JournalError
 from failoverd.journal.store import Journal
@@ -128,6 +134,8 @@ class Clusters:
         self.supervisors: dict[str, Supervisor] = {}
         self.readiness: dict[str, ReadinessMonitor] = {}
         self._recent: dict[str, RecentHours] = {}
+        self._notices: dict[str, StepNotices] = {}
+        self._verdicts: dict[str, VerdictWatch] = {}
         for name, section in configuration.clusters.items():
             self._register(self._create_supervisor(name, section))
         self._tasks = ClusterTasks(self._forget_removed_cluster)
@@ -152,6 +160,10 @@ class Clusters:
         self.readiness[supervisor.name].end_to_end = lambda: supervisor.end_to_end.findings
         supervisor.end_to_end.on_findings = self.readiness[supervisor.name].judge_again
         self._recent[supervisor.name] = RecentHours(clock.monotonic())
+        self._notices[supervisor.name] = StepNotices(supervisor.name)
+        self._verdicts[supervisor.name] = VerdictWatch()
+        monitor = self.readiness[supervisor.name]
+        metrics.has_current_checks = lambda: bool(monitor.checks) and monitor.is_of_now
 
     def _create_supervisor(self, name: str, section: Cluster) -> NewCluster:
         """Create the supervisor that monitors a cluster, resuming from the state in the journal.
@@ -255,6 +267,7 @@ class Clusters:
             return
         machine = self.supervisors.pop(name).machine
         del self.readiness[name], self._leaving[name], self._recent[name]
+        del self._notices[name], self._verdicts[name]
         self._last_renewal.pop(name, None)
         self._coordination.forget(name)
         del self._metrics.clusters[name]
@@ -521,18 +534,25 @@ class Clusters:
         if entry is not None and entry.is_news:
             number, at = incident_of_step(before, event, after), clock.wall()
             self.live.stepped(cluster, entry, number, at)
-            for document in (
-                *restart_notices(cluster, after, entry, number, at),
-                *relaxation_notices(cluster, before, after, entry, at),
-            ):
+            ongoing = self._metrics.clusters[cluster].ongoing
+            for document in self._notices[cluster].of(step, ongoing, clock.now(), policy):
                 self._notifications.note(document)
-            notification = notice(cluster, before, after, entry, number, at, policy)
-            if notification is not None and notification["kind"] == "succeeded":
-                notification = with_keeper_wal(notification, watch.salvaged_bytes)
-            is_repeated = self._metrics.clusters[cluster].ongoing.block_is_repeated
-            if notification is not None and not (is_repeated and notification["kind"] == "blocked"):
-                self._notifications.note(notification)
             self.incidents.stepped(cluster, before, after, entry, number)
+        if isinstance(event, Observed):
+            self._watch_verdict(cluster)
+
+    def _watch_verdict(self, cluster: str) -> None:
+        """Log and notify a lasting change of the verdict. A failover in progress never waits."""
+        metrics, watch = self._metrics.clusters[cluster], self._verdicts[cluster]
+        machine, now = metrics.machine, metrics.now
+        is_busy = machine.in_procedure and metrics.ongoing.block_of(machine) is None
+        if is_busy or now.monotonic < watch.due_at:
+            return
+        if watch.has_changed(metrics.verdict, now.monotonic):
+            document = verdict_notice(self.status(cluster), machine, now.wall, metrics.policy)
+            log_verdict_notice(document)
+            if self.supervisors[cluster].leadership.standing.leads:
+                self._notifications.note(document)
 
     def probed(self, cluster: str, report: NodeReport) -> None:
         """Record a probe result in the metrics and charts.

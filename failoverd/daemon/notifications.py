@@ -27,24 +27,28 @@ from failoverd import clock
 from failoverd.config.certificates import verifying_context
 from failoverd.config.files import SecretMissing, reveal
 from failoverd.config.models import Notify, Webhook
-from failoverd.core.facts.cluster import Epoch, WallTime
+from failoverd.core.facts.cluster import Epoch, Now, WallTime
 from failoverd.core.facts.keeper_text import SET_ASIDE_FIX, keeper_state_text, set_aside_text
-from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.end_to_end import HANDOVER_ANSWERS
 from failoverd.core.reconcile.rebuilds import finds_new_damage
-from failoverd.core.reporting.advice import advice_to_unblock
-from failoverd.core.reporting.bypassed_commits import stated_loss
-from failoverd.core.reporting.journal_entry import JournalEntry, integrity_text
+from failoverd.core.reporting.advice import advice_to_unblock, command_by_hand
+from failoverd.core.reporting.journal_entry import JournalEntry, incident_of_step, integrity_text
 from failoverd.core.reporting.synchronous import keeper_fix
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.states import Blocked, Confirming, name_of
+from failoverd.core.state.states import Blocked, name_of
+from failoverd.daemon.journaled_machine import StepDone
 from failoverd.durable_file import write_file
+from failoverd.journal.records import TimedEntry
 from failoverd.observability import log
+from failoverd.observability.documents import Status
+from failoverd.observability.headline import account, outage_sentence, verdict_sentences
+from failoverd.observability.incident_summary import summary
 from failoverd.observability.metrics import Metrics
-from failoverd.observability.ongoing_problems import KeeperWatch
-from failoverd.text import as_sentence, capital, on_one_line, size, visible
+from failoverd.observability.ongoing_problems import KeeperWatch, Ongoing
+from failoverd.observability.verdict import Kind, Level
+from failoverd.text import as_sentence, capital, on_one_line, visible
 from failoverd.transport.local import run_program
 
 LONGEST = 1000
@@ -110,6 +114,10 @@ class NoticeKind(enum.StrEnum):
     OBSERVED = "observed"
     BLOCKED = "blocked"
     """The failover has stopped and is waiting for proof of fencing or for an operator."""
+    VERDICT = "verdict"
+    """A change of the verdict has lasted."""
+    DATA_LOST = "data_lost"
+    """A measurement has shown that a failover or a split brain has lost data."""
     SPLIT_BRAIN = "split_brain"
     RESTARTED = "restarted"
     """The primary was restarted on the same node and accepts writes again."""
@@ -134,6 +142,54 @@ class NoticeKind(enum.StrEnum):
     """A new primary does not archive WAL, or lacks the old primary's data or slots."""
 
 
+MAX_RECORDS = 2000
+"""The most entries of one failover that are kept. A blocked one may be retried for weeks."""
+
+
+class StepNotices:
+    """Builds the notifications for one cluster's steps, each led by the outage and the loss."""
+
+    def __init__(self, cluster: str) -> None:
+        self._cluster = cluster
+        self._losses: set[int | None] = set()
+        """The incidents whose confirmed loss has been notified."""
+        self._records: list[TimedEntry] = []
+        """The current failover's entries, or none unless all of them were seen here.
+
+        Reading them from the journal would delay the failover.
+        """
+
+    def of(
+        self, step: StepDone, ongoing: Ongoing, now: Now, policy: Policy
+    ) -> Iterator[dict[str, Any]]:
+        cluster, before, after, entry = self._cluster, step.before, step.after, step.entry
+        if entry is None or not entry.is_news:
+            return
+        number, at = incident_of_step(before, step.event, after), now.wall
+        if before.incident is None:
+            self._records = [] if after.incident is None else [TimedEntry(at, entry)]
+        elif 0 < len(self._records) < MAX_RECORDS:
+            self._records.append(TimedEntry(at, entry))
+        else:
+            self._records = []
+        ended_s = (
+            entry.last_worked_s_ago if entry.ends_outage and not entry.outage_has_gap else None
+        )
+        ended = "" if ended_s is None else f"Writes were down for {ended_s:.1f} s."
+        yield from (_led_by(ended, n) for n in restart_notices(cluster, after, entry, number, at))
+        yield from relaxation_notices(cluster, before, after, entry, at)
+        change = notice(cluster, before, after, entry, number, at, policy)
+        if change and change["kind"] == NoticeKind.SUCCEEDED and number and self._records:
+            yield change | {"sentence": account(summary(cluster, number, self._records))}
+        elif change:
+            down_s = ongoing.writes_down_s(after, now)
+            yield _led_by(outage_sentence(down_s, after.diagnosis), change)
+        loss = _loss_notice(cluster, after, entry, number, at)
+        if loss is not None and loss["incident"] not in self._losses:
+            self._losses.add(loss["incident"])
+            yield loss
+
+
 def notice(
     cluster: str,
     before: Machine,
@@ -150,20 +206,57 @@ def notice(
     kind = _kind(before, after, entry)
     if kind is None:
         return None
-    # Prefer the data loss in the journal entry, which the incident report also shows. If it has
-    # none, use the loss that was calculated at the promotion.
-    loss = "" if entry.loss is None else entry.loss.sentence
-    if not loss and isinstance(before.state, Confirming):
-        loss = qualified(stated_loss(before, before.state.loss).sentence, before.left_behind)
-    sentence = f"{entry.sentence} {as_sentence(capital(loss))}"
+    sentence = entry.sentence
+    if kind is NoticeKind.SUCCEEDED and entry.loss is not None:
+        sentence = f"{as_sentence(capital(entry.loss.sentence))} {sentence}"
     advice = advice_to_unblock(after, policy)
     return _message(kind, sentence, advice) | _context(cluster, after, entry, incident, at)
 
 
-def with_keeper_wal(notice: dict[str, Any], salvaged_bytes: int) -> dict[str, Any]:
-    """Add to a failover's notification how much WAL the keeper supplied, if any."""
-    sentence = f"{notice['sentence']} The keeper supplied {size(salvaged_bytes)} of WAL."
-    return notice | {"sentence": sentence} if salvaged_bytes else notice
+def _led_by(opening: str, notice: dict[str, Any]) -> dict[str, Any]:
+    """Put a sentence, such as the length of the outage, at the start of a notification."""
+    return notice | {"sentence": f"{opening} {notice['sentence']}".lstrip()}
+
+
+def verdict_notice(
+    status: Status, machine: Machine, at: WallTime, policy: Policy
+) -> dict[str, Any]:
+    """Return the notification that a change of the verdict has lasted."""
+    problems = status["verdict"]["problems"]
+    is_blocked = any(problem["kind"] == Kind.BLOCKED for problem in problems)
+    details = (problem["detail"] for problem in problems)
+    outage = outage_sentence(status["writes_down_s"], status["diagnosis"])
+    sentence = " ".join([outage, *verdict_sentences(status), *details])
+    advice = status["blocked"]["advice"] if status["blocked"] else command_by_hand(machine, policy)
+    if not advice and problems:
+        advice = f"failoverd check --cluster {status['cluster']}"
+    message = _message(NoticeKind.BLOCKED if is_blocked else NoticeKind.VERDICT, sentence, advice)
+    incident = None if machine.incident is None else machine.incident.epoch
+    context = _context(status["cluster"], machine, None, incident, at)
+    trigger = context["trigger"] if machine.incident is None else str(machine.incident.trigger)
+    level = status["verdict"]["level"]
+    return message | context | {"state": status["state"], "trigger": trigger, "level": level}
+
+
+def log_verdict_notice(notice: dict[str, Any]) -> None:
+    levels = {Level.CRITICAL: logging.ERROR, Level.DEGRADED: logging.WARNING}
+    level = levels.get(notice["level"], logging.INFO)
+    log.logger().log(level, notice["sentence"], cluster=notice["cluster"], kind="verdict")
+
+
+def _loss_notice(
+    cluster: str, after: Machine, entry: JournalEntry, incident: Epoch | None, at: WallTime
+) -> dict[str, Any] | None:
+    """Return a notification if the entry confirms that an earlier incident has lost data."""
+    loss, diverged = entry.loss, entry.divergence
+    if diverged is not None and diverged.commits and not diverged.running:
+        what = diverged.sentence
+    elif entry.of_incident is not None and loss is not None and loss.proven and loss.lost_bytes:
+        what = loss.sentence
+    else:
+        return None
+    message = _message(NoticeKind.DATA_LOST, as_sentence(f"Data loss is confirmed: {what}"), "")
+    return message | _context(cluster, after, entry, entry.of_incident or incident, at)
 
 
 def restart_notices(
@@ -256,8 +349,6 @@ def _kind(before: Machine, after: Machine, entry: JournalEntry) -> NoticeKind | 
         return NoticeKind.SPLIT_BRAIN
     if entry.outcome is not None:
         return NoticeKind(entry.outcome)
-    if log.becomes_blocked(before, after):
-        return NoticeKind.BLOCKED
     if integrity_text(before, after):
         return NoticeKind.COMMITS_AT_RISK
     if finds_new_damage(before, after):

@@ -221,6 +221,8 @@ def _in_progress(
         activity += f" from {status.field('copied_from')}"
     if position := status.field("replay_position"):
         activity = f"replaying WAL, now at {position}"
+    if error := status.field("last_error").strip():
+        activity += f", but making no progress; the last error in its log is {error}"
     copied, total = status.number("copied_kb"), status.number("total_kb")
     if copied is not None and total:  # the total is an earlier estimate; databases can grow
         rate = status.number("rate_kb") or 0

@@ -57,6 +57,12 @@ rejoin_runs() {
 	(exec 8<"$WORK/lock" && ! flock -n 8)
 }
 
+# Quote the latest error in the log of a server that keeps running, such as its WAL receiver's.
+say_recent_error() {
+	say last_error "$(tail -n 20 "$(newest_log)" 2>/dev/null |
+		sed -n -E '/FATAL: *(the database system is|terminating )/d; s/.*(FATAL|PANIC): *(.{1,250}).*/\1: \2/p' | tail -n 1)"
+}
+
 say_progress() {
 	case $PHASE in
 	copying | restoring | rehearsing | rewinding)
@@ -71,6 +77,7 @@ say_progress() {
 		[ -n "$PROCESSES" ] || say server_exited yes
 		measure_replay
 		say replay_idle_seconds "$REPLAY_IDLE_S" replay_busy "$REPLAY_BUSY" replay_position "$REPLAY_POSITION"
+		[ "$REPLAY_IDLE_S" -lt 5 ] || say_recent_error
 		;;
 	esac
 }

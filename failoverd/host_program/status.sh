@@ -76,12 +76,21 @@ keep_logged_in() {
 		>/dev/null 2>&1 </dev/null &
 }
 
+# Only routine probes ask for this, because a file system that hangs would delay a diagnosis.
+say_free_space() {
+	# shellcheck disable=SC2013 # one product per word
+	for blocks in $(stat -f -c '%a*%S' "$DATA" "$DATA/pg_wal/" 2>/dev/null); do
+		case $blocks in [0-9]*'*'[0-9]*) say free_bytes "$((${blocks%\**} * ${blocks#*\*}))" ;; esac
+	done
+}
+
 verb_status() {
 	find_data_dir
 	scan
 	keep_logged_in
 	facts
 	say_dead_man
+	[ -z "$FD_free_space" ] || say_free_space
 	# Read the log only if it may explain the stop. A killed primary leaves postmaster.pid and logs no
 	# error, and its failover must not wait for the log to be read.
 	if [ -z "$PROCESSES" ] && { [ "$GUARD" != none ] || [ -z "$PID_FILE_PID" ]; }; then say_last_error; fi

@@ -55,6 +55,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Gate": frozenset({"this_boot"}),
     "HostFacts": frozenset(
         {
+            "free_bytes",
             "last_error",
             "postmaster_status",
             "recorded_timeline",
@@ -138,7 +139,14 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Rejoining": frozenset({"progress"}),
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
     "ServerFacts": frozenset(
-        {"collations", "markers", "pending_restart", "settings_loaded", "sync_bypasses"}
+        {
+            "collations",
+            "markers",
+            "pending_restart",
+            "settings_loaded",
+            "sync_bypasses",
+            "waiting_xid",
+        }
     ),
     "SetGate": frozenset({"this_boot"}),
     "StepLimits": frozenset({"stall_s"}),

@@ -356,6 +356,8 @@ class NodeStatus(TypedDict):
     replay_backlog_bytes: int | None
     replay: str
     replay_paused: bool
+    replication_fault: NotRequired[str]
+    """`not streaming`, `receiving late`, `replay paused` or `replaying late`; otherwise empty."""
     follows: str | None
     receiver: str | None
     slots: list[SlotStatus]
@@ -458,6 +460,25 @@ class LeadershipSummary(TypedDict):
     sentence: str
 
 
+class ProblemStatus(TypedDict):
+    kind: str
+    level: str
+    subject: str
+    """The node or the check that has the problem, or "" if it concerns the whole cluster."""
+    sentence: str
+    detail: str
+
+
+class VerdictStatus(TypedDict):
+    """The verdict on a cluster."""
+
+    level: str
+    """`well`, `pending`, `degraded` or `critical`."""
+    needs_operator: bool
+    problems: list[ProblemStatus]
+    """Everything that keeps the cluster from being well, the most urgent first."""
+
+
 class Status(TypedDict):
     """The status of one cluster."""
 
@@ -472,7 +493,7 @@ class Status(TypedDict):
     writes_down_s: float | None
     """The seconds for which writes have been failing or hanging, or None if they are not."""
     commits_hang: bool
-    """Whether the primary has too few synchronous standbys to acknowledge a commit."""
+    """Whether too few synchronous standbys acknowledge the primary's commits."""
     journal_failing: str
     would: str
     primary: str | None
@@ -512,6 +533,9 @@ class Status(TypedDict):
     readiness: NotRequired[Readiness]
     headline: NotRequired[tuple[str, str]]
     """The current situation, and what would happen if the primary failed."""
+    verdict: NotRequired[VerdictStatus]
+    details: NotRequired[list[str]]
+    """The lines that follow the headline: what did not fit into it, and the last failover."""
     leadership: NotRequired[LeadershipSummary]
 
 

@@ -19,67 +19,47 @@ RECENT_S = 7 * 86400.0
 """How long the status summary keeps mentioning the last failover after it has ended."""
 
 
-def headline(status: Status, now: WallTime) -> tuple[str, str]:
-    """Return two lines: the current situation, and what would happen if the primary failed now."""
+FIRST_LINE_WORDS = 24
+"""The most words in the headline. `failoverd status` puts the cluster's name before them."""
+
+
+def headline(status: Status, now: WallTime) -> tuple[tuple[str, str], list[str]]:
+    """Return the verdict and what would happen if the primary failed now, and then the details."""
+    verdict = status["verdict"]
+    opening, *rest = verdict_sentences(status)
+    first, left_over = [opening], list[str]()
+    outage = outage_sentence(status["writes_down_s"], status["diagnosis"])
+    for sentence in filter(None, (outage, *rest)):
+        fits = not left_over and len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
+        (first if fits else left_over).append(sentence)
+    details = [problem["detail"] for problem in verdict["problems"]]
     last = "" if status["split_brain"] else _last_failover(status.get("last_incident"), now)
-    rolling = _rolling_restart(status)
-    problems = (*_node_problems(status), *_synchronous_problems(status))
-    parts = (_situation(status, now), _outage(status), *problems, rolling, last)
-    return " ".join(filter(None, parts)), _forecast(status)
+    lines = filter(None, (*details, " ".join(left_over), last))
+    return (" ".join(first), _forecast(status)), list(lines)
 
 
-def _outage(status: Status) -> str:
-    down_s = status["writes_down_s"]
+def verdict_sentences(status: Status) -> list[str]:
+    """Return the verdict in short sentences, the most important first."""
+    verdict, primary = status["verdict"], status["primary"]
+    if not verdict["problems"]:
+        return [f"All is well: {primary} is the primary."]
+    first, *rest = (problem["sentence"] for problem in verdict["problems"])
+    if verdict["needs_operator"]:
+        return [f"Needs you: {first}", *rest]
+    if verdict["problems"][0]["kind"] in ("blocked", "split_brain"):
+        return [f"Blocked: {first}", *rest]
+    is_calm = status["state"] in ("watching", "paused") and status["diagnosis"] == WELL
+    names_primary = is_calm and verdict["level"] != "critical"
+    return [f"{primary} is the primary.", first, *rest] if names_primary else [first, *rest]
+
+
+def outage_sentence(down_s: float | None, diagnosis: str | None) -> str:
     if down_s is None or down_s < 1:
         return ""
     lasted = span(float(int(down_s)))
-    if status["diagnosis"] == "unreachable":  # It may still serve other clients.
+    if diagnosis == "unreachable":  # It may still serve other clients.
         return f"No write has been seen for {lasted}."
     return f"Writes have been down for {lasted}."
-
-
-def _rolling_restart(status: Status) -> str:
-    """Describe a rolling restart that is in progress or has stopped, or return ""."""
-    rolling = status.get("rolling_restart")
-    return "" if rolling is None or rolling["step"] == "finished" else rolling["sentence"]
-
-
-def _node_problems(status: Status) -> Iterator[str]:
-    """Yield a sentence for each node that is being restarted, and each broken standby."""
-    for name, node in status["nodes"].items():
-        restart = node["restart"]
-        if restart is not None and restart["phase"] == "gave_up":
-            yield f"{name} does not start, and failoverd has stopped trying."
-        elif restart is not None and restart["phase"] != "refused":
-            yield f"{name} is being restarted."
-        elif node["expected_primary"] or node["maintenance"] or node["job"] != "ok":
-            continue
-        elif f" {name} is " in f" {_why_commits_wait(status)}":
-            continue  # The headline has already named it.
-        elif not node["up"] and node["seen_s_ago"] is not None and status["primary"] is not None:
-            yield f"The standby {name} is down."
-        elif node["role"] == "standby" and node["receiver"] != "streaming" and _is_calm(status):
-            yield f"The standby {name} is not streaming."
-
-
-def _why_commits_wait(status: Status) -> str:
-    """Name the receivers that commits wait for, if failoverd chooses them. Otherwise return ""."""
-    synchronous = status.get("synchronous")
-    if synchronous is None or synchronous["mode"] == "unmanaged":
-        return ""
-    return synchronous["why_commits_wait"]
-
-
-def _synchronous_problems(status: Status) -> Iterator[str]:
-    """Yield a sentence for each way in which commits are less protected than configured."""
-    keeper, synchronous = status.get("keeper"), status.get("synchronous")
-    if synchronous is not None and (until := synchronous["relaxed_until"]) is not None:
-        by = synchronous["relaxed_by"]
-        yield f"{by} has allowed asynchronous commits until {clock_time(until)}."
-    if keeper and keeper["stopped"] and keeper["sentence"] not in _why_commits_wait(status):
-        yield "The keeper is not streaming."
-    if keeper and keeper["set_aside"]:
-        yield "The keeper has WAL that the primary lacks: see `failoverd check`."
 
 
 def keeper_line(status: Status) -> str:
@@ -92,10 +72,6 @@ def keeper_line(status: Status) -> str:
         f" {size(keeper['used_bytes'])} used, room for {size(keeper['room_bytes'])}."
     )
     return f"{line} To fix: {keeper['fix']}" if keeper["fix"] else line
-
-
-def _is_calm(status: Status) -> bool:
-    return status["state"] in ("watching", "paused") and status["diagnosis"] == WELL
 
 
 def advice_for_hanging_commits(status: Status) -> str:
@@ -150,46 +126,6 @@ _RESTART_NOTES = {
     "refused": "{node} is not restarted: {why}",
     "gave_up": "{why}. Fix the cause, then: failoverd ack",
 }
-
-
-def _other_primaries(status: Status) -> str:
-    """Name the nodes that were promoted during a pause, in which no state reports them."""
-    writers = [n for n, node in status["nodes"].items() if node["up"] and node["role"] == "primary"]
-    if len(writers) > 1:
-        return f"Needs you: {listed(writers)} accept writes; `failoverd check` shows the fix. "
-    if writers and status["primary"] not in (None, *writers):
-        return (
-            f"{writers[0]} was promoted and accepts writes; do not start {status['primary']}."
-            f" To keep {writers[0]} as the primary, run `failoverd adopt {writers[0]}`. "
-        )
-    return ""
-
-
-def _situation(status: Status, now: WallTime) -> str:
-    primary, why = status["primary"], _why_commits_wait(status)
-    hang = f"Commits on {primary} hang{f', because {why}' if why else ''}"
-    if status["state"] == "paused":
-        problem = hang if status["commits_hang"] else status["fault"]
-        fault = f"{problem}; " if problem else ""
-        by = f" by {status['paused_by']}" if status["paused_by"] else ""
-        until = status["paused_until"]
-        ends = "" if until is None else f"for another {span(max(0.0, until - now))}, or "
-        risk = ", which may start a failover" if status.get("resume_warning") else ""
-        resume = f"until `failoverd resume`{risk}"
-        paused = f"{fault}failoverd is paused{by} and takes no action {ends}{resume}."
-        return f"{_other_primaries(status)}{paused}"
-    if primary is None or status["state"] != "watching":
-        return f"{f'{hang}. ' if why else ''}{as_sentence(str(status['sentence']))}"
-    if status["commits_hang"]:
-        problem = why or "has too few synchronous standbys"
-        return f"Commits hang: {primary} is the primary, but {problem}."
-    if is_well(status) and not _rolling_restart(status):
-        return f"All is well: {primary} is the primary."
-    if status["diagnosis"] == WELL:
-        only_check = _has_failed_check(status) and not status["outlook"]["obstacles"]
-        more = " A readiness check fails: see `failoverd check`." if only_check else ""
-        return f"{primary} is the primary.{more}"
-    return f"{primary} is the primary. {status['diagnosis_sentence'] or ''}".rstrip()
 
 
 def _last_failover(incident: IncidentSummary | None, now: WallTime) -> str:
@@ -294,46 +230,6 @@ def _loss_clause(incident: IncidentSummary) -> str:
     return f"and {unproven_loss_text(lost)}"
 
 
-def is_well(status: Status) -> bool:
-    """Return whether the cluster is fully healthy.
-
-    Every node must be working, no readiness check may fail, and failoverd must currently be able to
-    handle every kind of fault that it is configured for.
-    """
-    watched = status["state"] == "watching" and status["diagnosis"] == WELL
-    lapsed = any(
-        fault["configured"] and fault["action"] == "wait" for fault in status["coverage"].values()
-    )
-    flawed = status["outlook"]["obstacles"] or lapsed or any(_node_problems(status))
-    flawed = flawed or any(_synchronous_problems(status))
-    all_work = all(map(_was_seen_working, status["nodes"].values()))
-    return (
-        watched
-        and all_work
-        and not status["commits_hang"]
-        and not flawed
-        and not _has_failed_check(status)
-    )
-
-
-def _was_seen_working(node: NodeStatus) -> bool:
-    """Return whether a recent probe found the node working, or the node is in maintenance."""
-    has_role = node["expected_primary"] or node["job"] == "ok"
-    return bool(node["maintenance"]) or (has_role and node["up"] and not node.get("stale"))
-
-
-def _has_failed_check(status: Status) -> bool:
-    return "readiness" in status and status["readiness"]["ready"] is False
-
-
-def is_in_trouble(status: Status) -> bool:
-    """Return whether writes are down, or the cluster needs an operator."""
-    restarts = (node["restart"] for node in status["nodes"].values())
-    gave_up = any(restart is not None and restart["phase"] == "gave_up" for restart in restarts)
-    is_down = status["commits_hang"] or status["writes_down_s"] is not None
-    return bool(status["blocked"] or status["split_brain"] or gave_up or is_down)
-
-
 RUNNING = "running"
 NODES = ("NODE", "HOST", "ROLE", "STATE", "TL", "LSN", "LAG", "REPLAY LAG", "SYNC", "VERSION")
 PENDING_RESTART = "PENDING RESTART"
@@ -417,7 +313,9 @@ def node_state(node: NodeStatus) -> str:
         return f"no SSH ({_outcome_text(node['host'])})"
     if not node.get("upstream_is_up", True):
         return f"waiting for {node['follows']}"
-    return RUNNING if node["role"] == "primary" else node["receiver"] or "not streaming"
+    if node["role"] == "primary":
+        return RUNNING
+    return node.get("replication_fault") or node["receiver"] or "not streaming"
 
 
 def _outcome_text(outcome: str) -> str:

@@ -61,7 +61,6 @@ from failoverd.core.reporting.journal_entry import (
     salvaged_bytes_of,
     trigger_of,
 )
-from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.reporting.recovery import restart_results
 from failoverd.core.reporting.synchronous import bytes_from_keeper, exclusive_bytes, keeper_report
 from failoverd.core.state import states
@@ -78,6 +77,7 @@ from failoverd.observability.incident_summary import UNDER_WAY
 from failoverd.observability.log import DROPPED
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.status_document import lag_bytes, role_of
+from failoverd.observability.verdict import ClusterVerdict, Kind, Level, judge
 
 BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.3, 0.5, 0.75, 1, 2, 5, 10, 30, 60, 120, 300)
 
@@ -150,6 +150,7 @@ class ClusterMetrics:
     readers: Mapping[str, ReadersStatus] = field(default_factory=dict)
     end_to_end: EndToEndStatus | None = None
     checks: tuple[Check, ...] = ()
+    has_current_checks: Callable[[], bool] = lambda: True
     objectives: tuple[Objective, ...] = ()
     looks: dict[NodeName, tuple[NodeReport, Machine]] = field(default_factory=dict)
     """The latest probe results of each node, with the cluster state at the time of that probe."""
@@ -181,6 +182,7 @@ class ClusterMetrics:
     _began: Instant | None = None
     """When the failover in progress began, or None if there is none or its start was not seen."""
     _preview: FailoverPreview | None = None
+    _verdict: tuple[object, ClusterVerdict] | None = None
     _bypasses: tuple[SyncBypass, ...] = ()
 
     @property
@@ -190,11 +192,22 @@ class ClusterMetrics:
             self._preview = preview_failover(self.machine, self.now, self.policy)
         return self._preview
 
+    @property
+    def verdict(self) -> ClusterVerdict:
+        """The verdict as of the latest step."""
+        failed = [(check.name, check.node) for check in self.checks if check.failed]
+        known = failed if self.has_current_checks() else None
+        if self._verdict is None or self._verdict[0] != known:
+            verdict = judge(self.machine, self.now, self.policy, self.ongoing, self.preview, known)
+            self._verdict = known, verdict
+        return self._verdict[1]
+
     def stepped(
         self, before: Machine, event: Event, after: Machine, now: Now, policy: Policy
     ) -> None:
         """Update the counters after one step of the cluster's state machine."""
         self.machine, self.now, self.policy, self._preview = after, now, policy, None
+        self._verdict = None
         self.ongoing.stepped(event, after, now)
         patience_s = policy.failures * policy.interval_s
         if not self.earlier or now.monotonic - self.earlier[-1][1].monotonic >= patience_s:
@@ -530,6 +543,11 @@ def _maintenance(cluster: ClusterMetrics) -> Samples:
         yield (node,), window.until
 
 
+def _problems(cluster: ClusterMetrics) -> Samples:
+    present = {problem.kind for problem in cluster.verdict.problems}
+    return (((kind,), kind in present) for kind in Kind)
+
+
 def _state(cluster: ClusterMetrics) -> Samples:
     machine = cluster.machine
     return _one_of(StateName, name_of(cluster.ongoing.block_of(machine) or machine.state))
@@ -581,6 +599,16 @@ def _relaxed(cluster: ClusterMetrics) -> Samples:
 METRICS = (
     # Monitoring.
     Metric(
+        "failoverd_verdict", "gauge", ("level",),
+        "1 for the level of the verdict (docs/monitoring.md#the-verdict).",
+        lambda cluster: _one_of(Level, cluster.verdict.level),
+    ),
+    Metric(
+        "failoverd_problem", "gauge", ("kind",),
+        "1 if the verdict has a problem of this kind.",
+        _problems,
+    ),
+    Metric(
         "failoverd_state", "gauge", ("state",),
         "1 for the current state (docs/design.md#states). A blocked failover stays `blocked`"
         " while it is retried.",
@@ -605,8 +633,8 @@ METRICS = (
     ),
     Metric(
         "failoverd_commits_hang", "gauge", (),
-        "1 if the primary has fewer synchronous standbys than it requires, so that commits hang.",
-        lambda cluster: _single(lacks_synchronous_standbys(cluster.machine)),
+        "1 if commits hang, because too few synchronous standbys acknowledge them.",
+        lambda cluster: _single(cluster.ongoing.commits_hang(cluster.machine)),
     ),
     Metric(
         "failoverd_timeline", "gauge", (),

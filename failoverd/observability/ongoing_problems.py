@@ -1,4 +1,4 @@
-"""Tracks problems that outlast a state change: a blocked failover, hanging commits, the keeper.
+"""Tracks what only a series of polls shows: a lasting block, an outage, a stalled receiver.
 
 The results are used only for reporting, never for decisions.
 """
@@ -7,11 +7,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from failoverd.core.facts.cluster import Instant, Now
+from failoverd.core.diagnosis.outage import accepts_no_writes
+from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Now
 from failoverd.core.facts.keeper import KeeperState
-from failoverd.core.reporting.outage import lacks_synchronous_standbys
-from failoverd.core.reporting.synchronous import bytes_from_keeper
-from failoverd.core.state.events import Command, Event
+from failoverd.core.reporting.outage import (
+    STALLED_S,
+    lacks_synchronous_standbys,
+)
+from failoverd.core.state.events import Command, Event, Observed
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Promoting, State
 
@@ -28,8 +31,6 @@ class KeeperWatch:
     """The directories of set-aside WAL that were first seen in the latest step."""
     has_connected: bool = False
     """Whether the keeper began to stream in the latest step."""
-    salvaged_bytes: int = 0
-    """The WAL that was copied from the keeper in the current failover."""
     _is_streaming: bool = False
     _set_aside: frozenset[str] = frozenset()
     _differs_since: Instant | None = None
@@ -57,31 +58,107 @@ class KeeperWatch:
 
 
 @dataclass(slots=True)
+class Progress:
+    """How a standby's WAL position follows the position that it should reach."""
+
+    position: Lsn
+    moved_at: Instant
+    goal: Lsn
+    """An earlier value of the position to reach. It is renewed once the standby has reached it."""
+    goal_at: Instant
+    seen_at: Instant
+
+    @property
+    def behind_s(self) -> float:
+        """A lower bound on the age of the oldest WAL that the standby has yet to reach."""
+        return self.seen_at - self.goal_at
+
+    @property
+    def stalled_s(self) -> float:
+        """For how long the standby has been behind without advancing."""
+        return self.seen_at - max(self.goal_at, self.moved_at)
+
+
+def _follow(
+    progress: dict[NodeName, Progress],
+    node: NodeName,
+    position: Lsn | None,
+    goal: Lsn | None,
+    at: Instant,
+) -> None:
+    before = progress.get(node)
+    if position is None or goal is None or position >= goal:
+        progress.pop(node, None)
+    elif before is None or position >= before.goal:
+        progress[node] = Progress(position, at, goal, at, at)
+    else:
+        before.moved_at = before.moved_at if position == before.position else at
+        before.position, before.seen_at = position, at
+
+
+@dataclass(slots=True)
 class Ongoing:
     block: Blocked | None = None
     """Why the failover is blocked, or None. It stays set while the blocked step is retried."""
-    block_is_repeated: bool = False
-    """Whether the latest state change left the failover blocked for the same reason as before."""
-    commits_hang_since: Instant | None = None
+    blocked_since: Instant | None = None
     keeper: KeeperWatch = field(default_factory=KeeperWatch)
+    receiving: dict[NodeName, Progress] = field(default_factory=dict)
+    """The progress of each standby that has not received all of the primary's WAL."""
+    replaying: dict[NodeName, Progress] = field(default_factory=dict)
+    """The progress of each standby that has not replayed all the WAL that it has received."""
+    free_bytes: dict[NodeName | None, int] = field(default_factory=dict)
+    """The primary's free disk space, which not every probe of its host reports."""
+    _hang_since: Instant | None = None
+    _waiting: tuple[int, Instant] | None = None
+    """The oldest commit that waits for a synchronous standby, and when it was first seen."""
 
     def stepped(self, event: Event, after: Machine, now: Now) -> None:
         self.keeper.stepped(after, now.monotonic)
-        self.keeper.salvaged_bytes += bytes_from_keeper(event)
-        if after.incident is None:
-            self.keeper.salvaged_bytes = 0
         state, block = after.state, self.block
-        self.block_is_repeated = (
-            block is not None and isinstance(state, Blocked) and state.reason is block.reason
-        )
         if isinstance(state, Blocked):
-            self.block = state
+            self.block, self.blocked_since = state, self.blocked_since or now.monotonic
         elif block is not None and (isinstance(event, Command) or not _is_retry(block, state)):
-            self.block = None
-        if not lacks_synchronous_standbys(after):
-            self.commits_hang_since = None
-        elif self.commits_hang_since is None:
-            self.commits_hang_since = now.monotonic
+            self.block = self.blocked_since = None
+        if isinstance(event, Observed):
+            self._observe(after)
+        if not self.commits_hang(after):
+            self._hang_since = None
+        elif self._hang_since is None:
+            self._hang_since = self._waiting[1] if self._waiting else now.monotonic
+
+    def _observe(self, machine: Machine) -> None:
+        name = machine.memory.primary
+        primary = machine.view.server(name)
+        written = None if primary is None else primary.written_lsn
+        for node, report in machine.view.nodes.items():
+            server, facts = report.server, report.host.facts
+            received = None if server is None else server.received_lsn
+            replayed = None if server is None else server.replayed_lsn
+            _follow(self.receiving, node, received, written, report.began_at)
+            _follow(self.replaying, node, replayed, received, report.began_at)
+            if node != name:
+                self.free_bytes.pop(node, None)
+            elif facts is not None and facts.free_bytes is not None:
+                self.free_bytes[node] = facts.free_bytes
+        if primary is None or primary.waiting_xid is None:
+            self._waiting = None
+        elif self._waiting is None or self._waiting[0] != primary.waiting_xid:
+            self._waiting = primary.waiting_xid, primary.seen_at
+
+    def commits_hang(self, machine: Machine) -> bool:
+        """Return whether too few standbys acknowledge commits, or one commit keeps waiting."""
+        primary, waiting = machine.view.server(machine.memory.primary), self._waiting
+        if primary is not None and waiting and primary.seen_at - waiting[1] >= STALLED_S:
+            return True
+        return lacks_synchronous_standbys(machine)
+
+    def writes_down_s(self, machine: Machine, now: Now) -> float | None:
+        """Return for how long writes have been failing or hanging, or None if they are not."""
+        since, outage = self._hang_since, machine.memory.outage
+        is_down = accepts_no_writes(machine.diagnosis, machine.memory)
+        if outage is not None and is_down and not machine.promoted_by_others:
+            since = outage.failed_by
+        return None if since is None else round(max(0.0, now.monotonic - since), 1)
 
     def block_of(self, machine: Machine) -> Blocked | None:
         """Return the `Blocked` state that says why the failover cannot proceed, or None.

@@ -7,7 +7,6 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, diagnose, fault_text
 from failoverd.core.diagnosis.memory import backlog_bytes, backlog_sentence, changed_identity
-from failoverd.core.diagnosis.outage import accepts_no_writes
 from failoverd.core.facts.cluster import (
     GateState,
     NodeName,
@@ -35,7 +34,6 @@ from failoverd.core.reporting.advice import (
     expectation,
 )
 from failoverd.core.reporting.health import is_synchronous
-from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.reporting.recovery import Hold, hold_of, hold_text
 from failoverd.core.reporting.sentences import primary_message, state_sentence
 from failoverd.core.state.jobs import Job, NodeJob
@@ -57,17 +55,19 @@ from failoverd.observability.documents import (
     ScheduledSwitchover,
     Status,
     TargetStatus,
+    VerdictStatus,
 )
 from failoverd.observability.headline import headline
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.rolling_restart import rolling_restart_status
 from failoverd.observability.synchronous_status import keeper_status, synchronous_status
-
-STALE_AFTER_POLLS = 3
-"""The number of missed polls after which a node's last probe result is shown as out of date.
-
-Each poll is assumed to take the polling interval plus the full probe timeout.
-"""
+from failoverd.observability.verdict import (
+    ClusterVerdict,
+    FailedChecks,
+    is_stale,
+    judge,
+    replication_fault,
+)
 
 
 def readiness_document(
@@ -147,8 +147,8 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "diagnosis_sentence": ROW_OF[diagnosis].sentence if diagnosis is not None else None,
         "diagnosis_detail": _diagnosis_detail(machine, now, policy),
         "fault": fault_text(machine.memory.primary, diagnosis),
-        "writes_down_s": _writes_down_s(machine, now, ongoing),
-        "commits_hang": lacks_synchronous_standbys(machine),
+        "writes_down_s": ongoing.writes_down_s(machine, now),
+        "commits_hang": ongoing.commits_hang(machine),
         "journal_failing": machine.view.journal_failing,
         "would": machine.state.would if isinstance(machine.state, Suspect) else "",
         "primary": machine.memory.primary,
@@ -187,24 +187,42 @@ def status_document(  # noqa: PLR0913 - all but four are optional
             for fault, response in coverage(machine, now, policy, preview).by_fault.items()
         },
         "dead_man": _dead_man(machine, now, policy),
-        "synchronous": synchronous_status(machine, policy),
+        "synchronous": synchronous_status(machine, policy, ongoing),
         "keeper": keeper_status(machine, policy, ongoing),
-        "nodes": {n: _node(n, machine, now, policy) for n in sorted(policy.nodes)},
+        "nodes": {n: _node(n, machine, now, policy, ongoing) for n in sorted(policy.nodes)},
         "targets": {n: _target(n, machine, now) for n in sorted(machine.targets)},
         "last_incident": last_incident,
     }
     if readiness is not None:
         document["readiness"] = readiness
-    document["headline"] = headline(document, now.wall)
+    verdict = judge(machine, now, policy, ongoing, preview, _failed_checks(readiness))
+    document["verdict"] = verdict_document(verdict)
+    document["headline"], document["details"] = headline(document, now.wall)
     return document
 
 
-def _writes_down_s(machine: Machine, now: Now, ongoing: Ongoing) -> float | None:
-    since, outage = ongoing.commits_hang_since, machine.memory.outage
-    is_down = accepts_no_writes(machine.diagnosis, machine.memory)
-    if outage is not None and is_down and not machine.promoted_by_others:
-        since = outage.failed_by
-    return None if since is None else round(max(0.0, now.monotonic - since), 1)
+def verdict_document(verdict: ClusterVerdict) -> VerdictStatus:
+    return {
+        "level": str(verdict.level),
+        "needs_operator": verdict.needs_operator,
+        "problems": [
+            {
+                "kind": str(problem.kind),
+                "level": str(problem.level),
+                "subject": problem.subject,
+                "sentence": problem.sentence,
+                "detail": problem.detail,
+            }
+            for problem in verdict.problems
+        ],
+    }
+
+
+def _failed_checks(readiness: Readiness | None) -> FailedChecks | None:
+    if readiness is not None and readiness["ready"] is None:
+        return None
+    checks = [] if readiness is None else readiness["checks"]
+    return [(check["check"], check["node"]) for check in checks if check["verdict"] == Verdict.FAIL]
 
 
 def _incident(machine: Machine) -> ActiveIncident | None:
@@ -312,14 +330,15 @@ def _last_error(report: NodeReport) -> str:
     return "" if report.heard or facts is None or facts.dead_man == FIRED else facts.last_error
 
 
-def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeStatus:
+def _node(
+    name: NodeName, machine: Machine, now: Now, policy: Policy, ongoing: Ongoing
+) -> NodeStatus:
     report = machine.view.report(name)
     server, position = report.server, None
     if server is not None:
         position = server.received_lsn if server.in_recovery else server.written_lsn
     follows, primary = _upstream_of(server, policy), machine.view.server(machine.memory.primary)
     upstream = None if follows is None else machine.view.nodes.get(NodeName(follows))
-    stale_after_s = STALE_AFTER_POLLS * (policy.interval_s + policy.timeout_s)
     job, hold = machine.jobs.get(name), hold_of(machine, name)
     may_boot = hold is not None and hold is not Hold.STANDBY_SIGNAL and not report.heard
     return {
@@ -340,12 +359,13 @@ def _node(name: NodeName, machine: Machine, now: Now, policy: Policy) -> NodeSta
         "version": None if server is None else "{}.{}".format(*divmod(server.version, 10_000)),
         "pending_restart": [] if server is None else list(server.pending_restart),
         "last_role": role_of(replace(report, server=server or report.last_server)),
-        "stale": bool(report.round) and now.monotonic - report.began_at > stale_after_s,
+        "stale": is_stale(machine, name, now, policy),
         "lag_is_current": primary is not None and not primary.in_recovery,
         "upstream_is_up": upstream is None or upstream.heard,
         "replay_backlog_bytes": backlog_bytes(server),
         "replay": backlog_sentence(server, machine.memory.replay_stands.get(name)),
         "replay_paused": server is not None and server.replay_paused,
+        "replication_fault": replication_fault(machine, name, policy, ongoing),
         "follows": follows,
         "receiver": server.receiver.status if server is not None and server.receiver else None,
         "slots": [

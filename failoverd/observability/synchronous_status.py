@@ -6,17 +6,16 @@ from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.facts.keeper_text import keeper_state_text
 from failoverd.core.policy import Policy
 from failoverd.core.reporting import synchronous
-from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.state.machine import Machine
 from failoverd.observability.documents import KeeperStatus, SynchronousStatus
 from failoverd.observability.ongoing_problems import Ongoing
 
 
-def synchronous_status(machine: Machine, policy: Policy) -> SynchronousStatus:
+def synchronous_status(machine: Machine, policy: Policy, ongoing: Ongoing) -> SynchronousStatus:
     guarantee, relaxed = machine.memory.promise, machine.relaxed
     is_weakened = guarantee is None or guarantee.void or guarantee.impostor is not None
     mode = "managed" if policy.synchronous_managed else "unmanaged"
-    waits = lacks_synchronous_standbys(machine)
+    waits = ongoing.commits_hang(machine)
     release = synchronous.way_to_release_commits(machine, policy) if waits else ""
     return {
         "mode": "strict" if policy.synchronous_strict else mode,

@@ -437,9 +437,11 @@ class NodeProbe:
         if attention.host and attention.in_doubt and is_silent:
             return await self._host_report(attention, local_socket=False)
         if attention.host and self._routine_probe is None:
-            look = look_at_host(
-                self._host, self._arguments, self._monotonic, BUSY_HOST_S, socket_s=None
-            )
+            arguments = {
+                **self._arguments,
+                **({"free_space": "yes"} if attention.is_primary else {}),
+            }
+            look = look_at_host(self._host, arguments, self._monotonic, BUSY_HOST_S, socket_s=None)
             self._routine_probe = asyncio.create_task(look)
             await asyncio.wait({self._routine_probe}, timeout=_host_limit_s(attention.timeout_s))
         return None

@@ -78,9 +78,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
                        coalesce(to_jsonb(s) ->> 'synced', 'false')::bool as synced
                   from pg_get_replication_slots() s order by slot_name) l) as slots,
        current_setting('synchronous_standby_names') as synchronous_standby_names,
-       case when r.in_recovery or current_setting('synchronous_standby_names') = '' then 0
-            else (select count(*)::int from pg_stat_get_activity(null)
-                   where wait_event = 'SyncRep') end as sync_waiters,
+       waiting.sessions as sync_waiters, waiting.xid as waiting_xid,
        case when not r.in_recovery and current_setting('synchronous_standby_names') <> '' then
        (select json_agg(b order by b.role, b.database)::text
           from (select case when setrole = 0 then '' else pg_get_userbyid(setrole) end as role,
@@ -116,7 +114,11 @@ select (select system_identifier::text from pg_control_system()) as system_ident
             then extract(epoch from clock_timestamp() - pg_last_xact_replay_timestamp())::float8
        end as replay_lag
   from (select pg_is_in_recovery() as in_recovery,
-               pg_has_role('pg_read_all_settings', 'usage') as told) r
+               pg_has_role('pg_read_all_settings', 'usage') as told) r,
+       (select count(*)::int as sessions, min(backend_xid::text::int8) as xid
+          from pg_stat_get_activity(null)
+         where wait_event = 'SyncRep' and not pg_is_in_recovery()
+           and current_setting('synchronous_standby_names') <> '') waiting
 """
 """The status query, which is run on every poll and is written to be cheap.
 
@@ -188,6 +190,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         markers=_markers(slots),
         synchronous_standby_names=row["synchronous_standby_names"],
         sync_waiters=row["sync_waiters"],
+        waiting_xid=row.get("waiting_xid"),
         sync_bypasses=_sync_bypasses(row.get("sync_bypasses")),
         primary_slot_name=row["primary_slot_name"],
         apply_delay_ms=row["apply_delay"] or 0,

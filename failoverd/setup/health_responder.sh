@@ -143,9 +143,12 @@ query() {
 }
 
 # A standby is usable once it has streamed since its start. That excludes a fenced old primary, which
-# starts in recovery, and includes a standby whose primary has just failed.
+# starts in recovery, and includes a standby whose primary has just failed. The second column
+# is t if it is usable, p if it would be but its replay is paused, and otherwise f.
 ROLE_QUERY="
-select pg_is_in_recovery(), pg_last_wal_replay_lsn() <= pg_last_wal_receive_lsn(),
+select pg_is_in_recovery(),
+       case when pg_is_in_recovery() and pg_last_wal_replay_lsn() <= pg_last_wal_receive_lsn()
+            then case when pg_is_wal_replay_paused() then 'p' else 't' end else 'f' end,
        (select min(pid) from pg_stat_get_activity(null) where backend_type in ('walwriter', 'startup'))"
 
 # The age of the last replayed commit is computed without comparing the clocks of two hosts. It
@@ -400,6 +403,7 @@ check_role() {
 	primary:*) fail 'this node is the primary' ;;
 	replica:primary) fail 'this node is a standby' ;;
 	esac
+	[ "$HAS_STREAMED" != p ] || fail 'replay is paused on this standby'
 	[ "$HAS_STREAMED" = t ] || fail 'this standby has not streamed since it started'
 	[ ! -e "$drain_file" ] || fail 'this standby has been taken out of service for read queries'
 	[ "$TAGGED" = no ] || fail 'the request asks for a Patroni tag, and failoverd does not support tags'

@@ -501,6 +501,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             unit_crashed=answer.field("unit_crashed") == "yes",
             last_error=answer.field("last_error").strip(),
             recorded_timeline=Timeline(int(recorded)) if recorded else None,
+            free_bytes=min(map(int, answer.fields.get("free_bytes", ())), default=None),
         )
     except (ValueError, LookupError):
         return None

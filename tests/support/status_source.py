@@ -27,6 +27,9 @@ class Source:
     def status(self, cluster):
         return shown(self.story).status
 
+    def machine_of(self, cluster):
+        return self.story.machine
+
     @property
     def incidents(self):
         return self

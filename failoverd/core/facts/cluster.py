@@ -292,6 +292,8 @@ class ServerFacts:
     """The IDs of the leases whose marker slots this server has. `slots` omits them."""
     sync_bypasses: tuple[SyncBypass, ...] = ()
     """The settings of `synchronous_commit` that skip the wait for the synchronous standbys."""
+    waiting_xid: int | None = None
+    """The lowest ID of a transaction whose commit is waiting for a synchronous standby."""
 
 
 class ControlState(enum.StrEnum):
@@ -380,6 +382,8 @@ class HostFacts:
 
     It is None if the host program is too old to keep a record or a lease.
     """
+    free_bytes: int | None = None
+    """The free space for the data directory or the WAL, whichever is less, if it was asked for."""
 
     @property
     def log_quote(self) -> str:

@@ -48,7 +48,8 @@ def _results(row: Row, survey: Survey) -> Iterator[Check]:
         result = row.judged(survey, node)
         if result is None:
             continue
-        if row not in host.REACH_ROWS and _is_out_of_service(survey, node):
+        is_full = name == "disk_space" and result.failed  # That would keep it from rejoining.
+        if row not in host.REACH_ROWS and not is_full and _is_out_of_service(survey, node):
             # The reachability checks report that it is fenced, and other advice could do harm.
             result = not_known("this node is out of service until it has rejoined as a standby")
         yield replace(result, name=name, node=node)

@@ -1,15 +1,17 @@
 """Decide whether a node passes a load balancer's health check.
 
-The checks have the meaning that Patroni gives them. setup/health_responder.sh implements the same
-checks on a database host. Source: Patroni documentation, "Patroni REST API".
+One table of rules serves the routes, the daemon's health ports and the read pool. A node passes
+unless a rule applies. setup/health_responder.sh implements the rules that a database host can judge
+alone. Source: Patroni documentation, "Patroni REST API".
 """
 
 from __future__ import annotations
 
 import enum
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from failoverd.core.diagnosis.diagnosis import GONE
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Outcome, ServerFacts
@@ -40,6 +42,8 @@ class HealthCheck:
     max_lag_ms: int | None = None
     tagged: bool = False
     """Whether the request filters by a Patroni tag. No standby matches, as none has tags."""
+    streaming: bool = False
+    """Whether a standby must be streaming now, as the route `/replica/NODE` demands."""
 
 
 Positions = Sequence[tuple[Instant, Lsn]]
@@ -47,7 +51,6 @@ Positions = Sequence[tuple[Instant, Lsn]]
 
 MAX_POSITIONS = 600
 
-_ADMIT_PRIMARY = frozenset({CheckKind.PRIMARY, CheckKind.READ_ONLY, CheckKind.READ_ONLY_SYNC})
 _NOT_ACCEPTING = frozenset({Outcome.REFUSED, Outcome.STARTING_UP, Outcome.SHUTTING_DOWN})
 _AFTER_FENCE = (states.Electing, states.Salvaging, states.Promoting, states.Confirming)
 
@@ -63,24 +66,92 @@ def record_position(positions: deque[tuple[Instant, Lsn]], machine: Machine) -> 
         positions.append((at, lsn))
 
 
+@dataclass(frozen=True, slots=True)
+class Question:
+    """One health check of one node."""
+
+    check: HealthCheck
+    machine: Machine
+    node: NodeName
+
+    @property
+    def server(self) -> ServerFacts | None:
+        return self.machine.view.server(self.node)
+
+    @property
+    def job(self) -> Job | None:
+        return self.machine.jobs[self.node].job if self.node in self.machine.jobs else None
+
+    @property
+    def is_primary(self) -> bool:
+        return self.node == self.machine.memory.primary
+
+
+class Rule(NamedTuple):
+    """A condition under which a node fails some of the checks."""
+
+    reason: str
+    kinds: frozenset[CheckKind]
+    applies: Callable[[Question], object]
+
+
+_ALL = frozenset(CheckKind)
+_ROLES = _ALL - {CheckKind.HEALTH}
+_SYNC = frozenset({CheckKind.SYNC, CheckKind.READ_ONLY_SYNC})
+_ADMIT_PRIMARY = frozenset({CheckKind.PRIMARY, CheckKind.READ_ONLY, CheckKind.READ_ONLY_SYNC})
+
+NODE_RULES = (
+    Rule("this server belongs to another cluster", _ALL,
+         lambda q: q.server and q.machine.memory.is_of_another_cluster(q.server)),
+    Rule("PostgreSQL does not answer", _ALL,
+         lambda q: q.server is None and not _is_presumed_up(q.machine, q.node)),
+    Rule("this node has been fenced or replaced", _ROLES, lambda q: q.job in RECORDED),
+)  # fmt: skip
+WRITER_RULES = (
+    Rule("this node is writable, but is not the confirmed primary", _ROLES,
+         lambda q: not q.is_primary),
+    Rule("this node is being replaced", _ROLES,
+         lambda q: isinstance(q.machine.state, _AFTER_FENCE)),
+    Rule("this node is the primary", _ROLES - _ADMIT_PRIMARY, lambda _: True),
+)  # fmt: skip
+STANDBY_RULES = (
+    Rule("this node is a standby", frozenset({CheckKind.PRIMARY}), lambda _: True),
+    Rule("the expected primary is running as a standby", _ROLES, lambda q: q.is_primary),
+    Rule("this standby is being promoted", _ROLES,
+         lambda q: q.node in q.machine.promotion_requested),
+    Rule("this standby has diverged from the primary's timeline", _ROLES,
+         lambda q: q.job is Job.DIVERGED),
+    Rule("this standby's WAL history differs from the primary's", _ROLES,
+         lambda q: q.node in q.machine.memory.forked),
+    Rule("this standby has not streamed since it started", _ROLES,
+         lambda q: q.server and q.server.position_unknown),
+    Rule("replay is paused on this standby", _ROLES, lambda q: q.server and q.server.replay_paused),
+    Rule("this standby is in maintenance", _ROLES,
+         lambda q: q.node in q.machine.memory.maintenance),
+    Rule("the request asks for a Patroni tag, and failoverd does not support tags", _ROLES,
+         lambda q: q.check.tagged),
+    Rule("this standby is not streaming", _ROLES,
+         lambda q: q.check.streaming and not _has_stream(q.server)),
+    Rule("this standby is not streaming, or the primary does not answer", _SYNC | {CheckKind.ASYNC},
+         lambda q: not _is_streaming(q.machine, q.server)),
+    Rule("this standby is asynchronous", _SYNC, lambda q: not is_synchronous(q.machine, q.node)),
+    Rule("this standby is synchronous", frozenset({CheckKind.ASYNC}),
+         lambda q: is_synchronous(q.machine, q.node)),
+)  # fmt: skip
+
+
 def why_check_fails(
-    check: HealthCheck, machine: Machine, node: NodeName, positions: Positions
+    check: HealthCheck, machine: Machine, node: NodeName, positions: Positions = ()
 ) -> str:
     """Return why a node fails a load balancer's health check, or "" if it passes."""
-    server = machine.view.server(node)
-    if server is not None and machine.memory.is_of_another_cluster(server):
-        return "this server belongs to another cluster"
-    if server is None and not _is_presumed_up(machine, node):
-        return "PostgreSQL does not answer"
-    if check.kind is CheckKind.HEALTH:
+    question, server = Question(check, machine, node), machine.view.server(node)
+    is_standby = server is not None and server.in_recovery
+    for rule in (*NODE_RULES, *(STANDBY_RULES if is_standby else WRITER_RULES)):
+        if check.kind in rule.kinds and rule.applies(question):
+            return rule.reason
+    if server is None or not is_standby or check.kind is CheckKind.HEALTH:
         return ""
-    if node in machine.jobs and machine.jobs[node].job in RECORDED:
-        return "this node has been fenced or replaced"
-    if server is not None and server.in_recovery:
-        return _why_standby_fails(check, machine, node, server) or _why_lag_fails(
-            check, machine, server, positions
-        )
-    return _why_writer_fails(check, machine, node)
+    return _why_lag_fails(check, machine, server, positions)
 
 
 def _is_presumed_up(machine: Machine, node: NodeName) -> bool:
@@ -88,56 +159,22 @@ def _is_presumed_up(machine: Machine, node: NodeName) -> bool:
 
     A failed check makes the load balancer drop every session, so one lost probe must not cause it.
     """
-    return (
-        node == machine.memory.primary
-        and machine.looked_at
-        and not machine.in_procedure
-        and not machine.writers
-        and machine.diagnosis not in GONE
-        and machine.primary_report.fresh.outcome not in _NOT_ACCEPTING
-    )
+    if node != machine.memory.primary or machine.in_procedure or machine.writers:
+        return False
+    if not machine.looked_at:  # It is up if its promotion was confirmed a moment ago.
+        return isinstance(machine.state, (states.Settling, states.Watching))
+    outcome = machine.primary_report.fresh.outcome
+    return machine.diagnosis not in GONE and outcome not in _NOT_ACCEPTING
 
 
-def _why_writer_fails(check: HealthCheck, machine: Machine, node: NodeName) -> str:
-    if node != machine.memory.primary:
-        return "this node is writable, but is not the confirmed primary"
-    if isinstance(machine.state, _AFTER_FENCE):
-        return "this node is being replaced"
-    return "" if check.kind in _ADMIT_PRIMARY else "this node is the primary"
+def _has_stream(server: ServerFacts | None) -> bool:
+    return server is not None and server.receiver is not None and server.receiver.streams
 
 
-def _why_standby_fails(
-    check: HealthCheck, machine: Machine, node: NodeName, server: ServerFacts
-) -> str:
-    job = machine.jobs.get(node)
-    synchronous = is_synchronous(machine, node)
-    wants_sync = check.kind in (CheckKind.SYNC, CheckKind.READ_ONLY_SYNC)
-    failures = (
-        (check.kind is CheckKind.PRIMARY, "this node is a standby"),
-        (node == machine.memory.primary, "the expected primary is running as a standby"),
-        (
-            job is not None and job.job is Job.DIVERGED,
-            "this standby has diverged from the primary's timeline",
-        ),
-        (node in machine.memory.forked, "this standby's WAL history differs from the primary's"),
-        (server.position_unknown, "this standby has not streamed since it started"),
-        (node in machine.memory.maintenance, "this standby is in maintenance"),
-        (check.tagged, "the request asks for a Patroni tag, and failoverd does not support tags"),
-        (
-            (wants_sync or check.kind is CheckKind.ASYNC) and not _is_streaming(machine, server),
-            "this standby is not streaming, or the primary does not answer",
-        ),
-        (wants_sync and not synchronous, "this standby is asynchronous"),
-        (check.kind is CheckKind.ASYNC and synchronous, "this standby is synchronous"),
-    )
-    return next((reason for failed, reason in failures if failed), "")
-
-
-def _is_streaming(machine: Machine, server: ServerFacts) -> bool:
+def _is_streaming(machine: Machine, server: ServerFacts | None) -> bool:
     """Return whether the standby is streaming and the primary answered its last probe."""
     primary = machine.view.server(machine.memory.primary)
-    streams = server.receiver is not None and server.receiver.streams
-    return streams and primary is not None and not primary.in_recovery
+    return _has_stream(server) and primary is not None and not primary.in_recovery
 
 
 def is_synchronous(machine: Machine, node: NodeName) -> bool:

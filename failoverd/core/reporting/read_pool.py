@@ -144,15 +144,15 @@ def _is_replaced(machine: Machine, node: NodeName) -> bool:
 def _why_barred(machine: Machine, node: NodeName) -> str:
     """Return why the node must stop serving reads at once, regardless of its lag, or else ""."""
     server = machine.view.server(node)
-    if _is_replaced(machine, node):
-        return "this node has been fenced or replaced"
-    if node in machine.promotion_requested:
-        return "this standby is being promoted"
-    if server is None:
-        return ""
-    if server.apply_delay_ms:
+    if (
+        server is None
+        and not _is_replaced(machine, node)
+        and node not in machine.promotion_requested
+    ):
+        return ""  # A lost probe is tolerated for a while.
+    if server is not None and server.apply_delay_ms:  # Its lag is intended, but is still lag.
         return "this is a delayed standby (recovery_min_apply_delay)"
-    return why_check_fails(HealthCheck(CheckKind.REPLICA), machine, node, ())
+    return why_check_fails(HealthCheck(CheckKind.REPLICA), machine, node)
 
 
 def _why_lag_is_unfit(machine: Machine, node: NodeName, lag_s: float | None, limit_s: float) -> str:
@@ -225,7 +225,5 @@ def _fallback(pool: ReadPool, machine: Machine) -> NodeName | None:
     is_fencing = isinstance(state, states.Fencing) and state.preparation is states.Preparation.DONE
     if is_fencing or (isinstance(state, states.Starting) and state.resuming):
         return None
-    if not machine.looked_at:  # Its promotion was confirmed a moment ago.
-        return primary
-    fails = why_check_fails(HealthCheck(CheckKind.PRIMARY), machine, primary, ())
+    fails = why_check_fails(HealthCheck(CheckKind.PRIMARY), machine, primary)
     return None if fails else primary

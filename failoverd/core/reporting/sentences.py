@@ -204,7 +204,7 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
         case states.Blocked() as state:
             fault = fault_text(after.memory.primary, after.diagnosis)
             fault = fault and (how_it_stopped(after.primary_report, after.diagnosis) or fault)
-            return f"Needs you: {f'{fault}; ' if fault else ''}{as_sentence(state.why)}"
+            return f"Blocked: {f'{fault}; ' if fault else ''}{as_sentence(state.why)}"
 
 
 def _salvaging_text(state: states.Salvaging, election: Election | None) -> str:

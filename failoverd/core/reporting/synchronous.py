@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from failoverd.core.facts.cluster import NodeName, ServerFacts
 from failoverd.core.facts.keeper import KEEPER, KeeperReport, KeeperState, is_keeper
 from failoverd.core.facts.keeper_text import keeper_state_text
 from failoverd.core.facts.sync_guarantee import parse_setting
@@ -73,17 +74,34 @@ def keeper_fix(machine: Machine, policy: Policy) -> str:
             return ""
 
 
-def why_commits_wait(machine: Machine, policy: Policy) -> str:
-    """Name each receiver in `synchronous_standby_names` that does not acknowledge commits."""
+def _acknowledging_names(machine: Machine, primary: ServerFacts) -> set[str]:
+    return {sender.application_name.lower() for sender in acknowledging_senders(machine, primary)}
+
+
+def awaited_standbys(machine: Machine, policy: Policy) -> list[NodeName]:
+    """Return the standbys in `synchronous_standby_names` that do not acknowledge commits."""
     memory, server = machine.memory, machine.view.server(machine.memory.primary)
     required = None if server is None else parse_setting(server.synchronous_standby_names)
     if server is None or required is None:
-        return ""
-    working = {sender.application_name.lower() for sender in acknowledging_senders(machine, server)}
-    reasons = [
-        f"{node} {'is not streaming' if machine.view.report(node).heard else 'is down'}"
+        return []
+    working = _acknowledging_names(machine, server)
+    working |= {s.application_name.lower() for s in server.senders if s.sync_state == "potential"}
+    return [
+        node
         for node in sorted(policy.nodes.keys() - {memory.primary})
         if required.covers(name := memory.name_on_primary(node)) and name.lower() not in working
+    ]
+
+
+def why_commits_wait(machine: Machine, policy: Policy) -> str:
+    """Name each receiver in `synchronous_standby_names` that does not acknowledge commits."""
+    server = machine.view.server(machine.memory.primary)
+    if server is None or not server.synchronous_standby_names:
+        return ""
+    working = _acknowledging_names(machine, server)
+    reasons = [
+        f"{node} {'is not streaming' if machine.view.report(node).heard else 'is down'}"
+        for node in awaited_standbys(machine, policy)
     ]
     report = keeper_report(machine, policy)
     if report is not None and not any(map(is_keeper, working)):

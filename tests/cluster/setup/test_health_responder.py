@@ -86,6 +86,12 @@ def test_primary_that_is_unconfirmed_or_may_have_bypassed_the_gate_is_not_report
     assert passed(primary, unit="postgresql-other.service") == {"/health"}
 
 
+def test_standby_with_paused_replay_serves_no_reads(primary, standby):
+    postgres.sql(standby, "select pg_wal_replay_pause()")
+    assert answer(standby, "/replica") == (503, "replay is paused on this standby")
+    assert passed(standby) == {"/health"}
+
+
 def test_fenced_primary_that_starts_in_recovery_serves_no_reads(primary):
     postgres.stop(primary)
     (primary.data_dir / "standby.signal").touch()
@@ -95,12 +101,15 @@ def test_fenced_primary_that_starts_in_recovery_serves_no_reads(primary):
 
 @pytest.mark.long
 def test_lag_limits_fail_while_replay_is_behind_and_pass_on_an_idle_primary(primary, standby):
-    postgres.sql(standby, "select pg_wal_replay_pause()")
-    postgres.sql(primary, "create table t as select generate_series(1, 50000)")
+    delay = "alter system set recovery_min_apply_delay = '{}'; select pg_reload_conf()"
+    postgres.sql(standby, delay.format("1h"))
+    postgres.sql(
+        primary, "create table delayed (); create table t as select generate_series(1, 50000)"
+    )
     wait_for_status(standby, "/replica?lag=1MB", 503)
     wait_for_status(standby, "/replica?lag=300ms", 503)
     assert answer(standby, "/replica?lag=1GB") == answer(standby, "/replica") == (200, "")
-    postgres.sql(standby, "select pg_wal_replay_resume()")
+    postgres.sql(standby, delay.format("0"))
     wait_for_status(standby, "/replica?lag=0", 200)
     idle = "select now() - pg_last_xact_replay_timestamp() > '1s'"
     servers.wait_until(lambda: postgres.sql(standby, idle) == "t", "the last commit is old")
@@ -134,9 +143,13 @@ def test_cached_results_save_queries_but_never_hide_lag_or_a_lost_stream(primary
     assert {answer(standby, path, bin_dir=bin_dir) for path in paths * 10} == {(200, "")}
     assert len(starts.read_text()) < len(paths) * 10 / 2
 
-    postgres.sql(standby, "select pg_wal_replay_pause()")
+    postgres.sql(
+        standby, "alter system set recovery_min_apply_delay = '1h'; select pg_reload_conf()"
+    )
     assert answer(standby, "/replica?lag=1MB")[0] == 200
-    postgres.sql(primary, "create table t as select generate_series(1, 50000)")
+    postgres.sql(
+        primary, "create table delayed (); create table t as select generate_series(1, 50000)"
+    )
     behind = "select pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 2000000"
     servers.wait_until(lambda: postgres.sql(standby, behind) == "t", "the standby has the WAL")
     starts.write_text("")

@@ -30,7 +30,8 @@ def test_standby_that_refuses_keeper_fails_check_and_relax_releases_commits(lab)
     w.pg1.sql("select pg_terminate_backend(pid) from pg_stat_replication")
     w.wait(lambda: w.status()["keeper"]["stopped"], 60, "the keeper is reported as stopped")
     screen = lab.monitor.failoverd("status").stdout
-    assert "Commits hang: pg1 is the primary, but pg2 is down, and the keeper is not" in screen
+    assert "Commits hang" in screen
+    assert "pg2 is down, and the keeper is not" in screen
     assert "failoverd relax --for 1h" in screen
     assert "so it acknowledges no commits" in w.daemon.log_text
 

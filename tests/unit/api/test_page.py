@@ -98,7 +98,7 @@ def test_cascading_standby_is_drawn_below_its_upstream():
     below = {
         **nodes["pg2"],
         "follows": "pg2",
-        "lag_bytes": 5 << 20,
+        "replay_lag_bytes": 5 << 20,
         "lag_s": 3,
         "synchronous": True,
     }
@@ -149,8 +149,8 @@ def test_charts_show_write_check_lag_and_primary():
     incident = {"new_primary": "pg1", "old_primary": "pg2", "ended": ended}
     words = " ".join(ET.fromstring(last_hours(recent, shown(story).status, [incident])).itertext())
     for expected in (
-        "Write check at most 10 ms 20 ms 0",
-        "Lag of pg2 at most 0 bytes 1 MB 0",
+        "Write check peak 10 ms, scale 20 ms",
+        "Lag of pg2 peak 0 bytes, scale 1 MB",
         "Primary pg1 pg1 pg2 pg2",
     ):
         assert expected in words

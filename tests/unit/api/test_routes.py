@@ -11,8 +11,11 @@ from aiohttp.test_utils import TestClient, TestServer
 
 from failoverd.api import routes as http
 from failoverd.api.routes import application
+from failoverd.core.facts.cluster import WallTime
+from failoverd.core.state.events import OperatorMaintains
 from failoverd.observability.metrics import Metrics, exposition
-from tests.support.scripted_failover import POLICY
+from tests.support.builders import cut_off, healthy, watching
+from tests.support.scripted_failover import PG2, POLICY, failover
 from tests.support.status_source import Source
 
 PARTS = 50
@@ -88,3 +91,17 @@ async def test_slow_scraper_is_disconnected(source, client, monkeypatch):
             while await reader.read(1_000_000):
                 pass
     writer.close()
+
+
+async def test_role_routes_answer_like_the_health_ports(source, client):
+    async def passing():
+        paths = [f"/{role}/{node}" for role in ("primary", "replica") for node in ("pg1", "pg2")]
+        return [path for path in paths if (await client.get(path)).status == 200]
+
+    assert await passing() == ["/primary/pg1", "/replica/pg2"]
+    source.story.happens(OperatorMaintains("ann", PG2, WallTime(source.story.now.wall + 60)))
+    assert await passing() == ["/primary/pg1"]
+    source.story = failover()
+    assert await passing() == ["/primary/pg2"]
+    source.story = watching().sees(healthy(), cut_off())
+    assert await passing() == ["/primary/pg1"], "only the routes demand a stream"

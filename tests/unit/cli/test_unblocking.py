@@ -26,7 +26,7 @@ from failoverd.core.state.events import Observed, OperatorAdopts, OperatorPause,
 from failoverd.core.state.jobs import start_by_hand_advice
 from failoverd.core.state.results import NotSalvaged, Thawed, Unfenced
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Paused
-from failoverd.daemon.notifications import notice
+from failoverd.daemon.notifications import verdict_notice
 from failoverd.observability.status_document import status_document
 from tests.support.builders import (
     FAILED,
@@ -238,7 +238,9 @@ def test_unblocking_command_is_in_notification_and_journal_entry():
     command = command_to_unblock(after, daemon.policy)
     assert command.startswith("failoverd confirm-fenced pg1 --accept-loss 16MB")
     assert command in entry.sentence
-    notification = notice("main", before, after, entry, 1, daemon.now.wall, daemon.policy)
+    status = status_document("main", after, daemon.now, daemon.policy)
+    notification = verdict_notice(status, after, daemon.now.wall, daemon.policy)
+    assert (notification["kind"], notification["incident"]) == ("blocked", 1)
     assert command in notification["advice"]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import ssl
 import stat
 from dataclasses import replace
@@ -10,17 +11,17 @@ from dataclasses import replace
 import pytest
 
 from failoverd.config.models import Notify, Webhook
-from failoverd.core.facts.cluster import Evidence, WalLoss
+from failoverd.core.facts.cluster import WalLoss
 from failoverd.core.policy import Mode
-from failoverd.core.reporting.journal_entry import incident_of_step
-from failoverd.core.state.events import Replied
-from failoverd.core.state.results import EffectFailed, StillAlive
-from failoverd.core.wanted_effects import effects_of_state
+from failoverd.core.reporting.journal_entry import EntryKind
+from failoverd.core.state.results import StillAlive
 from failoverd.daemon import notifications
 from failoverd.daemon import notifications as spool
 from failoverd.daemon import notifications as webhook
-from failoverd.daemon.notifications import NoticeKind, notice, signature
+from failoverd.daemon.journaled_machine import StepDone
+from failoverd.daemon.notifications import NoticeKind, StepNotices, notice, signature
 from failoverd.observability.metrics import Metrics
+from failoverd.observability.ongoing_problems import Ongoing
 from tests.support.api_server import authority
 from tests.support.certificates import issue, written
 from tests.support.metrics import served
@@ -33,18 +34,19 @@ __all__ = ["authority"]
 
 def notices(story):
     """Yield the notifications that the story causes, in order."""
+    step_notices, ongoing = StepNotices("main"), Ongoing()
     for before, event, after, entry, now in story.steps:
-        if entry is not None:
-            number = incident_of_step(before, event, after)
-            document = notice("main", before, after, entry, number, now.wall, story.policy)
-            if document is not None:
-                yield document
+        ongoing.stepped(event, after, now)
+        yield from step_notices.of(
+            StepDone(before, event, after, entry), ongoing, now, story.policy
+        )
 
 
 def test_failover_notifies_at_start_and_on_success():
     begun, succeeded = notices(failover())
     assert begun["kind"] == NoticeKind.BEGUN
     assert begun["sentence"].startswith("Failing over: ")
+    assert re.match(r"pg1 crashed, pg2 took over [^,]* s, and .* lost", succeeded["sentence"])
     assert succeeded["kind"] == NoticeKind.SUCCEEDED
     assert succeeded["primary"] == "pg2"
     assert succeeded["incident"] == 1
@@ -55,7 +57,19 @@ def test_success_notification_has_the_same_loss_as_the_report():
     before, _, after, entry, now = next(s for s in failover().steps if s[3] and s[3].outcome)
     exact = replace(entry, loss=WalLoss(8, True, "8 bytes of WAL are lost"))
     document = notice("main", before, after, exact, 1, now.wall, POLICY)
-    assert document["sentence"].endswith("8 bytes of WAL are lost.")
+    assert document["sentence"].startswith("8 bytes of WAL are lost.")
+
+
+def test_notification_begins_with_an_outage_that_has_lasted():
+    story = Story().all_well().primary_dies()
+    *earlier, (before, event, after, entry, now) = story.steps
+    story.steps = [
+        *earlier,
+        (before, event, after, entry, replace(now, monotonic=now.monotonic + 8)),
+    ]
+    assert next(notices(story))["sentence"].startswith(
+        "Writes have been down for 8 s. Failing over"
+    )
 
 
 def test_cancelled_failover_notifies_cancellation():
@@ -63,15 +77,23 @@ def test_cancelled_failover_notifies_cancellation():
     assert [item["kind"] for item in notices(story)] == [NoticeKind.BEGUN, NoticeKind.CANCELLED]
 
 
-def test_blocked_failover_notifies_once_with_unblocking_command():
-    story = Story().all_well().primary_dies()
-    fence, *_ = effects_of_state(story.machine, story.policy)
-    failed = EffectFailed("timed_out", Evidence("no answer"), "failoverd confirm-fenced pg1")
-    story.happens(Replied(story.machine.visit, fence, failed))
-    story.primary_dies()
-    kinds = [item["kind"] for item in notices(story)]
-    assert kinds == [NoticeKind.BEGUN, NoticeKind.BLOCKED]
-    assert "failoverd confirm-fenced pg1" in list(notices(story))[-1]["advice"]
+@pytest.mark.parametrize(
+    ("loss", "count"),
+    [
+        (WalLoss(8, True, "8 bytes of WAL are lost"), 1),
+        (WalLoss(8, False, "8 bytes of WAL may be lost"), 0),
+        (WalLoss(0, True, "no data is lost"), 0),
+    ],
+)
+def test_measurement_that_confirms_a_loss_is_notified_once(loss, count):
+    story = failover()
+    _, event, after, entry, now = story.steps[-1]
+    measured = replace(entry, kind=EntryKind.REPLY, outcome=None, loss=loss, of_incident=1)
+    story.steps += [(after, event, after, measured, now)] * 2
+    lost = [item for item in notices(story) if item["kind"] == NoticeKind.DATA_LOST]
+    assert [(item["sentence"], item["incident"]) for item in lost] == [
+        ("Data loss is confirmed: 8 bytes of WAL are lost.", 1)
+    ] * count
 
 
 def test_observe_mode_notifies_what_would_have_been_done():

@@ -62,7 +62,7 @@ def test_too_few_synchronous_standbys_is_an_outage_before_any_commit_waits(setti
 
 def test_standby_that_is_down_is_in_the_headline_and_amber():
     status = reported(PAIR).sees(primary(), gone()).status()
-    assert status["headline"][0] == "pg1 is the primary. The standby pg2 is down."
+    assert status["headline"][0].startswith("pg1 is the primary. The standby pg2 is down.")
     assert icon(status) == "warn"
     assert (row(status, "pg2")["ROLE"], row(status, "pg2")["LSN"]) == ("was standby", "")
 
@@ -73,15 +73,15 @@ def test_block_is_reported_during_its_retry():
     cluster.loses_primary_host(3)
     assert isinstance(cluster.state, Fencing)
     status = cluster.status()
-    assert status["headline"][0].startswith("Needs you: ")
+    assert status["headline"][0].startswith("Blocked: ")
     assert status["blocked"]["advice"].partition(" --")[0] == advice.partition(" --")[0]
     assert "blocked: no_fence_proof; retrying now" in status_screen(status)
     assert cluster.metric("blocked", reason="no_fence_proof") == 1
     assert status["state"] == "blocked"
     assert cluster.metric("state", state="blocked") == 1
     assert not is_blocked(status), "a command must wait for the result of the retry"
-    cluster.answered(Fence, NO_PROOF)
-    assert cluster.metrics.clusters["main"].ongoing.block_is_repeated
+    cluster.answered(Fence, NO_PROOF).loses_primary_host(8)
+    assert cluster.status()["headline"][0].startswith("Needs you: "), "a retry keeps the clock"
 
 
 def test_report_and_history_show_a_block_until_the_failover_continues():
@@ -93,7 +93,7 @@ def test_report_and_history_show_a_block_until_the_failover_continues():
 
     title, _, opening, *_ = markdown(*incident()).splitlines()
     assert title.endswith(": blocked")
-    assert opening.startswith("Needs you: ")
+    assert opening.startswith("Blocked: ")
     assert history_row(summary(*incident()))[1].startswith("blocked: ")
     cluster.fenced(kind=ProofKind.POWERED_OFF)
     assert history_row(summary(*incident()))[1].startswith("in progress: ")
@@ -151,3 +151,4 @@ def test_chart_marks_the_outage_and_starts_when_the_daemon_did():
     assert 'class="reign" x="289.0"' in chart()
     cluster.sees(gone(), detached_standby(reach=Outcome.TIMED_OUT))
     assert 'class="outage"' in chart()
+    assert ">writes were down</text>" in chart()

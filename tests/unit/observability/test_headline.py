@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.state.events import OperatorPause
-from failoverd.observability.headline import is_well, node_notes, node_state
+from failoverd.observability.headline import node_notes, node_state
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.status_document import status_document
 from tests.support.builders import PG2
@@ -20,24 +20,14 @@ def headline_of(story, *, after_s=0.0):
     last = summary("main", 1, entries) if story.machine.epoch else None
     story.at += after_s
     document = status_document("main", story.machine, story.now, story.policy, last)
-    return document["headline"]
+    now, forecast = document["headline"]
+    return "\n".join([now, *document["details"]]), forecast
 
 
 def test_healthy_headline_names_primary_and_candidate():
     now, forecast = headline_of(Story().all_well())
     assert now == "All is well: pg1 is the primary."
     assert forecast.startswith("If pg1 crashed, pg2 would take over. If its host were lost, no ")
-
-
-@pytest.mark.parametrize(
-    "standby", [{"stale": True}, {"up": False, "seen_s_ago": None}, {"job": "diverged"}], ids=str
-)
-def test_all_is_well_needs_a_recent_probe_of_every_node(standby):
-    story = Story().all_well()
-    status = status_document("main", story.machine, story.now, story.policy, None)
-    assert is_well(status)
-    status["nodes"]["pg2"].update(standby)
-    assert not is_well(status)
 
 
 @pytest.mark.parametrize(
@@ -51,21 +41,23 @@ def test_node_is_shown_as_fenced_only_while_it_is_seen_unable_to_start_writable(
 
 def test_headline_after_failover_gives_its_age_and_data_loss():
     now, forecast = headline_of(failover(), after_s=180)
-    assert now.startswith("pg2 is the primary. Failed over 3 min ago: pg1 crashed, pg2 took over")
+    assert now.startswith("pg2 is the primary.")
+    assert "\nFailed over 3 min ago: pg1 crashed, pg2 took over" in now
     assert now.endswith("the amount of data lost is unknown.")
     assert "no standby would take over: failoverd is still probing pg1" in forecast
 
 
 def test_headline_during_failover_names_the_current_step():
     now, _ = headline_of(Story().all_well().primary_dies())
-    assert now.startswith("Failing over: fencing pg1. pg1 has crashed")
+    assert now.startswith("Failing over: fencing pg1.\npg1 has crashed")
 
 
 def test_paused_headline_names_operator_and_resume_command():
     story = Story().all_well()
     story.happens(OperatorPause("ann"))
     now, forecast = headline_of(story)
-    assert now.startswith("failoverd is paused by ann")
+    assert now.startswith("pg1 is the primary. failoverd is paused.")
+    assert "paused by ann" in now
     assert "failoverd resume" in now
     assert "no standby would take over" in forecast
 

@@ -465,7 +465,7 @@ def test_status_names_a_node_that_was_promoted_during_a_pause(old, expected):
 def test_paused_status_suggests_adopting_a_node_that_was_promoted_by_hand():
     daemon = watching().told(OperatorPause("me")).sees(dead(), healthy(timeline=2))
     status = status_document("main", daemon.machine, daemon.now, PAIR)
-    assert "`failoverd adopt pg2`" in status["headline"][0]
+    assert "`failoverd adopt pg2`" in status["details"][0]
 
 
 def test_status_and_metrics_include_divergence(split_brain_teller):

@@ -12,7 +12,8 @@ from failoverd.core.reporting.synchronous import bytes_from_keeper
 from failoverd.core.state.effects import Confirm, MeasureLoss, Promote, Salvage
 from failoverd.core.state.events import Replied
 from failoverd.core.state.results import Confirmed, LossMeasured, Promoted, Salvaged
-from failoverd.daemon.notifications import notice, with_keeper_wal
+from failoverd.daemon.journaled_machine import StepDone
+from failoverd.daemon.notifications import StepNotices
 from failoverd.observability.headline import account, lost_text
 from failoverd.observability.incident_report import document, markdown
 from failoverd.observability.incident_summary import summary
@@ -30,16 +31,16 @@ END = WalEnd(Timeline(1), Lsn(HERE + MB - 40), Lsn(HERE + MB))
 class Reported(StrictPair):
     metrics: ClusterMetrics = field(default_factory=lambda: ClusterMetrics("main", KEPT))
     notified: str = ""
+    step_notices: StepNotices = field(default_factory=lambda: StepNotices("main"))
 
     def happens(self, event):
         before, count = self.machine, len(self.entries)
         super().happens(event)
         self.metrics.stepped(before, event, self.machine, self.now, self.policy)
         for entry in self.entries[count:]:
-            sent = notice("main", before, self.machine, entry, None, self.now.wall, self.policy)
-            if sent is not None:
-                salvaged_bytes = self.ongoing.keeper.salvaged_bytes
-                self.notified = with_keeper_wal(sent, salvaged_bytes)["sentence"]
+            step = StepDone(before, event, self.machine, entry)
+            for sent in self.step_notices.of(step, self.ongoing, self.now, self.policy):
+                self.notified = sent["sentence"]
         return self
 
     def copies_and_promotes(self):
@@ -82,7 +83,7 @@ def test_wal_from_keeper_is_in_every_account():
     report = markdown("main", 1, pair.records, full=True)
     assert "Copied 1 MB of WAL from the keeper" in report
     assert "WAL copied from the keeper: 1 MB" in report
-    assert pair.notified.endswith("The keeper supplied 1 MB of WAL.")
+    assert "with 1 MB of WAL from the keeper" in pair.notified
     assert (pair.metrics.keeper_salvaged_bytes, pair.metrics.wal_salvaged_bytes) == (MB, MB)
 
 

@@ -24,6 +24,7 @@ from tests.support.builders import (
     streaming,
     watching,
 )
+from tests.support.scripted_failover import failover
 
 PRIMARY = {"primary", "read-only", "read-only-sync", "health"}
 STANDBY = {"replica", "read-only", "health"}
@@ -129,3 +130,14 @@ def test_unknown_lag_fails(limit):
         lag_failure(streaming(), [(1, 0)], dead(), **limit)
         == "the standby's replication lag is unknown"
     )
+
+
+def test_standby_with_paused_replay_serves_no_reads():
+    machine = watching().sees(healthy(), streaming(replay_paused=True)).machine
+    assert passed(machine, PG2) == {"health"}
+
+
+def test_new_primary_passes_before_its_first_probe():
+    machine = failover().machine
+    assert not machine.looked_at
+    assert passed(machine, PG2) == PRIMARY

@@ -81,7 +81,7 @@ def test_failover_without_candidate_is_journaled_as_refused():
         story.sees(dead(PG1, story.rounds, story.at), lost)
     assert name_of(story.machine.state) is StateName.BLOCKED
     assert outcomes(story) == [IncidentOutcome.REFUSED]
-    assert story.entries[-1].sentence.startswith("Needs you: pg1 has crashed; no standby can")
+    assert story.entries[-1].sentence.startswith("Blocked: pg1 has crashed; no standby can")
 
 
 def read_only(story):
@@ -174,7 +174,7 @@ def test_failed_fence_entry_includes_advice():
     entry = story.entries[-1]
     assert entry.kind is EntryKind.TRANSITION
     assert (
-        "Needs you: pg1 has crashed; no answer from pg1. To do: failoverd confirm-fenced pg1"
+        "Blocked: pg1 has crashed; no answer from pg1. To do: failoverd confirm-fenced pg1"
         in entry.sentence
     )
 

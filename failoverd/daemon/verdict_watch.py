@@ -1,0 +1,70 @@
+"""Finds the changes of a cluster's verdict that last, so that each is logged and notified once."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+
+from failoverd.observability.verdict import LASTING_S, ClusterVerdict, Kind, Level, Problem
+
+EVERY_S, UNSETTLED_EVERY_S = 5.0, 1.0
+"""How often the verdict is reached: normally, and while a change is being timed."""
+
+_WITH_OWN_END = frozenset({Kind.KEEPER, Kind.RELAXED})
+"""The problems whose beginning and end have notifications of their own."""
+
+_WITH_OWN_BEGINNING = frozenset({Kind.FAILOVER, Kind.RESTART_FAILED, Kind.SPLIT_BRAIN})
+_CHECKS_WITH_OWN_BEGINNING = frozenset({"end_to_end", "application"})
+
+Key = tuple[Kind, str, bool]
+
+
+def _is_news(key: Key) -> bool:
+    kind, subject, _ = key
+    has_own_notice = kind is Kind.CHECK and subject in _CHECKS_WITH_OWN_BEGINNING
+    return kind not in _WITH_OWN_BEGINNING and not has_own_notice
+
+
+def _is_urgent(problem: Problem) -> bool:
+    return problem.needs_operator or problem.kind is Kind.DISK_FULL
+
+
+def _rank(levels: dict[Key, Level]) -> int:
+    return max((level.rank for level in levels.values()), default=0)
+
+
+@dataclass(slots=True)
+class VerdictWatch:
+    due_at: float = -math.inf
+    """When `has_changed` should be called next."""
+    _told: dict[Key, Level] = field(default_factory=dict)
+    """The problems that the operator has been told about."""
+    _differs_since: dict[Key, float] = field(default_factory=dict)
+    """When each problem that is not in `_told` appeared, or one that is in it disappeared."""
+
+    def has_changed(self, verdict: ClusterVerdict, now: float) -> bool:
+        """Return whether a new problem has lasted, or the level has stayed lower."""
+        problems = {
+            (problem.kind, problem.subject, problem.needs_operator): problem
+            for problem in verdict.problems
+            if problem.level is not Level.PENDING and problem.kind not in _WITH_OWN_END
+        }
+        new, gone = problems.keys() - self._told.keys(), self._told.keys() - problems.keys()
+        if any(problem.level is Level.PENDING for problem in verdict.problems):
+            gone = set()  # A problem may only be hidden, for example while the checks run.
+        self._differs_since = {key: self._differs_since.get(key, now) for key in new | gone}
+        lasting = {key for key, since in self._differs_since.items() if now - since >= LASTING_S}
+        lasting |= {key for key in new if _is_urgent(problems[key])}
+        # A notification names all present problems, so none of them is news afterwards.
+        present = {key: problem.level for key, problem in problems.items()}
+        left = {key: level for key, level in self._told.items() if key not in lasting}
+        is_lower = _rank(left) < _rank(self._told)
+        has_changed = any(map(_is_news, lasting & new)) or (
+            is_lower and verdict.level.rank < _rank(self._told)
+        )
+        if has_changed:
+            self._told = present
+        else:  # A lower level stays to be announced once the whole verdict has reached it.
+            self._told = (self._told if is_lower else left) | {k: present[k] for k in lasting & new}
+        self.due_at = now + (UNSETTLED_EVERY_S if new or gone else EVERY_S)
+        return has_changed

@@ -1,0 +1,431 @@
+"""Reach the one verdict on a cluster that status, page, check, metrics and notifications share.
+
+The verdict is a list of observed problems, the most urgent first. All is well only if the list is
+empty. docs/monitoring.md states each threshold. No decision depends on the verdict.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from failoverd.core.diagnosis.diagnosis import (
+    FINE,
+    ROW_OF,
+    Diagnosis,
+    describe,
+    fault_text,
+    how_it_stopped,
+)
+from failoverd.core.facts.cluster import NodeName, Now
+from failoverd.core.facts.sync_guarantee import parse_setting
+from failoverd.core.failover.preconditions import FailoverPreview
+from failoverd.core.failover.resuming import resume_warning
+from failoverd.core.policy import Policy
+from failoverd.core.reconcile.coverage import coverage, is_configured
+from failoverd.core.reporting.rolling_restart import step_text
+from failoverd.core.reporting.sentences import diagnosis_text, state_sentence
+from failoverd.core.reporting.synchronous import awaited_standbys, why_commits_wait
+from failoverd.core.state import states
+from failoverd.core.state.events import Trigger
+from failoverd.core.state.jobs import RECORDED, Job
+from failoverd.core.state.machine import Machine
+from failoverd.core.state.recovery import RestartPhase
+from failoverd.core.state.rolling_restart import RollingStep
+from failoverd.core.state.states import Blocked, BlockReason
+from failoverd.observability.headline import clock_time
+from failoverd.observability.ongoing_problems import Ongoing
+from failoverd.observability.synchronous_status import keeper_status
+from failoverd.text import as_sentence, listed, size, span, they
+
+MIN_FREE_BYTES = 128 << 20
+"""The free space below which the primary has no room to grow."""
+
+SILENT_S = 5.0
+"""How long a standby may receive nothing although the primary has more WAL."""
+
+BEHIND_S = 30.0
+"""How long a standby may take to receive WAL, and to replay what it has received."""
+
+LASTING_S = 10.0
+"""How long a problem must last to be notified, and a block to need an operator."""
+
+STALE_AFTER_POLLS = 3
+"""The number of missed polls after which a node's last probe result is out of date.
+
+Each poll is assumed to take the polling interval plus the full probe timeout.
+"""
+
+SENTENCE_WORDS = 16
+"""The longest sentence that leaves room for the outage in the first line of the status."""
+
+
+class Level(enum.StrEnum):
+    """How bad a problem is, in rising order."""
+
+    WELL = "well"
+    PENDING = "pending"
+    DEGRADED = "degraded"
+    CRITICAL = "critical"
+
+    @property
+    def rank(self) -> int:
+        return list(Level).index(self)
+
+
+class Kind(enum.StrEnum):
+    """The kinds of problem. The values are public."""
+
+    STARTING = "starting"
+    FAILOVER = "failover"
+    BLOCKED = "blocked"
+    SPLIT_BRAIN = "split_brain"
+    PRIMARY = "primary"
+    COMMITS_HANG = "commits_hang"
+    DISK_FULL = "disk_full"
+    RESTART_FAILED = "restart_failed"
+    PAUSED = "paused"
+    ROLLING_RESTART = "rolling_restart"
+    ASYNCHRONOUS = "asynchronous"
+    RELAXED = "relaxed"
+    KEEPER = "keeper"
+    NODE = "node"
+    REPLICATION = "replication"
+    COVERAGE = "coverage"
+    CHECK = "check"
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    kind: Kind
+    level: Level
+    sentence: str
+    subject: str = ""
+    """The node or the check that has the problem, or "" if it concerns the whole cluster."""
+    detail: str = ""
+    """An explanation that is too long for the first line of the status."""
+    needs_operator: bool = False
+    """Whether failoverd will not get out of this by itself."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterVerdict:
+    problems: tuple[Problem, ...] = ()
+
+    @property
+    def level(self) -> Level:
+        return self.problems[0].level if self.problems else Level.WELL
+
+    @property
+    def needs_operator(self) -> bool:
+        return any(problem.needs_operator for problem in self.problems)
+
+
+FailedChecks = Sequence[tuple[str, str | None]]
+"""The name and the node of each readiness check that fails."""
+
+
+def judge(
+    machine: Machine,
+    now: Now,
+    policy: Policy,
+    ongoing: Ongoing,
+    preview: FailoverPreview,
+    failed_checks: FailedChecks | None,
+) -> ClusterVerdict:
+    """Return the verdict. `failed_checks` is None while the checks have no current result."""
+    problems = [
+        *_state_problems(machine, now, policy, ongoing),
+        *_write_problems(machine, policy, ongoing),
+        *_restart_problems(machine),
+    ]
+    if _has_working_primary(machine):
+        problems += _guarantee_problems(machine, policy, ongoing)
+        problems += _standby_problems(machine, now, policy, ongoing)
+        problems += _coverage_problems(machine, now, policy, preview)
+        problems += _check_problems(failed_checks, problems)
+    problems.sort(key=lambda problem: (-problem.level.rank, not problem.needs_operator))
+    return ClusterVerdict(tuple(problems))
+
+
+def _has_working_primary(machine: Machine) -> bool:
+    """Return whether the primary works. Otherwise most other problems merely follow from that."""
+    is_calm = isinstance(machine.state, (states.Watching, states.Paused))
+    return is_calm and machine.looked_at and machine.diagnosis in FINE
+
+
+def _fitted(kind: Kind, level: Level, full: str, *shorter: str) -> Problem:
+    """Return a problem with the longest sentence that fits. What is left out is its detail."""
+    first, stop, rest = full.partition(". ")
+    if stop and len(first.split()) <= SENTENCE_WORDS:
+        return Problem(kind, level, f"{first}.", detail=rest)
+    fitting = (text for text in (full, *shorter) if len(text.split()) <= SENTENCE_WORDS)
+    sentence = next(fitting, shorter[-1])
+    return Problem(kind, level, sentence, detail="" if sentence == full else full)
+
+
+# The state of the cluster.
+def _state_problems(
+    machine: Machine, now: Now, policy: Policy, ongoing: Ongoing
+) -> Iterator[Problem]:
+    state, plan = machine.state, machine.rolling_restart
+    if (block := ongoing.block_of(machine)) is not None:
+        yield _block_problem(block, machine, now, ongoing)
+    elif machine.in_procedure or machine.is_redirecting:
+        is_planned = machine.incident is not None and machine.incident.trigger is Trigger.SWITCHOVER
+        level = Level.PENDING if is_planned or machine.is_redirecting else Level.CRITICAL
+        action = "Switching over" if is_planned else "Failing over"
+        action = "Undoing the failover" if isinstance(state, states.Reverting) else action
+        yield _fitted(Kind.FAILOVER, level, as_sentence(state_sentence(machine)), f"{action}.")
+    elif isinstance(state, states.Paused) and machine.other_writers:
+        yield _promotion_during_pause(machine)
+    elif machine.memory.primary is None and all(machine.view.report(n).round for n in policy.nodes):
+        yield Problem(Kind.PRIMARY, Level.CRITICAL, "No node is known to be the primary.")
+    elif not machine.looked_at or machine.diagnosis is None:
+        is_new = isinstance(state, states.Watching) and machine.memory.primary is not None
+        opening = f"{machine.memory.primary} is the primary. " if is_new else ""
+        yield Problem(Kind.STARTING, Level.PENDING, f"{opening}Probing every node.")
+    elif machine.diagnosis not in (Diagnosis.HEALTHY, Diagnosis.SYNC_BLOCKED):
+        yield _primary_problem(machine, machine.diagnosis)
+    elif not _has_working_primary(machine):
+        yield Problem(Kind.STARTING, Level.PENDING, "Probing every node.")
+    if isinstance(state, states.Paused):
+        detail = _pause_text(machine, now, policy)
+        yield Problem(Kind.PAUSED, Level.DEGRADED, "failoverd is paused.", detail=detail)
+    if plan is not None and plan.step is not RollingStep.FINISHED:
+        level = Level.PENDING if plan.is_active else Level.DEGRADED
+        short = f"A rolling restart {'is in progress' if plan.is_active else 'has stopped'}."
+        yield _fitted(Kind.ROLLING_RESTART, level, step_text(plan), short)
+
+
+def _primary_problem(machine: Machine, diagnosis: Diagnosis) -> Problem:
+    primary, is_suspect = machine.primary_report.name, isinstance(machine.state, states.Suspect)
+    full = state_sentence(machine) if is_suspect else diagnosis_text(machine)
+    shorter = f"{describe(primary, diagnosis)}.", f"{primary} {ROW_OF[diagnosis].summary}."
+    return _fitted(Kind.PRIMARY, Level.CRITICAL, full, *shorter)
+
+
+_BLOCKS = {
+    BlockReason.NO_FENCE_PROOF: "the old primary cannot be fenced",
+    BlockReason.NO_CANDIDATE: "no standby can take over",
+    BlockReason.LOSS_TOO_LARGE: "a failover would lose too much",
+    BlockReason.COOLDOWN: "the failover waits for the cooldown",
+    BlockReason.TOO_MANY_FAILOVERS: "the daily failover limit is reached",
+    BlockReason.NEVER_SEEN_HEALTHY: "the primary was never seen healthy",
+    BlockReason.SPLIT_BRAIN: "several nodes accept writes",
+    BlockReason.DEMOTED: "the expected primary is not writable",
+    BlockReason.PROMOTION_PENDING: "the promotion has not finished",
+    BlockReason.UNCONFIRMED: "the new primary is not confirmed",
+}
+
+
+def _block_problem(block: Blocked, machine: Machine, now: Now, ongoing: Ongoing) -> Problem:
+    fault = fault_text(machine.memory.primary, machine.diagnosis)
+    fault = fault and (how_it_stopped(machine.primary_report, machine.diagnosis) or fault)
+    opening = f"{fault}; " if fault else ""
+    short = f"{opening}{_BLOCKS[block.reason]}."
+    full = f"{opening}{as_sentence(block.why)}"
+    fits = len(full.split()) <= SENTENCE_WORDS - 2  # "Needs you" may precede it.
+    has_lasted = now.monotonic - (ongoing.blocked_since or block.since) >= LASTING_S
+    return Problem(
+        Kind.SPLIT_BRAIN if block.reason is BlockReason.SPLIT_BRAIN else Kind.BLOCKED,
+        Level.CRITICAL,
+        full if fits else short,
+        detail="" if fits else f"Why: {as_sentence(block.why)}",
+        needs_operator=has_lasted and not _ends_by_itself(block, machine, now),
+    )
+
+
+_RESTARTING = (RestartPhase.REQUESTED, RestartPhase.STARTED, RestartPhase.FAILED)
+
+
+def _ends_by_itself(block: Blocked, machine: Machine, now: Now) -> bool:
+    """Return whether something is under way that is expected to end the block."""
+    if block.reason is BlockReason.SPLIT_BRAIN:
+        return False
+    replays = (machine.memory.replay_stands.get(node) for node in machine.promotion_requested)
+    return (
+        block.reason is BlockReason.COOLDOWN
+        or machine.diagnosis is Diagnosis.RECOVERING
+        or any(restart.phase in _RESTARTING for restart in machine.restarts.values())
+        or any(replay and now.monotonic - replay.since < LASTING_S for replay in replays)
+    )
+
+
+def _promotion_during_pause(machine: Machine) -> Problem:
+    """Describe a node that was promoted during a pause, in which no state reports it."""
+    writers, primary = machine.writers, machine.memory.primary
+    if len(writers) > 1:
+        sentence, detail = f"{listed(writers)} accept writes.", "`failoverd check` shows the fix."
+        return Problem(Kind.PRIMARY, Level.CRITICAL, sentence, detail=detail, needs_operator=True)
+    sentence = f"{writers[0]} was promoted and accepts writes; do not start {primary}."
+    detail = f"To keep {writers[0]} as the primary, run `failoverd adopt {writers[0]}`."
+    return Problem(Kind.PRIMARY, Level.CRITICAL, sentence, detail=detail)
+
+
+def _pause_text(machine: Machine, now: Now, policy: Policy) -> str:
+    by, until = f" by {machine.paused_by}" if machine.paused_by else "", machine.paused_until
+    ends = "" if until is None else f"for another {span(max(0.0, until - now.wall))}, or "
+    risk = ", which may start a failover" if resume_warning(machine, policy) else ""
+    return f"It was paused{by} and takes no action {ends}until `failoverd resume`{risk}."
+
+
+# The primary.
+def _write_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> Iterator[Problem]:
+    primary = machine.memory.primary
+    if ongoing.commits_hang(machine) or machine.diagnosis is Diagnosis.SYNC_BLOCKED:
+        why = why_commits_wait(machine, policy) or "too few synchronous standbys acknowledge them"
+        full = f"Commits hang: {primary} is the primary, but {why}."
+        fits = len(full.split()) <= SENTENCE_WORDS
+        sentence, detail = (full, "") if fits else (f"Commits hang on {primary}.", f"Why: {why}.")
+        yield Problem(Kind.COMMITS_HANG, Level.CRITICAL, sentence, detail=detail)
+    free_bytes = ongoing.free_bytes.get(primary)
+    if primary is not None and free_bytes is not None and free_bytes < MIN_FREE_BYTES:
+        sentence = f"The disk of the primary {primary} has only {size(free_bytes)} free."
+        yield Problem(Kind.DISK_FULL, Level.CRITICAL, sentence, primary)
+
+
+def _restart_problems(machine: Machine) -> Iterator[Problem]:
+    for node, restart in sorted(machine.restarts.items()):
+        if restart.phase is RestartPhase.GAVE_UP:
+            sentence = f"{node} does not start, and failoverd has stopped trying."
+            yield Problem(Kind.RESTART_FAILED, Level.CRITICAL, sentence, node, needs_operator=True)
+        elif restart.phase in _RESTARTING:
+            yield Problem(Kind.NODE, Level.DEGRADED, f"{node} is being restarted.", node)
+
+
+def _guarantee_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> Iterator[Problem]:
+    """Yield each way in which commits are less protected than configured."""
+    if (relaxed := machine.relaxed) is not None:
+        full = f"{relaxed.by} has allowed asynchronous commits until {clock_time(relaxed.until)}."
+        yield _fitted(Kind.RELAXED, Level.DEGRADED, full, "Asynchronous commits are allowed.")
+    elif (sentence := _guarantee_gap(machine, policy)) and not ongoing.commits_hang(machine):
+        yield Problem(Kind.ASYNCHRONOUS, Level.DEGRADED, sentence)
+    keeper = keeper_status(machine, policy, ongoing)
+    if keeper and keeper["stopped"]:
+        yield Problem(Kind.KEEPER, Level.DEGRADED, "The keeper is not streaming.")
+    if keeper and keeper["set_aside"]:
+        sentence = "The keeper has WAL that the primary lacks: see `failoverd check`."
+        yield Problem(Kind.KEEPER, Level.DEGRADED, sentence, "set_aside")
+
+
+def _guarantee_gap(machine: Machine, policy: Policy) -> str:
+    """Say how the primary falls short of `synchronous: managed` or `strict`, or return ""."""
+    server, guarantee = machine.primary_report.server, machine.memory.promise
+    primary = machine.memory.primary
+    standbys = sum(name != primary and not node.never for name, node in policy.nodes.items())
+    wanted = min(policy.synchronous_count, standbys + policy.keeper)
+    if server is None or not policy.synchronous_managed or not wanted:
+        return ""
+    required = parse_setting(server.synchronous_standby_names)
+    if required is None:
+        return "Commits are asynchronous."
+    if required.count < wanted:
+        return f"Commits wait for only {required.count} of {wanted} standbys."
+    is_in_force = guarantee and guarantee.kept and not (guarantee.void or guarantee.impostor)
+    return "" if is_in_force else "Synchronous replication is not in force."
+
+
+# The standbys.
+def is_stale(machine: Machine, node: NodeName, now: Now, policy: Policy) -> bool:
+    """Return whether the node's last probe result is too old to be trusted."""
+    report, poll_s = machine.view.report(node), policy.interval_s + policy.timeout_s
+    return bool(report.round) and now.monotonic - report.began_at > STALE_AFTER_POLLS * poll_s
+
+
+NOT_STREAMING, RECEIVING_LATE = "not streaming", "receiving late"
+REPLAY_PAUSED, REPLAYING_LATE = "replay paused", "replaying late"
+_REPLICATION = {
+    NOT_STREAMING: "The standby {node} is not streaming.",
+    RECEIVING_LATE: f"The standby {{node}} receives WAL over {BEHIND_S:g} s late.",
+    REPLAY_PAUSED: "Replay is paused on the standby {node}.",
+    REPLAYING_LATE: f"The standby {{node}} replays WAL over {BEHIND_S:g} s late.",
+}
+
+
+def replication_fault(machine: Machine, node: NodeName, policy: Policy, ongoing: Ongoing) -> str:
+    """Return what is wrong with a standby's replication, as the status table says it, or "".
+
+    A WAL receiver that is cut off reports `streaming` until wal_receiver_timeout, so the standby's
+    progress counts too.
+    """
+    server = machine.view.server(node)
+    if server is None or not server.in_recovery:
+        return ""
+    receiving, replaying = ongoing.receiving.get(node), ongoing.replaying.get(node)
+    streams = server.receiver.streams if server.receiver else not server.receiver_readable
+    is_awaited = ongoing.commits_hang(machine) and node in awaited_standbys(machine, policy)
+    if server.replay_paused:
+        return REPLAY_PAUSED
+    if not streams or is_awaited or (receiving and receiving.stalled_s >= SILENT_S):
+        return NOT_STREAMING
+    if receiving and receiving.behind_s >= BEHIND_S:
+        return RECEIVING_LATE
+    allowed_s = BEHIND_S + server.apply_delay_ms / 1000
+    return REPLAYING_LATE if replaying and replaying.behind_s >= allowed_s else ""
+
+
+def _standby_problems(
+    machine: Machine, now: Now, policy: Policy, ongoing: Ongoing
+) -> Iterator[Problem]:
+    awaited = awaited_standbys(machine, policy) if ongoing.commits_hang(machine) else []
+    for node in sorted(policy.nodes.keys() - machine.memory.maintenance.keys() - set(awaited)):
+        restart = machine.restarts.get(node)
+        if restart is not None and restart.phase in (*_RESTARTING, RestartPhase.GAVE_UP):
+            continue
+        if not machine.view.report(node).round:
+            yield Problem(Kind.STARTING, Level.PENDING, f"Probing {node}.", node)
+        elif sentence := _why_node_does_not_work(machine, node, now, policy):
+            yield Problem(Kind.NODE, Level.DEGRADED, sentence, node)
+        elif fault := replication_fault(machine, node, policy, ongoing):
+            sentence = _REPLICATION[fault].format(node=node)
+            yield Problem(Kind.REPLICATION, Level.DEGRADED, sentence, node)
+
+
+def _why_node_does_not_work(machine: Machine, node: NodeName, now: Now, policy: Policy) -> str:
+    report, job = machine.view.report(node), machine.jobs.get(node)
+    if is_stale(machine, node, now, policy):
+        return f"{node} has not been probed recently."
+    if node == machine.memory.primary:
+        return ""
+    if job is not None and job.job is Job.REJOINING:
+        return f"{node} is rejoining."
+    if job is not None and (job.job in RECORDED or job.job is Job.DIVERGED):
+        return f"{node} is out of service."
+    if not report.heard:
+        return f"The standby {node} is down."
+    if report.server is None or not report.server.receiver_readable:
+        return f"The standby {node} cannot be queried."
+    return "" if job is None and report.is_standby else f"{node} does not follow the primary yet."
+
+
+# Readiness.
+def _coverage_problems(
+    machine: Machine, now: Now, policy: Policy, preview: FailoverPreview
+) -> Iterator[Problem]:
+    if late := machine.targets_to_redirect:
+        sentence = f"{they(late, 'does', 'do')} not point at the primary."
+        short = "Some redirect targets do not point at the primary."
+        yield replace(_fitted(Kind.COVERAGE, Level.DEGRADED, sentence, short), subject="redirect")
+    if preview.obstacles:
+        yield Problem(Kind.COVERAGE, Level.DEGRADED, "No automatic failover is possible.")
+    elif (
+        is_configured(policy)["host_loss"]
+        and not coverage(machine, now, policy, preview).host_loss.is_covered
+    ):
+        yield Problem(Kind.COVERAGE, Level.DEGRADED, "No failover would follow a host loss.")
+
+
+_REPEATED_BY = {"failover_possible": Kind.COVERAGE, "keeper": Kind.KEEPER}
+"""The checks that fail whenever there is a problem of the given kind."""
+
+
+def _check_problems(failed: FailedChecks | None, known: Sequence[Problem]) -> list[Problem]:
+    """Return a problem for each failed check that does not merely repeat a known problem."""
+    if failed is None:
+        return [Problem(Kind.STARTING, Level.PENDING, "The checks are running.", "checks")]
+    kinds = {problem.kind for problem in known}
+    broken = {p.subject for p in known if p.kind in (Kind.NODE, Kind.REPLICATION, Kind.DISK_FULL)}
+    names = {n for n, node in failed if node not in broken and _REPEATED_BY.get(n) not in kinds}
+    return [Problem(Kind.CHECK, Level.DEGRADED, f"The check {n} fails.", n) for n in sorted(names)]

@@ -1,0 +1,58 @@
+"""Each lasting change of the verdict is announced once."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.daemon.verdict_watch import VerdictWatch
+from failoverd.observability.verdict import ClusterVerdict, Kind, Level, Problem
+
+DOWN = Problem(Kind.NODE, Level.DEGRADED, "", "pg2")
+UNCOVERED = Problem(Kind.COVERAGE, Level.DEGRADED, "")
+BLOCKED = Problem(Kind.BLOCKED, Level.CRITICAL, "")
+CHECKING = Problem(Kind.STARTING, Level.PENDING, "")
+
+
+def announced(*periods):
+    """Return the seconds at which a change is announced, given (seconds, *problems) periods."""
+    verdicts = [ClusterVerdict(tuple(rest)) for seconds, *rest in periods for _ in range(seconds)]
+    watch = VerdictWatch()
+    return [second for second, verdict in enumerate(verdicts) if watch.has_changed(verdict, second)]
+
+
+def test_brief_problems_are_not_announced():
+    assert announced((5,), (9, DOWN), (1,), (9, DOWN), (30,)) == []
+
+
+def test_lasting_problem_and_its_end_are_announced_once():
+    assert announced((60, DOWN), (3,), (37, DOWN), (60,)) == [10, 110]
+
+
+def test_problems_that_appear_together_share_one_announcement():
+    assert announced((3, DOWN), (57, DOWN, UNCOVERED), (5, UNCOVERED), (60,)) == [10, 75]
+
+
+def test_later_problem_is_announced_at_the_same_level():
+    assert announced((30, DOWN), (30, DOWN, replace(DOWN, subject="pg3"))) == [10, 40]
+
+
+def test_problem_that_running_checks_hide_has_not_ended():
+    failed = Problem(Kind.CHECK, Level.DEGRADED, "", "archiver")
+    assert announced((30, failed), (30, CHECKING), (30, failed)) == [10]
+
+
+def test_full_disk_is_announced_at_once():
+    assert announced((5,), (60, Problem(Kind.DISK_FULL, Level.CRITICAL, ""))) == [5]
+
+
+def test_block_is_announced_once_when_it_comes_to_need_an_operator():
+    assert announced((10, BLOCKED), (60, replace(BLOCKED, needs_operator=True))) == [10]
+
+
+def test_problem_with_notifications_of_its_own_is_not_announced_again():
+    assert announced((60, Problem(Kind.KEEPER, Level.DEGRADED, "")), (60,)) == []
+
+
+def test_end_is_announced_although_a_problem_with_its_own_notifications_outlasts_it():
+    keeper = Problem(Kind.KEEPER, Level.DEGRADED, "")
+    assert len(announced((30, DOWN, keeper), (30, keeper), (30,))) == 2

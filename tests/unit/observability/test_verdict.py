@@ -1,0 +1,175 @@
+"""All is well only if it is seen to be, and every output gives the same verdict."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from failoverd.api.page import ClusterOnPage, page, topology
+from failoverd.core.facts.cluster import GateState, Lsn, Outcome
+from failoverd.core.readiness.survey import Check, Verdict
+from failoverd.core.state.effects import Restart
+from failoverd.observability.headline import node_state
+from failoverd.observability.status_document import readiness_document, status_document
+from failoverd.observability.verdict import Kind
+from tests.support.builders import HERE, PAIR, PG2, dead, gone, healthy, says, sender, streaming
+from tests.support.reported import reported
+from tests.support.unattended import detached_standby, down_standby
+
+MB = 1 << 20
+MANAGED = replace(PAIR, synchronous_managed=True)
+
+
+def pair(policy=PAIR):
+    return reported(policy, GateState.NONE)
+
+
+def verdict(cluster):
+    """Return the first line of the status, after checking that page and metrics agree with it."""
+    status = cluster.status()
+    line, level = status["headline"][0], status["verdict"]["level"]
+    assert cluster.metric("verdict", level=level) == 1
+    assert line.startswith("All is well") is (level == "well")
+    assert ("<title>All is well" in page([ClusterOnPage(status)], [])) is (level == "well")
+    return line
+
+
+def polled(cluster, seconds, standby_at):
+    """Poll once a second while the primary writes 1 MB a second."""
+    for second in range(1, seconds + 1):
+        cluster.sees(healthy(HERE + second * MB), standby_at(second))
+    return cluster
+
+
+def test_standby_that_is_always_one_poll_behind_is_well():
+    cluster = polled(pair(), 60, lambda second: streaming(-(second - 1) * MB))
+    assert verdict(cluster) == "All is well: pg1 is the primary."
+
+
+def test_cut_off_standby_is_not_streaming_in_headline_and_table():
+    assert "All is well" in verdict(polled(pair(), 4, lambda _: streaming()))
+    cluster = polled(pair(), 7, lambda _: streaming())
+    assert verdict(cluster) == "pg1 is the primary. The standby pg2 is not streaming."
+    assert node_state(cluster.status()["nodes"]["pg2"]) == "not streaming"
+    assert "All is well" in verdict(cluster.sees(healthy(HERE + 7 * MB), streaming(-7 * MB)))
+
+
+def test_standby_that_falls_ever_further_behind_is_late():
+    cluster = polled(pair(), 40, lambda second: streaming(-second * 1024))
+    assert "pg2 receives WAL over 30 s late." in verdict(cluster)
+
+
+@pytest.mark.parametrize(("delay_ms", "is_late"), [(0, True), (60_000, False)])
+def test_replay_that_stands_still_is_late_unless_it_is_delayed_on_purpose(delay_ms, is_late):
+    def stuck(second):
+        return streaming(-second * MB, replayed_lsn=Lsn(HERE), apply_delay_ms=delay_ms)
+
+    assert ("pg2 replays WAL over 30 s late." in verdict(polled(pair(), 32, stuck))) is is_late
+
+
+@pytest.mark.parametrize("backlog", [0, MB])
+def test_paused_replay_is_never_well_or_up_to_date(backlog):
+    paused = streaming(replay_paused=True, replayed_lsn=Lsn(HERE - backlog))
+    cluster = pair().sees(healthy(), paused)
+    assert "Replay is paused on the standby pg2." in verdict(cluster)
+    assert "up to date" not in topology(cluster.status())
+    assert node_state(cluster.status()["nodes"]["pg2"]) == "replay paused"
+
+
+def with_free(free_bytes):
+    def node(name, at):
+        report = healthy()(name, at)
+        facts = replace(report.host.facts, free_bytes=free_bytes)
+        return replace(report, host=replace(report.host, facts=facts))
+
+    return node
+
+
+def test_full_disk_is_critical_until_space_is_seen_again():
+    cluster = pair().sees(with_free(0), streaming()).sees(with_free(None), streaming())
+    assert verdict(cluster) == "The disk of the primary pg1 has only 0 bytes free."
+    assert cluster.metric("verdict", level="critical") == 1
+    assert cluster.metric("problem", kind="disk_full") == 1
+    assert "All is well" in verdict(cluster.sees(with_free(128 * MB), streaming()))
+
+
+def test_managed_commits_that_became_asynchronous_are_not_well():
+    cluster, synchronous = pair(MANAGED), healthy(sync="pg2", senders=(sender(PG2, "sync"),))
+    assert "All is well" in verdict(
+        cluster.sees(synchronous, streaming()).sees(synchronous, streaming())
+    )
+    assert "Commits are asynchronous." in verdict(cluster.sees(healthy(), streaming()))
+
+
+@pytest.mark.parametrize(("xids", "hang"), [([7] * 5, True), ([7, 8, 9, 10, 11], False)])
+def test_commits_hang_if_the_same_one_keeps_waiting_for_a_connected_standby(xids, hang):
+    cluster, senders = pair(), (sender(PG2, "sync"),)
+    for xid in xids:
+        cluster.sees(
+            healthy(sync="pg2", senders=senders, sync_waiters=1, waiting_xid=xid), streaming()
+        )
+    assert verdict(cluster).startswith("Commits hang") is hang
+    assert cluster.status()["writes_down_s"] == (4 if hang else None)
+    assert cluster.metric("commits_hang") == hang
+
+
+def test_standby_that_the_primary_has_dropped_is_not_streaming_in_the_table():
+    cluster = pair().sees(healthy(sync="pg2"), streaming())
+    assert "but pg2 is not streaming" in verdict(cluster)
+    assert node_state(cluster.status()["nodes"]["pg2"]) == "not streaming"
+
+
+def test_outage_includes_the_time_spent_shutting_down():
+    cluster = pair(replace(PAIR, restart=False))
+    for _ in range(40):
+        cluster.sees(says(Outcome.SHUTTING_DOWN), streaming())
+    for _ in range(9):
+        cluster.sees(dead(), detached_standby())
+    assert "Writes have been down for 48 s." in verdict(cluster)
+
+
+def test_old_probes_are_not_well():
+    cluster = pair()
+    cluster.at += 60
+    assert "pg2 has not been probed recently." in cluster.status()["headline"][0]
+
+
+@pytest.mark.parametrize(
+    ("checks", "expected"),
+    [
+        ((), "pg1 is the primary. The checks are running."),
+        ((Check(Verdict.WARN, "", name="archiver"),), "All is well: pg1 is the primary."),
+        (
+            (Check(Verdict.FAIL, "", name="archiver"),),
+            "pg1 is the primary. The check archiver fails.",
+        ),
+    ],
+)
+def test_all_is_well_needs_current_checks_that_do_not_fail(checks, expected):
+    cluster, readiness = pair(), readiness_document(checks, (), 0.0)
+    status = status_document("main", cluster.machine, cluster.now, PAIR, readiness=readiness)
+    assert status["headline"][0] == expected
+
+
+def test_block_needs_an_operator_only_once_it_has_lasted():
+    cluster = pair().sees(dead(), gone()).sees(dead(), gone())
+    assert verdict(cluster).startswith("Blocked: pg1 has crashed; no standby can take over")
+    for _ in range(10):
+        cluster.sees(dead(), gone())
+    assert verdict(cluster).startswith("Needs you: pg1 has crashed; no standby can take over")
+
+
+def test_block_needs_no_operator_while_the_missing_standby_is_being_restarted():
+    cluster = reported(PAIR)
+    for _ in range(20):
+        cluster.sees(dead(), down_standby())
+    assert cluster.asked(Restart)
+    assert verdict(cluster).startswith("Blocked: ")
+
+
+def test_manual_lists_every_kind_of_problem():
+    manual = (Path(__file__).parents[3] / "docs/monitoring.md").read_text()
+    rows = [line.split("|")[1] for line in manual.splitlines() if line.startswith("| `")]
+    assert [kind for kind in Kind if f"`{kind}`" not in "".join(rows)] == []
