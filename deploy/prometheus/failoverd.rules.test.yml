@@ -387,8 +387,8 @@ tests:
         exp_alerts:
           - exp_labels: {"severity": "critical", "cluster": "main", "kind": "disk_full"}
             exp_annotations:
-              summary: "main: the primary's disk is nearly full"
-              description: "Less than 128 MB are free for the data or the WAL. Free space or enlarge the disk."
+              summary: "main: a node's disk is nearly full"
+              description: "Less than 128 MB are free. `failoverd status` names the node. Free space or enlarge the disk."
               runbook_url: "docs/recovery.md#failoverddiskfull"
       - eval_time: 120s
         alertname: FailoverdReplicationDegraded

@@ -69,9 +69,9 @@ groups:
           failoverd_problem{kind="disk_full"} == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }}: the primary's disk is nearly full"
+          summary: "{{ $labels.cluster }}: a node's disk is nearly full"
           description: >-
-            Less than 128 MB are free for the data or the WAL. Free space or enlarge the disk.
+            Less than 128 MB are free. `failoverd status` names the node. Free space or enlarge the disk.
           runbook_url: docs/recovery.md#failoverddiskfull
 
       - alert: FailoverdReplicationDegraded

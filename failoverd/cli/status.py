@@ -56,7 +56,6 @@ def status_screen(status: Status) -> str:
     dead_man = status["dead_man"]
     if dead_man and not dead_man["armed"] and dead_man["why"] not in then:
         lines.append(f"The dead-man switch is not armed: {dead_man['why']}.")
-        lines.append("When armed, it stops an isolated primary so that a standby can take over.")
     lines += _readiness(status.get("readiness"))
     return visible("\n".join([*lines, leadership] if leadership else lines))
 

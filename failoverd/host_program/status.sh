@@ -78,9 +78,13 @@ keep_logged_in() {
 
 # Only routine probes ask for this, because a file system that hangs would delay a diagnosis.
 say_free_space() {
-	# shellcheck disable=SC2013 # one product per word
-	for blocks in $(stat -f -c '%a*%S' "$DATA" "$DATA/pg_wal/" 2>/dev/null); do
-		case $blocks in [0-9]*'*'[0-9]*) say free_bytes "$((${blocks%\**} * ${blocks#*\*}))" ;; esac
+	set +f
+	volumes=$(stat -f -c '%b:%a:%S' "$DATA" "$DATA/pg_wal/" "$DATA"/pg_tblspc/*/ 2>/dev/null)
+	set -f
+	for volume in $volumes; do
+		blocks=${volume#*:}
+		# Some file systems report no size at all.
+		case $volume in [1-9]*:[0-9]*:[0-9]*) say free_bytes "$((${blocks%:*} * ${blocks#*:}))" ;; esac
 	done
 }
 

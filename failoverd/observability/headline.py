@@ -43,7 +43,11 @@ def verdict_sentences(status: Status) -> list[str]:
     verdict, primary = status["verdict"], status["primary"]
     if not verdict["problems"]:
         return [f"All is well: {primary} is the primary."]
-    first, *rest = (problem["sentence"] for problem in verdict["problems"])
+    # Next to a real problem, it is no news that probes or checks are running.
+    is_pending = verdict["level"] == "pending"
+    first, *rest = (
+        p["sentence"] for p in verdict["problems"] if is_pending or p["kind"] != "starting"
+    )
     if verdict["needs_operator"]:
         return [f"Needs you: {first}", *rest]
     if verdict["problems"][0]["kind"] in ("blocked", "split_brain"):

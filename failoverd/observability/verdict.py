@@ -427,5 +427,20 @@ def _check_problems(failed: FailedChecks | None, known: Sequence[Problem]) -> li
         return [Problem(Kind.STARTING, Level.PENDING, "The checks are running.", "checks")]
     kinds = {problem.kind for problem in known}
     broken = {p.subject for p in known if p.kind in (Kind.NODE, Kind.REPLICATION, Kind.DISK_FULL)}
-    names = {n for n, node in failed if node not in broken and _REPEATED_BY.get(n) not in kinds}
-    return [Problem(Kind.CHECK, Level.DEGRADED, f"The check {n} fails.", n) for n in sorted(names)]
+    measured = {problem.subject for problem in known if problem.kind is Kind.DISK_FULL}
+    full = {node for name, node in failed if name == "disk_space" and node}
+    names = {
+        name
+        for name, node in failed
+        if name != "disk_space" and node not in broken and _REPEATED_BY.get(name) not in kinds
+    }
+    return [
+        *(
+            Problem(Kind.DISK_FULL, Level.CRITICAL, f"The disk of {node} is nearly full.", node)
+            for node in sorted(full - measured)
+        ),
+        *(
+            Problem(Kind.CHECK, Level.DEGRADED, f"The check {name} fails.", name)
+            for name in sorted(names)
+        ),
+    ]

@@ -383,7 +383,7 @@ class HostFacts:
     It is None if the host program is too old to keep a record or a lease.
     """
     free_bytes: int | None = None
-    """The free space for the data directory or the WAL, whichever is less, if it was asked for."""
+    """The least free space for the data, the WAL or a tablespace, if it was asked for."""
 
     @property
     def log_quote(self) -> str:

@@ -648,3 +648,20 @@ async def test_rejoin_does_not_print_or_leave_the_password(installation, work_di
     assert "nobody asks for" not in settings
     assert passfile.read_text() == "*:*:*:*:a word that nobody asks for\n"
     assert passfile.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.long
+async def test_rejoin_that_makes_no_progress_quotes_the_servers_log(
+    installation, work_dir, running
+):
+    pair = Pair(installation, work_dir, running)
+    postgres.stop(pair.old)
+    pair.promote()
+    arguments = await pair.arguments()
+    arguments["secret_settings"] = arguments["secret_settings"].replace(
+        f"user={ROLE}", "user=nobody"
+    )
+    assert (await pair.old_host().act("rejoin_start", **arguments)).done
+    state = await poll_until(pair.state, lambda state: state.field("last_error"), 40)
+    assert "nobody" in state.field("last_error")
+    assert "a word that nobody asks for" not in state.run.output

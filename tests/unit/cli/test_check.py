@@ -40,3 +40,18 @@ def test_clusters_are_checked_concurrently_and_reported_in_order(tmp_path, monke
 def test_note_without_node_names_only_the_cluster():
     note = {"check": "keeper", "verdict": "pass", "node": "", "sentence": "streams", "note": True}
     assert "note  main: streams" in check_lines("main", {"checks": [note]}, everything=False)
+
+
+def test_last_line_is_the_verdict_if_a_check_fails(tmp_path, monkeypatch):
+    config = tmp_path / "config.yaml"
+    config.write_text(SHORT)
+    passed = {"check": "sql", "verdict": "pass", "node": "", "sentence": "", "fix": ""}
+
+    async def check(*_):
+        return {"ready": False, "checks": [passed, {**passed, "check": "lag", "verdict": "fail"}]}
+
+    load = load_module.load
+    monkeypatch.setattr(load_module, "load", lambda file, **_: load(file, check_files=False))
+    monkeypatch.setattr(check_direct, "check_without_daemon", check)
+    result = CliRunner().invoke(cli, ["-c", str(config), "check", "--direct"])
+    assert (result.exit_code, result.stdout.splitlines()[-1]) == (1, "main: The check lag fails.")

@@ -140,6 +140,10 @@ def test_old_probes_are_not_well():
     ("checks", "expected"),
     [
         ((), "pg1 is the primary. The checks are running."),
+        (
+            (Check(Verdict.FAIL, "", name="disk_space", node=PG2),),
+            "The disk of pg2 is nearly full.",
+        ),
         ((Check(Verdict.WARN, "", name="archiver"),), "All is well: pg1 is the primary."),
         (
             (Check(Verdict.FAIL, "", name="archiver"),),

@@ -1,0 +1,61 @@
+"""Faults that leave the primary running are in the verdict, and are notified."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.machine import run
+from tests.lab.harness.planned import planned
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
+
+NOTIFY = [{"command": {"argv": ["/bin/sh", "-c", "{ cat; echo; } >>/var/lib/failoverd/notices"]}}]
+MUCH_WAL = (
+    "select count(pg_logical_emit_message(true, 'x', repeat('x', 1000)))"
+    " from (select generate_series(1, 100000)) n"
+)
+
+
+def test_cut_off_synchronous_standby_is_notified_and_so_is_its_return(lab):
+    w = planned(lab, rate=20, synchronous="managed", daemon={"notify": NOTIFY})
+    file = lab.monitor.state / "notices"
+
+    def notices():
+        lines = file.read_text().splitlines() if file.exists() else []
+        return [json.loads(line)["sentence"] for line in lines]
+
+    w.wait(lambda: w.status()["verdict"]["level"] == "well", 60, "all is well")
+    lab.part(w.pg1, w.pg2)
+    w.wait(notices, 40, "the change is notified")
+    screen = lab.monitor.failoverd("status").stdout
+    for text in (screen.splitlines()[0], notices()[0]):
+        assert "Commits are asynchronous. The standby pg2 is not streaming." in text
+    assert "standby  not streaming" in screen
+    assert lab.monitor.metric("failoverd_verdict", level="degraded") == 1
+
+    lab.heal()
+    w.wait(lambda: "All is well" in notices()[-1], 120, "the return is notified")
+    assert len(notices()) == 2, notices()
+
+
+@pytest.mark.systemd
+def test_full_disk_is_critical_before_and_after_the_failover(lab):
+    site = FailoverdSite.build(lab, settings={"rejoin_delay": "0s"})
+    primary = site.primary
+
+    def output(command):
+        return site.monitor.failoverd(command, check=False, timeout_s=60).stdout
+
+    run(["mount", "-o", "remount,size=300M", primary.home])
+    primary.run(["sh", "-c", "cat /dev/zero >/var/lib/postgresql/dump"], check=False)
+    site.wait(lambda: "has only 0 bytes free" in output("status"), "the disk is named", 15)
+    assert site.monitor.status()["verdict"]["level"] == "critical"
+
+    primary.run(["psql", "-X", "-c", MUCH_WAL], user="postgres", check=False)
+    site.wait(lambda: site.monitor.status()["primary"] != primary.name, "it has failed over", 60)
+    full = f"The disk of {primary.name} is nearly full."
+    site.wait(lambda: full in output("status"), "the old primary's disk is named", 60)
+    assert f"FAIL  main/{primary.name}: disk_space" in output("check")
