@@ -175,7 +175,7 @@ class StepNotices:
         ended_s = (
             entry.last_worked_s_ago if entry.ends_outage and not entry.outage_has_gap else None
         )
-        ended = "" if ended_s is None else f"Writes were down for {ended_s:.1f} s."
+        ended = "" if ended_s is None else f"Writes were down for at most {ended_s:.1f} s."
         yield from (_led_by(ended, n) for n in restart_notices(cluster, after, entry, number, at))
         yield from relaxation_notices(cluster, before, after, entry, at)
         change = notice(cluster, before, after, entry, number, at, policy)
