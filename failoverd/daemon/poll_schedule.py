@@ -28,6 +28,11 @@ from failoverd.probe.node import Attention
 from failoverd.transport.ssh import SshConnectionPool
 
 HOST_LOOK_EVERY_S = 10.0
+STREAMING_STANDBY_EVERY_S = 30.0
+"""Seconds between the costly probes of a standby that works: of its host, and of a new session.
+
+Any doubt about the cluster ends this, so a failover does not depend on it.
+"""
 
 SURVEY_EVERY_S, SURVEY_AGAIN_S = 300.0, 45.0
 """Seconds between readiness probes of a node: while all checks pass, and while one fails."""
@@ -126,8 +131,11 @@ class PollSchedule:
         calm = is_calm(machine.state)
         soon = now + BEATS_APART_S  # Allow for the previous poll having started late.
         report = machine.view.report(name)
+        routine_s = self._budget.host_look_every_s
+        if calm and _is_working_standby(machine, name):
+            routine_s = max(routine_s, STREAMING_STANDBY_EVERY_S)
         due = (
-            soon - self._host_at >= self._budget.host_look_every_s
+            soon - self._host_at >= routine_s
             or name not in machine.memory.calibrations
             or _is_fenced_but_streaming(machine, name)
             or (self._was_silent and report.heard and not report.host.look.ok)
@@ -139,7 +147,7 @@ class PollSchedule:
         write = policy.write_check and is_primary and soon - self._wrote_at >= write_every_s
         fresh_every_s = policy.fresh_interval_s
         if not is_primary:  # A new connection costs ten times as much as a query on the open one.
-            fresh_every_s = max(fresh_every_s, self._budget.host_look_every_s)
+            fresh_every_s = max(fresh_every_s, routine_s)
         elif not all(report.heard for report in machine.view.daemons.values()):
             fresh_every_s = 0.0  # Another daemon cannot reach the primary and needs our report.
         # A poll that starts slightly early must not skip the probe.
@@ -172,6 +180,15 @@ def is_calm(state: State) -> bool:
 
 DOWN_HOST_EVERY_S = 2.0
 """How often to probe the host of a server that does not respond, to see whether it has crashed."""
+
+
+def _is_working_standby(machine: Machine, name: NodeName) -> bool:
+    report = machine.view.report(name)
+    server, facts = machine.view.server(name), report.host.facts
+    if server is None or facts is None or name in machine.jobs:
+        return False
+    streams = server.receiver is not None and server.receiver.streams
+    return streams and report.fresh.ok and report.host.look.ok and bool(facts.processes)
 
 
 def _may_be_down(machine: Machine, name: NodeName) -> bool:

@@ -90,13 +90,28 @@ def test_unreachable_host_is_probed_once_more_when_its_server_responds_again():
     assert probed == [True, True, False, False]
 
 
-def test_new_connection_is_tried_every_second_on_primary_and_every_ten_on_standby():
+@pytest.mark.parametrize(
+    ("node", "expected"), [(streaming(), [0, 30]), (cut_off(), [0, 10, 20, 30])]
+)
+def test_host_of_a_standby_is_probed_less_often_while_it_streams(node, expected):
+    machine, schedule = watching().sees(healthy(), node).machine, PollSchedule(PollBudget())
+    probed = [
+        after
+        for after in range(31)
+        if schedule.attention(
+            PG2, Instant(100.0 + after), machine, PAIR, doubt=False, primary_address=None
+        ).host
+    ]
+    assert probed == expected
+
+
+def test_new_connection_is_tried_every_second_on_primary_and_rarely_on_standby():
     daemon = watching()
-    for node, expected in ((PG1, list(range(21))), (PG2, [0, 10, 20])):
+    for node, expected in ((PG1, list(range(31))), (PG2, [0, 30])):
         schedule = PollSchedule(PollBudget())
         tried = [
             after
-            for after in range(21)
+            for after in range(31)
             if schedule.attention(
                 node, Instant(100.0 + after), daemon.machine, PAIR, doubt=False,
                 primary_address=None,
