@@ -21,6 +21,15 @@ end_receiver() {
 	case $title in 'postgres: '*walreceiver*) kill_one TERM "$1" ;; esac
 }
 
+# A promotion ends with a fatal error if it cannot remove the file that the server started with. One
+# that is under way has removed the file itself, after it created a WAL file on a new timeline.
+restore_signal_file() {
+	# shellcheck disable=SC2010 # only the names of WAL files are kept
+	case $(ls "$DATA/pg_wal/" | grep -E '^[0-9A-F]{24}$' | tail -n 1) in
+	"$(printf '%08X' "$CONTROL_TIMELINE")"*) true >>"$DATA/standby.signal" && owned "$DATA/standby.signal" ;;
+	esac
+}
+
 # Freeze the standby. restore_command stays active, because archived WAL holds commits that the new
 # primary needs.
 verb_freeze() {
@@ -28,9 +37,7 @@ verb_freeze() {
 	name_frozen_slot
 	case $CONTROL_STATE in 'in archive recovery') ;; *) not_done not_frozen "the server is not in recovery" ;; esac
 	forget_lease # A lease from an earlier time as the primary would kill the server once it is promoted.
-	# A promotion ends with a fatal error if it cannot remove the file that the server started with.
-	[ -e "$DATA/standby.signal" ] || [ -e "$DATA/recovery.signal" ] ||
-		{ true >>"$DATA/standby.signal" && owned "$DATA/standby.signal"; } 2>/dev/null
+	[ -e "$DATA/standby.signal" ] || [ -e "$DATA/recovery.signal" ] || restore_signal_file 2>/dev/null
 	NEW_SETTINGS="primary_slot_name = '$FROZEN_SLOT'
 primary_conninfo = ''
 max_standby_archive_delay = '0'

@@ -299,3 +299,15 @@ async def test_standby_whose_signal_file_was_removed_can_be_promoted_after_a_fre
     (standby.data_dir / "standby.signal").unlink()
     assert (await servers.host_client(standby).act("freeze")).done
     assert postgres.sql(standby, "select pg_promote()") == "t"
+
+
+async def test_freeze_during_a_promotion_leaves_no_signal_file_on_the_new_primary(standby):
+    waits = "touch ending; for _ in $(seq 300); do [ -e proceed ] || sleep 0.1; done"
+    postgres.sql(standby, f"alter system set recovery_end_command = {sql_literal(waits)}")
+    postgres.sql(standby, "select pg_reload_conf(), pg_sleep(0.2), pg_promote(false)")
+    servers.wait_until((standby.data_dir / "ending").exists, "the promotion is nearly finished")
+    await host_client(standby).act("freeze")
+    (standby.data_dir / "proceed").touch()
+    is_standby = "select pg_is_in_recovery()"
+    servers.wait_until(lambda: postgres.sql(standby, is_standby) == "f", "it is promoted")
+    assert not (standby.data_dir / "standby.signal").exists()
