@@ -144,7 +144,9 @@ select format('select %L', 'secret_trial=?' || key), format($$select 'secret_tri
          unnest(array['stop', 'dict', 'ths', 'affix', 'syn', 'rules']) suffix, concat(m[2], '.', suffix) file
    where name = 'SHAREDIR' and oid >= 16384 and (pg_stat_file(setting || '/tsearch_data/' || file, true)).size is not null
   union
-  select 'file:' || option_value, format($$select length(pg_read_binary_file(%L, 0, 0))::text$$, option_value)
+  -- Opening a named pipe, whose size is 0, would block.
+  select 'file:' || option_value,
+         format($$select case (pg_stat_file(%1$L)).size when 0 then 0 else length(pg_read_binary_file(%1$L, 0, 0)) end::text$$, option_value)
     from pg_foreign_table, pg_options_to_table(ftoptions) where option_name = 'filename'
      and ftserver in (select s.oid from pg_foreign_server s join pg_foreign_data_wrapper w on w.oid = srvfdw where fdwname = 'file_fdw')
 ) trial(key, question) where key !~ '[[:cntrl:]]' order by key limit 200 \gexec

@@ -191,3 +191,13 @@ async def test_what_fails_only_in_use_is_found(installation, primary, standby):
     assert description.trials["session:TimeZone=Asia/Tokyo"] == Trial()
     assert "Asia/Tokyo" in description.installed[Resource.TIME_ZONE]
     assert not list(standby.data_dir.glob("pgsql_tmp*"))
+
+
+async def test_named_pipe_of_a_foreign_table_is_not_opened(primary):
+    os.mkfifo(primary.data_dir / "feed", 0o644)
+    postgres.sql(
+        primary,
+        "create extension file_fdw; create server s foreign data wrapper file_fdw;"
+        " create foreign table feed (n int) server s options (filename 'feed')",
+    )
+    assert (await description_of(primary)).trials.get("file:feed") == Trial("0")
