@@ -21,7 +21,7 @@ from failoverd.core.state.machine import Machine
 from failoverd.daemon.cluster_tasks import is_out_of_memory
 from failoverd.daemon.end_to_end import ChangedResult
 from failoverd.daemon.polling import WatchedCluster
-from failoverd.effects.compare_data import NotCompared, missing_data
+from failoverd.effects.compare_data import MOST_ATTEMPTS, NotCompared, missing_data
 from failoverd.effects.context import Attempt, EffectContext
 from failoverd.observability import log
 from failoverd.text import as_sentence, listed, on_one_line
@@ -203,7 +203,7 @@ class Handover:
             return machine.view.report(change.old).host.look.ok
 
         is_reported, reason = False, f"the host of {change.old} does not respond"
-        while True:
+        for _ in range(MOST_ATTEMPTS):
             if responds(self._watched.machine):
                 nodes = self._watched.nodes
                 try:

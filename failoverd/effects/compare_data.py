@@ -24,6 +24,9 @@ MOST_FILES = 500
 FIRST_POSITION = 1 << 20
 """No WAL record has a lower position. A page with one is new, or belongs to an index build."""
 
+MOST_ATTEMPTS = 10
+"""How often a comparison is repeated if a host does not answer. It may be too slow every time."""
+
 ROUND_TRIP_S = 3.0
 OUTDATED_PROGRAM = "failoverd's helper program on the host is too old: run failoverd setup"
 

@@ -26,7 +26,7 @@ from failoverd.core.state.results import (
     Rejoined,
     Rejoining,
 )
-from failoverd.effects.compare_data import NotCompared, missing_data
+from failoverd.effects.compare_data import MOST_ATTEMPTS, NotCompared, missing_data
 from failoverd.effects.context import (
     Attempt,
     EffectContext,
@@ -249,7 +249,7 @@ async def _start_on_host(attempt: Attempt, effect: Rejoin, *, again: bool = Fals
         )
         return Rejoining(False, attempt.evidence(sentence))
     if effect.compares_data and not (effect.begun or effect.copied):
-        await _keep_only_copy(attempt, primary)
+        await _keep_only_copy(attempt, effect)
     source = primary if request is None or request.source is None else attempt.at(request.source)
     if source.name not in context.nodes:
         raise _failed(attempt, effect, f"{source.name} is no longer in the configuration")
@@ -280,12 +280,13 @@ async def _start_on_host(attempt: Attempt, effect: Rejoin, *, again: bool = Fals
     return _in_progress(attempt, effect, attempt.done(started, "not_started"))
 
 
-async def _keep_only_copy(attempt: Attempt, primary: Attempt) -> None:
+async def _keep_only_copy(attempt: Attempt, effect: Rejoin) -> None:
     """End an automatic rejoin that would overwrite data that the primary should have, but lacks."""
+    primary = attempt.at(effect.primary)
     try:
         missing = await missing_data(attempt.node, primary.node, COMPARE_LIMIT_S)
     except NotCompared as error:
-        if error.is_transient:
+        if error.is_transient and effect.attempt < MOST_ATTEMPTS:
             why = f"{attempt.name} could not be compared with {primary.name} yet: {error}"
             raise attempt.not_done(why, "no_answer") from None
         return

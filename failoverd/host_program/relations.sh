@@ -71,7 +71,7 @@ verb_page_positions() {
 
 # For each path in FD_pages, report `relation=PATH NAME` if it belongs to a table or index, and
 # `obsolete=PATH` if it does not, or if a vacuum may have truncated it since this server's promotion.
-# A path whose database cannot be queried gets neither.
+# A path whose database is too damaged to be queried gets neither.
 verb_relation_names() {
 	find_data_dir
 	script=$(
@@ -102,6 +102,11 @@ END
 	) || not_done not_named "$(complaint "$script")"
 	output=$(printf '%s\n' "$script" | sql "$FD_seconds")
 	case $? in 124 | 137) not_done not_named "the server did not answer within $FD_seconds s" ;; esac
+	case $LINE_END$output in
+	*"${LINE_END}relation="*) ;;
+	*pg_hba.conf* | *authentication* | *password* | *'too many '* | *'database system is'* | *'canceling statement'* | \
+		*'terminating connection'* | *'server closed'*) not_done not_named "$(complaint "$output")" ;;
+	esac
 	printf '%s\n' "$output" | grep -aE '^(relation|obsolete)='
 	finish 0 named ""
 }

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 
 import pytest
 
+from failoverd.core.facts.cluster import Epoch, NodeName
+from failoverd.core.state.effects import Rejoin
 from failoverd.demo import postgres
 from failoverd.demo.postgres import Binaries
+from failoverd.effects import compare_data, rejoin
 from failoverd.effects.compare_data import NotCompared, missing_data
+from failoverd.effects.context import Attempt, NotDone
 from failoverd.text import sql_literal
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
@@ -108,3 +113,34 @@ async def test_server_that_is_down_is_not_compared(primary, standby):
     postgres.stop(standby)
     with pytest.raises(NotCompared, match="on pg2"):
         await missing(primary, standby)
+
+
+async def test_refused_login_does_not_turn_a_dropped_table_into_missing_data(primary, standby):
+    postgres.sql(primary, "create database shop")
+    replicate(primary, standby, TABLE.format("dropped"), "shop")
+    postgres.kill(primary)
+    postgres.sql(standby, "select pg_promote()")
+    postgres.sql(standby, "drop table dropped", database="shop")
+    rules = standby.data_dir / "pg_hba.conf"
+    rules.write_text(f"local shop all reject\n{rules.read_text()}")
+    postgres.sql(standby, "select pg_reload_conf(), pg_sleep(0.2)")
+    with pytest.raises(NotCompared, match=r"pg_hba\.conf"):
+        await missing(primary, standby)
+
+
+async def test_comparison_that_always_times_out_delays_a_rejoin_only_for_a_while(
+    primary, standby, monkeypatch
+):
+    monkeypatch.setattr(compare_data, "ROUND_TRIP_S", 1 - rejoin.COMPARE_LIMIT_S)
+    slow = standby.directory / "pg_controldata"
+    slow.write_text("#!/bin/sh\nsleep 3\n")
+    slow.chmod(0o755)
+    context, name = effect_context(primary, standby), NodeName("pg2")
+    node = context.nodes[name]
+    node = replace(node, arguments={**node.arguments, "bin_dir": str(slow.parent)})
+    attempt = Attempt(replace(context, nodes={**context.nodes, name: node}), name, "")
+    first = Rejoin(attempt.name, NodeName("pg1"), Epoch(1), False, 0, compares_data=True)
+    with pytest.raises(NotDone) as raised:
+        await rejoin._keep_only_copy(attempt, first)
+    assert "could not be compared" in raised.value.result.evidence.sentence
+    await rejoin._keep_only_copy(attempt, replace(first, attempt=compare_data.MOST_ATTEMPTS))
