@@ -11,7 +11,6 @@ import enum
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
 
 from failoverd.core.diagnosis.diagnosis import GONE
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Outcome, ServerFacts
@@ -87,7 +86,8 @@ class Question:
         return self.node == self.machine.memory.primary
 
 
-class Rule(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Rule:
     """A condition under which a node fails some of the checks."""
 
     reason: str
