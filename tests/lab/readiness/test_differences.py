@@ -55,7 +55,9 @@ def test_application_access_rules_and_other_differences_are_reported_but_do_not_
 
     check, diff = failoverd(lab, "check"), failoverd(lab, "diff", "pg2")
     assert (check.returncode, diff.returncode) == (1, 1)
-    (failure,) = [line for line in check.stdout.splitlines() if "breaking_differences" in line]
+    *lines, verdict = check.stdout.splitlines()
+    assert "The check breaking_differences fails." in verdict
+    (failure,) = [line for line in lines if "breaking_differences" in line]
     assert failure.startswith("FAIL  main/pg2:")
     assert OF_THE_SHOP in failure
     assert "warn  main/pg2: risky_differences: full_page_writes is off, but on" in check.stdout
