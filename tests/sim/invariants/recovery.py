@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from failoverd.core.facts.cluster import GateState, NodeName, ProofKind
+from failoverd.core.facts.cluster import GateState, Guard, NodeName, ProofKind
 from failoverd.core.policy import Mode
 from failoverd.core.state.effects import Restart
 from failoverd.core.state.events import OperatorAcknowledges
@@ -123,7 +123,10 @@ class RecoveryChecks:
         if before is None or after is None or not (before.closed and after.this_boot):
             return
         for name, host in self.world.hosts.items():
-            is_unseen = not host.up and not machine.view.report(name).is_standby
+            report = machine.view.report(name)
+            facts = report.host.facts if report.host.look.ok and report.host_of_now else None
+            is_standby = report.is_standby or (facts is not None and facts.guard is not Guard.NONE)
+            is_unseen = not host.up and not is_standby
             if name != primary and is_unseen and not machine.kept_out(name):
                 self.fail(f"{d.name} opens the gate of {primary}, and cannot see {name}")
 
