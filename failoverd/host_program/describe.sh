@@ -204,7 +204,11 @@ verb_describe() {
 	# Only the error of a trial is passed on, because another may quote a configuration file.
 	printf '%s\n' "$described" | awk 'is_asked && sub(/^psql:[^ ]* ERROR: +/, "") { print "secret_trial=!" $0 }
 		{ is_asked = /^secret_trial=[?]/ } /^(secret_[a-z_]+|tls_files|database_count)=/'
-	say_library_trials | grep -a '^secret_trial='
+	{
+		SCRATCH=
+		say_library_trials
+		[ -z "$SCRATCH" ] || rm -rf "$SCRATCH" # bash 4 runs no exit trap in a pipeline
+	} | grep -a '^secret_trial='
 	timeout -k 1 2 locale -a 2>/dev/null | sed 's/^/locale=/'
 	say_limits
 	{ read -r name </proc/sys/kernel/hostname && say host_name "$name"; } 2>/dev/null
