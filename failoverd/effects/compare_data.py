@@ -12,14 +12,18 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
 
 from failoverd.core.facts.cluster import HOST_PROGRAM, Lsn, Outcome
 from failoverd.core.readiness.comparison.missing_data import MissingData
 from failoverd.effects.context import Node, failure_text
 from failoverd.transport.host import HostAnswer
 
-MOST_FILES = 500
-"""How many of the shorter files are examined. Those that lack the most come first."""
+Sizes = Mapping[str, tuple[int, int]]
+"""The kilobytes of each file in the original and in the copy."""
+
+MOST_FILES = 1000
+"""How many of the shorter files are examined."""
 
 FIRST_POSITION = 1 << 20
 """No WAL record has a lower position. A page with one is new, or belongs to an index build."""
@@ -46,7 +50,7 @@ class NotCompared(Exception):  # noqa: N818  # named after the outcome
 async def missing_data(original: Node, copy: Node, limit_s: float) -> tuple[MissingData, ...]:
     """Return the data that `copy` lacks and `original` has. Raises NotCompared.
 
-    `copy` is a standby of `original`, or has been promoted in its place. Each of up to three steps
+    `copy` is a standby of `original`, or has been promoted in its place. Each of up to four steps
     takes at most `limit_s` on the hosts.
     """
     originals, copies = await asyncio.gather(
@@ -61,25 +65,50 @@ async def missing_data(original: Node, copy: Node, limit_s: float) -> tuple[Miss
             f"{copy.name} is not a standby or the direct successor of {original.name}"
         )
     shorter = await asyncio.to_thread(_shorter_files, originals, copies)
+    paths = await _with_replayed_pages(original, shorter, position, limit_s)
+    missing = await _confirmed(copy, {path: shorter[path] for path in paths}, limit_s)
+    if not missing and len(shorter) > MOST_FILES:
+        raise NotCompared(f"{len(shorter)} files differ in size, and {MOST_FILES} were examined")
+    return missing
+
+
+async def _with_replayed_pages(
+    original: Node, shorter: Sizes, position: int, limit_s: float
+) -> list[str]:
+    """Return the shorter files whose first missing page was written before `position`."""
     if not shorter:
-        return ()
-    pages = " ".join(f"{path}:{actual}" for path, (_, actual) in shorter.items())
+        return []
+    examined = islice(shorter.items(), MOST_FILES)
+    pages = " ".join(f"{path}:{actual}" for path, (_, actual) in examined)
     positions = await _call(original, "page_positions", limit_s, pages=pages)
     _require_done(original, positions)
-    paths = [
+    return [
         page[1]
         for page in filter(None, map(_PAGE.fullmatch, positions.fields.get("page", ())))
         if page[1] in shorter and FIRST_POSITION <= (int(page[2]) << 32 | int(page[3])) <= position
     ]
+
+
+async def _confirmed(copy: Node, suspects: Sizes, limit_s: float) -> tuple[MissingData, ...]:
+    """Name the files that belong to a relation of the copy and have not grown since.
+
+    A database that is created or moved by copying files has old pages, and may have arrived since.
+    """
+    if not suspects:
+        return ()
+    named = await _call(copy, "relation_names", limit_s, pages=" ".join(suspects))
+    _require_done(copy, named)
+    paths = [path for path in suspects if path not in named.fields.get("obsolete", ())]
     if not paths:
         return ()
-    named = await _call(copy, "relation_names", limit_s, pages=" ".join(paths))
-    _require_done(copy, named)
+    again = await _call(copy, "relation_sizes", limit_s)
+    _require_done(copy, again)
+    sizes = await asyncio.to_thread(lambda: dict(_sizes(again.fields)))
     names = dict(line.partition(" ")[::2] for line in named.fields.get("relation", ()))
     return tuple(
-        MissingData(names.get(path, path), path, shorter[path][0] << 10, shorter[path][1] << 10)
+        MissingData(names.get(path, path), path, suspects[path][0] << 10, suspects[path][1] << 10)
         for path in paths
-        if path not in named.fields.get("obsolete", ())
+        if sizes.get(path, 0) <= suspects[path][1]
     )
 
 
@@ -111,14 +140,14 @@ def _shared_position(originals: HostAnswer, copies: HostAnswer) -> int | None:
         return None
 
 
-def _shorter_files(originals: HostAnswer, copies: HostAnswer) -> dict[str, tuple[int, int]]:
-    """Return the files that are shorter in the copy, each with its two sizes in kilobytes."""
+def _shorter_files(originals: HostAnswer, copies: HostAnswer) -> Sizes:
+    """Return the files that are shorter in the copy. Those that lack the most come first."""
     expected, actual = dict(_sizes(originals.fields)), dict(_sizes(copies.fields))
     if (len(expected), len(actual)) != (originals.number("files"), copies.number("files")):
         raise NotCompared("a list of files is incomplete")
     paths = [path for path, kilobytes in expected.items() if actual.get(path, 0) < kilobytes]
     paths.sort(key=lambda path: actual.get(path, 0) - expected[path])
-    return {path: (expected[path], actual.get(path, 0)) for path in paths[:MOST_FILES]}
+    return {path: (expected[path], actual.get(path, 0)) for path in paths}
 
 
 def _sizes(fields: Mapping[str, Sequence[str]]) -> Iterator[tuple[str, int]]:

@@ -71,6 +71,7 @@ verb_page_positions() {
 
 # For each path in FD_pages, report `relation=PATH NAME` if it belongs to a table or index, and
 # `obsolete=PATH` if it does not, or if a vacuum may have truncated it since this server's promotion.
+# If a crash has erased the times of vacuums, a file of exactly the size in pg_class counts as vacuumed.
 # A path whose database is too damaged to be queried gets neither.
 verb_relation_names() {
 	find_data_dir
@@ -88,7 +89,9 @@ select case when datname is null then format($$select 'obsolete=' || unnest(%L::
        else format($$\connect -reuse-previous=on "dbname='%s'"
          select case when relpersistence = 'p' and relation not in (select relid from pg_stat_progress_vacuum)
                       and (pg_is_in_recovery() or coalesce(
-                           greatest(pg_stat_get_last_vacuum_time(relation), pg_stat_get_last_autovacuum_time(relation)) <
+                           greatest(pg_stat_get_last_vacuum_time(relation), pg_stat_get_last_autovacuum_time(relation),
+                                    case when reltuples >= 0 and relpages * current_setting('block_size')::bigint = (pg_stat_file(path, true)).size
+                                         then pg_stat_get_bgwriter_stat_reset_time() end) <
                            (select max(modification) from pg_ls_waldir() where name like '%%.history'), true))
                      then 'relation=' || path || ' ' || regexp_replace(current_database() || '.' || relation, '[[:cntrl:]]', '?', 'g')
                      else 'obsolete=' || path end

@@ -95,6 +95,36 @@ async def test_stopped_old_primary_is_compared_with_what_its_successor_kept(prim
     assert file_of(standby, "vacuumed").stat().st_size == 0
     assert (await missing(primary, standby)).keys() == {"postgres.public.short"}
 
+    postgres.sql(standby, "checkpoint")
+    postgres.kill(standby)  # A crash erases the statistics.
+    servers.start(standby)
+    assert (await missing(primary, standby)).keys() == {"postgres.public.short"}
+
+
+async def test_file_that_arrives_during_the_comparison_is_not_missing(
+    primary, standby, monkeypatch
+):
+    replicate(primary, standby, TABLE.format("late"))
+    file, call = file_of(standby, "late"), compare_data._call
+    content = file.read_bytes()
+    os.truncate(file, 0)
+
+    async def call_after_arrival(node, verb, *arguments, **extra):
+        if verb == "relation_names":
+            file.write_bytes(content)
+        return await call(node, verb, *arguments, **extra)
+
+    monkeypatch.setattr(compare_data, "_call", call_after_arrival)
+    assert await missing(primary, standby) == {}
+
+
+async def test_files_beyond_the_limit_are_not_claimed_to_be_complete(primary, standby, monkeypatch):
+    monkeypatch.setattr(compare_data, "MOST_FILES", 1)
+    postgres.sql(standby, "select pg_wal_replay_pause(), pg_sleep(0.3)")
+    postgres.sql(primary, TABLE.format("first") + TABLE.format("second"))
+    with pytest.raises(NotCompared, match="1 were examined"):
+        await missing(primary, standby)
+
 
 async def test_table_in_a_tablespace_is_compared(installation, work_dir, running, primary):
     space = primary.directory / "space"
