@@ -548,10 +548,14 @@ class Clusters:
         is_busy = machine.in_procedure and metrics.ongoing.block_of(machine) is None
         if is_busy or now.monotonic < watch.due_at:
             return
-        if watch.has_changed(metrics.verdict, now.monotonic):
+        has_changed = watch.has_changed(metrics.verdict, now.monotonic)
+        standing = self.supervisors[cluster].leadership.standing
+        must_notify = watch.must_notify(standing, now.monotonic, has_changed=has_changed)
+        if has_changed or must_notify:
             document = verdict_notice(self.status(cluster), machine, now.wall, metrics.policy)
-            log_verdict_notice(document)
-            if self.supervisors[cluster].leadership.standing.leads:
+            if has_changed:
+                log_verdict_notice(document)
+            if must_notify:
                 self._notifications.note(document)
 
     def probed(self, cluster: str, report: NodeReport) -> None:

@@ -5,10 +5,14 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field
 
+from failoverd.core.leadership import LeadershipStatus
 from failoverd.observability.verdict import LASTING_S, ClusterVerdict, Kind, Level, Problem
 
 EVERY_S, UNSETTLED_EVERY_S = 5.0, 1.0
 """How often the verdict is reached: normally, and while a change is being timed."""
+
+UNNOTICED_S = 40.0
+"""How long a failed leader can go unnoticed: the longest lease, and a margin."""
 
 _WITH_OWN_END = frozenset({Kind.KEEPER, Kind.RELAXED})
 """The problems whose beginning and end have notifications of their own."""
@@ -41,6 +45,22 @@ class VerdictWatch:
     """The problems that the operator has been told about."""
     _differs_since: dict[Key, float] = field(default_factory=dict)
     """When each problem that is not in `_told` appeared, or one that is in it disappeared."""
+    _owed_until: float = -math.inf
+    """Until when a change that was seen as a follower is notified by becoming the leader."""
+
+    def must_notify(self, standing: LeadershipStatus, now: float, *, has_changed: bool) -> bool:
+        """Return whether this daemon notifies the verdict now.
+
+        A new leader repeats a change that its predecessor may not have lived to notify.
+        """
+        if standing.leads:
+            is_owed, self._owed_until = now < self._owed_until, -math.inf
+            return has_changed or is_owed
+        if has_changed or (now < self._owed_until and not standing.leader):
+            self._owed_until = math.inf
+        if standing.leader:
+            self._owed_until = min(self._owed_until, now + UNNOTICED_S)
+        return False
 
     def has_changed(self, verdict: ClusterVerdict, now: float) -> bool:
         """Return whether a new problem has lasted, or the level has stayed lower."""

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
+from failoverd.core.leadership import LeadershipStatus
 from failoverd.daemon.verdict_watch import VerdictWatch
 from failoverd.observability.verdict import ClusterVerdict, Kind, Level, Problem
 
@@ -56,3 +59,17 @@ def test_problem_with_notifications_of_its_own_is_not_announced_again():
 def test_end_is_announced_although_a_problem_with_its_own_notifications_outlasts_it():
     keeper = Problem(Kind.KEEPER, Level.DEGRADED, "")
     assert len(announced((30, DOWN, keeper), (30, keeper), (30,))) == 2
+
+
+@pytest.mark.parametrize(
+    ("leader_fails_at", "leads_at", "notified"), [(5, 6, [6]), (5, 500, [500]), (100, 101, [])]
+)
+def test_new_leader_notifies_a_change_that_its_predecessor_may_have_missed(
+    leader_fails_at, leads_at, notified
+):
+    def standing(second):
+        return LeadershipStatus("etcd", second >= leads_at, "other" * (second < leader_fails_at))
+
+    watch = VerdictWatch()
+    seconds = [s for s in range(600) if watch.must_notify(standing(s), s, has_changed=s == 1)]
+    assert seconds == notified
