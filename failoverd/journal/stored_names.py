@@ -81,6 +81,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "repeated",
             "repeated_until",
             "restarts",
+            "switch_fired",
             "undo_incomplete",
         }
     ),

@@ -116,6 +116,8 @@ class IncidentSummary(Takeover):
     outcome: str
     trigger: str
     diagnosis: str
+    switch_fired: NotRequired[bool]
+    """Whether the diagnosis is `crashed` because the dead-man switch stopped the primary."""
     suspected: str
     began: str
     ended: str

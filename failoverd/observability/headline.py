@@ -204,10 +204,13 @@ def cause(incident: IncidentSummary) -> str:
     primary = incident["old_primary"] or "the old primary"
     if incident["diagnosis"] == WELL:
         return f"an operator asked to replace {primary}"
-    return what_happened_to(primary, incident["diagnosis"])
+    switch_fired = incident.get("switch_fired", False)
+    return what_happened_to(primary, incident["diagnosis"], switch_fired=switch_fired)
 
 
-def what_happened_to(primary: str, diagnosis: str) -> str:
+def what_happened_to(primary: str, diagnosis: str, *, switch_fired: bool = False) -> str:
+    if switch_fired:
+        return f"{primary} was stopped by its dead-man switch"
     return f"{primary} {_HAPPENED.get(diagnosis, 'did not respond normally')}"
 
 

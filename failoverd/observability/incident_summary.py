@@ -102,6 +102,7 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
         "blocked": block is not None,
         "trigger": str(decided.trigger),
         "diagnosis": decided.diagnosis,
+        "switch_fired": decided.switch_fired,
         "suspected": iso_time(suspected_at),
         "began": iso_time(decided_at),
         "ended": iso_time(ended_at),

@@ -60,7 +60,8 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
     elif first or (moved and entry.to_state in _STATES_WITH_REASON):
         yield on_one_line(entry.statement)
     elif moved and entry.from_state is StateName.SUSPECT and entry.to_state is StateName.FENCING:
-        yield f"Failover started: {what_happened_to(old, entry.diagnosis)}"
+        cause = what_happened_to(old, entry.diagnosis, switch_fired=entry.switch_fired)
+        yield f"Failover started: {cause}"
     elif entry.answer == ANSWERS[results.Fenced]:
         yield f"{old} is fenced"
     elif entry.answer == ANSWERS[results.Salvaged] and entry.salvaged_bytes:

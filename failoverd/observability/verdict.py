@@ -224,7 +224,8 @@ def _block_problem(block: Blocked, machine: Machine, now: Now, ongoing: Ongoing)
     fault = fault_text(machine.memory.primary, machine.diagnosis)
     fault = fault and (how_it_stopped(machine.primary_report, machine.diagnosis) or fault)
     opening = f"{fault}; " if fault else ""
-    short = f"{opening}{_BLOCKS[block.reason]}."
+    label = _BLOCKS[block.reason]
+    short = f"{opening}{label}."
     full = f"{opening}{as_sentence(block.why)}"
     fits = len(full.split()) <= SENTENCE_WORDS - 2  # "Needs you" may precede it.
     has_lasted = now.monotonic - (ongoing.blocked_since or block.since) >= LASTING_S
@@ -232,7 +233,7 @@ def _block_problem(block: Blocked, machine: Machine, now: Now, ongoing: Ongoing)
         Kind.SPLIT_BRAIN if block.reason is BlockReason.SPLIT_BRAIN else Kind.BLOCKED,
         Level.CRITICAL,
         full if fits else short,
-        detail="" if fits else f"Why: {as_sentence(block.why)}",
+        detail="" if fits else f"Why: {as_sentence(block.why.removeprefix(f'{label}: '))}",
         needs_operator=has_lasted and not _ends_by_itself(block, machine, now),
     )
 

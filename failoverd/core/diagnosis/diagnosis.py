@@ -375,12 +375,17 @@ def describe(node: str, diagnosis: Diagnosis) -> str:
     return f"{node} {row.summary}: {row.detail}" if has_reason else f"{node} {row.summary}"
 
 
+def was_stopped_by_switch(primary: NodeReport, diagnosis: Diagnosis | None) -> bool:
+    facts = primary.host.facts
+    return diagnosis is Diagnosis.CRASHED and facts is not None and facts.dead_man == FIRED
+
+
 def how_it_stopped(primary: NodeReport, diagnosis: Diagnosis | None) -> str:
     """Describe a primary that counts as crashed but did not crash as the primary, or return ""."""
     facts = primary.host.facts
     if diagnosis is not Diagnosis.CRASHED or facts is None:
         return ""
-    if facts.dead_man == FIRED:
+    if was_stopped_by_switch(primary, diagnosis):
         return f"{primary.name} was stopped by its dead-man switch"
     ran_as_standby = facts.control_state is ControlState.IN_ARCHIVE_RECOVERY
     return f"{primary.name} is down, and last ran as a standby" if ran_as_standby else ""

@@ -247,6 +247,8 @@ class Outage:
     """Whether failoverd was not watching when the outage began."""
     incident: Epoch = Epoch(0)
     """The number of the last failover that was attempted during the outage, or 0."""
+    hangs_since: Instant | None = None
+    """Since when commits have been hanging, if the primary has not failed yet."""
 
 
 @dataclass(frozen=True)

@@ -39,6 +39,9 @@ def track_outage(
         # The primary is back, but its commits still hang.
         has_gap = known.has_gap or is_gap(known.last_failed, primary.began_at, policy)
         return replace(known, last_failed=primary.began_at, has_gap=has_gap)
+    if diagnosis is Diagnosis.SYNC_BLOCKED:
+        is_known = known is not None and known.hangs_since is not None
+        return known if is_known else Outage(before.primary_lsn_at, hangs_since=primary.began_at)
     if diagnosis in FINE:
         return None
     if not accepts_no_writes(diagnosis, memory):
@@ -56,7 +59,10 @@ def track_outage(
         last_worked, failed_by = _start(evidence, primary.began_at, diagnosis, policy)
     if known is not None and known.failed_by is not None and known.last_worked is not None:
         last_worked = min(known.last_worked, last_worked or known.last_worked)
-    return Outage(last_worked, failed_by, primary.began_at, is_gap(last_worked, failed_by, policy))
+    has_gap = is_gap(last_worked, failed_by, policy)
+    if known is not None and known.hangs_since is not None and not has_gap:
+        last_worked, failed_by = known.last_worked, known.hangs_since
+    return Outage(last_worked, failed_by, primary.began_at, has_gap)
 
 
 def _start(

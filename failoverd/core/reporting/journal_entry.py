@@ -11,7 +11,7 @@ import operator
 from dataclasses import dataclass, field, fields, replace
 from typing import NamedTuple
 
-from failoverd.core.diagnosis.diagnosis import FINE, diagnose
+from failoverd.core.diagnosis.diagnosis import FINE, diagnose, was_stopped_by_switch
 from failoverd.core.diagnosis.memory import (
     NO_MATTER,
     OF_ONE_PROCESS,
@@ -224,6 +224,8 @@ class JournalEntry:
     """The seconds since the primary was last seen failing, if this entry ends an outage."""
     outage_has_gap: bool = False
     """Whether failoverd was not watching when that outage began or ended."""
+    switch_fired: bool = False
+    """Whether the dead-man switch stopped the primary, if this entry starts a failover."""
     command: str = ""
     """The operator's command in words, if it was given during an incident."""
     commits_hang: bool = False
@@ -301,6 +303,9 @@ def journal_entry(
         old_primary_hold=hold_of(after, before.memory.primary) if succeeded else None,
         left_behind=before.left_behind if succeeded else Inventory(),
         restarts=restart_results(before, after),
+        switch_fired=before.incident is None
+        and after.incident is not None
+        and was_stopped_by_switch(after.primary_report, after.diagnosis),
         command=event_text(event)
         if number and isinstance(event, events.Command) and is_held
         else "",

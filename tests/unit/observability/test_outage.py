@@ -5,11 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import GateState, Outcome
+from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.state.effects import Redirect
 from failoverd.core.state.events import OperatorAcknowledges, OperatorFailover, Trigger
 from failoverd.core.state.recovery import RestartPhase, ServerRestart
 from failoverd.core.state.states import Blocked
-from failoverd.observability.headline import outage_text
+from failoverd.observability.headline import cause, outage_text
 from failoverd.observability.history import Incidents
 from failoverd.observability.incident_summary import summary
 from tests.support.builders import PAIR, PG1, cut_off, dead, healthy, says, sender, streaming
@@ -136,3 +137,21 @@ async def test_outage_without_a_failover_lasts_until_commits_no_longer_hang(tmp_
     assert await history_of(cluster, tmp_path / "hanging") == [("false_alarm", "at least 0.0 s", 1)]
     cluster.sees(healthy(), streaming())
     assert await history_of(cluster, tmp_path / "resumed") == [("false_alarm", "9.0 s", 9)]
+
+
+async def test_outage_begins_when_commits_began_to_hang(tmp_path):
+    cluster = reported(NO_RESTARTS, GateState.NONE)
+    for _ in range(8):
+        cluster.sees(healthy(sync="pg2", sync_waiters=1), cut_off())
+    crashed(cluster, 1).sees(healthy(), streaming())
+    assert await history_of(cluster, tmp_path) == [("false_alarm", "9.0 s", 1)]
+
+
+def test_primary_that_its_switch_stopped_is_not_said_to_have_crashed():
+    cluster = reported(NO_RESTARTS, GateState.NONE)
+    for _ in range(2):
+        cluster.sees(down_primary(GateState.NONE, dead_man=FIRED), cut_off())
+    assert cause(summary_of(cluster.promotes_pg2())) == "pg1 was stopped by its dead-man switch"
+    assert cause(summary_of(crashed(reported(NO_RESTARTS, GateState.NONE)).promotes_pg2())) == (
+        "pg1 crashed"
+    )
