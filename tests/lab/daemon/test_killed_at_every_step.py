@@ -10,6 +10,7 @@ import json
 import os
 import sys
 import time
+import traceback
 from pathlib import Path
 
 import pytest
@@ -143,9 +144,11 @@ def _try_points(directory: Path, remaining: list[tuple[Procedure, Point]]) -> No
                 try:
                     reached = tried(s, procedure, point)
                 except Exception as error:  # noqa: BLE001  # record it and try the other points
-                    results.append(Tried(procedure, point, reached=True, wrong=str(error)))
+                    # A bare assertion has no message, and an empty text would count as a pass.
+                    wrong = "".join(reversed(traceback.format_exception(error)))
+                    results.append(Tried(procedure, point, reached=True, wrong=wrong))
                     keep(results[-1])
-                    (directory / f"wrong-{number}.txt").write_text(f"{point.name}\n{error}")
+                    (directory / f"wrong-{number}.txt").write_text(f"{point.name}\n{wrong}")
                     break
                 if point.way is Way.JOURNAL and not reached:
                     exhausted.add(point.fate)
@@ -155,8 +158,7 @@ def _try_points(directory: Path, remaining: list[tuple[Procedure, Point]]) -> No
     sys.stdout.write(f"\n{figures(results, _still_to_try(remaining, exhausted))}\n")
     every_decision_comes_out_the_same(directory)
     now_wrong = [item for item in results[len(done) :] if item.wrong]
-    wrong = [f"{item.point.name}: {item.wrong.partition(chr(10))[0]}" for item in now_wrong]
-    assert wrong == []
+    assert [f"{item.point.name}: {item.wrong}" for item in now_wrong] == []
 
 
 def _still_to_try(remaining: list[tuple[Procedure, Point]], exhausted: set[Fate]) -> str:
