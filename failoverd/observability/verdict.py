@@ -162,6 +162,8 @@ def _fitted(kind: Kind, level: Level, full: str, *shorter: str) -> Problem:
         return Problem(kind, level, f"{first}.", detail=rest)
     fitting = (text for text in (full, *shorter) if len(text.split()) <= SENTENCE_WORDS)
     sentence = next(fitting, shorter[-1])
+    if sentence != full and full.startswith(opening := f"{sentence.removesuffix('.')} ("):
+        return Problem(kind, level, sentence, detail=f"Why: {full[len(opening) : -2]}.")
     return Problem(kind, level, sentence, detail="" if sentence == full else full)
 
 
@@ -245,9 +247,11 @@ def _ends_by_itself(block: Blocked, machine: Machine, now: Now) -> bool:
     """Return whether something is under way that is expected to end the block."""
     if block.reason is BlockReason.SPLIT_BRAIN:
         return False
+    is_promoted = any(machine.view.report(node).writable for node in machine.promotion_requested)
     replays = (machine.memory.replay_stands.get(node) for node in machine.promotion_requested)
     return (
         block.reason is BlockReason.COOLDOWN
+        or (block.reason is BlockReason.PROMOTION_PENDING and is_promoted)
         or machine.diagnosis is Diagnosis.RECOVERING
         or any(restart.phase in _RESTARTING for restart in machine.restarts.values())
         or any(replay and now.monotonic - replay.since < LASTING_S for replay in replays)

@@ -11,10 +11,12 @@ from failoverd.api.page import ClusterOnPage, page, topology
 from failoverd.core.facts.cluster import GateState, Lsn, Outcome
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.state.effects import Restart
+from failoverd.core.state.states import Blocked, BlockReason
 from failoverd.observability.headline import node_state
 from failoverd.observability.status_document import readiness_document, status_document
-from failoverd.observability.verdict import Kind
+from failoverd.observability.verdict import Kind, Level, _ends_by_itself, _fitted
 from tests.support.builders import HERE, PAIR, PG2, dead, gone, healthy, says, sender, streaming
+from tests.support.failover_stages import NEW_PRIMARY, promoting
 from tests.support.reported import reported
 from tests.support.unattended import detached_standby, down_standby
 
@@ -171,6 +173,22 @@ def test_block_needs_no_operator_while_the_missing_standby_is_being_restarted():
         cluster.sees(dead(), down_standby())
     assert cluster.asked(Restart)
     assert verdict(cluster).startswith("Blocked: ")
+
+
+def test_detail_does_not_repeat_the_sentence():
+    sentence, cause = "pg1 cannot be assessed.", " ".join(["cause"] * 20)
+    problem = _fitted(Kind.PRIMARY, Level.CRITICAL, f"{sentence[:-1]} ({cause}).", sentence)
+    assert (problem.sentence, problem.detail) == (sentence, f"Why: {cause}.")
+
+
+def test_pending_promotion_needs_no_operator_once_the_standby_accepts_writes():
+    cluster = promoting()
+    block = Blocked(BlockReason.PROMOTION_PENDING, "", cluster.now.monotonic, cluster.now.monotonic)
+    later = replace(cluster.now, monotonic=cluster.now.monotonic + 20)
+    assert not _ends_by_itself(block, cluster.machine, later)
+    view = cluster.machine.view
+    view = replace(view, nodes={**view.nodes, PG2: NEW_PRIMARY(PG2, cluster.now.monotonic)})
+    assert _ends_by_itself(block, replace(cluster.machine, view=view), later)
 
 
 def test_manual_lists_every_kind_of_problem():
