@@ -348,7 +348,7 @@ def in_order(s: Stage, procedure: Procedure, old: DatabaseHost, timeline: int) -
 def _ended(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
     """Assert that the journal's latest incident has ended with an outcome that fits the servers."""
     history = json.loads(s.w.lab.monitor.failoverd("history", "--json").stdout)
-    latest = next((incident for incident in history if incident["id"] is not None), None)
+    latest = next((incident for incident in history if isinstance(incident["id"], int)), None)
     if procedure is Procedure.SWITCHOVER and s.old is old:
         assert latest is None or latest["outcome"] in ("cancelled", "reverted", "succeeded")
         return
