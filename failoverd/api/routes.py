@@ -18,6 +18,7 @@ from failoverd.core.state.machine import Machine
 from failoverd.observability.documents import RecentSeries, Status
 from failoverd.observability.history import Incidents
 from failoverd.observability.incident_records import Number
+from failoverd.observability.verdict import NOT_STREAMING
 from failoverd.text import visible
 
 DIGITS = 18
@@ -262,4 +263,7 @@ async def _role(request: web.Request) -> web.Response:
         raise web.HTTPNotFound(reason=f"no such node; expected one of {', '.join(sorted(nodes))}")
     check = HealthCheck(CheckKind(request.match_info["role"]), streaming=True)
     reason = why_check_fails(check, source.machine_of(cluster), node)
+    # A WAL receiver that is cut off reports `streaming` until it times out.
+    if not reason and nodes[node].get("replication_fault") == NOT_STREAMING:
+        reason = "this standby receives no WAL"
     return web.json_response({"ok": not reason, "reason": reason}, status=503 if reason else 200)

@@ -93,6 +93,7 @@ from failoverd.observability.recent_samples import RecentHours
 from failoverd.observability.rolling_restart import restart_plan_document
 from failoverd.observability.status_document import changes as changed_checks
 from failoverd.observability.status_document import readiness_document, status_document
+from failoverd.observability.verdict import Symptoms, symptoms
 from failoverd.probe.readiness import daemon_host_readiness
 
 NewCluster = tuple[Supervisor, Mapping[tuple[str, str, str], int], Mapping[tuple[str, str], int]]
@@ -205,7 +206,12 @@ class Clusters:
         )
         # The lambda defers the lookup, because the cluster's metrics may not exist yet.
         monitor.block_of = lambda machine: self._metrics.clusters[name].ongoing.block_of(machine)  # noqa: PLW0108
+        monitor.symptoms = lambda: self._symptoms(name)
         return monitor
+
+    def _symptoms(self, name: str) -> Symptoms:
+        metrics = self._metrics.clusters[name]
+        return symptoms(metrics.machine, metrics.ongoing)
 
     async def _daemon_host_readiness(self, name: str) -> DaemonHostReadiness:
         settings = self._configuration.daemon

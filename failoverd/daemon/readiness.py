@@ -55,6 +55,7 @@ from failoverd.daemon.poll_schedule import PollBudget
 from failoverd.daemon.polling import WatchedCluster
 from failoverd.effects.context import Node
 from failoverd.effects.rehearse import rehearse
+from failoverd.observability.verdict import Symptoms
 from failoverd.probe.readiness import look_at_host_readiness, look_at_server_readiness
 from failoverd.transport.addresses import resolve
 from failoverd.transport.fence_agent import PowerState, power
@@ -439,6 +440,8 @@ class ReadinessMonitor:
         """A callback that returns the latest results of connecting as an application does."""
         self.block_of: Callable[[Machine], Blocked | None] = lambda _: None
         """A callback that returns why a failover is blocked, even while it is being retried."""
+        self.symptoms: Callable[[], Symptoms] = Symptoms
+        """A callback that returns what the polls have observed. A change outdates the checks."""
 
     @property
     def is_of_now(self) -> bool:
@@ -480,7 +483,8 @@ class ReadinessMonitor:
         return None if host is None else host.inventory
 
     def _situation(self) -> Situation:
-        return situation_of(self._watched.machine, clock.now(), self._watched.policy)
+        situation = situation_of(self._watched.machine, clock.now(), self._watched.policy)
+        return replace(situation, roles=(*situation.roles, self.symptoms()))
 
     async def run(self) -> None:
         """Keep running the readiness checks until cancelled.
@@ -693,7 +697,7 @@ class ReadinessMonitor:
             watched.machine, state=self.block_of(watched.machine) or watched.machine.state
         )
         survey = survey_of(self._findings, machine, clock.now(), watched.policy, timing)
-        survey = replace(survey, end_to_end=self.end_to_end())
+        survey = replace(survey, end_to_end=self.end_to_end(), silent=self.symptoms().silent)
         standing = watched.leadership.standing
         survey = replace(survey, shared=None if standing.kind == "none" else standing)
         if not standing.leads:

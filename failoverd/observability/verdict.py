@@ -287,7 +287,7 @@ def _write_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> Itera
         yield Problem(Kind.COMMITS_HANG, Level.CRITICAL, sentence, detail=detail)
     free_bytes = ongoing.free_bytes.get(primary)
     if primary is not None and free_bytes is not None and free_bytes < MIN_FREE_BYTES:
-        sentence = f"The disk of the primary {primary} has only {size(free_bytes)} free."
+        sentence = f"The disk of the primary {primary} has {size(free_bytes)} free."
         yield Problem(Kind.DISK_FULL, Level.CRITICAL, sentence, primary)
 
 
@@ -369,6 +369,26 @@ def replication_fault(machine: Machine, node: NodeName, policy: Policy, ongoing:
         return RECEIVING_LATE
     allowed_s = BEHIND_S + server.apply_delay_ms / 1000
     return REPLAYING_LATE if replaying and replaying.behind_s >= allowed_s else ""
+
+
+@dataclass(frozen=True, slots=True)
+class Symptoms:
+    """The observed problems that the readiness checks report too."""
+
+    silent: frozenset[NodeName] = frozenset()
+    """The standbys that receive no WAL."""
+    is_disk_full: bool = False
+
+
+def symptoms(machine: Machine, ongoing: Ongoing) -> Symptoms:
+    """Return the symptoms. None appears at the moment of a crash, when probes would slow us."""
+    silent = (
+        node
+        for node, progress in ongoing.receiving.items()
+        if progress.stalled_s >= SILENT_S and _has_working_primary(machine)
+    )
+    free_bytes = ongoing.free_bytes.get(machine.memory.primary, MIN_FREE_BYTES)
+    return Symptoms(frozenset(silent), free_bytes < MIN_FREE_BYTES)
 
 
 def _standby_problems(

@@ -35,7 +35,7 @@ MAX_HELD_TRANSACTIONS = 10_000
 
 
 def streaming(survey: Survey, node: NodeName) -> Check | None:
-    """The standby is streaming on the primary's timeline."""
+    """The standby receives and replays WAL on the primary's timeline."""
     server = survey.view.server(node)
     if node == survey.primary or survey.primary is None:
         return None
@@ -75,7 +75,19 @@ def streaming(survey: Survey, node: NodeName) -> Check | None:
             f" {survey.memory.timeline}"
         )
         return fails(message, here(f"failoverd rejoin {node}"))
-    return passes(f"this standby streams from {server.receiver.sender_host}")
+    return _progress(survey, node, server.receiver.sender_host, is_paused=server.replay_paused)
+
+
+def _progress(survey: Survey, node: NodeName, upstream: str, *, is_paused: bool) -> Check:
+    """Judge a standby whose WAL receiver reports that it streams."""
+    if node in survey.silent:
+        reach = as_postgres(node, f"ping {shell_word(upstream)}", "check the network")
+        return fails(f"this standby receives no WAL from {upstream}", reach)
+    if is_paused:
+        resume = psql("select pg_wal_replay_resume()")
+        note = "if its log names a setting that is too low, raise that and restart it instead"
+        return warns("replay is paused on this standby", as_postgres(node, resume, note))
+    return passes(f"this standby streams from {upstream}")
 
 
 def history(survey: Survey, node: NodeName) -> Check | None:

@@ -366,6 +366,8 @@ class Survey:
     objectives: tuple[Objective, ...] = ()
     accepted_differences: tuple[str, ...] = ()
     """The setting `accept_differences`: patterns for node differences that checks should ignore."""
+    silent: frozenset[NodeName] = frozenset()
+    """The standbys that receive no WAL, although their WAL receiver may report that it streams."""
 
     def server_look(self, node: NodeName) -> Look:
         return self.found.server_looks.get(node, NOT_TRIED)

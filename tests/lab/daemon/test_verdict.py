@@ -51,7 +51,7 @@ def test_full_disk_is_critical_before_and_after_the_failover(lab):
 
     run(["mount", "-o", "remount,size=300M", primary.home])
     primary.run(["sh", "-c", "cat /dev/zero >/var/lib/postgresql/dump"], check=False)
-    site.wait(lambda: "has only 0 bytes free" in output("status"), "the disk is named", 15)
+    site.wait(lambda: "has 0 bytes free" in output("status"), "the disk is named", 15)
     assert site.monitor.status()["verdict"]["level"] == "critical"
 
     primary.run(["psql", "-X", "-c", MUCH_WAL], user="postgres", check=False)

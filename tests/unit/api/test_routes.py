@@ -14,7 +14,8 @@ from failoverd.api.routes import application
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.state.events import OperatorMaintains
 from failoverd.observability.metrics import Metrics, exposition
-from tests.support.builders import cut_off, healthy, watching
+from tests.support.builders import HERE, cut_off, healthy, streaming, watching
+from tests.support.reported import reported
 from tests.support.scripted_failover import PG2, POLICY, failover
 from tests.support.status_source import Source
 
@@ -105,3 +106,8 @@ async def test_role_routes_answer_like_the_health_ports(source, client):
     assert await passing() == ["/primary/pg2"]
     source.story = watching().sees(healthy(), cut_off())
     assert await passing() == ["/primary/pg1"], "only the routes demand a stream"
+    source.story = reported()
+    source.status = lambda _: source.story.status()
+    for second in range(1, 8):
+        source.story.sees(healthy(HERE + second), streaming())
+    assert await passing() == ["/primary/pg1"], "its receiver has not timed out yet"

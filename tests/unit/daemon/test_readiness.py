@@ -19,6 +19,8 @@ from failoverd.core.state.events import (
 )
 from failoverd.daemon.poll_schedule import PollBudget
 from failoverd.daemon.readiness import ReadinessMonitor, situation_of
+from failoverd.observability.ongoing_problems import Ongoing
+from failoverd.observability.verdict import symptoms
 from tests.support.builders import (
     HOSTS,
     PG2,
@@ -142,3 +144,15 @@ async def test_checks_wait_for_a_primary_that_missed_its_first_probe():
     assert not waiting.done()
     watched.machine = watching().machine
     await waiting
+
+
+def test_results_are_outdated_when_a_full_disk_has_room_again():
+    daemon = watching()
+    watched = SimpleNamespace(machine=daemon.machine, policy=daemon.policy)
+    checks = ReadinessMonitor(watched, FailoverTiming, None, None, None, PollBudget())
+    ongoing = Ongoing(free_bytes={daemon.machine.memory.primary: 0})
+    checks.symptoms = lambda: symptoms(daemon.machine, ongoing)
+    judged = checks._situation()
+    assert judged.is_still(checks._situation())
+    ongoing.free_bytes[daemon.machine.memory.primary] = 1 << 30
+    assert not judged.is_still(checks._situation())

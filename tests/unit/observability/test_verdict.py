@@ -91,7 +91,7 @@ def with_free(free_bytes):
 
 def test_full_disk_is_critical_until_space_is_seen_again():
     cluster = pair().sees(with_free(0), streaming()).sees(with_free(None), streaming())
-    assert verdict(cluster) == "The disk of the primary pg1 has only 0 bytes free."
+    assert verdict(cluster) == "The disk of the primary pg1 has 0 bytes free."
     assert cluster.metric("verdict", level="critical") == 1
     assert cluster.metric("problem", kind="disk_full") == 1
     assert "All is well" in verdict(cluster.sees(with_free(128 * MB), streaming()))

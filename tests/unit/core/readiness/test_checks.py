@@ -280,6 +280,8 @@ BROKEN = [
     ("other_failoverd", of_server(PG1, other_daemons=("192.0.2.99",)), FAIL, "192.0.2.99",
      "observe"),
     ("streaming", sees(PG2, receiver=None), FAIL, "not receiving WAL", "failoverd rejoin pg2"),
+    ("streaming", sees(PG2, replay_paused=True), WARN, "paused", "pg_wal_replay_resume"),
+    ("streaming", whole(silent={PG2}), FAIL, "receives no WAL", "ping"),
     ("streaming", sees(PG2, receiver=NAMELESS), FAIL, "(waiting)", "failoverd rejoin pg2"),
     ("streaming", sees(PG2, primary_slot_name="failoverd_frozen_7"), FAIL, "detached", "reset"),
     ("streaming", remembers(timeline=2), FAIL, "the primary is on timeline 2", "rejoin"),
