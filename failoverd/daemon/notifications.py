@@ -255,8 +255,10 @@ def _loss_notice(
         what = loss.sentence
     else:
         return None
-    message = _message(NoticeKind.DATA_LOST, as_sentence(f"Data loss is confirmed: {what}"), "")
-    return message | _context(cluster, after, entry, entry.of_incident or incident, at)
+    number = entry.of_incident or incident
+    advice = f"failoverd report {number} --cluster {cluster}" if number else ""
+    message = _message(NoticeKind.DATA_LOST, as_sentence(f"Data loss is confirmed: {what}"), advice)
+    return message | _context(cluster, after, entry, number, at)
 
 
 def restart_notices(

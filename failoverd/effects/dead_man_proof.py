@@ -28,7 +28,7 @@ from failoverd.effects.fence_evidence import (
     outside_proof,
     sign_of_life,
 )
-from failoverd.text import listed, span, they
+from failoverd.text import listed, they
 
 LOOK_EVERY_S = 0.1
 LOOK_AT_HOST_S = 0.5
@@ -80,8 +80,8 @@ async def dead_man_expired(effect: Fence, attempt: Attempt) -> FenceProof:
     if is_watched and context.boottime() >= watched_until(arming, context.renewals):
         await _check_views(arming, attempt)
     sentence = (
-        "the node's dead-man switch has stopped it, after no contact with failoverd or"
-        f" {listed(sorted(arming.standbys))} for {span(context.boottime() - renewed)}"
+        "it is down, or its dead-man switch has stopped it, because failoverd and"
+        f" {listed(sorted(arming.standbys))} no longer renew its lease"
     )
     return outside_proof(ProofKind.DEAD_MAN_EXPIRED, attempt, context.monotonic(), sentence)
 

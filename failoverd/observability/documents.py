@@ -85,6 +85,8 @@ class Takeover(TypedDict):
     outage_observed: NotRequired[bool]
     """Whether failoverd watched the whole outage. If not, only the bounds are reliable."""
     lost_bytes: int | None
+    lost_commits: NotRequired[int | None]
+    """The transactions that only the old primary has, or None unless all were counted."""
     loss_proven: bool
     synchronous_only: bool
     """Whether the loss is proven only for commits that waited for a synchronous standby."""

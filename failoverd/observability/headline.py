@@ -220,7 +220,7 @@ _HAPPENED = {
     "hung": "hung",
     "half_hung": "stopped accepting connections",
     "unwritable": "could no longer write",
-    "unreachable": "was unreachable, as was its host",
+    "unreachable": "was unreachable",
     "recovering": "was recovering",
     "partitioned": "was unreachable from failoverd",
 }
@@ -232,6 +232,8 @@ def _loss_clause(incident: IncidentSummary) -> str:
         return "and the data loss is not known yet"
     if incident.get("synchronous_only"):
         return "and no synchronous commit was lost"
+    if commits := incident.get("lost_commits"):
+        return f"and {_commits(commits)} {'was' if commits == 1 else 'were'} lost"
     if proven:
         return f"and {size(lost)} of WAL were lost" if lost else "and no data was lost"
     return f"and {unproven_loss_text(lost)}"
@@ -427,6 +429,8 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
             return "no synchronous commit"
         # Some role or database skips the wait, so acknowledged commits may be missing.
         return f"{f'{size(lost)} (estimate)' if lost else 'unknown'}, but no synchronous commit"
+    if commits := incident.get("lost_commits"):
+        return _commits(commits)
     if proven:
         return size(lost) if lost else "nothing"
     return f"{size(lost)} (estimate)" if lost else "unknown"
@@ -440,7 +444,11 @@ def _diverged_text(incident: IncidentSummary) -> str:
     commits, exact = incident.get("diverged_commits"), incident.get("diverged_commits_exact")
     if not commits:
         return "nothing" if exact else "unknown"
-    return f"{'' if exact else 'at least '}{commits} {'commit' if commits == 1 else 'commits'}"
+    return f"{'' if exact else 'at least '}{_commits(commits)}"
+
+
+def _commits(count: int) -> str:
+    return f"{count} {'commit' if count == 1 else 'commits'}"
 
 
 def _forecast(status: Status) -> str:

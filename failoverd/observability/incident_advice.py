@@ -105,9 +105,9 @@ def _split_brain_steps(records: Told) -> Iterator[str]:
     for divergence in latest(records):
         if divergence.complete and not divergence.commits:
             continue
-        if rejoin := rejoin_of(divergence.node, records):
+        if rejoin_of(divergence.node, records):
             yield (
-                f"{rejoin} The transactions that only {divergence.node} had are no longer in its"
+                f"The transactions that only {divergence.node} had are no longer in its"
                 " data directory. To inspect them, run pg_waldump on the WAL that was kept"
                 " (docs/recovery.md)."
             )

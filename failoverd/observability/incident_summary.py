@@ -150,14 +150,17 @@ def _takeover(records: Told) -> Takeover:
     confirmed = next(((a, e) for a, e in records if e.to_state is StateName.SETTLING), None)
     election, loss, length = last_election(records), last_loss(records), outage(records)
     fenced = (entry.runs for _, entry in records if entry.answer == ANSWERS[Fenced] and entry.runs)
+    old = old_primary_of(records) or next((runs[0].node for runs in fenced), None)
+    counts = (d.commits for d in latest(records) if d.node == old and d.complete and not d.running)
     return {
-        "old_primary": old_primary_of(records) or next((runs[0].node for runs in fenced), None),
+        "old_primary": old,
         "new_primary": election.candidate if election and confirmed is not None else None,
         "outage_s": length.measured_s,
         "outage_min_s": length.min_s,
         "outage_max_s": length.max_s,
         "outage_observed": length.is_observed,
         "lost_bytes": None if loss is None else loss.lost_bytes,
+        "lost_commits": next(counts, None),
         "loss_proven": loss is not None and loss.proven,
         "synchronous_only": loss is not None and loss.synchronous_only,
         "bypasses": list(map(str, bypasses_of(records))),

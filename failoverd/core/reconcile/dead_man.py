@@ -398,7 +398,8 @@ def why_no_proof(machine: Machine, now: Now, policy: Policy) -> str:
     """Return why the switch could not fence the primary if its host were lost now, or ""."""
     arming = machine.dead_man
     if arming is None or not arming.can_prove:
-        return f"the dead-man switch is not armed: {why_not_armed(machine, now, policy)}"
+        why = why_not_armed(machine, now, policy)
+        return f"the dead-man switch is not armed{' yet' if why == _ABOUT_TO_ARM else f': {why}'}"
     for report in map(machine.view.report, sorted(arming.standbys)):
         if not report.is_standby or report.host.look.outcome not in (Outcome.OK, Outcome.NOT_TRIED):
             part = "host" if report.is_standby else "server"

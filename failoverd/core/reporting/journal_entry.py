@@ -264,7 +264,12 @@ def journal_entry(
     if not is_command_or_reply and not owed and not durable_change(before, after):
         return None
     election = _election_of_step(before, after, policy)
-    parts = [part.text for part in entry_parts(before, event, after, policy, election)]
+    described = entry_parts(before, event, after, policy, election)
+    # Alerts quote this entry. That a block also disarms the switch is left to the log.
+    is_block = isinstance(after.state, states.Blocked) and any(p.is_state for p in described)
+    parts = [
+        p.text for p in described if p.is_state or not is_block or p.kind != EntryKind.DEAD_MAN
+    ]
     # The advice comes last, because it ends with a command and is cut off in reports.
     parts.sort(key=lambda text: ADVICE_SEPARATOR in text)
     is_held = before.incident is not None or isinstance(before.state, states.Blocked)

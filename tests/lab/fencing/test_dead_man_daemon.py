@@ -68,7 +68,7 @@ def test_isolated_primary_stops_itself_before_standby_is_promoted(lab):
     assert account.lost == ()
     assert account.outage_ms < 15_000
     report = lab.monitor.failoverd("report", "--full").stdout
-    assert "the node's dead-man switch has stopped it" in report
+    assert "its dead-man switch has stopped it" in report
     labels = {"node": "pg1", "rung": "dead_man", "outcome": "fenced"}
     assert lab.monitor.metric("failoverd_fence_attempts_total", **labels) == 1
     assert w.status()["nodes"]["pg1"]["job"] == "owed_guard"
@@ -107,7 +107,7 @@ def test_restarted_daemon_rearms_switch_and_fails_over_with_it(lab):
     lab.link_down(w.pg1)
     w.wait_until_failed_over(40)
     assert (
-        "the node's dead-man switch has stopped it"
+        "its dead-man switch has stopped it"
         in lab.monitor.failoverd("report", "--full").stdout
     )
 

@@ -12,7 +12,7 @@ import pytest
 from failoverd.core.facts.cluster import CommandRun, Evidence, GateState, ProofKind
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
-from failoverd.core.state.effects import Fence
+from failoverd.core.state.effects import DisarmDeadMan, Fence
 from failoverd.core.state.events import (
     OperatorAdopts,
     OperatorPause,
@@ -35,7 +35,7 @@ from failoverd.core.wanted_effects import effects_of_state
 from failoverd.journal.records import TimedEntry, false_alarms
 from failoverd.observability import incident_records, log
 from failoverd.observability import incident_report as report
-from failoverd.observability.headline import HISTORY, account, history_row
+from failoverd.observability.headline import HISTORY, account, history_row, lost_text
 from failoverd.observability.incident_checklist import ProcedureStep
 from failoverd.observability.incident_summary import outcome as outcome_of
 from failoverd.observability.incident_timeline import MOST_STEPS
@@ -53,6 +53,7 @@ from tests.support.builders import (
     streaming,
     watching,
 )
+from tests.support.dead_man import armed, well
 from tests.support.divergence import divergence
 from tests.support.incident_teller import Teller
 from tests.support.reported import reported
@@ -527,7 +528,8 @@ def test_split_brain_report_points_at_the_kept_wal_after_the_rewind(split_brain_
         runs=(CommandRun(PG1, "rejoin_finish", "", 0.1),),
     )
     text = report.markdown("main", number, (*rows, (at, rejoined)))
-    assert "/d.rejoin/wal-3. The transactions that only pg1 had" in text
+    assert "/d.rejoin/wal-3." in text
+    assert "The transactions that only pg1 had" in text
     assert "Before pg1 is rebuilt" not in text
     assert COMMAND not in text
 
@@ -589,3 +591,19 @@ def test_report_stops_promising_a_measurement_once_the_wal_is_gone(succeeded):
     at, last = succeeded[-1]
     gone = replace(last, answer=ANSWERS[EffectFailed], of_incident=1)
     assert "remains an estimate" in report.markdown("main", 1, [*succeeded, (at, gone)])
+
+
+def test_counted_commits_replace_the_bytes_in_the_summary_of_a_failover(succeeded):
+    at, last = succeeded[-1]
+    counted = replace(last, loss=None, divergence=divergence(commits=113, running=False))
+    head = report.summary("main", 1, [*succeeded, (at, counted)])
+    assert lost_text(head) == "113 commits"
+    assert account(head).endswith("and 113 commits were lost.")
+
+
+def test_split_brain_entry_leaves_the_disarming_of_the_switch_to_the_log():
+    teller = Teller(armed())
+    teller.daemon.sees(well(), healthy(timeline=2))
+    assert teller.daemon.asked(DisarmDeadMan)
+    (entry,) = (entry for *_, entry in teller.rows if entry.split)
+    assert entry.sentence.startswith("Blocked: ")
