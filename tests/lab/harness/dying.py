@@ -172,7 +172,7 @@ def tried(s: Stage, procedure: Procedure, point: Point) -> bool:
     ready(s)
     old = s.old
     new = s.other(old)
-    ledger = s.w.ledger = s.w.lab.app.start_ledger([old, new], rate=200)
+    ledger = s.w.ledger = s.w.lab.app.start_ledger([old, new], rate=100)
     ledger.wait_for(100)
     timeline = old.timeline
     _fall_behind(s, procedure, old)
@@ -219,7 +219,7 @@ def begin(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
 def wait_for_the_end(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
     """Wait until all nodes stream. A failover must change the primary; a switchover may revert."""
     what = f"the {procedure} is over and everything streams"
-    s.w.wait(lambda: _has_ended(s, procedure, old), 180, what)
+    s.w.lab.monitor.wait_until(lambda: _has_ended(s, procedure, old), 180, what, interval_s=0.3)
 
 
 def _gate(s: Stage, old: DatabaseHost, point: Point) -> tuple[Gate, list[str]]:
