@@ -5,6 +5,7 @@ The results are used only for reporting, never for decisions.
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass, field
 
 from failoverd.core.diagnosis.outage import accepts_no_writes
@@ -63,10 +64,13 @@ class Progress:
 
     position: Lsn
     moved_at: Instant
-    goal: Lsn
-    """An earlier value of the position to reach. It is renewed once the standby has reached it."""
-    goal_at: Instant
     seen_at: Instant
+    goals: deque[tuple[Lsn, Instant]] = field(default_factory=deque[tuple[Lsn, Instant]])
+    """The positions that the standby has yet to reach, oldest first, and when each was seen."""
+
+    @property
+    def goal_at(self) -> Instant:
+        return self.goals[0][1] if self.goals else self.seen_at
 
     @property
     def behind_s(self) -> float:
@@ -86,14 +90,21 @@ def _follow(
     goal: Lsn | None,
     at: Instant,
 ) -> None:
-    before = progress.get(node)
-    if position is None or goal is None or position >= goal:
+    if position is None or goal is None:
+        return  # A lost probe does not show that the standby has caught up.
+    if position >= goal:
         progress.pop(node, None)
-    elif before is None or position >= before.goal:
-        progress[node] = Progress(position, at, goal, at, at)
-    else:
-        before.moved_at = before.moved_at if position == before.position else at
-        before.position, before.seen_at = position, at
+        return
+    known = progress.setdefault(node, Progress(position, at, at))
+    known.moved_at = known.moved_at if position == known.position else at
+    known.position, known.seen_at, goals = position, at, known.goals
+    while goals and goals[0][0] <= position:
+        goals.popleft()
+    while goals and goals[-1][0] > goal:  # A new primary can start further back.
+        goals.pop()
+    # The longer the lag, the wider the spacing, so that the list stays short.
+    if not goals or (goal > goals[-1][0] and at - goals[-1][1] >= known.behind_s / 1000):
+        goals.append((goal, at))
 
 
 @dataclass(slots=True)

@@ -61,6 +61,19 @@ def test_standby_that_falls_ever_further_behind_is_late():
     assert "pg2 receives WAL over 30 s late." in verdict(cluster)
 
 
+@pytest.mark.parametrize("is_probe_lost", [False, True])
+def test_standby_with_a_steady_lag_stays_late_until_it_catches_up(is_probe_lost):
+    cluster = pair()
+    for second in range(1, 150):
+        standby = streaming(-second * MB, replayed_lsn=Lsn(HERE + max(0, second - 45) * MB))
+        if is_probe_lost and second == 100:
+            cluster.sees(healthy(HERE + second * MB), gone())
+        cluster.sees(healthy(HERE + second * MB), standby)
+        assert second < 32 or "pg2 replays WAL over 30 s late." in verdict(cluster)
+    standby = streaming(-150 * MB, replayed_lsn=Lsn(HERE + 140 * MB))
+    assert "All is well" in verdict(cluster.sees(healthy(HERE + 150 * MB), standby))
+
+
 @pytest.mark.parametrize(("delay_ms", "is_late"), [(0, True), (60_000, False)])
 def test_replay_that_stands_still_is_late_unless_it_is_delayed_on_purpose(delay_ms, is_late):
     def stuck(second):
