@@ -661,7 +661,8 @@ def _fence(machine: Machine, command: events.OperatorFences, *_: object) -> Appl
     if fencing is not None:
         return machine, replace(fencing, retires=node)  # The failover itself stops the node.
     # The fence that ends a split brain belongs to its incident, like an automatic one.
-    ends_split_brain = node in machine.writers and 0 < machine.split_brain == machine.epoch
+    may_write = node in machine.writers or not machine.view.report(node).round
+    ends_split_brain = may_write and 0 < machine.split_brain == machine.epoch
     epoch = machine.epoch if ends_split_brain else machine.next_epoch
     job = NodeJob(Job.OWED_FENCE, epoch)
     return replace(machine.with_job(node, job), epoch=epoch), machine.state

@@ -101,13 +101,15 @@ def update_split_brain(machine: Machine, policy: Policy) -> Machine:
             # The node follows the primary again or was adopted, so its measurement is obsolete.
             remaining = {n: count for n, count in machine.divergences.items() if n != node}
             machine = replace(machine, divergences=remaining)
-    return _fence_replaced_nodes(_open_or_close_incident(machine), policy)
+    return _fence_replaced_nodes(_open_or_close_incident(machine, policy), policy)
 
 
-def _open_or_close_incident(machine: Machine) -> Machine:
+def _open_or_close_incident(machine: Machine, policy: Policy) -> Machine:
     """Open an incident with a new number when a split brain begins, and close it when it ends."""
     if machine.split_brain:
-        over = not machine.several_write and not _awaits_measurement(machine)
+        # Adopting a primary discards the probe results, which does not end the split brain.
+        are_probed = all(machine.view.report(node).round for node in policy.nodes)
+        over = are_probed and not machine.several_write and not _awaits_measurement(machine)
         return replace(machine, split_brain=Epoch(0)) if over else machine
     seen = machine.diagnosis is Diagnosis.SPLIT_BRAIN or machine.memory.primary is None
     if not seen or not machine.several_write:

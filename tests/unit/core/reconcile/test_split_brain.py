@@ -10,7 +10,13 @@ from failoverd.core.policy import Mode, OnSplitBrain
 from failoverd.core.reconcile.split_brain import split_brain_text
 from failoverd.core.reporting.journal_entry import incident_of_step
 from failoverd.core.state.effects import Fence, MeasureDivergence, StopMode
-from failoverd.core.state.events import Observed, OperatorAdopts, OperatorPause, Replied
+from failoverd.core.state.events import (
+    Observed,
+    OperatorAdopts,
+    OperatorFences,
+    OperatorPause,
+    Replied,
+)
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.results import DivergenceMeasured, Fenced
 from failoverd.core.state.states import Blocked, BlockReason, Paused, Watching
@@ -160,6 +166,15 @@ def test_adopt_marks_previous_primary_superseded():
     assert daemon.machine.jobs[PG1].timeline == Timeline(1)
     daemon.sees(healthy(), NEW)
     assert [e.node for e in fences(daemon)] == [PG1]
+
+
+def test_adopting_the_other_side_and_fencing_belong_to_the_same_split_brain():
+    daemon = watching().sees(healthy(), NEW)
+    number, earlier = daemon.machine.split_brain, daemon.machine.view
+    daemon.wakes(0.1).told(OperatorAdopts("me", PG2))
+    daemon.happens(Observed(earlier))  # Neither node has been probed again.
+    assert daemon.machine.split_brain == number > 0
+    assert daemon.told(OperatorFences("me", PG1)).machine.jobs[PG1].epoch == number
 
 
 def test_readopted_node_is_no_longer_superseded():
