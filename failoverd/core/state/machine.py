@@ -545,9 +545,12 @@ def _after_promotion(
             jobs[standby] = NodeJob(Job.REPOINTING, machine.epoch, said=_why_down(machine, standby))
     if old is not None:
         old_job = job_after_proof(proof)
-        if trigger == "switchover" and old_job is Job.QUARANTINED:
-            old_job = Job.REJOINING
         jobs[old] = NodeJob(old_job, machine.epoch)
+        if trigger == "switchover" and old_job is Job.QUARANTINED:
+            # If only the old primary can acknowledge commits, a comparison prolongs the outage.
+            is_alone = machine.keeper_seen is None and len(machine.saved.keys() - {old}) < 2
+            is_awaited = state.confirmed.sync_blocked and is_alone
+            jobs[old] = NodeJob(Job.REJOINING, machine.epoch, compares_data=not is_awaited)
         if proof is not None and proof.kind is ProofKind.VOUCHED:
             jobs[old] = NodeJob(Job.OWED_GUARD, machine.epoch, told=True)
     jobs[primary] = NodeJob(Job.EQUIPPING, machine.epoch)

@@ -276,17 +276,25 @@ def test_drill_ends_when_switchover_is_reverted():
     assert "The drill ended because its switchover was undone" in daemon.machine.plan_ended
 
 
-def confirmed(daemon):
+def confirmed(daemon, *, commits_hang=False):
     """Promote and confirm the elected standby, and return the message that announces it."""
     if isinstance(daemon.state, Salvaging):
         daemon.answered(Salvage, NotConfigured(WORDS))
     before = daemon.answered(Promote, Promoted(WORDS)).machine
     timeline = Timeline(before.memory.timeline + 1)
-    confirmation = Confirmed(timeline, Lsn(HERE + 100), False, (), "", WORDS)
+    confirmation = Confirmed(timeline, Lsn(HERE + 100), commits_hang, (), "", WORDS)
     message = state_change_text(before, daemon.answered(Confirm, confirmation).machine, None)
     daemon.answered(Redirect, NotConfigured(WORDS))
     assert isinstance(daemon.state, Watching)
     return message
+
+
+@pytest.mark.parametrize("commits_hang", [False, True])
+def test_old_primary_is_compared_before_it_rejoins_unless_commits_wait_for_it(commits_hang):
+    daemon = clean(checkpointed())
+    confirmed(daemon.froze({PG2: HERE}), commits_hang=commits_hang)
+    job = daemon.machine.jobs[PG1]
+    assert (job.job, job.compares_data) == (Job.REJOINING, not commits_hang)
 
 
 def test_drill_switches_over_and_back():
