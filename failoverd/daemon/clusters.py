@@ -535,7 +535,8 @@ class Clusters:
             number, at = incident_of_step(before, event, after), clock.wall()
             self.live.stepped(cluster, entry, number, at)
             ongoing = self._metrics.clusters[cluster].ongoing
-            for document in self._notices[cluster].of(step, ongoing, clock.now(), policy):
+            last = self.incidents.latest_known(cluster)
+            for document in self._notices[cluster].of(step, ongoing, clock.now(), policy, last):
                 self._notifications.note(document)
             self.incidents.stepped(cluster, before, after, entry, number)
         if isinstance(event, Observed):

@@ -88,6 +88,7 @@ class Handover:
         self._change: _Change | None = None
         self._pending: set[Duty] = set()
         self._changed = asyncio.Event()
+        self._reported: dict[Duty, DutyResult] = {}
         self.findings: Callable[[], Findings] = Findings
         """A callback that returns the results of the latest readiness probes."""
 
@@ -161,8 +162,10 @@ class Handover:
             delay_s = min(2 * delay_s, POLL_S)
 
     def _report(self, change: _Change, duty: Duty, reach: Reach, text: str, lost: str = "") -> None:
-        result = Verification(reach, text)
-        self._on_result(DutyResult(TargetName(duty), result, change.incident, lost))
+        result = DutyResult(TargetName(duty), Verification(reach, text), change.incident, lost)
+        if result != self._reported.get(duty):
+            self._reported[duty] = result
+            self._on_result(result)
 
     async def _archive(self, change: _Change) -> None:
         reach, text, waited_s = Reach.UNVERIFIED, "was not seen to archive WAL within a minute", 0.0

@@ -42,7 +42,7 @@ from failoverd.daemon.journaled_machine import StepDone
 from failoverd.durable_file import write_file
 from failoverd.journal.records import TimedEntry
 from failoverd.observability import log
-from failoverd.observability.documents import Status
+from failoverd.observability.documents import IncidentSummary, Status
 from failoverd.observability.headline import account, outage_sentence, verdict_sentences
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.metrics import Metrics
@@ -160,8 +160,14 @@ class StepNotices:
         """
 
     def of(
-        self, step: StepDone, ongoing: Ongoing, now: Now, policy: Policy
+        self,
+        step: StepDone,
+        ongoing: Ongoing,
+        now: Now,
+        policy: Policy,
+        last: IncidentSummary | None = None,
     ) -> Iterator[dict[str, Any]]:
+        """Yield the notifications for a step. `last` is the cluster's latest incident."""
         cluster, before, after, entry = self._cluster, step.before, step.after, step.entry
         if entry is None or not entry.is_news:
             return
@@ -184,6 +190,8 @@ class StepNotices:
         elif change:
             down_s = ongoing.writes_down_s(after, now)
             yield _led_by(outage_sentence(down_s, after.diagnosis), change)
+        if last and last["id"] == number and last["loss_proven"] and last["synchronous_only"]:
+            return  # The old primary's extra commits were still waiting for a standby.
         loss = _loss_notice(cluster, after, entry, number, at)
         if loss is not None and loss["incident"] not in self._losses:
             self._losses.add(loss["incident"])

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.machine import run
+from tests.lab.harness.notices import NOTIFY, notified
 from tests.lab.harness.planned import planned
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
-NOTIFY = [{"command": {"argv": ["/bin/sh", "-c", "{ cat; echo; } >>/var/lib/failoverd/notices"]}}]
 MUCH_WAL = (
     "select count(pg_logical_emit_message(true, 'x', repeat('x', 1000)))"
     " from (select generate_series(1, 100000)) n"
@@ -21,24 +19,18 @@ MUCH_WAL = (
 
 def test_cut_off_synchronous_standby_is_notified_and_so_is_its_return(lab):
     w = planned(lab, rate=20, synchronous="managed", daemon={"notify": NOTIFY})
-    file = lab.monitor.state / "notices"
-
-    def notices():
-        lines = file.read_text().splitlines() if file.exists() else []
-        return [json.loads(line)["sentence"] for line in lines]
-
     w.wait(lambda: w.status()["verdict"]["level"] == "well", 60, "all is well")
     lab.part(w.pg1, w.pg2)
-    w.wait(notices, 40, "the change is notified")
+    w.wait(lambda: notified(lab), 40, "the change is notified")
     screen = lab.monitor.failoverd("status").stdout
-    for text in (screen.splitlines()[0], notices()[0]):
+    for text in (screen.splitlines()[0], notified(lab)[0]):
         assert "Commits are asynchronous. The standby pg2 is not streaming." in text
     assert "standby  not streaming" in screen
     assert lab.monitor.metric("failoverd_verdict", level="degraded") == 1
 
     lab.heal()
-    w.wait(lambda: "All is well" in notices()[-1], 120, "the return is notified")
-    assert len(notices()) == 2, notices()
+    w.wait(lambda: "All is well" in notified(lab)[-1], 120, "the return is notified")
+    assert len(notified(lab)) == 2, notified(lab)
 
 
 @pytest.mark.systemd
