@@ -132,6 +132,16 @@ select 'secret_in_use=' || encode(textsend(json_build_object(
                         where oid >= 16384))::text), 'hex');
 select distinct 'load=' || probin from pg_proc where probin is not null;
 
+-- The host names of foreign servers and publishers. The rest of a connection string may be secret.
+with options(owner, name, value) as (
+  select oid, option_name, option_value from pg_foreign_server, pg_options_to_table(srvoptions)
+  union all select oid, m[1], btrim(m[2], $$'$$)
+    from pg_subscription, regexp_matches(subconninfo, $$(\w+)\s*=\s*('(?:[^'\\]|\\.)*'|\S*)$$, 'g') m where subconninfo !~ '^postgres(ql)?://'
+  union all select oid, 'host', regexp_replace(substring(subconninfo from '^postgres(?:ql)?://(?:[^/]*@)?([^/?@]*)(?:[/?][^@]*)?$'), ':[^,]*', '', 'g')
+    from pg_subscription)
+select 'resolve=' || unnest(string_to_array(value, ',')) from options
+ where name = 'host' and value !~ '[[:cntrl:]]' and owner not in (select owner from options where name = 'hostaddr');
+
 select format('select %L', 'secret_trial=?' || key), format($$select 'secret_trial==' || (%s)$$, question) from (
   select 'collation:' || current_database() || '.' || collname,
          format($$select string_agg(word, ' ' order by word collate %s)
@@ -194,6 +204,20 @@ say_library_trials() {
 	done
 }
 
+# Resolve the host names that `described` lists, all at once. No connection to those hosts is opened.
+say_host_name_trials() {
+	for name in $(printf '%s\n' "$described" | sed -n -E 's/^resolve=([A-Za-z0-9][A-Za-z0-9_.-]*)$/\1/p' | sort -u | head -n 20); do
+		{
+			timeout -k 1 1 getent ahosts "$name" >/dev/null 2>&1
+			case $? in
+			0) say secret_trial "?host:$name" secret_trial = ;;
+			2) say secret_trial "?host:$name" secret_trial '!a subscription or foreign server uses it, and it cannot be resolved' ;;
+			esac
+		} &
+	done
+	wait
+}
+
 verb_describe() {
 	described=$({ print_session_settings && print_server_queries; } | run_describing_queries 4)
 	case $described in *secret_settings=*) ;; *) not_done not_described "PostgreSQL did not answer over the Unix socket" ;; esac
@@ -209,6 +233,7 @@ verb_describe() {
 		say_library_trials
 		[ -z "$SCRATCH" ] || rm -rf "$SCRATCH" # bash 4 runs no exit trap in a pipeline
 	} | grep -a '^secret_trial='
+	(say_host_name_trials)
 	timeout -k 1 2 locale -a 2>/dev/null | sed 's/^/locale=/'
 	say_limits
 	{ read -r name </proc/sys/kernel/hostname && say host_name "$name"; } 2>/dev/null

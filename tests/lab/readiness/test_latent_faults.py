@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import time
 
@@ -244,3 +245,32 @@ def test_cluster_has_no_note_when_fresh_or_after_ten_failovers(lab):
         w.wait(lambda: w.status()["readiness"]["ready"], 60, "it is ready again")
         if number in (0, 9):
             assert remarks() - {("login_shell", "warn")} <= fresh
+
+
+KNOW_NAMES = """
+{ cat /etc/hosts; echo 192.0.2.99 "$@"; } >/opt/hosts
+mount --bind /opt/hosts /etc/hosts
+"""
+REMOTES = """
+create extension postgres_fdw;
+create server a foreign data wrapper postgres_fdw options (host 'billing.test,both.test');
+create server b foreign data wrapper postgres_fdw options (host 'tls.test', hostaddr '192.0.2.99');
+create server c foreign data wrapper postgres_fdw options (host 'gone.test');
+create subscription d connection 'password=''a host=secret.test b'' host = ''orders.test'''
+  publication p with (connect = false);
+create subscription e connection 'postgresql://ann:secret.test@stock.test:5433/shop'
+  publication p with (connect = false);
+"""
+
+
+def test_publisher_or_foreign_server_that_standby_cannot_resolve_is_named(lab):
+    pg1, pg2 = lab.pair(synchronous=False)
+    names = [f"{name}.test" for name in ("billing", "orders", "stock", "both", "tls", "secret")]
+    pg1.run(["sh", "-ec", KNOW_NAMES, "sh", *names])
+    pg2.run(["sh", "-ec", KNOW_NAMES, "sh", "both.test"])
+    pg1.sql(REMOTES)
+    planned(lab, servers=(pg1, pg2), rate=20)
+    document = json.loads(lab.monitor.failoverd("diff", "--json", check=False).stdout)
+    failures = re.findall(r'"key": "host:([^"]+)"', json.dumps(document))
+    assert failures == names[:3]
+    assert "the host name billing.test works on the primary, but not" in warnings(lab)

@@ -1,7 +1,8 @@
 """Compare what two servers answer when they are asked to do the same thing.
 
-A trial loads a library, applies a role's setting, sorts with a collation or reads a file that the
-catalog names. The primary's answer is the expected one, so the trials need no rules of their own.
+A trial loads a library, applies a role's setting, sorts with a collation, or reads a file or
+resolves a host name that the catalog names. The primary's answer is the expected one, so the trials
+need no rules of their own.
 """
 
 from __future__ import annotations
@@ -12,7 +13,11 @@ from failoverd.core.readiness.comparison.description import Pair, Resource
 from failoverd.core.readiness.comparison.difference import Consequence, Difference
 from failoverd.core.readiness.fixes import here
 
-_NOUNS = {"session": "role or database setting", "text_search": "text search file"}
+_NOUNS = {
+    "session": "role or database setting",
+    "text_search": "text search file",
+    "host": "host name",
+}
 _WORKS, _FAILS = "works", "fails"
 
 
