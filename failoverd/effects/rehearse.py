@@ -91,6 +91,7 @@ def _parse_rehearsal(answer: HostAnswer) -> NodeRehearsal:
         dict(line.partition("=")[::2] for line in answer.fields.get("next_setting", ())),
         answer.fields.get("signal_file", ()),
         answer.fields.get("unusable_directory", ()),
+        answer.fields.get("volatile_directory", ()),
     )
     return NodeRehearsal(
         data_dir=answer.field("data_dir"),

@@ -127,7 +127,7 @@ print_database_query() {
 select 'secret_in_use=' || encode(textsend(json_build_object(
   'locale', array(select unnest(array[collcollate::text, collctype::text]) from pg_collation where collprovider = 'c'
                      and oid in (select refobjid from pg_depend where refclassid = 'pg_collation'::regclass)),
-  'library', array(select distinct probin from pg_proc where oid >= 16384 and probin is not null),
+  'library', array(select distinct probin from pg_proc where probin is not null),
   'text_search', array(select m[1] || ' ' || m[2] from pg_ts_dict, regexp_matches(dictinitoption, '([a-z]+) = ''([a-z0-9_]+)''', 'g') m
                         where oid >= 16384))::text), 'hex');
 select distinct 'load=' || probin from pg_proc where probin is not null;
@@ -153,6 +153,12 @@ select format('select %L', 'secret_trial=?' || key), format($$select 'secret_tri
     from pg_config, pg_ts_dict, regexp_matches(dictinitoption, '([a-z]+) = ''([a-z0-9_]+)''', 'g') m,
          unnest(array['stop', 'dict', 'ths', 'affix', 'syn', 'rules']) suffix, concat(m[2], '.', suffix) file
    where name = 'SHAREDIR' and oid >= 16384 and (pg_stat_file(setting || '/tsearch_data/' || file, true)).size is not null
+  union
+  -- An empty file has no size to compare. A promotion copies an unlogged relation's init fork.
+  select 'empty_files:' || current_database(),
+         $$select left(count(pg_stat_file(pg_relation_filepath(oid) || case relpersistence when 'u' then '_init' else '' end))::text, 0)
+             from (select oid, relpersistence from pg_class where relpersistence = 'u' or relpersistence = 'p' and relpages = 0
+                    order by relpersistence desc, oid desc limit 5000) empty$$
   union
   -- Opening a named pipe, whose size is 0, would block.
   select 'file:' || option_value,

@@ -92,7 +92,7 @@ run_trial_postmaster() {
 }
 
 trial_error() {
-	error=$(printf '%s\n' "$TRIAL" | grep -v -E 'system is shut down|LOG:  starting |^(WARNING|HINT|LOCATION)' |
+	error=$(printf '%s\n' "$TRIAL" | grep -v -E 'system is shut down|skipping missing|LOG:  starting |^(WARNING|HINT|LOCATION)' |
 		sed -E 's/^(FATAL|LOG|DETAIL): +//' | tail -n 2 | tr '\n' ';' | sed "s/;\$//; s/;/; /g; s,/$SCRATCH_NAME.$$,,g")
 	printf '%s' "${error:-the postmaster exits without a message}"
 }
@@ -226,12 +226,27 @@ say_role_files() {
 	for file in standby.signal recovery.signal; do
 		[ ! -e "$DATA/$file" ] || say signal_file "$file"
 	done
-	# shellcheck disable=SC2016,SC2086 # the inner shell expands the script; split the prefix
+	# shellcheck disable=SC2016,SC2046,SC2086 # the inner shell expands the script; split the prefix and the list
 	timeout -k 1 2 $FD_become sh -c 'cd "$0" && for path; do [ -d "$path" ] && [ -w "$path" ] || echo "unusable_directory=$path"; done' \
 		"$DATA" base global pg_commit_ts pg_dynshmem pg_logical/mappings pg_logical/snapshots pg_multixact/members \
 		pg_multixact/offsets pg_notify pg_replslot pg_serial pg_snapshots pg_subtrans pg_tblspc pg_twophase pg_wal \
-		pg_wal/archive_status pg_xact 2>/dev/null
+		pg_wal/archive_status pg_xact $(cd "$DATA" && set +f && ls -d base/[0-9]* base/pgsql_tmp 2>/dev/null) 2>/dev/null
+	say_volatile_directories
 	say role_files yes
+}
+
+# Report the socket directories under /run that neither the packages, tmpfiles.d nor the unit create
+# at boot. Source: tmpfiles.d(5).
+say_volatile_directories() {
+	next_setting unix_socket_directories
+	for directory in $(printf '%s' "$VALUE" | tr ',"' '  '); do
+		name=${directory%/}
+		case $name in /run/?* | /var/run/?*) name=${name#*/run/} ;; *) continue ;; esac
+		if [ "$name" = postgresql ] || grep -rqsF "/run/$name" /etc/tmpfiles.d /usr/lib/tmpfiles.d; then continue; fi
+		name_unit
+		{ [ -n "$UNIT" ] && timeout -k 1 2 systemctl cat "$UNIT" 2>/dev/null | grep -qF -e "$name"; } ||
+			say volatile_directory "$directory"
+	done
 }
 
 # run_as_archiver SCRIPT: run shell commands as the server would run its archive_command, and set

@@ -9,7 +9,7 @@ from failoverd.core.facts.cluster import NodeName, Outcome, WallTime
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.failover.preconditions import stops_within_s
 from failoverd.core.policy import Mode
-from failoverd.core.readiness.fixes import Fix, as_postgres, here
+from failoverd.core.readiness.fixes import RELOAD, Fix, as_postgres, here, psql
 from failoverd.core.readiness.host_checks import judge_certificate
 from failoverd.core.readiness.recovery_time import (
     MEANING,
@@ -44,7 +44,12 @@ def one_primary(survey: Survey) -> Check | None:
         f"{they(writable, 'accepts', 'accept')} writes" if writable else "no node accepts writes"
     )
     if len(writable) == 1:
-        write = survey.view.report(writable[0]).write
+        report = survey.view.report(writable[0])
+        if report.server is not None and report.server.read_only:
+            reset = psql("alter system reset default_transaction_read_only", RELOAD)
+            fix = as_postgres(writable[0], reset, "unless that is intended")
+            return warns(f"{writable[0]} is the primary, but is set to read-only", fix)
+        write = report.write
         if write.ok or write.outcome is Outcome.NOT_TRIED:
             return passes(message)
         why = write.detail or write.outcome.words

@@ -74,6 +74,8 @@ class RoleFacts:
     """Those of standby.signal and recovery.signal that exist."""
     unusable_directories: tuple[str, ...] = ()
     """The subdirectories of the data directory that are missing or not writable."""
+    volatile_directories: tuple[str, ...] = ()
+    """The socket directories under /run that nothing is known to create at boot."""
 
 
 @dataclass(frozen=True, slots=True)

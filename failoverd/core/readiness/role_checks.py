@@ -57,6 +57,12 @@ def other_role(survey: Survey, node: NodeName) -> Check | None:
 def _directory_problems(
     node: NodeName, role: RoleFacts, data_dir: str, *, is_standby: bool
 ) -> Iterator[Check]:
+    for path in role.volatile_directories:
+        rule = shell_word(f"d {path} 2775 postgres postgres")
+        yield warns(
+            f"nothing creates the socket directory {path} at boot, so the server would not start",
+            as_root(node, f"echo {rule} >> /etc/tmpfiles.d/postgresql-sockets.conf"),
+        )
     if not role.unusable_directories:
         return
     paths = " ".join(map(shell_word, role.unusable_directories))

@@ -264,3 +264,15 @@ async def test_dormant_settings_and_missing_files_are_reported(cluster):
     role = (await rehearsal_of(cluster, "pg2")).role
     directory.chmod(0o700)
     assert (role.signal_files, role.unusable_directories) == (("standby.signal",), ("pg_twophase",))
+
+
+async def test_unwritable_temporary_directory_and_volatile_socket_directory_are_reported(cluster):
+    temporary = cluster["pg2"].data_dir / "base/pgsql_tmp"
+    temporary.mkdir(exist_ok=True)
+    temporary.chmod(0o500)
+    sockets = "unix_socket_directories = '/var/run/postgresql, /run/shop-sockets'"
+    with appended(cluster["pg2"].data_dir / "postgresql.auto.conf", sockets):
+        role = (await rehearsal_of(cluster, "pg2")).role
+    temporary.rmdir()
+    assert role.unusable_directories == ("base/pgsql_tmp",)
+    assert role.volatile_directories == ("/run/shop-sockets",)

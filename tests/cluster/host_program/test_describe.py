@@ -169,18 +169,22 @@ async def test_what_fails_only_in_use_is_found(installation, primary, standby):
         " create extension file_fdw; create server s foreign data wrapper file_fdw;"
         " create foreign table rates (n int) server s options (filename 'rates.csv');"
         " create text search dictionary d (template = simple, stopwords = english);"
+        " create unlogged table cache (n int);"
         " create role shop; alter role shop set timezone = 'Asia/Tokyo'",
     )
     applied = "select count(*) from pg_db_role_setting"
     servers.wait_until(lambda: postgres.sql(standby, applied) == "1", "the role is replicated")
     # A library that is cut short kills the process that loads it.
     os.truncate(standby.directory / "own.so", 5000)
+    init_fork = postgres.sql(primary, "select pg_relation_filepath('cache') || '_init'")
+    (standby.data_dir / init_fork).unlink()
     started = postgres.sql(standby, "select pid from pg_stat_wal_receiver")
 
     comparison = await comparison_of(primary, standby)
     assert unexpected(comparison) == {
         "library:own": "failure",
         "file:rates.csv": "failure",
+        "empty_files:postgres": "failure",
         "dynamic_library_path": "other",
     }
     assert "No such file" in next(d for d in comparison.differences if "rates" in d.key).effect
@@ -189,6 +193,7 @@ async def test_what_fails_only_in_use_is_found(installation, primary, standby):
     for key in ("library:plpgsql", "text_search:english.stop", "collation:postgres.default"):
         assert not description.trials[key].error
     assert description.trials["session:TimeZone=Asia/Tokyo"] == Trial()
+    assert (Resource.LIBRARY, "utf8_and_win") in description.in_use
     assert "Asia/Tokyo" in description.installed[Resource.TIME_ZONE]
     assert not list(standby.data_dir.glob("pgsql_tmp*"))
 

@@ -17,6 +17,7 @@ _NOUNS = {
     "session": "role or database setting",
     "text_search": "text search file",
     "host": "host name",
+    "empty_files": "access to the empty and unlogged tables of",
 }
 _WORKS, _FAILS = "works", "fails"
 
