@@ -55,7 +55,7 @@ from failoverd.daemon.audit_log import Audit
 from failoverd.daemon.cluster_tasks import ClusterTasks, Work, start_times
 from failoverd.daemon.connections import nodes_of, read_targets, redirect_targets
 from failoverd.daemon.dead_man_renewal import RenewalResult
-from failoverd.daemon.dry_run import dry_run_document, rejoin_warnings
+from failoverd.daemon.dry_run import check_warnings, dry_run_document
 from failoverd.daemon.end_to_end import ChangedResult
 from failoverd.daemon.journaled_machine import StepDone
 from failoverd.daemon.keeper_orders import KeeperSetup
@@ -486,8 +486,10 @@ class Clusters:
         plan = dry_run_document(
             machine, clock.now(), policy, supervisor.nodes, order, inventory, consumers
         )
-        if isinstance(order, OperatorSwitchover):
-            plan["warnings"] += rejoin_warnings(machine, monitor.checks)
+        candidate = plan["election"] and plan["election"]["candidate"]
+        plan["warnings"] += check_warnings(
+            machine, monitor.checks, candidate, is_switchover=isinstance(order, OperatorSwitchover)
+        )
         return plan
 
     async def restart_plan(self, cluster: str, command: OperatorRestarts) -> RestartPlan:
@@ -542,7 +544,9 @@ class Clusters:
             self.live.stepped(cluster, entry, number, at)
             ongoing = self._metrics.clusters[cluster].ongoing
             last = self.incidents.latest_known(cluster)
-            for document in self._notices[cluster].of(step, ongoing, clock.now(), policy, last):
+            notices = self._notices[cluster]
+            notices.comparisons = self.readiness[cluster].findings().comparisons
+            for document in notices.of(step, ongoing, clock.now(), policy, last):
                 self._notifications.note(document)
             self.incidents.stepped(cluster, before, after, entry, number)
         if isinstance(event, Observed):

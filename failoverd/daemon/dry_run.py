@@ -23,6 +23,7 @@ from failoverd.core.failover.preconditions import (
 from failoverd.core.failover.redirection import close_effects
 from failoverd.core.failover.sync_setting import setting_at_promotion
 from failoverd.core.policy import Policy
+from failoverd.core.readiness.difference_checks import breaking_differences
 from failoverd.core.readiness.rehearsal_checks import rejoin_login
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.reconcile.nodes import upstream_for
@@ -84,16 +85,17 @@ def dry_run_document(
     }
 
 
-def rejoin_warnings(machine: Machine, checks: Sequence[Check]) -> list[str]:
-    """Return warnings that the primary may be unable to replicate after a switchover.
-
-    They come from the readiness check that tests the primary's login to the other nodes.
-    """
+def check_warnings(
+    machine: Machine, checks: Sequence[Check], candidate: str | None, *, is_switchover: bool
+) -> list[str]:
+    """Return what the candidate lacks, and why the primary could not rejoin after a switchover."""
+    wanted = {(breaking_differences.__name__, candidate, Verdict.FAIL)}
+    if is_switchover:
+        wanted.add((rejoin_login.__name__, machine.memory.primary, Verdict.WARN))
     return [
         f"on {check.node}, the last readiness check found that {check.sentence}"
         for check in checks
-        if (check.name, check.node) == (rejoin_login.__name__, machine.memory.primary)
-        and check.verdict is Verdict.WARN
+        if (check.name, check.node, check.verdict) in wanted
     ]
 
 

@@ -15,7 +15,7 @@ import hashlib
 import hmac
 import json
 import logging
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -27,9 +27,10 @@ from failoverd import clock
 from failoverd.config.certificates import verifying_context
 from failoverd.config.files import SecretMissing, reveal
 from failoverd.config.models import Notify, Webhook
-from failoverd.core.facts.cluster import Epoch, Now, WallTime
+from failoverd.core.facts.cluster import Epoch, NodeName, Now, WallTime
 from failoverd.core.facts.keeper_text import SET_ASIDE_FIX, keeper_state_text, set_aside_text
 from failoverd.core.policy import Policy
+from failoverd.core.readiness.comparison.difference import Comparison
 from failoverd.core.readiness.end_to_end import HANDOVER_ANSWERS
 from failoverd.core.reconcile.rebuilds import finds_new_damage
 from failoverd.core.reporting.advice import advice_to_unblock, command_by_hand
@@ -158,6 +159,15 @@ class StepNotices:
 
         Reading them from the journal would delay the failover.
         """
+        self.comparisons: Mapping[NodeName, Comparison] = {}
+        """The latest comparison of each standby with the primary."""
+
+    def _account(self, number: Epoch) -> str:
+        """Describe the failover that has just succeeded, with any data known to be missing."""
+        incident = summary(self._cluster, number, self._records)
+        known = self.comparisons.get(NodeName(incident["new_primary"] or ""))
+        incident["missing_data"] = "" if known is None else known.missing_data
+        return account(incident)
 
     def of(
         self,
@@ -186,7 +196,7 @@ class StepNotices:
         yield from relaxation_notices(cluster, before, after, entry, at)
         change = notice(cluster, before, after, entry, number, at, policy)
         if change and change["kind"] == NoticeKind.SUCCEEDED and number and self._records:
-            yield change | {"sentence": account(summary(cluster, number, self._records))}
+            yield change | {"sentence": self._account(number)}
         elif change:
             down_s = ongoing.writes_down_s(after, now)
             yield _led_by(outage_sentence(down_s, after.diagnosis), change)

@@ -94,6 +94,8 @@ class Takeover(TypedDict):
     """The roles and databases that may have lost commits because of their `synchronous_commit`."""
     keeper_bytes: NotRequired[int]
     """The WAL that the new primary got from the keeper."""
+    missing_data: NotRequired[str]
+    """The parts of tables and indexes that the new primary lacks, or "" if none are known."""
     not_replicated: str
     """A description of the data that was lost because it is not replicated, or "" if none was.
 

@@ -70,9 +70,13 @@ def handover(records: Told) -> list[dict[str, str]]:
     ]
 
 
+def missing_data(records: Told) -> str:
+    return listed(filter(None, (entry.target_result for entry in _duties(records))), "")
+
+
 def with_missing_data(exceptions: str, records: Told) -> str:
     """Add the data that the new primary was found to lack to a list of what was not replicated."""
-    return listed(filter(None, [*(e.target_result for e in _duties(records)), exceptions]), "")
+    return listed(filter(None, [missing_data(records), exceptions]), "")
 
 
 def document(records: Told) -> list[dict[str, str | None]]:

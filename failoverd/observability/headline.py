@@ -163,6 +163,10 @@ def account(incident: IncidentSummary) -> str:
         if exceptions
         else _loss_clause(incident)
     )
+    if missing := incident.get("missing_data"):
+        lost = f"but it lacks {missing}"
+        if incident["lost_bytes"] != 0 or not incident["loss_proven"]:
+            lost += f", {_loss_clause(incident)}"
     if bypasses := incident.get("bypasses"):
         lost += f". Commits of {listed(bypasses)} may be lost"
     if incident["trigger"] == "switchover":
@@ -415,6 +419,8 @@ def lost_text(incident: IncidentSummary) -> str:
         return lost
     is_exact = incident["loss_proven"] and not incident.get("synchronous_only")
     has_all_wal = is_exact and not incident["lost_bytes"]
+    if missing := incident.get("missing_data"):
+        return missing if has_all_wal else f"{missing}; of the WAL: {lost}"
     return "unreplicated data only" if has_all_wal else f"{lost}, plus unreplicated data"
 
 

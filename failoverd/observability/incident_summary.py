@@ -14,7 +14,7 @@ from failoverd.observability.documents import (
     IncidentSummary,
     Takeover,
 )
-from failoverd.observability.end_to_end_report import with_missing_data
+from failoverd.observability.end_to_end_report import missing_data, with_missing_data
 from failoverd.observability.incident_outage import outage
 from failoverd.observability.incident_records import (
     Number,
@@ -165,6 +165,7 @@ def _takeover(records: Told) -> Takeover:
         "synchronous_only": loss is not None and loss.synchronous_only,
         "bypasses": list(map(str, bypasses_of(records))),
         "keeper_bytes": keeper_bytes_of(records),
+        "missing_data": missing_data(records),
         "not_replicated": with_missing_data(exceptions_text(left_behind(records)), records),
     }
 

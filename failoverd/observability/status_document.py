@@ -64,6 +64,7 @@ from failoverd.observability.synchronous_status import keeper_status, synchronou
 from failoverd.observability.verdict import (
     ClusterVerdict,
     FailedChecks,
+    is_problem,
     is_stale,
     judge,
     replication_fault,
@@ -195,7 +196,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
     }
     if readiness is not None:
         document["readiness"] = readiness
-    verdict = judge(machine, now, policy, ongoing, preview, _failed_checks(readiness))
+    verdict = judge(machine, now, policy, ongoing, preview, _failed_checks(readiness, machine))
     document["verdict"] = verdict_document(verdict)
     document["headline"], document["details"] = headline(document, now.wall)
     return document
@@ -218,11 +219,12 @@ def verdict_document(verdict: ClusterVerdict) -> VerdictStatus:
     }
 
 
-def _failed_checks(readiness: Readiness | None) -> FailedChecks | None:
+def _failed_checks(readiness: Readiness | None, machine: Machine) -> FailedChecks | None:
     if readiness is not None and readiness["ready"] is None:
         return None
     checks = [] if readiness is None else readiness["checks"]
-    return [(check["check"], check["node"]) for check in checks if check["verdict"] == Verdict.FAIL]
+    results = (((check["check"], check["node"]), check["verdict"]) for check in checks)
+    return [key for key, verdict in results if is_problem(key, verdict, machine.memory.primary)]
 
 
 def _incident(machine: Machine) -> ActiveIncident | None:

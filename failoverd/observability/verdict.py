@@ -23,6 +23,7 @@ from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.preconditions import FailoverPreview
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.policy import Policy
+from failoverd.core.readiness.survey import Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
 from failoverd.core.reporting.rolling_restart import step_text
 from failoverd.core.reporting.sentences import diagnosis_text, state_sentence
@@ -124,6 +125,14 @@ class ClusterVerdict:
 
 FailedChecks = Sequence[tuple[str, str | None]]
 """The name and the node of each readiness check that fails."""
+
+
+def is_problem(check: tuple[str, str | None], verdict: str, primary: str | None) -> bool:
+    """Return whether a check's result enters the verdict.
+
+    A primary that does not archive could still be replaced, so its check only warns.
+    """
+    return verdict == Verdict.FAIL or (verdict == Verdict.WARN and check == ("archiver", primary))
 
 
 def judge(
@@ -446,6 +455,12 @@ _REPEATED_BY = {"failover_possible": Kind.COVERAGE, "keeper": Kind.KEEPER}
 """The checks that fail whenever there is a problem of the given kind."""
 
 
+_CHECKS = {
+    "archiver": "The primary's WAL is not being archived.",
+    "breaking_differences": "A standby lacks something that the primary has.",
+}
+
+
 def _check_problems(failed: FailedChecks | None, known: Sequence[Problem]) -> list[Problem]:
     """Return a problem for each failed check that does not merely repeat a known problem."""
     if failed is None:
@@ -465,7 +480,7 @@ def _check_problems(failed: FailedChecks | None, known: Sequence[Problem]) -> li
             for node in sorted(full - measured)
         ),
         *(
-            Problem(Kind.CHECK, Level.DEGRADED, f"The check {name} fails.", name)
+            Problem(Kind.CHECK, Level.DEGRADED, _CHECKS.get(name, f"The check {name} fails."), name)
             for name in sorted(names)
         ),
     ]

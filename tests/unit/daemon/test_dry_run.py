@@ -10,8 +10,9 @@ from click.testing import CliRunner
 
 from failoverd.cli.operator_commands import tell_dry_run
 from failoverd.core.facts.cluster import NodeName
+from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.state.events import OperatorFailover, OperatorSwitchover, Trigger
-from failoverd.daemon.dry_run import dry_run_document
+from failoverd.daemon.dry_run import check_warnings, dry_run_document
 from tests.support.builders import HOSTS, PG2, PG3, TRIO, gone, healthy, streaming, watching
 from tests.support.dry_run import nodes
 
@@ -88,3 +89,12 @@ def test_switchover_dry_run_starts_with_checkpoint_and_ends_with_rejoin():
     assert document["refused"] is None
     assert (steps[0], steps[-1]) == ("checkpoint", "rejoin")
     assert steps.index("fence") < steps.index("promote")
+
+
+def test_plan_warns_of_what_the_candidate_lacks():
+    checks = [
+        Check(Verdict.FAIL, f"it lacks {node}.t", name="breaking_differences", node=node)
+        for node in ("pg2", "pg3")
+    ]
+    (warning,) = check_warnings(watching().machine, checks, "pg2", is_switchover=False)
+    assert warning.endswith("it lacks pg2.t")

@@ -7,6 +7,7 @@ import re
 import ssl
 import stat
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -32,9 +33,10 @@ from tests.support.waiting import until
 __all__ = ["authority"]
 
 
-def notices(story):
+def notices(story, comparisons=None):
     """Yield the notifications that the story causes, in order."""
     step_notices, ongoing = StepNotices("main"), Ongoing()
+    step_notices.comparisons = comparisons or {}
     for before, event, after, entry, now in story.steps:
         ongoing.stepped(event, after, now)
         yield from step_notices.of(
@@ -314,3 +316,10 @@ def test_truncated_spool_file_is_skipped(tmp_path):
 def test_invalid_receiver_is_rejected_with_example(written, wrong):
     with pytest.raises(ValueError, match=wrong.replace("{", r"\{")):
         Notify.model_validate(written)
+
+
+def test_success_names_the_data_that_the_new_primary_was_known_to_lack():
+    known = {"pg2": SimpleNamespace(missing_data="5 MB of shop.public.t")}
+    *_, succeeded = notices(failover(), known)
+    assert ", but it lacks 5 MB of shop.public.t" in succeeded["sentence"]
+    assert "no data was lost" not in succeeded["sentence"]

@@ -159,11 +159,12 @@ def test_old_probes_are_not_well():
             (Check(Verdict.FAIL, "", name="disk_space", node=PG2),),
             "The disk of pg2 is nearly full.",
         ),
-        ((Check(Verdict.WARN, "", name="archiver"),), "All is well: pg1 is the primary."),
+        ((Check(Verdict.WARN, "", name="archiver", node=PG2),), "All is well: pg1 is the primary."),
         (
-            (Check(Verdict.FAIL, "", name="archiver"),),
-            "pg1 is the primary. The check archiver fails.",
+            (Check(Verdict.WARN, "", name="archiver", node="pg1"),),
+            "pg1 is the primary. The primary's WAL is not being archived.",
         ),
+        ((Check(Verdict.FAIL, "", name="lag"),), "pg1 is the primary. The check lag fails."),
     ],
 )
 def test_all_is_well_needs_current_checks_that_do_not_fail(checks, expected):
