@@ -265,10 +265,10 @@ def journal_entry(
         return None
     election = _election_of_step(before, after, policy)
     described = entry_parts(before, event, after, policy, election)
-    # Alerts quote this entry. That a block also disarms the switch is left to the log.
-    is_block = isinstance(after.state, states.Blocked) and any(p.is_state for p in described)
+    # Alerts quote this entry. That a new state also disarms the switch is left to the log.
+    has_moved = any(part.is_state for part in described)
     parts = [
-        p.text for p in described if p.is_state or not is_block or p.kind != EntryKind.DEAD_MAN
+        p.text for p in described if p.is_state or not has_moved or p.kind != EntryKind.DEAD_MAN
     ]
     # The advice comes last, because it ends with a command and is cut off in reports.
     parts.sort(key=lambda text: ADVICE_SEPARATOR in text)
