@@ -8,7 +8,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import Lsn, NodeName, ServerFacts, Timeline, slot_name
+from failoverd.core.facts.cluster import (
+    ControlState,
+    Lsn,
+    NodeName,
+    ServerFacts,
+    Timeline,
+    slot_name,
+)
 from failoverd.core.facts.keeper import KeeperOrder
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.nodes import streams_on
@@ -37,7 +44,8 @@ def keeper_order(machine: Machine) -> KeeperOrder | None:
         case Electing() | Salvaging() | Starting(resuming=True):
             return None
         case _ if machine.promotion_requested and not machine.is_redirecting:
-            return None
+            node, timeline = _promoted_unseen(machine), Timeline(timeline + 1)
+            keep_from = machine.requested_position
         case _ if machine.promoted_by_others:
             node, timeline = machine.only_writer, Timeline(timeline + 1)
         case Starting() if machine.writers != [node]:
@@ -47,6 +55,19 @@ def keeper_order(machine: Machine) -> KeeperOrder | None:
     if node is None or memory.system_identifier is None:
         return None
     return KeeperOrder(node, memory.system_identifier, timeline, keep_from)
+
+
+def _promoted_unseen(machine: Machine) -> NodeName | None:
+    """Return the candidate if only its host shows that it was promoted.
+
+    Commits that wait for the keeper can use up its connections, so that it cannot be confirmed.
+    """
+    for report in map(machine.view.report, sorted(machine.promotion_requested)):
+        facts = report.host.facts
+        is_promoted = facts is not None and facts.control_state is ControlState.IN_PRODUCTION
+        if is_promoted and report.server is None:
+            return report.name
+    return None
 
 
 def update_keep_from(machine: Machine, policy: Policy) -> Machine:

@@ -31,6 +31,7 @@ from tests.lab.harness.failover_steps import CONFIRM, PROMOTE
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.replaying import every_decision_comes_out_the_same
 from tests.lab.harness.steps_page import Tried, figures, keep, kept
+from tests.support.waiting import wait_until
 
 FAILOVER, SWITCHOVER = Procedure.FAILOVER, Procedure.SWITCHOVER
 SALVAGE, FROM_KEEPER = Procedure.SALVAGE, Procedure.FROM_KEEPER
@@ -101,6 +102,19 @@ def test_daemon_killed_at_every_step_finishes_after_restart(procedure, kind, tmp
         fates = KILLED if kind is Kind.ACTS else (Fate.AFTER,)
         points = [Point(*call, fate) for call in calls for fate in fates if kind is kind_of(*call)]
     _try_points(tmp_path, [(procedure, point) for point in points])
+
+
+@pytest.mark.campaign
+@pytest.mark.skipif(not HAS_KEEPER, reason="commits wait only for the keeper")
+def test_promoted_standby_is_confirmed_although_waiting_commits_use_every_connection(lab):
+    s = stage(lab)
+    new = s.other(s.old)
+
+    def wait_until_full():
+        full = "remaining connection slots are reserved"
+        wait_until(lambda: full in new.server_log_text, 240, "the application fills the server")
+
+    assert tried(s, FAILOVER, Point(Way.NEW_SQL, PROMOTE, Fate.AFTER), wait_until_full)
 
 
 @pytest.mark.campaign

@@ -164,7 +164,9 @@ def recorded(s: Stage, procedure: Procedure) -> list[tuple[Way, str]]:
     return list(calls)
 
 
-def tried(s: Stage, procedure: Procedure, point: Point) -> bool:
+def tried(
+    s: Stage, procedure: Procedure, point: Point, while_away: Callable[[], object] = str
+) -> bool:
     """Start the procedure, kill the daemon at `point`, restart it and verify the cluster.
 
     Return False if the procedure finished without reaching the point.
@@ -181,6 +183,7 @@ def tried(s: Stage, procedure: Procedure, point: Point) -> bool:
     else:
         reached = _dies_at_a_gate(s, procedure, old, point)
     if s.w.daemon.exit_status is not None:
+        while_away()
         s.w.restart()
         s.w.lab.monitor.wait_ready(180)
     wait_for_the_end(s, procedure, old)

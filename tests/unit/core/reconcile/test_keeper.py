@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import Lsn, Slot
+from failoverd.core.facts.cluster import ControlState, Lsn, Outcome, Slot
 from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.reporting.journal_entry import durable_change
@@ -12,7 +12,7 @@ from failoverd.core.state.effects import Confirm, Fence, Promote, Salvage
 from failoverd.core.state.events import OperatorPause
 from failoverd.core.state.results import Promoted
 from failoverd.core.state.states import Starting
-from tests.support.builders import HERE, PG1, PG2, WORDS, gone, healthy
+from tests.support.builders import HERE, PG1, PG2, WORDS, dead, gone, healthy, says
 from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.keeper import (
     KEPT,
@@ -46,6 +46,13 @@ def test_keeper_stays_detached_when_the_daemon_restarts_during_a_promotion():
     daemon = with_keeper().powered_off().froze_keeper(kept()).answered(Salvage, NOTHING)
     assert followed(daemon.restarted()) is None
     assert followed(daemon.sees(healthy(), standby())) is None
+
+
+def test_keeper_follows_a_promoted_standby_whose_waiting_commits_use_every_connection():
+    daemon = with_keeper().powered_off().froze_keeper(kept()).answered(Salvage, NOTHING)
+    daemon.restarted().sees(gone(), dead(ControlState.IN_ARCHIVE_RECOVERY))
+    assert followed(daemon) is None
+    assert followed(daemon.sees(gone(), says(Outcome.TOO_MANY_CONNECTIONS))) == (PG2, 2)
 
 
 def test_restarted_daemon_attaches_the_keeper_once_it_has_seen_the_primary():
