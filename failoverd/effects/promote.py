@@ -10,6 +10,10 @@ A session that blocks replay also blocks the promotion. Detaching the standby fr
 the max_standby_*_delay settings to 0, but a wait that has already begun lasts as long as the
 blocking session. Such sessions are terminated and reported. Source: PostgreSQL documentation,
 "Handling Query Conflicts".
+
+So is the slot synchronization worker. A promotion waits for it to exit, which in some releases of
+PostgreSQL 17 and 18 it does not do while it waits for a lost primary. Source:
+src/backend/replication/logical/slotsync.c (ShutDownSlotSync).
 """
 
 from __future__ import annotations
@@ -39,22 +43,27 @@ from failoverd.transport.postgres import SqlSession
 REPLAY_IS_BLOCKED = """
 select count(*) > 0 as held_up from pg_stat_get_activity(null)
  where backend_type = 'startup'
-   and (wait_event like 'RecoveryConflict%' or wait_event_type in ('Lock', 'BufferPin', 'Buffer'))
+   and (wait_event like 'RecoveryConflict%' or wait_event = 'ReplicationSlotsyncShutdown'
+        or wait_event_type in ('Lock', 'BufferPin', 'Buffer'))
 """
-"""A query for whether WAL replay is waiting for a lock or a recovery conflict.
+"""A query for whether recovery is waiting for a lock, a conflict or slot synchronization.
 
 PostgreSQL 19 renames the wait event type `BufferPin` to `Buffer`, so both are listed.
 """
 
 READERS = """
 select array_agg(a.pid order by a.pid) as pids,
-       string_agg(format('%s (%s, %s, for %s s)', a.pid, a.usename, a.application_name,
+       string_agg(format('%s (%s, %s, for %s s)', a.pid, coalesce(a.usename, a.backend_type),
+                         a.application_name,
                          extract(epoch from clock_timestamp() - a.xact_start)::int),
                   ', ' order by a.pid) as told
   from pg_stat_activity s
   join pg_stat_activity a
-    on a.backend_type = 'client backend' and a.pid <> pg_backend_pid()
-   and (a.backend_xmin is not null or a.pid = any(pg_blocking_pids(s.pid)))
+    on a.pid <> pg_backend_pid()
+   and case when s.wait_event = 'ReplicationSlotsyncShutdown'
+            then a.backend_type = 'slotsync worker'
+            else a.backend_type = 'client backend'
+             and (a.backend_xmin is not null or a.pid = any(pg_blocking_pids(s.pid))) end
  where s.backend_type = 'startup'
 """
 

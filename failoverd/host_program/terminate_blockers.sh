@@ -3,7 +3,7 @@ verb_end_readers() {
 	for pid in $FD_pids; do is_number "$pid" || cannot "invalid process ID: $pid"; done
 	may_act
 	query not_ended "select 'ended=' || pid from pg_stat_activity
-			 where backend_type = 'client backend' and pid = any(string_to_array('$FD_pids', ' ')::int[])
+			 where backend_type in ('client backend', 'slotsync worker') and pid = any(string_to_array('$FD_pids', ' ')::int[])
 			   and pg_is_in_recovery() and pg_terminate_backend(pid);"
 	printf '%s\n' "$output" | grep '^ended='
 	finish 0 ended ""

@@ -1,8 +1,10 @@
-"""Promotion while a query or a replay pause blocks recovery, using an unprivileged role."""
+"""Promotion by an unprivileged role while a query, a pause or slot synchronization blocks it."""
 
 from __future__ import annotations
 
 import contextlib
+import os
+import signal
 import subprocess
 
 import pytest
@@ -22,6 +24,7 @@ from failoverd.demo import postgres
 from failoverd.effects.perform import perform
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
+from tests.lab.harness.majors import from_conda
 
 PG1 = NodeName("pg1")
 EPOCH = Epoch(7)
@@ -129,3 +132,43 @@ async def test_promotion_ends_a_replay_pause_without_losing_rows(blocked_standby
     cluster, _ = blocked_standbys
     await promote(cluster, PAUSED)
     assert postgres.sql(cluster[PAUSED], "select count(*) from while_paused;") == "1000"
+
+
+LOGICAL = {"wal_level": "logical", "hot_standby_feedback": "on"}
+WAITS_FOR_PRIMARY = (
+    "select count(*) from pg_stat_activity"
+    " where backend_type = 'slotsync worker' and wait_event like 'Libpqwalreceiver%';"
+)
+
+
+@pytest.fixture(params=["17.9", "18.3"])
+def early_release(request):
+    """Provide a minor release that does not interrupt slot synchronization by itself."""
+    place = from_conda(f"postgresql-{request.param}", f"postgresql {request.param}.*")
+    return postgres.Binaries(place / "bin", request.param)
+
+
+@pytest.mark.campaign
+@pytest.mark.timeout(400)
+async def test_slot_synchronization_with_silent_primary_does_not_block_promotion(
+    work_dir, early_release
+):
+    installation = servers.create_installation(early_release, work_dir)
+    with servers.cluster(installation, "pg2", **LOGICAL) as cluster:
+        pg1, pg2 = cluster.pg1, cluster["pg2"]
+        postgres.sql(pg1, "create role watcher login; grant pg_monitor to watcher;")
+        postgres.sql(pg1, "grant execute on function pg_promote(boolean, integer) to watcher;")
+        wait_for_lsn(pg2, flushed(pg1), "replay")
+        postgres.sql(
+            pg2,
+            f"alter system set primary_conninfo = 'host=127.0.0.1 port={pg1.port} user=postgres"
+            " dbname=postgres'; alter system set primary_slot_name = 'pg2';",
+        )
+        postgres.sql(pg2, "alter system set sync_replication_slots = on;")
+        os.kill(postgres.postmaster_pid(pg1), signal.SIGSTOP)
+        postgres.sql(pg2, "select pg_reload_conf();")
+        servers.wait_until(
+            lambda: postgres.sql(pg2, WAITS_FOR_PRIMARY) == "1", "the synchronization to wait"
+        )
+        result = await promote(cluster, "pg2")
+    assert any(run.command.startswith("terminate") for run in result.evidence.runs)
