@@ -4,21 +4,26 @@
 CONFIG_FILE=
 
 # Set CONFIG_DIR and CONFIG_FILE from the options of the last start; `-D` may name a directory that
-# holds only the configuration. If they are not given or have moved, try the usual locations.
+# holds only the configuration. If they are not given or have moved, try the usual locations. Set
+# START_OPTIONS to the other options, one per line, without those that only a private start added.
 # Source: src/backend/postmaster/postmaster.c, CreateOptsFile.
 find_configuration() {
-	CONFIG_DIR=$DATA CONFIG_FILE='' option='' words=''
-	{ read -r words <"$DATA/postmaster.opts"; } 2>/dev/null || :
-	case $words in *' "'*) words=${words#*' "'} ;; *) words= ;; esac
-	while [ "$words" != "${words#*\"}" ]; do
-		word=$option${words%%\"*}
-		words=${words#*\"}
-		words=${words#*\"}
+	CONFIG_DIR=$DATA CONFIG_FILE='' START_OPTIONS='' option='' words=''
+	{ read -r words <"$DATA/postmaster.opts"; } 2>/dev/null || words= # a power cut may have torn it
+	words=${words%%' "-c" "listen_addresses=" "-c" "unix_socket_directories='*}
+	case $words in *' "'*'"') words=${words#*' "'}' "' ;; *) words= ;; esac
+	while [ "$words" != "${words#*'" "'}" ]; do
+		word=$option${words%%'" "'*}
+		words=${words#*'" "'}
 		option=
 		case $word in
 		-D | -c) option=$word ;;
+		-h) option=-clisten_addresses= ;; # its value may be empty
+		-k) option=-cunix_socket_directories= ;;
 		-D/*) CONFIG_DIR=${word#-D} ;;
 		-cconfig_file=/* | --config[-_]file=/*) CONFIG_FILE=${word#*=} ;;
+		-D* | -cconfig_file=* | --config[-_]file=*) ;;
+		*) START_OPTIONS=$START_OPTIONS$word$LINE_END ;;
 		esac
 	done
 	[ ! -f "$CONFIG_FILE" ] || return 0
@@ -35,9 +40,7 @@ configured() {
 	[ -n "${CONFIG_FILE-}" ] || find_configuration
 	directory=${2:-$DATA} file=$CONFIG_FILE
 	case $file in "$DATA"/*) file=$directory/${file#"$DATA"/} ;; esac
-	# shellcheck disable=SC2086 # split the command prefix into words
-	timeout -k 1 5 $FD_become "$FD_bin_dir/postgres" -C "$1" -D "$CONFIG_DIR" -c config_file="$file" \
-		-c data_directory="$directory" 2>/dev/null </dev/null
+	run_postgres 5 "$FD_bin_dir/postgres" -C "$1" -D "$CONFIG_DIR" -c config_file="$file" -c data_directory="$directory" 2>/dev/null
 }
 
 # may_be_set NAME: fail only if no configuration file can contain this setting. This is twenty times

@@ -189,8 +189,21 @@ works_here() {
 
 is_gone_or_foreign() {
 	read_stat "$1" || return 0
-	owner=$(stat -c %u "$1" 2>/dev/null) || return 0
-	[ "$owner" != "$OWNER" ]
+	owner=$(stat -c %u:%g "$1" 2>/dev/null) || return 0
+	[ "${owner%:*}" != "$OWNER" ] || { [ "${owner#*:}" != "$(id -g)" ] && has_other_postmaster "$1"; }
+}
+
+# Succeed if the process belongs to a running postmaster that is not this server's, according to both
+# postmaster.pid and its command line. The kernel hides the working directory of a process with
+# another group, even from the same user. Call read_stat first.
+has_other_postmaster() {
+	its_postmaster=${1#/proc/} own_postmaster=''
+	! is_child "$its_postmaster" || its_postmaster=$PARENT
+	{ read -r name <"/proc/$its_postmaster/comm"; } 2>/dev/null || return 1
+	case $name in postgres | postmaster) ;; *) return 1 ;; esac
+	[ ! -s "$DATA/postmaster.pid" ] || { read -r own_postmaster <"$DATA/postmaster.pid"; } 2>/dev/null || return 1
+	[ "${own_postmaster#-}" != "$its_postmaster" ] || return 1
+	! tr '\0' '\n' 2>/dev/null <"/proc/$its_postmaster/cmdline" | sed 's/^-D//; s,/*$,,' | grep -q -x -F -e "$DATA" -e "${FD_data_dir%/}"
 }
 
 # each_process COMMAND...: call COMMAND with PID STATE PARENT for each process, until it fails.
@@ -227,7 +240,8 @@ read_pid_file() {
 
 # Load the facts that were cached while the server was running. REMEMBERED_LIFE identifies the
 # postmaster by boot ID, PID and start time. REMEMBERED_START is its start time according to SQL.
-# REMEMBERED_ADDRESSES are its listen addresses, in the format of /proc/net/tcp.
+# REMEMBERED_ADDRESSES are its listen addresses, in the format of /proc/net/tcp. The file's other
+# lines are from print_start_variables.
 read_remembered() {
 	find_host_state
 	MEMORY=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.server
@@ -247,8 +261,18 @@ read_server_started() {
 	elif [ "$PID_FILE_STATUS" = ready ] && is_in_scan "$PID_FILE_PID"; then
 		query_output=$(echo 'select floor(extract(epoch from pg_postmaster_start_time()))::bigint' | sql 0.3) && is_number "$query_output" || return 0
 		SERVER_STARTED=$query_output
-		{ mkdir -p "$HOST_STATE" && echo "$query_output $life $OWN_ADDRESSES" >"$MEMORY.new" && mv -f "$MEMORY.new" "$MEMORY"; } 2>/dev/null || :
+		{
+			mkdir -p "$HOST_STATE" && { echo "$query_output $life $OWN_ADDRESSES" && print_start_variables; } >"$MEMORY.new" &&
+				mv -f "$MEMORY.new" "$MEMORY"
+		} 2>/dev/null || :
 	fi
+}
+
+# Print the postmaster's environment variables that hold paths, such as those of its libraries and
+# locales. The others may be secrets. NOTIFY_SOCKET is only for the process that systemd started.
+print_start_variables() {
+	tr '\n\0' ' \n' <"/proc/$PID_FILE_PID/environ" |
+		sed -n -E '/^(NOTIFY_SOCKET|PWD|OLDPWD|_)=/d; /^(LD_[A-Z_]+|PATH|PGPORT)=|^[A-Za-z0-9_]+=[/][a-z0-9_.-]+([/:]|$)/p'
 }
 
 # Set POSTMASTER to the PID in postmaster.pid. Fail unless the scan found that PID too, because a

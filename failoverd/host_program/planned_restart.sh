@@ -22,9 +22,8 @@ select 'hba_error=line ' || line_number || ': ' || error from pg_hba_file_rules 
 inspect_next_start() {
 	START_PROBLEM='' PENDING='' NEXT_VERSION='' NEXT_LIMITS=''
 	find_configuration
-	# shellcheck disable=SC2086 # split the command prefix into words
-	if ! output=$(timeout -k 1 5 $FD_become "$FD_bin_dir/postgres" -C port -D "$CONFIG_DIR" -c config_file="$CONFIG_FILE" \
-		-c data_directory="$DATA" 2>&1 </dev/null 9<&-); then
+	if ! output=$(run_postgres 5 "$FD_bin_dir/postgres" -C port -D "$CONFIG_DIR" -c config_file="$CONFIG_FILE" \
+		-c data_directory="$DATA" 2>&1); then
 		output=$(first_line "$output")
 		START_PROBLEM="the server's configuration has an error: ${output#*:  }"
 		return 0

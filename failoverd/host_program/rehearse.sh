@@ -1,8 +1,5 @@
 # Try out a change of postgresql.auto.conf, a start of the server, and what it would do in the other
-# role. The server and its files are not touched. Copies are in a directory whose name starts with
-# pgsql_tmp, which base backups and pg_rewind skip. Source: PostgreSQL documentation, "Making a Base
-# Backup".
-SCRATCH_NAME=pgsql_tmp.failoverd
+# role. The server and its files are not touched.
 
 # Print the values that a start would use, and the errors that PostgreSQL can already see in its
 # files. pg_hba.conf comes last, because reading it fails if the file is missing.
@@ -31,17 +28,20 @@ next_setting() {
 	VALUE=${VALUE%%"$LINE_END"*}
 }
 
-# Create the directory SCRATCH, and remove any that a killed rehearsal has left.
+# Create the directory SCRATCH, which is removed on exit.
 make_scratch() {
-	set +f
-	for left in "$DATA/$SCRATCH_NAME".*; do
-		[ ! -e "$left" ] || [ -d "/proc/${left##*.}" ] || rm -rf "$left"
-	done
-	set -f
-	SCRATCH=$DATA/$SCRATCH_NAME.$$
+	make_room || return 1
+	SCRATCH=$ROOM
 	trap 'rm -rf "$SCRATCH"' EXIT
 	trap 'exit 143' HUP PIPE TERM
-	mkdir "$SCRATCH" 2>/dev/null
+}
+
+# Succeed if a file can be written in the data directory. It is unlinked at once, so that it does not
+# disturb someone who copies the directory. Base backups skip its name.
+is_data_directory_writable() {
+	probe=$DATA/pgsql_tmp.failoverd.$$
+	# shellcheck disable=SC2094 # the file stays open
+	{ rm "$probe" && echo; } >"$probe"
 }
 
 # Print why postgresql.auto.conf could not be replaced, as CODE DETAIL. The test runs
@@ -49,6 +49,7 @@ make_scratch() {
 # would not affect the copy, so those are checked separately.
 why_settings_are_unwritable() {
 	original=$DATA/postgresql.auto.conf
+	is_data_directory_writable 2>/dev/null || { echo "failed no file can be created in $DATA" && return; }
 	if [ -e "$original" ]; then
 		[ -r "$original" ] || { echo unreadable && return; }
 		attributes=$(lsattr -d "$original" 2>/dev/null)
@@ -63,13 +64,8 @@ why_settings_are_unwritable() {
 	} 2>&1) || echo "failed $(first_line "$errors")"
 }
 
-# Print the command-line arguments of the last start, one per line. Source:
-# src/backend/postmaster/postmaster.c, CreateOptsFile.
-last_start_arguments() { sed -n '1{s/^[^"]*"//;s/"$//;s/" "/\n/g;p;}' "$DATA/postmaster.opts" 2>/dev/null; }
-
 # Put into SCRATCH what a postmaster needs until it has loaded its libraries.
 prepare_trial_postmaster() {
-	read_server_environment
 	{
 		mkdir "$SCRATCH/global" "$SCRATCH/base" "$SCRATCH/pg_notify" "$SCRATCH/pg_dynshmem" &&
 			cp "$DATA/PG_VERSION" "$SCRATCH/" && cp "$DATA/global/pg_control" "$SCRATCH/global/" &&
@@ -82,19 +78,16 @@ prepare_trial_postmaster() {
 # run_trial_postmaster ARGUMENT...: run a postmaster on SCRATCH, and set TRIAL to its output. Fail if
 # that shows nothing. The program runs under another name, so that nothing mistakes it for a server.
 run_trial_postmaster() {
-	# shellcheck disable=SC2016,SC2086 # the inner shell expands $@; split the command prefix into words
-	TRIAL=$(printf '%s\nexec "$@" </dev/null\n' "$SERVER_ENVIRONMENT" | timeout -k 1 3 $FD_become sh -s -- \
-		"$SCRATCH/failoverd-trial" "$@" -c data_directory="$SCRATCH" \
-		-c listen_addresses= -c unix_socket_directories= -c logging_collector=off -c log_destination=stderr \
-		-c log_min_messages=warning -c log_line_prefix= -c lc_messages=C 2>&1)
+	# shellcheck disable=SC2046 # split into options
+	TRIAL=$(run_postgres 3 "$SCRATCH/failoverd-trial" "$@" -c data_directory="$SCRATCH" $(print_isolation '') 2>&1)
 	case $? in 124 | 125 | 137 | 143) return 1 ;; esac
 	case $TRIAL in *'checksum in control file'* | *'"root" execution'*) return 1 ;; esac # the copy was torn, or we cannot switch users
 }
 
 trial_error() {
 	error=$(printf '%s\n' "$TRIAL" | grep -v -E 'system is shut down|LOG:  starting |^(WARNING|HINT|LOCATION)' |
-		sed -E 's/^(FATAL|LOG|DETAIL): +//' | tail -n 2 | tr '\n' ';' | sed "s/;\$//; s/;/; /g; s,/$SCRATCH_NAME.$$,,g")
-	printf '%s' "${error:-the postmaster exits without a message}"
+		sed -E 's/^(FATAL|LOG|DETAIL): +//' | tail -n 2 | tr '\n' ';' | sed "s/;\$//; s/;/; /g")
+	replace_text "${error:-the postmaster exits without a message}" "$SCRATCH" "$DATA"
 }
 
 # Start a trial postmaster with the server's own configuration. It parses the configuration, and loads
@@ -108,8 +101,8 @@ say_trial_start() {
 	# Only report a wrong mode. Giving it to the scratch directory could let other users write there.
 	case $(stat -c %a "$DATA") in 700 | 750 | 2700 | 2750) ;; *) say start_problem "the mode of $DATA must be 0700 or 0750" ;; esac
 	IFS=$LINE_END
-	# shellcheck disable=SC2046 # one argument per line
-	set -- $(last_start_arguments)
+	# shellcheck disable=SC2086 # one option per line
+	set -- $START_OPTIONS
 	unset IFS
 	for name in ssl_cert_file ssl_key_file ssl_ca_file ssl_crl_file ssl_crl_dir ssl_dh_params_file; do
 		next_setting "$name"
@@ -309,8 +302,6 @@ verb_rehearse() {
 	if make_scratch; then
 		say unwritable "$(why_settings_are_unwritable)"
 		! say_trial_start || say start_tried yes
-	else
-		say unwritable "failed no file can be created in $DATA"
 	fi
 	say_later_start_problems
 	say_start_timeout

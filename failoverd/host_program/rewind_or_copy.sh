@@ -177,30 +177,22 @@ find_end() {
 	END=$CHECKPOINT_LSN END_IS=start
 	[ "$CONTROL_STATE" != 'shut down' ] || return 0
 	enter recovering
-	# Use /tmp, because $TMPDIR may not exist or may be too long for a socket path.
-	room=$(mktemp -d /tmp/failoverd.XXXXXX) || rejoin_failed "mktemp failed"
-	owned "$room"
-	set -- -c listen_addresses= -c unix_socket_directories="$room" -c primary_conninfo= -c primary_slot_name= \
-		-c restore_command= -c recovery_target_timeline=current -c hot_standby=on -c archive_mode=off -c recovery_target= \
-		-c recovery_target_time= -c recovery_target_xid= -c recovery_target_lsn= -c recovery_target_name= \
-		-c recovery_min_apply_delay=0 -c logging_collector=off -c ssl=off
 	lock_and_check
 	keep_guard
-	forget_dead_postmaster
 	rm -f "$WORK/recovery.log"
-	start_postgres "$WORK/recovery.log" "$@" 8<&-
+	{ make_room && start_recovery "$WORK/recovery.log" 8<&-; } || rejoin_failed "no temporary files can be created in /tmp"
 	exec 9<&-
 	STOPPED_FOR='' measured_at=$NOW recovery_began=$NOW
-	{ comes_up "$FD_limit" has_replay_ended "$room" && [ -z "$STOPPED_FOR" ]; } || {
+	{ comes_up "$FD_limit" has_replay_ended "$ROOM" && [ -z "$STOPPED_FOR" ]; } || {
 		[ "$((NOW - recovery_began))" -lt "$((FD_limit * 100))" ] || STOPPED_FOR=limit
 		stop_recovery
-		rm -rf "$room"
+		clean_up_recovery
 		fail_if_stopped "its crash recovery"
 		rejoin_failed "recovery as a standby failed: $(last_words <"$WORK/recovery.log")"
 	}
-	END=$(echo 'select pg_last_wal_replay_lsn()' | FD_socket_dir=$room sql) END_IS=end
+	END=$(echo 'select pg_last_wal_replay_lsn()' | FD_socket_dir=$ROOM sql) END_IS=end
 	stop_recovery
-	rm -rf "$room"
+	clean_up_recovery
 	fail_if_stopped "its crash recovery"
 	read_control
 	case $END in *[!0-9A-F/]* | '') rejoin_failed "the server did not report the end of its WAL: $(first_line "$END")" ;; esac
@@ -317,6 +309,7 @@ rewind() {
 	{ : >"$DATA/standby.signal" && owned "$DATA/standby.signal" && sync "$DATA/standby.signal" "$DATA"; } ||
 		rejoin_failed "standby.signal could not be written in $DATA"
 	each_own_file "$DATA" rm -rf # these came from the source
+	rm -rf "$DATA/pgsql_tmp.failoverd" # so did this, because a node that keeps data there is not rewound
 	{ : >"$WORK/rewound" && sync "$WORK/rewound" && rm -f "$WORK/spoiled" && sync "$WORK"; } || rejoin_failed "cannot write to $WORK"
 }
 
@@ -359,19 +352,6 @@ recovery_target_action" "$1" && hold_at_target "$1"
 			>"$1/failoverd.guard" && owned "$1/failoverd.guard"
 	fi
 	{ sync "$1/failoverd.guard" "$1" && chmod o-x "$1" && sync "$1"; } || rejoin_failed "$1 cannot be prepared for startup"
-}
-
-# Remove the lock files of a dead postmaster, because an unreaped zombie would block a new start.
-# The scan ignores zombies, so any process that it finds is alive.
-forget_dead_postmaster() {
-	scan
-	[ -z "$PROCESSES" ] || return 0
-	rm -f "$DATA/postmaster.pid"
-	socket_lock=$FD_socket_dir/.s.PGSQL.$FD_port.lock
-	if { read -r holder <"$socket_lock"; } 2>/dev/null && is_number "$holder" && ! read_stat "/proc/$holder" &&
-		[ "$STATE" = Z ]; then
-		rm -f "$socket_lock"
-	fi
 }
 
 start_as_standby() {

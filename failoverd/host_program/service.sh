@@ -92,31 +92,6 @@ start_service() {
 	fi
 }
 
-start_by_itself() {
-	start_postgres "${FD_server_log:-$DATA/failoverd-start.log}"
-	comes_up "$FD_start_seconds" has_begun_to_serve
-}
-
-has_begun_to_serve() { case $PID_FILE_STATUS in ready | standby) ;; *) return 1 ;; esac; }
-
-# start_postgres LOG ARGUMENT...: start a postmaster in a new session, with its previous
-# configuration plus these arguments, and do not wait for it. pg_ctl is avoided because it passes
-# every path through a shell. LOG's directory is created if needed, as in a fresh copy. The server
-# starts even if LOG is not writable.
-start_postgres() {
-	[ -n "$CONFIG_FILE" ] || find_configuration
-	log=$1
-	shift
-	[ "$CONFIG_FILE" = "$CONFIG_DIR/postgresql.conf" ] || set -- -c config_file="$CONFIG_FILE" "$@"
-	# shellcheck disable=SC2016,SC2086 # the inner shell expands the script; split the prefix
-	setsid $FD_become sh -c 'for log in "$1" "$2" /dev/null; do
-			{ { [ -d "${log%/*}" ] || mkdir "${log%/*}"; } && true >>"$log"; } 2>/dev/null && break
-		done
-		shift 2 && exec "$@" >>"$log" 2>&1' sh "$log" "$DATA/failoverd-start.log" \
-		"$FD_bin_dir/postgres" -D "$CONFIG_DIR" "$@" >/dev/null 2>&1 </dev/null 9<&- &
-	STARTING=$!
-}
-
 # comes_up SECONDS COMMAND...: wait until COMMAND succeeds. Fail on timeout, or if the process from
 # start_postgres exits first.
 comes_up() {

@@ -5,6 +5,7 @@ import contextlib
 import fcntl
 import os
 import re
+import shutil
 import signal
 import subprocess
 import time
@@ -665,3 +666,71 @@ async def test_rejoin_that_makes_no_progress_quotes_the_servers_log(
     state = await poll_until(pair.state, lambda state: state.field("last_error"), 40)
     assert "nobody" in state.field("last_error")
     assert "a word that nobody asks for" not in state.run.output
+
+
+def configure(server, text):
+    with (server.data_dir / "postgresql.conf").open("a") as file:
+        file.write(f"{text}\n")
+
+
+def start_as_a_service_does(server):
+    """Restart with options, a variable and a limit that no file has, and that the server needs."""
+    folder = server.directory / "libraries"
+    folder.mkdir(mode=0o755)
+    (folder / "dependency.c").write_text("int dependency(void) { return 0; }")
+    explain = postgres.sql(server, "select setting from pg_config where name = 'PKGLIBDIR';")
+    library = ["gcc", "-shared", "-fPIC", "-Wl,--no-as-needed", "-o"]
+    postgres.run([*library, folder / "libdependency.so", folder / "dependency.c"])
+    postgres.run(
+        [*library, folder / "needy.so", f"{explain}/auto_explain.so", f"-L{folder}", "-ldependency"]
+    )
+    postgres.stop(server)
+    configure(server, f"shared_preload_libraries = '{folder}/needy.so'\nmax_stack_depth = 20MB")
+    configure(server, "port = 1")
+    service = ["prlimit", "--stack=33554432:", "env", f"LD_LIBRARY_PATH={folder}", "TOKEN=a secret"]
+    pg_ctl = [server.binaries.directory / "pg_ctl", "-w", "-D", server.data_dir, "-l", server.log]
+    options = f"-p {server.port} -c max_prepared_transactions=3 -c 'search_path=\"a b\",public'"
+    postgres.run([*server.become, *service, *pg_ctl, "-o", options, "start"])
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("gcc"), reason="it builds a library")
+async def test_rewind_and_start_repeat_the_services_start_despite_torn_lock_files(pair):
+    old = pair.old
+    configure(pair.new, "max_prepared_transactions = 3")
+    postgres.stop(pair.new)
+    servers.start(pair.new)
+    start_as_a_service_does(old)
+    await pair.old_host().facts()
+    pair.diverge()
+    postgres.kill(old)
+    await fence(old)
+    pair.promote()
+    (old.data_dir / "postmaster.pid").write_text("")
+    socket_lock(old).write_text("")
+    assert (await pair.rejoin()).field("method") == "rewind"
+    shown = "select current_setting('search_path'), current_setting('hba_file');"
+    assert postgres.sql(old, shown) == f'"a b",public|{old.data_dir}/pg_hba.conf'
+    (remembered,) = (old.directory / "state-of-its-owner").glob("*.server")
+    assert "a secret" not in remembered.read_text()
+
+
+@pytest.mark.long
+async def test_crash_recovery_needs_nothing_outside_the_data_directory(
+    each_installation, work_dir, running
+):
+    pair = Pair(each_installation, work_dir, running)
+    old = pair.old
+    pair.diverge()
+    postgres.kill(old)
+    await fence(old)
+    pair.promote()
+    configure(
+        old,
+        "hba_file = '/absent'\nhuge_pages = on\nunix_socket_group = 'absent'\nmax_connections = 20\n"
+        "logging_collector = on\nlog_directory = '/absent/log'\nssl = on",
+    )
+    await pair.start()
+    state = await pair.wait_until_finished()
+    assert state.field("method") == "rewind", state.run.output
+    assert state.field("failure").startswith("the server did not start")

@@ -37,6 +37,8 @@ DEMANDING = (
     "userland=sudo-rs fault=hang",
     "userland=bash-4 fault=lost-host sshd=variables host=bash-for-sh",
     "userland=pgdg fault=hang",
+    "userland=debian-13-main fault=power-cut encryption=demanded",
+    "fault=power-cut start=with-runtime-files layout=parent-of-roots",
 )
 """Combinations that occur in practice and are the most likely to break a guarantee."""
 

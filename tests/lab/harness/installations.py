@@ -156,6 +156,19 @@ def is_lost(w: Watched) -> None:
     w.pg1.kill9_all()
 
 
+AFTER_A_POWER_CUT = f"""
+rm -rf {SOCKET_DIR}/*; cd {DATA_DIR}
+install -o postgres -m 600 /dev/null {SOCKET_DIR}/.s.PGSQL.{PORT}.lock
+truncate -c -s 0 postmaster.pid current_logfiles; truncate -s 50 postmaster.opts
+"""
+
+
+def loses_power(w: Watched) -> None:
+    """Lose pg1, and leave its runtime directory empty and the files that it never synced torn."""
+    is_lost(w)
+    w.pg1.run(["sh", "-ec", AFTER_A_POWER_CUT])
+
+
 def loses_a_standby_too(w: Watched) -> None:
     for host in w.lab.servers[2:]:
         host.kill9_all()
@@ -344,6 +357,12 @@ EXPLAINED = {
     "auto_explain.log_min_duration": "0",
     "auto_explain.log_level": "warning",
 }
+RUNTIME_FILES = {
+    "external_pid_file": f"{SOCKET_DIR}/main.pid",
+    "unix_socket_group": "postgres",
+    "shared_preload_libraries": "pg_stat_statements,pg_prewarm",
+    "archive_cleanup_command": "false",
+}
 DEAD_MAN = {
     "fencing": {"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]},
     # An autovacuum just before the host is lost can push the estimated loss beyond the default
@@ -372,6 +391,7 @@ DIMENSIONS: Mapping[str, Mapping[str, Value]] = {
         "standby-lost-too": Value(strike=loses_a_standby_too),
         "cut-off": Value(sections=DEAD_MAN, strike=lambda w: w.lab.link_down(w.pg1)),
         "lost-host": Value(sections=DEAD_MAN, strike=is_lost),
+        "power-cut": Value(sections=DEAD_MAN, strike=loses_power),
     },
     "major": {str(major): Value(major=major) for major in (OF_THE_LAB, 13, 14, 16, 17, 18, 19)},
     "standbys": {
@@ -457,7 +477,11 @@ DIMENSIONS: Mapping[str, Mapping[str, Value]] = {
             prepare=used_much,
         ),
     },
-    "start": {"quick": PLAIN, "slow": Value(prepare=slow_to_start)},
+    "start": {
+        "quick": PLAIN,
+        "slow": Value(prepare=slow_to_start),
+        "with-runtime-files": Value(settings=RUNTIME_FILES),
+    },
     "userland": {name: Value(sections=userland.sections) for name, userland in USERLANDS.items()},
     "configuration": {"whole": PLAIN, "short": Value(found_out=True)},
     # This selects the kind of difference. The values of the other dimensions seed the random choice
@@ -668,7 +692,8 @@ def holds(lab: Lab, installation: Installation) -> None:
     )
     account = w.ledger.check(of(w, w.status()["primary"]), enough=200)
     out_of_reach = (
-        installation["fault"] in ("cut-off", "lost-host") and installation["synchronous"] == "no"
+        installation["fault"] in ("cut-off", "lost-host", "power-cut")
+        and installation["synchronous"] == "no"
     )
     assert out_of_reach or not account.lost, repr(account.lost)
     writable = [host.name for host in lab.servers if not host.in_recovery]

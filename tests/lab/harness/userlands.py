@@ -21,7 +21,7 @@ from tests.lab.harness.majors import (
     programs_of_conda,
 )
 from tests.lab.harness.pgdg import MAJOR, PGDG_DATA, UNIT, PgdgHost
-from tests.lab.harness.server import HOME, DatabaseHost
+from tests.lab.harness.server import DATA_DIR, HOME, PORT, DatabaseHost
 
 ORIGINALS = "/var/lib/originals"
 """The directory of the real programs that the stand-ins call, and of the lab's own `setpriv`."""
@@ -86,6 +86,31 @@ def _with_rust_programs(major: int) -> type[DatabaseHost]:
     return type("RustHost", (DatabaseHost,), attributes)
 
 
+# The real pg_createcluster writes the configuration. The lab's own settings and rules are added from
+# the data directory, where the other dimensions edit them.
+_DEBIAN_CLUSTER = f"""
+[ ! -e /etc/postgresql/13 ] || exit 0
+{_WRITABLE}
+ln -s "${{1%/bin}}" /usr/lib/postgresql/13; rm -rf /etc/postgresql/15; mkdir -p /var/log/postgresql
+pg_createcluster 13 main -p {PORT} -d /var/tmp/unused -- -N >/dev/null; rm -r /var/tmp/unused
+cd /etc/postgresql/13/main; grep -q '^stats_temp_directory = ./var/run/' postgresql.conf
+sed -i "s,/var/tmp/unused,{DATA_DIR},; /^hba_file/s,/etc/postgresql/13/main,{DATA_DIR}," \\
+    postgresql.conf
+echo "include '{DATA_DIR}/postgresql.conf'" >>postgresql.conf
+"""
+
+
+def _with_debians_defaults(major: int) -> type[DatabaseHost]:
+    class DebianClusterHost(_this_machine(major)):
+        def start(self) -> None:
+            self.down_at = None
+            self.run(["sh", "-ec", _DEBIAN_CLUSTER, "sh", self.bin_dir])
+            start = 'pg_ctlcluster 13 main start >"$HOME/pg_ctl.log" 2>&1 </dev/null'
+            self.run(["sh", "-c", f'{start} || ! cat "$HOME/pg_ctl.log"'], user="postgres")
+
+    return DebianClusterHost
+
+
 @dataclass(frozen=True, slots=True)
 class Userland:
     script: str = ""
@@ -139,6 +164,11 @@ USERLANDS: Mapping[str, Userland] = {
     "bash-4": Userland(_CENTOS_7, shell="4.4", requires={"use": "light"}),
     "strict-umask": Userland(_at_login("umask 077")),
     "noisy-login": Userland(_at_login('echo "Welcome, a=b"; date >&2; printf "no newline"')),
+    "debian-13-main": Userland(
+        base=_with_debians_defaults,
+        sections={"postgres": {"debian_cluster": "13/main"}},
+        requires={"major": "13"},
+    ),
     # systemd owns this host's sshd and /proc, and its server is stopped through the unit.
     "pgdg": Userland(
         base=lambda _: PgdgHost,
