@@ -124,9 +124,23 @@ fill_staging() {
 	take_base_backup
 }
 
-# Run the restore command, which is given as one word per line. On failure, set PROBLEM.
+# Restore a backup into the staging directories. On failure, set PROBLEM.
 restore_backup() {
 	METHOD=restore COPY_METHOD=restore COPY_FROM='' REJOIN_TOTAL=$FD_total
+	NEWER_TABLESPACES=
+	if run_restore_command; then
+		PROBLEM=$(find_copy_problem && find_wal_problem && move_restored_wal)
+	else
+		[ "$STOPPED_FOR" != cancel ] || fail_if_stopped "the restore"
+		PROBLEM="the restore command failed: $(complaint_of_log)"
+		[ -z "$STOPPED_FOR" ] || PROBLEM=$(why_stopped "the restore command")
+	fi
+	[ -z "$PROBLEM" ]
+}
+
+# Run the restore command, which is given as one word per line. pgBackRest refuses to map a tablespace
+# that is newer than the backup, so try again without it. The WAL replay will create it.
+run_restore_command() {
 	make_staging
 	enter restoring
 	TABLESPACE_MAP=
@@ -140,17 +154,15 @@ restore_backup() {
 		esac
 	done
 	unset IFS
-	if run_watched measure_restore "$@"; then
-		PROBLEM=$(find_copy_problem && find_wal_problem && move_restored_wal)
-	else
-		[ "$STOPPED_FOR" != cancel ] || fail_if_stopped "the restore"
-		PROBLEM="the restore command failed: $(complaint_of_log)"
-		[ -z "$STOPPED_FOR" ] || PROBLEM=$(why_stopped "the restore command")
-	fi
-	[ -z "$PROBLEM" ]
+	! run_watched measure_restore "$@" || return 0
+	newer=$(sed -n "s/.*unable to remap invalid tablespace '\([0-9]*\)'.*/\1/p" "$WORK/log" | head -n 1)
+	case $LINE_END$TABLESPACE_MAP in *"$LINE_END$newer="*) [ -z "$STOPPED_FOR" ] ;; *) false ;; esac || return 1
+	NEWER_TABLESPACES="$NEWER_TABLESPACES $newer"
+	run_restore_command
 }
 
 add_to_tablespace_map() {
+	case "$NEWER_TABLESPACES " in *" $VOLUME "*) return 0 ;; esac
 	! is_number "$VOLUME" || TABLESPACE_MAP=$TABLESPACE_MAP${TABLESPACE_MAP:+$LINE_END}$VOLUME=$VOLUME_AREA/new
 }
 
@@ -263,6 +275,7 @@ replace_data() {
 	fi
 	each_volume move_volume_in || rejoin_failed "the copy in $VOLUME_AREA/new cannot be moved to $VOLUME_PATH"
 	each_volume link_volume || rejoin_failed "the link to $VOLUME_PATH cannot be created in $PLACE"
+	each_volume relabel_volume >/dev/null 2>&1
 	each_volume list_old_data
 	enter replacing
 	rm -f "$WORK/spoiled" "$WORK/rewound" "$WORK/emptied"

@@ -5,9 +5,11 @@
 # data that the copy replaced (old-EPOCH/). Only a volume's entries are renamed, never the volume
 # itself, so it may be a mount point. The area is PATH.failoverd if that is on the same mount, and
 # otherwise PATH/pgsql_tmp.failoverd, because base backups skip names with that prefix. Source:
-# PostgreSQL documentation, "Streaming Replication Protocol", BASE_BACKUP.
+# PostgreSQL documentation, "Streaming Replication Protocol", BASE_BACKUP. pg_rewind skips that
+# prefix only below the top of the data directory, so the data volume's area is one level deeper.
+# Source: src/bin/pg_rewind/filemap.c, check_file_excluded.
 #
-# VOLUMES has one NAME:beside|inside:PATH per line.
+# VOLUMES has one NAME:beside|inside|nested:PATH per line.
 
 # each_volume COMMAND...: call COMMAND for each volume, until it fails. The volume is described by
 # VOLUME, VOLUME_PATH and VOLUME_AREA.
@@ -18,6 +20,7 @@ each_volume() {
 		VOLUME=${volume_line%%:*} VOLUME_PATH=${volume_line#*:*:}
 		case ${volume_line#*:} in
 		beside:*) VOLUME_AREA=$VOLUME_PATH.failoverd ;;
+		nested:*) VOLUME_AREA=$VOLUME_PATH/pgsql_tmp.failoverd/pgsql_tmp ;;
 		*) VOLUME_AREA=$VOLUME_PATH/pgsql_tmp.failoverd ;;
 		esac
 		"$@" || return 1
@@ -90,9 +93,12 @@ add_volume() {
 		fi
 		;;
 	esac
-	{ [ ! -L "$area" ] && mkdir -p "$area" && owned "$area"; } 2>/dev/null || rejoin_failed "$area cannot be created"
+	make_area "$area"
+	[ "$1/$side" != data/inside ] || { side=nested && make_area "$area/pgsql_tmp"; }
 	VOLUMES=$VOLUMES${VOLUMES:+$LINE_END}$1:$side:$2
 }
+
+make_area() { { [ ! -L "$1" ] && mkdir -p "$1" && owned "$1"; } 2>/dev/null || rejoin_failed "$1 cannot be created"; }
 
 # is_same_mount DIRECTORY DIRECTORY: succeed if a file can be renamed from one to the other. Device
 # numbers do not reveal a bind mount, but a hard link fails across one, just as a rename does.
@@ -146,7 +152,7 @@ remove_staging() { each_volume remove_volume_staging; }
 
 remove_volume_staging() {
 	rm -rf "$VOLUME_AREA/new"
-	rmdir "$VOLUME_AREA" 2>/dev/null || :
+	rmdir "$VOLUME_AREA" "$VOLUME_PATH/pgsql_tmp.failoverd" 2>/dev/null || :
 }
 
 # sync_staging TEST...: sync the files of the current volume's copy that pass these tests of `find`.
@@ -241,10 +247,21 @@ link_volume() {
 		link_into "$PLACE" "$VOLUME_PATH"
 }
 
+# A renamed file keeps the SELinux label of the area, which a confined server may not read. Prefer the
+# volume's own label, because it may have been set without a rule that restorecon would find.
+relabel_volume() {
+	command -v restorecon >/dev/null || return 0
+	case $(stat -c %C "$VOLUME_PATH") in
+	*:postgresql_*) chcon -R -h --reference="$VOLUME_PATH" "$VOLUME_PATH" ;;
+	*) restorecon -R "$VOLUME_PATH" ;;
+	esac || :
+}
+
 # Succeed if replaced data is kept inside a volume, where pg_rewind would delete it.
 keeps_old_data_inside() {
 	set +f
-	set -- "$DATA"/pgsql_tmp.failoverd/old-* "$DATA"/pg_wal/pgsql_tmp.failoverd/old-* "$DATA"/pg_tblspc/*/pgsql_tmp.failoverd/old-*
+	set -- "$DATA"/pgsql_tmp.failoverd/old-* "$DATA"/pgsql_tmp.failoverd/pgsql_tmp/old-* \
+		"$DATA"/pg_wal/pgsql_tmp.failoverd/old-* "$DATA"/pg_tblspc/*/pgsql_tmp.failoverd/old-*
 	set -f
 	for kept_inside in "$@"; do [ ! -d "$kept_inside" ] || return 0; done
 	return 1

@@ -13,21 +13,14 @@ say home "$(getent passwd "$owner" | cut -d : -f 6)"
 "$bin_dir/pg_isready" -q -t 3 -h "$upstream_host" -p "$upstream_port" 2>/dev/null
 say upstream_status "$?"
 
-printf '%s\n' "$files" | while IFS= read -r file; do
-	[ -z "$file" ] || [ -e "$file" ] || say missing "$file"
+# A line lists the possible paths of one file, separated by tabs.
+printf '%s\n' "$files" | while IFS= read -r paths; do
+	printf '%s\n' "$paths" | tr '\t' '\n' | (while IFS= read -r file; do [ ! -e "$file" ] || exit 0; done && exit 1) ||
+		[ -z "$paths" ] || say missing "$paths"
 done
 
 # Debian's own cluster of that name may keep its data somewhere else.
 configured=$(sed -n "s/^data_directory *= *'\\([^']*\\)'.*/\\1/p" "/etc/postgresql/$debian_cluster/postgresql.conf" 2>/dev/null | tail -n 1)
-
-# Succeed if the running server has no object that initdb did not create.
-has_no_objects() {
-	# shellcheck disable=SC2034 # for sql
-	port=$(sed -n 4p "$1/postmaster.pid") socket_dir=$(sed -n 5p "$1/postmaster.pid")
-	[ "$(sql -c "select max(oid) < 16384 from (select oid from pg_database union all select oid from pg_roles
-		union all select oid from pg_class union all select oid from pg_proc union all select oid from pg_namespace
-		union all select oid from pg_largeobject_metadata) objects" 2>/dev/null)" = t ]
-}
 
 printf '%s\n' "$directories" "$configured" | while IFS= read -r directory; do
 	[ -n "$directory" ] || continue
@@ -40,7 +33,6 @@ printf '%s\n' "$directories" "$configured" | while IFS= read -r directory; do
 	printf '%s\n' "$names" | head -n 50 | while IFS= read -r name; do [ -z "$name" ] || say entry "$name"; done
 	[ -f "$directory/PG_VERSION" ] || continue
 	say control "$("$bin_dir/pg_controldata" "$directory" 2>/dev/null | tr '\n' '|')"
-	if as_owner "$bin_dir/pg_ctl" status -D "$directory" >/dev/null 2>&1 </dev/null; then
-		if has_no_objects "$directory" </dev/null; then say running unused; else say running used; fi
-	fi
+	! as_owner "$bin_dir/pg_ctl" status -D "$directory" >/dev/null 2>&1 </dev/null || say running yes
+	! is_unused "$directory" </dev/null 2>/dev/null || say unused yes
 done

@@ -64,7 +64,7 @@ select json_build_object(
   'senders', (select count(*) from pg_stat_replication where application_name !~ '^failoverd_keeper_'),
   'max_wal_senders', current_setting('max_wal_senders')::int,
   'hba_errors', (select coalesce(json_agg(format('line %s: %s', line_number, error)), '[]')
-                   from pg_hba_file_rules where error is not null),
+                   from pg_hba_file_rules where error is not null and type is null),
   'passwords', (select coalesce(json_object_agg(rolname, coalesce(rolpassword, '')), '{}') from pg_authid
                  where rolname = any(string_to_array('$ROLES', ',')))
 )"

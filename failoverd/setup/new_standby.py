@@ -51,7 +51,10 @@ def prepare_step(member: Member, needs: Requirements, new: EmptyHost) -> Step:
         for file in needs.files("unit_file")
         if server.unit and (new.lacks_unit or file.path.startswith("/etc/"))
     ]
-    shared = [needs.sql["log_directory"], server.socket_dir, *needs.values.get("config_dir", ())]
+    folders = (
+        path for kind in ("config_dir", "included_dir") for path in needs.values.get(kind, ())
+    )
+    shared = [needs.sql["log_directory"], server.socket_dir, *folders]
     lines = [f"empty directories for the copy: {listed(needs.sizes)}"]
     if configuration:
         paths = needs.values.get("config_dir", ())[:1] or [file.path for file in configuration]

@@ -16,12 +16,6 @@ from failoverd.setup.hosts import SetupError, Shell
 from failoverd.setup.steps import server_arguments
 from failoverd.text import listed, size, visible
 
-FIRST_USER_OID = 16384
-"""The lowest OID that a user's object can have. Objects created by initdb have lower ones.
-
-Source: src/include/access/transam.h, FirstNormalObjectId.
-"""
-
 RESERVE_BYTES = 64 << 20
 _FOLDER = Path(__file__).parent
 _UNREACHABLE = "2"
@@ -33,6 +27,10 @@ Values = Mapping[str, Sequence[str]]
 
 def _first(values: Values, name: str) -> str:
     return next(iter(values.get(name, ())), "")
+
+
+def _any_of(folders: Sequence[str], name: str) -> str:
+    return "\t".join(str(PurePosixPath(folder, name)) for folder in folders)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,15 +72,23 @@ class Requirements:
     def needed_files(self) -> dict[str, str]:
         """Return the files that must already exist on the new host, each with its purpose.
 
-        They are programs, extensions, preloaded libraries and TLS files that are not copied.
+        They are programs, extensions, preloaded libraries and TLS files that are not copied. If a
+        file may be in several directories, tabs separate its possible paths.
         """
         libraries = [name.strip(' "') for name in self.sql["libraries"].split(",")]
         needed = {f"{self.source.server.bin_dir}/pg_basebackup": "pg_basebackup"}
+        extension_dirs = [
+            f"{folder.replace('$system', self.sql['share_dir'])}/extension"
+            for folder in (self.sql["extension_path"] or "$system").split(":")
+        ]
         for name in self.values.get("extension", ()):
-            needed[f"{self.sql['share_dir']}/extension/{name}.control"] = f"the extension {name}"
+            needed[_any_of(extension_dirs, f"{name}.control")] = f"the extension {name}"
         for name in filter(None, libraries):
-            path = PurePosixPath(self.sql["library_dir"], name.removeprefix("$libdir/"))
-            needed[f"{str(path).removesuffix('.so')}.so"] = f"the preloaded library {name}"
+            folders = ["$libdir"] if "/" in name else self.sql["library_path"].split(":")
+            paths = _any_of(folders, f"{name.removeprefix('$libdir/').removesuffix('.so')}.so")
+            needed[paths.replace("$libdir", self.sql["library_dir"])] = (
+                f"the preloaded library {name}"
+            )
         tls = [path for path in self.sql["tls_files"] if not self.is_in_data_dir(path)]
         copied = {file.path for file in self.files("config")}
         return needed | {
@@ -121,10 +127,8 @@ class Directory:
     @property
     def is_default_cluster(self) -> bool:
         """Return whether the directory holds a cluster with no objects created since initdb."""
-        next_oid, running = self.control("NextOID"), _first(self.values, "running")
-        is_current = running == "unused" if running else self.control("state") == "shut down"
-        is_unused = next_oid.isdecimal() and int(next_oid) <= FIRST_USER_OID
-        return is_current and is_unused and "standby.signal" not in self.entries
+        is_current = "running" in self.values or self.control("state") == "shut down"
+        return is_current and "unused" in self.values and "standby.signal" not in self.entries
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,7 +246,8 @@ def _is_builtin(locale: str) -> bool:
 def _missing_files(needs: Requirements, new: EmptyHost) -> Iterator[str]:
     for path in new.values.get("missing", ()):
         purpose = needs.needed_files.get(path, "a file")
-        yield f"The host lacks {purpose} ({path}), which {needs.source.name} uses. Install it."
+        places = path.replace("\t", " or ")
+        yield f"The host lacks {purpose} ({places}), which {needs.source.name} uses. Install it."
     if "locales" in new.values:
         available = set(map(_locale_key, _first(new.values, "locales").split()))
         for locale in sorted({*needs.sql["locales"], *needs.collations("c")}):

@@ -4,12 +4,12 @@ set -u
 cd /
 
 answer=$(sql -c "
-with config as (select name, setting from pg_config),
-     outside as (select current_setting(name) as path from unnest('{config_file,hba_file,ident_file}'::text[]) name
-                 union select sourcefile from pg_file_settings)
+with config as (select name, setting from pg_config)
 select json_build_object(
   'share_dir', (select setting from config where name = 'SHAREDIR'),
   'library_dir', (select setting from config where name = 'PKGLIBDIR'),
+  'extension_path', current_setting('extension_control_path', true),
+  'library_path', current_setting('dynamic_library_path'),
   'libraries', current_setting('shared_preload_libraries'),
   'locales', array(select datcollate::text from pg_database union select datctype::text from pg_database
                    union select setting from pg_settings where name in ('lc_messages', 'lc_monetary', 'lc_numeric', 'lc_time')),
@@ -18,7 +18,6 @@ select json_build_object(
   'sizes', (select json_object_agg(location, bytes) from (
              select pg_tablespace_location(oid) as location, sum(pg_tablespace_size(oid))::bigint as bytes
                from pg_tablespace group by 1) sizes),
-  'config_files', array(select path from outside where path is not null order by 1),
   'config_file', current_setting('config_file'),
   'tls_files', array(select setting from pg_settings where current_setting('ssl') = 'on'
                         and name in ('ssl_cert_file', 'ssl_key_file', 'ssl_ca_file', 'ssl_crl_file') and setting <> ''),
@@ -46,11 +45,34 @@ say_platform
 # say_file KIND PATH
 say_file() { [ ! -f "$2" ] || say "$1" "$(stat -L -c '%a %U:%G' "$2") $(base64 <"$2" | tr -d '\n') $2"; }
 
+# with_included PATH DEPTH: print a configuration file or directory, and everything that it includes.
+# PostgreSQL's views omit a file without entries, but the server does not start without it.
+with_included() (
+	[ -e "$1" ] && [ "$2" -le 20 ] || exit 0
+	path=$(cd "$(dirname "$1")" && pwd)/$(basename "$1")
+	printf '%s\n' "$path"
+	if [ -d "$path" ]; then
+		for file in "$path"/*.conf; do with_included "$file" "$(($2 + 1))"; done
+		exit
+	fi
+	{
+		sed -n -E "s/^[[:space:]]*include(_if_exists|_dir)?[[:space:]=]+(['\"]([^'\"]+)['\"]|([^[:space:]#]+)).*/\3\4/Ip" "$path"
+		sed -n -E 's/#.*//; /^[[:space:]]*(local|host)/p' "$path" | tr ' \t,' '\n\n\n' | sed -n 's/^@//p'
+	} |
+		while IFS= read -r name; do
+			case $name in '') continue ;; /*) ;; *) name=${path%/*}/$name ;; esac
+			with_included "$name" "$(($2 + 1))"
+		done
+)
+
 {
 	sql -c "select sourcefile from pg_file_settings where sourcefile is not null
-	         union select setting from pg_settings where name in ('config_file', 'hba_file', 'ident_file')"
+	         union select setting from pg_settings where name in ('config_file', 'hba_file', 'ident_file')" |
+		while IFS= read -r file; do with_included "$file" 0; done
 	[ -z "$debian_cluster" ] || find "/etc/postgresql/$debian_cluster/" -type f ! -name '*.before-failoverd'
-} | sort -u | while IFS= read -r file; do say_file config "$file"; done
+} | sort -u | while IFS= read -r file; do
+	if [ -d "$file" ]; then say included_dir "$file"; else say_file config "$file"; fi
+done
 [ -z "$debian_cluster" ] || find "/etc/postgresql/$debian_cluster" -type d | while IFS= read -r folder; do say config_dir "$folder"; done
 
 [ -n "$unit" ] || exit 0

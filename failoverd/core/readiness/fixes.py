@@ -71,6 +71,13 @@ def reload_server(arguments: Mapping[str, str]) -> str:
     return shlex.join([f"{arguments['bin_dir']}/pg_ctl", "-D", arguments["data_dir"], "reload"])
 
 
+def add_access_rule(node: str, rule: str) -> Fix:
+    """Return a fix that puts a rule at the top of pg_hba.conf, because the first match wins."""
+    script = shell_word("1i " + rule.replace("\\", "\\\\"))
+    file = "\"$(psql -Atc 'show hba_file')\""
+    return as_postgres(node, f"sed -i --follow-symlinks {script} {file} && {psql(RELOAD)}")
+
+
 def allow_local_superuser(node: str, arguments: Mapping[str, str]) -> Fix:
     """Return a fix that lets the data directory's owner connect over the Unix socket."""
     folder = '"$PGDATA"'

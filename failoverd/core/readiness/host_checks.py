@@ -18,6 +18,7 @@ from failoverd.core.policy import Mode, Policy, RejoinChoice
 from failoverd.core.readiness.fixes import (
     RELOAD,
     Fix,
+    add_access_rule,
     allow_become,
     allow_local_superuser,
     allow_sudo_without_terminal,
@@ -438,7 +439,8 @@ def _is_unresponsive(survey: Survey, node: NodeName) -> bool:
 
 
 _NO_ENTRY = re.compile(
-    r'no pg_hba\.conf entry for host "([^"]+)", user "([^"]+)", database "([^"]+)"'
+    r"(?:no pg_hba\.conf entry|pg_hba\.conf rejects connection)"
+    r' for host "([^"]+)", user "([^"]+)", database "([^"]+)"'
 )
 
 
@@ -447,9 +449,7 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
     refused = _NO_ENTRY.search(look.detail)
     if refused is not None:
         address, user, database = refused.groups()
-        rule = hba_rule(database, user, address)
-        file = "\"$(psql -Atc 'show hba_file')\""
-        return as_postgres(node, f"echo {shell_word(rule)} >> {file} && {psql(RELOAD)}")
+        return add_access_rule(node, hba_rule(database, user, address))
     if look.code == CANNOT_FORK:
         return as_root(
             node,

@@ -9,7 +9,14 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.sync_guarantee import parse_setting
-from failoverd.core.readiness.fixes import RELOAD, Fix, as_postgres, as_root, here, psql
+from failoverd.core.readiness.fixes import (
+    Fix,
+    add_access_rule,
+    as_postgres,
+    as_root,
+    here,
+    psql,
+)
 from failoverd.core.readiness.rehearsal_results import (
     LoginOutcome,
     LoginPurpose,
@@ -327,8 +334,7 @@ def _fix(survey: Survey, node: NodeName, trial: LoginTrial) -> Fix:
         rule = hba_rule(database, trial.user or "postgres", trial.seen_from, replication=True)
         if is_own:
             rule = rule.replace(',"postgres"', "", 1)
-        file = "\"$(psql -Atc 'show hba_file')\""
-        return as_postgres(server, f"echo {shell_word(rule)} >> {file} && {psql(RELOAD)}")
+        return add_access_rule(server, rule)
     if trial.outcome in (LoginOutcome.UNREACHABLE, LoginOutcome.OTHER_CLUSTER):
         return here(
             f"let {node} reach PostgreSQL on {server}",

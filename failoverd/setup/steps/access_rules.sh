@@ -14,7 +14,8 @@ is_done() {
 	[ "$(sed -n "/^$begin\$/,/^$end\$/p" "$file" 2>/dev/null)" = "$(printf '%s\n' "$begin" "$rules" "$end")" ]
 }
 
-mistakes() { sql -c "select format('line %s: %s', line_number, error) from pg_hba_file_rules where error is not null"; }
+# A line with both an error and a type is valid, such as hostssl while ssl is off.
+mistakes() { sql -c "select format('line %s: %s', line_number, error) from pg_hba_file_rules where error is not null and type is null"; }
 
 # Install the new file and validate it before reloading, because PostgreSQL rejects the whole file
 # if one line is invalid.

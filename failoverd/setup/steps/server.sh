@@ -19,3 +19,18 @@ sql() { PGOPTIONS='-c search_path=pg_catalog,pg_temp -c client_min_messages=erro
 run_sql() {
 	PGOPTIONS="${PGOPTIONS-} ${session_options-}" as_owner "$bin_dir/psql" -XAtq -v ON_ERROR_STOP=1 -v SHOW_CONTEXT=never -h "$socket_dir" -p "$port" -U "$superuser" -d postgres "$@"
 }
+
+# is_unused DIRECTORY: succeed if the cluster has no database, table or large object that initdb did not
+# create. A running server is also asked for objects that have no file. NextOID cannot tell, because
+# ANALYZE advances it. Source: src/include/access/transam.h, FirstNormalObjectId.
+is_unused() (
+	paths=$(cd "$1" && find base global pg_tblspc ! -name 2613 -o -size +0) || exit 1
+	printf '%s\n' "$paths" | awk -F / '$NF + 0 >= 16384 || $NF == "2613" { exit 1 }' || exit 1
+	as_owner "$bin_dir/pg_ctl" status -D "$1" >/dev/null 2>&1 || exit 0
+	port=$(sed -n 4p "$1/postmaster.pid") socket_dir=$(sed -n 5p "$1/postmaster.pid")
+	for database in postgres template1; do
+		[ "$(sql -d "$database" -c "select max(oid) < 16384 from (select oid from pg_roles union all select oid from pg_class
+			union all select oid from pg_proc union all select oid from pg_namespace
+			union all select oid from pg_largeobject_metadata) objects" 2>/dev/null)" = t ] || exit 1
+	done
+)

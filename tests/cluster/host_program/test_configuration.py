@@ -1,11 +1,15 @@
 """The host program finds a server's configuration in any layout, and fences and starts it."""
 
+import os
 import shutil
+from dataclasses import replace
 
 import pytest
 
+from failoverd.core.facts.cluster import NodeName
 from failoverd.demo import postgres
 from failoverd.text import sql_literal
+from failoverd.transport.local import LocalHost
 from tests.cluster.harness import servers
 from tests.cluster.harness.servers import host_client
 
@@ -127,3 +131,24 @@ async def test_readiness_reports_a_file_that_the_server_cannot_read(primary):
     file.touch(mode=0)
     answer = await client.call("readiness")
     assert answer.fields["unreadable"] == (str(file),), answer.run.output
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="it changes the group")
+async def test_server_with_another_group_is_ignored_only_if_it_is_another_server(
+    primary, installation, work_dir, running
+):
+    owner = primary.data_dir.stat()
+    become = ("setpriv", f"--reuid={owner.st_uid}", f"--regid={owner.st_gid - 1}", "--clear-groups")
+    other = running(servers.start_primary(replace(installation, become=become), work_dir, "other"))
+
+    async def status(server):
+        host = LocalHost(NodeName(server.name), servers.monotonic, primary.become)
+        return await host_client(server, host).call("status", become="")
+
+    answer = await status(primary)
+    assert answer.field("postmaster_pid") == str(postgres.postmaster_pid(primary)), (
+        answer.run.output
+    )
+    assert "cannot be inspected" in (await status(other)).field("reason")
+    (other.data_dir / "postmaster.pid").unlink()
+    assert "cannot be inspected" in (await status(other)).field("reason")

@@ -727,8 +727,8 @@ async def test_crash_recovery_needs_nothing_outside_the_data_directory(
     pair.promote()
     configure(
         old,
-        "hba_file = '/absent'\nhuge_pages = on\nunix_socket_group = 'absent'\nmax_connections = 20\n"
-        "logging_collector = on\nlog_directory = '/absent/log'\nssl = on",
+        "hba_file = '/absent'\nhuge_pages = on\nunix_socket_group = 'absent'\n"
+        "max_connections = 20\nlogging_collector = on\nlog_directory = '/absent/log'\nssl = on",
     )
     await pair.start()
     state = await pair.wait_until_finished()

@@ -86,8 +86,8 @@ def _with_rust_programs(major: int) -> type[DatabaseHost]:
     return type("RustHost", (DatabaseHost,), attributes)
 
 
-# The real pg_createcluster writes the configuration. The lab's own settings and rules are added from
-# the data directory, where the other dimensions edit them.
+# The real pg_createcluster writes the configuration. The lab's own settings and rules are added
+# from the data directory, where the other dimensions edit them.
 _DEBIAN_CLUSTER = f"""
 [ ! -e /etc/postgresql/13 ] || exit 0
 {_WRITABLE}

@@ -154,3 +154,22 @@ def test_restored_backup_with_a_gap_in_its_archive_is_replaced_by_a_base_backup(
     assert f"{COPIED} (the restored backup was not used" in output
     assert shell(pg2, f"ls -d {DATA_DIR}.failoverd/old-* | wc -l") == "1"
     pg2.wait_for_sql("show restore_command", "")
+
+
+@pytest.mark.campaign
+def test_backup_is_restored_although_a_tablespace_is_newer(lab):
+    pg1 = lab.database_host("pg1", "192.0.2.11")
+    pg2 = lab.database_host("pg2", "192.0.2.12")
+    pg1.initdb_primary({"archive_mode": "on", "archive_command": f"{PGBACKREST} archive-push %p"})
+    pg2.clone_from(pg1, slot="pg2")
+    for host in (pg1, pg2):
+        (host.home / "pgbackrest.conf").write_text(SETTINGS)
+        shell(host, f"mkdir {SPACE}")
+    shell(pg1, f"{PGBACKREST} stanza-create; {PGBACKREST} backup")
+    pg1.sql(f"create tablespace more location '{SPACE}'")
+    pg1.sql("create table orders tablespace more as select generate_series(1, 1000) n")
+    send(pg1, pg2, "repository")
+    rebuild = {"pgbackrest": {"stanza": "main", "options": [OPTION]}}
+    w = planned(lab, servers=(pg1, pg2), rate=5, rebuild=rebuild)
+    assert RESTORED in rebuilt(w, "pg2")
+    assert_has_all_rows(pg2, pg1, "orders")

@@ -308,3 +308,16 @@ def test_failing_become_command_is_reported_as_misconfiguration():
     assert call().answer(1, "", 0.1).outcome is Outcome.LOST
     cut_off = call().answer(1, f"begin={NONCE}\n", 0.1, become=True)
     assert cut_off.outcome is Outcome.LOST
+
+
+@pytest.mark.parametrize(
+    ("label", "command"),
+    [
+        ("postgresql_db_t", "chcon -R -h --reference=/data /data"),
+        ("default_t", "restorecon -R /data"),
+    ],
+)
+def test_moved_copy_gets_the_selinux_label_of_its_volume(label, command):
+    tools = "".join(f'{name}() {{ echo {name} "$@"; }}\n' for name in ("chcon", "restorecon"))
+    script = f"{tools}stat() {{ echo u:r:{label}:s0; }}\nVOLUME_PATH=/data relabel_volume"
+    assert run_within_the_program(script) == [command]

@@ -6,14 +6,14 @@ one example of each class. A set of rules is represented as a bit mask, in which
 come first.
 
 Regular expressions, host names, `samehost`, `samenet` and `samerole` are not resolved: each matches
-only itself. Source: PostgreSQL documentation, "The pg_hba.conf File".
+only itself, and causes a warning if it would do harm by matching more. Source: PostgreSQL
+documentation, "The pg_hba.conf File".
 """
 
 from __future__ import annotations
 
 import difflib
 import ipaddress
-import itertools
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -126,11 +126,28 @@ def _address_range(address: str) -> range | None:
     return range(first, first + network.num_addresses)
 
 
+def _is_unresolved(name: str) -> bool:
+    return name.startswith("/") or name in ("samerole", "samegroup")
+
+
+def _widened(rule: AccessRule) -> AccessRule:
+    """Return the rule with `all` in place of every name that this module does not resolve."""
+    databases, users = (
+        tuple("all" if _is_unresolved(name) else name for name in names)
+        for names in (rule.databases, rule.users)
+    )
+    is_named = rule.address and _address_range(rule.address) is None
+    return replace(
+        rule, databases=databases, users=users, address="all" if is_named else rule.address
+    )
+
+
 class _RuleComparison:
     """Finds the connections that the primary admits and that the standby treats differently."""
 
     def __init__(self, pair: Pair, primary: AccessRules, standby: AccessRules) -> None:
         self._pair, self._primary, self._standby = pair, primary.rules, standby.rules
+        self._access = primary, standby
         self._rules = (*primary.rules, *standby.rules)
         self._spans = [_address_range(rule.address) for rule in self._rules]
         self._members = {**primary.members, **standby.members}
@@ -158,7 +175,7 @@ class _RuleComparison:
             self._unshared &= ~(block << first | block << (second + len(primary.rules)))
 
     def differences(self) -> Iterator[Difference]:
-        harms = self._harms()
+        harms = {**dict(self._possible_harms()), **self._harms()}
         on_primary, on_standby = set(self._primary), set(self._standby)
         for rule in dict.fromkeys(self._rules):
             text = rule_text(rule)
@@ -252,8 +269,7 @@ class _RuleComparison:
         }
         from_primary = [mask for mask, node in addresses if node == self._pair.primary_name]
         harms: dict[AccessRule, _Harm] = {}
-        logins = sorted(self._rules_by_login())
-        for login, replicates in logins:
+        for login, replicates in sorted(self._rules_by_login()):
             for address, node in sorted(addresses):
                 if not login & address & self._unshared or (node and replicates):
                     continue
@@ -270,36 +286,37 @@ class _RuleComparison:
                     continue
                 if admitting not in harms or harm.consequence is Consequence.FAILURE:
                     harms[admitting] = harm
-        return {**dict(self._possible_harms(logins)), **harms}
+        return harms
 
-    def _possible_harms(
-        self, logins: Iterable[tuple[int, bool]]
-    ) -> Iterator[tuple[AccessRule, _Harm]]:
-        """Yield warnings about pg_hba.conf rules for host names that only the standby has.
+    def _possible_harms(self) -> Iterator[tuple[AccessRule, _Harm]]:
+        """Yield warnings about rules with unresolved names that only the standby has.
 
-        Host names are not resolved, so such a rule might match a client that the primary admits.
-        Each warning comes with the primary's rule for that client.
+        Such a rule might match a client that the primary admits, so the comparison is repeated as
+        if those names matched everything. Each warning comes with the primary's rule.
         """
-        count = len(self._primary)
-        named = self._unshared & _bits(
-            position >= count and span is None and rule.address not in ("", "all")
-            for position, (rule, span) in enumerate(zip(self._rules, self._spans, strict=True))
+        unshared = self._unshared >> len(self._primary)
+        widened = tuple(
+            _widened(rule)
+            if unshared >> position & 1 and not self._is_for_the_cluster(rule)
+            else rule
+            for position, rule in enumerate(self._standby)
         )
-        addresses = sorted(
-            {self._rules_matching_address(address) for address in self._sample_addresses()}
-            if named
-            else ()
-        )
-        for (login, replicates), address in itertools.product(logins, addresses):
-            admitting, instead = self._first_rules(login & (address | named))
-            if admitting is None or instead is None or admitting.method == "reject":
+        originals = {
+            wide: rule for wide, rule in zip(widened, self._standby, strict=True) if wide != rule
+        }
+        if not originals:
+            return
+        primary, standby = self._access
+        comparison = _RuleComparison(self._pair, primary, replace(standby, rules=widened))
+        for admitting, harm in comparison._harms().items():
+            if harm.instead is None or (rule := originals.get(harm.instead)) is None:
                 continue
-            is_unchanged = instead == self._first_rules(login & address)[1]
-            if is_unchanged or (replicates and self._node_of(instead.address)):
-                continue
-            if (harm := _harm(admitting, instead)) is not None:
-                effect = f"if the clients connect from {instead.address}, {harm.effect}"
-                yield admitting, _Harm(Consequence.WARNING, effect, instead)
+            names = [name for name in (*rule.databases, *rule.users) if _is_unresolved(name)]
+            if names:
+                condition = f"if `{names[0]}` matches the clients"
+            else:
+                condition = f"if the clients connect from {rule.address}"
+            yield admitting, _Harm(Consequence.WARNING, f"{condition}, {harm.effect}", rule)
 
     def _first_rules(self, mask: int) -> tuple[AccessRule | None, AccessRule | None]:
         """Return the pg_hba.conf rule that each server would apply to a connection.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import subprocess
 from dataclasses import replace
 
 import pytest
@@ -28,11 +29,11 @@ def test_manual_fence_commands_quote_the_data_directory(tmp_path, where):
 
 
 def hba_line(user, database="postgres"):
-    """Return the line that the fix would append to pg_hba.conf."""
+    """Return the line that the fix would add to pg_hba.conf."""
     where = f'host "192.0.2.1", user "{user}", database "{database}", no encryption'
     detail = f"no pg_hba.conf entry for {where}"
     fix = _sql_fix(None, NodeName("pg1"), Look(Outcome.MISCONFIGURED, 0.0, 0.0, detail))
-    return words(fix.command)[1]
+    return words(fix.command)[3].removeprefix("1i ")
 
 
 @pytest.mark.parametrize("user", ["fail over", "o'brien", "all", "Wa,tch"])
@@ -48,3 +49,12 @@ def test_grant_fix_is_a_single_shell_word(role):
     program, option, statements = words(fix.command)
     assert (program, option) == ("psql", "-c")
     assert f'TO "{role}";' in statements
+
+
+def test_hba_fix_takes_effect_before_an_earlier_reject(tmp_path):
+    file = tmp_path / "pg_hba.conf"
+    file.write_text("host all all all reject\n")
+    detail = 'pg_hba.conf rejects connection for host "192.0.2.1", user "a\\b", database "postgres"'
+    fix = _sql_fix(None, NodeName("pg1"), Look(Outcome.MISCONFIGURED, 0.0, 0.0, detail))
+    subprocess.run(["sh", "-c", f"psql() {{ echo {file}; }}; {fix.command}"], check=True)
+    assert file.read_text().startswith('host "postgres" "a\\b" 192.0.2.1/32 scram-sha-256\nhost')
