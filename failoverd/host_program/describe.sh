@@ -169,29 +169,33 @@ loads_libraries() {
 	case $TRIAL in *failoverd_end_of_trial*) ;; *) return 1 ;; esac
 }
 
-# Try the libraries that `described` names: all at once, or else one by one for up to two seconds.
+# Try the libraries that `described` names. Look for those that fail for up to two seconds.
 say_library_trials() {
 	LIBRARY_PATH=$(printf '%s\n' "$described" | sed -n 's/^library_path=//p')
 	libraries=$(printf '%s\n' "$described" | sed -n -E 's,^load=([A-Za-z0-9_$/.+-]+)$,\1,p' | awk '!seen[$0]++')
 	find_data_dir
 	make_scratch && prepare_trial_postmaster || return 0
-	loads_libraries "$(printf '%s' "$libraries" | tr '\n' ,)"
-	together=$?
-	read_now
-	until=$((NOW + 200))
-	for library in $libraries; do
-		status=$together
-		if [ "$status" = 1 ]; then
-			read_now
-			[ "$NOW" -lt "$until" ] || return 0
-			loads_libraries "$library"
-			status=$?
-		fi
-		case $status in
-		0) say secret_trial "?library:$library" secret_trial = ;;
-		1) say secret_trial "?library:$library" secret_trial "!$(trial_error)" ;;
-		esac
-	done
+	until=''
+	# shellcheck disable=SC2086 # one library per word
+	[ -z "$libraries" ] || try_libraries $libraries
+}
+
+# try_libraries LIBRARY...: load them all at once. If that fails, try each half.
+try_libraries() {
+	loads_libraries "$(IFS=, && printf '%s' "$*")"
+	case $?:$# in
+	0:*) for library in "$@"; do say secret_trial "?library:$library" secret_trial =; done ;;
+	1:1) say secret_trial "?library:$1" secret_trial "!$(trial_error)" ;;
+	1:*)
+		read_now
+		[ "$NOW" -lt "${until:=$((NOW + 200))}" ] || return 0
+		half='' count=$(($# / 2))
+		while [ "$#" -gt "$count" ]; do half="$half $1" && shift; done
+		# shellcheck disable=SC2086 # one library per word
+		try_libraries $half
+		try_libraries "$@"
+		;;
+	esac
 }
 
 verb_describe() {
