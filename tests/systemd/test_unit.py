@@ -90,7 +90,7 @@ LATER_THAN_239 = (
 KNOWN_TO_239 = """
     After BindReadOnlyPaths CapabilityBoundingSet Description ExecReload ExecStart Group
     KillMode LimitCORE LockPersonality MemoryDenyWriteExecute MemoryMax NoNewPrivileges
-    NotifyAccess OOMScoreAdjust PrivateDevices PrivateTmp PrivateUsers ProtectControlGroups
+    NotifyAccess OOMScoreAdjust PrivateDevices PrivateTmp ProtectControlGroups
     ProtectHome ProtectKernelModules ProtectKernelTunables ProtectSystem RemoveIPC Restart
     RestartPreventExitStatus RestartSec RestrictAddressFamilies RestrictNamespaces
     RestrictRealtime RuntimeDirectory RuntimeDirectoryMode StartLimitIntervalSec
