@@ -8,6 +8,7 @@ import json
 import re
 from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from http import HTTPStatus
 
 from failoverd.config.models import HealthChecks
@@ -27,7 +28,9 @@ PATHS = {
     "/replica": CheckKind.REPLICA,
     "/read-only": CheckKind.READ_ONLY,
     **dict.fromkeys(("/sync", "/synchronous", "/quorum"), CheckKind.SYNC),
-    **dict.fromkeys(("/read-only-sync", "/read-only-quorum"), CheckKind.READ_ONLY_SYNC),
+    **dict.fromkeys(
+        ("/read-only-sync", "/read-only-synchronous", "/read-only-quorum"), CheckKind.READ_ONLY_SYNC
+    ),
     **dict.fromkeys(("/async", "/asynchronous"), CheckKind.ASYNC),
     "/health": CheckKind.HEALTH,
 }
@@ -44,9 +47,11 @@ SAMPLE_INTERVAL_S = 0.25
 
 _REQUEST_LINE = re.compile(r"([A-Z][!-~]*) (/[!-~]*) HTTP/1\.[01]")
 _END_OF_HEADERS = re.compile(rb"\n\r?\n")
-_LAG = re.compile(r"(0|[1-9][0-9]{0,17})(B?)|(0|[1-9][0-9]{0,8})(kB|MB|GB|ms|s|min|h)")
-_BYTES = {"": 1, "B": 1, "kB": 1024, "MB": 1024**2, "GB": 1024**3}
+_LAG = re.compile(r"(0|[1-9][0-9]*)(?:\.([0-9]{1,3}))?(?:%20|\+)?([A-Za-z]*)")
+_BYTES = {"": 1, "b": 1, "kb": 1024, "mb": 1024**2, "gb": 1024**3, "tb": 1024**4}
 _MILLISECONDS = {"ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000}
+_MAX_DIGITS = {"": 18, "b": 18, "tb": 6}
+"""How many digits keep a limit within the shell's 63 bits. Other units allow 9."""
 
 
 class InvalidRequestError(Exception):
@@ -74,21 +79,33 @@ def parse_request(head: bytes) -> tuple[str, str]:
 def parse_target(target: str) -> HealthCheck:
     """Parse a path and query such as `/replica?lag=5s`, or raise InvalidRequestError."""
     path, _, query = target.partition("?")
-    if path not in PATHS:
+    kind = PATHS.get(path.removesuffix("/") or "/")
+    if kind is None:
         raise InvalidRequestError("there is no such health check", HTTPStatus.NOT_FOUND)
-    parameters = query.split("&")
-    max_bytes = max_ms = None
-    for value in (text.removeprefix("lag=") for text in parameters if text.startswith("lag=")):
-        match = _LAG.fullmatch(value)
-        if match is None:
-            raise InvalidRequestError("lag must be a size such as 16MB or a duration such as 5s")
-        number, unit = int(match[1] or match[3]), match[4] or ""
-        if unit in _BYTES:
-            max_bytes = number * _BYTES[unit]
-        else:
-            max_ms = number * _MILLISECONDS[unit]
-    tagged = any(text.startswith("tag_") for text in parameters)
-    return HealthCheck(PATHS[path], max_bytes, max_ms, tagged)
+    check = HealthCheck(kind)
+    for parameter in query.split("&"):
+        if parameter.startswith("lag="):
+            check = _with_lag(check, parameter.removeprefix("lag="))
+        elif parameter.startswith("tag_"):
+            check = replace(check, tagged=True)
+        elif parameter == "replication_state=streaming":
+            check = replace(check, streaming=True)
+        elif parameter.startswith("replication_state="):
+            raise InvalidRequestError("replication_state must be streaming")
+    return check
+
+
+def _with_lag(check: HealthCheck, text: str) -> HealthCheck:
+    """Add a limit such as `1.5GB` or `5s` to the check, or raise InvalidRequestError."""
+    match = _LAG.fullmatch(text)
+    whole, decimals, unit = match.groups("") if match else ("", "", "")
+    if whole and len(whole) <= _MAX_DIGITS.get(unit.lower(), 9):
+        thousandths = int(whole + decimals.ljust(3, "0"))
+        if unit.lower() in _BYTES:
+            return replace(check, max_lag_bytes=thousandths * _BYTES[unit.lower()] // 1000)
+        if unit in _MILLISECONDS:
+            return replace(check, max_lag_ms=thousandths * _MILLISECONDS[unit] // 1000)
+    raise InvalidRequestError("lag must be a size such as 16MB or a duration such as 5s")
 
 
 def format_response(method: str, status: HTTPStatus, role: str, reason: str) -> bytes:

@@ -76,7 +76,7 @@ read_request() {
 	LINE=${LINE%"$CR"}
 }
 
-# Set METHOD, CHECK, MAX_BYTES, MAX_MS and TAGGED from LINE.
+# Set METHOD, CHECK, MAX_BYTES, MAX_MS, TAGGED and STREAMING from LINE.
 parse_request() {
 	case $LINE in *[!\ -~]* | *' '*' '*' '*) reject 'the request line is malformed' ;; esac
 	case $LINE in
@@ -89,48 +89,60 @@ parse_request() {
 	esac
 	target=${LINE#* }
 	target=${target% *}
-	case ${target%%\?*} in
-	/ | /primary | /master | /leader | /read-write) CHECK=primary ;;
+	path=${target%%\?*}
+	case ${path%/} in
+	'' | / | /primary | /master | /leader | /read-write) CHECK=primary ;;
 	/replica) CHECK=replica ;;
 	/read-only) CHECK=read-only ;;
 	/sync | /synchronous | /quorum) CHECK=sync ;;
-	/read-only-sync | /read-only-quorum) CHECK=read-only-sync ;;
+	/read-only-sync | /read-only-synchronous | /read-only-quorum) CHECK=read-only-sync ;;
 	/async | /asynchronous) CHECK=async ;;
 	/health) CHECK=health ;;
 	*) respond '404 Not Found' 'there is no such health check' ;;
 	esac
-	MAX_BYTES='' MAX_MS='' TAGGED=no
+	MAX_BYTES='' MAX_MS='' TAGGED=no STREAMING=''
 	case $target in *\?*) ;; *) return ;; esac
 	IFS='&'
 	for parameter in ${target#*\?}; do
 		case $parameter in
 		lag=*) parse_lag "${parameter#lag=}" ;;
 		tag_*) TAGGED=yes ;;
+		replication_state=streaming) STREAMING=yes ;;
+		replication_state=*) reject 'replication_state must be streaming' ;;
 		esac
 	done
 	unset IFS
 }
 
 parse_lag() {
-	number=${1%%[!0-9]*}
-	bytes='' ms=''
-	case ${1#"$number"} in
-	'' | B) bytes=1 ;;
-	kB) bytes=1024 ;;
-	MB) bytes=1048576 ;;
-	GB) bytes=1073741824 ;;
+	number=${1%%[!0-9]*} decimals=0
+	lag_unit=${1#"$number"}
+	case $lag_unit in .[0-9]*)
+		lag_unit=${lag_unit#.}
+		decimals=${lag_unit%%[!0-9]*}
+		lag_unit=${lag_unit#"$decimals"}
+		;;
+	esac
+	case $lag_unit in %20*) lag_unit=${lag_unit#%20} ;; +*) lag_unit=${lag_unit#+} ;; esac
+	# The product must fit in 63 bits, and a leading zero would make the number octal.
+	bytes='' ms='' digits=9
+	case $lag_unit in
+	'' | [Bb]) bytes=1 digits=18 ;;
+	[Kk][Bb]) bytes=1024 ;;
+	[Mm][Bb]) bytes=1048576 ;;
+	[Gg][Bb]) bytes=1073741824 ;;
+	[Tt][Bb]) bytes=1099511627776 digits=6 ;;
 	ms) ms=1 ;;
 	s) ms=1000 ;;
 	min) ms=60000 ;;
 	h) ms=3600000 ;;
 	*) number='' ;;
 	esac
-	# The product must fit in 63 bits, and a leading zero would make the number octal.
-	digits=9
-	[ "$bytes" != 1 ] || digits=18
 	case $number in '' | 0?*) digits=-1 ;; esac
+	case $decimals in ?) decimals=${decimals}00 ;; ??) decimals=${decimals}0 ;; ???) ;; *) digits=-1 ;; esac
 	[ "${#number}" -le "$digits" ] || reject 'lag must be a size such as 16MB or a duration such as 5s'
-	if [ -n "$bytes" ]; then MAX_BYTES=$((number * bytes)); else MAX_MS=$((number * ms)); fi
+	limit=$((number * $bytes$ms + (1$decimals - 1000) * $bytes$ms / 1000))
+	if [ -n "$bytes" ]; then MAX_BYTES=$limit; else MAX_MS=$limit; fi
 }
 
 # query HOST PORT [PSQL_ARGUMENT...]
@@ -413,7 +425,7 @@ check_role() {
 run_check() {
 	read -r uptime _ </proc/uptime
 	NOW_MS=$((${uptime%.*} * 1000 + (1${uptime#*.} - 100) * 10))
-	case $MAX_BYTES$MAX_MS:$CHECK in
+	case $MAX_BYTES$MAX_MS$STREAMING:$CHECK in
 	*:primary | *:health | :replica | :read-only) NEEDS_RECEIVER=no ;;
 	*) NEEDS_RECEIVER=yes && load_replication ;;
 	esac

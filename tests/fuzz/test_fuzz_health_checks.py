@@ -10,14 +10,15 @@ import pytest
 
 from failoverd.api import health_checks
 from failoverd.setup.health_responder import responder_program
-from tests.support.health_checks import status_of
+from tests.support.health_checks import request, status_of
 
 PIECES = [
     *(b"$(touch x)", b"`touch x`", b"';touch x;'", b'"', b"\\", b"%s%n", b"*", b"[a-z]", b"${IFS}"),
     *(b" ", b"\t", b"\r", b"\n", b"\r\n\r\n", b"\xff", b"\x81", b"\x01", b"?", b"&", b"=", b"/"),
     *(b"lag=", b"&lag=1h", b"tag_", b"0", b"9" * 9, b"9" * 18, b"-1", b"1+1", b"GB", b"A" * 4090),
+    *(b".", b".5", b"%20", b"+", b"TB", b"&replication_state=", b"&replication_state=streaming"),
 ]
-LAGS = ["", "?lag=0", "?lag=16MB", "?lag=5s", "?lag=1048576", "?a=b&lag=250ms"]
+LAGS = ["", "?lag=0", "?lag=16MB", "?lag=5s", "?lag=1048576", "?a=b&lag=250ms", "/?lag=1.5gb"]
 
 
 def mutated_request(rng):
@@ -63,3 +64,27 @@ def test_both_parsers_agree_and_no_request_has_an_effect(tmp_path, shell, count)
         statuses.add(status_of(result.stdout))
     assert statuses == {400, 404, 405, 503}
     assert list(tmp_path.iterdir()) == [program]
+
+
+@pytest.mark.parametrize(
+    ("lag", "max_bytes", "max_ms"),
+    [
+        ("1TB", 1 << 40, None),
+        ("999999.5TB", 1999999 << 39, None),
+        ("1.5GB", 3 << 29, None),
+        ("10%20MB", 10 << 20, None),
+        ("10+MB", 10 << 20, None),
+        ("10mb", 10 << 20, None),
+        ("9" * 18, 10**18 - 1, None),
+        ("0.08s", None, 80),
+        ("1.125min", None, 67500),
+    ],
+)
+def test_both_parsers_compute_the_same_lag_limit(lag, max_bytes, max_ms):
+    check = health_checks.parse_target(f"/replica?lag={lag}")
+    assert (check.max_lag_bytes, check.max_lag_ms) == (max_bytes, max_ms)
+    script = responder_program({}).removesuffix("run_check\n") + 'echo "$MAX_BYTES,$MAX_MS"'
+    result = subprocess.run(
+        ["sh", "-c", script], input=request(f"/replica?lag={lag}"), capture_output=True, check=True
+    )
+    assert result.stdout.decode() == f"{max_bytes or ''},{max_ms or ''}\n"

@@ -42,7 +42,7 @@ class HealthCheck:
     tagged: bool = False
     """Whether the request filters by a Patroni tag. No standby matches, as none has tags."""
     streaming: bool = False
-    """Whether a standby must be streaming now, as the route `/replica/NODE` demands."""
+    """Whether a standby must be streaming now, as `?replication_state=streaming` demands."""
 
 
 Positions = Sequence[tuple[Instant, Lsn]]

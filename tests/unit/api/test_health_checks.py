@@ -12,7 +12,7 @@ from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
 from failoverd.config.models import HealthChecks
 from failoverd.demo.postgres import free_ports
-from tests.support.builders import HERE, healthy, streaming, watching
+from tests.support.builders import HERE, cut_off, healthy, streaming, watching
 from tests.support.config_files import SHORT
 from tests.support.health_checks import ask_port, connect, request, status_of
 
@@ -35,10 +35,20 @@ async def test_each_port_answers_for_its_node(cluster, method):
         "/primary?tag_a=b": [200, 503], "/replica": [503, 200], "/replica?tag_a=b": [503, 503],
         "/read-only": [200, 200], "/sync": [503, 503], "/async?lag=1MB": [503, 200],
         "/health": [200, 200], "/metrics": [404, 404], "/replica?lag=soon": [400, 400],
+        "/primary/": [200, 503], "/read-only-synchronous": [200, 503],
+        "/replica?replication_state=streaming": [503, 200],
+        "/replica?replication_state=other": [400, 400],
     }.items():  # fmt: skip
         answers = [await ask_port(port, request(path, method)) for port in (pg1, pg2)]
         assert [status_of(answer) for answer in answers] == expected, path
         assert answers[0].endswith(b"}\n" if method == "GET" else b"\r\n\r\n")
+
+
+async def test_standby_without_a_stream_fails_only_the_check_that_asks_for_one(cluster):
+    daemon, _, pg2 = cluster
+    daemon.sees(healthy(), cut_off())
+    assert status_of(await ask_port(pg2, request("/replica"))) == 200
+    assert b"not streaming" in await ask_port(pg2, request("/replica?replication_state=streaming"))
 
 
 async def test_lag_in_time_follows_the_primarys_positions(cluster):
