@@ -132,7 +132,7 @@ def _session(link: Link, command: str) -> Iterator[Session]:
     if isinstance(obj.daemon, Remote):
         fail(f"{command} must run on the daemon's host and cannot be used with --url", EXIT_USAGE)
     try:
-        with open_session(Path(obj.config).absolute(), obj.wanted, link) as session:
+        with open_session(Path(obj.config).absolute(), obj.wanted, link, obj.confirm) as session:
             obj.cluster = session.configuration.name
             yield session
     except SetupError as error:
@@ -161,10 +161,7 @@ def add_host(
         return move_aside or click.confirm(f"Move the default cluster in {directories} aside?")
 
     with _session(link, "add") as session:
-        confirm = link.obj.confirm
-        request = AddRequest(
-            host, confirm, may_move_aside, name, link.source, allow_other_collation
-        )
+        request = AddRequest(host, may_move_aside, name, link.source, allow_other_collation)
         add_node(session, request)
 
 
@@ -210,5 +207,5 @@ def remove(obj: Context, node: str) -> None:
         from failoverd.setup.remove import remove_node
 
     with _session(Link(obj), "remove") as session:
-        status = remove_node(session, node, obj.confirm)
+        status = remove_node(session, node)
     sys.exit(status)

@@ -30,9 +30,10 @@ _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
 @click.option("--verbose", is_flag=True, help="Show each file, rule and setting that is changed.")
 @click.option(
     "--applications",
-    type=click.Choice(["direct", "other"]),
+    type=click.Choice(["direct", "balancer", "other"]),
     help="How applications find the primary: `direct` if their connection strings list all nodes,"
-    " or else `other`.",
+    " `balancer` for a load balancer with health checks, or else `other`. `balancer` installs the"
+    " health checks and, unless another failover manager runs, makes failovers automatic.",
 )
 @click.option(
     "--auto-recovery/--no-auto-recovery",
@@ -54,8 +55,8 @@ _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
     " host replaces one that had it.",
 )
 @click.option("--health-port", type=click.IntRange(1, 65535), metavar="PORT", help="Answer"
-              " Patroni-compatible health checks on this port of each host, usually 8008. This"
-              " also installs the start gate.")  # fmt: skip
+              " Patroni-compatible health checks on this port of each host [Patroni's, or"
+              " 8008]. This also installs the start gate.")  # fmt: skip
 @click.option("--port", type=int, help="Select the server by port, if a host runs several.")
 @click.option("--data-dir", help="Select the server by data directory, if a host runs several.")
 @click.option("--print", "to_print", is_flag=True, help="Print the commands for the hosts instead"
@@ -86,8 +87,8 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
         fail("setup must run on the daemon's host and cannot be used with --url", EXIT_USAGE)
     file = Path(obj.config).absolute()
     wanted = Wanted(file=file, cluster=obj.wanted, **typed)
-    if wanted.health_port is not None and wanted.start_gate is False:
-        fail("--health-port requires the start gate: leave out --no-start-gate", EXIT_USAGE)
+    if wanted.has_balancer and wanted.start_gate is False:
+        fail("health checks require the start gate: leave out --no-start-gate", EXIT_USAGE)
     obj.yes = wanted.yes
 
     def agreed(text: str) -> None:

@@ -17,7 +17,7 @@ import re
 import secrets
 
 from failoverd.core.readiness.server_checks import grant_statements, wanted_privileges
-from failoverd.text import sql_identifier
+from failoverd.text import sql_identifier, sql_literal
 
 ITERATIONS = 4096
 MOST_ITERATIONS = 10_000_000
@@ -102,6 +102,7 @@ def grants(
         *_define_role(
             user, f"LOGIN CONNECTION LIMIT 20{_password_clause(password)}", exists=exists
         ),
+        _grant_connect(user),
         "-- Prevents other users' objects from shadowing the system catalog:",
         f"ALTER ROLE {name} SET search_path = pg_catalog;",
     ]
@@ -121,10 +122,21 @@ def _define_role(user: str, options: str, *, exists: bool | None) -> list[str]:
     if exists is not None:
         return [f"{'ALTER' if exists else 'CREATE'} ROLE {quoted(user)} {options};"]
     body = f"BEGIN CREATE ROLE {quoted(user)}; EXCEPTION WHEN duplicate_object THEN NULL; END"
+    return [_do_block(body), f"ALTER ROLE {quoted(user)} {options};"]
+
+
+def _grant_connect(user: str) -> str:
+    """Return SQL that admits a role to the current database, even if PUBLIC may not connect."""
+    names = f"pg_catalog.current_database(), {sql_literal(user)}"
+    grant = f"pg_catalog.format('GRANT CONNECT ON DATABASE %I TO %I', {names})"
+    return _do_block(f"BEGIN EXECUTE {grant}; END")
+
+
+def _do_block(body: str) -> str:
     quote = "$$"
     while quote in body:
         quote = f"${quote[1:-1]}x$"
-    return [f"DO {quote}{body}{quote};", f"ALTER ROLE {quoted(user)} {options};"]
+    return f"DO {quote}{body}{quote};"
 
 
 def _password_clause(password: str | None) -> str:
@@ -144,6 +156,7 @@ def replication_grants(user: str, *, password: str | None = None, exists: bool =
         "-- the database of replication.database.",
         "BEGIN;",
         f"{verb} ROLE {name} LOGIN REPLICATION{_password_clause(password)};",
+        _grant_connect(user),
         f"ALTER ROLE {name} SET search_path = pg_catalog;",
         "-- pg_rewind uses these functions, which can read any file in the data directory:",
     ]

@@ -18,7 +18,7 @@ from failoverd.config.policy import node_settings
 from failoverd.core.facts.cluster import slot_name
 from failoverd.effects.redirect.haproxy import parse_servers
 from failoverd.observability.documents import Status
-from failoverd.setup import health_responder, requirements, steps
+from failoverd.setup import balancer, requirements, steps
 from failoverd.setup.addresses import with_measured_addresses
 from failoverd.setup.config_edit import ConfigEdit
 from failoverd.setup.findings import Found, Member, free_name, is_name, known_addresses
@@ -32,9 +32,7 @@ from failoverd.setup.plan import (
     with_found,
     with_recorded_rules,
 )
-from failoverd.setup.plan_text import describe_plan
-from failoverd.setup.preconditions import refuse_impossible
-from failoverd.setup.run_steps import read_password, read_secrets, what_is_left
+from failoverd.setup.run_steps import read_secrets, what_is_left
 from failoverd.setup.session import (
     Session,
     member_on,
@@ -51,11 +49,9 @@ _PREPARING, _COPYING = {"add": ["preparing"]}, {"add": ["copying"]}
 
 @dataclass(frozen=True, slots=True)
 class AddRequest:
-    """The arguments of `failoverd add`, and the callbacks that ask the operator for consent."""
+    """The arguments of `failoverd add`, and the callback that asks about a default cluster."""
 
     host: str
-    confirm: Callable[[str], None]
-    """A callback that shows the planned changes, and exits if the operator declines."""
     may_move_aside: Callable[[str], bool]
     """A callback that asks whether to rename the unused cluster that the packages created."""
     name: str | None = None
@@ -185,9 +181,9 @@ def _adopt(addition: _Addition, standby: Member) -> None:
     pending = what_is_left(plan, addition.shells)
     if pending or edit.after != edit.before:
         introduction = f"\n{name} already runs a standby of this cluster, so nothing is copied."
-        _confirm_plan(addition, introduction, [*pending, *edit.steps(f"the node {name}")])
-    session.carry_out(pending, addition.shells)
-    edit.write(session.local, session.record)
+        _confirm_plan(addition, introduction, [*pending, *edit.steps])
+    session.plan.carry_out_together(pending, addition.shells)
+    session.write_configuration(edit)
     _remind_of_start_script(addition, edit.cluster, standby)
     if addition.status is None:
         click.echo(f"{name} will be monitored once the daemon runs: systemctl start failoverd")
@@ -230,6 +226,10 @@ def _create(addition: _Addition) -> None:
         inherited.clear()
     if needs.is_in_data_dir(future.server.sql["hba_file"]):
         inherited += [step for step in own if step.program == "access_rules"]
+    # The responder connects to the new server, so it is installed after the copy.
+    health = _health_steps(addition, edit.cluster, members)
+    later = [step for step in health if step.node == name]
+    others += [step for step in health if step.node != name]
     pending = [
         *move_aside,
         prepare_step(future, needs, empty),
@@ -241,21 +241,23 @@ def _create(addition: _Addition) -> None:
         f" {size(sum(needs.sizes.values()))} from {addition.source.name},\ncreates the replication"
         f" slot {slot_name(name)} on {members[0].name}, and starts PostgreSQL on {name}."
     )
-    _confirm_plan(addition, introduction, [*pending, *edit.steps(f"the node {name}")])
+    _confirm_plan(addition, introduction, [*pending, *edit.steps], [*inherited, *later])
     if move_aside and not addition.request.may_move_aside(listed(empty.default_clusters)):
         raise SetupError("Nothing was done.")
     session.unfinished.keep(name, _PREPARING)
     session.record.add_all([(step, addition.host.target) for step in inherited])
-    session.carry_out(pending, addition.shells)
-    edit.write(session.local, session.record)
+    session.plan.carry_out_together(pending, addition.shells)
+    session.write_configuration(edit)
     session.unfinished.keep(name, _COPYING)
     _copy(addition, is_running=False)
-    if addition.members[0].host.health_port:
+    if later:
         _install_after_start(addition, edit.cluster)
     elif not future.server.unit:
         # The start gate registers the new data directory when a systemd unit first runs it. Without
         # a unit, its step is repeated to do that.
-        session.carry_out(_gate_steps(addition, edit.cluster, future), addition.shells)
+        session.plan.carry_out_together(
+            _gate_steps(addition, edit.cluster, future), addition.shells
+        )
         _remind_of_start_script(addition, edit.cluster, future)
 
 
@@ -321,30 +323,32 @@ def _install_after_start(addition: _Addition, cluster: Cluster) -> None:
     These are the state directory of the start gate (the script that prevents an unauthorized start
     as a primary) and the health check responder. Each is installed only if the other nodes have it.
     """
-    if not (_has_gates(addition) or addition.members[0].host.health_port):
+    if not (_has_gates(addition) or addition.members[0].host.health_address):
         return
     target, system = addition.host.target, addition.members[0].server.sql["system_identifier"]
     host = addition.session.inspect([target])[target]
     standby = member_on(host, addition.name, cluster, system)
     if isinstance(standby, str):
         raise SetupError(f"{standby}\nTo finish, run the same command again.")
-    members = [*addition.members, standby]
+    members = with_measured_addresses([*addition.members, standby])
     plan = [*_gate_steps(addition, cluster, standby), *_health_steps(addition, cluster, members)]
-    addition.session.carry_out(what_is_left(plan, addition.shells), addition.shells)
+    addition.session.plan.carry_out_together(what_is_left(plan, addition.shells), addition.shells)
     _remind_of_start_script(addition, cluster, standby)
 
 
 # Helpers for both adopting and creating a standby.
 
 
-def _confirm_plan(addition: _Addition, introduction: str, plan: Sequence[Step]) -> None:
-    refuse_impossible([*plan, addition.session.record.step], addition.shells)
+def _confirm_plan(
+    addition: _Addition, introduction: str, plan: Sequence[Step], later: Sequence[Step] = ()
+) -> None:
     notes = [
         f"{node} will be skipped ({why}). When it is back, run: failoverd setup"
         for node, why in addition.missing.items()
     ]
-    lines = [introduction, *describe_plan(plan, addition.shells), *notes]
-    addition.request.confirm("\n".join(lines))
+    addition.session.plan.propose(
+        plan, addition.shells, later=later, before=[introduction], after=notes
+    )
 
 
 def _plan_config_edit(addition: _Addition, member: Member, *, with_paths: bool) -> ConfigEdit:
@@ -477,11 +481,9 @@ def _remind_of_start_script(addition: _Addition, cluster: Cluster, new: Member) 
 
 def _health_steps(addition: _Addition, cluster: Cluster, members: Sequence[Member]) -> list[Step]:
     """Return the steps that install the health check responder, if the primary's host has one."""
-    port, session = members[0].host.health_port, addition.session
-    if not port:
+    if not members[0].host.health_address:
         return []
-    file = session.configuration.file.with_name(health_responder.PASSWORD_FILE_NAME)
-    gates = start_gates(with_found(cluster, members), members)
-    plan = health_responder.responder_steps(gates, port, read_password(session.local, file), file)
+    session, gates = addition.session, start_gates(with_found(cluster, members), members)
+    plan = balancer.health_steps(gates, session.local, session.configuration.file)
     own = [s for s in plan if s.node == addition.name or s.program == "access_rules"]
     return list(_with_earlier_rules(addition, own))

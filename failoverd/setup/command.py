@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import shlex
 import sys
@@ -14,9 +15,10 @@ import click
 from failoverd.config.models import Cluster
 from failoverd.config.policy import USUAL_PASSWORD_FILE
 from failoverd.core.policy import Mode
-from failoverd.setup import auto_recovery, health_responder, keeper, start_gate, steps
+from failoverd.setup import auto_recovery, balancer, health_responder, keeper, start_gate, steps
 from failoverd.setup.addresses import resolved, with_measured_addresses
-from failoverd.setup.config_edit import read_configuration
+from failoverd.setup.config_edit import load_text, read_configuration
+from failoverd.setup.confirmed_plan import ConfirmedPlan
 from failoverd.setup.findings import (
     Found,
     Member,
@@ -45,8 +47,7 @@ from failoverd.setup.plan import (
     with_found,
     with_recorded_rules,
 )
-from failoverd.setup.plan_text import describe_plan, hosts_of, summarize_plan
-from failoverd.setup.preconditions import refuse_impossible
+from failoverd.setup.plan_text import hosts_of
 from failoverd.setup.record import Record, Unfinished
 from failoverd.setup.record_scope import scope_of
 from failoverd.setup.replacement import (
@@ -56,22 +57,18 @@ from failoverd.setup.replacement import (
     unknown_passwords,
     wait_until_disarmed,
 )
-from failoverd.setup.run_steps import (
-    carry_out,
-    look_at,
-    read_password,
-    read_secrets,
-    what_is_left,
-)
+from failoverd.setup.run_steps import look_at, read_password, read_secrets, what_is_left
 from failoverd.setup.steps import Step
-from failoverd.setup.yaml_edit import with_additions
+from failoverd.setup.yaml_edit import with_additions, without
 from failoverd.text import listed, they
 
 APPLICATIONS_QUESTION = """
 How do applications find the primary?
   1  Their connection strings list all nodes, with target_session_attrs=read-write
-  2  Through HAProxy, PgBouncer, a virtual IP, DNS or a custom program
-  3  Not decided yet"""
+  2  failoverd must redirect HAProxy, PgBouncer, a virtual IP, DNS or a custom program
+  3  Not decided yet
+  4  Through a load balancer with health checks, as with Patroni"""
+_ANSWERS = {"1": "direct", "2": "other", "3": "other", "4": "balancer"}
 Existing = tuple[str, Cluster]
 """The name and settings of a cluster in an existing configuration file."""
 
@@ -100,7 +97,7 @@ class Wanted:
     It is None if neither --start-gate nor --no-start-gate was given.
     """
     health_port: int | None = None
-    """The port for load balancer health checks on each database host, or None to serve none."""
+    """The port for load balancer health checks on each database host, if one was given."""
     keeper: bool | None = None
     """Whether to add the keeper, or None if no flag was given."""
     unanswered: list[str] = field(default_factory=list)
@@ -109,6 +106,14 @@ class Wanted:
     def say(self, text: str) -> None:
         """Print a message, on stderr if stdout is reserved for commands to paste."""
         click.echo(text, err=self.to_print)
+
+    @property
+    def health_file(self) -> Path:
+        return balancer.password_file(self.file)
+
+    @property
+    def has_balancer(self) -> bool:
+        return self.applications == "balancer" or self.health_port is not None
 
     @property
     def asks(self) -> bool:
@@ -130,12 +135,21 @@ class Draft:
     """The settings that `text` has gained for the keeper."""
     stored: str = ""
     """The text before it gained `keeper_settings`, or "" if it has not."""
+    imported: Sequence[Told] = ()
+    """The nodes that the previous failover manager's files describe."""
+    drops_mode: bool = False
+    """Whether to remove `failover.mode` from an existing file, which makes failovers automatic."""
 
     def with_keeper(self, offer: keeper.Offer) -> Draft:
         return replace(
             self, text=offer.text, cluster=offer.cluster, keeper_settings=offer.settings,
             stored=self.text,
         )  # fmt: skip
+
+    @property
+    def is_held_back(self) -> bool:
+        """Return whether an existing file's mode prevents automatic failovers."""
+        return self.exists and self.cluster.failover.mode is not Mode.AUTOMATIC
 
     @property
     def offer(self) -> auto_recovery.Settings:
@@ -164,7 +178,7 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
     managers: list[str] = []
     asks_for_keeper_later = False
     with logged_in() as logins:
-        servers, to_add = _discover_members(wanted, existing, imported, logins, record)
+        servers, to_add, imported = _discover_members(wanted, existing, imported, logins, record)
         if to_add and existing is None:
             wanted.say(
                 f"{they(to_add, 'runs', 'run')} no PostgreSQL server that belongs to this cluster."
@@ -172,8 +186,16 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
             )
         if servers:
             refuse(servers, record.has_made)
+            # Only the option itself overrides the mode in an existing file.
+            is_managed = bool(_other_managers(servers))
+            activates = wanted.applications == "balancer" and not is_managed
+            wanted = _with_applications(wanted, may_ask=not (existing or imported or is_managed))
             draft = _draft(wanted, existing, imported, servers, grows=bool(to_add))
-            draft = replace(draft, new_nodes=len(to_add))
+            is_complete = len(servers) == len(draft.cluster.nodes)
+            draft = replace(
+                draft, new_nodes=len(to_add), imported=imported,
+                drops_mode=activates and is_complete and draft.is_held_back,
+            )  # fmt: skip
             draft = _with_requested_keeper(wanted, draft, servers, record.local)
             asks_for_keeper_later = _offers_keeper(wanted, draft) and wanted.asks and bool(to_add)
             first = replace(wanted, keeper=False) if asks_for_keeper_later else wanted
@@ -191,7 +213,11 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
         wanted.say("")
         add(host)
     if asks_for_keeper_later:
-        return set_up(replace(wanted, hosts=(), before=(), auto_recovery=False), confirm, add)
+        return set_up(
+            replace(wanted, hosts=(), before=(), auto_recovery=False, applications=None),
+            confirm,
+            add,
+        )
     status = _run_check(record.local, wanted.file)
     if status and managers:
         wanted.say(
@@ -217,29 +243,28 @@ def _set_up_servers(
     secrets = _secrets(cluster, local, servers)
     replacement = _replacement(wanted, cluster, local, servers, secrets)
     servers = replacement.without_passwords(servers)
-    if wanted.health_port is None and (replacement.roles or _health_file(wanted).exists()):
-        wanted = replace(wanted, health_port=servers[0].host.health_port or None)
+    if servers[0].host.health_address and (replacement.roles or wanted.health_file.exists()):
+        wanted = replace(wanted, applications="balancer")
     gates = start_gates(cluster, servers) if _should_gate(wanted, draft, servers) else []
-    extras = [*(gate.step() for gate in gates), *_health_steps(wanted, local, gates)]
+    extras = [*(gate.step() for gate in gates), *_health_steps(wanted, draft, local, gates)]
     shells = {"": local, **{member.name: member.host.machine for member in servers}}
 
     def steps_for(cluster: Cluster) -> tuple[list[Step], list[Step], list[Step]]:
-        plan = [*_plan(with_found(cluster, servers), local, servers, secrets), *extras]
-        plan = replacement.added_to(plan, secrets.public_key)
+        needed = [*_plan(with_found(cluster, servers), local, servers, secrets), *extras]
+        needed = replacement.added_to(needed, secrets.public_key)
         if len(servers) < len(cluster.nodes):
-            plan = [with_recorded_rules(step, record.rules_on(step.node)) for step in plan]
-        return _sorted_out(wanted, plan, shells)
+            needed = [with_recorded_rules(step, record.rules_on(step.node)) for step in needed]
+        return _sorted_out(wanted, needed, shells)
 
     done, pending, by_hand = steps_for(draft.cluster)
     if any(step.program == "start_gate" for step in (*pending, *by_hand)):
         wanted.say(f"\n{start_gate.COST}")
     recovers = bool(wanted.auto_recovery)
     final = _final_steps(draft, local, pending, recovers=recovers, starts=not by_hand)
-    to_confirm = [*pending, *final]
-    if to_confirm:
-        refuse_impossible([*to_confirm, record.step], shells)
-        lines = describe_plan(to_confirm, shells) if wanted.verbose else summarize_plan(to_confirm)
-        confirm("\n".join([*lines, *replacement.notice]))
+    plan = ConfirmedPlan(confirm, record, verbose=wanted.verbose)
+    if pending or final:
+        plan.propose([*pending, *final], shells, after=list(replacement.notice))
+    plan.confirm = functools.partial(_confirm_addition, wanted)
     # The questions about automatic recovery and the keeper come last, so that scripts which pipe
     # answers to the earlier questions keep working.
     recovers = _should_recover(wanted, draft)
@@ -249,23 +274,44 @@ def _set_up_servers(
     pending += _final_steps(draft, local, pending, recovers=recovers, starts=not by_hand)
     record.add_missing([(step, shells[step.node].called) for step in done])
     if pending:
-        _apply(wanted, pending, shells, record)
+        for step in plan.carry_out(pending, shells):
+            if wanted.verbose or not step.summary:
+                wanted.say(step.report)
+        wanted.say(f"\nChanged {hosts_of(pending)}.")
     elif not by_hand:
         wanted.say("Everything is already set up.")
     if by_hand:
         click.echo("\n".join(_to_paste(by_hand, shells)))
-    reminders = [gate.reminder for gate in gates if gate.reminder]
-    for note in (*reminders, *_keeper_notes(draft, servers, local)):
+    for note in (
+        *_gate_reminders(gates), *balancer.advice([*pending, *by_hand]),
+        *_keeper_notes(draft, servers, local), *_mode_notes(wanted, draft, servers, local),
+    ):  # fmt: skip
         wanted.say(note)
 
 
-def _apply(
-    wanted: Wanted, plan: Sequence[Step], shells: Mapping[str, Shell], record: Record
-) -> None:
-    for step in carry_out(plan, shells, record):
-        if wanted.verbose or not step.summary:
-            wanted.say(f"done  {step.node or 'here'}: {step.title.splitlines()[0].rstrip(':')}")
-    wanted.say(f"\nChanged {hosts_of(plan)}.")
+def _mode_notes(
+    wanted: Wanted, draft: Draft, servers: Sequence[Member], local: Shell
+) -> Iterator[str]:
+    """Yield what is left to do before a cluster behind a load balancer fails over by itself."""
+    if draft.drops_mode:
+        if not _has_service(local):
+            yield "If failoverd is running, apply the new mode: failoverd reload"
+    elif wanted.health_port and draft.is_held_back and not _other_managers(servers):
+        yield "To fail over automatically: failoverd setup --applications balancer"
+
+
+def _confirm_addition(wanted: Wanted, text: str) -> None:
+    """Show the changes that follow from a question, to which the operator has just said yes."""
+    wanted.say(text)
+    if wanted.asks and not _ask(wanted, "Continue?", default=True):
+        raise SetupError("Nothing was done.")
+
+
+def _gate_reminders(gates: Sequence[start_gate.StartGate]) -> Iterator[str]:
+    """Yield the reminders about start scripts, once for all hosts to which the same one applies."""
+    texts = {gate.member.name: gate.reminder.partition(", ")[2] for gate in gates if gate.reminder}
+    for text in dict.fromkeys(texts.values()):
+        yield f"On {listed(name for name in texts if texts[name] == text)}, {text}"
 
 
 def _sorted_out(
@@ -340,11 +386,12 @@ def _discover_members(
     imported: Sequence[Told],
     logins: Logins,
     record: Record,
-) -> tuple[tuple[Member, ...], list[str]]:
+) -> tuple[tuple[Member, ...], list[str], list[Told]]:
     """Inspect the listed hosts, and offer to add cluster members that were not listed.
 
     Return the servers to set up, and the hosts that `failoverd add` must handle: those without a
-    server, and those that an existing configuration lacks.
+    server, and those that an existing configuration lacks. Also return the imported nodes, each
+    with the SSH destination of its host.
     """
     roles = [MONITORING, REPLICATION]
     hosts = list(wanted.hosts)
@@ -365,7 +412,7 @@ def _discover_members(
         to_add = _hosts_to_add(inspected, existing, record) if not imported else []
         known = [host for host in inspected if host not in to_add]
         if not known:
-            return (), [host.target for host in to_add]
+            return (), [host.target for host in to_add], imported
         chosen = choose_servers(known, wanted.data_dir, wanted.port)
         servers = with_measured_addresses(members(_without_witnesses(wanted, imported, chosen)))
         if existing is not None:
@@ -380,7 +427,7 @@ def _discover_members(
         if unlisted := _ask_for_unlisted_hosts(wanted, servers, to_add, existing):
             hosts += unlisted
         elif servers[0].is_primary:
-            return servers, [host.target for host in to_add]
+            return servers, [host.target for host in to_add], imported
         else:
             seen = listed(f"{member.name} (standby)" for member in servers)
             raise SetupError(f"name the host of the primary too; setup found only {seen}")
@@ -484,9 +531,11 @@ def _draft(
     if existing is not None:
         return Draft(wanted.file, wanted.file.read_bytes().decode(), *existing, exists=True)
     name, folder = wanted.cluster or "main", str(wanted.file.parent)
-    observe = _has_other_manager(wanted, imported, servers)
-    manual = False
-    if not observe and not _applications_follow(wanted):
+    tools = dict.fromkeys([*(node.tool for node in imported), *_other_managers(servers)])
+    for tool in tools:
+        wanted.say(f"\n{hand_over(tool)}")
+    observe, manual = bool(tools), False
+    if not observe and wanted.applications not in ("direct", "balancer"):
         # Use manual mode if a standby is still to be added, because the daemon cannot create one in
         # observe mode.
         manual = grows or len(servers) == 1
@@ -510,7 +559,12 @@ def _should_gate(wanted: Wanted, draft: Draft, servers: Sequence[Member]) -> boo
     if wanted.start_gate is not None:
         return wanted.start_gate
     is_in_use = any(member.host.has_start_gate for member in servers)
-    if is_in_use or wanted.auto_recovery or wanted.health_port or not (draft.exists and wanted.yes):
+    if (
+        is_in_use
+        or wanted.auto_recovery
+        or wanted.has_balancer
+        or not (draft.exists and wanted.yes)
+    ):
         return True
     wanted.say(
         "\nThe start gate is not installed, and --yes alone does not add it. To install it:\n"
@@ -636,6 +690,8 @@ def _final_steps(
             title = f"{path}: automatic recovery for cluster {draft.name}"
             lines = [title, *auto_recovery.as_lines(draft.offer)]
             final.append(steps.edited_file("\n".join(lines), path, draft.text, text))
+        if draft.drops_mode:
+            final.append(_mode_step(draft, text))
     changes_locally = any(step.node == "" for step in (*earlier, *final))
     is_stopped = local.run("systemctl is-active failoverd").status != 0
     if starts and _has_service(local) and (changes_locally or is_stopped):
@@ -644,16 +700,26 @@ def _final_steps(
     return final
 
 
+def _mode_step(draft: Draft, text: str) -> Step:
+    """Return the step that removes `failover.mode` from this text. Raises SetupError."""
+    mode, place = draft.cluster.failover.mode, ("clusters", draft.name, "failover")
+    is_alone = load_text(text).clusters[draft.name].failover.model_fields_set == {"mode"}
+    edited = without(text, place if is_alone else (*place, "mode"))
+    if edited is None:
+        raise SetupError(
+            f"setup cannot edit {draft.file} safely, for example because it uses YAML anchors."
+            f"\nRemove `mode: {mode}` by hand, then run this again. Nothing was changed."
+        )
+    title = f"{draft.file}: remove `mode: {mode}`, so that {draft.name} fails over automatically"
+    return steps.edited_file(title, str(draft.file), text, edited)
+
+
 def _daemon_user(local: Shell) -> str:
     return "failoverd" if local.run("id -u failoverd").status == 0 else ""
 
 
 def _password_file(cluster: Cluster) -> Path | None:
     return None if cluster.sql.password else cluster.sql.password_file or USUAL_PASSWORD_FILE
-
-
-def _health_file(wanted: Wanted) -> Path:
-    return wanted.file.with_name(health_responder.PASSWORD_FILE_NAME)
 
 
 def _secrets(cluster: Cluster, local: Shell, servers: Sequence[Member]) -> Secrets:
@@ -677,9 +743,9 @@ def _replacement(
         cluster.sql.user: secrets.password, cluster.replication.user: secrets.replication_password,
     }  # fmt: skip
     roles = unknown_passwords(servers[0], {role: p for role, p in passwords.items() if p})
-    has_responder = servers[0].host.health_port and wanted.start_gate is not False
-    if wanted.health_port or (has_responder and (roles or _health_file(wanted).exists())):
-        password = read_password(local, _health_file(wanted))
+    has_responder = servers[0].host.health_address and wanted.start_gate is not False
+    if wanted.has_balancer or (has_responder and (roles or wanted.health_file.exists())):
+        password = read_password(local, wanted.health_file)
         roles += unknown_passwords(servers[0], {health_responder.ACCOUNT: password})
     others = other_monitors(hosts, secrets.public_key)
     if roles:
@@ -719,26 +785,21 @@ def _plan(
 
 
 def _health_steps(
-    wanted: Wanted, local: Shell, gates: Sequence[start_gate.StartGate]
+    wanted: Wanted, draft: Draft, local: Shell, gates: Sequence[start_gate.StartGate]
 ) -> list[Step]:
-    """Return the steps that install the health check responder, if it was requested."""
-    if wanted.health_port is None or not gates:
+    """Return the steps that install the responder. They wait while only Patroni starts a server."""
+    if not (gates and wanted.has_balancer):
         return []
-    file = _health_file(wanted)
-    password = read_password(local, file)
-    title = f"{file}: the password for health checks"
-    return [
-        steps.new_file("", title, str(file), f"{password}\n", mode="400").routine("credentials"),
-        *health_responder.responder_steps(gates, wanted.health_port, password, file),
-    ]
-
-
-def _has_other_manager(wanted: Wanted, imported: Sequence[Told], servers: Sequence[Member]) -> bool:
-    """Return whether another failover manager is active, and print how to take over from it."""
-    tools = dict.fromkeys([*(node.tool for node in imported), *_other_managers(servers)])
-    for tool in tools:
-        wanted.say(f"\n{hand_over(tool)}")
-    return bool(tools)
+    if any("patroni" in gate.member.host.managers and not gate.unit for gate in gates):
+        wanted.say(
+            "\nThe health checks need a systemd unit for PostgreSQL. Name it as postgres.service in"
+            f"\n{wanted.file}, then run this again."
+        )
+        return []
+    if any(node.has_tls for node in draft.imported):
+        wanted.say("WARNING: Patroni answers over HTTPS. Switch the balancer's checks to HTTP.")
+    patroni = {node.host: node.listen for node in draft.imported if node.listen}
+    return balancer.health_steps(gates, local, wanted.file, wanted.health_port, patroni)
 
 
 def _other_managers(servers: Sequence[Member]) -> list[str]:
@@ -747,14 +808,19 @@ def _other_managers(servers: Sequence[Member]) -> list[str]:
     return [TOOLS.get(manager, manager) for manager in managers]
 
 
-def _applications_follow(wanted: Wanted) -> bool:
-    """Return whether applications would find a new primary by themselves, asking if necessary."""
-    if wanted.applications is None and wanted.asks:
-        wanted.say(APPLICATIONS_QUESTION)
-        return bool(
-            click.prompt("Which", type=click.Choice(["1", "2", "3"]), err=wanted.to_print) == "1"
-        )
-    return wanted.applications == "direct"
+def _with_applications(wanted: Wanted, *, may_ask: bool) -> Wanted:
+    """Fill in how applications find the primary, from --health-port or by asking."""
+    if wanted.applications is not None:
+        return wanted
+    if wanted.health_port is not None:
+        return replace(wanted, applications="balancer")
+    if not (may_ask and wanted.asks):
+        return wanted
+    wanted.say(APPLICATIONS_QUESTION)
+    answer = click.prompt("Which", type=click.Choice(list(_ANSWERS)), err=wanted.to_print)
+    if _ANSWERS[answer] == "balancer" and wanted.start_gate is False:
+        raise SetupError("health checks require the start gate: leave out --no-start-gate")
+    return replace(wanted, applications=_ANSWERS[answer])
 
 
 def _has_service(local: Shell) -> bool:

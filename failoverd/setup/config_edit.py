@@ -12,8 +12,7 @@ from typing import Any
 from failoverd.config.document import ConfigurationErrors, Place
 from failoverd.config.load import load
 from failoverd.config.models import Cluster, Configuration
-from failoverd.setup.hosts import SetupError, Shell
-from failoverd.setup.record import Record
+from failoverd.setup.hosts import SetupError
 from failoverd.setup.steps import Step, edited_file
 from failoverd.setup.yaml_edit import flow, with_additions, without
 
@@ -30,18 +29,22 @@ class ConfigEdit:
     after: str
     cluster: Cluster
     """The cluster's settings after the edit."""
+    subject: str = ""
+    """A description of the edit, for the plan."""
 
     def with_node(self, node: str, keys: Mapping[str, Any]) -> ConfigEdit:
         """Plan to add these keys to a node's entry, which may be new. Raises SetupError."""
         text = with_additions(self.after, {"clusters": {self.name: {"nodes": {node: keys}}}})
-        return self._edited(text, f"Add this under `nodes` by hand:\n  {node}: {flow(keys)}")
+        edit = self._edited(text, f"Add this under `nodes` by hand:\n  {node}: {flow(keys)}")
+        return replace(edit, subject=f"the node {node}")
 
     def without_node(self, node: str) -> ConfigEdit:
         """Plan to remove a node's entry and every other key that names it. Raises SetupError."""
         text: str | None = self.after
         for place in _keys_naming(self.cluster, node):
             text = text and without(text, ("clusters", self.name, *place))
-        return self._edited(text, f"Remove {node} from the file by hand.")
+        edit = self._edited(text, f"Remove {node} from the file by hand.")
+        return replace(edit, subject=f"remove the node {node}")
 
     def _edited(self, text: str | None, by_hand: str) -> ConfigEdit:
         again = "Then run the same command again, without reloading. Nothing was changed."
@@ -58,20 +61,11 @@ class ConfigEdit:
             ) from None
         return replace(self, after=text, cluster=cluster)
 
-    def steps(self, what: str) -> list[Step]:
-        """Return the setup step that writes the edited configuration file, if there is a change.
-
-        `what` describes the edit to the operator.
-        """
-        step = edited_file(f"{self.file}: {what}", str(self.file), self.before, self.after)
+    @property
+    def steps(self) -> list[Step]:
+        """Return the setup step that writes the edited configuration file, if there is a change."""
+        step = edited_file(f"{self.file}: {self.subject}", str(self.file), self.before, self.after)
         return [] if self.after == self.before else [replace(step, reversible=False)]
-
-    def write(self, local: Shell, record: Record) -> None:
-        """Write the edited file, unless someone else has changed it. Raises SetupError."""
-        for step in self.steps(""):
-            if (result := local.run(step.act)).status != 0:
-                raise SetupError(f"{result.complaint}\nRun the same command again.")
-            record.follow_edit(str(self.file), self.before, self.after)
 
 
 def load_text(text: str) -> Configuration:

@@ -65,8 +65,8 @@ class Found:
     lacks_sudo: bool = False
     refuses_ed25519: bool = False
     """Whether sshd rejects Ed25519 keys, as it does in FIPS mode."""
-    health_port: int = 0
-    """The port of the installed health check responder, or 0 if there is none."""
+    health_address: str = ""
+    """Where the installed health check responder listens, as [ADDRESS:]PORT, or "" without one."""
     seen_as: Mapping[str, str] = field(default_factory=dict)
     """The client address that each other server sees when this host connects to it.
 
@@ -92,7 +92,7 @@ class Found:
 
 _HOST_FIELDS = (
     "host_name", "program", "watched", "host_key", "manager", "addresses", "has_systemd",
-    "has_start_gate", "lacks_sudo", "refuses_ed25519", "health_port",
+    "has_start_gate", "lacks_sudo", "refuses_ed25519", "health_address",
 )  # fmt: skip
 _PUBLIC_KEY = re.compile(r"\S+ (?=\S)(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}[A-Za-z0-9+/=]=)?")
 
@@ -128,7 +128,7 @@ def _host(shell: Shell, text: str) -> Found:
         tuple(dict.fromkeys(values["manager"])),
         has_systemd=bool(values["has_systemd"]), has_start_gate=bool(values["has_start_gate"]),
         lacks_sudo=bool(values["lacks_sudo"]), refuses_ed25519=bool(values["refuses_ed25519"]),
-        health_port=int("".join(values["health_port"][:1]) or 0),
+        health_address="".join(values["health_address"][:1]),
     )  # fmt: skip
 
 

@@ -95,30 +95,31 @@ def role_statements(secret: str | None, *, exists: bool) -> str:
     return (
         f"BEGIN;\n{'ALTER' if exists else 'CREATE'} ROLE {ACCOUNT} LOGIN"
         f" CONNECTION LIMIT {MAX_CONNECTIONS}{password};\n"
+        f"GRANT CONNECT ON DATABASE postgres TO {ACCOUNT};\n"
         f"GRANT pg_read_all_stats TO {ACCOUNT};\nCOMMIT;"
     )
 
 
 def responder_steps(
-    gates: Sequence[StartGate], port: int, password: str, password_file: Path
+    gates: Sequence[StartGate], addresses: Sequence[str], password: str, password_file: Path
 ) -> Iterator[Step]:
     """Yield the setup steps that install the health check responder on every host.
 
-    `gates` describes how each server is started, with the primary first. Raises SetupError if a
-    host cannot run the responder.
+    `gates` describes how each server is started, with the primary first, and `addresses` where each
+    responder listens. Raises SetupError if a host cannot run the responder.
     """
     members = [gate.member for gate in gates]
     for gate in gates:
         if not gate.unit or gate.postgres.start_command:
             raise SetupError(
-                f"--health-port requires that a systemd unit starts PostgreSQL on"
+                f"health checks on the hosts require that a systemd unit starts PostgreSQL on"
                 f" {gate.member.name}. Name that unit in postgres.service, or let the daemon serve"
                 " the health checks (docs/load-balancers.md). Nothing was changed."
             )
     yield _role(members[0], password)
-    for gate in gates:
+    for gate, address in zip(gates, addresses, strict=True):
         yield _access_rules(gate.member, members)
-        yield _with_password(responder_step(gate, port), password, password_file)
+        yield _with_password(responder_step(gate, address), password, password_file)
 
 
 def _role(primary: Member, password: str) -> Step:
@@ -154,11 +155,9 @@ def _access_rules(member: Member, members: Sequence[Member]) -> Step:
     return replace(step, arguments={**step.arguments, "from": "the health check port"})
 
 
-def responder_step(gate: StartGate, port: int) -> Step:
+def responder_step(gate: StartGate, address: str) -> Step:
     """Return the setup step that installs the responder on one host, without its password."""
     member, server = gate.member, gate.member.server
-    host = member.host.machine.own_address
-    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     path = str(PurePosixPath(gate.path).with_name("failoverd-health"))
     variables = {
         "bin_dir": server.bin_dir, "socket_dir": server.socket_dir, "port": str(server.port),
@@ -179,9 +178,12 @@ def responder_step(gate: StartGate, port: int) -> Step:
         "starts": "" if "patroni" in member.host.managers else "yes",
     }  # fmt: skip
     title = f"{path}: the health check responder, with its user {ACCOUNT} and its socket unit"
+    where = address if ":" in address else f"*:{address}"
     return Step(
-        member.name, title, "health_responder", arguments, needs_root=True, undoes_partly=True
-    )
+        member.name, title, "health_responder", arguments, needs_root=True, undoes_partly=True,
+        summary=f"the health check responder ({where}) and its OS user",
+        details=f"it listens on {where}, and keeps its password in {HOST_FOLDER}",
+    )  # fmt: skip
 
 
 def _with_password(step: Step, password: str, password_file: Path) -> Step:

@@ -135,7 +135,7 @@ for folder in /usr/local/libexec "${program%/*}"; do
 	[ ! -e "$folder/failoverd-start-gate" ] || say has_start_gate yes
 done
 [ ! -d /run/systemd/system ] || say has_systemd yes
-say health_port "$(sed -n 's/^ListenStream=.*:\([0-9]*\)$/\1/p' /etc/systemd/system/failoverd-health.socket 2>/dev/null)"
+say health_address "$(sed -n '/^ListenStream=\(.*:\)\{0,1\}[0-9]\{1,5\}$/{s/^[^=]*=//p;q;}' /etc/systemd/system/failoverd-health.socket 2>/dev/null)"
 command -v visudo >/dev/null || say lacks_sudo yes
 say addresses "$(ip -o addr show 2>/dev/null | sed -n 's#.* inet6\{0,1\} \([^/ ]*\).*#\1#p')"
 for key in /etc/ssh/ssh_host_*_key.pub; do
@@ -150,6 +150,6 @@ for process in /proc/[0-9]*; do
 	{ read -r name <"$process/comm"; } 2>/dev/null || continue
 	case $name in
 	patroni | repmgrd | pg_autoctl | pacemakerd | stolon-keeper) say manager "$name" ;;
-	python*) ! grep -qsa patroni "$process/cmdline" || say manager patroni ;;
+	python*) ! tr '\0' '\n' 2>/dev/null <"$process/cmdline" | grep -qxE '(.*/)?patroni(\.py)?' || say manager patroni ;;
 	esac
 done

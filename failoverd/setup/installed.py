@@ -116,7 +116,7 @@ class Installed:
 
     def _responders(self) -> Iterator[Step]:
         for path, _ in self._programs("health"):
-            yield health_responder.responder_step(self._gate_beside(path), 0)
+            yield health_responder.responder_step(self._gate_beside(path), "")
 
     def _files(self) -> Iterator[Step]:
         if "sudoers" in self.facts:

@@ -56,6 +56,9 @@ def prepare_step(member: Member, needs: Requirements, new: EmptyHost) -> Step:
     )
     shared = [needs.sql["log_directory"], server.socket_dir, *folders]
     lines = [f"empty directories for the copy: {listed(needs.sizes)}"]
+    shared = [path for path in shared if path and not needs.is_in_data_dir(path)]
+    if shared:
+        lines.append(f"these directories, if they are missing: {listed(shared)}")
     if configuration:
         paths = needs.values.get("config_dir", ())[:1] or [file.path for file in configuration]
         lines.append(f"the configuration of {source}: {listed(paths)}")
@@ -66,7 +69,7 @@ def prepare_step(member: Member, needs: Requirements, new: EmptyHost) -> Step:
     arguments = {
         **server_arguments(member),
         "private": "\n".join(needs.sizes),
-        "shared": "\n".join(path for path in shared if not needs.is_in_data_dir(path)),
+        "shared": "\n".join(shared),
         "content": "\n".join(files),
         "unit": server.unit,
         "debian_cluster": server.debian_cluster,

@@ -1,7 +1,6 @@
 """Parses repmgr and Patroni configurations, and explains how to migrate from them.
 
-Source: repmgr.conf.sample; Patroni documentation, "YAML Configuration Settings" and "Pause/Resume
-mode". A Patroni that exits while paused leaves PostgreSQL running.
+Source: repmgr.conf.sample; Patroni documentation, "YAML Configuration Settings".
 """
 
 from __future__ import annotations
@@ -21,25 +20,23 @@ from failoverd.setup.hosts import SetupError
 TOOLS = {"repmgrd": "repmgr", "pg_autoctl": "pg_auto_failover", "pacemakerd": "Pacemaker"}
 """Maps the process names of other failover managers to their product names."""
 
-_STOP = {
-    "repmgr": """\
+_STOP_REPMGR = """\
   repmgr service pause                  # on any node: disables automatic failover
-  systemctl disable --now repmgrd       # on every node, standbys first""",
-    "patroni": """\
-  patronictl pause --wait               # on any node: PostgreSQL keeps running when Patroni stops
-  systemctl disable --now patroni       # on every node, standbys first
-Until then, Patroni may overwrite pg_hba.conf, so add failoverd's rules to its `pg_hba` too.
-Afterwards PostgreSQL needs a systemd unit of its own. For that, and to keep a load balancer
-working, follow "Moving from Patroni" in docs/load-balancers.md instead.""",
-}
+  systemctl disable --now repmgrd       # on every node, standbys first"""
 
 
 def hand_over(tool: str) -> str:
     """Return instructions for switching to failoverd without both managers being active."""
-    stop = _STOP.get(tool, f"  stop {tool} on every node, standbys first, and keep it stopped")
+    observes = f"{tool} stays in control, and failoverd only observes."
+    if tool == "patroni":
+        return (
+            f"{observes} To switch, follow docs/migrate.md.\nUntil Patroni is paused, it may"
+            " overwrite pg_hba.conf, so add failoverd's rules to its `pg_hba` too."
+        )
+    stop = f"  stop {tool} on every node, standbys first, and keep it stopped"
     return (
-        f"{tool} stays in control, and failoverd only observes. To switch to failoverd later:\n"
-        f"{stop}\nThen remove `mode: observe` from the `failover` section, and run:\n"
+        f"{observes} To switch to failoverd later:\n{_STOP_REPMGR if tool == 'repmgr' else stop}\n"
+        "Then remove `mode: observe` from the `failover` section, and run:\n"
         "  failoverd reload\n  failoverd check"
     )
 
@@ -56,6 +53,10 @@ class Told:
     host: str
     priority: int | Literal["never"] | None = None
     """The priority converted to failoverd's values, or None for the default."""
+    listen: str = ""
+    """Where Patroni answers health checks, as ADDRESS:PORT, or "" if the file does not say."""
+    has_tls: bool = False
+    """Whether Patroni answers them over HTTPS."""
 
 
 def host_at(address: str, hosts: Sequence[Found]) -> Found | None:
@@ -118,6 +119,12 @@ def _patroni(document: Mapping[str, Any], file: str) -> Told:
     if isinstance(priority, int) and priority < 0:
         priority = 0  # Patroni never promotes such a node either
     never = tags.get("nofailover") is True or priority == 0
+    api = document.get("restapi") or {}
+    listen = str(api.get("listen") or "") if isinstance(api, dict) else "?"
+    match = re.fullmatch(r"[\w.:*\[\]-]*:([0-9]{1,5})", listen)
+    if listen and not (match and 0 < int(match[1]) < 65536):
+        raise SetupError(f"{file}: restapi.listen is not ADDRESS:PORT")
     return Told(
-        "patroni", str(document.get("name", "")), host, "never" if never else priority
+        "patroni", str(document.get("name", "")), host, "never" if never else priority,
+        listen, has_tls=bool(api.get("certfile")),
     )  # fmt: skip

@@ -6,7 +6,9 @@ import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 
 from failoverd.setup.hosts import Shell
+from failoverd.setup.record import Entry
 from failoverd.setup.steps import Step
+from failoverd.setup.undo_steps import label
 from failoverd.text import listed
 
 WIDTH = 100
@@ -17,7 +19,7 @@ def describe_plan(pending: Sequence[Step], shells: Mapping[str, Shell]) -> Itera
     for node in dict.fromkeys(step.node for step in pending):
         where = f"{node} ({shells[node].called})" if node else "this machine"
         yield f"\nTo be changed on {where}:"
-        yield from (_item(step.title) for step in pending if step.node == node)
+        yield from (_item(step.description) for step in pending if step.node == node)
     yield ""
 
 
@@ -30,7 +32,12 @@ def summarize_plan(pending: Sequence[Step]) -> Iterator[str]:
         routine.setdefault(hosts, []).append(summary)
     for hosts, summaries in routine.items():
         yield _item(textwrap.fill(f"{hosts}: {', '.join(summaries)}", WIDTH - 6))
-    yield from (_item(f"{hosts_of([step])}: {step.title}") for step in pending if not step.summary)
+    yield from (_item(f"{hosts_of([s])}: {s.description}") for s in pending if not s.summary)
+
+
+def describe_removals(entries: Sequence[Entry]) -> list[str]:
+    """Return the lines that list the recorded changes that are to be undone."""
+    return ["To be removed:", *(_item(label(entry)) for entry in entries), ""] if entries else []
 
 
 def hosts_of(steps: Sequence[Step]) -> str:

@@ -190,7 +190,7 @@ class Record:
     @property
     def step(self) -> Step:
         """Return the setup step that saves the list of recorded changes to setup.json."""
-        return _private_file(self._path, "the record for --undo", self.made)
+        return _private_file(self._path, "the record for --undo", self.made).routine("setup.json")
 
     def _write(self) -> None:
         _write_or_delete(self.local, self.step, is_empty=not self.made)

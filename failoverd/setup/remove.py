@@ -8,7 +8,7 @@ disk first, so that running the command again finishes a run that was interrupte
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 import click
@@ -19,8 +19,6 @@ from failoverd.setup import steps
 from failoverd.setup.addresses import resolved
 from failoverd.setup.findings import Found, Member, known_addresses
 from failoverd.setup.hosts import SetupError, Shell
-from failoverd.setup.plan_text import describe_plan
-from failoverd.setup.preconditions import refuse_impossible
 from failoverd.setup.record import Entry, Notes, arguments_of
 from failoverd.setup.session import (
     Session,
@@ -35,7 +33,7 @@ from failoverd.setup.synchronous import (
     refuse_if_strict_would_hang,
     synchronous_steps,
 )
-from failoverd.setup.undo import Result, label, undo_entry
+from failoverd.setup.undo_steps import Result
 from failoverd.text import listed, shell_word, sql_literal
 
 _FENCED_JOBS = frozenset({"quarantined", "owed_guard", "rejoining"})
@@ -82,12 +80,11 @@ class _Removal:
         ]
 
 
-def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> int:
+def remove_node(session: Session, name: str) -> int:
     """Remove a node from the cluster, and return the command's exit status.
 
     The status is 1 if a change that setup made on the node's host could not be undone, and
-    otherwise 0. The callback `confirm` shows the plan, and exits the program if the operator
-    declines. Raises SetupError.
+    otherwise 0. Raises SetupError.
     """
     status = session.daemon.require("it has to take the node out of service before the removal")
     _refuse_if_not_removable(status, name)
@@ -98,27 +95,30 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
     release, stop = list(_release_steps(removal)), list(_stop_steps(removal))
     cleanup = [*_slot_steps(removal), *_rule_steps(removal)]
     cleanup += () if stop else _disconnect_steps(removal)
-    plan = [*release, *stop, *cleanup, *edit.steps(f"remove the node {name}")]
+    plan = [*release, *stop, *cleanup, *edit.steps]
+    host_keys = list(_host_key_steps(removal))
     is_known = name in status["nodes"] or removal.entries or session.unfinished.of(name)
     if not (plan or is_known):
         raise SetupError(f"there is no node {name}; the nodes are {listed(status['nodes'])}")
     _refuse_to_strand_followers(removal, stops_server=bool(stop))
-    refuse_impossible([*plan, session.record.step], shells)
     skipped = [
         f"{node} will be skipped ({why}). It may still have a replication slot or a pg_hba.conf"
         f" rule for {name}."
         for node, why in missing.items()
     ]
-    lines = [*describe_plan(plan, shells), *_consequences(removal), *skipped]
-    confirm("\n".join(lines))
+    to_undo = removal.entries if isinstance(removal.host, Found) else []
+    session.plan.propose(
+        [*plan, *host_keys], shells, to_undo=to_undo,
+        before=[f"\n{name} leaves {edit.name}."], after=[*_consequences(removal), *skipped],
+    )  # fmt: skip
     session.unfinished.keep(name, removal.notes)
     _stop_relying_on_node(removal, release)
-    session.carry_out(stop, shells)
+    session.plan.carry_out_together(stop, shells)
     session.daemon.wait(lambda now: _why_not_repointed(now, name, removal.notes["followers"]))
     # The daemon may have failed over since the plan was made. The plan is still safe, because a
     # node in maintenance is never promoted.
-    session.carry_out(cleanup, shells)
-    edit.write(session.local, session.record)
+    session.plan.carry_out_together(cleanup, shells)
+    session.write_configuration(edit)
     session.daemon.reload()
     session.daemon.wait(
         lambda now: (
@@ -126,6 +126,8 @@ def remove_node(session: Session, name: str, confirm: Callable[[str], None]) -> 
         )
     )
     is_complete = _clean_host(removal)
+    session.plan.carry_out_together(host_keys, shells)
+    session.record.forget(*(entry for entry, _, is_all in _host_keys(removal) if is_all))
     session.unfinished.keep(name, {})
     click.echo(f"{name} is no longer a node of {edit.name}. Its data directory was not removed.")
     for note in (*_reminders(removal), *other_daemons_note(status, "failoverd reload")):
@@ -318,6 +320,8 @@ def _stop_steps(removal: _Removal) -> Iterator[Step]:
         arguments = dict(zip(_SERVER_KEYS, removal.notes["server"], strict=True))
         arguments["detaches"] = "" if removal.is_former_primary else "yes"
         title = "stop PostgreSQL, and do not start it at boot"
+        if arguments["detaches"]:
+            title += "\nclear its primary_conninfo and primary_slot_name"
         yield Step(removal.name, title, "retire", arguments, reversible=False)
 
 
@@ -387,16 +391,32 @@ def _disconnect_steps(removal: _Removal) -> Iterator[Step]:
                 )
 
 
+def _host_keys(removal: _Removal) -> Iterator[tuple[Entry, list[str], bool]]:
+    """Yield each addition to known_hosts, its lines for the node, and whether it has no others."""
+    addresses = removal.notes["addresses"]
+    for entry in removal.session.record.on_host_of(""):
+        arguments = arguments_of(entry)
+        lines = arguments["text"].splitlines() if arguments.keys() == {"path", "text"} else []
+        own = [line for line in lines if line.split()[0].lstrip("[").split("]")[0] in addresses]
+        if own:
+            yield entry, own, own == lines
+
+
+def _host_key_steps(removal: _Removal) -> Iterator[Step]:
+    """Yield the steps that remove the node from known_hosts, so that a new host can replace it."""
+    by_file: dict[str, list[str]] = {}
+    for entry, lines, _ in _host_keys(removal):
+        by_file.setdefault(arguments_of(entry)["path"], []).extend(lines)
+    for path, lines in by_file.items():
+        title = f"{path}: remove the SSH host keys of {removal.name}"
+        yield steps.known_hosts(path, lines, "").removal(title)
+
+
 def _consequences(removal: _Removal) -> Iterator[str]:
     """Yield the lines that tell the operator what else the removal will do, besides its steps."""
     name, status = removal.name, removal.status
-    if isinstance(removal.host, SetupError):
-        if name in status["nodes"] or removal.entries:
-            yield f"Nothing is changed on {name}: {str(removal.host).splitlines()[0]}"
-    elif removal.entries:
-        yield f"To be removed from {name}:"
-        yield from (f"  - {label(entry).partition(': ')[2]}" for entry in removal.entries)
-        yield ""
+    if isinstance(removal.host, SetupError) and (name in status["nodes"] or removal.entries):
+        yield f"Nothing is changed on {name}: {str(removal.host).splitlines()[0]}"
     if removal.is_former_primary and isinstance(removal.host, Found):
         yield (
             f"{name} may hold the data of a former primary, so its standby.signal and start gate"
@@ -404,7 +424,9 @@ def _consequences(removal: _Removal) -> Iterator[str]:
         )
     if name not in status["nodes"]:
         return
-    yield (f"failoverd will no longer promote {name} or send reads to it.")
+    yield f"failoverd will no longer promote {name} or send reads to it."
+    if status["nodes"][name]["job"] == "rejoining":
+        yield f"A rebuild of {name} that is in progress will be cancelled."
     for follower in _followers(removal.notes["addresses"], removal.members, status, name):
         yield f"{follower} streams from {name}, and will be pointed at {status['primary']}."
     cluster = removal.session.configuration.cluster
@@ -432,7 +454,7 @@ def _stop_relying_on_node(removal: _Removal, plan: Sequence[Step]) -> None:
         )
         if node[name]["job"] == "rejoining":
             daemon.act("rebuild", {"node": name, "cancel": True})
-    removal.session.carry_out(plan, removal.shells)
+    removal.session.plan.carry_out_together(plan, removal.shells)
     is_reachable = isinstance(removal.host, Found)
     daemon.wait(lambda status: _why_still_used(status, name, is_reachable=is_reachable))
 
@@ -480,24 +502,11 @@ def _clean_host(removal: _Removal) -> bool:
         record.mark(record.on_host_of(removal.name), "node_removed")
         results = []
     else:
-        results = [undo_entry(entry, [removal.host.machine]) for entry in removal.entries]
+        results = [session.plan.undo(entry, [removal.host.machine]) for entry in removal.entries]
         record.forget(*(undone.entry for undone in results if undone.result is Result.UNDONE))
     for undone in results:
         click.echo(undone)
-    _forget_host_keys(session, removal.notes["addresses"])
     return all(undone.result is Result.UNDONE for undone in results)
-
-
-def _forget_host_keys(session: Session, addresses: Sequence[str]) -> None:
-    """Remove the node's lines from the daemon's known_hosts, so that a new host can replace it."""
-    for entry in session.record.on_host_of(""):
-        arguments = arguments_of(entry)
-        lines = arguments["text"].splitlines() if arguments.keys() == {"path", "text"} else []
-        own = [line for line in lines if line.split()[0].lstrip("[").split("]")[0] in addresses]
-        if own:
-            result = session.local.run(steps.known_hosts(arguments["path"], own, "").take_back)
-            if result.status == 0 and own == lines:
-                session.record.forget(entry)
 
 
 def _reminders(removal: _Removal) -> Iterator[str]:

@@ -8,19 +8,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
 
-import click
-
 from failoverd.config.models import Cluster
 from failoverd.config.policy import node_settings
 from failoverd.observability.documents import Status
 from failoverd.setup import health_responder
 from failoverd.setup.config_edit import ConfigEdit, read_configuration
+from failoverd.setup.confirmed_plan import ConfirmedPlan
 from failoverd.setup.findings import Found, Member
 from failoverd.setup.hosts import Logins, SetupError, Shell, in_parallel, logged_in, this_machine
 from failoverd.setup.record import Record, Unfinished
 from failoverd.setup.record_scope import scope_of
-from failoverd.setup.run_steps import carry_out_together, look_at
-from failoverd.setup.steps import Step
+from failoverd.setup.run_steps import look_at
 
 
 class DaemonLink(Protocol):
@@ -60,6 +58,7 @@ class Session:
     unfinished: Unfinished
     logins: Logins
     daemon: DaemonLink
+    plan: ConfirmedPlan
 
     def target_of(self, node: str) -> str:
         """Return a node's SSH destination: the one that setup used, or its configured host."""
@@ -80,24 +79,29 @@ class Session:
         shells = self.logins.to_all(targets)
         return dict(zip(shells, in_parallel(inspect_host, list(shells.values())), strict=True))
 
-    def carry_out(self, plan: Sequence[Step], shells: Mapping[str, Shell]) -> None:
-        """Run the setup steps on their hosts, and print a line for each. Raises SetupError."""
-        for step in carry_out_together(plan, shells, self.record):
-            click.echo(f"done  {step.node or 'here'}: {step.title.splitlines()[0].rstrip(':')}")
+    def write_configuration(self, edit: ConfigEdit) -> None:
+        """Write the edited file, unless someone else has changed it. Raises SetupError."""
+        if edit.steps:
+            self.plan.carry_out_together(edit.steps, {"": self.local})
+            self.record.follow_edit(str(edit.file), edit.before, edit.after)
 
 
 @contextlib.contextmanager
-def open_session(file: Path, cluster: str | None, daemon: DaemonLink) -> Iterator[Session]:
+def open_session(
+    file: Path, cluster: str | None, daemon: DaemonLink, confirm: Callable[[str], None]
+) -> Iterator[Session]:
     """Load the configuration and setup's saved state for an `add` or `remove` command.
 
-    SSH connections that are opened through the session are closed when the context exits.
+    The callback `confirm` shows a plan, and exits the program if the operator declines. SSH
+    connections that are opened through the session are closed when the context exits.
     """
     configuration, folder = read_configuration(file, cluster), str(file.parent)
     local = this_machine(file.parent)
     record = Record(local, folder, scope_of(file, configuration.name))
     unfinished = Unfinished(local, folder, configuration.name)
     with logged_in() as logins:
-        yield Session(configuration, local, record, unfinished, logins, daemon)
+        plan = ConfirmedPlan(confirm, record)
+        yield Session(configuration, local, record, unfinished, logins, daemon, plan)
 
 
 def member_on(host: Found | SetupError, name: str, cluster: Cluster, system: str) -> Member | str:

@@ -170,7 +170,8 @@ class StartGate:
         return Step(
             self.member.name, f"{self.path}: the start gate, run by {caller}", "start_gate",
             arguments, needs_root=bool(self.unit), instead="\n".join(to_paste),
-            undoes_partly=True, summary="the start gate",
+            undoes_partly=True, summary="the start gate" + " and its watcher" * bool(self.unit),
+            details=f"the unit {self.watcher_unit}, which runs its watcher" * bool(self.unit),
         )  # fmt: skip
 
 

@@ -61,13 +61,25 @@ class Step:
     """Whether running the step removes what its arguments describe, instead of creating it."""
     summary: str = ""
     """A few words for a routine step, which `setup` shows instead of `title` without --verbose."""
+    details: str = ""
+    """What a plan says besides the title. Unlike the title, it does not identify the step."""
+
+    @property
+    def description(self) -> str:
+        return f"{self.title}\n{self.details}".rstrip()
+
+    @property
+    def report(self) -> str:
+        """Return the line that says that the step is done."""
+        return f"done  {self.node or 'here'}: {self.title.splitlines()[0].rstrip(':')}"
 
     def routine(self, summary: str) -> Step:
         return replace(self, summary=summary)
 
     def removal(self, title: str) -> Step:
         """Return the step that removes what this one creates."""
-        return replace(self, title=title, removes=True, reversible=False, instead="", summary="")
+        plain = replace(self, title=title, instead="", summary="", details="")
+        return replace(plain, removes=True, reversible=False)
 
     def _text(self, *without: str) -> str:
         """Return the step's shell variables and functions.
@@ -199,9 +211,11 @@ def role(
     return replace(
         sql_step(
             primary, f"the role {user}, {title}",
-            f"select not pg_is_in_recovery() and ({password_matches}) and {query}", grants,
+            f"select not pg_is_in_recovery() and ({password_matches}) and {query}"
+            f" and has_database_privilege({name}, 'postgres', 'connect')", grants,
             f"begin; do $$ begin if {used} then raise exception using message = {in_use};"
-            f" end if; end $$; {revokes} drop role {quoted(user)}; commit;",
+            f" end if; end $$; {revokes} revoke connect on database postgres from {quoted(user)};"
+            f" drop role {quoted(user)}; commit;",
             gone="select not pg_is_in_recovery()"
             f" and not exists (select from pg_roles where rolname = {name})",
             session_options=UNLOGGED,

@@ -1,4 +1,4 @@
-"""Implements `failoverd setup --undo`, and undoes recorded steps for `failoverd remove`.
+"""Implements `failoverd setup --undo`.
 
 The record says what this host has changed, and installed.py finds the rest on the hosts. The order
 keeps the primary safe: stop the daemon, let commits stop waiting for its keeper, open the primary's
@@ -8,7 +8,6 @@ watcher depends.
 
 from __future__ import annotations
 
-import enum
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -21,80 +20,17 @@ from failoverd.config.load import load
 from failoverd.config.models import Configuration, Daemon, Keeper
 from failoverd.config.policy import keeper_directory
 from failoverd.setup import steps
+from failoverd.setup.confirmed_plan import ConfirmedPlan
 from failoverd.setup.hosts import SetupError, Shell, logged_in, this_machine
 from failoverd.setup.installed import live_daemons
 from failoverd.setup.plan import REPLICATION
 from failoverd.setup.record import Entry, Record, arguments_of, entry_of
-from failoverd.setup.steps import TO_DO, Step
 from failoverd.setup.synchronous import SETTING
+from failoverd.setup.undo_steps import CHANGED, Result, Undone, label, undo_script
 from failoverd.setup.undo_survey import Survey, nodes_to_survey, survey_nodes
 from failoverd.text import listed, they
 
-
-class Result(enum.StrEnum):
-    UNDONE = "undone"
-    LEFT = "left"
-    """The change was deliberately not undone. This does not count as a failure."""
-    KEPT = "kept"
-    """The change should have been undone, but was not."""
-
-
-@dataclass(frozen=True, slots=True)
-class Undone:
-    """The result of undoing one change that `failoverd setup` had made."""
-
-    entry: Entry
-    result: Result
-    reason: str = ""
-
-    def __str__(self) -> str:
-        reason = f"\n      {self.reason}" if self.reason else ""
-        return f"{self.result}  {label(self.entry)}{reason}"
-
-
-def label(entry: Entry) -> str:
-    """Describe a change that setup made, on one line that begins with the name of its host."""
-    arguments = arguments_of(entry)
-    title = entry["title"].splitlines()[0].rstrip(":")
-    subject = "the rules " if "rules" in arguments else ""
-    return f"{entry['node'] or 'this machine'}: {subject}{title}"
-
-
-def undo_script(entry: Entry, keep_role: str = "") -> str:
-    """Return the shell script that undoes a change that setup made.
-
-    That is normally the script that was recorded with the change. For pg_hba.conf and known_hosts,
-    whose lines change as nodes are added and removed, this release's script is used instead,
-    because an earlier release's may not allow for that. The same goes for roles, whose verifiers
-    an earlier script could log. pg_hba.conf rules for the role `keep_role`
-    are kept.
-    """
-    arguments = arguments_of(entry)
-    if "rules" in arguments:
-        file = entry["title"].splitlines()[0].removeprefix("at the top of ").removesuffix(":")
-        arguments |= {"hba_file": file, "keep_role": keep_role}
-        return Step("", "", "access_rules", arguments, undoes_partly=True).take_back
-    if arguments.keys() == {"path", "text"}:
-        return Step("", "", "lines", arguments, undoes_partly=True).take_back
-    if entry["on"] == "primary" and "opposite" in arguments:
-        options = f"{steps.UNLOGGED} {steps.UNWAITED}"
-        return Step("", "", "sql", {**arguments, "session_options": options}).take_back
-    return entry["take_back"]
-
-
-def undo_entry(entry: Entry, shells: Sequence[Shell], keep_role: str = "") -> Undone:
-    """Undo a change that setup made, trying each of the given hosts until one succeeds."""
-    complaints = []
-    for shell in shells:
-        answer = shell.run(undo_script(entry, keep_role))
-        if answer.status == 0:
-            return Undone(entry, Result.UNDONE)
-        if answer.status != TO_DO:
-            complaints.append(answer.complaint)
-    return Undone(entry, Result.KEPT, [*complaints, _CHANGED][0])
-
-
-_CHANGED = "it has changed since setup created it"
+_STOPS_DAEMON = "A daemon that runs here is stopped and disabled, and its sessions are ended."
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +69,7 @@ def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon:
         )
     _refuse_partial_undo(request, record, configuration)
     state_dir = (configuration.daemon if configuration else Daemon()).state_dir
+    plan = ConfirmedPlan(confirm, record)
     with logged_in() as logins:
         logged = logins.to_all([e["target"] for e in record.made if e["target"]], directly=False)
         nodes = nodes_to_survey(record, configuration, file, request.hosts)
@@ -143,10 +80,8 @@ def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon:
             click.echo("\n".join(undo.to_paste()))
             return 0
         _refuse_live_daemons(survey, but_own=True)
-        if titles := [f"  - {label(e)}" for e in undo.entries if not undo.reason_to_stay(e)]:
-            confirm("\n".join(["To be removed:", *titles, ""]))
-        else:
-            confirm("Nothing was found to remove. A daemon that runs here will be stopped.")
+        nothing = [] if undo.to_remove else ["Nothing was found to remove."]
+        plan.propose((), {}, to_undo=undo.to_remove, after=[*nothing, _STOPS_DAEMON])
         has_stopped = bool(record.made) and all("daemon_stopped" in e for e in record.made)
         end_daemon(local, None if has_stopped or survey.is_settled else state_dir)
         record.mark(record.made, "daemon_stopped")
@@ -155,10 +90,11 @@ def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon:
         survey.refuse_without_primary()
         _refuse_live_daemons(survey, but_own=False)
         undo = _Undo(record, survey, undo.shells, file, configuration)
-        is_complete = undo.run()
+        plan.propose((), {}, to_undo=undo.to_remove)
+        is_complete = undo.run(plan)
         after = survey_nodes(logins, nodes)
         if late := [entry_of(step, target) for step, target in after.synchronous_steps()]:
-            is_complete &= _clear_again(late, after)
+            is_complete &= _clear_again(plan, late, after)
             after = survey_nodes(logins, nodes)
         for where, note in (*after.leftovers(), *_keepers_left(survey, local, configuration)):
             click.echo(f"left  {where}: {note}")
@@ -168,13 +104,13 @@ def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon:
     return int(not is_complete)
 
 
-def _clear_again(entries: Sequence[Entry], survey: Survey) -> bool:
+def _clear_again(plan: ConfirmedPlan, entries: Sequence[Entry], survey: Survey) -> bool:
     """Clear values of synchronous_standby_names that an unnoticed daemon has written meanwhile.
 
     That daemon can no longer log in, so ending its sessions is final. Return whether all are gone.
     """
     _end_daemon_sessions(survey)
-    results = [undo_entry(e, [survey.hosts[e["target"]].member.host.machine]) for e in entries]
+    results = [plan.undo(e, [survey.hosts[e["target"]].member.host.machine]) for e in entries]
     for undone in results:
         click.echo(undone)
     return all(undone.result is Result.UNDONE for undone in results)
@@ -283,6 +219,10 @@ class _Undo:
             return 0 if entry["target"] in self._survey.primaries else 1
         return 4 if not entry["node"] else 3 if entry["on"] else 2
 
+    @property
+    def to_remove(self) -> list[Entry]:
+        return [entry for entry in self.entries if not self.reason_to_stay(entry)]
+
     def reason_to_stay(self, entry: Entry) -> Undone | None:
         """Return the result for a change that must not or cannot be undone, and otherwise None."""
         target, shell = entry["target"], self.shells[entry["target"]]
@@ -318,11 +258,11 @@ class _Undo:
     def _kept_role(self) -> str:
         return self._role if self._in_use else ""
 
-    def run(self) -> bool:
+    def run(self, plan: ConfirmedPlan) -> bool:
         """Undo the changes and print the result of each. Return whether none had to be kept."""
         _end_daemon_sessions(self._survey)
         on_hosts = [entry for entry in self.entries if entry["node"]]
-        results = [self._undo(entry) for entry in on_hosts]
+        results = [self._undo(plan, entry) for entry in on_hosts]
         for target, error in self._survey.failures.items():
             click.echo(f"kept  {target}: whatever is installed there\n      {error}")
             if self._survey.managed or any(self._survey.synchronous_steps()):
@@ -333,18 +273,18 @@ class _Undo:
             self._record.forget(*(entry for entry in self._record.made if entry["node"]))
         for entry in self.entries[len(on_hosts) :]:
             if are_hosts_done or arguments_of(entry).get("path") != self._file:
-                results.append(self._undo(entry))
+                results.append(self._undo(plan, entry))
                 if results[-1] is not Result.KEPT:
                     self._record.forget(entry)
         if not are_hosts_done and self._record.made:
             click.echo(f"kept  this machine: {self._file} and the record, for the next run")
         return are_hosts_done and Result.KEPT not in results
 
-    def _undo(self, entry: Entry) -> Result:
-        undone = self.reason_to_stay(entry) or undo_entry(
+    def _undo(self, plan: ConfirmedPlan, entry: Entry) -> Result:
+        undone = self.reason_to_stay(entry) or plan.undo(
             entry, self._shells_for(entry), self._kept_role
         )
-        if undone.reason == _CHANGED and arguments_of(entry).get("path") == self._file:
+        if undone.reason == CHANGED and arguments_of(entry).get("path") == self._file:
             undone = Undone(entry, Result.LEFT, "the file was edited after setup wrote it")
         click.echo(undone)
         if self._rank(entry) == 0 and self._survey.is_gate_still_closed(entry["target"]):

@@ -20,6 +20,15 @@ share_role() {
 	done
 }
 
+# systemd before 235 cannot keep a runtime directory, and before 229 cannot limit a service's
+# duration. There, the socket creates the directory, and timeout(1) ends a stalled request.
+systemd_version=$(systemctl --version 2>/dev/null | sed -n '1s/^systemd \([0-9]*\).*/\1/p')
+if [ "${systemd_version:-235}" -lt 235 ]; then
+	service_text=$(printf '%s\n' "$service_text" | sed '/^Runtime/d; s|^ExecStart=-|&/usr/bin/timeout -s KILL 6 |')
+	socket_text=$(printf '%s\n' "$socket_text" | sed "/^Accept=/a\\
+ExecStartPre=/usr/bin/install -d -o $account ${cache_file%/*}")
+fi
+
 is_done() {
 	[ -d "$link" ] && printf '%s\n' "$sum  $path" "$password_sum  $passfile" | sha256sum -c >/dev/null 2>&1 &&
 		has_text "$units/$socket" "$socket_text" && has_text "$units/failoverd-health@.service" "$service_text" &&

@@ -181,6 +181,7 @@ can_health_responder() {
 		refuse "Other users cannot enter $socket_dir, so $account could not connect. To allow it: chmod o+x $socket_dir"
 	{ [ -n "$starts" ] && ! systemctl is-active --quiet "$socket"; } || return 0
 	for listener in $(ss -ltn 2>/dev/null | tr -s ' ' | cut -d ' ' -f 4 | tr '*[]' 'A()'); do
+		case $address in 0.0.0.0:* | '[::]':*) ;; *:*) false ;; esac && listener=A:${listener##*:}
 		case $listener in
 		"$(printf %s "$address" | tr '[]' '()')" | "0.0.0.0:${address##*:}" | "A:${address##*:}")
 			refuse "Another program listens on $address. Stop it, or choose another --health-port."

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from failoverd.config.grants import grants, replication_grants
+from failoverd.core.reporting.health import STANDBY_RULES
 from failoverd.demo import postgres
 from failoverd.setup.health_responder import ACCOUNT, responder_program, role_statements
 from tests.cluster.harness import servers
@@ -90,6 +92,23 @@ def test_standby_with_paused_replay_serves_no_reads(primary, standby):
     postgres.sql(standby, "select pg_wal_replay_pause()")
     assert answer(standby, "/replica") == (503, "replay is paused on this standby")
     assert passed(standby) == {"/health"}
+
+
+def test_standby_without_a_stream_fails_only_the_check_that_asks_for_one(primary, standby):
+    paths = [f"{path}?replication_state=streaming" for path in ("/replica", "/read-only")]
+    assert {answer(standby, path) for path in paths} == {(200, "")}
+    postgres.sql(standby, "alter system set primary_conninfo = ''; select pg_reload_conf()")
+    wait_for_status(standby, paths[0], 503)
+    assert answer(standby, paths[1])[1] in {rule.reason for rule in STANDBY_RULES}
+    assert answer(standby, "/replica") == answer(primary, paths[1]) == (200, "")
+
+
+def test_roles_connect_to_a_database_that_is_closed_to_the_public(primary):
+    postgres.sql(primary, grants(primary.binaries.major, "watcher") + replication_grants("copier"))
+    postgres.sql(primary, "revoke connect on database postgres from public")
+    for role in (ACCOUNT, "watcher", "copier"):
+        may_connect = f"select has_database_privilege('{role}', 'postgres', 'connect')"
+        assert postgres.sql(primary, may_connect) == "t"
 
 
 def test_fenced_primary_that_starts_in_recovery_serves_no_reads(primary):

@@ -108,6 +108,8 @@ def test_setup_creates_standby_in_place_of_default_cluster_only_after_a_question
     assert ((pg2.data / "global/pg_control").read_bytes()[:8], our_files(pg2)) == (control, [])
     output = operator.checked(operator.answers(setup, YES, YES))
     assert "FAIL" not in output
+    plan, _, rest = output.partition("Continue?")
+    assert ("health check responder" in plan, "Continue?" in rest) == (True, False)
     assert (pg2.home / "15/main.default/global/pg_control").read_bytes()[:8] == control
     assert pg2.show("ActiveState") == "active"
     assert pg2.sql("show listen_addresses") == "localhost, 192.0.2.12"
@@ -125,7 +127,7 @@ def test_setup_creates_standby_in_place_of_default_cluster_only_after_a_question
     pg1.wait_until_streaming(60)
     operator.sees(lambda: operator.is_protected("pg1"), "the cluster is protected again")
 
-    operator.runs("failoverd remove pg1 --yes")
+    assert "in addition" not in operator.runs("failoverd remove pg1 --yes")
     assert (our_files(pg1), pg1.postmaster) == ([], None)
     pg1.power_off(lab.network)
     pg1.power_on(lab.network)

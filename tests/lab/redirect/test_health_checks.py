@@ -21,7 +21,7 @@ from tests.support.written import block
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
-SETUP = block("load-balancers.md", "--health-port", __file__).strip()
+SETUP = block("load-balancers.md", "--applications", __file__).strip()
 NO_WAITING = {"failover": {"cooldown": "0s"}, "rejoin_delay": "1s"}
 
 
@@ -75,6 +75,39 @@ def test_responder_answers_without_the_daemon_and_is_removed_by_undo(lab):
         pg1.run(["find", "/etc", "/usr/local/libexec", "-name", "failoverd-health*"]).stdout == ""
     )
     assert pg1.sql(f"select count(*) from pg_roles where rolname = '{ACCOUNT}'") == "0"
+
+
+@pytest.mark.campaign
+def test_answer_for_a_balancer_ends_in_a_passing_check_that_notices_a_lost_stream(lab):
+    site = FailoverdSite(lab, 1, DebianServer)
+    site.create_cluster()
+    monitor, (pg1, pg2) = site.monitor, site.servers
+    pg1.sql("revoke connect on database postgres from public")
+    # pg2 reports the systemd of CentOS 7, and so gets the units for that version.
+    old = '#!/bin/sh\n[ "$1" != --version ] || exec echo systemd 219\nexec /usr/bin/systemctl "$@"'
+    pg2.run(["install", "-D", "-m", "755", "/dev/stdin", "/usr/local/bin/systemctl"], input=old)
+    site.prepare_login()
+    terminal = ["script", "-qefc", "failoverd setup pg1 pg2", "/dev/null"]
+    done = monitor.run(terminal, input="4\ny\n", check=False, timeout_s=300)
+    (lab.directory / "setup.txt").write_text(done.stdout)
+    assert (done.returncode, "on-marked-down shutdown-sessions" in done.stdout) == (0, True), done
+    assert len(done.stdout.splitlines()) <= 50, done.stdout
+
+    streaming = "/replica?replication_state=streaming"
+    assert [status_of(monitor, pg1, "/primary"), status_of(monitor, pg2, streaming)] == [200, 200]
+    assert "Runtime" not in pg2.systemctl("cat", "failoverd-health@.service")
+    assert pg2.run(["cat", "/run/failoverd-health/role"]).stdout.split()[1] == "replica"
+    stalled = f"exec 3<>/dev/tcp/{pg2.address}/8008; printf GET >&3; cat <&3"
+    pg1.run(["bash", "-c", stalled], timeout_s=30)
+
+    site.reconfigure({"failover": {"mode": "manual"}})
+    assert "remove `mode: manual`" in install_responder(site)
+
+    pg1.sql("alter role replicator nologin")
+    pg1.sql("select pg_terminate_backend(pid) from pg_stat_replication")
+    site.wait(lambda: status_of(monitor, pg2, streaming) == 503, "the check fails on pg2", 45)
+    assert status_of(monitor, pg2, "/replica") == 200
+    assert "kept" not in monitor.failoverd("setup", "--undo", "--yes", timeout_s=300).stdout
 
 
 @pytest.mark.campaign

@@ -30,7 +30,7 @@ class MovingSite(PatroniSite, FailoverdSite):
 
 
 def manual(words, **instead):
-    return block("load-balancers.md", words, __file__, **instead).strip()
+    return block("migrate.md", words, __file__, **instead).strip()
 
 
 def type_on(host, commands):
@@ -73,21 +73,23 @@ def test_haproxy_follows_a_crash_after_patroni_has_been_replaced(lab):
     site.prepare_login()
     for server in site.servers:
         text = server.path("/etc/patroni.yaml").read_text()
+        text = text.replace(f"listen: {server.address}:8008", "listen: 0.0.0.0:8008")
         monitor.run(["sh", "-c", f"cat >/root/{server.name}.yml"], input=text)
     output = set_up_beside_patroni(monitor, f"{manual('--from')} pg1")
     assert output.count("Inspecting") == 2
+    assert "postgres.service" in output
 
-    # Steps 2 to 4.
+    # Steps 2 and 3.
     file = monitor.etc / "config.yaml"
     document = yaml.safe_load(file.read_text())
     cluster = document["clusters"][CLUSTER]
     cluster |= yaml.safe_load(manual("service:")) | {"rejoin_delay": "1s"}
     file.write_text(yaml.safe_dump(document))
     succeed_on(pg1, manual("pause", patronictl=PATRONICTL))
-    set_up_beside_patroni(monitor, manual("--health-port"))
+    assert "shutdown-sessions" in set_up_beside_patroni(monitor, manual("--from"))
     assert type_on(pg1, "systemctl is-enabled failoverd-health.socket")[1] == "disabled\n"
 
-    # Step 5.
+    # Step 4.
     site.wait(lambda: pg2.sql(SLOTS), "Patroni has created a slot on the standby")
     paths = {"/usr/pgsql-15/bin": pg1.bin_dir, "/var/lib/pgsql/15/data": pg1.data_dir}
     for server in (pg2, pg1):
@@ -97,14 +99,14 @@ def test_haproxy_follows_a_crash_after_patroni_has_been_replaced(lab):
         site.wait(lambda s=server, p=path: status_of(proxy, s, p) == 200, "the responder answers")
         wait_for_pools("pg1", "pg2")
     assert (pg1.sql(SLOTS), pg2.sql(SLOTS)) == ("pg2", "")
+    assert "0.0.0.0:8008" in type_on(pg1, "ss -Hltn")[1]
 
-    # Step 6.
-    assert cluster["failover"].pop("mode") == "observe"
-    file.write_text(yaml.safe_dump(document))
-    reload, check = manual("failoverd reload").splitlines()
-    succeed_on(monitor, reload)
+    # Step 5.
+    status, output = type_on(monitor, f"{manual('--from')} --yes")
+    (lab.directory / "last-setup.txt").write_text(output)
+    assert (status, "remove `mode: observe`" in output) == (0, True), output
     FailoverdSite.wait_until_protected(site)
-    status, output = type_on(monitor, check)
+    status, output = type_on(monitor, "failoverd check")
     assert status == 0, output
     assert "start_gate" not in output
     site.wait_until_protected()

@@ -84,6 +84,10 @@ def test_health_port_that_is_in_use_is_reported(tmp_path):
         }  # fmt: skip
         step = Step("", "the responder", "health_responder", arguments)
         assert f"Another program listens on {address}" in LOCAL.run(step.precondition).output
+        for everywhere in ("0.0.0.0:", "[::]:", ""):
+            wider = {**arguments, "address": address.replace("127.0.0.1:", everywhere)}
+            check = Step("", "the responder", "health_responder", wider).precondition
+            assert "Another program listens" in LOCAL.run(check).output
     assert "listens" not in LOCAL.run(step.precondition).output
 
 

@@ -190,17 +190,17 @@ tags: {failover_priority: 3}
 
 def test_repmgr_and_patroni_nodes_are_imported():
     assert read_other(REPMGR, "repmgr.conf") == Told("repmgr", "pg1", "192.0.2.11", "never")
-    assert read_other(PATRONI, "patroni.yml") == Told("patroni", "pg2", "192.0.2.12", 3)
+    assert read_other(PATRONI, "patroni.yml") == Told(
+        "patroni", "pg2", "192.0.2.12", 3, "0.0.0.0:8008"
+    )
     with pytest.raises(SetupError, match="hosts is neither"):
         read_other("127.0.0.1 localhost\n", "/etc/hosts")
 
 
 def test_hand_over_stops_the_other_manager_first():
-    for tool, first in (("patroni", "patronictl pause"), ("repmgr", "repmgr service pause")):
-        advice = hand_over(tool)
-        assert (
-            advice.index(first) < advice.index("systemctl disable") < advice.index("mode: observe")
-        )
+    advice = hand_over("repmgr")
+    assert advice.index("pause") < advice.index("systemctl disable") < advice.index("mode: observe")
+    assert "docs/migrate.md" in hand_over("patroni")
     assert "stop Pacemaker on every node" in hand_over("Pacemaker")
 
 

@@ -12,7 +12,7 @@ from failoverd.cli.main import cli
 from failoverd.setup import steps
 from failoverd.setup.hosts import Shell
 from failoverd.setup.record import Record, arguments_of
-from failoverd.setup.undo import Result, undo_entry
+from failoverd.setup.undo_steps import Result, undo_entry
 from failoverd.setup.undo_survey import Survey
 from failoverd.text import hba_rule
 from tests.support.inspected_hosts import pair

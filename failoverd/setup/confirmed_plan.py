@@ -1,0 +1,81 @@
+"""Ensures that `setup`, `add`, `remove` and `setup --undo` make no change that they did not list.
+
+These commands change a host only through a `ConfirmedPlan`, which remembers what it has shown. If
+it is asked for any other change, it first shows that one too, and asks again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+
+import click
+
+from failoverd.setup.hosts import Shell
+from failoverd.setup.plan_text import describe_plan, describe_removals, summarize_plan
+from failoverd.setup.preconditions import refuse_impossible
+from failoverd.setup.record import Entry, Record
+from failoverd.setup.run_steps import carry_out, carry_out_together
+from failoverd.setup.steps import Step
+from failoverd.setup.undo_steps import Undone, label, undo_entry
+
+
+class ConfirmedPlan:
+    """The changes to which the operator has agreed, and the means of making them."""
+
+    def __init__(
+        self, confirm: Callable[[str], None], record: Record, *, verbose: bool = True
+    ) -> None:
+        self.confirm = confirm
+        """A callback that shows a text, and does not return if the operator declines."""
+        self._record, self._verbose = record, verbose
+        self._listed: set[tuple[str, ...]] = set()
+
+    def propose(
+        self,
+        steps: Sequence[Step],
+        shells: Mapping[str, Shell],
+        *,
+        later: Sequence[Step] = (),
+        to_undo: Sequence[Entry] = (),
+        before: Sequence[str] = (),
+        after: Sequence[str] = (),
+    ) -> None:
+        """Show the changes that have not been listed yet, and have the operator confirm them.
+
+        Raises SetupError if one of `steps` could not succeed. The steps in `later` cannot be
+        checked yet. `before` and `after` are lines about what the daemon does, or what is skipped.
+        """
+        if any(step.reversible for step in steps):
+            steps = [*steps, self._record.step]
+        new = [step for step in (*steps, *later) if _key(step) not in self._listed]
+        removals = [entry for entry in to_undo if (label(entry),) not in self._listed]
+        if not (new or removals or before or after):
+            return
+        lines = [*before]
+        if self._listed:
+            lines.append("\nThese changes come in addition to the plan above.")
+        if new:
+            refuse_impossible([step for step in new if step not in later], shells)
+            lines += describe_plan(new, shells) if self._verbose else summarize_plan(new)
+        self.confirm("\n".join([*lines, *describe_removals(removals), *after]))
+        self._listed |= {*map(_key, new), *((label(entry),) for entry in removals)}
+
+    def carry_out(self, steps: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[Step]:
+        """Run the steps in order, and yield each when it is done. Raises SetupError."""
+        self.propose(steps, shells)
+        return carry_out(steps, shells, self._record)
+
+    def carry_out_together(self, steps: Sequence[Step], shells: Mapping[str, Shell]) -> None:
+        """Run the steps on all hosts at once, and print a line for each. Raises SetupError."""
+        self.propose(steps, shells)
+        for step in carry_out_together(steps, shells, self._record):
+            click.echo(step.report)
+
+    def undo(self, entry: Entry, shells: Sequence[Shell], keep_role: str = "") -> Undone:
+        """Undo a recorded change, trying each of the given hosts until one succeeds."""
+        self.propose((), {}, to_undo=[entry])
+        return undo_entry(entry, shells, keep_role)
+
+
+def _key(step: Step) -> tuple[str, ...]:
+    return step.node, step.description
