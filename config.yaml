@@ -113,6 +113,7 @@ clusters:
     rejoin_delay: 60s                   # how long an old primary stays stopped before it rejoins;
                                         # without this key, only one with lost commits waits
     rebuild:                            # how a full copy of a node is made (docs/rebuild.md)
+      automatic: false                  # also rebuild a standby whose WAL is gone; setup turns this on
       max_rate: 0                       # limit per second for pg_basebackup, such as 50MB
       # pgbackrest: {stanza: main}      # restore a backup first, and use pg_basebackup only if that fails
       command: []                       # or your own command, which restores into {data_dir}

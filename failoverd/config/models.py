@@ -1517,6 +1517,11 @@ class PgBackRest(Section):
 class Rebuild(Section):
     """How `add`, `rebuild` and `rejoin` make a full copy of the cluster (docs/rebuild.md)."""
 
+    automatic: bool = False
+    """With `rejoin: auto`, also rebuild a standby that has fallen behind the primary's oldest WAL.
+
+    `failoverd setup` sets this for a new cluster.
+    """
     max_rate: Annotated[Size, AfterValidator(lambda rate: copy_rate(f"{rate}B"))] = 0
     """Maximum transfer rate of pg_basebackup per second, such as 50MB, or 0 for no limit."""
     pgbackrest: PgBackRest | None = None
@@ -1642,7 +1647,7 @@ class Cluster(Section):
     """How long an old primary stays stopped for inspection before it rejoins.
 
     Unless this key is set, an old primary rejoins at once if the new primary has all its commits.
-    The delay doubles after each failed attempt.
+    The delay grows after each failed attempt.
     """
     rebuild: Rebuild = Rebuild()
     accept_differences: list[Annotated[str, Field(min_length=1)]] = []

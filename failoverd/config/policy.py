@@ -163,6 +163,7 @@ def to_policy(cluster: Cluster) -> Policy:
         rejoin=cluster.rejoin,
         rejoin_delay_s=cluster.rejoin_delay,
         quick_rejoin="rejoin_delay" not in cluster.model_fields_set,
+        rebuilds_automatically=cluster.rebuild.automatic,
         can_rejoin=bool(cluster.replication.user),
         switchover_max_lag_bytes=cluster.switchover.max_lag,
         limits=StepLimits(

@@ -299,7 +299,8 @@ def _job_after(reply: Replied, job: NodeJob, now: Now) -> NodeJob | None:
         case effects.Repoint(), (
             Job.REPOINTING | Job.DETACHED
         ), results.EffectFailed() as failed if failed.reason == results.WAL_GONE:
-            return NodeJob(Job.DIVERGED, job.epoch, said=failed.evidence.sentence)
+            said = failed.evidence.sentence
+            return NodeJob(Job.DIVERGED, job.epoch, said=said, is_stranded=job.is_stranded)
         case (
             ((effects.Unguard() | effects.Unfence()), _, results.EffectFailed())
             # If the server was started again, its service must be kept down again too.

@@ -157,6 +157,7 @@ class Policy:
     rejoin: RejoinChoice = RejoinChoice.AUTO
     rejoin_delay_s: float = 60.0
     quick_rejoin: bool = False
+    rebuilds_automatically: bool = False
     """Whether an old primary that has no commit to inspect skips the delay."""
     can_rejoin: bool = False
     """Whether replication credentials for a rejoin are configured."""

@@ -18,6 +18,7 @@ from failoverd import clock
 from failoverd.clock import monotonic
 from failoverd.config.models import Configuration
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver
+from failoverd.core.diagnosis.stranded import is_stalled
 from failoverd.core.facts.cluster import Cause, Instant, NodeName
 from failoverd.core.policy import Policy
 from failoverd.core.state.jobs import RECORDED
@@ -164,6 +165,7 @@ class PollSchedule:
             write_check=write,
             primary_address=primary_address,
             timeout_s=policy.timeout_s,
+            explains_stall=host and any(is_stalled(r.server) for r in machine.view.nodes.values()),
         )
 
 

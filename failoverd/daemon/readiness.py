@@ -43,9 +43,10 @@ from failoverd.core.readiness.survey import (
 )
 from failoverd.core.reconcile.coverage import coverage
 from failoverd.core.reconcile.dead_man import lost_until_it_ends, why_not_armed, why_not_to_count_on
-from failoverd.core.reconcile.nodes import has_given_up_rejoining
+from failoverd.core.reconcile.nodes import keeps_failing_to_rejoin, rejoins_by_itself
 from failoverd.core.reporting.advice import command_by_hand, next_step
 from failoverd.core.reporting.synchronous import keeper_fix, keeper_report, way_to_release_commits
+from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked
 from failoverd.daemon.cluster_tasks import is_out_of_memory
@@ -254,7 +255,11 @@ def survey_of(
         keeper_fix=keeper_fix(machine, policy),
         release_commits=way_to_release_commits(machine, policy),
         fenced=frozenset(node for node in policy.nodes if _is_held_down(machine, node)),
-        rebuilding=frozenset(node for node, job in machine.jobs.items() if job.rebuild is not None),
+        rebuilding=frozenset(
+            node
+            for node, job in machine.jobs.items()
+            if job.rebuild is not None or (job.is_stranded and job.job is Job.REJOINING)
+        ),
         failed_rebuilds={
             node: result.sentence
             for node, result in machine.rebuilds.items()
@@ -263,8 +268,9 @@ def survey_of(
         failed_rejoins={
             node: job.said
             for node, job in machine.jobs.items()
-            if has_given_up_rejoining(job, policy)
+            if keeps_failing_to_rejoin(job, policy)
         },
+        retried=frozenset(n for n in machine.jobs if rejoins_by_itself(machine, n, policy)),
         to_do=next_step(machine, policy),
         by_hand=command_by_hand(machine, policy),
         obstacles=preview.obstacles,

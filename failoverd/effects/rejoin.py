@@ -182,13 +182,15 @@ async def _next_step(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> Re
 def _failed(attempt: Attempt, effect: Rejoin, why: str, reason: str = "") -> NotDone:
     if effect.rebuild is None:
         stopped = "" if reason == REBUILD_REFUSED else " and remains stopped"
-        return attempt.not_done(f"{effect.node} could not rejoin{stopped}: {why}")
+        return attempt.not_done(f"{effect.node} could not rejoin{stopped}: {why}", reason)
     return attempt.not_done(f"{effect.node} was not rebuilt: {why}", reason)
 
 
 def _host_failure(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> NotDone:
     """Return the exception to raise for a rejoin or rebuild that has failed on the node's host."""
     why, rebuild = status.field("failure"), f"failoverd rebuild {shell_word(effect.node)}"
+    if note := status.field("note"):
+        why += f" ({note})"
     if status.field("cause") == "no_room":
         why += f". To delete its old data first: {rebuild} --in-place"
     damaged = None
@@ -432,7 +434,7 @@ async def _finish(attempt: Attempt, effect: Rejoin) -> Rejoined:
 def rejoin_text(method: str, kept: str, note: str = "") -> str:
     """Describe how a node was rejoined, and what was saved in the directories `kept`, if any.
 
-    `note` explains why the restore command was not used.
+    `note` explains why the restore command was not used, or why a copy was needed.
     """
     how = METHOD_TEXTS.get(method, "it was started as a standby") + (note and f" ({note})")
     if not kept:

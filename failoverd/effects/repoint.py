@@ -27,8 +27,8 @@ from failoverd.transport.host import HostAnswer
 STALL_CHECK_S = 1.0
 
 # The standby's WAL position. No row is returned if the standby may still advance without its
-# upstream, because it is paused, delayed or restoring from an archive. A standby that restores from
-# an archive counts as stalled once it is waiting to retry all of its WAL sources. Source:
+# upstream, because it is paused, delayed or still replaying WAL from its disk or an archive. It
+# counts as stalled once it is waiting to retry all of its WAL sources. Source:
 # PostgreSQL documentation, "The Cumulative Statistics System", wait events of type Timeout.
 POSITION = """
 select (greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0')::bigint as bytes,
@@ -37,9 +37,8 @@ select (greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0')::
    and not exists (select from pg_stat_wal_receiver)
    and not pg_is_wal_replay_paused()
    and current_setting('recovery_min_apply_delay') = '0'
-   and (current_setting('restore_command') = ''
-        or exists (select from pg_stat_activity where backend_type = 'startup'
-                   and wait_event = 'RecoveryRetrieveRetryInterval'))
+   and exists (select from pg_stat_activity where backend_type = 'startup'
+               and wait_event = 'RecoveryRetrieveRetryInterval')
 """
 
 RETAINED = """
@@ -69,10 +68,7 @@ async def missing_wal(attempt: Attempt, upstream: NodeName) -> str | None:
     )
     if not answer.ok or answer.row["retained"]:
         return None
-    return (
-        f"{upstream} no longer has the WAL that {attempt.name} needs (from {position}), so"
-        f" {attempt.name} must be rebuilt from a base backup"
-    )
+    return f"{upstream} no longer has the WAL that {attempt.name} needs (from {position})"
 
 
 CONNINFO, SLOT = "primary_conninfo", "primary_slot_name"
@@ -89,7 +85,7 @@ async def repoint(effect: Repoint, context: EffectContext) -> Repointed:
     if effect.attempt and effect.upstream == context.memory.primary:
         lacking = await missing_wal(attempt, effect.upstream)
         if lacking is not None:
-            raise attempt.not_done(lacking, WAL_GONE, f"failoverd rejoin {node.name}")
+            raise attempt.not_done(lacking, WAL_GONE, f"failoverd rebuild {node.name}")
     if current.field("frozen") == "yes" and effect.saved is None:
         raise attempt.not_done(
             "an earlier failover detached the standby from the primary, and this daemon does not"

@@ -47,7 +47,7 @@ is_half_replaced() {
 # Succeed if an earlier process for the same request has left a copy in place that is still usable.
 # The primary may have changed since, so the copy is checked against the current timeline history.
 has_installed_copy() {
-	{ [ "$COPY_STAGE/$COPY_REQUEST" = "installed/$FD_request" ] && [ -z "$FD_again" ] && [ "$CONTENT" = cluster ]; } || return 1
+	{ [ "$COPY_STAGE/$COPY_REQUEST" = "installed/$FD_request" ] && [ "$CONTENT" = cluster ]; } || return 1
 	[ -e "$DATA/standby.signal" ] || return 1
 	[ -e "$DATA/backup_label" ] || case $CONTROL_STATE in *recovery) ;; *) return 1 ;; esac
 	[ -z "$(find_history_problem "$DATA")" ]
@@ -62,8 +62,8 @@ has_staged_copy() {
 # Check everything that can be checked before the node's server is stopped.
 prepare_full_copy() {
 	{ [ "$PREPARED" = no ] && ! has_staged_copy; } || return 0
-	if [ "$COPY_STAGE/$COPY_REQUEST/$COPY_METHOD" = "installed/$FD_request/restore" ] && [ -n "$FD_again" ]; then
-		# The directory holds only the backup that this request restored, so there is nothing to keep.
+	if [ -n "$FD_again" ] && { [ "$COPY_STAGE/$COPY_REQUEST/$COPY_METHOD" = "installed/$FD_request/restore" ] || has_installed_copy; }; then
+		# The directory holds only the copy of an earlier attempt, so there is nothing to keep.
 		DISCARDS=yes
 	elif [ -n "$FD_in_place" ] && [ "$CONTENT" != empty ]; then
 		check_may_delete

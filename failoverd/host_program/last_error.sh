@@ -51,6 +51,12 @@ after_label() {
 	printf '%s' "${entry#"${entry%%[! ]*}"}"
 }
 
+# Print the latest error in the log of a server that keeps running, such as its WAL receiver's.
+recent_error() {
+	tail -n 20 "$(newest_log)" 2>/dev/null |
+		sed -n -E '/FATAL: *(the database system is|terminating )/d; s/.*(FATAL|PANIC): *(.{1,250}).*/\1: \2/p' | tail -n 1
+}
+
 # The server rewrites postmaster.opts at each start, so an older log belongs to an earlier run.
 say_last_error() {
 	newest=$(newest_log)

@@ -48,6 +48,7 @@ NEWER_ARGUMENTS = frozenset(
         "copy_command",
         "copy_conninfo",
         "copy_from",
+        "explain_stall",
         "free_space",
         "in_place",
         "locations",

@@ -44,23 +44,29 @@ enter() {
 	read_boot
 	read_now
 	rm -f "$WORK/progress" "$WORK/replay"
-	say phase "$PHASE" method "$METHOD" source "$REJOIN_SOURCE" reason "$REJOIN_REASON" since "$NOW" boot_id "$BOOT_ID" \
+	state_text=$(say phase "$PHASE" method "$METHOD" source "$REJOIN_SOURCE" reason "$REJOIN_REASON" since "$NOW" boot_id "$BOOT_ID" \
 		total "$REJOIN_TOTAL" kept "$KEPT" request "$REJOIN_REQUEST" cause "$REJOIN_CAUSE" damaged "$REJOIN_DAMAGED" \
 		note "$REJOIN_NOTE" tries "$REJOIN_TRIES" untouched "$REJOIN_UNTOUCHED" resumed "$REJOIN_RESUMED" \
-		from "$COPY_FROM" >"$WORK/state.new" &&
-		sync "$WORK/state.new" && mv -f "$WORK/state.new" "$WORK/state" && sync "$WORK"
+		from "$COPY_FROM")
+	printf '%s\n' "$state_text" >"$WORK/state.new" && sync "$WORK/state.new" &&
+		mv -f "$WORK/state.new" "$WORK/state" && sync "$WORK" && return 0
+	# A full disk has no room for a new file. Overwrite the old one's block, and blank out its end.
+	rm -f "$WORK/state.new"
+	[ -s "$WORK/state" ] && printf "%-$(stat -c %s "$WORK/state")s" "$state_text$LINE_END" 1<>"$WORK/state" && sync "$WORK/state"
+}
+
+# Print a clause if the data or WAL disk is full. The server cannot log its error there.
+full_disk_note() {
+	for volume in "$PLACE" "$PLACE/pg_wal/" "$WORK"; do
+		free=$(free_kb "$volume" 2>/dev/null)
+		! is_number "$free" || [ "$free" -ge 1024 ] || { printf '; the disk of %s is full' "${volume%/}" && break; }
+	done
 }
 
 # Succeed if the background process, or a child that outlived it, is running.
 rejoin_runs() {
 	[ -e "$WORK/lock" ] || return 1
 	(exec 8<"$WORK/lock" && ! flock -n 8)
-}
-
-# Quote the latest error in the log of a server that keeps running, such as its WAL receiver's.
-say_recent_error() {
-	say last_error "$(tail -n 20 "$(newest_log)" 2>/dev/null |
-		sed -n -E '/FATAL: *(the database system is|terminating )/d; s/.*(FATAL|PANIC): *(.{1,250}).*/\1: \2/p' | tail -n 1)"
 }
 
 say_progress() {
@@ -77,7 +83,7 @@ say_progress() {
 		[ -n "$PROCESSES" ] || say server_exited yes
 		measure_replay
 		say replay_idle_seconds "$REPLAY_IDLE_S" replay_busy "$REPLAY_BUSY" replay_position "$REPLAY_POSITION"
-		[ "$REPLAY_IDLE_S" -lt 5 ] || say_recent_error
+		[ "$REPLAY_IDLE_S" -lt 5 ] || say last_error "$(recent_error)"
 		;;
 	esac
 }
@@ -124,7 +130,7 @@ verb_rejoin_start() {
 	take_lock
 	check_expiry
 	take_epoch
-	make_work || cannot "cannot create the directory $WORK as $(id -un)"
+	make_work || cannot "cannot create the directory $WORK as $(id -un)$(full_disk_note)"
 	scan
 	[ -z "$OTHER_MANAGER" ] ||
 		finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server and would conflict with failoverd"
@@ -138,11 +144,14 @@ verb_rejoin_start() {
 		REJOIN_TRIES=0
 	fi
 	[ "$REJOIN_REQUEST" = "$FD_request" ] || REJOIN_NOTE=''
+	if [ -n "$FD_again" ] && error=$(recent_error) && [ -n "$error" ]; then
+		REJOIN_NOTE="before the copy, the last error in its log was $error"
+	fi
 	[ -z "$FD_again" ] || [ "$METHOD" != restore ] || REJOIN_NOTE="the restored backup was not used, because the standby started from it did not catch up"
 	METHOD='' REJOIN_SOURCE=$FD_source REJOIN_REASON='' REJOIN_TOTAL='' REJOIN_REQUEST=$FD_request REJOIN_CAUSE=''
 	REJOIN_DAMAGED='' REJOIN_UNTOUCHED=yes REJOIN_RESUMED='' COPY_FROM=''
 	rm -f "$WORK/cancel"
-	enter begun || cannot "cannot write to $WORK"
+	enter begun || cannot "cannot write to $WORK$(full_disk_note)"
 	exec 9<&-
 	start_rejoining
 	read_rejoin

@@ -27,7 +27,7 @@ verb_rejoin_run() {
 		load_volumes || rejoin_failed "$WORK/volumes is missing, so the interrupted copy cannot be completed"
 		replace_data
 	fi
-	if has_installed_copy; then
+	if [ -z "$FD_again" ] && has_installed_copy; then
 		METHOD=$COPY_METHOD REJOIN_RESUMED=yes
 	elif [ "$FD_method" = copy ]; then
 		prepare_full_copy
@@ -66,7 +66,7 @@ verb_rejoin_run() {
 # rejoin_failed REASON [CAUSE]: record the failure and exit. An incomplete copy is removed, because it
 # may have filled the disk.
 rejoin_failed() {
-	REJOIN_REASON=$(first_line "$1") REJOIN_CAUSE=${2-}
+	REJOIN_REASON=$(first_line "$1")$(full_disk_note) REJOIN_CAUSE=${2-}
 	rm -f "$WORK/passfile"
 	case ${COPY_STAGE-} in staged | moving_*) ;; *) ! load_volumes || remove_staging ;; esac
 	enter failed
@@ -174,21 +174,25 @@ as_owner() {
 # stop it. pg_rewind requires a clean shutdown, and its own crash recovery fails if standby.signal
 # exists.
 find_end() {
-	END=$CHECKPOINT_LSN END_IS=start
+	END=$CHECKPOINT_LSN END_IS=start FOUND_STATE=$CONTROL_STATE
 	[ "$CONTROL_STATE" != 'shut down' ] || return 0
 	enter recovering
 	lock_and_check
 	keep_guard
 	rm -f "$WORK/recovery.log"
-	{ make_room && start_recovery "$WORK/recovery.log" 8<&-; } || rejoin_failed "no temporary files can be created in /tmp"
+	recovery_log=$WORK/recovery.log
+	{
+		make_room && { [ -z "$(full_disk_note)" ] || recovery_log=$ROOM/recovery.log; } && start_recovery "$recovery_log" 8<&-
+	} || rejoin_failed "no temporary files can be created in /tmp"
 	exec 9<&-
 	STOPPED_FOR='' measured_at=$NOW recovery_began=$NOW
 	{ comes_up "$FD_limit" has_replay_ended "$ROOM" && [ -z "$STOPPED_FOR" ]; } || {
 		[ "$((NOW - recovery_began))" -lt "$((FD_limit * 100))" ] || STOPPED_FOR=limit
 		stop_recovery
+		recovery_error=$(last_words <"$recovery_log")
 		clean_up_recovery
 		fail_if_stopped "its crash recovery"
-		rejoin_failed "recovery as a standby failed: $(last_words <"$WORK/recovery.log")"
+		rejoin_failed "recovery as a standby failed: $recovery_error"
 	}
 	END=$(echo 'select pg_last_wal_replay_lsn()' | FD_socket_dir=$ROOM sql) END_IS=end
 	stop_recovery
@@ -238,9 +242,18 @@ is_followed() {
 	[ "$CONTROL_TIMELINE" != "$FD_timeline" ] || return 0
 	find_fork
 	[ -n "$FORK" ] || return 1
+	! has_followed || return 0
 	read_position "$END"
 	# If END is the start of the checkpoint record, the WAL extends beyond END.
 	if [ "$END_IS" = start ]; then [ "$BYTES" -lt "$fork" ]; else [ "$BYTES" -le "$fork" ]; fi
+}
+
+# Succeed if the server ran as a standby on the source's timeline, but made no restartpoint there.
+# A server that was promoted separately may have the same timeline number, with another history.
+has_followed() {
+	case $FOUND_STATE in *recovery) ;; *) return 1 ;; esac
+	[ "$(control_value "Min recovery ending loc's timeline")" = "$FD_timeline" ] &&
+		say_history "$(printf '%08X' "$FD_timeline")" | grep -q -x "history=$CONTROL_TIMELINE:$FORK"
 }
 
 can_rewind() {

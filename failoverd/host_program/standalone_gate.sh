@@ -156,6 +156,20 @@ finish_override() {
 	exit 0
 }
 
+# Exit if the unit now starts a standby in another directory. Setup needs it running to adopt the path.
+pass_moved_standby() {
+	case $UNIT in
+	postgresql@*-*)
+		cluster=${UNIT#*@} && cluster=${cluster%.service}
+		moved=$(pg_conftool -s "${cluster%%-*}" "${cluster#*-}" show data_directory 2>/dev/null)
+		;;
+	*) moved=${UNIT:+${PGDATA-}} ;;
+	esac
+	{ [ -n "$moved" ] && [ -e "$moved/PG_VERSION" ] && [ -e "$moved/standby.signal" ]; } || return 0
+	log "the data directory has moved from $1 to $moved. For the next step: failoverd status"
+	exit 0
+}
+
 SELF=$(readlink -f "$0") ACTION=pass STATE_DIR='' UNIT='' DATA=''
 parse_arguments() {
 	while [ "$#" -gt 1 ]; do
@@ -169,7 +183,9 @@ parse_arguments() {
 	done
 	case $#:${1-} in 1:[!-]*) ;; *) log "$USAGE" && exit 2 ;; esac
 	while [ "$ACTION" = watch ] && [ ! -d "$1" ]; do sleep 1; done # a new standby has no data yet
-	{ DATA=$(readlink -f "$1") && [ -d "$DATA" ]; } || hold "the data directory $1 does not exist."
+	[ "$ACTION" != pass ] || [ -e "$1/PG_VERSION" ] || [ -n "${FAILOVERD_GATE_LOCATE-}" ] || pass_moved_standby "$1"
+	{ DATA=$(readlink -f "$1") && [ -d "$DATA" ]; } ||
+		hold "the data directory $1 does not exist. Mount it or move it back. Only a standby may start from another directory."
 }
 
 parse_arguments "$@"

@@ -88,6 +88,20 @@ say_free_space() {
 	done
 }
 
+# Report where the WAL in pg_wal begins. Names sort by timeline first, so compare them all.
+say_oldest_wal() {
+	is_number "$WAL_SEGMENT" || return 0
+	oldest=''
+	set +f
+	for segment in "$DATA"/pg_wal/????????????????????????; do
+		segment=${segment#"$DATA"/pg_wal/????????}
+		case $segment in *[!0-9A-F]*) continue ;; esac
+		[ -n "$oldest" ] && [ "$((0x$segment))" -ge "$((0x$oldest))" ] || oldest=$segment
+	done
+	set -f
+	[ -z "$oldest" ] || printf 'oldest_wal=%s/%X\n' "${oldest%????????}" "$((0x${oldest#????????} * WAL_SEGMENT))"
+}
+
 verb_status() {
 	find_data_dir
 	scan
@@ -95,6 +109,10 @@ verb_status() {
 	facts
 	say_dead_man
 	[ -z "$FD_free_space" ] || say_free_space
+	if [ -n "$FD_explain_stall" ] && [ -n "$PROCESSES" ]; then
+		say_oldest_wal
+		[ "$GUARD" = none ] || say last_error "$(recent_error)"
+	fi
 	# Read the log only if it may explain the stop. A killed primary leaves postmaster.pid and logs no
 	# error, and its failover must not wait for the log to be read.
 	if [ -z "$PROCESSES" ] && { [ "$GUARD" != none ] || [ -z "$PID_FILE_PID" ]; }; then say_last_error; fi

@@ -57,6 +57,7 @@ ADDED: Mapping[str, frozenset[str]] = {
         {
             "free_bytes",
             "last_error",
+            "oldest_wal",
             "postmaster_status",
             "recorded_timeline",
             "start_gate",
@@ -112,7 +113,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "outage",
         }
     ),
-    "NodeJob": frozenset({"compares_data", "rebuild", "progress"}),
+    "NodeJob": frozenset({"compares_data", "is_stranded", "progress", "rebuild", "retries_slowly"}),
     "NodeReport": frozenset({"installation"}),
     "NotSalvaged": frozenset({"damaged_at", "timed_out"}),
     "Observed": frozenset({"inventory", "keeper"}),
@@ -128,6 +129,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "on_crash",
             "power_off_s",
             "quick_rejoin",
+            "rebuilds_automatically",
             "restart",
             "restart_without_standbys",
             "synchronous_strict",

@@ -372,6 +372,8 @@ class NodeStatus(TypedDict):
     job: str
     being_replaced: bool
     job_detail: str
+    way_back: NotRequired[str]
+    """What an operator must know or do to bring the node back as a standby; otherwise empty."""
     rejoin_in_s: float | None
     progress: ProgressStatus | None
     """The progress of the copy or rewind that is running on this node."""

@@ -101,7 +101,7 @@ def node_notes(status: Status) -> Iterator[str]:
     """Yield the notes that are printed below the status table, such as why a node is down."""
     for name, node in status["nodes"].items():
         restart, window = node.get("restart"), node.get("maintenance")
-        notes = [node["job_detail"], node.get("boot_warning", "")]
+        notes = [node["job_detail"], node.get("way_back", ""), node.get("boot_warning", "")]
         if node.get("stopped_by_dead_man") and not node["expected_primary"]:
             notes.insert(0, f"{name} was stopped by its dead-man switch.")
         if progress := node.get("progress"):
@@ -217,7 +217,7 @@ _HAPPENED = {
     "hung": "hung",
     "half_hung": "stopped accepting connections",
     "unwritable": "could no longer write",
-    "unreachable": "was unreachable, as was its host",
+    "unreachable": "was unreachable",
     "recovering": "was recovering",
     "partitioned": "was unreachable from failoverd",
 }
@@ -342,7 +342,7 @@ _JOBS = {
     "rejoining": "rejoining",
     "frozen": "switching to the new primary",
     "repointing": "switching to the new primary",
-    "diverged": "diverged, needs rejoin",
+    "diverged": "cannot follow the primary",
     "equipping": "running, being prepared",
 }
 

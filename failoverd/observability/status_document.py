@@ -32,6 +32,7 @@ from failoverd.core.reporting.advice import (
     command_to_unblock,
     effect_of_unblocking,
     expectation,
+    way_back,
 )
 from failoverd.core.reporting.health import is_synchronous
 from failoverd.core.reporting.recovery import Hold, hold_of, hold_text
@@ -387,6 +388,7 @@ def _node(
         "job": str(job.job) if job is not None else "ok",
         "being_replaced": machine.incident is not None and name == machine.memory.primary,
         "job_detail": job.said if job is not None else "",
+        "way_back": way_back(machine, name, policy),
         "rejoin_in_s": _rejoin_in_s(job, machine, now),
         "progress": _progress(job),
         "last_rebuild": _last_rebuild(name, machine),

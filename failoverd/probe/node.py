@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import (
     HOST_PROGRAM,
+    NO_DATA_DIR,
     NOT_TRIED,
     Cause,
     HostFacts,
@@ -27,7 +28,7 @@ from failoverd.fast_replace import replace
 from failoverd.probe.server import SqlProbe, SqlRound
 from failoverd.transport.addresses import NodeAddresses
 from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
-from failoverd.transport.host import Host, HostAnswer, host_facts
+from failoverd.transport.host import Host, HostAnswer, HostExit, host_facts
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession
 
 ROUND_TRIP_S = 1.0
@@ -124,7 +125,9 @@ _REACH = {
 def _failed_host_probe(answer: HostAnswer, began: Instant, ended: Instant) -> Look:
     if answer.outcome is Outcome.OK:
         reason = answer.field("reason") or f"exit status {answer.exit_status}"
-        return Look(Outcome.REJECTED, began, ended, reason)
+        # Without a configured or detected path, nothing was looked for.
+        is_missing = answer.exit_status == HostExit.NO_DATA_DIR and reason.startswith("no data")
+        return Look(Outcome.REJECTED, began, ended, reason, NO_DATA_DIR if is_missing else "")
     detail = answer.field("reason") if answer.code == HOST_PROGRAM else ""
     return Look(answer.outcome, began, ended, detail or answer.run.output[:200], answer.code)
 
@@ -156,6 +159,8 @@ class Attention:
     write_check: bool
     primary_address: tuple[str, int] | None
     timeout_s: float
+    explains_stall: bool = False
+    """Whether a routine host probe also looks for the reason why a standby does not stream."""
 
 
 FIND_S = 3.0
@@ -440,6 +445,7 @@ class NodeProbe:
             arguments = {
                 **self._arguments,
                 **({"free_space": "yes"} if attention.is_primary else {}),
+                **({"explain_stall": "yes"} if attention.explains_stall else {}),
             }
             look = look_at_host(self._host, arguments, self._monotonic, BUSY_HOST_S, socket_s=None)
             self._routine_probe = asyncio.create_task(look)

@@ -7,6 +7,7 @@ from typing import Any
 
 from failoverd.config.models import Cluster
 from failoverd.config.policy import to_policy
+from failoverd.core.policy import RejoinChoice
 from failoverd.core.readiness.recovery_time import USUAL_MAX_LAG_MB, unseen_writes_to_allow_s
 from failoverd.setup.yaml_edit import flow
 
@@ -34,6 +35,8 @@ def missing_settings(cluster: Cluster) -> Settings:
     if can_arm and cluster.fencing.dead_man is None:
         existing = [rung.section.name for rung in ladder]
         settings["fencing"] = {"ladder": [*existing, {"dead_man": {"ttl": "5s"}}]}
+    if cluster.rejoin is RejoinChoice.AUTO and "automatic" not in cluster.rebuild.model_fields_set:
+        settings["rebuild"] = {"automatic": True}
     return {section: keys for section, keys in settings.items() if keys}
 
 
@@ -67,4 +70,6 @@ def explanation(settings: Settings) -> str:
         ]
     if "cooldown_mode" in failover:
         lines.append("  - A primary that cannot be restarted is replaced despite the cooldown.")
+    if "rebuild" in settings:
+        lines.append("  - A standby that is too far behind is copied again. Its old data is kept.")
     return "\n".join(lines)

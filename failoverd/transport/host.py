@@ -473,6 +473,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
         checkpoint = answer.field("checkpoint_lsn")
         guard_epoch = answer.field("guard_epoch")
         recorded = answer.field("recorded_timeline")
+        oldest_wal = answer.field("oldest_wal")
         state = _required_field(answer, "control_state")
         is_known_state = state in ControlState.__members__.values()
         return HostFacts(
@@ -502,6 +503,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             last_error=answer.field("last_error").strip(),
             recorded_timeline=Timeline(int(recorded)) if recorded else None,
             free_bytes=min(map(int, answer.fields.get("free_bytes", ())), default=None),
+            oldest_wal=Lsn.parse(oldest_wal) if oldest_wal else None,
         )
     except (ValueError, LookupError):
         return None

@@ -376,7 +376,9 @@ def describe(node: str, diagnosis: Diagnosis) -> str:
 
 
 def how_it_stopped(primary: NodeReport, diagnosis: Diagnosis | None) -> str:
-    """Describe a primary that counts as crashed but did not crash as the primary, or return ""."""
+    """Describe a primary whose diagnosis alone would mislead, or return ""."""
+    if primary.lacks_data_directory and diagnosis in (Diagnosis.UNREACHABLE, Diagnosis.UNCLEAR):
+        return f"{primary.name} has no data directory"
     facts = primary.host.facts
     if diagnosis is not Diagnosis.CRASHED or facts is None:
         return ""

@@ -437,6 +437,11 @@ def with_installation(memory: Memory, node: NodeName, installation: Installation
     return replace(memory, installations={**memory.installations, node: installation}, moved=moved)
 
 
+def has_missed_failover(memory: Memory, node: NodeName) -> bool:
+    """Return whether the standby was last seen receiving an older timeline than the primary's."""
+    return memory.standby_timelines.get(node, memory.timeline) < memory.timeline
+
+
 def _remember_standby(memory: Memory, report: NodeReport, policy: Policy) -> Memory:
     server = report.server
     if server is None or not server.in_recovery or server.receiver is None:
@@ -448,7 +453,13 @@ def _remember_standby(memory: Memory, report: NodeReport, policy: Policy) -> Mem
         upstreams = {name: other for name, other in memory.upstreams.items() if name != report.name}
         upstream = policy.node_at(server.receiver.sender_host, server.receiver.sender_port)
         if upstream is not None and upstream not in (memory.primary, report.name):
-            upstreams[report.name] = upstream
+            # One that missed a failover may stream from the old primary, which has since rejoined.
+            # It is recorded under the primary until it has been repointed.
+            earlier = memory.upstreams.get(report.name)
+            is_astray = earlier == memory.primary or has_missed_failover(memory, report.name)
+            upstreams[report.name] = (
+                memory.primary if is_astray and earlier != upstream else upstream
+            )
         if upstreams != memory.upstreams:
             memory = replace(memory, upstreams=upstreams)
     if memory.standby_timelines.get(report.name) == server.timeline:

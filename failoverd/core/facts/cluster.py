@@ -158,6 +158,9 @@ HOST_PROGRAM = "host_program"
 This happens only if that program is installed as the forced command of the daemon's SSH key.
 """
 
+NO_DATA_DIR = "no_data_dir"
+"""Failure code: the host answers, but the data directory is missing or empty."""
+
 CANNOT_FORK = "53F00"
 """Failure code: the postmaster could not start a process for the connection.
 
@@ -376,7 +379,7 @@ class HostFacts:
     unit_crashed: bool = False
     """Whether a standby is down and systemd saw its postmaster being killed or failing."""
     last_error: str = ""
-    """If the server is down, the last FATAL or PANIC in its log, with its DETAIL and HINT."""
+    """The last FATAL or PANIC in the log of a server that is down or does not stream."""
     recorded_timeline: Timeline | None = None
     """The timeline in the host's record of the confirmed primary, or 0 if it has no record.
 
@@ -384,6 +387,8 @@ class HostFacts:
     """
     free_bytes: int | None = None
     """The least free space for the data, the WAL or a tablespace, if it was asked for."""
+    oldest_wal: Lsn | None = None
+    """Where the WAL in pg_wal begins. It is read only while some standby does not stream."""
 
     @property
     def log_quote(self) -> str:
@@ -498,6 +503,11 @@ class NodeReport:
     @property
     def is_standby(self) -> bool:
         return self.server is not None and self.server.in_recovery
+
+    @property
+    def lacks_data_directory(self) -> bool:
+        """Return whether the server is silent, and its host found no data directory."""
+        return self.host.look.code == NO_DATA_DIR and self.server is None
 
     @property
     def has_our_guard(self) -> bool:

@@ -43,7 +43,11 @@ from failoverd.core.failover.preconditions import (
     trial_election,
     why_nobody_is_promoted,
 )
-from failoverd.core.failover.rebuild_command import request_rebuild, why_not_to_rebuild
+from failoverd.core.failover.rebuild_command import (
+    missing_data_text,
+    request_rebuild,
+    why_not_to_rebuild,
+)
 from failoverd.core.failover.redirection import settling_until
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.failover.switchover import no_such_node, refuse_switchover, start_switchover
@@ -412,6 +416,8 @@ def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Po
         return f"{node} accepts writes. Stop it first: failoverd fence {node}"
     if job is not None and job.job is Job.REJOINING:
         return f"{node} is already rejoining ({job.said or 'just started'})"
+    if report.lacks_data_directory:
+        return missing_data_text(report)
     if job is not None and job.job in (Job.OWED_FENCE, Job.OWED_GUARD):
         return f"{node} must be stopped first, but failoverd has not reached its host yet"
     receiver = None if server is None else server.receiver

@@ -36,6 +36,7 @@ from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.policy import CooldownMode, Mode, Policy
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.events import OperatorSwitchover, Order, Trigger
+from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Incident, Paused
@@ -347,6 +348,10 @@ def _trial_terms(
     why = "must first rejoin as a standby"
     kept_out = {node: why for node in policy.nodes if machine.kept_out(node)}
     terms = election_terms(incident, policy, proof, None)
+    # Salvage cannot supply WAL that the primary has removed.
+    jobs = [machine.jobs.get(node) for node in machine.standbys(policy)]
+    if jobs and all(job and job.job is Job.DIVERGED and job.is_stranded for job in jobs):
+        terms = replace(terms, curable=False)
     return replace(terms, kept_out=kept_out, keeper=observed_keeper(machine), from_keeper=True)
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
-from failoverd.core.facts.cluster import NodeName, Now
+from failoverd.core.facts.cluster import NodeName, NodeReport, Now
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
 from failoverd.core.failover.stopping_standby import how_to_avoid_waiting
 from failoverd.core.failover.sync_setting import is_strict
@@ -60,6 +60,17 @@ def why_not_to_rebuild(
         )
     return _why_invalid_source(machine, command, policy) or _why_commits_would_hang(
         machine, node, policy
+    )
+
+
+def missing_data_text(report: NodeReport) -> str:
+    """Return the problem and the next step for a node without a data directory.
+
+    It is never filled automatically, because it may be on a volume that is not mounted.
+    """
+    return (
+        f"{report.name} has {report.host.look.detail}. Mount it, or start the server if it was"
+        f" moved. If the data is lost: failoverd rebuild {shell_word(report.name)}"
     )
 
 

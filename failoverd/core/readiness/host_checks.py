@@ -372,6 +372,10 @@ def sql(survey: Survey, node: NodeName) -> Check | None:
         other := other_cluster_at(survey.memory, survey.view.report(node))
     ):
         return _holds_other_cluster(survey, node, other)
+    is_left_alone = node != survey.primary and node not in survey.rebuilding
+    if survey.view.report(node).lacks_data_directory and is_left_alone:
+        problem = f"this node has {survey.view.report(node).host.look.detail}"
+        return fails(survey.failed_rebuilds.get(node, problem), _missing_data_fix(node))
     if node in survey.fenced:
         return _fenced_node_result(survey, node)
     if _is_unresponsive(survey, node):
@@ -384,6 +388,11 @@ def sql(survey: Survey, node: NodeName) -> Check | None:
     facts = survey.view.report(node).host.facts
     message += "" if facts is None else facts.log_quote
     return fails(message, _sql_fix(survey, node, look))
+
+
+def _missing_data_fix(node: NodeName) -> Fix:
+    note = "only if the data is lost; otherwise mount it, or start the server if it was moved"
+    return here(f"failoverd rebuild {shell_word(node)}", note)
 
 
 def _holds_other_cluster(survey: Survey, node: NodeName, identifier: str) -> Check:
@@ -416,9 +425,9 @@ def _fenced_node_result(survey: Survey, node: NodeName) -> Check:
         )
         return fails(survey.failed_rebuilds[node], fix)
     if node in survey.failed_rejoins:
+        outlook = "keeps trying slowly" if node in survey.retried else "has stopped trying"
         return fails(
-            "this node could not rejoin, and failoverd has stopped trying:"
-            f" {survey.failed_rejoins[node]}",
+            f"this node could not rejoin, and failoverd {outlook}: {survey.failed_rejoins[node]}",
             here(f"failoverd rejoin {shell_word(node)}", "run this after you have fixed the cause"),
         )
     automatic = survey.policy.rejoin is RejoinChoice.AUTO and survey.policy.can_rejoin
@@ -552,6 +561,9 @@ def ssh_login(survey: Survey, node: NodeName) -> Check | None:
 def _login_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
     """Choose a fix for a failed SSH probe, based on the host's response, if any."""
     host, login = survey.policy.nodes[node].host, survey.found.logins.get(node)
+    was_found = node in survey.memory.calibrations and node != survey.primary
+    if survey.view.report(node).lacks_data_directory and was_found:
+        return _missing_data_fix(node)
     if look.outcome is Outcome.REJECTED:
         return here(f"set postgres.data_dir and postgres.bin_dir of {node} to the actual paths")
     if look.outcome is not Outcome.MISCONFIGURED:

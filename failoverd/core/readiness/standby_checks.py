@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, slot_name
+from failoverd.core.diagnosis.stranded import why_slot_is_gone, why_wal_is_gone
+from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, ServerFacts, slot_name
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.election import wal_loss
 from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
@@ -59,16 +60,7 @@ def streaming(survey: Survey, node: NodeName) -> Check | None:
             ),
         )
     if server.receiver is None or not server.receiver.streams:
-        status = "" if server.receiver is None else f" ({server.receiver.status})"
-        upstream = server.upstream_host or "no host"
-        return fails(
-            f"this standby is not receiving WAL{status}; its primary_conninfo points at"
-            f" {upstream}; check its log for the cause",
-            here(
-                f"failoverd rejoin {node}",
-                "run this if the standby's log shows that the timelines differ",
-            ),
-        )
+        return _not_streaming(survey, node, server)
     if server.timeline and survey.memory.timeline and server.timeline != survey.memory.timeline:
         message = (
             f"this standby follows timeline {server.timeline}, but the primary is on timeline"
@@ -76,6 +68,26 @@ def streaming(survey: Survey, node: NodeName) -> Check | None:
         )
         return fails(message, here(f"failoverd rejoin {node}"))
     return passes(f"this standby streams from {server.receiver.sender_host}")
+
+
+def _not_streaming(survey: Survey, node: NodeName, server: ServerFacts) -> Check:
+    """Name the cause, in the server's own words if its log can be read, and the fix."""
+    status = "" if server.receiver is None else f" ({server.receiver.status})"
+    problem, facts = (
+        f"this standby is not receiving WAL{status}",
+        survey.view.report(node).host.facts,
+    )
+    quote = "" if facts is None else facts.log_quote
+    if why := why_wal_is_gone(survey.view, node, survey.policy):
+        note = "or wait: failoverd does this by itself" if node in survey.retried else ""
+        return fails(f"{problem}: {why}{quote}", here(f"failoverd rebuild {node}", note))
+    if why := why_slot_is_gone(survey.view, node, survey.policy):
+        return fails(f"{problem}: {why}{quote}", here(f"failoverd rejoin {node}"))
+    return fails(
+        f"{problem}; its primary_conninfo points at {server.upstream_host or 'no host'}"
+        f"{quote or '; check its log for the cause'}",
+        here(f"failoverd rejoin {node}", "this sets it up as a standby of the primary again"),
+    )
 
 
 def history(survey: Survey, node: NodeName) -> Check | None:

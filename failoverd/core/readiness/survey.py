@@ -348,7 +348,9 @@ class Survey:
     fenced: frozenset[NodeName] = frozenset()
     """The nodes that failoverd has fenced and keeps stopped. They must not be started manually."""
     failed_rejoins: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
-    """The nodes whose automatic rejoin was given up, each with the last error."""
+    """The nodes that keep failing to rejoin, each with the last error."""
+    retried: frozenset[NodeName] = frozenset()
+    """The nodes that are left out, and that failoverd will try to rejoin by itself."""
     rebuilding: frozenset[NodeName] = frozenset()
     failed_rebuilds: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     """The nodes that are out of the cluster because their copy has failed, each with the error."""

@@ -11,6 +11,10 @@ src/backend/replication/walreceiver.c.
 
 A fenced node returns only as a standby. Rejoining may take hours, so it runs alongside everything
 else. A node that cannot rejoin stays fenced, and its job records why.
+
+Every node comes back by the same ladder: follow, rewind, copy. A running standby starts with
+`REPOINTING`, and becomes `DIVERGED` if it cannot follow. A node that is left out then becomes
+`REJOINING`, and returns to being left out after each failure, with a longer wait.
 """
 
 from __future__ import annotations
@@ -19,10 +23,18 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE
-from failoverd.core.diagnosis.memory import Memory, follows_primary_directly, streams_directly
+from failoverd.core.diagnosis.memory import (
+    Memory,
+    follows_primary_directly,
+    has_missed_failover,
+    streams_directly,
+)
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
+from failoverd.core.diagnosis.stranded import why_slot_is_gone, why_wal_is_gone
 from failoverd.core.facts.cluster import (
     FROZEN_SLOT,
+    MAX_DOUBLINGS,
+    ControlState,
     NodeName,
     NodeReport,
     Now,
@@ -35,10 +47,10 @@ from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.failover.rebuild_command import needs_full_copy
 from failoverd.core.failover.stopping_standby import is_awaited_alone
 from failoverd.core.failover.sync_setting import is_strict
-from failoverd.core.policy import Policy, RejoinChoice
+from failoverd.core.policy import Mode, Policy, RejoinChoice
 from failoverd.core.state import effects
 from failoverd.core.state.jobs import RECORDED, TO_FOLLOW, Job, NodeJob
-from failoverd.core.state.machine import Machine
+from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Watching
 
 
@@ -153,18 +165,33 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
             done = done and not report.has_our_guard and streams_directly(report, primary, policy)
         else:
             done = done and job.job in TO_FOLLOW and is_listed(report, primary, machine, policy)
+            done = done and not follows_old_primary(report, machine, policy)
         if done:
             machine = machine.without_job(node).without_freeze(node)
     machine = _remember_custom_slots(machine, policy)
-    # Repoint the standbys that were unreachable when the others were repointed.
-    repoints = {
-        report.name: NodeJob(Job.REPOINTING, machine.epoch)
-        for report in machine.view.others(primary)
-        if report.name in policy.nodes.keys() - machine.jobs.keys() - machine.saved.keys()
-        and report.name not in machine.memory.forked
-        and follows_old_primary(report, machine, policy)
-    }
-    return replace(machine, jobs={**machine.jobs, **repoints}) if repoints else machine
+    for node in sorted(policy.nodes.keys() - {primary, *machine.jobs, *machine.saved}):
+        if node not in machine.memory.forked and (repoint := _repoint_job(machine, node, policy)):
+            machine = machine.with_job(node, repoint)
+    return machine
+
+
+def _repoint_job(machine: Machine, node: NodeName, policy: Policy) -> NodeJob | None:
+    """Return the job for a standby that will not follow the primary by itself, or else None."""
+    report, view = machine.view.report(node), machine.view
+    if follows_old_primary(report, machine, policy):
+        return NodeJob(Job.REPOINTING, machine.epoch)
+    if not (why_wal_is_gone(view, node, policy) or why_slot_is_gone(view, node, policy)):
+        return None
+    if node in machine.memory.maintenance or report.has_our_guard:
+        return None
+    if not _is_calm(machine) or mode_of(machine, policy) is Mode.OBSERVE:
+        return None
+    # Only a retry checks the WAL first. A new slot would retain WAL in vain if the old is gone.
+    return NodeJob(Job.REPOINTING, machine.epoch, attempt=1, is_stranded=True)
+
+
+def _is_calm(machine: Machine) -> bool:
+    return isinstance(machine.state, Watching) and machine.diagnosis in FINE
 
 
 def _remember_custom_slots(machine: Machine, policy: Policy) -> Machine:
@@ -270,26 +297,55 @@ def follows_old_primary(report: NodeReport, machine: Machine, policy: Policy) ->
         return False
     if server.primary_slot_name.startswith(FROZEN_SLOT):
         return False
-    if server.receiver is not None and server.receiver.streams:
-        return False
     upstream = policy.node_at(server.upstream_host, server.upstream_port)
     if upstream is None or upstream in (memory.primary, report.name):
         return False
+    cascades_from = memory.upstreams.get(report.name)
+    if server.receiver is not None and server.receiver.streams:
+        return cascades_from == memory.primary
+    if has_missed_failover(memory, report.name) and upstream != cascades_from:
+        return True  # The old primary may have rejoined in the meantime.
     return not streams_on(machine.view.server(upstream), memory)
 
 
 # Rejoining fenced nodes.
 TRIES = 3
-"""The number of automatic rejoin attempts before an operator must step in."""
+"""The number of quick rejoin attempts, after which the checks report the node as failing."""
+
+SLOW_RETRY_S = 600.0
+"""The longest wait between the later attempts, unless the quick ones were further apart."""
 
 LEFT_OUT = frozenset({Job.QUARANTINED, Job.DIVERGED, Job.SUPERSEDED})
 """The statuses of a node that is out of the cluster and can rejoin it as a standby."""
 
 
-def has_given_up_rejoining(job: NodeJob, policy: Policy) -> bool:
-    """Return whether the node has failed to rejoin, and no automatic attempt is left."""
+def keeps_failing_to_rejoin(job: NodeJob, policy: Policy) -> bool:
+    """Return whether the node has failed to rejoin, and no quick attempt is left."""
     attempts = TRIES if policy.rejoin is RejoinChoice.AUTO else 1
     return job.job in LEFT_OUT and job.failures >= attempts
+
+
+def after_failed_rejoin(job: NodeJob, failures: int) -> NodeJob:
+    """Return the job of a node that is left out, after this many failed attempts to rejoin."""
+    return replace(job, failures=failures, retries_slowly=failures >= TRIES)
+
+
+def rejoins_by_itself(machine: Machine, node: NodeName, policy: Policy) -> bool:
+    """Return whether the node is left out, and will be rejoined without an operator's command."""
+    job, report = machine.jobs.get(node), machine.view.report(node)
+    if job is None or job.job not in LEFT_OUT or node not in policy.nodes:
+        return False
+    may_hold_only_copy = (
+        node in machine.memory.forked
+        or other_cluster_at(machine.memory, report) is not None
+        or (job.failures >= TRIES and not job.retries_slowly)
+    )
+    return (
+        policy.rejoin is RejoinChoice.AUTO
+        and policy.can_rejoin
+        and (policy.rebuilds_automatically or not job.is_stranded)
+        and not (may_hold_only_copy or report.lacks_data_directory)
+    )
 
 
 def rejoin_effects(machine: Machine, policy: Policy) -> Iterator[effects.Rejoin]:
@@ -305,7 +361,7 @@ def rejoin_effects(machine: Machine, policy: Policy) -> Iterator[effects.Rejoin]
             and primary is not None
             and not (machine.other_writers or _rebuild_must_wait(machine, node, policy))
         ):
-            copied = job.rebuild is not None or needs_full_copy(machine, node)
+            copied = job.rebuild is not None or job.is_stranded or needs_full_copy(machine, node)
             yield effects.Rejoin(
                 node, primary, machine.epoch, job.begun, job.attempt, copied, job.rebuild,
                 job.compares_data,
@@ -332,31 +388,37 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
         writes = machine.view.report(node).writable and node != machine.memory.primary
         if job.job is Job.REJOINING and writes:
             message = f"{node} was started as a primary while it was rejoining"
-            next_job = NodeJob(Job.QUARANTINED, job.epoch, failures=job.failures + 1, said=message)
-            machine = machine.with_job(node, next_job)
-    if policy.rejoin is not RejoinChoice.AUTO or not policy.can_rejoin:
-        return machine
-    if not isinstance(machine.state, Watching) or machine.diagnosis not in FINE:
+            fenced = NodeJob(Job.QUARANTINED, job.epoch, said=message)
+            machine = machine.with_job(node, after_failed_rejoin(fenced, job.failures + 1))
+    if not machine.jobs or not _is_calm(machine):
         return machine
     for node, job in machine.jobs.items():
         report = machine.view.report(node)
-        if job.job not in LEFT_OUT or job.failures >= TRIES or node not in policy.nodes:
+        if not rejoins_by_itself(machine, node, policy):
             continue
-        if node in machine.memory.forked or other_cluster_at(machine.memory, report):
-            continue  # It may hold the only copy of some commits.
         if node in machine.memory.maintenance or not report.host.look.ok or report.writable:
             continue
         is_due = job.rejoin_at is not None and job.rejoin_at <= now.monotonic
         if is_due or _may_skip_delay(machine, node, policy):
             is_old_primary = job.job is not Job.DIVERGED
             next_job = NodeJob(
-                Job.REJOINING, machine.epoch, failures=job.failures, compares_data=is_old_primary
-            )
+                Job.REJOINING, machine.epoch, failures=job.failures, compares_data=is_old_primary,
+                is_stranded=job.is_stranded,
+            )  # fmt: skip
             machine = machine.with_job(node, next_job)
         elif job.rejoin_at is None:
-            at = in_seconds(now, policy.rejoin_delay_s * 2**job.failures)
+            at = in_seconds(now, _delay_s(job.failures, policy))
             machine = machine.with_job(node, replace(job, rejoin_at=at))
     return machine
+
+
+def _delay_s(failures: int, policy: Policy) -> float:
+    """Return the wait before the next attempt to rejoin, which doubles after each failure."""
+    quick_s = policy.rejoin_delay_s * 2.0 ** min(failures, TRIES - 1)
+    if failures < TRIES:
+        return quick_s
+    slow_s = max(policy.rejoin_delay_s, 1.0) * 2.0 ** min(failures, MAX_DOUBLINGS)
+    return max(quick_s, min(slow_s, SLOW_RETRY_S))
 
 
 def _may_skip_delay(machine: Machine, node: NodeName, policy: Policy) -> bool:
@@ -368,16 +430,32 @@ def _may_skip_delay(machine: Machine, node: NodeName, policy: Policy) -> bool:
     job, primary = machine.jobs[node], machine.memory.primary
     count = machine.divergences.get(node)
     divergence = None if count is None else count.divergence
-    if not policy.quick_rejoin or job.job is not Job.QUARANTINED or job.failures or not divergence:
+    if not policy.quick_rejoin or job.job is not Job.QUARANTINED or job.failures:
         return False
-    is_current = (divergence.against, divergence.timeline + 1) == (primary, machine.memory.timeline)
-    has_no_commit = divergence.complete and not divergence.running and not divergence.commits
+    if divergence is None:
+        has_no_commit = _has_followed_at_boot(machine.view.report(node), machine.memory)
+    else:
+        measured = (divergence.against, divergence.timeline + 1)
+        is_final = divergence.complete and not divergence.running
+        is_current = measured == (primary, machine.memory.timeline)
+        has_no_commit = is_current and is_final and not divergence.commits
     is_disk_needed = any(loss.node == node for loss in machine.losses_to_measure) or any(
         other.job is Job.EQUIPPING for other in machine.jobs.values()
     )
     # A KeepDown action that is still in progress would stop the rejoined server.
     is_kept_down = job.told or not policy.nodes[node].has_service
-    # A standby that missed the failover is repointed only while its old upstream does not stream.
-    others = policy.nodes.keys() - machine.jobs.keys() - {primary}
-    do_all_follow = all(streams_on(machine.view.server(n), machine.memory) for n in others)
-    return is_current and has_no_commit and is_kept_down and do_all_follow and not is_disk_needed
+    return has_no_commit and is_kept_down and not is_disk_needed
+
+
+def _has_followed_at_boot(report: NodeReport, memory: Memory) -> bool:
+    """Return whether a guarded old primary has reached the primary's timeline as a standby.
+
+    Its old `primary_conninfo` may name its successor. Its WAL is then not measured.
+    """
+    facts = report.host.facts
+    return (
+        facts is not None
+        and report.has_our_guard
+        and facts.control_state is ControlState.SHUT_DOWN_IN_RECOVERY
+        and facts.control_timeline == memory.timeline
+    )

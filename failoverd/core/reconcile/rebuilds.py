@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import NodeName, Now, in_seconds
+from failoverd.core.facts.cluster import MAX_DOUBLINGS, NodeName, Now, in_seconds
 from failoverd.core.failover.rebuild_command import with_result
 from failoverd.core.policy import Policy
-from failoverd.core.reconcile.nodes import TRIES
+from failoverd.core.reconcile.nodes import TRIES, after_failed_rejoin
 from failoverd.core.state import effects, events, results
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.machine import Machine
@@ -69,24 +69,26 @@ def _after_failure(
 ) -> Machine:
     """Record a failed rejoin or rebuild, and mark the node as fenced.
 
-    A running standby is not marked if the rebuild was refused before it changed anything.
+    A running standby is not marked if its copy was refused before it changed anything.
     """
     if job.rebuild is not None or failure.damaged is not None:
         machine = with_result(machine, node, RebuildResult(False, job.said, failure.damaged))
     report = machine.view.report(node)
     is_intact = failure.reason == results.REBUILD_REFUSED and not report.has_our_guard
-    if is_intact and report.is_standby:
+    if is_intact and report.is_standby and job.rebuild is not None:
         return machine.without_job(node)
-    # Another automatic copy would only read the whole cluster again and fail on the same page.
-    failures = TRIES if failure.damaged and job.rebuild is None else job.failures + 1
-    failures = TRIES if failure.reason == results.ONLY_COPY else failures
     # Only a fenced server's service must be kept stopped. A standby or an empty node was never
     # fenced, and has no standby.signal of ours.
-    is_harmless = job.rebuild is not None and not report.has_our_guard
-    fenced = NodeJob(
-        Job.QUARANTINED, machine.epoch, told=is_harmless, failures=failures, said=job.said
+    is_harmless = (job.rebuild is not None or job.is_stranded) and not report.has_our_guard
+    kind = Job.DIVERGED if is_intact and job.is_stranded else Job.QUARANTINED
+    left_out = NodeJob(
+        kind, machine.epoch, told=is_harmless, said=job.said, is_stranded=job.is_stranded
     )
-    return machine.with_job(node, fenced)
+    if failure.reason == results.ONLY_COPY:
+        return machine.with_job(node, replace(left_out, failures=TRIES))
+    # A quick retry would only read the whole cluster again and fail on the same page.
+    failures = MAX_DOUBLINGS if failure.damaged and job.rebuild is None else job.failures + 1
+    return machine.with_job(node, after_failed_rejoin(left_out, failures))
 
 
 def forget_old_results(machine: Machine, policy: Policy) -> Machine:

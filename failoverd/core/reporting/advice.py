@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, FailsOver
+from failoverd.core.diagnosis.stranded import is_stalled
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.operator_commands import (
@@ -24,13 +25,15 @@ from failoverd.core.failover.operator_commands import (
     with_reading_time,
 )
 from failoverd.core.failover.preconditions import FailoverPreview, trial_election
+from failoverd.core.failover.rebuild_command import missing_data_text
 from failoverd.core.policy import Choice, Mode, Policy
+from failoverd.core.reconcile.nodes import LEFT_OUT, rejoins_by_itself
 from failoverd.core.reconcile.split_brain import split_brain_text, stale_writers
 from failoverd.core.state import events
-from failoverd.core.state.jobs import RECORDED
+from failoverd.core.state.jobs import RECORDED, Job
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Suspect
-from failoverd.text import as_sentence, span
+from failoverd.text import as_sentence, shell_word, span
 
 
 def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> str:
@@ -169,6 +172,30 @@ def next_step(machine: Machine, policy: Policy) -> str:
     return (
         advice or advice_for_displaced_primary(machine, policy) or _advice_for_held_start(machine)
     )
+
+
+def way_back(machine: Machine, node: NodeName, policy: Policy) -> str:
+    """Return what an operator must know or do to bring a node back as a standby, or ""."""
+    report, job, name = machine.view.report(node), machine.jobs.get(node), shell_word(node)
+    if node == machine.memory.primary or (job is not None and job.job is Job.REJOINING):
+        return ""
+    if report.lacks_data_directory:
+        return missing_data_text(report)
+    lines: list[str] = []
+    facts, count = report.host.facts, machine.divergences.get(node)
+    if is_stalled(report.server) and facts is not None and facts.last_error:
+        lines.append(f"The last error in the log of {node} is {facts.last_error}")
+    if job is None or job.job not in LEFT_OUT or node in machine.memory.maintenance:
+        return "".join(lines)
+    if not rejoins_by_itself(machine, node, policy):
+        if job.is_stranded:
+            lines.append(f"To copy it again: failoverd rebuild {name}")
+    elif count and count.divergence and count.divergence.commits and not job.failures:
+        lines.append(
+            f"{count.divergence.sentence}. To keep that data and inspect it (docs/recovery.md):"
+            f" failoverd maintenance on {name}"
+        )
+    return "\n".join(lines)
 
 
 def _advice_for_held_start(machine: Machine) -> str:

@@ -119,7 +119,7 @@ STANDBY_RULES = (
     Rule("the expected primary is running as a standby", _ROLES, lambda q: q.is_primary),
     Rule("this standby is being promoted", _ROLES,
          lambda q: q.node in q.machine.promotion_requested),
-    Rule("this standby has diverged from the primary's timeline", _ROLES,
+    Rule("this standby cannot follow the primary", _ROLES,
          lambda q: q.job is Job.DIVERGED),
     Rule("this standby's WAL history differs from the primary's", _ROLES,
          lambda q: q.node in q.machine.memory.forked),

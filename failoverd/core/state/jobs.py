@@ -182,6 +182,14 @@ class NodeJob:
     progress: CopyProgress | None = None
     compares_data: bool = False
     """Whether this rejoin is given up if the primary has lost data that the node still has."""
+    is_stranded: bool = False
+    """Whether the standby lost its WAL or slot outside a failover, so that a copy needs a key."""
+    retries_slowly: bool = False
+    """Whether the rejoin is tried again although its quick attempts have failed.
+
+    It is not if the node may have the only copy of some data, which older releases record in the
+    same way as failed attempts.
+    """
 
 
 def start_by_hand_advice(primary: NodeName) -> str:

@@ -169,7 +169,7 @@ async def test_standby_ahead_of_the_fork_point_waits_on_its_old_timeline(failed_
 
 @pytest.mark.long
 @pytest.mark.parametrize("archive", ["", "cp /nowhere/%f %p"], ids=["none", "without it"])
-async def test_repoint_advises_rejoin_if_upstream_no_longer_has_the_needed_wal(
+async def test_repoint_advises_rebuild_if_upstream_no_longer_has_the_needed_wal(
     installations, archive
 ):
     installation = installations(servers.binaries_by_major()[0])
@@ -187,7 +187,25 @@ async def test_repoint_advises_rejoin_if_upstream_no_longer_has_the_needed_wal(
         assert isinstance(refused, EffectFailed), refused
         assert refused.reason == WAL_GONE
         assert "pg1 no longer has the WAL that pg2 needs" in refused.evidence.sentence
-        assert refused.advice == "failoverd rejoin pg2"
+        assert refused.advice == "failoverd rebuild pg2"
+
+
+@pytest.mark.long
+async def test_repoint_replaces_an_invalidated_slot(installations):
+    installation = installations(servers.binaries_by_major()[0])
+    with servers.cluster(
+        installation, "pg2", max_slot_wal_keep_size="0", wal_keep_size="0"
+    ) as cluster:
+        pg1, pg2 = cluster.pg1, cluster["pg2"]
+        postgres.sql(pg1, "select pg_create_physical_replication_slot('spare', true);")
+        for number in range(3):
+            postgres.sql(pg1, f"create table later{number} (); select pg_switch_wal(); checkpoint;")
+        status = "select wal_status from pg_replication_slots where slot_name = 'spare';"
+        assert postgres.sql(pg1, status) == "lost"
+        postgres.sql(pg2, "alter system set primary_slot_name = 'spare';")
+        result = await perform(Repoint(PG2, PG1, EPOCH, None), effect_context(pg1, pg2))
+        assert isinstance(result, Repointed), result
+        assert postgres.sql(pg1, status) != "lost"
 
 
 CHECKPOINT = "select timeline_id, checkpoint_lsn from pg_control_checkpoint();"

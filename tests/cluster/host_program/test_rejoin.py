@@ -118,8 +118,8 @@ class Pair:
             "forward": " ".join(client.arguments),
         }
 
-    async def start(self, method="auto", **authorization):
-        arguments = await self.arguments(method)
+    async def start(self, method="auto", again="", **authorization):
+        arguments = {**await self.arguments(method), "again": again}
         answer = await self.old_host().act("rejoin_start", **arguments, **authorization)
         assert answer.done, answer.run.output
         return answer
@@ -143,8 +143,8 @@ class Pair:
 
         wait_until(reached, 60, f"it is {phase}", evidence=state.read_text, interval_s=0.001)
 
-    async def rejoin(self, method="auto", **authorization):
-        await self.start(method, **authorization)
+    async def rejoin(self, method="auto", again="", **authorization):
+        await self.start(method, again, **authorization)
         state = await self.wait_until_finished()
         assert state.field("phase") == "started", state.run.output
         postgres.wait_until_streaming(self.new, self.old)
@@ -310,6 +310,35 @@ async def test_rejoin_preserves_node_specific_files(pair, method):
     assert (data / "only on pg1").exists()
     assert (data / "backup").stat().st_mode & 0o777 == 0
     assert (data / "postgresql.conf").stat().st_mode & 0o777 == 0o444
+
+
+@pytest.mark.long
+async def test_old_primary_that_has_streamed_from_its_successor_just_follows(pair):
+    postgres.stop(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    with (pair.old.data_dir / "postgresql.auto.conf").open("a") as text:
+        text.write(f"primary_conninfo = 'host=127.0.0.1 port={pair.new.port} user={ROLE}'\n")
+    servers.start(pair.old)
+    count = "select count(*) from kept;"
+    postgres.wait_for(lambda: postgres.sql(pair.old, count) == "2", "it follows")
+    # Record the replay position in the control file, but make no restartpoint.
+    postgres.sql(pair.new, "create table gone (); drop table gone;")
+    position = "select min_recovery_end_timeline from pg_control_recovery();"
+    postgres.wait_for(lambda: postgres.sql(pair.old, position) == "2", "it is on the timeline")
+    postgres.kill(pair.old)
+    assert (await pair.rejoin()).field("method") == "follow"
+
+
+@pytest.mark.long
+async def test_repeated_copy_keeps_only_the_original_data(pair):
+    postgres.kill(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    await pair.start("copy")
+    assert (await pair.wait_until_finished()).field("phase") == "started"
+    await pair.rejoin("copy", again="yes")
+    assert len(list((pair.old.directory / "data.failoverd").glob("old-*"))) == 1
 
 
 @pytest.mark.long

@@ -136,10 +136,10 @@ def test_old_primary_without_room_for_two_copies_is_rebuilt_in_place_only_on_com
     pg1.kill9_all()
     w.wait_until_failed_over(60)
 
-    def has_given_up():
-        return "stopped trying" in lab.monitor.failoverd("check", check=False).stdout
+    def keeps_failing():
+        return "keeps trying slowly" in lab.monitor.failoverd("check", check=False).stdout
 
-    w.wait(has_given_up, 120, "the automatic rejoin has given up")
+    w.wait(keeps_failing, 120, "the quick attempts to rejoin have failed")
     assert "failoverd rebuild pg1 --in-place" in w.status()["nodes"]["pg1"]["job_detail"]
     shell(pg1, f"test -d {DATA_DIR}/base")
     kept = re.search(

@@ -92,6 +92,7 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         start_gate=host.gate,
         start_requested=host.start_requested,
         recorded_timeline=_recorded_timeline(host),
+        oldest_wal=lsn(server.oldest),
     )
 
 

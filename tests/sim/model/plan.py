@@ -118,6 +118,7 @@ def setup_policy(names: tuple[NodeName, ...]) -> Policy:
         can_rejoin=True,
         rejoin_delay_s=3.0,
         quick_rejoin=True,
+        rebuilds_automatically=True,
     )
 
 

@@ -18,7 +18,7 @@ from tests.sim.scenarios.followers import follower_scenarios
 from tests.sim.scenarios.keeper import keeper_scenarios
 from tests.sim.scenarios.leases import lease_scenarios
 from tests.sim.scenarios.primary_lease import primary_lease_scenarios
-from tests.sim.scenarios.rebuilds import rebuild_scenarios
+from tests.sim.scenarios.rebuilds import ladder_scenarios, rebuild_scenarios
 from tests.sim.scenarios.rolling_restarts import rolling_restart_scenarios
 from tests.sim.scenarios.single_safeguard import single_safeguard_scenarios
 from tests.sim.scenarios.unattended import unattended_scenarios
@@ -82,6 +82,7 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from primary_lease_scenarios(plan, every)
     yield from keeper_scenarios(plan, every)
     yield from rebuild_scenarios(plan, 3 * every)
+    yield from ladder_scenarios(plan, 3 * every)
     yield from rolling_restart_scenarios(plan, 3 * every)
 
 

@@ -42,6 +42,8 @@ def outages() -> Iterator[tuple[str, tuple[Fault, ...], dict[str, object]]]:
     stays_off = (LOST, *standbys_off, _monitor_off(5.0))
     yield "a power cut, the primary stays off", stays_off, {"failovers": 1}
     yield "a standby crashes", (Fault(AT, "crash", "a standby"),), {"failovers": 0}
+    falls_behind = (_off("a standby", 10.0), Fault(AT + 5.0, "WAL removed"))
+    yield "a standby's WAL is removed while it is away", falls_behind, {"failovers": 0}
     alone = (*(Fault(AT, "host lost", whom) for whom in STANDBYS), replace(CRASH, at=AT + 3.0))
     yield "the primary crashes without standbys", alone, {"failovers": 0}
     again = (CRASH, replace(CRASH, at=25.0))
@@ -160,9 +162,7 @@ def _restarts(plan: Planned) -> Iterator[tuple[str, Plan]]:
     prefers = replace(policy, on_crash=OnCrash.RESTART)
     yield "on_crash is restart", plan(CRASH, policy=prefers, failovers=0)
     fails = Fault(AT, "starts fail", "writer", 25.0)
-    # A rejoin is tried three times. An immediate first attempt would end them before the fault.
-    delayed = replace(prefers, quick_rejoin=False)
-    yield "on_crash is restart, and starts fail", plan(fails, policy=delayed, failovers=1)
+    yield "on_crash is restart, and starts fail", plan(fails, policy=prefers, failovers=1)
     snapshot = Fault(AT, "restored from a snapshot")
     yield "on_crash is restart, and WAL is missing", plan(snapshot, policy=prefers, failovers=1)
     later = replace(LOST, at=30.0)

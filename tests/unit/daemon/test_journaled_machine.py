@@ -193,5 +193,5 @@ def test_failed_rejoin_is_retried_without_state_change():
             if isinstance(effect, Rejoin):
                 effects.append(effect)
                 driven.answers(effect, EffectFailed(REJOIN_FAILED, Evidence("it failed half way")))
-    assert len(effects) == TRIES
+    assert len(effects) > TRIES
     assert driven.course.machine.visit == visit

@@ -26,6 +26,7 @@ from failoverd.core.state.effects import (
 from failoverd.core.state.results import (
     FROZEN_ALREADY,
     REJOIN_FAILED,
+    WAL_GONE,
     DivergenceMeasured,
     FrozenAt,
     NotConfigured,
@@ -82,6 +83,12 @@ def thaw(d: Daemon, effect: Thaw) -> Steps:
 
 def repoint(d: Daemon, effect: Repoint) -> Steps:
     """Restore the standby's own settings, with a new upstream."""
+    server = d.world.server(effect.node)
+    is_checked = effect.attempt and effect.upstream == d.machine.memory.primary
+    is_waiting = server.serving(d.world.now) and server.recovery and server.stream is None
+    if is_checked and is_waiting and len(server.wal) < d.world.server(effect.upstream).oldest:
+        yield 1.0
+        return failed(WAL_GONE, "its WAL is gone")
     values = (("primary_conninfo", str(effect.upstream)), ("primary_slot_name", ""))
     told = SavedSettings(values)
     heard: CallResult = yield from act_now(d, effect.node, "repoint", effect.epoch, told)

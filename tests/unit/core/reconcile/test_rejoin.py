@@ -12,6 +12,7 @@ from failoverd.config.models import Replication
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import (
     ClusterView,
+    ControlState,
     Epoch,
     Evidence,
     Guard,
@@ -23,6 +24,7 @@ from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import RejoinChoice, StepLimits
 from failoverd.core.reconcile.nodes import TRIES
+from failoverd.core.reporting.advice import way_back
 from failoverd.core.state.effects import Fence, Rejoin
 from failoverd.core.state.events import OperatorRejoins
 from failoverd.core.state.jobs import Job, LossToMeasure, NodeJob
@@ -158,8 +160,8 @@ def test_quick_rejoin_waits_for_other_work_on_the_old_primary(pending):
     assert not rejoins_at_once(**pending)
 
 
-def test_quick_rejoin_waits_for_a_standby_that_missed_the_failover():
-    assert not rejoins_at_once(replace(QUICK, nodes={**QUICK.nodes, PG3: TRIO.nodes[PG3]}))
+def test_quick_rejoin_does_not_wait_for_a_missing_standby():
+    assert rejoins_at_once(replace(QUICK, nodes={**QUICK.nodes, PG3: TRIO.nodes[PG3]}))
 
 
 def test_automatic_rejoin_requires_policy_and_credentials():
@@ -184,17 +186,47 @@ def test_rejoin_progress_is_shown_and_polled_every_second():
     assert daemon.asked(Rejoin)[0].begun
 
 
-def test_failed_rejoin_stays_quarantined_and_has_limited_retries():
+@pytest.mark.parametrize(
+    ("delay_s", "expected"),
+    [
+        (60.0, [120, 240, 480, 600, 600]),
+        (0.0, [0, 0, 8, 16, 32]),
+        (3600.0, [7200, 14400, 14400, 14400, 14400]),
+    ],
+)
+def test_failed_rejoin_stays_quarantined_and_is_retried_ever_more_slowly(delay_s, expected):
+    daemon = quarantined(replace(AUTO, rejoin_delay_s=delay_s))
+    waits = []
+    for _ in expected:
+        daemon.sees(healthy(), dead(), after=20_000).answered(Rejoin, BROKEN)
+        job = daemon.sees(healthy(), dead()).machine.jobs[PG2]
+        assert (job.job, job.said) == (Job.QUARANTINED, "pg_rewind failed half way")
+        waits.append(round(job.rejoin_at - daemon.machine.view.report(PG2).began_at))
+    assert waits == expected
+
+
+def test_rejoin_that_an_older_release_gave_up_is_not_retried():
+    """Its journal does not tell failed attempts from a node with the only copy of some data."""
     daemon = quarantined()
-    tried = 0
-    for _ in range(3 * TRIES):
-        daemon.sees(healthy(), dead(), after=1000).sees(healthy(), dead(), after=1000)
-        if daemon.asked(Rejoin):
-            tried += 1
-            daemon.answered(Rejoin, BROKEN)
-    job = daemon.machine.jobs[PG2]
-    assert tried == TRIES
-    assert (job.job, job.said) == (Job.QUARANTINED, "pg_rewind failed half way")
+    daemon.machine = daemon.machine.with_job(PG2, replace(KEPT_DOWN, failures=TRIES))
+    daemon.sees(healthy(), dead()).sees(healthy(), dead(), after=3600)
+    assert daemon.asked(Rejoin) == []
+
+
+def test_status_says_how_to_keep_the_commits_of_a_node_that_is_about_to_rejoin():
+    daemon = quarantined()
+    count = DivergenceCount(divergence(node=PG2, against=PG1, commits=3))
+    machine = replace(daemon.machine, divergences={PG2: count})
+    assert way_back(machine, PG2, AUTO).endswith("failoverd maintenance on pg2")
+    assert way_back(daemon.machine, PG2, AUTO) == ""
+
+
+def test_old_primary_that_followed_its_successor_at_boot_rejoins_at_once():
+    daemon = watching(QUICK)
+    memory = replace(daemon.machine.memory, timeline=Timeline(2))
+    daemon.machine = replace(daemon.machine, jobs={PG2: KEPT_DOWN}, memory=memory)
+    stopped = dead(ControlState.SHUT_DOWN_IN_RECOVERY, guard=Guard.OURS, timeline=2)
+    assert daemon.sees(healthy(timeline=2), stopped).asked(Rejoin)
 
 
 def test_rejoin_with_unknown_result_is_retried():

@@ -1,0 +1,60 @@
+"""Detect a standby that waiting will not bring back, because its WAL or its slot is gone.
+
+Such a standby is called stranded. PostgreSQL refuses an invalidated slot even if the WAL still
+exists. Source: PostgreSQL documentation, "pg_replication_slots".
+"""
+
+from __future__ import annotations
+
+from failoverd.core.facts.cluster import FROZEN_SLOT, ClusterView, NodeName, ServerFacts
+from failoverd.core.policy import Policy
+
+
+def is_stalled(server: ServerFacts | None) -> bool:
+    """Return whether a standby is configured to stream, but is known not to."""
+    return (
+        server is not None
+        and server.in_recovery
+        and server.receiver_readable
+        and bool(server.upstream_host)
+        and (server.receiver is None or not server.receiver.streams)
+    )
+
+
+def why_wal_is_gone(view: ClusterView, node: NodeName, policy: Policy) -> str:
+    """Return a clause if the standby is behind the oldest WAL of its upstream, or else ""."""
+    server, upstream = view.server(node), _awaited_upstream(view, node, policy)
+    if server is None or upstream is None or server.received_lsn is None:
+        return ""
+    facts = view.report(upstream).host.facts
+    if facts is None or facts.oldest_wal is None or facts.oldest_wal <= server.received_lsn:
+        return ""
+    return f"{upstream} no longer has the WAL that {node} needs (from {server.received_lsn})"
+
+
+def why_slot_is_gone(view: ClusterView, node: NodeName, policy: Policy) -> str:
+    """Return a clause if the standby's slot is missing or invalidated, or else ""."""
+    server, upstream = view.server(node), _awaited_upstream(view, node, policy)
+    sender = view.server(upstream)
+    if server is None or sender is None or not server.primary_slot_name:
+        return ""
+    name = server.primary_slot_name
+    status = next((slot.wal_status for slot in sender.slots if slot.name == name), "missing")
+    problem = {"missing": "is missing", "lost": "was invalidated"}.get(status)
+    return f"the replication slot {name} on {upstream} {problem}" if problem else ""
+
+
+def _awaited_upstream(view: ClusterView, node: NodeName, policy: Policy) -> NodeName | None:
+    """Return the responding node from which a stalled standby should be streaming, if any.
+
+    A standby whose replay is paused or delayed starts no WAL receiver until it has replayed its
+    own WAL, so its position shows nothing.
+    """
+    server = view.server(node)
+    if server is None or not is_stalled(server) or server.replay_paused or server.apply_delay_ms:
+        return None
+    upstream = policy.node_at(server.upstream_host, server.upstream_port)
+    sender = view.server(upstream)
+    if sender is None or upstream == node or server.primary_slot_name.startswith(FROZEN_SLOT):
+        return None
+    return upstream if sender.system_identifier == server.system_identifier else None

@@ -1,0 +1,196 @@
+"""Whatever took a node out, it becomes a standby again: by itself, or by the printed command."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+import pytest
+
+from tests.lab.harness.booted_cluster import HAS_SYNCHRONOUS_STANDBY, FailoverdSite
+from tests.lab.harness.debian import ETC
+from tests.lab.harness.server import DATA_DIR
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(600)]
+
+QUICK_REJOIN_S = 13
+"""The promised 15 s, less the interval at which an unreachable host is tried."""
+NEW_PLACE = "/data/main"
+MOVE = f"""
+install -d -o postgres -g postgres /data
+mv {DATA_DIR} {DATA_DIR}.old
+cp -a {DATA_DIR}.old {NEW_PLACE}
+sed -i "s,^data_directory.*,data_directory = '{NEW_PLACE}'," {ETC}/postgresql.conf
+"""
+
+
+def wait_for_status(site, words):
+    def status():
+        text = " ".join(site.monitor.failoverd_output("status").split())
+        return text if words in text else ""
+
+    return site.wait(status, f"status says {words!r}")
+
+
+def check_output(site):
+    return " ".join(site.monitor.failoverd("check", check=False, timeout_s=120).stdout.split())
+
+
+def events(site, words, since=0):
+    return [r["event"] for r in site.log_records()[since:] if words in r["event"]]
+
+
+def rejoin_time_s(site, server, since):
+    """Wait until a booted node has rejoined. Return how long that took once it was reached."""
+
+    def logged_at(words):
+        records = site.log_records()[since:]
+        return [datetime.fromisoformat(r["timestamp"]) for r in records if words in r["event"]]
+
+    rejoined_at = site.wait(lambda: logged_at(f"{server.name} is a standby of"), "it has rejoined")
+    return (rejoined_at[0] - logged_at(f"{server.name} was stopped and")[0]).total_seconds()
+
+
+def test_standby_whose_wal_is_gone_is_rebuilt_only_with_the_key(lab):
+    site = FailoverdSite.build(lab, settings={"rejoin_delay": "1s"})
+    assert "automatic: true" in (site.monitor.etc / "config.yaml").read_text()
+    site.reconfigure({"rebuild": {"automatic": False}})
+    pg1, pg2 = site.servers
+    site.power_off(pg2)
+    pg1.sql("alter system set wal_keep_size = '16MB'")
+    pg1.sql("select pg_reload_conf()")
+    for _ in range(10):
+        pg1.sql("select pg_logical_emit_message(true, 'x', 'y'), pg_switch_wal(); checkpoint")
+    site.power_on(pg2)
+
+    wait_for_status(site, "failoverd rebuild pg2")
+    status = wait_for_status(site, "has already been removed")
+    assert "pg2 would take over" not in status
+    assert "failoverd rebuild pg2" in check_output(site)
+    assert not events(site, "base backup")
+
+    site.reconfigure({"rebuild": {"automatic": True}})
+    site.wait_until_protected()
+    site.wait(lambda: events(site, "started from a new base backup"), "the copy is logged")
+
+
+def test_primary_whose_data_was_deleted_is_replaced_and_rebuilt_on_command(lab):
+    site = FailoverdSite.build(lab, settings={"rejoin_delay": "1s"})
+    pg1, pg2 = site.servers
+    pg1.run(["sh", "-c", f"rm -rf {DATA_DIR}/* || rm -rf {DATA_DIR}/*"])
+    site.wait(lambda: site.primary is pg2, "pg2 takes over", 150)
+    site.assert_never_two_primaries()
+
+    status = wait_for_status(site, "failoverd rebuild pg1")
+    assert f"no data directory at {DATA_DIR}" in status
+    assert "as was its host" not in status
+    check = check_output(site)
+    assert "failoverd rebuild pg1" in check
+    assert "automatically" not in check
+    refused = site.monitor.failoverd("rejoin", "pg1", "--yes", check=False)
+    assert "failoverd rebuild pg1" in refused.stderr
+    site.monitor.failoverd("rebuild", "pg1", "--yes", timeout_s=180)
+    site.wait_until_protected()
+
+
+def test_standby_returns_after_its_data_directory_was_moved(lab):
+    site = FailoverdSite.build(lab)
+    monitor, (_, pg2) = site.monitor, site.servers
+    monitor.failoverd("maintenance", "on", "pg2", timeout_s=120)
+    pg2.systemctl("stop", pg2.service)
+    pg2.run(["sh", "-ec", f"{MOVE}mv {NEW_PLACE}/standby.signal /data"])
+    assert pg2.run(["systemctl", "start", pg2.service], check=False).returncode != 0
+    pg2.run(["mv", "/data/standby.signal", NEW_PLACE])
+    pg2.systemctl("start", pg2.service)
+
+    wait_for_status(site, "failoverd accept pg2")
+    monitor.failoverd("accept", "pg2", "--yes")
+    monitor.failoverd("setup", "--yes", check=False, timeout_s=300)
+    monitor.failoverd("maintenance", "off", "pg2", timeout_s=120)
+    site.wait_until_protected()
+    assert DATA_DIR not in pg2.show("ExecStartPre")
+    monitor.failoverd("check", timeout_s=120)
+
+
+def test_old_primary_that_follows_its_successor_at_boot_has_not_diverged(lab):
+    site = FailoverdSite.build(lab, standbys=2)
+    pg1, pg2, _ = site.servers
+    site.monitor.failoverd("switchover", "--to", "pg2", "--yes", timeout_s=120)
+    site.wait_until_protected()
+    for server in site.servers:
+        line = "synchronous_standby_names = 'pg1, pg2, pg3'\n"
+        server.run(["tee", "-a", f"{ETC}/postgresql.conf"], input=line)
+        server.systemctl("reload", server.service)
+    pg2.wait_for_sql(HAS_SYNCHRONOUS_STANDBY, "t")
+    site.monitor.failoverd("ack", check=False)
+    site.wait_until_protected()
+
+    site.shut_down(pg2)
+    site.wait(lambda: site.primary is pg1, "pg1 takes over")
+    earlier = len(site.log_records())
+    site.power_on(pg2)
+    took_s = rejoin_time_s(site, pg2, earlier)
+    site.wait_until_protected()
+
+    site.assert_nothing_lost()
+    assert events(site, "of WAL that pg1 lacks", earlier) == []
+    assert events(site, "base backup", earlier) == []
+    assert took_s < QUICK_REJOIN_S
+
+
+def test_old_primary_rejoins_quickly_and_a_standby_that_missed_the_failover_follows(lab):
+    site = FailoverdSite.build(lab, standbys=2, settings={"synchronous": "managed"})
+    pg1, pg2, pg3 = site.servers
+    site.power_off(pg3)
+    site.wait_until_protected()
+    site.kill_postmasters(pg1)
+    site.wait(lambda: site.primary is pg2, "pg2 takes over")
+    site.wait(lambda: events(site, "pg1 is a standby of pg2"), "it does not wait for pg3", 45)
+
+    site.power_on(pg3)
+    site.wait_until_protected()
+    site.assert_nothing_lost()
+
+
+def test_old_primary_is_quick_after_a_power_loss_unless_it_has_commits_to_inspect(lab):
+    site = FailoverdSite.build(lab)
+    pg1, pg2 = site.servers
+    for client in (site.application, site.second_client):
+        client.stop()
+    pg2.wait_for_sql("select count(*) from ledger", pg1.sql("select count(*) from ledger"))
+    site.power_off(pg1)
+    site.wait(lambda: site.status()["nodes"]["pg1"]["job"] == "owed_guard", "pg2 takes over")
+    site.power_on(pg1)
+    took_s = rejoin_time_s(site, pg1, 0)
+
+    site.monitor.failoverd("ack")
+    site.wait(lambda: site.status()["dead_man"]["armed"], "the switch is armed")
+    site.isolate(pg2)
+    pg2.sql("create table only_here ()")
+    site.wait(lambda: site.status()["primary"] == "pg1", "pg1 takes over")
+    site.heal()
+    wait_for_status(site, "failoverd maintenance on pg2")
+    site.monitor.failoverd("maintenance", "on", "pg2")
+    assert site.status()["nodes"]["pg2"]["job"] == "quarantined"
+    assert took_s < QUICK_REJOIN_S
+
+
+def test_rejoin_on_a_full_disk_names_the_cause_and_succeeds_once_there_is_room(lab):
+    site = FailoverdSite.build(lab, settings={"rejoin": "manual", "rejoin_delay": "1s"})
+    pg1, pg2 = site.servers
+    site.kill_postmasters(pg1)
+    site.wait(lambda: site.primary is pg2, "pg2 takes over")
+    wait_for_status(site, "fenced")
+    # Leave room to record the start of the rejoin, but for nothing after it.
+    disk = DATA_DIR.rpartition("/")[0]
+    pg1.run(["sh", "-ec", f"""
+        cp -a {disk} /tmp/moved; mount -t tmpfs -o size=400m tmpfs {disk}
+        cp -a /tmp/moved/. {disk}; chown postgres {disk}
+        cat /dev/zero >{disk}/filler || truncate -s -8K {disk}/filler
+    """])  # fmt: skip
+    pg2.sql("create table wide as select generate_series(1, 100000)")
+    site.reconfigure({"rejoin": "auto"})
+
+    assert "No space left on device" in wait_for_status(site, "is full")
+    site.wait(lambda: "keeps trying slowly" in check_output(site), "the quick attempts end", 200)
+    pg1.run(["rm", f"{disk}/filler"])
+    site.wait_until_protected()

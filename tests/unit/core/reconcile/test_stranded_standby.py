@@ -1,0 +1,158 @@
+"""How a node comes back that has lost its WAL, its slot or its data, or has missed a failover."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import (
+    NO_DATA_DIR,
+    Epoch,
+    Evidence,
+    HostReport,
+    Look,
+    Lsn,
+    Maintenance,
+    Outcome,
+    Slot,
+    Timeline,
+)
+from failoverd.core.failover.operator_commands import command_refusal
+from failoverd.core.failover.preconditions import trial_election
+from failoverd.core.policy import Mode, RejoinChoice
+from failoverd.core.reporting.advice import way_back
+from failoverd.core.state.effects import Rejoin, Repoint
+from failoverd.core.state.events import OperatorRejoins
+from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.results import REBUILD_REFUSED, WAL_GONE, EffectFailed
+from tests.support.builders import (
+    HERE,
+    HOSTS,
+    PAIR,
+    PG1,
+    PG2,
+    PG3,
+    TRIO,
+    cut_off,
+    dead,
+    gone,
+    healthy,
+    sender,
+    streaming,
+    watching,
+)
+
+AUTO = replace(PAIR, can_rejoin=True, rebuilds_automatically=True)
+LAG = 32 << 20
+BEHIND = cut_off(LAG, reach=Outcome.NOT_TRIED, upstream_host=HOSTS[PG1])
+GONE = EffectFailed(WAL_GONE, Evidence("pg1 no longer has the WAL"))
+
+
+def primary_with_wal_from(position):
+    def node(name, at):
+        report = healthy()(name, at)
+        facts = replace(report.host.facts, oldest_wal=Lsn(position))
+        return replace(report, host=replace(report.host, facts=facts))
+
+    return node
+
+
+TRIMMED = primary_with_wal_from(HERE - LAG + 1)
+
+
+def stranded(policy=AUTO):
+    """Return a daemon that has verified that the WAL of pg2 is gone, and has waited since."""
+    daemon = watching(policy).sees(TRIMMED, BEHIND).answered(Repoint, GONE)
+    return daemon.sees(TRIMMED, BEHIND).sees(TRIMMED, BEHIND, after=61)
+
+
+def test_standby_whose_wal_is_gone_is_copied():
+    (rejoin,) = stranded().asked(Rejoin)
+    assert rejoin.copied
+
+
+@pytest.mark.parametrize(
+    "policy",
+    [replace(AUTO, rebuilds_automatically=False), replace(AUTO, rejoin=RejoinChoice.MANUAL)],
+    ids=["without_key", "manual"],
+)
+def test_copy_that_is_not_permitted_is_left_to_the_printed_command(policy):
+    daemon = stranded(policy)
+    assert daemon.asked(Rejoin) == []
+    assert way_back(daemon.machine, PG2, policy).endswith("failoverd rebuild pg2")
+    assert PG2 not in daemon.sees(healthy(senders=(sender(PG2),)), streaming()).machine.jobs
+
+
+def test_standby_whose_wal_is_gone_cannot_be_completed_by_salvage():
+    policy = replace(AUTO, rebuilds_automatically=False, max_data_loss_bytes=LAG // 2)
+    machine = stranded(policy).machine
+    assert trial_election(None, machine, policy).candidate is None
+    assert trial_election(None, machine.without_job(PG2), policy).candidate == PG2
+
+
+def test_refused_copy_leaves_the_standby_running_and_is_retried():
+    daemon = stranded().answered(Rejoin, EffectFailed(REBUILD_REFUSED, Evidence("no room")))
+    assert not daemon.machine.kept_out(PG2)
+    assert daemon.sees(TRIMMED, BEHIND).sees(TRIMMED, BEHIND, after=121).asked(Rejoin)
+
+
+@pytest.mark.parametrize(
+    "primary", [healthy(), primary_with_wal_from(HERE - LAG)], ids=["unknown", "retained"]
+)
+def test_standby_that_may_still_catch_up_is_left_alone(primary):
+    assert not watching(AUTO).sees(primary, BEHIND).machine.jobs
+
+
+def test_stranded_standby_is_left_alone_in_maintenance_and_in_observe_mode():
+    assert not watching(replace(AUTO, mode=Mode.OBSERVE)).sees(TRIMMED, BEHIND).machine.jobs
+    daemon = watching(AUTO)
+    memory = replace(daemon.machine.memory, maintenance={PG2: Maintenance("ann", 1e12)})
+    daemon.machine = replace(daemon.machine, memory=memory)
+    assert not daemon.sees(TRIMMED, BEHIND).machine.jobs
+
+
+@pytest.mark.parametrize(
+    ("status", "is_replaced"), [("lost", True), ("", True), ("reserved", False)]
+)
+def test_missing_or_invalidated_slot_is_replaced(status, is_replaced):
+    slots = (Slot("pg2", False, status, None),) if status else ()
+    standby = cut_off(reach=Outcome.NOT_TRIED, upstream_host=HOSTS[PG1], primary_slot_name="pg2")
+    daemon = watching(PAIR).sees(healthy(slots=slots), standby)
+    assert bool(daemon.asked(Repoint)) == is_replaced
+
+
+@pytest.mark.parametrize(
+    "returned",
+    [
+        cut_off(reach=Outcome.NOT_TRIED, upstream_host=HOSTS[PG2]),
+        streaming(upstream=HOSTS[PG2], upstream_host=HOSTS[PG2], timeline=2),
+    ],
+    ids=["stalled", "streaming"],
+)
+def test_standby_that_missed_a_failover_leaves_the_rejoined_old_primary(returned):
+    daemon = watching(TRIO)
+    memory = replace(daemon.machine.memory, timeline=Timeline(2))
+    daemon.machine = replace(daemon.machine, memory=memory)
+    primary, rejoined = healthy(timeline=2, senders=(sender(PG2),)), streaming(timeline=2)
+    daemon.sees(primary, rejoined, gone())
+    daemon.sees(primary, rejoined, returned).sees(primary, rejoined, returned)
+    assert [(effect.node, effect.upstream) for effect in daemon.asked(Repoint)] == [(PG3, PG1)]
+
+
+def without_data(name, at):
+    look = Look(Outcome.REJECTED, at, at, "no data directory at /data", NO_DATA_DIR)
+    return replace(dead()(name, at), host=HostReport(look))
+
+
+@pytest.mark.parametrize("job", [None, Job.OWED_GUARD, Job.QUARANTINED])
+def test_missing_data_directory_needs_a_command(job):
+    daemon = watching(AUTO)
+    if job is not None:
+        daemon.machine = daemon.machine.with_job(PG2, NodeJob(job, Epoch(0)))
+    daemon.sees(healthy(), without_data).sees(healthy(), without_data, after=3600)
+    assert daemon.asked(Rejoin) == []
+    advice = way_back(daemon.machine, PG2, AUTO)
+    assert advice.startswith("pg2 has no data directory at /data.")
+    assert advice.endswith("failoverd rebuild pg2")
+    assert command_refusal(daemon.machine, OperatorRejoins("ann", PG2), AUTO) == advice
