@@ -106,6 +106,8 @@ class Simulation:
             server.wal = list(primary.server.wal)
         if self.plan.small:
             standbys[-1].server.connections = 50
+        if self.plan.large:
+            standbys[0].server.connections = 200
         if self.plan.foreign:
             stranger = standbys[-1].server
             stranger.system, stranger.wal = FOREIGN_SYSTEM, [-4] * 5000

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from failoverd.core.state.rolling_restart import RollingStep
+from tests.sim.faults.catalog import Fault
 from tests.sim.scenarios.catalog import plan
 from tests.sim.scenarios.rolling_restarts import rolling_restart_plan, rolling_restart_scenarios
 from tests.sim.simulation import Simulation, run_plan
@@ -16,6 +17,13 @@ def test_undisturbed_rolling_restart_restarts_every_node(order, switchovers):
     assert simulation.run().broken == ""
     restart = simulation.daemons[0].machine.rolling_restart
     assert (restart.step, sorted(restart.done)) == (RollingStep.FINISHED, ["pg1", "pg2", "pg3"])
+
+
+@pytest.mark.parametrize(("large", "elected"), [(False, "pg2"), (True, "pg3")])
+def test_crash_after_one_standby_was_raised_promotes_the_one_that_it_can_follow(large, elected):
+    simulation = Simulation(plan(Fault(5.0, "crash", "writer"), large=large, failovers=1))
+    assert simulation.run().broken == ""
+    assert simulation.daemons[0].machine.memory.primary == elected
 
 
 @pytest.mark.campaign

@@ -1,9 +1,9 @@
 """Choose the standby to promote, explain why the others lost, and calculate the data loss.
 
 The standby that has received the most WAL wins, since it holds the most acknowledged commits. Ties
-are broken in this order: a synchronous standby, the same collations as the old primary, less WAL to
-replay (in steps of 16 MB), streaming directly from the primary, a higher `priority`, and finally
-the name. A deliberately delayed standby ranks after all others.
+are broken in this order: a standby that the others can follow, a synchronous standby, the same
+collations as the old primary, less WAL to replay (in steps of 16 MB), streaming directly from the
+primary, a higher `priority`, and finally the name. A deliberately delayed standby ranks last.
 
 PostgreSQL pauses replay on a standby whose settings are lower than the primary's, and a promotion
 would shut that server down, so it is excluded. Replay paused by a user is not an obstacle, because
@@ -124,16 +124,20 @@ def _why_it_would_stop(server: ServerFacts, memory: Memory) -> str | None:
             " SYSTEM RESET)"
         )
     required = dict(memory.required)
-    below = [
-        f"{name} is {value} on this standby, but {required[name]} on the primary"
-        for name, value in server.limits
-        if value < required.get(name, value)
-    ]
-    if below:
+    if below := _limits_below(server, required):
         return f"would shut down if promoted ({below[0]})"
     if server.replay_paused and not (required and server.limits):
         return "has paused WAL replay for an unknown reason"
     return None
+
+
+def _limits_below(server: ServerFacts, required: Mapping[str, int]) -> list[str]:
+    """Describe each setting that is too low for a standby to follow a primary with these values."""
+    return [
+        f"{name} is {value} on this standby, but {required[name]} on the primary"
+        for name, value in server.limits
+        if value < required.get(name, value)
+    ]
 
 
 def _why_position_unknown(server: ServerFacts, report: NodeReport, memory: Memory) -> str | None:
@@ -157,6 +161,8 @@ class CandidateRank:
     name: NodeName
     position: Lsn
     delayed: bool
+    stranded: int
+    """How many standbys could not follow this one, because of a lower `max_connections` or such."""
     promised: bool
     """Whether `synchronous_standby_names` covers this standby.
 
@@ -173,10 +179,11 @@ class CandidateRank:
     priority: int
 
     @property
-    def key(self) -> tuple[bool, int, bool, bool, int, bool, int, NodeName]:
+    def key(self) -> tuple[bool, int, int, bool, bool, int, bool, int, NodeName]:
         return (
             self.delayed,
             -self.position.bytes,
+            self.stranded,
             not self.promised,
             not self.sorts_alike,
             self.backlog_bytes // BACKLOG_STEP_BYTES,
@@ -189,7 +196,7 @@ class CandidateRank:
 def rank_candidate(
     name: NodeName,
     position: Lsn,
-    server: ServerFacts | None,
+    standbys: Mapping[NodeName, ServerFacts | None],
     memory: Memory,
     policy: Policy,
     promised: frozenset[NodeName],
@@ -199,12 +206,15 @@ def rank_candidate(
 
     `collations` are the old primary's collation versions. Unknown versions count as matching.
     """
+    server = standbys[name]
     replayed = None if server is None else server.replayed_lsn
     own = "" if server is None else server.collations
+    required = {} if server is None else dict(server.limits)
     return CandidateRank(
         name=name,
         position=position,
         delayed=server is not None and server.apply_delay_ms > 0,
+        stranded=sum(bool(other and _limits_below(other, required)) for other in standbys.values()),
         promised=not promised or name in promised,
         sorts_alike=not (collations and own) or own == collations,
         backlog_bytes=0 if replayed is None else max(0, position - replayed),
@@ -220,9 +230,10 @@ def why_ranked_lower(other: CandidateRank, first: CandidateRank) -> str:
     if other.position < first.position:
         return f"is behind {first.name}"
     reasons = {
+        "has settings that more standbys can follow": first.stranded < other.stranded,
         "is a synchronous standby": first.promised and not other.promised,
         "has the same collations as the old primary": first.sorts_alike and not other.sorts_alike,
-        "has less WAL to replay": first.key[4] < other.key[4],
+        "has less WAL to replay": first.key[5] < other.key[5],
         "streamed directly from the primary": other.cascades and not first.cascades,
         "has the higher priority": first.priority > other.priority,
     }
@@ -342,13 +353,13 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
     old_primary = view.report(memory.primary).last_server
     collations = "" if old_primary is None else old_primary.collations
     ranked: list[CandidateRank] = []
+    servers = {n: view.report(n).server or view.report(n).last_server for n in positions}
     for name, position in positions.items():
         exclusion = _why_excluded(name, memory, policy, terms)
         if exclusion is not None:
             refused[name] = exclusion
             continue
-        server = view.report(name).server or view.report(name).last_server
-        ranked.append(rank_candidate(name, position, server, memory, policy, promised, collations))
+        ranked.append(rank_candidate(name, position, servers, memory, policy, promised, collations))
     ranked.sort(key=lambda rank: rank.key)
     for first in ranked:
         loss, reason = _judge_loss(first.position, memory, terms, guarantees)

@@ -48,6 +48,8 @@ class Plan:
     rate_s: float
     small: bool = False
     """Whether the last standby has a lower `max_connections` than the primary."""
+    large: bool = False
+    """Whether the first standby has a higher `max_connections` than the other nodes."""
     recovery_s: float = 0.5
     lease_s: float = 0.0
     """The TTL of the leader's lease, or 0 if the daemons do not elect a leader."""

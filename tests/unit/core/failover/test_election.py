@@ -78,6 +78,15 @@ def test_tie_is_broken_by_priority_then_name():
     assert elected(policy=replace(TRIO, nodes=preferred)).candidate == PG3
 
 
+def test_standby_that_the_other_can_follow_wins_only_with_equal_wal():
+    raised, usual = (("max_connections", 200),), (("max_connections", 100),)
+    memory = promised("pg2", [PG2])
+    election = elected(cut_off(limits=raised), cut_off(limits=usual), memory=memory)
+    assert election.candidate == PG3
+    assert "pg3 has settings that more standbys can follow" in election.refused[PG2]
+    assert elected(cut_off(limits=raised), cut_off(lag=1, limits=usual)).candidate == PG2
+
+
 @pytest.mark.parametrize(
     ("unfit", "reason"),
     [
