@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from failoverd.core.facts.cluster import NodeName, Outcome
+from failoverd.core.readiness.comparison.difference import Consequence
+from failoverd.core.readiness.comparison.setting_rules import rule_for
 from failoverd.core.state.effects import StopAndStart
 from failoverd.core.state.results import NOT_STARTED, Restarted
 from failoverd.core.state.rolling_restart import NextStart
 from failoverd.effects.context import ROLE, Attempt, EffectContext, failure_text
+from failoverd.transport.description import parse_description
 from failoverd.transport.host import HostAnswer, HostExit
 
-INSPECT_S = 20.0
+INSPECT_S, DESCRIBE_S = 20.0, 15.0
 
 CLEAN_STOP_S = 30
 """The minimum time that a rolling restart allows for a clean shutdown of a server.
@@ -40,7 +45,45 @@ async def read_next_starts(context: EffectContext) -> dict[NodeName, NextStart]:
     """
     attempts = [Attempt(context, node, "not_read") for node in sorted(context.nodes)]
     answers = await asyncio.gather(*(attempt.ask("next_start", INSPECT_S) for attempt in attempts))
-    return {a.name: parse_next_start(answer) for a, answer in zip(attempts, answers, strict=True)}
+    starts = {a.name: parse_next_start(answer) for a, answer in zip(attempts, answers, strict=True)}
+    primary = context.memory.primary
+    if primary is None or primary not in starts or not starts[primary].pending:
+        return starts
+    running = [a for a in attempts if context.view.server(a.name) and not starts[a.name].problem]
+    results = await asyncio.gather(*map(_read_next_values, running))
+    values = {attempt.name: result for attempt, result in zip(running, results, strict=True)}
+    wanted = values.get(primary) or {}
+    for node, own in values.items():
+        if own is None:
+            starts[node] = replace(starts[node], problem="its settings could not be read")
+        else:
+            lacks = _lacking_changes(starts[primary].pending, wanted, own)
+            starts[node] = replace(starts[node], lacks=lacks)
+    return starts
+
+
+async def _read_next_values(attempt: Attempt) -> Mapping[str, str | None] | None:
+    """Return the value that each setting would have after a restart, or None after an error."""
+    answer = await attempt.ask("describe", DESCRIBE_S)
+    if answer.exit_status == REFUSED_BY_HOST_PROGRAM:
+        return {}
+    description = parse_description(answer.fields) if answer.done else None
+    if description is None:
+        return None
+    return {name: setting.after_restart for name, setting in description.settings.items()}
+
+
+def _lacking_changes(
+    pending: Sequence[str], wanted: Mapping[str, str | None], own: Mapping[str, str | None]
+) -> tuple[str, ...]:
+    """Return the primary's pending settings in which a standby is known to differ unexpectedly."""
+    values = ((name, wanted.get(name.lower()), own.get(name.lower())) for name in pending)
+    return tuple(
+        name
+        for name, primary, standby in values
+        if primary is not None and standby is not None and primary != standby
+        if rule_for(name, primary, standby).consequence is not Consequence.EXPECTED
+    )
 
 
 def parse_next_start(answer: HostAnswer) -> NextStart:

@@ -14,7 +14,17 @@ FIND_PENDING="select count(*) as entries from pg_file_settings \\gset
 select 'pending=' || coalesce(string_agg(name, ' ' order by name), '') from pg_settings
  where pending_restart and source <> 'command line';
 select 'running=' || current_setting('server_version');
-select 'hba_error=line ' || line_number || ': ' || error from pg_hba_file_rules where error is not null limit 1;"
+select 'hba_error=line ' || line_number || ': ' || error from pg_hba_file_rules where error is not null and type is null limit 1;"
+
+# Report what the readiness check server_start would find, except for STANDBY_LIMITS, which depend on
+# the order of the restarts. Call this in a subshell, whose exit removes the scratch directory.
+say_start_problems() {
+	NEXT_SETTINGS=$(say_next_settings)
+	next_setting in_recovery
+	[ -n "$VALUE" ] || return 0
+	! make_scratch || say_trial_start
+	say_later_start_problems
+}
 
 # Find out how the server would differ if it started now. Set START_PROBLEM to the reason why it
 # would not start, PENDING to the settings that would change, NEXT_VERSION to the installed version
@@ -37,6 +47,8 @@ inspect_next_start() {
 		installed=${installed#*) }
 		[ "$installed" = "$running" ] || NEXT_VERSION=$installed
 		may_change=$PENDING
+		[ -n "$START_PROBLEM" ] ||
+			START_PROBLEM=$(say_start_problems | sed -n 's/^start_problem=/it would not start again: /p' | head -n 1)
 	fi
 	for limit_entry in $STANDBY_LIMITS; do
 		case $may_change in *"${limit_entry%:*}"*) ;; *) continue ;; esac

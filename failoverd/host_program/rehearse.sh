@@ -1,6 +1,9 @@
 # Try out a change of postgresql.auto.conf, a start of the server, and what it would do in the other
 # role. The server and its files are not touched.
 
+# Another postgresql.auto.conf for the trial start, which `failoverd set` uses to test new values.
+TRIAL_SETTINGS=
+
 # Print the values that a start would use, and the errors that PostgreSQL can already see in its
 # files. pg_hba.conf comes last, because reading it fails if the file is missing.
 say_next_settings() {
@@ -97,7 +100,8 @@ trial_error() {
 say_trial_start() {
 	find_configuration
 	prepare_trial_postmaster || return 1
-	[ ! -e "$DATA/postgresql.auto.conf" ] || ln -s -f "$DATA/postgresql.auto.conf" "$SCRATCH/" 2>/dev/null || return 1
+	trial_settings=${TRIAL_SETTINGS:-$DATA/postgresql.auto.conf}
+	[ ! -e "$trial_settings" ] || ln -s -f "$trial_settings" "$SCRATCH/" 2>/dev/null || return 1
 	# Only report a wrong mode. Giving it to the scratch directory could let other users write there.
 	case $(stat -c %a "$DATA") in 700 | 750 | 2700 | 2750) ;; *) say start_problem "the mode of $DATA must be 0700 or 0750" ;; esac
 	IFS=$LINE_END
@@ -169,9 +173,7 @@ say_later_start_problems() {
 	say_listen_problem
 	[ ! -e "$DATA/recovery.conf" ] || say start_problem "$DATA/recovery.conf exists, which PostgreSQL refuses"
 	next_setting in_recovery
-	if [ "$VALUE" = true ]; then
-		say_lowered_limits
-	elif [ -e "$DATA/backup_label" ]; then
+	if [ "$VALUE" != true ] && [ -e "$DATA/backup_label" ]; then
 		say start_problem "$DATA/backup_label exists, so the server would try to restore a backup"
 	fi
 }
@@ -304,6 +306,8 @@ verb_rehearse() {
 		! say_trial_start || say start_tried yes
 	fi
 	say_later_start_problems
+	next_setting in_recovery
+	[ "$VALUE" != true ] || say_lowered_limits
 	say_start_timeout
 	say_role_files
 	wait

@@ -34,7 +34,7 @@ from failoverd.core.state.rolling_restart import (
     RollingStep,
 )
 from failoverd.core.state.states import State, Watching
-from failoverd.text import shell_word, span
+from failoverd.text import listed, shell_word, span
 
 STEP_LIMIT_S = 120.0
 """How long a step of a rolling restart may go without progress."""
@@ -201,6 +201,7 @@ def _with_safe_successors(
         return next(_limit_conflicts(machine, plan, plan.primary, starts, policy), "") or plan
     reasons = {
         node: next(_limit_conflicts(machine, plan, node, starts, policy), "")
+        or _why_change_would_be_lost(plan, node, starts)
         or _why_not_successor(machine, plan, node, policy)
         for node in plan.successors
     }
@@ -245,7 +246,26 @@ def _conflict_advice(plan: RollingRestart, restarted: NodeName) -> str:
             "Use two rolling restarts of all nodes: one for the settings that you raise, and one"
             " for those that you lower"
         )
-    return "Set the same value on every node, and restart all nodes with one command"
+    return "To give every node the same value: failoverd set NAME=VALUE"
+
+
+def _why_change_would_be_lost(
+    plan: RollingRestart, node: NodeName, starts: Mapping[NodeName, NextStart]
+) -> str:
+    """Return why a switchover to this standby would drop a pending change of the primary, or ""."""
+    start, changes = starts.get(node, NextStart()), starts.get(plan.primary, NextStart()).pending
+    problem = f"{node} would become the primary without {plan.primary}'s pending change of"
+    if start.lacks:
+        first = f"failoverd restart {shell_word(node)} && " if start.pending else ""
+        return (
+            f"{problem} {listed(start.lacks)}.\n"
+            f"To change it on every node: failoverd set {start.lacks[0]}=VALUE\n"
+            f"If the nodes are meant to differ, run instead: {first}failoverd switchover"
+        )
+    unapplied = [name for name in start.pending if name in changes]
+    if unapplied and node not in plan.remaining:
+        return f"{problem} {listed(unapplied)}.\nTo restart both: failoverd restart --if-pending"
+    return ""
 
 
 def _why_not_successor(

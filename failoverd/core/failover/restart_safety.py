@@ -25,6 +25,7 @@ from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.recovery import RestartPhase
+from failoverd.core.state.rolling_restart import RollingStep
 from failoverd.text import listed, they
 
 RECENTLY_SEEN_S = 600.0
@@ -109,6 +110,9 @@ def why_not_restart(machine: Machine, node: NodeName, policy: Policy) -> str:
         return f"{node} is not known to be down"
     cause = down_cause(machine, node, facts)
     if cause is None:
+        plan = machine.rolling_restart
+        if plan is not None and plan.step is RollingStep.STOPPED and plan.node == node:
+            return f"the rolling restart stopped at {node}"
         return f"{node} was stopped deliberately"
     restart = machine.restarts.get(node)
     has_given_up = restart is not None and restart.phase is RestartPhase.GAVE_UP

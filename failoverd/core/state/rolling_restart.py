@@ -29,6 +29,8 @@ class NextStart:
     """
     problem: str = ""
     """Why the server would fail to start or its host could not be checked, or "" if neither."""
+    lacks: tuple[str, ...] = ()
+    """The primary's pending settings that would have another value here, even after a restart."""
 
     @property
     def needs_restart(self) -> bool:

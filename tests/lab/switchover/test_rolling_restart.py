@@ -32,6 +32,8 @@ from tests.lab.harness.ways import Way, coming_by
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]
 
 DEAD_MAN = {"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]}
+FAILS_LATE = {"listen_addresses": "2001:db8::1"}
+"""A setting with which a start fails, although a trial start finds no problem."""
 
 
 def patient_ledger(w):
@@ -112,6 +114,9 @@ def test_restart_that_would_do_harm_is_refused_before_anything_stops(lab):
     (pg2.data / "pg_hba.conf").write_text(f"{rules}host all\n")
     assert "pg2 cannot be restarted: pg_hba.conf has an error in line" in refusal(w)
     (pg2.data / "pg_hba.conf").write_text(rules)
+    pg2.configure({"shared_preload_libraries": "no_such_library"})
+    assert "pg2 cannot be restarted: it would not start again" in refusal(w)
+    pg2.configure({"shared_preload_libraries": ""})
     pg1.configure({"shared_bufers": "1GB"})
     assert 'unrecognized configuration parameter "shared_bufers"' in refusal(w)
 
@@ -123,18 +128,19 @@ def test_standby_that_does_not_start_stops_the_restart_which_then_resumes(lab):
     make_synchronous(pg1, "ANY 1 (pg2, pg3)")
     ledger = patient_ledger(w)
     before = start_times(servers)
-    pg3.configure({"shared_preload_libraries": "no_such_library"})
+    addresses = pg3.sql("show listen_addresses")
+    pg3.configure(FAILS_LATE)
     failed = restart(w, check=False)
     assert failed.returncode == 1
     assert "stopped at pg3" in failed.stderr
-    assert "no_such_library" in failed.stderr
+    assert "could not create any TCP/IP sockets" in failed.stderr
     assert "To resume it: failoverd restart" in failed.stderr
     assert "The rolling restart stopped at pg3" in lab.monitor.failoverd("status").stdout
     restarted = start_times([pg1, pg2])
     assert (restarted["pg1"] == before["pg1"], restarted["pg2"] > before["pg2"]) == (True, True)
     assert (w.status()["coverage"]["crash"]["action"], gaps(ledger)) == ("failover", 0)
 
-    pg3.configure({"shared_preload_libraries": ""})
+    pg3.configure({"listen_addresses": addresses})
     assert "Already restarted: pg2." in restart(w).stdout
     after = start_times(servers)
     assert (after["pg2"] == restarted["pg2"], after["pg1"] > after["pg3"]) == (True, True)
@@ -146,9 +152,9 @@ def test_standby_that_does_not_start_stops_the_restart_which_then_resumes(lab):
 @pytest.mark.campaign
 def test_primary_that_does_not_start_in_place_is_replaced(lab):
     w = planned(lab)
-    w.pg1.configure({"max_connections": "80", "shared_preload_libraries": "no_such_library"})
+    w.pg1.configure({"max_connections": "80", **FAILS_LATE})
     failed = restart(w, "pg1", check=False)
-    assert (failed.returncode, "no_such_library" in failed.stderr) == (1, True)
+    assert (failed.returncode, "TCP/IP sockets" in failed.stderr) == (1, True)
     w.wait_until_failed_over(60)
     assert w.ledger.check(w.pg2, enough=50).lost == ()
 

@@ -8,6 +8,7 @@ import pytest
 
 from failoverd.core.facts.cluster import ControlState, Outcome, TargetName, WallTime
 from failoverd.core.failover.restart_plan import STEP_LIMIT_S, plan_restart
+from failoverd.core.failover.restart_safety import why_not_restart
 from failoverd.core.policy import NodePolicy, TargetPolicy
 from failoverd.core.reporting.rolling_restart import step_detail
 from failoverd.core.state.effects import Checkpoint, CloseTarget, Redirect, StopAndStart
@@ -145,6 +146,26 @@ def test_restart_is_refused_only_without_a_spare_synchronous_standby(names, is_r
 def test_lowering_a_standby_before_its_primary_is_refused():
     refusal = planned(cluster(), RestartRequest(PG2), pg2=changed(max_connections=50))
     assert "max_connections would be 50 on pg2 but 100 on its primary pg1" in refusal
+
+
+def test_standby_that_lacks_a_pending_change_does_not_become_the_primary():
+    starts = {"pg1": NextStart(("shared_buffers",)), "pg2": NextStart(lacks=("shared_buffers",))}
+    refusal = planned(cluster(), RestartRequest(if_pending=True), **starts)
+    assert "pg2 would become the primary without pg1's pending change of shared_buffers" in refusal
+    assert planned(cluster(THREE), **starts).successors == (PG3,)
+
+
+def test_primary_is_not_restarted_alone_while_its_successor_has_the_same_change_pending():
+    starts = dict.fromkeys(TWO.nodes, NextStart(("shared_buffers",)))
+    assert "To restart both" in planned(cluster(), RestartRequest(PG1), **starts)
+    assert planned(cluster(), RestartRequest(if_pending=True), **starts).successors == (PG2,)
+
+
+def test_standby_that_did_not_start_again_is_not_called_deliberately_stopped():
+    daemon = restarting_standby().answered(StopAndStart, EffectFailed(NOT_STARTED, WORDS))
+    daemon.sees(PRIMARY, STOPPED).sees(PRIMARY, STOPPED)
+    reason = why_not_restart(daemon.machine, PG2, daemon.policy)
+    assert reason == "the rolling restart stopped at pg2"
 
 
 def test_run_option_is_refused_if_the_primary_must_be_restarted_first():
