@@ -20,6 +20,7 @@ from failoverd.cli.nodes import add, remove
 from failoverd.cli.operator_commands import COMMANDS, yes_option
 from failoverd.cli.rebuild import rebuild
 from failoverd.cli.restart import restart
+from failoverd.cli.set import set_settings
 from failoverd.cli.setup import setup, start_gate
 from failoverd.observability.headline import clock_time
 
@@ -31,7 +32,7 @@ SECTIONS = {
     "Repair": (
         "confirm-fenced", "rejoin", "rebuild", "relax", "fence", "unfence", "adopt", "accept",
     ),
-    "Change the nodes": ("add", "remove"),
+    "Change the nodes": ("set", "add", "remove"),
     "Set up": ("setup", "grants", "host-program", "start-gate", "schema", "reload", "run", "demo"),
 }  # fmt: skip
 
@@ -50,6 +51,7 @@ ELSEWHERE = {
     "enable": "maintenance",
     "disable": "maintenance",
     "show-config": "schema",
+    "edit-config": "set",
 }
 """Maps commands of patronictl, repmgr and pg_autoctl to the failoverd command to suggest."""
 
@@ -293,6 +295,7 @@ for command in (
     check,
     diff,
     restart,
+    set_settings,
     host_program,
     setup,
     start_gate,

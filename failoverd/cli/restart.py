@@ -16,6 +16,7 @@ import click
 
 from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import (
+    EXIT_REFUSED,
     EXIT_TIMED_OUT,
     EXIT_UNREACHABLE,
     EXIT_USAGE,
@@ -91,7 +92,10 @@ def restart(
     current = obj.status().get("rolling_restart")
     if current is not None and _is_active(current) and not (dry_run or digest):
         _follow_if_same(obj, current, request)
-    plan = _print_plan(obj, request)
+    plan: RestartPlan = _post(obj, "restart-plan", request)
+    if plan["refused"] is not None:
+        fail(f"refused: {plan['refused']}")
+    _print_steps(obj, request, plan)
     if dry_run:
         click.echo("Nothing was done.")
         return
@@ -104,10 +108,36 @@ def restart(
 
             runner = stack.enter_context(logged_in_to(obj, plan["nodes"], program, ssh_user))
         obj.confirm(_confirmation_text(obj, plan))
-        started = _post(obj, "restart", request)
-        if not started["ok"]:
-            fail(f"refused: {started['message']}")
-        _follow(obj, runner)
+        _start(obj, request, runner)
+
+
+def offer_restart(obj: Context, *, is_confirmed: bool) -> None:
+    """Show the rolling restart that applies pending settings, and run it if the operator agrees."""
+    request = {"node": None, "if_pending": True, "program_digest": ""}
+    later = "To apply the change: failoverd restart --if-pending"
+    plan: RestartPlan = _post(obj, "restart-plan", request)
+    if plan["refused"] is not None:
+        click.echo(f"A restart is needed, but is not possible now: {plan['refused']}\n{later}")
+        sys.exit(EXIT_REFUSED if is_confirmed else 0)
+    _print_steps(obj, request, plan)
+    if not plan["nodes"]:
+        return
+    can_ask = sys.stdin.isatty() and not obj.yes
+    if is_confirmed or can_ask:
+        click.echo(_confirmation_text(obj, plan))
+    if is_confirmed or (can_ask and click.confirm("Restart now?")):
+        _start(obj, request, None)
+        return
+    if plan["primary_by"] == "in_place" and len(plan["nodes"]) > 1:
+        click.echo("Restart soon: in any other order, a standby may fail to start.")
+    click.echo(later)
+
+
+def _start(obj: Context, request: dict[str, Any], program: Program | None) -> None:
+    started = _post(obj, "restart", request)
+    if not started["ok"]:
+        fail(f"refused: {started['message']}")
+    _follow(obj, program)
 
 
 def _digest(program: str) -> str:
@@ -139,11 +169,7 @@ def _follow_if_same(obj: Context, current: RollingRestartStatus, request: dict[s
         sys.exit(0)
 
 
-def _print_plan(obj: Context, request: dict[str, Any]) -> RestartPlan:
-    """Print the steps of the rolling restart. Exit with status 1 if it would be refused."""
-    plan: RestartPlan = _post(obj, "restart-plan", request)
-    if plan["refused"] is not None:
-        fail(f"refused: {plan['refused']}")
+def _print_steps(obj: Context, request: dict[str, Any], plan: RestartPlan) -> None:
     if plan["resumes"]:
         done = f" Already restarted: {listed(plan['done'])}." if plan["done"] else ""
         click.echo(f"Resuming the rolling restart that stopped.{done}")
@@ -159,7 +185,6 @@ def _print_plan(obj: Context, request: dict[str, Any]) -> RestartPlan:
         click.echo(f"{subject} to apply a changed setting or a new PostgreSQL version.")
     if plan["primary_by"] == "switchover":
         warn_of_unreplicated_data(obj)
-    return plan
 
 
 def _confirmation_text(obj: Context, plan: RestartPlan) -> str:

@@ -130,8 +130,8 @@ def logged_in_to(
     with contextlib.ExitStack() as stack:
         try:
             logins = stack.enter_context(logged_in())
-            targets = _ssh_targets(obj, user)
-            shells = {node: _shell(logins, targets[node]) for node in nodes}
+            targets = ssh_targets(obj, user)
+            shells = {node: log_in(logins, targets[node]) for node in nodes}
         except SetupError as error:
             fail(f"refused: {error}\nTo log in as another user, add: --ssh-user USER")
         for node, shell in shells.items():
@@ -139,7 +139,8 @@ def logged_in_to(
         yield Program(obj, text, shells)
 
 
-def _shell(logins: Logins, target: str) -> Shell:
+def log_in(logins: Logins, target: str) -> Shell:
+    """Return a shell at an SSH destination, or on this machine if `target` is empty."""
     if target:
         return logins.to(target, directly=False)
     shell = Shell("")
@@ -147,7 +148,7 @@ def _shell(logins: Logins, target: str) -> Shell:
     return shell
 
 
-def _ssh_targets(obj: Context, user: str | None) -> dict[str, str]:
+def ssh_targets(obj: Context, user: str | None) -> dict[str, str]:
     """Return the SSH destination of each node, or "" for a node on this machine.
 
     It is the one that `failoverd setup` has recorded, or else the node's address.

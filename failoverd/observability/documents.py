@@ -399,6 +399,8 @@ class NodeStatus(TypedDict):
     """Whether the server is down, and its host reports that the dead-man switch has stopped it."""
     boot_warning: str
     """A message that says what a replaced primary would do if its unreachable host booted now."""
+    installation: NotRequired[Mapping[str, str]]
+    """The server's detected `data_dir`, `bin_dir`, `port`, `socket_dir` and `debian_cluster`."""
     changed: Mapping[str, str]
     """A message for each identifier of the node that has changed, such as its SSH host key."""
 

@@ -401,8 +401,15 @@ def _node(
         "last_error": _last_error(report),
         "stopped_by_dead_man": _is_stopped_by_switch(report),
         "boot_warning": hold_text(name, hold) if hold is not None and may_boot else "",
+        "installation": _installation(name, machine),
         "changed": changed_identity(machine.memory, report),
     }
+
+
+def _installation(node: NodeName, machine: Machine) -> dict[str, str]:
+    detected = None if node in machine.memory.moved else machine.memory.installations.get(node)
+    keys = ("data_dir", "bin_dir", "port", "socket_dir", "debian_cluster")
+    return {} if detected is None else {key: str(getattr(detected, key)) for key in keys}
 
 
 def _sync_state(node: NodeName, machine: Machine) -> str | None:

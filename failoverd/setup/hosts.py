@@ -105,12 +105,25 @@ class Shell:
                     show(line.rstrip("\n"))
         return process.returncode
 
-    def _invocation(self, script: str) -> tuple[list[str], str]:
+    def spawn(self, script: str) -> tuple[subprocess.Popen[bytes], bytes]:
+        """Start a script that keeps reading its input. Return the process and what to send first.
+
+        Ctrl-C does not reach the process, so the script sees only the end of its input.
+        """
+        size = len(script.encode(errors="surrogateescape"))
+        command, script = self._invocation(script, f"head -c {size}")
+        process = subprocess.Popen(
+            command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT, process_group=0,
+        )  # fmt: skip
+        return process, script.encode(errors="surrogateescape")
+
+    def _invocation(self, script: str, read: str = "cat") -> tuple[list[str], str]:
         """Return the command that runs a script, and the text for its standard input."""
         if self.password is not None:
             script = f"{self.password}\n{script}"
         # Read the whole script first, so that a command that reads stdin cannot consume the rest.
-        command = [*self.become, "sh", "-c", f'echo {_OUTPUT_BEGINS}; eval "$(cat)"']
+        command = [*self.become, "sh", "-c", f'echo {_OUTPUT_BEGINS}; eval "$({read})"']
         if self.words:
             command = [*self.words, shlex.join(command)]
         return command, script

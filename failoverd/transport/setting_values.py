@@ -126,8 +126,13 @@ def _words(text: str) -> set[str]:
     return set(re.findall(r"\w+", text.lower()))
 
 
+def may_be_secret(name: str, value_type: str) -> bool:
+    """Return whether a setting's value must not be shown, because it may contain a secret."""
+    return value_type == "string" and bool(_MAY_BE_SECRET.search(name.lower()))
+
+
 def _setting(row: _Row, running: str | None, after_restart: str | None) -> Setting:
-    is_secret = row.type == "string" and bool(_MAY_BE_SECRET.search(row.name.lower()))
+    is_secret = may_be_secret(row.name, row.type)
 
     def comparable(value: str | None) -> str | None:
         if value is None:

@@ -218,12 +218,12 @@ def _by_consequence(
 
 def other_differences(survey: Survey, node: NodeName) -> Check | None:
     """This check always passes. It names the harmless differences, and what was not compared."""
-    if not _is_candidate(survey, node):
-        return None
-    comparison = comparison_of(survey, node)
+    comparison, is_candidate = comparison_of(survey, node), _is_candidate(survey, node)
     if comparison is None:
-        return _NOT_COMPARED
-    others = (item for item in _unaccepted(survey, node) if item.consequence is Consequence.OTHER)
+        return _NOT_COMPARED if is_candidate else None
+    # No other check names the differences of a standby that is never promoted.
+    kinds = (Consequence.OTHER, *(() if is_candidate else _HARMFUL))
+    others = (item for item in _unaccepted(survey, node) if item.consequence in kinds)
     keys = list(dict.fromkeys(item.key.partition(":")[0] for item in others))
     more = len(keys) - MOST_NAMED
     named = listed([*keys[:MOST_NAMED], *([f"{more} more"] if more > 0 else [])])

@@ -122,18 +122,18 @@ def _listens_remotely(value: str) -> set[str]:
     return set(list_items(value)) - {"localhost", "127.0.0.1", "::1"}
 
 
-def _listens_everywhere(value: str) -> bool:
+def listens_everywhere(value: str) -> bool:
     return bool({"*", "0.0.0.0", "::"} & set(list_items(value)))  # noqa: S104 - not a bind
 
 
 def _has_fewer_addresses(primary: str, standby: str) -> bool:
     is_shorter = len(_listens_remotely(standby)) < len(_listens_remotely(primary))
-    return is_shorter and not _listens_everywhere(standby)
+    return is_shorter and not listens_everywhere(standby)
 
 
 def _has_own_addresses(primary: str, standby: str) -> bool:
     is_as_long = len(list_items(primary)) == len(list_items(standby))
-    return is_as_long and not (_listens_everywhere(primary) or _listens_everywhere(standby))
+    return is_as_long and not (listens_everywhere(primary) or listens_everywhere(standby))
 
 
 def _failure(effect: str, applies: Condition = _always) -> Rule:
@@ -173,8 +173,8 @@ _TABLE: tuple[tuple[str, Rule], ...] = (
      Rule(Consequence.EXPECTED, "each node listens on its own addresses", _has_own_addresses)),
     ("listen_addresses",
      _warning("clients that use an address on which only the primary listens could not connect",
-              lambda primary, standby: not _listens_everywhere(standby) and (
-                  _listens_everywhere(primary)
+              lambda primary, standby: not listens_everywhere(standby) and (
+                  listens_everywhere(primary)
                   or len(list_items(standby)) < len(list_items(primary))))),
     ("shared_preload_libraries session_preload_libraries local_preload_libraries",
      _failure("libraries that applications use would not be loaded",
@@ -208,7 +208,8 @@ _TABLE: tuple[tuple[str, Rule], ...] = (
     ("max_slot_wal_keep_size",
      _warning("replication slots would be invalidated sooner", _retains_much_less)),
     ("max_slot_wal_keep_size",
-     Rule(Consequence.EXPECTED, "failoverd derives this limit from each host's free space")),
+     Rule(Consequence.EXPECTED, "failoverd derives this limit from each host's free space",
+          lambda primary, _: _number(primary) % 2 == 1)),
     ("idle_replication_slot_timeout",
      _warning("replication slots would be invalidated sooner", _stricter("0"))),
 )  # fmt: skip

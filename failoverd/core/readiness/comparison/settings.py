@@ -98,11 +98,16 @@ def _shown(setting: Setting, value: str) -> str:
         return ABSENT if setting.is_custom else "empty"
     if setting.is_secret:
         return HIDDEN
+    return with_unit(value, setting.unit)
+
+
+def with_unit(value: str, unit: str) -> str:
+    """Format a number in a setting's base unit as it would be written in postgresql.conf."""
     if not value.isdecimal() or value == "0":
         return value
-    if setting.unit in _BYTES:
-        return typed_size(int(value) * _BYTES[setting.unit])
-    return value + setting.unit if setting.unit.isalpha() else value
+    if unit in _BYTES:
+        return typed_size(int(value) * _BYTES[unit])
+    return value + unit if unit.isalpha() else value
 
 
 def _fix(pair: Pair, name: str, primary: Setting, standby: Setting, wanted: str) -> Fix:
