@@ -27,7 +27,7 @@ verb_rejoin_run() {
 		load_volumes || rejoin_failed "$WORK/volumes is missing, so the interrupted copy cannot be completed"
 		replace_data
 	fi
-	if has_installed_copy; then
+	if [ -z "$FD_again" ] && has_installed_copy; then
 		METHOD=$COPY_METHOD REJOIN_RESUMED=yes
 	elif [ "$FD_method" = copy ]; then
 		prepare_full_copy
@@ -66,7 +66,7 @@ verb_rejoin_run() {
 # rejoin_failed REASON [CAUSE]: record the failure and exit. An incomplete copy is removed, because it
 # may have filled the disk.
 rejoin_failed() {
-	REJOIN_REASON=$(first_line "$1") REJOIN_CAUSE=${2-}
+	REJOIN_REASON=$(first_line "$1")$(full_disk_note) REJOIN_CAUSE=${2-}
 	rm -f "$WORK/passfile"
 	case ${COPY_STAGE-} in staged | moving_*) ;; *) ! load_volumes || remove_staging ;; esac
 	enter failed
@@ -174,33 +174,29 @@ as_owner() {
 # stop it. pg_rewind requires a clean shutdown, and its own crash recovery fails if standby.signal
 # exists.
 find_end() {
-	END=$CHECKPOINT_LSN END_IS=start
+	END=$CHECKPOINT_LSN END_IS=start FOUND_STATE=$CONTROL_STATE
 	[ "$CONTROL_STATE" != 'shut down' ] || return 0
 	enter recovering
-	# Use /tmp, because $TMPDIR may not exist or may be too long for a socket path.
-	room=$(mktemp -d /tmp/failoverd.XXXXXX) || rejoin_failed "mktemp failed"
-	owned "$room"
-	set -- -c listen_addresses= -c unix_socket_directories="$room" -c primary_conninfo= -c primary_slot_name= \
-		-c restore_command= -c recovery_target_timeline=current -c hot_standby=on -c archive_mode=off -c recovery_target= \
-		-c recovery_target_time= -c recovery_target_xid= -c recovery_target_lsn= -c recovery_target_name= \
-		-c recovery_min_apply_delay=0 -c logging_collector=off -c ssl=off
 	lock_and_check
 	keep_guard
-	forget_dead_postmaster
 	rm -f "$WORK/recovery.log"
-	start_postgres "$WORK/recovery.log" "$@" 8<&-
+	recovery_log=$WORK/recovery.log
+	{
+		make_room && { [ -z "$(full_disk_note)" ] || recovery_log=$ROOM/recovery.log; } && start_recovery "$recovery_log" 8<&-
+	} || rejoin_failed "no temporary files can be created in /tmp"
 	exec 9<&-
 	STOPPED_FOR='' measured_at=$NOW recovery_began=$NOW
-	{ comes_up "$FD_limit" has_replay_ended "$room" && [ -z "$STOPPED_FOR" ]; } || {
+	{ comes_up "$FD_limit" has_replay_ended "$ROOM" && [ -z "$STOPPED_FOR" ]; } || {
 		[ "$((NOW - recovery_began))" -lt "$((FD_limit * 100))" ] || STOPPED_FOR=limit
 		stop_recovery
-		rm -rf "$room"
+		recovery_error=$(last_words <"$recovery_log")
+		clean_up_recovery
 		fail_if_stopped "its crash recovery"
-		rejoin_failed "recovery as a standby failed: $(last_words <"$WORK/recovery.log")"
+		rejoin_failed "recovery as a standby failed: $recovery_error"
 	}
-	END=$(echo 'select pg_last_wal_replay_lsn()' | FD_socket_dir=$room sql) END_IS=end
+	END=$(echo 'select pg_last_wal_replay_lsn()' | FD_socket_dir=$ROOM sql) END_IS=end
 	stop_recovery
-	rm -rf "$room"
+	clean_up_recovery
 	fail_if_stopped "its crash recovery"
 	read_control
 	case $END in *[!0-9A-F/]* | '') rejoin_failed "the server did not report the end of its WAL: $(first_line "$END")" ;; esac
@@ -246,9 +242,18 @@ is_followed() {
 	[ "$CONTROL_TIMELINE" != "$FD_timeline" ] || return 0
 	find_fork
 	[ -n "$FORK" ] || return 1
+	! has_followed || return 0
 	read_position "$END"
 	# If END is the start of the checkpoint record, the WAL extends beyond END.
 	if [ "$END_IS" = start ]; then [ "$BYTES" -lt "$fork" ]; else [ "$BYTES" -le "$fork" ]; fi
+}
+
+# Succeed if the server ran as a standby on the source's timeline, but made no restartpoint there.
+# A server that was promoted separately may have the same timeline number, with another history.
+has_followed() {
+	case $FOUND_STATE in *recovery) ;; *) return 1 ;; esac
+	[ "$(control_value "Min recovery ending loc's timeline")" = "$FD_timeline" ] &&
+		say_history "$(printf '%08X' "$FD_timeline")" | grep -q -x "history=$CONTROL_TIMELINE:$FORK"
 }
 
 can_rewind() {
@@ -317,6 +322,7 @@ rewind() {
 	{ : >"$DATA/standby.signal" && owned "$DATA/standby.signal" && sync "$DATA/standby.signal" "$DATA"; } ||
 		rejoin_failed "standby.signal could not be written in $DATA"
 	each_own_file "$DATA" rm -rf # these came from the source
+	rm -rf "$DATA/pgsql_tmp.failoverd" # so did this, because a node that keeps data there is not rewound
 	{ : >"$WORK/rewound" && sync "$WORK/rewound" && rm -f "$WORK/spoiled" && sync "$WORK"; } || rejoin_failed "cannot write to $WORK"
 }
 
@@ -359,19 +365,6 @@ recovery_target_action" "$1" && hold_at_target "$1"
 			>"$1/failoverd.guard" && owned "$1/failoverd.guard"
 	fi
 	{ sync "$1/failoverd.guard" "$1" && chmod o-x "$1" && sync "$1"; } || rejoin_failed "$1 cannot be prepared for startup"
-}
-
-# Remove the lock files of a dead postmaster, because an unreaped zombie would block a new start.
-# The scan ignores zombies, so any process that it finds is alive.
-forget_dead_postmaster() {
-	scan
-	[ -z "$PROCESSES" ] || return 0
-	rm -f "$DATA/postmaster.pid"
-	socket_lock=$FD_socket_dir/.s.PGSQL.$FD_port.lock
-	if { read -r holder <"$socket_lock"; } 2>/dev/null && is_number "$holder" && ! read_stat "/proc/$holder" &&
-		[ "$STATE" = Z ]; then
-		rm -f "$socket_lock"
-	fi
 }
 
 start_as_standby() {

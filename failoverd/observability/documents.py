@@ -378,6 +378,8 @@ class NodeStatus(TypedDict):
     job: str
     being_replaced: bool
     job_detail: str
+    way_back: NotRequired[str]
+    """What an operator must know or do to bring the node back as a standby; otherwise empty."""
     rejoin_in_s: float | None
     progress: ProgressStatus | None
     """The progress of the copy or rewind that is running on this node."""
@@ -403,6 +405,8 @@ class NodeStatus(TypedDict):
     """Whether the server is down, and its host reports that the dead-man switch has stopped it."""
     boot_warning: str
     """A message that says what a replaced primary would do if its unreachable host booted now."""
+    installation: NotRequired[Mapping[str, str]]
+    """The server's detected `data_dir`, `bin_dir`, `port`, `socket_dir` and `debian_cluster`."""
     changed: Mapping[str, str]
     """A message for each identifier of the node that has changed, such as its SSH host key."""
 

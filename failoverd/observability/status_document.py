@@ -32,6 +32,7 @@ from failoverd.core.reporting.advice import (
     command_to_unblock,
     effect_of_unblocking,
     expectation,
+    way_back,
 )
 from failoverd.core.reporting.health import is_synchronous
 from failoverd.core.reporting.recovery import Hold, hold_of, hold_text
@@ -389,6 +390,7 @@ def _node(
         "job": str(job.job) if job is not None else "ok",
         "being_replaced": machine.incident is not None and name == machine.memory.primary,
         "job_detail": job.said if job is not None else "",
+        "way_back": way_back(machine, name, policy),
         "rejoin_in_s": _rejoin_in_s(job, machine, now),
         "progress": _progress(job),
         "last_rebuild": _last_rebuild(name, machine),
@@ -401,8 +403,15 @@ def _node(
         "last_error": _last_error(report),
         "stopped_by_dead_man": _is_stopped_by_switch(report),
         "boot_warning": hold_text(name, hold) if hold is not None and may_boot else "",
+        "installation": _installation(name, machine),
         "changed": changed_identity(machine.memory, report),
     }
+
+
+def _installation(node: NodeName, machine: Machine) -> dict[str, str]:
+    detected = None if node in machine.memory.moved else machine.memory.installations.get(node)
+    keys = ("data_dir", "bin_dir", "port", "socket_dir", "debian_cluster")
+    return {} if detected is None else {key: str(getattr(detected, key)) for key in keys}
 
 
 def _sync_state(node: NodeName, machine: Machine) -> str | None:

@@ -51,8 +51,14 @@ def prepare_step(member: Member, needs: Requirements, new: EmptyHost) -> Step:
         for file in needs.files("unit_file")
         if server.unit and (new.lacks_unit or file.path.startswith("/etc/"))
     ]
-    shared = [needs.sql["log_directory"], server.socket_dir, *needs.values.get("config_dir", ())]
+    folders = (
+        path for kind in ("config_dir", "included_dir") for path in needs.values.get(kind, ())
+    )
+    shared = [needs.sql["log_directory"], server.socket_dir, *folders]
     lines = [f"empty directories for the copy: {listed(needs.sizes)}"]
+    shared = [path for path in shared if path and not needs.is_in_data_dir(path)]
+    if shared:
+        lines.append(f"these directories, if they are missing: {listed(shared)}")
     if configuration:
         paths = needs.values.get("config_dir", ())[:1] or [file.path for file in configuration]
         lines.append(f"the configuration of {source}: {listed(paths)}")
@@ -63,7 +69,7 @@ def prepare_step(member: Member, needs: Requirements, new: EmptyHost) -> Step:
     arguments = {
         **server_arguments(member),
         "private": "\n".join(needs.sizes),
-        "shared": "\n".join(path for path in shared if not needs.is_in_data_dir(path)),
+        "shared": "\n".join(shared),
         "content": "\n".join(files),
         "unit": server.unit,
         "debian_cluster": server.debian_cluster,

@@ -5,6 +5,7 @@ import contextlib
 import fcntl
 import os
 import re
+import shutil
 import signal
 import subprocess
 import time
@@ -117,8 +118,8 @@ class Pair:
             "forward": " ".join(client.arguments),
         }
 
-    async def start(self, method="auto", **authorization):
-        arguments = await self.arguments(method)
+    async def start(self, method="auto", again="", **authorization):
+        arguments = {**await self.arguments(method), "again": again}
         answer = await self.old_host().act("rejoin_start", **arguments, **authorization)
         assert answer.done, answer.run.output
         return answer
@@ -142,8 +143,8 @@ class Pair:
 
         wait_until(reached, 60, f"it is {phase}", evidence=state.read_text, interval_s=0.001)
 
-    async def rejoin(self, method="auto", **authorization):
-        await self.start(method, **authorization)
+    async def rejoin(self, method="auto", again="", **authorization):
+        await self.start(method, again, **authorization)
         state = await self.wait_until_finished()
         assert state.field("phase") == "started", state.run.output
         postgres.wait_until_streaming(self.new, self.old)
@@ -309,6 +310,35 @@ async def test_rejoin_preserves_node_specific_files(pair, method):
     assert (data / "only on pg1").exists()
     assert (data / "backup").stat().st_mode & 0o777 == 0
     assert (data / "postgresql.conf").stat().st_mode & 0o777 == 0o444
+
+
+@pytest.mark.long
+async def test_old_primary_that_has_streamed_from_its_successor_just_follows(pair):
+    postgres.stop(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    with (pair.old.data_dir / "postgresql.auto.conf").open("a") as text:
+        text.write(f"primary_conninfo = 'host=127.0.0.1 port={pair.new.port} user={ROLE}'\n")
+    servers.start(pair.old)
+    count = "select count(*) from kept;"
+    postgres.wait_for(lambda: postgres.sql(pair.old, count) == "2", "it follows")
+    # Record the replay position in the control file, but make no restartpoint.
+    postgres.sql(pair.new, "create table gone (); drop table gone;")
+    position = "select min_recovery_end_timeline from pg_control_recovery();"
+    postgres.wait_for(lambda: postgres.sql(pair.old, position) == "2", "it is on the timeline")
+    postgres.kill(pair.old)
+    assert (await pair.rejoin()).field("method") == "follow"
+
+
+@pytest.mark.long
+async def test_repeated_copy_keeps_only_the_original_data(pair):
+    postgres.kill(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    await pair.start("copy")
+    assert (await pair.wait_until_finished()).field("phase") == "started"
+    await pair.rejoin("copy", again="yes")
+    assert len(list((pair.old.directory / "data.failoverd").glob("old-*"))) == 1
 
 
 @pytest.mark.long
@@ -665,3 +695,71 @@ async def test_rejoin_that_makes_no_progress_quotes_the_servers_log(
     state = await poll_until(pair.state, lambda state: state.field("last_error"), 40)
     assert "nobody" in state.field("last_error")
     assert "a word that nobody asks for" not in state.run.output
+
+
+def configure(server, text):
+    with (server.data_dir / "postgresql.conf").open("a") as file:
+        file.write(f"{text}\n")
+
+
+def start_as_a_service_does(server):
+    """Restart with options, a variable and a limit that no file has, and that the server needs."""
+    folder = server.directory / "libraries"
+    folder.mkdir(mode=0o755)
+    (folder / "dependency.c").write_text("int dependency(void) { return 0; }")
+    explain = postgres.sql(server, "select setting from pg_config where name = 'PKGLIBDIR';")
+    library = ["gcc", "-shared", "-fPIC", "-Wl,--no-as-needed", "-o"]
+    postgres.run([*library, folder / "libdependency.so", folder / "dependency.c"])
+    postgres.run(
+        [*library, folder / "needy.so", f"{explain}/auto_explain.so", f"-L{folder}", "-ldependency"]
+    )
+    postgres.stop(server)
+    configure(server, f"shared_preload_libraries = '{folder}/needy.so'\nmax_stack_depth = 20MB")
+    configure(server, "port = 1")
+    service = ["prlimit", "--stack=33554432:", "env", f"LD_LIBRARY_PATH={folder}", "TOKEN=a secret"]
+    pg_ctl = [server.binaries.directory / "pg_ctl", "-w", "-D", server.data_dir, "-l", server.log]
+    options = f"-p {server.port} -c max_prepared_transactions=3 -c 'search_path=\"a b\",public'"
+    postgres.run([*server.become, *service, *pg_ctl, "-o", options, "start"])
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("gcc"), reason="it builds a library")
+async def test_rewind_and_start_repeat_the_services_start_despite_torn_lock_files(pair):
+    old = pair.old
+    configure(pair.new, "max_prepared_transactions = 3")
+    postgres.stop(pair.new)
+    servers.start(pair.new)
+    start_as_a_service_does(old)
+    await pair.old_host().facts()
+    pair.diverge()
+    postgres.kill(old)
+    await fence(old)
+    pair.promote()
+    (old.data_dir / "postmaster.pid").write_text("")
+    socket_lock(old).write_text("")
+    assert (await pair.rejoin()).field("method") == "rewind"
+    shown = "select current_setting('search_path'), current_setting('hba_file');"
+    assert postgres.sql(old, shown) == f'"a b",public|{old.data_dir}/pg_hba.conf'
+    (remembered,) = (old.directory / "state-of-its-owner").glob("*.server")
+    assert "a secret" not in remembered.read_text()
+
+
+@pytest.mark.long
+async def test_crash_recovery_needs_nothing_outside_the_data_directory(
+    each_installation, work_dir, running
+):
+    pair = Pair(each_installation, work_dir, running)
+    old = pair.old
+    pair.diverge()
+    postgres.kill(old)
+    await fence(old)
+    pair.promote()
+    configure(
+        old,
+        "hba_file = '/absent'\nhuge_pages = on\nunix_socket_group = 'absent'\n"
+        "max_connections = 20\nlogging_collector = on\nlog_directory = '/absent/log'\nssl = on",
+    )
+    await pair.start()
+    state = await pair.wait_until_finished()
+    assert state.field("method") == "rewind", state.run.output
+    assert state.field("failure").startswith("the server did not start")
