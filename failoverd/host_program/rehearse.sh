@@ -203,12 +203,13 @@ say_lowered_limits() {
 	done
 }
 
-# Report a time limit that systemd applies to crash recovery. With these types of unit, the start
-# lasts until the server accepts connections. Source: systemd.service(5), TimeoutStartSec.
+# Report a masked unit, and a time limit that systemd applies to crash recovery. With these types of
+# unit, the start lasts until the server accepts connections. Source: systemd.service(5), TimeoutStartSec.
 say_start_timeout() {
 	name_unit
 	[ -n "$UNIT" ] || return 0
-	properties=$(timeout -k 1 2 systemctl show -p Type -p TimeoutStartUSec "$UNIT" 2>/dev/null)
+	properties=$(timeout -k 1 2 systemctl show -p Type -p TimeoutStartUSec -p LoadState "$UNIT" 2>/dev/null)
+	case $properties in *LoadState=masked*) say start_problem "the unit $UNIT is masked" ;; esac
 	case $properties in *Type=notify* | *Type=forking*) ;; *) return 0 ;; esac
 	limit=${properties#*TimeoutStartUSec=}
 	case ${limit%%"$LINE_END"*} in 0 | infinity) ;; *) say start_timeout "${limit%%"$LINE_END"*}" ;; esac

@@ -79,27 +79,16 @@ keep_logged_in() {
 # Only routine probes ask for this, because a file system that hangs would delay a diagnosis.
 say_free_space() {
 	set +f
-	volumes=$(stat -f -c '%b:%a:%S' "$DATA" "$DATA/pg_wal/" "$DATA"/pg_tblspc/*/ 2>/dev/null)
+	volumes=$(stat -f -c '%c:%d/%b:%a:%S' "$DATA" "$DATA/pg_wal/" "$DATA"/pg_tblspc/*/ 2>/dev/null)
 	set -f
 	for volume in $volumes; do
-		blocks=${volume#*:}
-		# Some file systems report no size at all.
-		case $volume in [1-9]*:[0-9]*:[0-9]*) say free_bytes "$((${blocks%:*} * ${blocks#*:}))" ;; esac
+		blocks=${volume#*/*:}
+		# Without a free inode, no space is usable. Some file systems report no inodes, or no size.
+		case $volume in
+		[1-9]*:0/*) say free_bytes 0 ;;
+		*/[1-9]*:[0-9]*:[0-9]*) say free_bytes "$((${blocks%:*} * ${blocks#*:}))" ;;
+		esac
 	done
-}
-
-# Report where the WAL in pg_wal begins. Names sort by timeline first, so compare them all.
-say_oldest_wal() {
-	is_number "$WAL_SEGMENT" || return 0
-	oldest=''
-	set +f
-	for segment in "$DATA"/pg_wal/????????????????????????; do
-		segment=${segment#"$DATA"/pg_wal/????????}
-		case $segment in *[!0-9A-F]*) continue ;; esac
-		[ -n "$oldest" ] && [ "$((0x$segment))" -ge "$((0x$oldest))" ] || oldest=$segment
-	done
-	set -f
-	[ -z "$oldest" ] || printf 'oldest_wal=%s/%X\n' "${oldest%????????}" "$((0x${oldest#????????} * WAL_SEGMENT))"
 }
 
 verb_status() {

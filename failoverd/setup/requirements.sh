@@ -57,7 +57,7 @@ with_included() (
 	fi
 	{
 		sed -n -E "s/^[[:space:]]*include(_if_exists|_dir)?[[:space:]=]+(['\"]([^'\"]+)['\"]|([^[:space:]#]+)).*/\3\4/Ip" "$path"
-		sed -n -E 's/#.*//; /^[[:space:]]*(local|host)/p' "$path" | tr ' \t,' '\n\n\n' | sed -n 's/^@//p'
+		sed -n -E 's/#.*//; /^[[:space:]]*(local|host)/p' "$path" | tr '\t,' '  ' | tr ' ' '\n' | sed -n 's/^@//p'
 	} |
 		while IFS= read -r name; do
 			case $name in '') continue ;; /*) ;; *) name=${path%/*}/$name ;; esac
