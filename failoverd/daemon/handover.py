@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from failoverd.core.facts.cluster import Epoch, NodeName, Slot, TargetName, slot_name
+from failoverd.core.facts.cluster import Epoch, NodeName, Outcome, Slot, TargetName, slot_name
 from failoverd.core.readiness.comparison.missing_data import missing_text
 from failoverd.core.readiness.end_to_end import HANDOVER_ANSWERS, Duty, Reach, Verification
 from failoverd.core.readiness.survey import Findings
@@ -205,6 +205,12 @@ class Handover:
         def responds(machine: Machine) -> bool:
             return machine.view.report(change.old).host.look.ok
 
+        def is_probed(machine: Machine) -> bool:
+            return machine.view.report(change.old).host.look.outcome is not Outcome.NOT_TRIED
+
+        # The probes from before the promotion were discarded.
+        if not await self._wait_until(change, is_probed):
+            return
         is_reported, reason = False, f"the host of {change.old} does not respond"
         for _ in range(MOST_ATTEMPTS):
             if responds(self._watched.machine):

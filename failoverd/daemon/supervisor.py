@@ -29,6 +29,8 @@ from failoverd.core.facts.keeper import KeeperOrder
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Policy
+from failoverd.core.readiness.comparison.difference import Comparison
+from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
 from failoverd.core.reconcile.dead_man import stays_armed_on_stop
 from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.state.daemon_restart import follower_machine, take_over_machine
@@ -165,6 +167,8 @@ class Supervisor:
         self._wal: dict[NodeName, WalOnDisk] = {}
         self.surveyed_inventory: Callable[[], Inventory | None] = lambda: None
         """A callback that returns the primary's unreplicated data from the last readiness probe."""
+        self.comparisons: Callable[[], Mapping[NodeName, Comparison]] = dict
+        """A callback that returns the latest comparison of each standby with the primary."""
         self._login_stamp, self._login_stamp_due = "", 0.0
         self._stopping = False
         self._stopped = False
@@ -474,9 +478,14 @@ class Supervisor:
         )
         inventory = self.surveyed_inventory()
         changed = None if inventory == self.machine.memory.inventory else inventory
+        known = self.machine.memory.lacking_data
+        lacking = nodes_lacking_data(known, self.comparisons())
         self._queue.put_nowait(
-            Observed(view, self._target_probes.seen, changed, self._keeper.report)
-        )
+            Observed(
+                view, self._target_probes.seen, changed, self._keeper.report,
+                None if lacking == known else lacking,
+            )
+        )  # fmt: skip
 
     def _current_login_stamp(self) -> str:
         """Return the stamp of the replication login, whose password file may have been replaced."""

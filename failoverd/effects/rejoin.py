@@ -291,12 +291,15 @@ async def _keep_only_copy(attempt: Attempt, effect: Rejoin) -> None:
         if error.is_transient and effect.attempt < MOST_ATTEMPTS:
             why = f"{attempt.name} could not be compared with {primary.name} yet: {error}"
             raise attempt.not_done(why, "no_answer") from None
-        return
-    if missing:
+        lacking = "table data" if primary.name in attempt.context.memory.lacking_data else ""
+    else:
+        lacking = missing_text(missing) if missing else ""
+    if lacking:
+        # A rewind would leave the two nodes with different rows.
         why = (
-            f"{attempt.name} is kept stopped, because {primary.name} lacks {missing_text(missing)}."
+            f"{attempt.name} is kept stopped, because {primary.name} lacks {lacking}."
             f" Save that data first (docs/recovery.md), then:"
-            f" failoverd rejoin {shell_word(attempt.name)}"
+            f" failoverd rebuild {shell_word(attempt.name)}"
         )
         raise attempt.not_done(why, ONLY_COPY)
 

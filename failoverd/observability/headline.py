@@ -309,7 +309,7 @@ def node_state(node: NodeStatus) -> str:
     if node.get("role") == "primary" and not node["expected_primary"]:
         return "also accepts writes"
     if (rejoin_in_s := node.get("rejoin_in_s")) is not None:
-        return f"rejoins in {span(rejoin_in_s)}"
+        return f"rejoins within {span(rejoin_in_s)}"
     if node.get("stale"):
         return f"last probed {span(node['seen_s_ago'] or 0.0)} ago"
     restart = node.get("restart")

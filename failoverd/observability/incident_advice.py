@@ -13,6 +13,7 @@ from failoverd.observability import end_to_end_report as end_to_end
 from failoverd.observability.documents import (
     IncidentSummary,
 )
+from failoverd.observability.end_to_end_report import missing_data
 from failoverd.observability.incident_checklist import (
     ProcedureStep,
     StepDone,
@@ -139,6 +140,8 @@ def _manual_step(step: StepDone, old: str, new: str, records: Told) -> str:
                 f"Check in `failoverd status` that {new} is streaming to {others}. If a standby has"
                 " diverged, run `failoverd rejoin` with its name."
             )
+        case ProcedureStep.REJOIN if missing_data(records):
+            return f"Do not start {old} by hand. Once the data is saved: `failoverd rebuild {old}`."
         case ProcedureStep.REJOIN:
             return (
                 f"Do not start {old} by hand or remove a `standby.signal` from it: it may have"

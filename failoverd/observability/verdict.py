@@ -25,6 +25,7 @@ from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.survey import Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
+from failoverd.core.reconcile.nodes import is_held_back
 from failoverd.core.reporting.rolling_restart import step_text
 from failoverd.core.reporting.sentences import diagnosis_text, state_sentence
 from failoverd.core.reporting.synchronous import awaited_standbys, why_commits_wait
@@ -410,6 +411,10 @@ def _standby_problems(
             continue
         if not machine.view.report(node).round:
             yield Problem(Kind.STARTING, Level.PENDING, f"Probing {node}.", node)
+        elif node in machine.jobs and is_held_back(machine.jobs[node]):
+            sentence = f"{node} will not rejoin by itself."
+            detail = as_sentence(machine.jobs[node].said)
+            yield Problem(Kind.NODE, Level.DEGRADED, sentence, node, detail, needs_operator=True)
         elif sentence := _why_node_does_not_work(machine, node, now, policy):
             yield Problem(Kind.NODE, Level.DEGRADED, sentence, node)
         elif fault := replication_fault(machine, node, policy, ongoing):

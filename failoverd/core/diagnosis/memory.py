@@ -299,6 +299,8 @@ class Memory:
     """
     inventory: Inventory = field(default_factory=Inventory)
     """The primary's objects that physical replication does not carry, such as unlogged tables."""
+    lacking_data: frozenset[NodeName] = frozenset()
+    """The nodes that lacked pages of a table or index when they were last compared as standbys."""
     keep_from: Lsn | None = None
     """The position from which the keeper holds WAL, because a standby may lack it.
 

@@ -3,7 +3,8 @@
 The standby that has received the most WAL wins, since it holds the most acknowledged commits. Ties
 are broken in this order: a standby that the others can follow, a synchronous standby, the same
 collations as the old primary, less WAL to replay (in steps of 16 MB), streaming directly from the
-primary, a higher `priority`, and finally the name. A deliberately delayed standby ranks last.
+primary, a higher `priority`, and finally the name. A deliberately delayed standby ranks after the
+others, and one that is known to lack table data ranks last. Their extra WAL is salvaged.
 
 PostgreSQL pauses replay on a standby whose settings are lower than the primary's, and a promotion
 would shut that server down, so it is excluded. Replay paused by a user is not an obstacle, because
@@ -160,6 +161,7 @@ BACKLOG_STEP_BYTES = 16 * 1024 * 1024
 class CandidateRank:
     name: NodeName
     position: Lsn
+    lacks_data: bool
     delayed: bool
     stranded: int
     """How many standbys could not follow this one, because of a lower `max_connections` or such."""
@@ -179,9 +181,9 @@ class CandidateRank:
     priority: int
 
     @property
-    def key(self) -> tuple[bool, int, int, bool, bool, int, bool, int, NodeName]:
+    def key(self) -> tuple[int, int, int, bool, bool, int, bool, int, NodeName]:
         return (
-            self.delayed,
+            2 if self.lacks_data else int(self.delayed),
             -self.position.bytes,
             self.stranded,
             not self.promised,
@@ -213,6 +215,7 @@ def rank_candidate(
     return CandidateRank(
         name=name,
         position=position,
+        lacks_data=name in memory.lacking_data,
         delayed=server is not None and server.apply_delay_ms > 0,
         stranded=sum(bool(other and _limits_below(other, required)) for other in standbys.values()),
         promised=not promised or name in promised,
@@ -225,6 +228,8 @@ def rank_candidate(
 
 def why_ranked_lower(other: CandidateRank, first: CandidateRank) -> str:
     """Return why `other` ranks below the chosen standby, `first`."""
+    if other.lacks_data and not first.lacks_data:
+        return "lacks table data that the primary had"
     if other.delayed and not first.delayed:
         return "is a delayed standby (recovery_min_apply_delay)"
     if other.position < first.position:

@@ -330,6 +330,11 @@ def after_failed_rejoin(job: NodeJob, failures: int) -> NodeJob:
     return replace(job, failures=failures, retries_slowly=failures >= TRIES)
 
 
+def is_held_back(job: NodeJob) -> bool:
+    """Return whether the node's rejoin is not tried again, because it may have the only copy."""
+    return job.job in LEFT_OUT and job.failures >= TRIES and not job.retries_slowly
+
+
 def rejoins_by_itself(machine: Machine, node: NodeName, policy: Policy) -> bool:
     """Return whether the node is left out, and will be rejoined without an operator's command."""
     job, report = machine.jobs.get(node), machine.view.report(node)
@@ -338,7 +343,7 @@ def rejoins_by_itself(machine: Machine, node: NodeName, policy: Policy) -> bool:
     may_hold_only_copy = (
         node in machine.memory.forked
         or other_cluster_at(machine.memory, report) is not None
-        or (job.failures >= TRIES and not job.retries_slowly)
+        or is_held_back(job)
     )
     return (
         policy.rejoin is RejoinChoice.AUTO

@@ -394,6 +394,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "highest_epoch": "the number of the latest failover that is recorded on the database hosts",
     "calibrations": "that failoverd can see a server's PostgreSQL processes over SSH",
     "standby_timelines": "a standby's timeline",
+    "lacking_data": "which standbys lack table data",
     "inventory": "which data is not replicated",
     "forked": "which nodes have WAL that conflicts with the primary's",
     "promise": "the synchronous replication guarantee",

@@ -79,6 +79,8 @@ class Observed:
     """The primary's unreplicated objects, such as unlogged tables, or None if unchanged."""
     keeper: KeeperReport | None = None
     """The keeper's latest report, or None if there is none."""
+    lacking_data: frozenset[NodeName] | None = None
+    """The nodes that are known to lack table data, or None if unchanged."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -198,6 +198,8 @@ class Machine:
         memory = detect_forks(memory, view, policy, self.jobs)
         if event.inventory is not None and self.incident is None:
             memory = replace(memory, inventory=event.inventory)
+        if event.lacking_data is not None and self.incident is None:
+            memory = replace(memory, lacking_data=event.lacking_data)
         report = None if memory.primary is None else view.report(memory.primary)
         diagnosis = diagnose(view, memory, policy) if report and report.round > 0 else None
         if report is not None and diagnosis is not None:

@@ -173,4 +173,12 @@ async def test_comparison_that_always_times_out_delays_a_rejoin_only_for_a_while
     with pytest.raises(NotDone) as raised:
         await rejoin._keep_only_copy(attempt, first)
     assert "could not be compared" in raised.value.result.evidence.sentence
-    await rejoin._keep_only_copy(attempt, replace(first, attempt=compare_data.MOST_ATTEMPTS))
+    last = replace(first, attempt=compare_data.MOST_ATTEMPTS)
+    await rejoin._keep_only_copy(attempt, last)
+
+    memory = replace(context.memory, lacking_data=frozenset({"pg1"}))
+    with pytest.raises(NotDone) as raised:
+        await rejoin._keep_only_copy(
+            Attempt(replace(attempt.context, memory=memory), name, ""), last
+        )
+    assert "pg1 lacks table data" in raised.value.result.evidence.sentence

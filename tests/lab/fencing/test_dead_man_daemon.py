@@ -106,10 +106,7 @@ def test_restarted_daemon_rearms_switch_and_fails_over_with_it(lab):
     assert "The dead-man switch on pg1 stopped working" in w.daemon.log_text
     lab.link_down(w.pg1)
     w.wait_until_failed_over(40)
-    assert (
-        "its dead-man switch has stopped it"
-        in lab.monitor.failoverd("report", "--full").stdout
-    )
+    assert "its dead-man switch has stopped it" in lab.monitor.failoverd("report", "--full").stdout
 
 
 @pytest.mark.campaign

@@ -38,10 +38,7 @@ def test_next_leader_rearms_dead_man_switch_and_fails_over_with_it(lab):
     lab.link_down(w.pg1)
     w.wait_until_failed_over(next_leader)
     assert w.pg1.processes("postgres") == []
-    assert (
-        "its dead-man switch has stopped it"
-        in next_leader.failoverd("report", "--full").stdout
-    )
+    assert "its dead-man switch has stopped it" in next_leader.failoverd("report", "--full").stdout
     w.nothing_is_lost()
 
 

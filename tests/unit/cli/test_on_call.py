@@ -200,7 +200,7 @@ QUESTIONS = [
     (failed_over, "is data lost?", "notice", "The amount of data lost is unknown, since"),
     (failed_over, "is data lost?", "status", "the amount of data lost is unknown"),
     (failed_over, "is it safe now?", "status", "no standby would take over: pg1 must first rejoin"),
-    (failed_over, "when is pg1 back?", "status", "rejoins in 60 s"),
+    (failed_over, "when is pg1 back?", "status", "rejoins within 60 s"),
     (failed_over, "may I start pg1?", "check",
         "failoverd rejoin pg1   # never start this node manually"),
     (failed_over, "what is left to do?", "report", "`failoverd ack` lifts the limit"),

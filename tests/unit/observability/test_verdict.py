@@ -10,7 +10,9 @@ import pytest
 from failoverd.api.page import ClusterOnPage, page, topology
 from failoverd.core.facts.cluster import GateState, Lsn, Outcome
 from failoverd.core.readiness.survey import Check, Verdict
+from failoverd.core.reconcile.nodes import TRIES
 from failoverd.core.state.effects import Restart
+from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.states import Blocked, BlockReason
 from failoverd.observability.headline import node_state
 from failoverd.observability.status_document import readiness_document, status_document
@@ -187,6 +189,13 @@ def test_block_needs_no_operator_while_the_missing_standby_is_being_restarted():
         cluster.sees(dead(), down_standby())
     assert cluster.asked(Restart)
     assert verdict(cluster).startswith("Blocked: ")
+
+
+def test_old_primary_with_the_only_copy_needs_an_operator():
+    cluster = pair().sees(healthy(), dead())
+    held = NodeJob(Job.QUARANTINED, 1, failures=TRIES, said="pg2 is kept stopped")
+    cluster.machine = cluster.machine.with_job(PG2, held)
+    assert cluster.status()["headline"][0].startswith("Needs you: pg2 will not rejoin by itself.")
 
 
 def test_detail_does_not_repeat_the_sentence():

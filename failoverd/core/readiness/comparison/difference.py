@@ -82,3 +82,4 @@ class Comparison:
     """Whether only the running settings could be compared, because a host did not report more."""
     missing_data: str = ""
     """A summary of the data that the standby lacks, or "" if none is known."""
+    is_data_compared: bool = False

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from failoverd.core.facts.cluster import NodeName
 from failoverd.core.readiness.comparison.difference import Comparison, Consequence, Difference
 from failoverd.core.readiness.fixes import here
 from failoverd.text import listed, shell_word, size, visible
@@ -32,6 +33,14 @@ def missing_text(missing: Sequence[MissingData]) -> str:
     return visible(f"{size(total)} of {named}")
 
 
+def nodes_lacking_data(
+    known: frozenset[NodeName], comparisons: Mapping[NodeName, Comparison]
+) -> frozenset[NodeName]:
+    """Update the nodes that lack data. A node whose data was not compared keeps its last result."""
+    compared = {node for node, comparison in comparisons.items() if comparison.is_data_compared}
+    return (known - compared) | {node for node in compared if comparisons[node].missing_data}
+
+
 def with_data(
     comparison: Comparison, standby: str, missing: Sequence[MissingData] | str
 ) -> Comparison:
@@ -56,4 +65,5 @@ def with_data(
         comparison,
         differences=(*differences, *comparison.differences),
         missing_data=missing_text(missing) if missing else "",
+        is_data_compared=True,
     )

@@ -21,6 +21,9 @@ from failoverd.core.facts.dead_man import ASKS_BYTES_S
 from failoverd.core.facts.sync_guarantee import SyncGuarantee
 from failoverd.core.failover.election import ElectionTerms, elect, wal_loss
 from failoverd.core.policy import NodePolicy
+from failoverd.core.readiness.comparison.difference import Comparison
+from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
+from failoverd.core.state.events import Observed
 from tests.support.builders import (
     HERE,
     HOSTS,
@@ -367,6 +370,19 @@ def test_delayed_standby_is_elected_only_as_last_resort():
     assert election.candidate == PG3
     assert election.refused[PG2] == "is a delayed standby (recovery_min_apply_delay)"
     assert elected(late, gone()).candidate == PG2
+
+
+def test_standby_that_lacks_table_data_is_elected_only_as_last_resort():
+    daemon = watching(TRIO)
+    damaged = Comparison("pg1", (), missing_data="5 MB of t", is_data_compared=True)
+    lacking = nodes_lacking_data(frozenset(), {PG2: damaged})
+    daemon.happens(Observed(daemon.machine.view, lacking_data=lacking))
+    election = elected(cut_off(), cut_off(lag=500), memory=daemon.machine.memory)
+    assert election.candidate == PG3
+    assert election.refused[PG2] == "lacks table data that the primary had"
+    assert elected(cut_off(), gone(), memory=daemon.machine.memory).candidate == PG2
+    assert nodes_lacking_data(lacking, {PG2: Comparison("pg1", ())}) == {PG2}
+    assert not nodes_lacking_data(lacking, {PG2: replace(damaged, missing_data="")})
 
 
 def test_paused_replay_rejects_standby_only_if_settings_are_too_low():
