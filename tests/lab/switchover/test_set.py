@@ -6,6 +6,7 @@ import pytest
 
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.rolling import ROLLS_WITHIN_S, values
+from tests.lab.harness.server import DATA_DIR
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(600)]
 
@@ -35,6 +36,30 @@ def test_max_connections_is_raised_and_lowered_on_every_node(lab):
     site.wait_until_protected()
     site.assert_never_two_primaries()
     assert site.lost_commits(site.application) == []
+
+
+def test_killed_command_is_undone_by_the_hosts(lab):
+    site = FailoverdSite.build(lab)
+    file = f"{DATA_DIR}/postgresql.auto.conf"
+
+    def has_value(server):
+        return server.run(["grep", "-q", "work_mem", file], check=False).returncode == 0
+
+    # The standby cannot write while this lock is held, so the primary waits for the decision.
+    lock = site.standbys[0].spawn(
+        ["flock", DATA_DIR, "sh", "-c", "until [ -e /tmp/end ]; do sleep 1; done"]
+    )
+    command = "echo $$ >/tmp/set.pid; exec failoverd set --yes work_mem=64MB"
+    process = site.monitor.spawn(["sh", "-c", command])
+    site.wait(lambda: has_value(site.servers[0]), "pg1 has written the change", 60)
+    site.monitor.run(["sh", "-c", "kill -KILL $(cat /tmp/set.pid)"])
+    site.standbys[0].run(["touch", "/tmp/end"])
+    lock.communicate(timeout=30)
+    process.communicate(timeout=90)
+    for server in site.servers:
+        server.run(["flock", "-w", "15", f"{DATA_DIR}/PG_VERSION", "true"])
+    assert not any(map(has_value, site.servers))
+    assert values(site.servers, "work_mem") == {"4MB"}
 
 
 def test_node_that_was_away_is_reported_until_it_has_the_value(lab):
