@@ -174,6 +174,7 @@ def tried(
     ready(s)
     old = s.old
     new = s.other(old)
+    s.w.ledger.stop()
     ledger = s.w.ledger = s.w.lab.app.start_ledger([old, new], rate=100)
     ledger.wait_for(100)
     timeline = old.timeline
