@@ -53,6 +53,8 @@ def status_screen(status: Status) -> str:
         *_targets(status),
     ]
     lines += [*_problem_lines(status), *_scheduled_lines(status)]
+    for slot in status.get("logical_slots", {}).values():
+        lines += [slot["sentence"], *(f"  fix: {fix}" for fix in slot["fixes"])]
     dead_man = status["dead_man"]
     if dead_man and not dead_man["armed"] and dead_man["why"] not in then:
         lines.append(f"The dead-man switch is not armed: {dead_man['why']}.")

@@ -18,6 +18,7 @@ from failoverd.core.failover.switchover import note_switchover, update_schedule
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import after_late_thaw, update_dead_man
 from failoverd.core.reconcile.keeper import update_keep_from
+from failoverd.core.reconcile.logical_slots import update_logical_slots
 from failoverd.core.reconcile.membership import forget_removed_nodes
 from failoverd.core.reconcile.nodes import update_node_jobs, update_rejoins
 from failoverd.core.reconcile.primary_record import update_primary_record
@@ -74,6 +75,7 @@ def update_duties(machine: Machine, event: events.Event, now: Now, policy: Polic
             machine = update_split_brain(machine, policy)
             machine = update_node_jobs(machine, policy)
             machine = update_keep_from(update_sync_standbys(machine, policy), policy)
+            machine = update_logical_slots(machine, policy)
         machine = update_restarts(machine, now, policy)
     if isinstance(event, (events.Observed, events.DeadlinePassed)):
         machine = update_rejoins(forget_old_results(machine, policy), now, policy)

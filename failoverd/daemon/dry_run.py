@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, Now
+from failoverd.core.facts.logical_slots import fate_of, logical, obstacle_to
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import effects_of, qualified
 from failoverd.core.failover.election import Election
@@ -64,8 +65,10 @@ def dry_run_document(
         return {"refused": refused, "election": None, "steps": [], "obstacles": [], "warnings": []}
     incident = incident_by_order(machine, order, policy)
     election = trial_election(incident, machine, policy)
-    standbys = [machine.view.server(election.candidate)] if election.candidate else []
-    inventory = (inventory or machine.memory.inventory).with_slots(machine.memory.slots, *standbys)
+    memory, standby = machine.memory, machine.view.server(election.candidate)
+    slots = logical(memory.slots) if standby else ()
+    fates = (fate_of(slot, obstacle_to(slot, standby, memory.version)) for slot in slots)
+    inventory = (inventory or memory.inventory).with_slots(fates)
     affected = inventory.affected(has_all_wal=incident.trigger is Trigger.SWITCHOVER)
     warnings = [*effects_of(affected)]
     if incident.trigger is Trigger.SWITCHOVER:

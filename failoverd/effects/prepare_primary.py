@@ -1,9 +1,8 @@
 """Prepare a new primary: replication slots, WAL archive, synchronous standbys and a checkpoint.
 
-Missing physical slots are created and retain WAL from then on. Changes that a missing logical slot
-had not delivered are lost, which is reported. Without a checkpoint, pg_rewind would think that the
-new primary is still on the old timeline (PostgreSQL 15 and older report "no rewind required").
-Source: PostgreSQL documentation, "Logical Replication Failover", "pg_rewind".
+Missing physical slots are created and retain WAL from then on. Without a checkpoint, pg_rewind
+would think that the new primary is still on the old timeline (PostgreSQL 15 and older report "no
+rewind required"). Source: PostgreSQL documentation, "pg_rewind".
 """
 
 from __future__ import annotations
@@ -24,11 +23,10 @@ CHECKPOINT_S = 20.0
 
 SLOTS = """
 select coalesce(array_agg(slot_name::text order by slot_name), '{}') as names,
-       current_setting('primary_slot_name') as own,
-       coalesce(current_setting('synchronized_standby_slots', true), '') as awaited
+       current_setting('primary_slot_name') as own
   from pg_replication_slots
 """
-"""A query for the new primary's replication slots and the settings that refer to slots.
+"""A query for the new primary's replication slots.
 
 The column `own` is the slot that this node used on the old primary. It is not created here, because
 it would only retain WAL.
@@ -46,10 +44,8 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
         raise attempt.not_done(
             f"could not list the new primary's replication slots ({existing.look.outcome.words})"
         )
-    names, awaited = set(existing.row["names"]), existing.row["awaited"]
+    names = set(existing.row["names"])
     stopped = await _stopped_nodes(attempt)
-    lost = sorted(s.name for s in effect.slots if s.logical and s.name not in names)
-    kept = sorted(s.name for s in effect.slots if s.logical and s.name in names)
     physical = {s for s in effect.slots if not s.logical and SLOT_NAME.fullmatch(s.name)}
     absent = {s for s in physical if s.name not in (*names, existing.row["own"])}
     # Nodes that will rejoin also need a slot, to retain the WAL written since the promotion.
@@ -70,12 +66,6 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
         f"replication slots created: {', '.join(missing)}" if missing else "",
         f"inactive slots not created: {', '.join(unused)}" if unused else "",
         await drop_unused_slots(attempt, existing.row["own"], None),
-        f"failover slots kept: {', '.join(kept)}" if kept else "",
-        "the subscribers of those slots get no changes until standbys connect to the slots"
-        f" {awaited} (synchronized_standby_slots)"
-        if kept and awaited
-        else "",
-        f"logical slots LOST with the old primary: {', '.join(lost)}" if lost else "",
         retention,
         archive,
         await _reindex_advice(attempt),

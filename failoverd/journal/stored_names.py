@@ -82,6 +82,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "repeated",
             "repeated_until",
             "restarts",
+            "slot_fates",
             "undo_incomplete",
         }
     ),
@@ -111,6 +112,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "maintenance",
             "moved",
             "outage",
+            "slots_wait_for",
         }
     ),
     "NodeJob": frozenset({"compares_data", "is_stranded", "progress", "rebuild", "retries_slowly"}),
@@ -146,6 +148,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "markers",
             "pending_restart",
             "settings_loaded",
+            "slot_settings",
             "sync_bypasses",
             "waiting_xid",
         }

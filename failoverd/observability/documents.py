@@ -483,6 +483,19 @@ class VerdictStatus(TypedDict):
     """Everything that keeps the cluster from being well, the most urgent first."""
 
 
+class SlotProspect(TypedDict):
+    survives: str
+    """`nothing`, `crash` (including a switchover) or `host_loss`."""
+    why: str
+
+
+class LogicalSlotStatus(TypedDict):
+    sentence: str
+    standbys: dict[str, SlotProspect]
+    """What the slot survives if each of these standbys takes over."""
+    fixes: list[str]
+
+
 class Status(TypedDict):
     """The status of one cluster."""
 
@@ -540,6 +553,7 @@ class Status(TypedDict):
     verdict: NotRequired[VerdictStatus]
     details: NotRequired[list[str]]
     """The lines that follow the headline: what did not fit into it, and the last failover."""
+    logical_slots: NotRequired[dict[str, LogicalSlotStatus]]
     leadership: NotRequired[LeadershipSummary]
 
 

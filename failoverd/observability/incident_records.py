@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from failoverd.core.facts.cluster import NodeName, SyncBypass, WalLoss, WallTime
 from failoverd.core.facts.divergence import Divergence
+from failoverd.core.facts.logical_slots import SlotFate
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.election import Election
 from failoverd.core.reporting.bypassed_commits import with_unflushed
@@ -45,6 +46,10 @@ def left_behind(records: Told) -> Inventory:
     """Return the objects, such as unlogged tables, that were not replicated to the new primary."""
     inventories = (entry.left_behind for _, entry in records if entry.left_behind.objects)
     return next(inventories, Inventory())
+
+
+def slot_fates(records: Told) -> tuple[SlotFate, ...]:
+    return next((entry.slot_fates for _, entry in records if entry.slot_fates), ())
 
 
 def is_split(records: Told) -> bool:

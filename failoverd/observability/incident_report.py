@@ -48,6 +48,7 @@ from failoverd.observability.incident_records import (
     left_behind,
     rejoin_of,
     salvaged_bytes,
+    slot_fates,
 )
 from failoverd.observability.incident_summary import (
     FALSE_ALARM,
@@ -147,6 +148,10 @@ def document(cluster: str, number: Number, records: Told) -> dict[str, Any]:
             for item in left_behind(records).objects
             for advice, command in [repair(item, head["new_primary"] or "the new primary")]
         ],
+        "logical_slots": [
+            {"name": fate.name, "outcome": str(fate.outcome), "why": fate.why}
+            for fate in slot_fates(records)
+        ],
         "divergences": [
             {**encode(divergence), "sentence": divergence.sentence}
             for divergence in latest(records)
@@ -218,8 +223,10 @@ def _first_page(head: IncidentSummary, records: Told) -> Iterator[tuple[str, lis
     if sentences := end_to_end.sentences(records):
         yield "Applications", [f"- {_text(sentence)}" for sentence in sentences]
     steps = course(records, head["old_primary"], head["new_primary"])
+    new = head["new_primary"] or "the new primary"
+    if fates := slot_fates(records):
+        yield "Logical slots", [f"- {_text(fate.sentence(new))}" for fate in fates]
     if (inventory := left_behind(records)).objects:
-        new = head["new_primary"] or "the new primary"
         yield "Data that was not replicated", list(_repairs(inventory, new))
     stale = [d.node for d in latest(records) if d.commits or not d.complete]
     if stale or is_split(records):

@@ -24,6 +24,7 @@ from failoverd.core.failover.switchover import obstacles
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import failing
 from failoverd.core.readiness.recovery_time import Objective
+from failoverd.core.readiness.slot_survival import slot_prospects
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
 from failoverd.core.reconcile.dead_man import why_not_armed
@@ -47,6 +48,7 @@ from failoverd.observability.documents import (
     DeadManStatus,
     DivergenceStatus,
     IncidentSummary,
+    LogicalSlotStatus,
     MaintenanceStatus,
     NodeStatus,
     ProgressStatus,
@@ -194,12 +196,28 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "targets": {n: _target(n, machine, now) for n in sorted(machine.targets)},
         "last_incident": last_incident,
     }
+    if slots := _logical_slots(machine, policy):
+        document["logical_slots"] = slots
     if readiness is not None:
         document["readiness"] = readiness
     verdict = judge(machine, now, policy, ongoing, preview, _failed_checks(readiness))
     document["verdict"] = verdict_document(verdict)
     document["headline"], document["details"] = headline(document, now.wall)
     return document
+
+
+def _logical_slots(machine: Machine, policy: Policy) -> dict[str, LogicalSlotStatus]:
+    return {
+        slot.name: {
+            "sentence": f"Slot {slot.name}: {slot.summary}.",
+            "standbys": {
+                node: {"survives": str(prospect.survives), "why": prospect.why}
+                for node, prospect in slot.standbys.items()
+            },
+            "fixes": list(map(str, slot.fixes)),
+        }
+        for slot in slot_prospects(machine.view, machine.memory, policy)
+    }
 
 
 def verdict_document(verdict: ClusterVerdict) -> VerdictStatus:

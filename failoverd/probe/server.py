@@ -27,6 +27,7 @@ from failoverd.core.facts.cluster import (
     Sender,
     ServerFacts,
     Slot,
+    SlotSettings,
     SyncBypass,
     SystemIdentifier,
     Timeline,
@@ -141,10 +142,18 @@ Each stands in for its whole library. The versions do not change while a server 
 PostgreSQL documentation, "ALTER COLLATION", Notes.
 """
 
-PENDING_RESTART = """
-select string_agg(name, ' ' order by name) as names from pg_settings where pending_restart
+SETTINGS = r"""
+select string_agg(name, ' ' order by name) filter (where pending_restart) as names,
+       bool_or(name = 'wal_level' and setting = 'logical') as is_logical,
+       count(*) filter (where name in ('sync_replication_slots', 'hot_standby_feedback')
+                          and setting = 'on') = 2 as synchronizes,
+       not bool_or(name = 'primary_conninfo'
+                   and setting !~ '(^|[\s?&])dbname\s*=|^postgres(ql)?://[^/?]*/[^?]')
+         as has_dbname,
+       current_setting('synchronized_standby_slots', true) as awaited
+  from pg_settings
 """
-"""A query for the changed settings that take effect only after a restart.
+"""A query for the changed settings that need a restart, and for those that logical slots need.
 
 Scanning pg_settings is slow, so it runs only after the server has reloaded its configuration.
 """
@@ -229,6 +238,13 @@ def _slots(text: str) -> tuple[Slot, ...]:
     return () if text == "[]" else tuple(_slot(slot) for slot in json.loads(text))
 
 
+def _slot_settings(row: Mapping[str, Any]) -> SlotSettings:
+    awaited = {name.strip(' \t"').lower() for name in (row["awaited"] or "").split(",")} - {""}
+    return SlotSettings(
+        row["is_logical"], row["synchronizes"], row["has_dbname"], tuple(sorted(awaited))
+    )
+
+
 def _markers(slots: tuple[Slot, ...]) -> frozenset[str]:
     names = (slot.name for slot in slots if slot.name.startswith(MARKER_SLOT))
     return frozenset(name.removeprefix(MARKER_SLOT) for name in names)
@@ -289,6 +305,7 @@ class SqlProbe:
         self._collations = ""
         self._settings_loaded = ""
         self._pending_restart: tuple[str, ...] = ()
+        self._slot_settings: SlotSettings | None = None
         self._connecting: asyncio.Task[tuple[Look, SqlSession | None]] | None = None
         self._ends_at: float | None = None
         """The deadline of the query in the persistent session, or None if no query is running."""
@@ -329,21 +346,24 @@ class SqlProbe:
             self._last_fresh = fresh
         write = await self._write(server, timeout_s) if write_check else NOT_TRIED
         if server is not None and server.settings_loaded != self._settings_loaded:
-            server = await self._with_pending_restart(server, timeout_s)
+            server = await self._with_settings(server, timeout_s)
         return SqlRound(held, self._last_fresh, write, server)
 
-    async def _with_pending_restart(self, server: ServerFacts, timeout_s: float) -> ServerFacts:
-        """Add the names of the changed settings that need a restart to the server's facts.
+    async def _with_settings(self, server: ServerFacts, timeout_s: float) -> ServerFacts:
+        """Add the results of the query `SETTINGS` to the server's facts.
 
         If the query fails, the next poll tries again.
         """
         if self.held is None:
             return server
-        answer = await self.held.row(PENDING_RESTART, timeout_s=timeout_s)
+        answer = await self.held.row(SETTINGS, timeout_s=timeout_s)
         if answer.ok:
             self._settings_loaded = server.settings_loaded
             self._pending_restart = tuple((answer.row.get("names") or "").split())
-        return replace(server, pending_restart=self._pending_restart)
+            self._slot_settings = _slot_settings(answer.row)
+        return replace(
+            server, pending_restart=self._pending_restart, slot_settings=self._slot_settings
+        )
 
     def connect_now(self, min_timeout_s: float) -> None:
         """Start testing a new connection while the status query is still running.
@@ -385,7 +405,10 @@ class SqlProbe:
             return Look(Outcome.LOST, moment, moment, "the monitoring session was closed"), None
         look, server = await _query_status(held, self._monotonic, timeout_s)
         return look, server and replace(
-            server, collations=self._collations, pending_restart=self._pending_restart
+            server,
+            collations=self._collations,
+            pending_restart=self._pending_restart,
+            slot_settings=self._slot_settings,
         )
 
     async def _write(self, server: ServerFacts | None, timeout_s: float) -> Look:

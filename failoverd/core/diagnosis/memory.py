@@ -43,8 +43,10 @@ from failoverd.core.facts.cluster import (
     Slot,
     SystemIdentifier,
     Timeline,
+    slot_name,
 )
 from failoverd.core.facts.keeper import is_keeper
+from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.sync_guarantee import ManagedStandbys, SyncGuarantee, update_guarantee
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.policy import Policy
@@ -272,6 +274,11 @@ class Memory:
     """The `primary_slot_name` of each standby whose slot is not simply named after the node."""
     slots_owed: tuple[Slot, ...] = ()
     """The previous primary's slots, which still have to be created on the current one."""
+    slots_wait_for: Mapping[NodeName, Lsn] = field(default_factory=dict[NodeName, Lsn])
+    """The standbys that failover slots wait for, each with the primary's position when that began.
+
+    Beyond that position, no consumer has received WAL that the standby lacks.
+    """
     required: tuple[tuple[str, int], ...] = ()
     """The primary's values of settings, such as `max_connections`, that limit a standby.
 
@@ -338,6 +345,15 @@ class Memory:
     def name_on_primary(self, node: NodeName) -> str:
         """Return the application_name under which a standby appears on the primary."""
         return self.application_names.get(node, node)
+
+    def slot_of(self, node: NodeName) -> str:
+        """Return the name of the physical slot that a standby uses or would get."""
+        return self.custom_slots.get(node, slot_name(node))
+
+    def holds_back_consumers(self, node: NodeName, position: Lsn | None) -> bool:
+        """Return whether no failover slot's consumer can be ahead of a standby at this position."""
+        since = self.slots_wait_for.get(node)
+        return since is not None and position is not None and position >= since
 
     def is_of_another_cluster(self, server: ServerFacts) -> bool:
         """Return whether the server belongs to another cluster, judging by its system identifier.
@@ -489,17 +505,18 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
         or (report.serves and (report.write.ok or not policy.write_check)),
         promise=guarantee and replace(guarantee, bypasses=server.sync_bypasses),
         # Omit the values that change on every probe, so that they do not cause journal writes.
-        slots=tuple(
-            replace(slot, wal_status="", retained_bytes=None)
-            for slot in server.slots
-            if not slot.temporary
-        ),
+        slots=tuple(_lasting_part(slot) for slot in server.slots if not slot.temporary),
         required=server.limits or memory.required,
         application_names=_application_names(memory, server, policy),
         primary_lsn=lsn,
         primary_lsn_at=lsn_at,
         peak_wal_rate=rate,
     )
+
+
+def _lasting_part(slot: Slot) -> Slot:
+    status = LOST if slot.logical and slot.wal_status == LOST else ""
+    return replace(slot, wal_status=status, retained_bytes=None)
 
 
 RATE_HALVES_S = 60.0

@@ -95,6 +95,20 @@ class Slot:
     temporary: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class SlotSettings:
+    """The settings of a server that decide whether logical slots survive its promotion."""
+
+    is_logical: bool = True
+    """Whether `wal_level` is logical."""
+    synchronizes: bool = False
+    """Whether `sync_replication_slots` and `hot_standby_feedback` are both on."""
+    has_dbname: bool = True
+    """Whether `primary_conninfo` names a database. It is also true if that cannot be read."""
+    awaited: tuple[str, ...] = ()
+    """The physical slots in `synchronized_standby_slots`, sorted."""
+
+
 NodeName = NewType("NodeName", str)
 Instant = NewType("Instant", float)
 """Seconds of the daemon's monotonic clock."""
@@ -297,6 +311,7 @@ class ServerFacts:
     """The settings of `synchronous_commit` that skip the wait for the synchronous standbys."""
     waiting_xid: int | None = None
     """The lowest ID of a transaction whose commit is waiting for a synchronous standby."""
+    slot_settings: SlotSettings | None = None
 
 
 class ControlState(enum.StrEnum):

@@ -11,13 +11,15 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from failoverd.core.facts.cluster import ServerFacts, Slot
+from failoverd.core.facts.logical_slots import SlotFate, SlotOutcome
 
 
 class UnreplicatedKind(enum.StrEnum):
     UNLOGGED_TABLE = "unlogged_table"
     LOGICAL_SLOT = "logical_slot"
     """A permanent logical slot that the standby has not synchronized."""
+    SLOT_AT_RISK = "slot_at_risk"
+    """A logical slot whose consumer may have received WAL that the standby lacks."""
     SUBSCRIPTION = "subscription"
     """A logical subscription that confirms changes to its publisher before a standby has them."""
     UNINSPECTED_DATABASE = "uninspected_database"
@@ -49,20 +51,19 @@ class Inventory:
     def without(self, kind: UnreplicatedKind) -> Inventory:
         return replace(self, objects=tuple(item for item in self.objects if item.kind is not kind))
 
-    def with_slots(self, slots: Iterable[Slot], *standbys: ServerFacts | None) -> Inventory:
-        """Add the primary's logical slots that one of these standbys lacks, and are not listed yet.
-
-        A failover slot is not lost only if each standby is seen to have a usable copy of it.
-        """
-        copies = [_synchronized_slots(standby) for standby in standbys]
-        listed = {item.name for item in self.of_kind(UnreplicatedKind.LOGICAL_SLOT)}
-        added = (
-            Unreplicated(UnreplicatedKind.LOGICAL_SLOT, slot.name)
-            for slot in slots
-            if slot.logical and not (slot.temporary or slot.name in listed)
-            if not slot.failover or any(slot.name not in names for names in copies)
-        )
-        return replace(self, objects=(*self.objects, *added))
+    def with_slots(self, fates: Iterable[SlotFate]) -> Inventory:
+        """Add the logical slots that a promotion harms, and remove those that it keeps."""
+        listed = {item.name: item for item in self.of_kind(UnreplicatedKind.LOGICAL_SLOT)}
+        for fate in fates:
+            if fate.outcome is SlotOutcome.KEPT:
+                listed.pop(fate.name, None)
+            elif fate.outcome is SlotOutcome.AT_RISK:
+                listed[fate.name] = Unreplicated(UnreplicatedKind.SLOT_AT_RISK, fate.name)
+            else:
+                listed.setdefault(fate.name, Unreplicated(UnreplicatedKind.LOGICAL_SLOT, fate.name))
+        others = self.without(UnreplicatedKind.LOGICAL_SLOT).objects
+        objects = (*others, *listed.values())
+        return self if set(objects) == set(self.objects) else replace(self, objects=objects)
 
     def affected(self, *, has_all_wal: bool) -> Inventory:
         """Return the objects in this inventory that lose data in a promotion.
@@ -70,8 +71,3 @@ class Inventory:
         Subscriptions are left out if the promoted standby has all the WAL.
         """
         return self.without(UnreplicatedKind.SUBSCRIPTION) if has_all_wal else self
-
-
-def _synchronized_slots(standby: ServerFacts | None) -> set[str]:
-    slots = () if standby is None else standby.slots
-    return {s.name for s in slots if s.synced and not s.temporary and s.wal_status != "lost"}

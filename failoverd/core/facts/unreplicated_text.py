@@ -13,6 +13,7 @@ MOST_NAMED = 5
 _NOUNS = {
     UnreplicatedKind.UNLOGGED_TABLE: "unlogged table",
     UnreplicatedKind.LOGICAL_SLOT: "logical slot",
+    UnreplicatedKind.SLOT_AT_RISK: "logical slot",
     UnreplicatedKind.SUBSCRIPTION: "subscription",
     UnreplicatedKind.UNINSPECTED_DATABASE: "database",
 }
@@ -20,6 +21,7 @@ _NOUNS = {
 _EFFECTS = {
     UnreplicatedKind.UNLOGGED_TABLE: "a switchover or failover empties the {}",
     UnreplicatedKind.LOGICAL_SLOT: "a switchover or failover drops the {}",
+    UnreplicatedKind.SLOT_AT_RISK: "a failover that loses WAL can make the {} skip changes",
     UnreplicatedKind.SUBSCRIPTION: "a failover that loses WAL can make the {} skip changes",
     UnreplicatedKind.UNINSPECTED_DATABASE: "the {} could not be inspected for unlogged tables",
 }
@@ -27,6 +29,7 @@ _EFFECTS = {
 _EXCEPTIONS = {
     UnreplicatedKind.UNLOGGED_TABLE: "the rows of the {}",
     UnreplicatedKind.LOGICAL_SLOT: "the {}",
+    UnreplicatedKind.SLOT_AT_RISK: "possibly changes for the consumer of the {}",
     UnreplicatedKind.SUBSCRIPTION: "possibly changes received by the {}",
     UnreplicatedKind.UNINSPECTED_DATABASE: "any unlogged tables in the uninspected {}",
 }
@@ -95,6 +98,12 @@ def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
                 f"{label} does not exist on {primary}. Create it there, then copy the data to its"
                 " consumer again, because a new slot delivers only later changes.",
                 psql_in(item.database, create) if item.plugin else "",
+            )
+        case UnreplicatedKind.SLOT_AT_RISK:
+            return (
+                f"{label} may have delivered changes that {primary} lacks, and may then skip new"
+                " ones without an error. Copy the data to its consumer again.",
+                "",
             )
         case UnreplicatedKind.SUBSCRIPTION:
             return (

@@ -2,8 +2,9 @@
 
 The standby that has received the most WAL wins, since it holds the most acknowledged commits. Ties
 are broken in this order: a standby that the others can follow, a synchronous standby, the same
-collations as the old primary, less WAL to replay (in steps of 16 MB), streaming directly from the
-primary, a higher `priority`, and finally the name. A deliberately delayed standby ranks last.
+collations as the old primary, more of its logical slots, less WAL to replay (in steps of 16 MB),
+streaming directly from the primary, a higher `priority`, and finally the name. A deliberately
+delayed standby ranks last.
 
 PostgreSQL pauses replay on a standby whose settings are lower than the primary's, and a promotion
 would shut that server down, so it is excluded. Replay paused by a user is not an obstacle, because
@@ -33,6 +34,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import ASKS_BYTES_S
 from failoverd.core.facts.keeper import KEEPER, KeptWal, is_keeper
+from failoverd.core.facts.logical_slots import logical, obstacle_to
 from failoverd.core.facts.loss_statement import NOT_KNOWN, unproven_loss_text
 from failoverd.core.facts.sync_guarantee import SyncGuarantee, parse_setting
 from failoverd.core.policy import Policy
@@ -177,15 +179,18 @@ class CandidateRank:
     """WAL received but not yet replayed. A promotion must replay it first."""
     cascades: bool
     priority: int
+    lost_slots: int = 0
+    """How many of the old primary's logical slots the standby would lack."""
 
     @property
-    def key(self) -> tuple[bool, int, int, bool, bool, int, bool, int, NodeName]:
+    def key(self) -> tuple[bool, int, int, bool, bool, int, int, bool, int, NodeName]:
         return (
             self.delayed,
             -self.position.bytes,
             self.stranded,
             not self.promised,
             not self.sorts_alike,
+            self.lost_slots,
             self.backlog_bytes // BACKLOG_STEP_BYTES,
             self.cascades,
             -self.priority,
@@ -220,6 +225,9 @@ def rank_candidate(
         backlog_bytes=0 if replayed is None else max(0, position - replayed),
         cascades=name in memory.upstreams,
         priority=policy.nodes[name].priority,
+        lost_slots=sum(
+            obstacle_to(slot, server, memory.version) is not None for slot in logical(memory.slots)
+        ),
     )
 
 
@@ -233,7 +241,8 @@ def why_ranked_lower(other: CandidateRank, first: CandidateRank) -> str:
         "has settings that more standbys can follow": first.stranded < other.stranded,
         "is a synchronous standby": first.promised and not other.promised,
         "has the same collations as the old primary": first.sorts_alike and not other.sorts_alike,
-        "has less WAL to replay": first.key[5] < other.key[5],
+        "keeps more logical slots": first.lost_slots < other.lost_slots,
+        "has less WAL to replay": first.key[6] < other.key[6],
         "streamed directly from the primary": other.cascades and not first.cascades,
         "has the higher priority": first.priority > other.priority,
     }

@@ -18,13 +18,14 @@ from failoverd.core.readiness import recovery_checks as recovery
 from failoverd.core.readiness import rehearsal_checks as rehearsal
 from failoverd.core.readiness import role_checks as role
 from failoverd.core.readiness import server_checks as server
+from failoverd.core.readiness import slot_survival
 from failoverd.core.readiness import standby_checks as standby
 from failoverd.core.readiness import unreplicated_checks as unreplicated
 from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdict, not_known
 
 ROWS: tuple[Row, ...] = (
     *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS, *difference.ROWS,
-    *unreplicated.ROWS, *rehearsal.ROWS, *role.ROWS,
+    *unreplicated.ROWS, *slot_survival.ROWS, *rehearsal.ROWS, *role.ROWS,
     *cluster.ROWS, *keeper.ROWS, *client.ROWS, *recovery.ROWS,
 )  # fmt: skip
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.logical_slots import fate_of, logical, obstacle_to
 from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.facts.unreplicated_text import LIST_UNLOGGED, MOST_NAMED, effects_of, psql_in
 from failoverd.core.readiness.fixes import Fix, as_postgres, here
@@ -23,25 +24,15 @@ def unreplicated_data(survey: Survey, node: NodeName) -> Check | None:
         return not_known(
             "failoverd's helper program on the node's host did not inspect the databases"
         )
-    primary = survey.view.server(node)
     candidates = (name for name in survey.standbys if not survey.policy.nodes[name].never)
-    standbys = filter(None, map(survey.view.server, candidates))
-    slots = [slot for slot in (() if primary is None else primary.slots) if slot.failover]
-    inventory = host.inventory.with_slots(slots, *standbys)
+    standbys = list(filter(None, map(survey.view.server, candidates)))
+    memory, inventory = survey.memory, host.inventory
+    for slot in logical(memory.slots) if standbys else ():
+        obstacles = (obstacle_to(slot, standby, memory.version) for standby in standbys)
+        inventory = inventory.with_slots([fate_of(slot, next(filter(None, obstacles), None))])
     if not inventory.objects:
         return passes("no unlogged table, logical slot or subscription is affected by a failover")
-    fixes = list(_fixes(node, host.inventory))
-    if inventory != host.inventory:
-        fixes.append(
-            here(_SYNCHRONIZE, "a failover slot is not synchronized; the standby's log says why")
-        )
-    return warns("; ".join(effects_of(inventory)), *fixes)
-
-
-_SYNCHRONIZE = (
-    "give each standby sync_replication_slots, hot_standby_feedback, primary_slot_name, and a"
-    " dbname in primary_conninfo"
-)
+    return warns("; ".join(effects_of(inventory)), *_fixes(node, inventory))
 
 
 def _fixes(node: NodeName, inventory: Inventory) -> Iterator[Fix]:
@@ -53,9 +44,7 @@ def _fixes(node: NodeName, inventory: Inventory) -> Iterator[Fix]:
             "if the table's rows must survive a failover; this locks and rewrites the table",
         )
     if inventory.of_kind(UnreplicatedKind.LOGICAL_SLOT):
-        query = "select slot_name, active_pid from pg_replication_slots where slot_type = 'logical'"
-        note = "then have each consumer use a failover slot (PostgreSQL 17), see docs/data-loss.md"
-        yield as_postgres(node, psql_in("postgres", query), note)
+        yield here("failoverd status", "this shows the fix for each logical slot")
     for subscription in inventory.of_kind(UnreplicatedKind.SUBSCRIPTION)[:MOST_NAMED]:
         name = sql_identifier(subscription.name)
         change = f"alter subscription {name} set (synchronous_commit = 'on')"

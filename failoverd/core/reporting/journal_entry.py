@@ -31,6 +31,7 @@ from failoverd.core.facts.cluster import (
     WallTime,
 )
 from failoverd.core.facts.divergence import Divergence
+from failoverd.core.facts.logical_slots import SlotFate
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.failover import salvage
@@ -233,6 +234,8 @@ class JournalEntry:
 
     This is set only in the entry that completes the failover.
     """
+    slot_fates: tuple[SlotFate, ...] = ()
+    """What became of each logical slot, if this entry completes a failover."""
 
     @property
     def statement(self) -> str:
@@ -300,6 +303,7 @@ def journal_entry(
         old_primary=_old_primary(before, after, outcome),
         old_primary_hold=hold_of(after, before.memory.primary) if succeeded else None,
         left_behind=before.left_behind if succeeded else Inventory(),
+        slot_fates=before.slot_fates if succeeded else (),
         restarts=restart_results(before, after),
         command=event_text(event)
         if number and isinstance(event, events.Command) and is_held

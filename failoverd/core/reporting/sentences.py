@@ -390,6 +390,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "system_identifier": "the system identifier",
     "timeline": "the timeline",
     "version": "the server version",
+    "slots_wait_for": "the standbys that failover slots wait for",
     "seen_healthy": "that the primary was healthy",
     "highest_epoch": "the number of the latest failover that is recorded on the database hosts",
     "calibrations": "that failoverd can see a server's PostgreSQL processes over SSH",

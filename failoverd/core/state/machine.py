@@ -43,6 +43,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.facts.keeper import KeeperReport, KeptWal
+from failoverd.core.facts.logical_slots import SlotFate, fate_of, logical, obstacle_to
 from failoverd.core.facts.sync_guarantee import Relaxation, SyncChange
 from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.policy import Mode, Policy
@@ -353,19 +354,38 @@ class Machine:
         )
 
     @property
+    def _promotion(self) -> Promoting | Confirming | None:
+        state = self.state.returns_to if isinstance(self.state, Blocked) else self.state
+        return state if isinstance(state, (Promoting, Confirming)) else None
+
+    @property
+    def _promotes_with_all_wal(self) -> bool:
+        # With synchronous replication, `loss.nothing` alone covers only acknowledged commits.
+        state = self._promotion
+        return (state is not None and state.loss.nothing and state.end is not None) or (
+            self.incident is not None and self.incident.trigger is Trigger.SWITCHOVER
+        )
+
+    @property
+    def slot_fates(self) -> tuple[SlotFate, ...]:
+        """Return what the current promotion does to each of the old primary's logical slots."""
+        state, memory = self._promotion, self.memory
+        if state is None:
+            return ()
+        report = self.view.report(state.candidate)
+        standby = report.server or report.last_server
+        is_held_back = memory.holds_back_consumers(state.candidate, self.requested_position)
+        may_be_ahead = not (self._promotes_with_all_wal or is_held_back)
+        return tuple(
+            fate_of(slot, obstacle_to(slot, standby, memory.version), may_be_ahead=may_be_ahead)
+            for slot in logical(memory.slots)
+        )
+
+    @property
     def left_behind(self) -> Inventory:
         """Return the objects, such as unlogged tables, that lose data in the current promotion."""
-        state = self.state.returns_to if isinstance(self.state, Blocked) else self.state
-        # With synchronous replication, `loss.nothing` alone covers only acknowledged commits.
-        has_all_wal = (
-            isinstance(state, (Promoting, Confirming))
-            and state.loss.nothing
-            and state.end is not None
-        ) or (self.incident is not None and self.incident.trigger is Trigger.SWITCHOVER)
-        promoted = [state.candidate] if isinstance(state, (Promoting, Confirming)) else []
-        standbys = (r.server or r.last_server for r in map(self.view.report, promoted))
-        inventory = self.memory.inventory.with_slots(self.memory.slots, *standbys)
-        return inventory.affected(has_all_wal=has_all_wal)
+        inventory = self.memory.inventory.with_slots(self.slot_fates)
+        return inventory.affected(has_all_wal=self._promotes_with_all_wal)
 
     def standbys(self, policy: Policy) -> tuple[NodeName, ...]:
         """Return every standby that answers, including those that cannot be promoted."""
@@ -558,6 +578,7 @@ def _after_promotion(
         timeline=state.confirmed.timeline,
         promise=None,
         slots=(),
+        slots_wait_for={},
         slots_owed=(*machine.memory.slots, *_slot_for_keeper(machine)),
         keep_from=machine.memory.keep_from
         and (state.confirmed.switch_point or machine.requested_position),
@@ -679,6 +700,7 @@ def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
         seen_healthy=False,
         forked=forks_after_adopting(previous, name, machine.view.nodes),
         promise=None,
+        slots_wait_for={},
     )
     others = {*machine.writers, machine.memory.primary} - {name, None}
     superseded = {n: _superseded_job(machine, n) for n in others if n is not None}

@@ -225,7 +225,7 @@ async def test_new_primary_gets_the_active_slots_and_a_checkpoint(failed_over):
     assert isinstance(result, PrimaryPrepared), result
     assert "slots created: streams" in result.evidence.sentence
     assert "inactive slots not created: idle" in result.evidence.sentence
-    assert "LOST with the old primary: reports" in result.evidence.sentence
+    assert "reports" not in result.evidence.sentence
     slot_names = postgres.sql(
         failed_over.pg2, "select slot_name from pg_replication_slots;"
     ).split()

@@ -130,6 +130,7 @@ def test_failover_slot_survives_and_lost_logical_slot_is_reported(lab, major):
     )
     assert primary.sql(slots) == "kept"
     assert int(primary.sql(DELIVERED, timeout_s=60)) >= account.acknowledged
-    assert "failover slots kept: kept" in w.daemon.log_text
-    assert "logical slots LOST with the old primary: gone" in w.daemon.log_text
+    report = lab.monitor.failoverd("report").stdout
+    assert f"Slot kept continues on {primary.name}" in report
+    assert "Slot gone is lost" in report
     until_synchronized(primary, [server for server in servers if server is not primary])

@@ -117,8 +117,8 @@ ELECTION = of(
     ),
     (
         "priority-before-position",
-        "            -self.position.bytes,\n            self.stranded,\n            not self.promised,\n            not self.sorts_alike,\n            self.backlog_bytes // BACKLOG_STEP_BYTES,\n            self.cascades,\n            -self.priority,\n",
-        "            -self.priority,\n            -self.position.bytes,\n            self.stranded,\n            not self.promised,\n            not self.sorts_alike,\n            self.backlog_bytes // BACKLOG_STEP_BYTES,\n            self.cascades,\n",
+        "            -self.position.bytes,\n            self.stranded,\n            not self.promised,\n            not self.sorts_alike,\n            self.lost_slots,\n            self.backlog_bytes // BACKLOG_STEP_BYTES,\n            self.cascades,\n            -self.priority,\n",
+        "            -self.priority,\n            -self.position.bytes,\n            self.stranded,\n            not self.promised,\n            not self.sorts_alike,\n            self.lost_slots,\n            self.backlog_bytes // BACKLOG_STEP_BYTES,\n            self.cascades,\n",
         "Priority goes before position.",
     ),
     (

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import ControlState, GateState, Lsn, Slot
+from failoverd.core.facts.cluster import ControlState, GateState, Lsn
+from failoverd.core.facts.logical_slots import SlotFate, SlotOutcome
 from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
 from failoverd.core.facts.unreplicated_text import effects_of
 from failoverd.core.state.effects import Checkpoint
@@ -14,9 +15,7 @@ from failoverd.observability.headline import account
 from failoverd.observability.incident_report import document, markdown
 from failoverd.observability.incident_summary import summary
 from tests.support.builders import HERE, PAIR, WORDS, cut_off, dead, watching
-from tests.support.readiness import healthy
 from tests.support.reported import reported
-from tests.support.scripted_failover import PG2
 
 POLICY = replace(PAIR, restart=False, can_rejoin=True)
 TABLE = Unreplicated(UnreplicatedKind.UNLOGGED_TABLE, "public.baskets", "shop")
@@ -69,33 +68,10 @@ def test_failover_names_the_subscription():
     assert cluster.machine.memory.inventory == Inventory((TABLE, SUBSCRIPTION))
 
 
-def test_polled_slot_is_added_unless_it_survives_or_is_temporary():
-    logical = Slot("new", True, "reserved", 0, logical=True)
-    slots = (
-        logical,
-        replace(logical, name=SLOT.name),
-        replace(logical, name="synchronized", failover=True),
-        replace(logical, name="copy", temporary=True),
-        replace(logical, name="pg2", logical=False),
-    )
-    assert [item.name for item in Inventory((SLOT,)).with_slots(slots).objects] == [
-        "reports",
-        "new",
-    ]
-
-
-def test_failover_slot_is_lost_unless_the_standby_has_a_usable_copy():
-    slot = Slot("cdc", True, "reserved", 0, logical=True, failover=True)
-    copy, standby = replace(slot, synced=True), healthy().view.server(PG2)
-
-    def is_lost(*slots):
-        return bool(Inventory().with_slots((slot,), replace(standby, slots=slots)).objects)
-
-    assert not is_lost(copy)
-    assert is_lost()
-    assert all(
-        map(is_lost, (slot, replace(copy, temporary=True), replace(copy, wal_status="lost")))
-    )
+def test_inventory_lists_each_lost_slot_once_and_no_kept_slot():
+    lost = [SlotFate(name, SlotOutcome.LOST) for name in (SLOT.name, "new")]
+    assert Inventory((SLOT,)).with_slots(lost).objects == (SLOT, Unreplicated(SLOT.kind, "new"))
+    assert Inventory((SLOT,)).with_slots([SlotFate(SLOT.name, SlotOutcome.KEPT)]) == Inventory()
 
 
 def test_long_list_of_tables_is_counted():

@@ -97,6 +97,11 @@ def standing(*, leads=False, **more):
     return LeadershipStatus("etcd", leads, **more)
 
 
+def with_logical_slot(survey):
+    slots = (Slot("cdc", True, "", None, logical=True),)
+    return replace(survey, memory=replace(survey.memory, slots=slots))
+
+
 def small_wal_disk(survey):
     unread = slot(active=False, retained_bytes=100 << 20)(survey)
     return of_host(PG1, wal_free_bytes=300 << 20)(unread)
@@ -262,9 +267,8 @@ BROKEN = [
      lambda s: of_server(PG2, held_transactions={"old": 20000})(
          sees(PG2, slots=(Slot("old", False, "reserved", 0),))(s)),
      WARN, "holds back vacuum by 20000", "pg_drop_"),
-    ("unreplicated_data",
-     sees(PG1, slots=(Slot("cdc", True, "reserved", 0, logical=True, failover=True),)), WARN,
-     "drops the logical slot cdc", "dbname"),
+    ("unreplicated_data", with_logical_slot, WARN, "drops the logical slot cdc", "status"),
+    ("slot_survival", with_logical_slot, WARN, "the slot cdc is lost", "17"),
     ("archiver", of_host(PG1, unarchived=400), WARN, "400 WAL files are waiting",
      "pg_stat_archiver"),
     ("settings", setting(PG2, "track_activities", "off"), WARN, "track_activities is off",
@@ -458,7 +462,7 @@ def test_healthy_pair_passes_every_check_with_a_message():
     ]
     assert worse == []
     assert all(check.sentence for check in results)
-    assert {check.name for check in results} == set(NAMES) - SYNCHRONOUS_ONLY
+    assert {check.name for check in results} == set(NAMES) - SYNCHRONOUS_ONLY - {"slot_survival"}
 
 
 @pytest.mark.parametrize(

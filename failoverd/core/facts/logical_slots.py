@@ -1,0 +1,104 @@
+"""Whether a logical replication slot survives the promotion of a given standby (rule 28).
+
+PostgreSQL 17 and later synchronize failover slots to standbys. A copy is usable only once it is
+persistent. Even then, a consumer that has received WAL which the promoted standby lacks skips later
+changes without an error. Only `synchronized_standby_slots` prevents that. Source: PostgreSQL
+documentation, "Replication Slot Synchronization".
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from failoverd.core.facts.cluster import ServerFacts, Slot
+
+SYNCHRONIZES_SINCE = 170000
+LOST = "lost"
+"""The `wal_status` of a slot that was invalidated, for whatever reason."""
+
+
+class Obstacle(enum.Enum):
+    """Why a standby would lack a slot after its promotion, even with all of the primary's WAL."""
+
+    INVALID = "the slot is invalidated"
+    OLD_VERSION = "PostgreSQL synchronizes slots only from version 17"
+    NOT_FAILOVER = "it is not a failover slot"
+    NO_ANSWER = "the standby does not respond"
+    WAL_LEVEL = "the standby's wal_level is not logical"
+    NOT_SET_UP = "the standby is not set up to synchronize slots"
+    NO_COPY = "the standby has not synchronized it"
+    TEMPORARY_COPY = "the standby's copy is temporary until the consumer has caught up"
+    INVALID_COPY = "the standby's copy is invalidated"
+
+
+def logical(slots: Iterable[Slot]) -> list[Slot]:
+    """Return the permanent logical slots."""
+    return [slot for slot in slots if slot.logical and not slot.temporary]
+
+
+def obstacle_to(slot: Slot, standby: ServerFacts | None, version: int) -> Obstacle | None:
+    """Return why the standby would lack one of the primary's slots, or None if it would have it."""
+    if slot.wal_status == LOST:
+        return Obstacle.INVALID
+    if version < SYNCHRONIZES_SINCE:
+        return Obstacle.OLD_VERSION
+    if not slot.failover:
+        return Obstacle.NOT_FAILOVER
+    return Obstacle.NO_ANSWER if standby is None else _obstacle_to_copy(slot, standby)
+
+
+def _obstacle_to_copy(slot: Slot, standby: ServerFacts) -> Obstacle | None:
+    copy = next((s for s in standby.slots if s.name == slot.name and s.synced), None)
+    if copy is not None and copy.wal_status == LOST:
+        return Obstacle.INVALID_COPY
+    if copy is not None:
+        return Obstacle.TEMPORARY_COPY if copy.temporary else None
+    settings = standby.slot_settings
+    if settings is not None and not settings.is_logical:
+        return Obstacle.WAL_LEVEL
+    return Obstacle.NO_COPY if is_set_up(standby) else Obstacle.NOT_SET_UP
+
+
+def is_set_up(standby: ServerFacts) -> bool:
+    """Return whether no setting that slot synchronization needs is known to be missing."""
+    settings = standby.slot_settings
+    return settings is None or (
+        settings.synchronizes and settings.has_dbname and bool(standby.primary_slot_name)
+    )
+
+
+class SlotOutcome(enum.StrEnum):
+    KEPT = "kept"
+    LOST = "lost"
+    AT_RISK = "at_risk"
+    """The slot exists, but its consumer may have received WAL that the failover lost."""
+
+
+@dataclass(frozen=True, slots=True)
+class SlotFate:
+    """What a promotion does to one of the old primary's logical slots."""
+
+    name: str
+    outcome: SlotOutcome
+    why: str = ""
+
+    def sentence(self, primary: str) -> str:
+        what = {
+            SlotOutcome.KEPT: f"continues on {primary}",
+            SlotOutcome.LOST: "is lost",
+            SlotOutcome.AT_RISK: f"exists on {primary}, but may skip changes",
+        }
+        return f"Slot {self.name} {what[self.outcome]}{self.why and f': {self.why}'}."
+
+
+AHEAD = "its consumer may have received WAL that the new primary lacks"
+
+
+def fate_of(slot: Slot, obstacle: Obstacle | None, *, may_be_ahead: bool = False) -> SlotFate:
+    if obstacle is not None:
+        return SlotFate(slot.name, SlotOutcome.LOST, obstacle.value)
+    if may_be_ahead:
+        return SlotFate(slot.name, SlotOutcome.AT_RISK, AHEAD)
+    return SlotFate(slot.name, SlotOutcome.KEPT)

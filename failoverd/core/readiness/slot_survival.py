@@ -1,0 +1,144 @@
+"""Say what each logical slot would survive and how to improve that, for `status` and `check`."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.facts.cluster import ClusterView, NodeName, Slot
+from failoverd.core.facts.logical_slots import Obstacle, logical, obstacle_to
+from failoverd.core.policy import Policy
+from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
+from failoverd.core.readiness.survey import Check, OfNode, Row, Survey, passes, warns
+from failoverd.text import listed, shell_word, sql_identifier, sql_literal
+
+
+class Survives(enum.StrEnum):
+    """The worst event that a slot survives if a given standby takes over."""
+
+    NOTHING = "nothing"
+    CRASH = "crash"
+    """A switchover, or any failover that leaves the old primary's disk readable."""
+    HOST_LOSS = "host_loss"
+
+
+@dataclass(frozen=True, slots=True)
+class Prospect:
+    survives: Survives
+    why: str = ""
+    fixes: tuple[Fix, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SlotProspects:
+    """What one slot survives with each standby that may be promoted."""
+
+    name: str
+    standbys: Mapping[NodeName, Prospect]
+    summary: str
+
+    @property
+    def fixes(self) -> list[Fix]:
+        return list(dict.fromkeys(fix for each in self.standbys.values() for fix in each.fixes))
+
+
+def slot_prospects(view: ClusterView, memory: Memory, policy: Policy) -> Iterator[SlotProspects]:
+    """Yield the prospects of each of the primary's logical slots."""
+    primary = memory.primary
+    if primary is None:
+        return
+    candidates = [n for n, node in sorted(policy.nodes.items()) if n != primary and not node.never]
+    for slot in logical(memory.slots):
+        standbys = {node: _prospect(slot, node, primary, view, memory) for node in candidates}
+        texts = {node: _text(prospect, primary) for node, prospect in standbys.items()}
+        if len(set(texts.values())) > 1:
+            summary = "; ".join(f"with {node}, {text}" for node, text in texts.items())
+        else:
+            summary = next(iter(texts.values()), "has no standby to move to")
+        yield SlotProspects(slot.name, standbys, summary + _waiting_text(slot, primary, view))
+
+
+def _text(prospect: Prospect, primary: NodeName) -> str:
+    host = f"the loss of {primary}'s host"
+    return {
+        Survives.NOTHING: f"is lost in a switchover or failover ({prospect.why})",
+        Survives.CRASH: f"survives a crash or switchover, but not {host} ({prospect.why})",
+        Survives.HOST_LOSS: f"survives a crash, a switchover or {host}",
+    }[prospect.survives]
+
+
+def _waiting_text(slot: Slot, primary: NodeName, view: ClusterView) -> str:
+    server = view.server(primary)
+    if server is None or server.slot_settings is None or not slot.failover:
+        return ""
+    idle = sorted(set(server.slot_settings.awaited) - {s.name for s in server.slots if s.active})
+    return f"; its consumer waits for the inactive slot {listed(idle)}" if idle else ""
+
+
+def _prospect(
+    slot: Slot, node: NodeName, primary: NodeName, view: ClusterView, memory: Memory
+) -> Prospect:
+    standby = view.server(node)
+    obstacle = obstacle_to(slot, standby, memory.version)
+    if obstacle is not None:
+        fix = _fix(obstacle, slot, node, primary, memory)
+        return Prospect(Survives.NOTHING, obstacle.value, (fix,))
+    if memory.holds_back_consumers(node, None if standby is None else standby.received_lsn):
+        return Prospect(Survives.HOST_LOSS)
+    names = ", ".join(sorted(map(memory.slot_of, {node, *memory.slots_wait_for})))
+    fix = alter_system(primary, "synchronized_standby_slots", sql_literal(names))
+    return Prospect(Survives.CRASH, "its consumer can get ahead of the standby", (fix,))
+
+
+def _fix(obstacle: Obstacle, slot: Slot, node: NodeName, primary: NodeName, memory: Memory) -> Fix:
+    alter = f"ALTER_REPLICATION_SLOT {sql_identifier(slot.name)} (FAILOVER true)"
+    turn_on = (f"alter system set {name} = on" for name in _STANDBY_SETTINGS)
+    read_log = here(f"look for 'slot' in the server log of {node}")
+    return {
+        Obstacle.INVALID: as_postgres(
+            primary,
+            psql(f"select pg_drop_replication_slot({sql_literal(slot.name)})"),
+            "then create the slot again and copy the data to its consumer",
+        ),
+        Obstacle.OLD_VERSION: here("upgrade to PostgreSQL 17 or later"),
+        Obstacle.NOT_FAILOVER: as_postgres(
+            primary,
+            f"psql -d 'dbname=postgres replication=database' -c {shell_word(alter)}",
+            "while the consumer is stopped; for a subscription, use ALTER SUBSCRIPTION ... SET"
+            " (failover = true) instead",
+        ),
+        Obstacle.NO_ANSWER: here(f"bring {node} back"),
+        Obstacle.WAL_LEVEL: alter_system(node, "wal_level", "logical", restart=True),
+        Obstacle.NOT_SET_UP: as_postgres(
+            node,
+            psql(*turn_on, RELOAD),
+            "also set primary_slot_name, and dbname in primary_conninfo",
+        ),
+        Obstacle.NO_COPY: here(f"make {node} stream directly from {primary}")
+        if node in memory.upstreams
+        else read_log,
+        Obstacle.TEMPORARY_COPY: here(
+            f"let the consumer of {slot.name} run until it has caught up"
+        ),
+        Obstacle.INVALID_COPY: read_log,
+    }[obstacle]
+
+
+_STANDBY_SETTINGS = ("sync_replication_slots", "hot_standby_feedback")
+
+
+def slot_survival(survey: Survey, node: NodeName) -> Check | None:
+    """Each logical slot survives a switchover, a crash and the loss of the primary's host."""
+    if node != survey.primary:
+        return None
+    slots = list(slot_prospects(survey.view, survey.memory, survey.policy))
+    if not slots:
+        return None
+    sentence = "; ".join(f"the slot {slot.name} {slot.summary}" for slot in slots)
+    fixes = dict.fromkeys(fix for slot in slots for fix in slot.fixes)
+    return warns(sentence, *fixes) if fixes else passes(sentence)
+
+
+ROWS: tuple[Row, ...] = (OfNode(slot_survival),)

@@ -1,0 +1,88 @@
+"""What each logical slot survives with each standby, and what the report says became of it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.cli.status import status_screen
+from failoverd.core.facts.cluster import SlotSettings
+from failoverd.core.facts.unreplicated import UnreplicatedKind
+from failoverd.core.failover.preconditions import trial_election
+from failoverd.core.state.effects import Salvage
+from failoverd.observability import incident_report
+from failoverd.observability.status_document import status_document
+from tests.support.builders import HERE, PG2, PG3, TRIO, gone, watching
+from tests.support.failover_stages import NOTHING
+from tests.support.logical_slots import CDC, COPY, END, Publishing, follower, publisher
+
+
+def status(daemon):
+    return status_document("main", daemon.machine, daemon.now, daemon.policy)
+
+
+@pytest.mark.parametrize(
+    ("primary", "standby", "survives", "why", "fix"),
+    [
+        (publisher("pg2"), follower(COPY), "host_loss", "", None),
+        (publisher(), follower(COPY), "crash", "get ahead", "synchronized_standby_slots = 'pg2'"),
+        (publisher("pg2"), follower(COPY, lag=9), "crash", "get ahead", "synchronized_standby"),
+        (publisher(), follower(), "nothing", "not synchronized", "server log of pg2"),
+        (publisher(), follower(CDC), "nothing", "not synchronized", "server log of pg2"),
+        (publisher(), follower(replace(COPY, temporary=True)), "nothing", "temporary", "caught up"),
+        (publisher(), follower(replace(COPY, wal_status="lost")), "nothing", "invalidated", "log"),
+        (publisher(), follower(settings=SlotSettings()), "nothing", "not set up", "feedback = on"),
+        (publisher(), follower(primary_slot_name=""), "nothing", "not set up", "primary_slot_name"),
+        (publisher(), follower(settings=SlotSettings(is_logical=False)), "nothing", "wal_level",
+         "wal_level = logical"),
+        (publisher(), gone(), "nothing", "does not respond", "pg2"),
+        (publisher(slot=replace(CDC, failover=False)), follower(), "nothing", "not a failover slot",
+         "FAILOVER true"),
+        (publisher(slot=replace(CDC, wal_status="lost")), follower(COPY), "nothing", "invalidated",
+         "pg_drop_replication_slot"),
+    ],
+)  # fmt: skip
+def test_status_says_what_the_slot_survives(primary, standby, survives, why, fix):
+    slot = status(Publishing().watches(primary, standby))["logical_slots"]["cdc"]
+    assert slot["standbys"][PG2]["survives"] == survives
+    assert why in slot["standbys"][PG2]["why"]
+    assert fix in slot["fixes"][0] if fix else slot["fixes"] == []
+
+
+def test_status_screen_names_each_standby_if_they_differ():
+    daemon = Publishing(TRIO).watches(publisher("pg2", "pg3"), follower(COPY), follower())
+    assert (
+        "Slot cdc: with pg2, survives a crash, a switchover or the loss of pg1's host; with pg3, is"
+        " lost in a switchover or failover (the standby has not synchronized it); its consumer"
+        " waits for the inactive slot pg3.\n  fix: look for"
+    ) in status_screen(status(daemon))
+
+
+def test_status_without_logical_slots_has_no_such_field():
+    assert "logical_slots" not in status(watching())
+
+
+@pytest.mark.parametrize(("lag", "winner"), [(0, PG3), (8, PG2)])
+def test_slot_breaks_only_a_tie_in_the_election(lag, winner):
+    daemon = Publishing(TRIO).watches(publisher(), follower(), follower(COPY, lag=lag))
+    assert trial_election(None, daemon.machine, TRIO).candidate == winner
+
+
+@pytest.mark.parametrize(
+    ("primary", "standby", "end", "outcome", "harmed"),
+    [
+        (publisher(), follower(COPY), END, "kept", []),
+        (publisher("pg2"), follower(COPY), None, "kept", []),
+        (publisher(), follower(COPY), None, "at_risk", [UnreplicatedKind.SLOT_AT_RISK]),
+        (publisher("pg2"), follower(), END, "lost", [UnreplicatedKind.LOGICAL_SLOT]),
+    ],
+)
+def test_report_says_what_became_of_the_slot(primary, standby, end, outcome, harmed):
+    daemon = Publishing().watches(primary, standby).crashes().fenced_at(end).froze({PG2: HERE})
+    entry = daemon.answered(Salvage, NOTHING).confirmed().entry
+    assert [item.kind for item in entry.left_behind.objects] == harmed
+    records = [(daemon.now.wall, entry)]
+    assert incident_report.document("main", 1, records)["logical_slots"][0]["outcome"] == outcome
+    assert "## Logical slots\n\n- Slot cdc " in incident_report.markdown("main", 1, records)
+    assert daemon.machine.memory.slots_wait_for == {}
