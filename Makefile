@@ -121,6 +121,10 @@ unattended: .venv/ready ## all unattended scenarios and their variants, on hosts
 keeper: .venv/ready ## test the keeper and `synchronous: strict` on lab hosts (root; LABS=2, ONLY=words)
 	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/keeper $(if $(ONLY),-k '$(ONLY)')
 
+.PHONY: slots
+slots: .venv/ready ## compare a subscriber and pg_recvlogical with the commit ledger through failovers (root; LABS=2, ONLY=words)
+	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/slots $(if $(ONLY),-k '$(ONLY)')
+
 .PHONY: safeguards harm
 safeguards: .venv/ready ## check that the start gate and the dead-man switch cause no outage and no second primary (root; LABS=3, ONLY=words)
 	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m lab tests/lab/safeguards --ignore=tests/lab/safeguards/test_harm.py \

@@ -98,6 +98,7 @@ clusters:
       stall: 10min                      # how long a replay, rewind or copy may make no progress
     synchronous: unmanaged              # or managed, or strict, which never commits asynchronously
     synchronous_count: 1
+    logical_slots: report               # or keep (docs/logical-slots.md)
     # keeper:                           # this host stores WAL and acknowledges commits (docs/keeper.md)
     #   directory: /var/lib/failoverd/wal   # holds table data
     #   max_size: 8GB

@@ -1635,6 +1635,11 @@ class Cluster(Section):
 
     The keeper counts as one. With `managed`, the number is lower while fewer are caught up.
     """
+    logical_slots: Literal["report", "keep"] = "report"
+    """Whether to `report` what logical slots would survive, or also `keep` them.
+
+    `keep` maintains slot synchronization on PostgreSQL 17 and later (docs/logical-slots.md).
+    """
     keeper: Keeper | None = None
     """Lets failoverd's host keep WAL and acknowledge commits (docs/keeper.md). `{}` enables it."""
     replication: Replication = Replication()

@@ -158,6 +158,7 @@ def to_policy(cluster: Cluster) -> Policy:
         synchronous_managed=cluster.synchronous != "unmanaged",
         synchronous_strict=cluster.synchronous == "strict",
         keeper=cluster.keeper is not None,
+        keeps_slots=cluster.logical_slots == "keep",
         synchronous_count=cluster.synchronous_count,
         dead_man=_dead_man(cluster),
         rejoin=cluster.rejoin,

@@ -29,6 +29,7 @@ from failoverd.core.failover.preconditions import needs_newer_look, retry_at
 from failoverd.core.failover.salvage import GONE
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.dead_man import lose_dead_man, record_dead_man
+from failoverd.core.reconcile.logical_slots import record_slot_change
 from failoverd.core.reconcile.nodes import diverged
 from failoverd.core.reconcile.primary_record import record_primary_record
 from failoverd.core.reconcile.rebuilds import record_rejoin
@@ -363,6 +364,7 @@ RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now],
     effects.MeasureDivergence: _record_divergence,
     effects.Redirect: _record_redirection,
     effects.SetSynchronous: _record_synchronous,
+    effects.MaintainSlots: record_slot_change,
     effects.ArmDeadMan: record_dead_man,
     effects.DisarmDeadMan: record_dead_man,
     effects.SetGate: record_gate,

@@ -177,6 +177,8 @@ class Policy:
     """The longest time that a power-off can take: the timeouts of all fence agents and commands."""
     synchronous_strict: bool = False
     keeper: bool = False
+    keeps_slots: bool = False
+    """Whether `logical_slots` is `keep`."""
 
     @property
     def threshold_s(self) -> float:

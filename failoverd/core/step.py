@@ -75,7 +75,7 @@ def update_duties(machine: Machine, event: events.Event, now: Now, policy: Polic
             machine = update_split_brain(machine, policy)
             machine = update_node_jobs(machine, policy)
             machine = update_keep_from(update_sync_standbys(machine, policy), policy)
-            machine = update_logical_slots(machine, policy)
+            machine = update_logical_slots(machine, now, policy)
         machine = update_restarts(machine, now, policy)
     if isinstance(event, (events.Observed, events.DeadlinePassed)):
         machine = update_rejoins(forget_old_results(machine, policy), now, policy)

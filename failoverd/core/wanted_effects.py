@@ -15,6 +15,7 @@ from failoverd.core.failover.salvage import known_end
 from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import arm_effects, disarm_effects, standbys_counted_on
+from failoverd.core.reconcile.logical_slots import slot_effects
 from failoverd.core.reconcile.nodes import (
     node_job_effects,
     pending_thaws,
@@ -105,7 +106,11 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
             return (effects.Confirm(candidate, machine.memory.timeline, waits),)
         case states.Settling(primary=primary):
             # Prepare the new primary immediately, before it removes WAL that the standbys need.
-            node_effects = (*thaw_effects(machine), *node_job_effects(machine))
+            node_effects = (
+                *slot_effects(machine),
+                *thaw_effects(machine),
+                *node_job_effects(machine),
+            )
             redirects = redirect if machine.targets else (effects.Redirect(primary),)
             return (
                 *redirects,
@@ -115,7 +120,12 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
             return tuple(reverting_effects(state, machine, disarm, redirect))
         case states.Watching():
             redirect = () if keeps_clients_paused(machine) else redirect
-            return (*upkeep_effects(machine, policy), *redirect, *(arm_effects(machine) or disarm))
+            return (
+                *upkeep_effects(machine, policy),
+                *slot_effects(machine),
+                *redirect,
+                *(arm_effects(machine) or disarm),
+            )
         case states.Suspect() | states.Blocked(returns_to=None):
             return (*upkeep_effects(machine, policy), *disarm)
         case states.Blocked(returns_to=states.Fencing() as again) if (

@@ -22,6 +22,7 @@ from failoverd.effects.fence import fence
 from failoverd.effects.freeze import freeze, read_settings, thaw
 from failoverd.effects.guard import keep_down, quarantine, retire, unfence, unguard
 from failoverd.effects.keeper import freeze_keeper
+from failoverd.effects.maintain_slots import maintain_slots
 from failoverd.effects.measure_loss import measure, measure_divergence
 from failoverd.effects.planned_restart import stop_and_start
 from failoverd.effects.prepare_primary import prepare_primary, set_synchronous
@@ -77,6 +78,7 @@ PERFORMED_BY: Mapping[type[effects.Effect], Callable[[Any, EffectContext], Await
     effects.DisarmDeadMan: disarm,
     effects.MeasureDivergence: measure_divergence,
     effects.SetSynchronous: set_synchronous,
+    effects.MaintainSlots: maintain_slots,
     effects.SetGate: set_gate,
     effects.WriteRecord: write_record,
     effects.Restart: restart,

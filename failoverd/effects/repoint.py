@@ -91,9 +91,9 @@ async def repoint(effect: Repoint, context: EffectContext) -> Repointed:
             "an earlier failover detached the standby from the primary, and this daemon does not"
             " have its original replication settings"
         )
-    slot = _own_setting(SLOT, effect.saved, current)
+    slot = own_setting(SLOT, effect.saved, current)
     try:
-        conninfo = _conninfo(_own_setting(CONNINFO, effect.saved, current), upstream)
+        conninfo = _conninfo(own_setting(CONNINFO, effect.saved, current), upstream)
     except NotUnderstood as error:
         raise attempt.not_done(str(error), advice=_manual_advice(node, upstream)) from None
     if slot and not SLOT_NAME.fullmatch(slot):
@@ -102,12 +102,12 @@ async def repoint(effect: Repoint, context: EffectContext) -> Repointed:
     login = asyncio.create_task(try_credentials(attempt, conninfo, upstream))
     try:
         await _create_slot(attempt, slot, upstream)
-        await _follow(attempt, conninfo, slot, effect.saved)
+        await follow(attempt, conninfo, slot, effect.saved)
         credentials = await login
     finally:
         login.cancel()
     if credentials.fallback:
-        await _follow(attempt, credentials.fallback, slot, effect.saved)
+        await follow(attempt, credentials.fallback, slot, effect.saved)
     with_slot = f" with its slot {slot}" if slot else ""
     sentence = f"{node.name} is now configured to follow {upstream.name}{with_slot}"
     dropped = await drop_unused_slots(attempt, slot, upstream.name)
@@ -128,7 +128,7 @@ async def _create_slot(attempt: Attempt, slot: str, upstream: Node) -> None:
         raise attempt.not_done(why, "no_slot")
 
 
-async def _follow(attempt: Attempt, conninfo: str, slot: str, saved: SavedSettings | None) -> None:
+async def follow(attempt: Attempt, conninfo: str, slot: str, saved: SavedSettings | None) -> None:
     delays = [pair for pair in saved.values if pair[0] in DELAYS] if saved else []
     settings = settings_to_restore([(CONNINFO, conninfo), (SLOT, slot), *delays])
     attempt.done(await attempt.act_now("follow", attempt.context.limits.freeze_s, **settings))
@@ -143,7 +143,7 @@ def _conninfo(own: str, upstream: Node) -> str:
     return conninfo_to(own, upstream.upstream_host, upstream.address.port)
 
 
-def _own_setting(setting: str, saved: SavedSettings | None, current: HostAnswer) -> str:
+def own_setting(setting: str, saved: SavedSettings | None, current: HostAnswer) -> str:
     """Return the value that a standby's setting had before failoverd detached the standby.
 
     If it was not detached, return the current value.

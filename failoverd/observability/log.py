@@ -322,7 +322,7 @@ def _needs_operator(before: Machine, after: Machine) -> bool:
 def _is_routine(event: Event, after: Machine, kind: EntryKind) -> bool:
     """Return whether an event of this kind is routine, rather than a sign of a new problem."""
     match kind:
-        case EntryKind.TARGET | EntryKind.KNOWLEDGE | EntryKind.RESTART:
+        case EntryKind.TARGET | EntryKind.KNOWLEDGE | EntryKind.RESTART | EntryKind.SLOTS:
             return False
         case EntryKind.DEAD_MAN:
             phase = None if after.dead_man is None else after.dead_man.phase

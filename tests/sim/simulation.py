@@ -7,6 +7,7 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 
 from failoverd.core.facts.cluster import NodeName
+from failoverd.core.reconcile.logical_slots import AWAY_LIMIT_S
 from failoverd.core.state.states import name_of
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone
 from tests.sim.faults.catalog import Stage, inject, over_at
@@ -16,6 +17,7 @@ from tests.sim.model.applications import writes, writes_through
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.keeper import Keeper
 from tests.sim.model.kernel import Kernel
+from tests.sim.model.logical_slots import LogicalSlots
 from tests.sim.model.plan import INSTALLATIONS, Plan, plan_of
 from tests.sim.model.postgres import FOREIGN_SYSTEM, Host, Server
 from tests.sim.model.repairs import end_all_faults, rebuilds
@@ -62,6 +64,9 @@ class Simulation:
             self.world.keeper = Keeper(self.world, "d1", plan.keeper_records)
         if plan.policy.keeper or plan.policy.synchronous_strict:
             self.kernel.spawn(self.world.retransmit())
+        if plan.logical_version:
+            self.world.logical = LogicalSlots(self.world, plan.logical_version, {names[0]})
+            self.kernel.spawn(self.world.logical.run())
         self.daemons: list[Daemon] = []
         self.invariants = Invariants(self.world, self.daemons, metrics=plan.seed % 10 == 0)
         for n in range(plan.daemons):
@@ -170,6 +175,12 @@ class Simulation:
             if self.plan.is_harmless and not (first.life == 1 and first.postmaster):
                 self.invariants.fail(f"{first.name} was stopped, although nothing was wrong")
             self._check_longest_wait()
+            if self.world.logical is not None and rest.settled:
+                # The consumer may wait for a standby until that is released.
+                written = max(len(server.wal) for server in self.world.servers())
+                is_behind = len(self.world.logical.consumed) + 10 < written
+                self.kernel.run_until(self.kernel.now + (AWAY_LIMIT_S if is_behind else 0) + 5.0)
+                self.invariants.slots.check_outcome(self.daemons[0])
         except AssertionError as broken:
             outcome.broken = str(broken) or repr(broken)
         except Exception as bug:  # noqa: BLE001  # any exception would crash the daemon

@@ -10,6 +10,7 @@ from failoverd.core.state.effects import Confirm, Fence, Promote
 from failoverd.core.state.results import Fenced, Promoted
 from tests.support.builders import (
     HERE,
+    PAIR,
     PG2,
     PG3,
     WORDS,
@@ -22,6 +23,7 @@ from tests.support.builders import (
 )
 from tests.support.failover_stages import CONFIRMED
 
+KEEP = replace(PAIR, keeps_slots=True)
 CDC = Slot("cdc", True, "reserved", 0, logical=True, failover=True)
 COPY = replace(CDC, active=False, synced=True)
 SET_UP = SlotSettings(synchronizes=True)
@@ -36,7 +38,7 @@ def publisher(*awaited, slot=CDC, standbys=(PG2,), version=170005, lsn=HERE):
         version=version,
         slots=(*filter(None, [slot]), *physical),
         senders=tuple(sender(node, lsn=lsn) for node in standbys),
-        slot_settings=SlotSettings(awaited=awaited),
+        slot_settings=replace(SET_UP, awaited=awaited),
     )
 
 

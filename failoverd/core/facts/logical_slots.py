@@ -20,7 +20,7 @@ LOST = "lost"
 
 
 class Obstacle(enum.Enum):
-    """Why a standby would lack a slot after its promotion, even with all of the primary's WAL."""
+    """Why a standby would lack a slot after its promotion."""
 
     INVALID = "the slot is invalidated"
     OLD_VERSION = "PostgreSQL synchronizes slots only from version 17"
@@ -31,6 +31,7 @@ class Obstacle(enum.Enum):
     NO_COPY = "the standby has not synchronized it"
     TEMPORARY_COPY = "the standby's copy is temporary until the consumer has caught up"
     INVALID_COPY = "the standby's copy is invalidated"
+    AHEAD = "its consumer may have received WAL that the new primary lacks"
 
 
 def logical(slots: Iterable[Slot]) -> list[Slot]:
@@ -93,12 +94,9 @@ class SlotFate:
         return f"Slot {self.name} {what[self.outcome]}{self.why and f': {self.why}'}."
 
 
-AHEAD = "its consumer may have received WAL that the new primary lacks"
-
-
 def fate_of(slot: Slot, obstacle: Obstacle | None, *, may_be_ahead: bool = False) -> SlotFate:
     if obstacle is not None:
         return SlotFate(slot.name, SlotOutcome.LOST, obstacle.value)
     if may_be_ahead:
-        return SlotFate(slot.name, SlotOutcome.AT_RISK, AHEAD)
+        return SlotFate(slot.name, SlotOutcome.AT_RISK, Obstacle.AHEAD.value)
     return SlotFate(slot.name, SlotOutcome.KEPT)

@@ -70,6 +70,7 @@ REHEARSALS: Mapping[type[effects.Effect], Rehearsal] = {
     ),
     effects.Thaw: _WRITE_SETTINGS,
     effects.SetSynchronous: _WRITE_SETTINGS,
+    effects.MaintainSlots: _WRITE_SETTINGS,
     effects.Salvage: _READ_WAL,
     effects.MeasureLoss: _READ_WAL,
     effects.MeasureDivergence: _READ_WAL,

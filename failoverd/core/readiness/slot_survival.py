@@ -10,7 +10,7 @@ from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ClusterView, NodeName, Slot
 from failoverd.core.facts.logical_slots import Obstacle, logical, obstacle_to
 from failoverd.core.policy import Policy
-from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
+from failoverd.core.readiness.fixes import Fix, alter_system, as_postgres, here, psql
 from failoverd.core.readiness.survey import Check, OfNode, Row, Survey, passes, warns
 from failoverd.text import listed, shell_word, sql_identifier, sql_literal
 
@@ -51,7 +51,7 @@ def slot_prospects(view: ClusterView, memory: Memory, policy: Policy) -> Iterato
         return
     candidates = [n for n, node in sorted(policy.nodes.items()) if n != primary and not node.never]
     for slot in logical(memory.slots):
-        standbys = {node: _prospect(slot, node, primary, view, memory) for node in candidates}
+        standbys = {node: _prospect(slot, node, view, memory, policy) for node in candidates}
         texts = {node: _text(prospect, primary) for node, prospect in standbys.items()}
         if len(set(texts.values())) > 1:
             summary = "; ".join(f"with {node}, {text}" for node, text in texts.items())
@@ -78,23 +78,30 @@ def _waiting_text(slot: Slot, primary: NodeName, view: ClusterView) -> str:
 
 
 def _prospect(
-    slot: Slot, node: NodeName, primary: NodeName, view: ClusterView, memory: Memory
+    slot: Slot, node: NodeName, view: ClusterView, memory: Memory, policy: Policy
 ) -> Prospect:
-    standby = view.server(node)
+    standby, primary = view.server(node), memory.primary
+    assert primary is not None
     obstacle = obstacle_to(slot, standby, memory.version)
-    if obstacle is not None:
-        fix = _fix(obstacle, slot, node, primary, memory)
-        return Prospect(Survives.NOTHING, obstacle.value, (fix,))
-    if memory.holds_back_consumers(node, None if standby is None else standby.received_lsn):
+    if obstacle is None and standby and memory.holds_back_consumers(node, standby.received_lsn):
         return Prospect(Survives.HOST_LOSS)
-    names = ", ".join(sorted(map(memory.slot_of, {node, *memory.slots_wait_for})))
-    fix = alter_system(primary, "synchronized_standby_slots", sql_literal(names))
-    return Prospect(Survives.CRASH, "its consumer can get ahead of the standby", (fix,))
+    if node in memory.upstreams and obstacle in (None, Obstacle.NOT_SET_UP, Obstacle.NO_COPY):
+        fix = here(f"make {node} stream directly from {primary}")
+    elif obstacle in (None, Obstacle.NOT_SET_UP):
+        fix = _AUTOMATIC if policy.keeps_slots else _KEEP
+    else:
+        fix = _fix(obstacle, slot, node, primary)
+    if obstacle is None:
+        return Prospect(Survives.CRASH, "its consumer can get ahead of the standby", (fix,))
+    return Prospect(Survives.NOTHING, obstacle.value, (fix,))
 
 
-def _fix(obstacle: Obstacle, slot: Slot, node: NodeName, primary: NodeName, memory: Memory) -> Fix:
+_KEEP = here("set logical_slots: keep", "then run: failoverd reload")
+_AUTOMATIC = here("wait until the standby keeps up", "if this persists, see failoverd's log")
+
+
+def _fix(obstacle: Obstacle, slot: Slot, node: NodeName, primary: NodeName) -> Fix:
     alter = f"ALTER_REPLICATION_SLOT {sql_identifier(slot.name)} (FAILOVER true)"
-    turn_on = (f"alter system set {name} = on" for name in _STANDBY_SETTINGS)
     read_log = here(f"look for 'slot' in the server log of {node}")
     return {
         Obstacle.INVALID: as_postgres(
@@ -111,22 +118,12 @@ def _fix(obstacle: Obstacle, slot: Slot, node: NodeName, primary: NodeName, memo
         ),
         Obstacle.NO_ANSWER: here(f"bring {node} back"),
         Obstacle.WAL_LEVEL: alter_system(node, "wal_level", "logical", restart=True),
-        Obstacle.NOT_SET_UP: as_postgres(
-            node,
-            psql(*turn_on, RELOAD),
-            "also set primary_slot_name, and dbname in primary_conninfo",
-        ),
-        Obstacle.NO_COPY: here(f"make {node} stream directly from {primary}")
-        if node in memory.upstreams
-        else read_log,
+        Obstacle.NO_COPY: read_log,
         Obstacle.TEMPORARY_COPY: here(
             f"let the consumer of {slot.name} run until it has caught up"
         ),
         Obstacle.INVALID_COPY: read_log,
     }[obstacle]
-
-
-_STANDBY_SETTINGS = ("sync_replication_slots", "hot_standby_feedback")
 
 
 def slot_survival(survey: Survey, node: NodeName) -> Check | None:

@@ -1,35 +1,180 @@
-"""Track the standbys that no consumer of a failover slot can get ahead of (rule 28)."""
+"""Keep failover slots synchronized, and their consumers behind the standbys (rule 28).
+
+`synchronized_standby_slots` waits for all the slots that it names, so one dead standby stops every
+consumer. With `logical_slots: keep` it therefore names only the standbys that keep up. Before a
+name is removed, the journal records that consumers no longer wait for that standby.
+
+Without that key, the setting is only observed. Without logical slots, nothing here runs.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import NodeName, ServerFacts
-from failoverd.core.policy import Policy
-from failoverd.core.state.machine import Machine
+from failoverd.core.diagnosis.memory import streams_directly
+from failoverd.core.facts.cluster import NodeName, Now, ServerFacts, is_due, next_retry
+from failoverd.core.facts.logical_slots import LOST, is_set_up
+from failoverd.core.policy import Mode, Policy
+from failoverd.core.reconcile.nodes import streams_on
+from failoverd.core.reconcile.sync_standbys import note_progress
+from failoverd.core.state import results
+from failoverd.core.state.effects import MaintainSlots
+from failoverd.core.state.events import Replied
+from failoverd.core.state.machine import Machine, mode_of, with_epoch
+from failoverd.core.state.recovery import SlotChange
+from failoverd.text import listed
+
+AWAY_LIMIT_S = 30.0
+"""How long consumers wait for a standby that makes no progress."""
+
+RETRY_S, LONGEST_RETRY_S = 2.0, 60.0
 
 
-def update_logical_slots(machine: Machine, policy: Policy) -> Machine:
-    """Record the standbys for which the primary's failover slots wait, by the latest poll."""
+def update_logical_slots(machine: Machine, now: Now, policy: Policy) -> Machine:
+    """Request the changes that the latest poll calls for, and record whom consumers wait for."""
     memory = machine.memory
-    if not (memory.slots_wait_for or any(slot.failover for slot in memory.slots)):
+    has_work = memory.slots_wait_for or machine.unsafe_slots or machine.slot_changes
+    if not (has_work or _has_failover_slots(machine)):
         return machine
     primary = machine.view.server(memory.primary)
     if primary is None or primary.in_recovery or primary.written_lsn is None:
         return machine
+    was_changing = memory.primary in machine.slot_changes
+    may_act = machine.paused_by is None and mode_of(machine, policy) is not Mode.OBSERVE
+    if may_act and (policy.keeps_slots or machine.unsafe_slots):
+        machine = _request_changes(machine, primary, now, policy)
+    else:
+        machine = replace(machine, slot_changes={})
     waits = {
         node: memory.slots_wait_for.get(node, primary.written_lsn)
         for node in _awaited(machine, primary, policy)
+        # The poll may not show a change that has just been made.
+        if node in memory.slots_wait_for or not was_changing
     }
-    if waits == memory.slots_wait_for:
-        return machine
-    return replace(machine, memory=replace(memory, slots_wait_for=waits))
+    return replace(machine, memory=replace(machine.memory, slots_wait_for=waits))
+
+
+def _has_failover_slots(machine: Machine) -> bool:
+    return any(slot.failover for slot in machine.memory.slots)
 
 
 def _awaited(machine: Machine, primary: ServerFacts, policy: Policy) -> list[NodeName]:
-    """Return the standbys whose slots the primary's `synchronized_standby_slots` names."""
+    """Return the standbys that `synchronized_standby_slots` names, and is not about to drop."""
     memory, settings = machine.memory, primary.slot_settings
-    if settings is None or not any(slot.failover for slot in memory.slots):
+    if settings is None or not _has_failover_slots(machine):
         return []
+    names, change = set(settings.awaited), machine.slot_changes.get(machine.primary_report.name)
+    if change is not None and change.request.awaited is not None:
+        names &= set(change.request.awaited)
     standbys = sorted(policy.nodes.keys() - {memory.primary, *memory.upstreams})
-    return [node for node in standbys if memory.slot_of(node) in settings.awaited]
+    return [node for node in standbys if memory.slot_of(node) in names]
+
+
+def _request_changes(machine: Machine, primary: ServerFacts, now: Now, policy: Policy) -> Machine:
+    """Replace each node's change once it has been answered and has had time to take effect."""
+    name = machine.primary_report.name
+    # A slot that is gone from the primary may be created again, and must not be dropped then.
+    if not {slot.name for slot in primary.slots} & set(machine.unsafe_slots.get(name, ())):
+        machine = machine.with_unsafe_slots(name, ())
+    if policy.keeps_slots and _has_failover_slots(machine):
+        machine = note_progress(machine, primary, policy)
+    machine = with_epoch(machine)
+    changes: dict[NodeName, SlotChange] = {}
+    for node in policy.nodes:
+        old = machine.slot_changes.get(node)
+        if old is not None and not is_due(old.retry_at, now):
+            changes[node] = old
+        elif request := _wanted_change(machine, node, primary, policy):
+            is_retry = old is not None and replace(old.request, attempt=0) == request
+            attempt = old.request.attempt + 1 if old is not None and is_retry else 0
+            changes[node] = SlotChange(replace(request, attempt=attempt))
+    return replace(machine, slot_changes=changes)
+
+
+def _wanted_change(
+    machine: Machine, node: NodeName, primary: ServerFacts, policy: Policy
+) -> MaintainSlots | None:
+    server, nothing = machine.view.server(node), MaintainSlots(node, machine.epoch)
+    if server is None or machine.kept_out(node):
+        return None
+    if node in machine.unsafe_slots:
+        return replace(nothing, drop=machine.unsafe_slots[node])
+    settings = server.slot_settings
+    if settings is None or not (policy.keeps_slots and _has_failover_slots(machine)):
+        return None
+    followers = {n: machine.memory.slot_of(n) for n in _followers(machine, policy)}
+    existing = {slot.name for slot in primary.slots if not slot.logical}
+    if server is primary:
+        missing = tuple(sorted(set(followers.values()) - existing))
+        awaited = tuple(sorted(_slots_to_await(machine, primary, policy)))
+        is_done = settings.synchronizes and awaited == settings.awaited and not missing
+        return None if is_done else replace(nothing, awaited=awaited, create=missing)
+    if followers.get(node) not in existing or (is_set_up(server) and not settings.awaited):
+        return None
+    # A standby names no slot, because early releases of PostgreSQL 17 reject one that it lacks.
+    is_connected = settings.has_dbname and server.primary_slot_name
+    return replace(nothing, awaited=(), stream_from="" if is_connected else followers[node])
+
+
+def _followers(machine: Machine, policy: Policy) -> Iterator[NodeName]:
+    """Yield the candidates that are able to synchronize slots now.
+
+    Early releases of PostgreSQL 17 shut down if that is enabled while `wal_level` is not logical.
+    """
+    primary = machine.primary_report.name
+    for node in policy.nodes.keys() - {primary, *machine.jobs, *machine.saved}:
+        report = machine.view.report(node)
+        settings = None if report.server is None else report.server.slot_settings
+        if settings is None or not settings.is_logical or policy.nodes[node].never:
+            continue
+        if streams_on(report.server, machine.memory) and streams_directly(report, primary, policy):
+            yield node
+
+
+def _slots_to_await(machine: Machine, primary: ServerFacts, policy: Policy) -> Iterator[str]:
+    """Yield the slots of the candidates that keep up, or are named and were away only briefly."""
+    memory, slots = machine.memory, {slot.name: slot for slot in primary.slots}
+    named = () if primary.slot_settings is None else primary.slot_settings.awaited
+    for node in policy.nodes.keys() & memory.keeping.keys() - memory.maintenance.keys():
+        slot, away = slots.get(memory.slot_of(node)), memory.keeping[node].away_since
+        if slot is None or slot.logical or slot.wal_status == LOST:
+            continue
+        if policy.nodes[node].never or machine.kept_out(node):
+            continue
+        is_brief = away is not None and primary.seen_at - away < AWAY_LIMIT_S
+        if (away is None and slot.active) or (is_brief and slot.name in named):
+            yield slot.name
+
+
+def slot_effects(machine: Machine) -> Iterator[MaintainSlots]:
+    """Yield the requested changes that have not been answered."""
+    for _, change in sorted(machine.slot_changes.items()):
+        if change.retry_at is None:
+            yield change.request
+
+
+def record_slot_change(
+    machine: Machine, reply: Replied, effect: MaintainSlots, now: Now
+) -> Machine:
+    """Record the reply to a change. A later poll shows whether it must be repeated."""
+    change = machine.slot_changes.get(effect.node)
+    if change is None or change.request != effect:
+        return machine
+    if effect.drop and isinstance(reply.result, results.SlotsMaintained):
+        machine = machine.with_unsafe_slots(effect.node, ())
+    change = SlotChange(effect, next_retry(now, effect.attempt, RETRY_S, LONGEST_RETRY_S))
+    return replace(machine, slot_changes={**machine.slot_changes, effect.node: change})
+
+
+def released_standbys_text(before: Machine, after: Machine) -> str:
+    """Announce that consumers will no longer wait for a standby, or return ""."""
+    released = sorted(before.memory.slots_wait_for.keys() - after.memory.slots_wait_for.keys())
+    if not released or before.memory.primary != after.memory.primary:
+        return ""
+    if not _has_failover_slots(after):
+        return ""
+    return (
+        f"The consumers of failover slots no longer wait for {listed(released)}. A failover that"
+        " loses WAL can now break them."
+    )

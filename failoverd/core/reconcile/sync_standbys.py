@@ -37,7 +37,7 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
         return machine  # Its name is not known yet.
     current = report.server.synchronous_standby_names
     if policy.synchronous_managed:
-        machine = _note_progress(machine, report.server, policy)
+        machine = note_progress(machine, report.server, policy)
         wanted = sync_setting(
             machine, policy, report.name, _available(machine, report.server, policy)
         )
@@ -122,7 +122,7 @@ def _confirm_in_force(machine: Machine, server: ServerFacts) -> Machine:
     return machine
 
 
-def _note_progress(machine: Machine, primary: ServerFacts, policy: Policy) -> Machine:
+def note_progress(machine: Machine, primary: ServerFacts, policy: Policy) -> Machine:
     """Record for each standby, and for the keeper, whether it keeps up."""
     memory = machine.memory
     names = {n: memory.name_on_primary(n).lower() for n in policy.nodes if n != memory.primary}

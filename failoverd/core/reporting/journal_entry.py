@@ -41,6 +41,7 @@ from failoverd.core.failover.salvage import exact_loss
 from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import dead_man_change_text
+from failoverd.core.reconcile.logical_slots import released_standbys_text
 from failoverd.core.reconcile.restarts import restart_change_text
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.advice import advice_to_unblock
@@ -143,6 +144,8 @@ class EntryKind(enum.StrEnum):
     """An entry for a server that is being restarted, or that failoverd gave up restarting."""
     SYNCHRONOUS = "synchronous"
     """failoverd chose a new set of synchronous standbys."""
+    SLOTS = "slots"
+    """The consumers of failover slots no longer wait for a standby."""
     KNOWLEDGE = "knowledge"
     """An entry that only stores a new fact about the cluster, so that it survives a restart."""
 
@@ -355,6 +358,7 @@ def entry_parts(
         (EntryKind.DEAD_MAN, not _failed_to_disarm(event) and dead_man_change_text(before, after)),
         (EntryKind.COMMAND, not is_relax and relaxation_end_text(before, after, policy)),
         (EntryKind.SYNCHRONOUS, _synchronous_text(before, after, policy)),
+        (EntryKind.SLOTS, released_standbys_text(before, after)),
     )
     parts += [EntryPart(kind, text) for kind, text in others if isinstance(text, str)]
     return [part for part in parts if part.text]
@@ -525,6 +529,8 @@ def _kind(before: Machine, event: events.Event, after: Machine, policy: Policy) 
             return EntryKind.RESTART
         case events.Observed() if _synchronous_text(before, after, policy):
             return EntryKind.SYNCHRONOUS
+        case events.Observed() if released_standbys_text(before, after):
+            return EntryKind.SLOTS
         case events.Observed() if before.diagnosis is not after.diagnosis:
             return EntryKind.DIAGNOSIS
         case events.Observed() if misdirected_text(before, after):

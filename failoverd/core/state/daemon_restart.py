@@ -71,6 +71,7 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
         },
         targets_seen={},
         keeper_seen=None,
+        slot_changes={},
         gates={
             node: replace(gate, since=Instant(0.0), retry_at=None)
             for node, gate in machine.gates.items()

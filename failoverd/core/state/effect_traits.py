@@ -116,6 +116,9 @@ TRAITS: Mapping[type[effects.Effect], EffectTraits] = {
     effects.SetSynchronous: EffectTraits(
         "change the synchronous standbys of {node}",
         Queue.SYNCHRONOUS, Awaited.BY_STATE, Starts.NEVER),
+    effects.MaintainSlots: EffectTraits(
+        "maintain the logical slots of {node}",
+        Queue.SETTINGS, Awaited.BY_JOB, Starts.NEVER),
     effects.ArmDeadMan: EffectTraits(
         "arm the dead-man switch on {node}",
         Queue.DEAD_MAN, Awaited.BY_STATE, Starts.NEVER),

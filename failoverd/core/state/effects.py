@@ -223,6 +223,20 @@ class SetSynchronous:
 
 
 @dataclass(frozen=True, slots=True)
+class MaintainSlots(OnNode):
+    """Either drop logical slots from a node, or apply the settings that synchronize them."""
+
+    drop: tuple[str, ...] = ()
+    awaited: tuple[str, ...] | None = None
+    """The new value of `synchronized_standby_slots`."""
+    create: tuple[str, ...] = ()
+    """The physical slots to create on a primary."""
+    stream_from: str = ""
+    """The physical slot for a standby whose connection lacks a slot or a database name."""
+    attempt: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class Retire(OnNode):
     """Stop a standby whose promotion failed, so that another one can be promoted."""
 
@@ -388,6 +402,7 @@ Effect = (
     | PreparePrimary
     | Retire
     | SetSynchronous
+    | MaintainSlots
     | ArmDeadMan
     | DisarmDeadMan
     | KeepDown

@@ -43,10 +43,18 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.facts.keeper import KeeperReport, KeptWal
-from failoverd.core.facts.logical_slots import SlotFate, fate_of, logical, obstacle_to
+from failoverd.core.facts.logical_slots import (
+    Obstacle,
+    SlotFate,
+    SlotOutcome,
+    fate_of,
+    logical,
+    obstacle_to,
+)
 from failoverd.core.facts.sync_guarantee import Relaxation, SyncChange
 from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.policy import Mode, Policy
+from failoverd.core.state.effects import MaintainSlots
 from failoverd.core.state.events import Event, Observed, Trigger
 from failoverd.core.state.jobs import (
     KEPT_OUT,
@@ -62,7 +70,13 @@ from failoverd.core.state.jobs import (
     restart_job,
 )
 from failoverd.core.state.rebuild import RebuildResult
-from failoverd.core.state.recovery import Gate, PendingPowerOff, PrimaryRecord, ServerRestart
+from failoverd.core.state.recovery import (
+    Gate,
+    PendingPowerOff,
+    PrimaryRecord,
+    ServerRestart,
+    SlotChange,
+)
 from failoverd.core.state.rolling_restart import RollingRestart
 from failoverd.core.state.states import (
     Blocked,
@@ -189,6 +203,13 @@ class Machine:
     keeper_frozen: KeptWal | None = None
     """The keeper's WAL, read after the old primary was last fenced in the current failover."""
     relaxed: Relaxation | None = None
+    keeps_slots: bool = False
+    """Whether `logical_slots` is `keep`."""
+    slot_changes: Mapping[NodeName, SlotChange] = field(default_factory=dict[NodeName, SlotChange])
+    unsafe_slots: Mapping[NodeName, tuple[str, ...]] = field(
+        default_factory=dict[NodeName, tuple[str, ...]]
+    )
+    """The logical slots on each node that may have a gap. They are dropped after the failover."""
 
     def with_view(self, event: Event, policy: Policy) -> Machine:
         """Return the cluster state updated with the latest probe results."""
@@ -376,8 +397,13 @@ class Machine:
         standby = report.server or report.last_server
         is_held_back = memory.holds_back_consumers(state.candidate, self.requested_position)
         may_be_ahead = not (self._promotes_with_all_wal or is_held_back)
+        unsafe = Obstacle.AHEAD if may_be_ahead and self.keeps_slots else None
         return tuple(
-            fate_of(slot, obstacle_to(slot, standby, memory.version), may_be_ahead=may_be_ahead)
+            fate_of(
+                slot,
+                obstacle_to(slot, standby, memory.version) or unsafe,
+                may_be_ahead=may_be_ahead,
+            )
             for slot in logical(memory.slots)
         )
 
@@ -401,6 +427,10 @@ class Machine:
 
     def without_job(self, node: NodeName) -> Machine:
         return replace(self, jobs={n: job for n, job in self.jobs.items() if n != node})
+
+    def with_unsafe_slots(self, node: NodeName, names: Iterable[str]) -> Machine:
+        slots = {**self.unsafe_slots, node: tuple(sorted(set(names)))}
+        return replace(self, unsafe_slots={n: names for n, names in slots.items() if names})
 
     def with_target(self, name: TargetName, job: TargetJob) -> Machine:
         return replace(self, targets={**self.targets, name: job})
@@ -434,6 +464,8 @@ def adapt(machine: Machine, now: Now, policy: Policy) -> Machine:
     }
     if targets != old_targets or managed != machine.manages_sync_standbys:
         machine = replace(machine, targets=targets, manages_sync_standbys=managed)
+    if machine.keeps_slots != policy.keeps_slots:
+        machine = replace(machine, keeps_slots=policy.keeps_slots)
     if machine.last_confirmed is not None and machine.last_confirmed > now.wall:
         # The time is in the future, perhaps from another daemon's clock. Restart the cooldown once.
         failovers = tuple(min(at, now.wall) for at in machine.failovers)
@@ -515,6 +547,7 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
                 machine.with_job(primary, NodeJob(Job.OWED_UNGUARD, incident.epoch)),
                 incident=incident,
                 epoch=incident.epoch,
+                slot_changes={},
                 targets=after_closing(machine.targets) if closes else machine.targets,
             )
         case Electing() if not isinstance(previous, Electing):
@@ -532,7 +565,7 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
             )
         case Settling(primary=primary) if primary != machine.memory.primary:
             proof = previous.proof if isinstance(previous, Confirming) else None
-            return _after_promotion(machine, proof, state, now)
+            return _after_promotion(_drop_lost_slots(machine, previous), proof, state, now)
         case Starting():
             return incident_over(_after_foreign_promotion(machine))
         case Watching() if machine.memory.primary is None:
@@ -598,6 +631,20 @@ def _after_promotion(
         last_confirmed=machine.last_confirmed if trigger == "switchover" else now.wall,
         failovers=(*recent, now.wall) if trigger == "automatic" else recent,
     )
+
+
+def _drop_lost_slots(machine: Machine, promotion: State) -> Machine:
+    """Request that a new primary drop its copies of the slots that were not kept (rule 28)."""
+    if not isinstance(promotion, Confirming):
+        return machine
+    node, fates = promotion.candidate, replace(machine, state=promotion).slot_fates
+    lost = {fate.name for fate in fates if fate.outcome is SlotOutcome.LOST and machine.keeps_slots}
+    kept = {fate.name for fate in fates if fate.outcome is SlotOutcome.KEPT}
+    machine = machine.with_unsafe_slots(node, {*lost, *machine.unsafe_slots.get(node, ())} - kept)
+    if node not in machine.unsafe_slots:
+        return machine
+    request = MaintainSlots(node, machine.epoch, machine.unsafe_slots[node])
+    return replace(machine, slot_changes={node: SlotChange(request)})
 
 
 def _slot_for_keeper(machine: Machine) -> tuple[Slot, ...]:

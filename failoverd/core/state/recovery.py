@@ -6,7 +6,7 @@ import enum
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import Instant, NodeName, Timeline, WallTime
-from failoverd.core.state.effects import Restart
+from failoverd.core.state.effects import MaintainSlots, Restart
 
 MAX_FAILED_STARTS = 3
 FAILED_STARTS_WINDOW_S = 600.0
@@ -116,3 +116,12 @@ class PendingPowerOff:
 
     timeout_s: float
     until: Instant
+
+
+@dataclass(frozen=True, slots=True)
+class SlotChange:
+    """A change of a node's logical slots, or of the settings that they need."""
+
+    request: MaintainSlots
+    retry_at: Instant | None = None
+    """When the next change may be requested, or None while this one has not been answered."""

@@ -202,6 +202,9 @@ class SynchronousSet(Answer):
     """`synchronous_standby_names` was written and reloaded, but is not yet seen in effect."""
 
 
+class SlotsMaintained(Answer): ...
+
+
 class Retired(Answer):
     """A standby whose promotion failed is stopped, and can only start as a standby.
 
@@ -307,6 +310,7 @@ Result = (
     | PrimaryPrepared
     | Retired
     | SynchronousSet
+    | SlotsMaintained
     | DeadManArmed
     | DeadManDisarmed
     | KeptDown
@@ -342,6 +346,7 @@ ANSWERS: Mapping[type[Result], str] = {
     PrimaryPrepared: "Equipped",
     Retired: "Retired",
     SynchronousSet: "SynchronousSet",
+    SlotsMaintained: "SlotsMaintained",
     DeadManArmed: "DeadManArmed",
     DeadManDisarmed: "DeadManDisarmed",
     KeptDown: "KeptDown",

@@ -36,6 +36,7 @@ from tests.sim.invariants.claims import ClaimChecks
 from tests.sim.invariants.dead_man import DeadManChecks
 from tests.sim.invariants.failovers import DaemonHistory, Failovers
 from tests.sim.invariants.followers import FollowerChecks
+from tests.sim.invariants.logical_slots import SlotChecks
 from tests.sim.invariants.losses import Losses
 from tests.sim.invariants.receivers import ReceiverChecks
 from tests.sim.invariants.recovery import RecoveryChecks
@@ -81,6 +82,7 @@ class Invariants:
         self.followers = FollowerChecks(world, self.fail, daemons)
         self.recovery = RecoveryChecks(world, self.fail)
         self.receivers = ReceiverChecks(world, self.fail, daemons)
+        self.slots = SlotChecks(world, self.fail)
         self.armed_at_freeze: set[tuple[str, int]] = set()
         """The epochs in which each daemon requested a freeze while it could rely on its switch."""
         self.failovers = 0
@@ -333,6 +335,7 @@ class Invariants:
         self.beliefs.saw(d, due)
         self.recovery.stepped(d, due)
         self.receivers.stepped(d, due)
+        self.slots.stepped(due)
         if isinstance(due.event, Observed):
             self.followers.saw(d, after, self.visibility.silent_at)
         if self.metrics is not None:

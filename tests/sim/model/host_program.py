@@ -21,7 +21,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.leadership import frozen_slot, split_owner
 from failoverd.core.state.effects import StopMode
-from tests.sim.model import restart_verbs
+from tests.sim.model import logical_slots, restart_verbs
 from tests.sim.model.dead_man_verbs import DEAD_MAN, arm, switch_status, write_record
 from tests.sim.model.host_request import (
     ALIVE,
@@ -363,4 +363,5 @@ _VERBS = {"stop": _stop, "unguard": _unguard, "freeze": _freeze, "thaw": _thaw, 
           "carry": _carry, "repoint": _repoint,
     "keep_down": _keep_down, "gate": restart_verbs.set_gate, "restart": restart_verbs.restart,
     "stop_and_start": restart_verbs.stop_and_start,
+    "drop_logical_slots": logical_slots.maintain, "synchronize_slots": logical_slots.maintain,
     "retire": _retire, "dead_man_arm": arm, "record": write_record}  # fmt: skip

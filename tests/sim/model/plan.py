@@ -79,6 +79,8 @@ class Plan:
     """The keeper's `max_size`."""
     longest_wait_s: float | None = None
     """The longest time that a commit may wait for a receiver."""
+    logical_version: int = 0
+    """The PostgreSQL version if the primary has a logical slot, or 0 if it has none."""
 
 
 @dataclass(frozen=True, slots=True)

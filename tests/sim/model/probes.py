@@ -138,7 +138,7 @@ def _server(world: World, name: NodeName, began: float) -> ServerFacts:
         receiver = Receiver("waiting", address(world, server.conninfo or name), 5432, None)
     timeline = server.timeline if receiver is not None or not server.recovery else 0
     position = len(server.wal)
-    return ServerFacts(
+    found = ServerFacts(
         seen_at=Instant(began),
         system_identifier=SystemIdentifier(server.system),
         in_recovery=server.recovery,
@@ -162,6 +162,7 @@ def _server(world: World, name: NodeName, began: float) -> ServerFacts:
         upstream_host="" if server.conninfo is None else address(world, server.conninfo),
         limits=(("max_connections", server.connections),),
     )
+    return found if world.logical is None else world.logical.added_to(found, server)
 
 
 def _slots(world: World, server: Server) -> tuple[Slot, ...]:

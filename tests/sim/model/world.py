@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from failoverd.core.facts.cluster import ControlState, GateState, NodeName
 from tests.sim.model.kernel import Kernel, Steps
+from tests.sim.model.logical_slots import LogicalSlots
 from tests.sim.model.postgres import (
     CHECKPOINT,
     NEW_TIMELINE,
@@ -61,6 +62,7 @@ class World:
     targets: dict[str, Target] = field(default_factory=dict)
     store: Store | None = None
     keeper: Keeper | None = None
+    logical: LogicalSlots | None = None
     lied: bool = False
     hands: bool = False
     promotes_in: float | None = None

@@ -17,6 +17,7 @@ from tests.sim.scenarios.dead_man_and_targets import dead_man_and_target_scenari
 from tests.sim.scenarios.followers import follower_scenarios
 from tests.sim.scenarios.keeper import keeper_scenarios
 from tests.sim.scenarios.leases import lease_scenarios
+from tests.sim.scenarios.logical_slots import slot_scenarios
 from tests.sim.scenarios.primary_lease import primary_lease_scenarios
 from tests.sim.scenarios.rebuilds import ladder_scenarios, rebuild_scenarios
 from tests.sim.scenarios.rolling_restarts import rolling_restart_scenarios
@@ -84,6 +85,7 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from rebuild_scenarios(plan, 3 * every)
     yield from ladder_scenarios(plan, 3 * every)
     yield from rolling_restart_scenarios(plan, 3 * every)
+    yield from slot_scenarios(plan, 11 * every)
 
 
 def _plain() -> Iterator[tuple[str, Plan]]:

@@ -1,0 +1,48 @@
+"""Apply the settings that slot synchronization needs, and drop slots that may have a gap."""
+
+from __future__ import annotations
+
+from failoverd.core.state.effects import MaintainSlots
+from failoverd.core.state.results import SlotsMaintained
+from failoverd.effects.conninfo import NotUnderstood, parse_conninfo, write_conninfo
+from failoverd.effects.context import Attempt, EffectContext
+from failoverd.effects.repoint import CONNINFO, follow, own_setting
+from failoverd.text import listed
+
+
+async def maintain_slots(effect: MaintainSlots, context: EffectContext) -> SlotsMaintained:
+    """Make the requested changes on one node. Safe to repeat."""
+    attempt = Attempt(context, effect.node, "not_set", effect.epoch)
+
+    async def act(verb: str, slots: tuple[str, ...]) -> tuple[str, ...]:
+        answer = await attempt.act_now(verb, context.limits.freeze_s, slots=" ".join(slots))
+        return attempt.done(answer).fields.get("dropped", ())
+
+    if effect.drop:
+        dropped = listed(await act("drop_logical_slots", effect.drop), "none was left")
+        sentence = f"Dropped the logical slots on {effect.node} that could skip changes: {dropped}"
+        return SlotsMaintained(attempt.evidence(sentence))
+    if effect.stream_from:
+        await _complete_connection(attempt, effect.stream_from)
+    await act("synchronize_slots", effect.awaited or ())
+    if effect.create:
+        await act("slots", effect.create)
+    sentence = f"{effect.node} is set up to synchronize failover slots"
+    if effect.node == context.memory.primary:
+        names = ", ".join(effect.awaited or ())
+        sentence = f"{effect.node} now has synchronized_standby_slots = '{names}'"
+    return SlotsMaintained(attempt.evidence(sentence))
+
+
+async def _complete_connection(attempt: Attempt, slot: str) -> None:
+    """Make a standby stream from this physical slot, with a database in `primary_conninfo`."""
+    current = attempt.done(await attempt.ask("upstream", attempt.context.limits.freeze_s))
+    try:
+        options = parse_conninfo(own_setting(CONNINFO, None, current))
+    except NotUnderstood as error:
+        raise attempt.not_done(str(error)) from None
+    if current.field("frozen") == "yes" or not options:
+        raise attempt.not_done(f"{attempt.name} has no primary_conninfo in its configuration files")
+    role = attempt.node.replication
+    dbname = "postgres" if role is None else role.database
+    await follow(attempt, write_conninfo({"dbname": dbname, **options}), slot, None)

@@ -1,0 +1,22 @@
+# Maintain logical replication slots.
+
+# Turn on slot synchronization, and make failover slots wait for the physical slots in FD_slots.
+verb_synchronize_slots() {
+	may_act
+	write_settings "sync_replication_slots = 'on'
+hot_standby_feedback = 'on'
+synchronized_standby_slots = '$(printf '%s' "$FD_slots" | tr ' ' ,)'" ||
+		not_done not_set "postgresql.auto.conf cannot be written"
+	output=$(reload true) || not_done not_set "$(complaint "$output")"
+	finish 0 set ""
+}
+
+# Drop the logical slots in FD_slots. Their consumers are disconnected first.
+verb_drop_logical_slots() {
+	may_act
+	chosen="from pg_replication_slots where slot_type = 'logical' and slot_name = any(string_to_array('$FD_slots', ' '))"
+	query not_dropped "select pg_terminate_backend(active_pid), pg_sleep(0.1) $chosen and active;
+			select 'dropped=' || slot_name || pg_drop_replication_slot(slot_name) $chosen;"
+	printf '%s\n' "$output" | grep '^dropped='
+	finish 0 dropped ""
+}

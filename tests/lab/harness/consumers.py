@@ -1,0 +1,145 @@
+"""A cluster that feeds a subscriber and pg_recvlogical while transactions overlap."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Any
+
+from tests.lab.harness.cluster import Watched
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.majors import host_of
+from tests.lab.harness.planned import of, planned
+from tests.lab.harness.server import REPLICATION_PASSWORD, REPLICATION_ROLE, DatabaseHost, quoted
+
+SLOTS = ("feed", "warehouse")
+LOGICAL_SLOTS = "select count(*) from pg_replication_slots where slot_type = 'logical'"
+TABLE = "create table overlap (id bigint primary key)"
+SCRIPT = r"""\set pause random(200, 1500)
+begin;
+insert into overlap values (txid_current() * 1000000 + (random() * 999999)::int);
+\sleep :pause ms
+commit;
+"""
+# Each of these runs until the file /tmp/NAME.off exists, and again once it is gone.
+LOOP = 'while :; do [ -e "/tmp/$0.off" ] || "$@" >>"/tmp/$0.log" 2>&1; sleep 0.3; done'
+
+
+@dataclass
+class Feeding:
+    w: Watched
+    reader: DatabaseHost
+
+    @property
+    def primary(self) -> DatabaseHost:
+        return of(self.w, self.w.status()["primary"])
+
+    def survives(self) -> set[str]:
+        """Return what `status` says that the slots survive."""
+        slots = self.w.status().get("logical_slots", {}).values()
+        return {each["survives"] for slot in slots for each in slot["standbys"].values()}
+
+    def wait_until_slots_survive(self, event: str) -> None:
+        def is_ready() -> bool:
+            self.primary.sql("checkpoint")  # The slots advance while transactions are open.
+            return self.survives() == {event}
+
+        self.w.lab.monitor.wait_until(is_ready, 120, f"slots survive a {event}", interval_s=1)
+
+    def wait_until_replaced(self, old: DatabaseHost) -> None:
+        def is_replaced() -> bool:
+            status = self.w.status()
+            return status.get("primary") not in (None, old.name) and status["state"] == "watching"
+
+        self.w.wait(is_replaced, 90, f"{old.name} is replaced")
+
+    def switch(self, program: str, *, on: bool) -> None:
+        self.reader.run(
+            ["rm", "-f", f"/tmp/{program}.off"] if on else ["touch", f"/tmp/{program}.off"]
+        )
+        for process in () if on else self.reader.processes(program):
+            self.reader.run(["sh", "-c", f"kill -INT {process.pid} || :"])
+
+    def switch_consumers(self, *, on: bool) -> None:
+        self.reader.sql(f"alter subscription warehouse {'enable' if on else 'disable'}")
+        self.switch("pg_recvlogical", on=on)
+
+    def report(self) -> str:
+        return self.w.lab.monitor.failoverd("report").stdout
+
+    def feed_errors(self) -> str:
+        return self.reader.run(["cat", "/tmp/pg_recvlogical.log"]).stdout
+
+    def assert_nothing_missed(self, *, may_lose_commits: bool = False) -> None:
+        """Check that both consumers get exactly the primary's rows, including some new ones."""
+        primary = self.primary
+        self.w.ledger.wait_for_node(primary.name, 30)
+        self.w.ledger.wait_for(100, 60)
+        self.switch("pgbench", on=False)
+        account = self.w.ledger.check(primary, enough=50)
+        assert may_lose_commits or account.lost == ()
+        primary.sql("insert into overlap values (-1)")
+        self.reader.wait_for_sql("select count(*) from overlap where id = -1", "1", 90)
+        self.w.wait(lambda: "-1" in self._decoded("overlap"), 90, "pg_recvlogical is up to date")
+        for table in ("ledger", "overlap"):
+            rows, received = (
+                set(host.sql(f"select id from {table}").split()) for host in (primary, self.reader)
+            )
+            assert len(rows) > 5
+            assert rows ^ received == set(), f"the subscriber's {table} differs"
+            assert rows ^ self._decoded(table) == set(), f"pg_recvlogical's {table} differs"
+
+    def _decoded(self, table: str) -> set[str]:
+        text = self.reader.run(["cat", "/tmp/changes"]).stdout
+        return set(re.findall(rf"table public\.{table}: INSERT: id\[bigint\]:(-?\d+)", text))
+
+
+def feeding(lab: Lab, major: int, *, nodes: int = 2, **sections: Any) -> Feeding:
+    """Start servers with only `wal_level = logical`, both consumers, the writers and the daemon."""
+    kind = host_of(major, programs_only=True)
+    reader = lab.database_host("reader", "192.0.2.19", kind)
+    lab.servers.remove(reader)
+    reader.initdb_primary({"wal_retrieve_retry_interval": "500ms"})
+    servers = [lab.database_host(f"pg{n}", f"192.0.2.1{n}", kind) for n in range(1, nodes + 1)]
+    servers[0].initdb_primary({"wal_level": "logical", "wal_keep_size": "0"})
+    servers[0].sql(
+        f"{TABLE}; grant all on overlap, ledger to {REPLICATION_ROLE};"
+        " create publication everything for table ledger, overlap"
+    )
+    for standby in servers[1:]:
+        standby.clone_from(servers[0], slot=standby.name)
+    password = REPLICATION_PASSWORD.replace("\\", "\\\\").replace("'", "\\'")
+    conninfo = (
+        f"host={','.join(server.address for server in servers)} target_session_attrs=read-write"
+        f" connect_timeout=2 tcp_user_timeout=5000 keepalives_idle=2 keepalives_interval=1"
+        f" dbname=postgres user={REPLICATION_ROLE} password='{password}'"
+    )
+    option, argument = (", failover", ", failover => true") if major >= 17 else ("", "")
+    reader.sql(TABLE)
+    reader.sql(
+        f"create subscription warehouse connection {quoted(conninfo)} publication everything"
+        f" with (copy_data = false{option})"
+    )
+    servers[0].sql(f"select pg_create_logical_replication_slot('feed', 'test_decoding'{argument})")
+    reader.run(["sh", "-c", "cat >/tmp/script"], input=SCRIPT)
+    decode = [
+        "-S",
+        "feed",
+        "--start",
+        "--no-loop",
+        "-F",
+        "1",
+        "-s",
+        "1",
+        "-f",
+        "/tmp/changes",
+        "-d",
+    ]
+    for program, *words in (
+        ["pg_recvlogical", *decode],
+        ["pgbench", "-n", "-c", "4", "-T", "3600", "-f", "/tmp/script"],
+    ):
+        command = ["sh", "-c", LOOP, program, f"{reader.bin_dir}/{program}", *words, conninfo]
+        reader.spawn(command, user="postgres")
+    settings = {"logical_slots": "keep", **sections}
+    return Feeding(planned(lab, servers=servers, rate=50, **settings), reader)

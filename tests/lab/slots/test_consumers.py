@@ -1,0 +1,132 @@
+"""A consumer misses no committed change, or it fails visibly and failoverd said so."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.consumers import LOGICAL_SLOTS, SLOTS, feeding
+from tests.lab.harness.planned import wait_until_all_stream
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
+
+BEST = {18: "host_loss"}
+"""For each version, the worst event that a slot can survive."""
+BACKLOG = (
+    "alter table overlap add column later int",
+    "vacuum full pg_class",
+    "alter table overlap drop column later",
+    "vacuum",
+    *("select pg_switch_wal()", "checkpoint") * 3,
+)
+
+
+def assert_reported_as_kept(f):
+    report = f.report()
+    assert all(f"Slot {slot} continues on {f.primary.name}" in report for slot in SLOTS), report
+
+
+def switch_over(f, major):
+    f.wait_until_slots_survive(BEST[major])
+    f.w.wait(lambda: not f.w.status()["switchover_obstacles"], 60, "a switchover is possible")
+    f.w.lab.monitor.failoverd("switchover", "--yes", timeout_s=180)
+    assert_reported_as_kept(f)
+    wait_until_all_stream(f.w)
+
+
+def lose_host(f):
+    f.w.lab.network.link_down(f.w.pg1)
+    f.w.pg1.kill9_all()
+    f.w.wait(lambda: f.w.status()["state"] == "blocked", 60, "the failover waits for a fence")
+    confirm = ("confirm-fenced", "pg1", "--reason", "it is off", "--accept-loss", "10GB", "--yes")
+    monitor = f.w.lab.monitor
+    f.w.wait(lambda: not monitor.failoverd(*confirm, check=False).returncode, 60, "confirmed")
+    f.wait_until_replaced(f.w.pg1)
+
+
+def assert_consumers_fail_visibly(f):
+    assert all(f"Slot {slot} is lost" in f.report() for slot in SLOTS)
+    f.w.pg2.wait_for_sql(LOGICAL_SLOTS, "0")
+    f.w.wait(lambda: '"feed" does not exist' in f.feed_errors(), 60, "pg_recvlogical fails")
+    error = '"warehouse" does not exist'
+    f.w.wait(lambda: error in f.reader.server_log_text, 60, "the subscriber fails")
+
+
+@pytest.mark.parametrize("major", BEST)
+def test_switchover_and_back_and_crash_miss_no_change(lab, major):
+    f = feeding(lab, major)
+    switch_over(f, major)
+    switch_over(f, major)
+    f.wait_until_slots_survive(BEST[major])
+    f.w.pg1.kill9_all()
+    f.wait_until_replaced(f.w.pg1)
+    assert_reported_as_kept(f)
+    f.assert_nothing_missed()
+
+
+@pytest.mark.parametrize("major", BEST)
+def test_offline_consumer_gets_a_backlog_with_catalog_changes(lab, major):
+    f = feeding(lab, major)
+    f.wait_until_slots_survive(BEST[major])
+    f.switch_consumers(on=False)
+    for statement in BACKLOG:
+        f.w.pg1.sql(statement)
+        f.w.pg2.sql("checkpoint")
+    f.reader.sql("alter table overlap add column later int")
+    f.w.pg1.kill9_all()
+    f.wait_until_replaced(f.w.pg1)
+    assert_reported_as_kept(f)
+    f.switch_consumers(on=True)
+    f.assert_nothing_missed()
+
+
+def test_unusable_slots_are_named_beforehand_and_in_the_report(lab):
+    f = feeding(lab, 18)
+    f.wait_until_slots_survive("host_loss")
+    create = "select pg_create_logical_replication_slot('{}', 'pgoutput', failover => false)"
+    f.w.pg1.sql(create.format("plain"))
+    f.w.pg1.sql(create.format("idle"))
+    f.switch("pgbench", on=False)
+    f.w.pg1.sql("select pg_switch_wal()")
+
+    def slot(name):
+        return f.w.status()["logical_slots"].get(name, {"sentence": "", "fixes": []})
+
+    # The standby has moved past this slot by the time that the printed fix makes it eligible.
+    fix = f.w.wait(lambda: slot("idle")["fixes"], 30, "status has a fix")[0]
+    f.w.ledger.wait_for(200, 60)
+    f.w.pg1.sql("checkpoint")
+    f.w.pg2.sql("checkpoint")
+    f.w.pg1.run(
+        ["sh", "-c", f"PATH={f.w.pg1.bin_dir} PGHOST=/run/postgresql; export PGHOST; {fix}"],
+        user="postgres",
+    )
+    f.w.wait(lambda: "temporary" in slot("idle")["sentence"], 90, "the copy is temporary")
+    check = lab.monitor.failoverd("check", check=False).stdout
+    assert "not a failover slot" in check
+    assert "temporary" in check
+    f.w.pg1.kill9_all()
+    f.wait_until_replaced(f.w.pg1)
+    assert all(f"Slot {name} is lost" in f.report() for name in ("plain", "idle"))
+    assert_reported_as_kept(f)
+    f.assert_nothing_missed()
+
+
+def test_consumer_does_not_get_ahead_of_a_standby_that_was_cut_off(lab):
+    f = feeding(lab, 18)
+    f.wait_until_slots_survive("host_loss")
+    lab.network.part(f.w.pg1, f.w.pg2)
+    f.w.ledger.wait_for(200, 20)
+    lose_host(f)
+    assert_reported_as_kept(f)
+    f.assert_nothing_missed(may_lose_commits=True)
+
+
+def test_dead_standby_is_released_and_the_slots_are_then_dropped(lab):
+    f = feeding(lab, 18)
+    f.wait_until_slots_survive("host_loss")
+    lab.network.part(f.w.pg1, f.w.pg2)
+    f.w.pg1.sql("insert into overlap values (-2)")
+    f.reader.wait_for_sql("select count(*) from overlap where id = -2", "1", 60)
+    assert "no longer wait for pg2" in f.w.daemon.log_text
+    lose_host(f)
+    assert_consumers_fail_visibly(f)

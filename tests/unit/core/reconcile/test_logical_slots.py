@@ -1,0 +1,97 @@
+"""`logical_slots: keep` on PostgreSQL 17: the settings follow the standbys that keep up."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import SlotSettings
+from failoverd.core.policy import Mode
+from failoverd.core.state.effects import MaintainSlots, Salvage
+from failoverd.core.state.events import OperatorPause
+from failoverd.core.state.results import SlotsMaintained
+from tests.support.builders import FAILED, HERE, PAIR, PG1, PG2, TRIO, WORDS, dead, gone, healthy
+from tests.support.failover_stages import NOTHING
+from tests.support.logical_slots import COPY, KEEP, SET_UP, Publishing, follower, publisher
+
+DONE = SlotsMaintained(WORDS)
+
+
+def asked(daemon):
+    return {effect.node: effect for effect in daemon.asked(MaintainSlots)}
+
+
+@pytest.mark.parametrize(
+    ("policy", "primary"),
+    [
+        (PAIR, publisher()),
+        (KEEP, publisher(slot=None)),
+        (replace(KEEP, mode=Mode.OBSERVE), publisher()),
+    ],
+)
+def test_nothing_changes_without_the_key_or_a_slot(policy, primary):
+    daemon = Publishing(policy).watches(primary, follower(settings=SlotSettings()))
+    assert asked(daemon) == {}
+    assert daemon.entry is None
+
+
+def test_primary_waits_for_the_standbys_that_keep_up():
+    policy = replace(TRIO, keeps_slots=True)
+    daemon = Publishing(policy).watches(publisher(), follower(COPY), gone())
+    assert asked(daemon)[PG1].awaited == ("pg2",)
+    assert daemon.machine.memory.slots_wait_for == {}
+    daemon.answered(MaintainSlots, DONE).watches(publisher("pg2"), follower(COPY), gone())
+    assert asked(daemon) == {}
+    assert list(daemon.machine.memory.slots_wait_for) == [PG2]
+
+
+@pytest.mark.parametrize(
+    ("standby", "stream_from"),
+    [
+        (follower(settings=SlotSettings()), ""),
+        (follower(settings=replace(SET_UP, awaited=("pg2",))), ""),
+        (follower(settings=replace(SET_UP, has_dbname=False)), "pg2"),
+        (follower(primary_slot_name=""), "pg2"),
+    ],
+)
+def test_standby_gets_what_it_lacks(standby, stream_from):
+    effect = asked(Publishing(KEEP).watches(publisher("pg2"), standby))[PG2]
+    assert (effect.awaited, effect.stream_from) == ((), stream_from)
+
+
+def test_standby_without_logical_wal_is_left_alone():
+    standby = follower(settings=SlotSettings(is_logical=False))
+    assert asked(Publishing(KEEP).watches(publisher("pg2"), standby)) == {}
+
+
+def test_dead_standby_is_released_in_the_journal_before_the_setting_changes():
+    daemon = Publishing(KEEP).watches(publisher("pg2"), follower(COPY))
+    alone = publisher("pg2", standbys=())
+    assert asked(daemon.watches(alone, gone(), polls=30)) == {}
+    assert asked(daemon.sees(alone, gone()))[PG1].awaited == ()
+    assert daemon.machine.memory.slots_wait_for == {}
+    assert daemon.entry.is_news
+    assert "no longer wait for pg2" in daemon.entry.sentence
+    # The change may still land although its reply was lost and the standby is back.
+    daemon.answered(MaintainSlots, FAILED).sees(publisher("pg2"), follower(COPY))
+    assert daemon.machine.memory.slots_wait_for == {}
+
+
+def test_pause_changes_nothing_and_keeps_the_guarantee():
+    daemon = Publishing(KEEP).watches(publisher("pg2"), follower(COPY)).told(OperatorPause("ann"))
+    daemon.watches(publisher("pg2", standbys=()), gone(), polls=40)
+    assert asked(daemon) == {}
+    assert list(daemon.machine.memory.slots_wait_for) == [PG2]
+
+
+def test_slot_whose_consumer_may_be_ahead_is_dropped_until_that_succeeds():
+    daemon = Publishing(KEEP).watches(publisher(), follower(COPY)).crashes()
+    daemon.fenced_at(None).froze({PG2: HERE}).answered(Salvage, NOTHING).confirmed()
+    assert daemon.fates == {"cdc": "lost"}
+    assert asked(daemon)[PG2].drop == ("cdc",)
+    promoted = healthy(timeline=2, slots=(COPY,))
+    daemon.answered(MaintainSlots, FAILED).restarted().watches(dead(), promoted)
+    assert asked(daemon)[PG2].drop == ("cdc",)
+    daemon.answered(MaintainSlots, DONE).watches(dead(), promoted, polls=5)
+    assert asked(daemon) == {}
