@@ -18,7 +18,7 @@ from typing import Any, Protocol
 from aiohttp import hdrs, web
 
 from failoverd import clock
-from failoverd.api.rolling_restart import parse_program_report, parse_restart
+from failoverd.api.rolling_restart import parse_lose_slots, parse_program_report, parse_restart
 from failoverd.api.routes import Source, application, cluster_of
 from failoverd.api.server import peer_of
 from failoverd.config.files import read_token
@@ -276,7 +276,7 @@ def _switchover(by: str, body: dict[str, Any]) -> events.OperatorSwitchover:
             "drill: expected true or false; a drill cannot be scheduled with the field `at`"
         )
     when = None if at is None else WallTime(at)
-    return events.OperatorSwitchover(by, to, when, drill)
+    return events.OperatorSwitchover(by, to, when, drill, parse_lose_slots(body))
 
 
 def _rebuild(by: str, body: dict[str, Any]) -> Command:

@@ -14,6 +14,13 @@ _DIGEST = re.compile(r"[0-9a-f]{0,64}")
 LONGEST_DETAIL = 500
 
 
+def parse_lose_slots(body: dict[str, Any]) -> bool:
+    lose_slots = body.get("lose_slots", False)
+    if not isinstance(lose_slots, bool):
+        raise ValueError("lose_slots: expected true or false")  # noqa: TRY004
+    return lose_slots
+
+
 def parse_restart(by: str, body: dict[str, Any]) -> events.OperatorRestarts:
     node, if_pending = body.get("node"), body.get("if_pending", False)
     digest = body.get("program_digest", "")
@@ -24,7 +31,9 @@ def parse_restart(by: str, body: dict[str, Any]) -> events.OperatorRestarts:
     if not isinstance(digest, str) or _DIGEST.fullmatch(digest) is None:
         raise ValueError("program_digest: expected up to 64 hexadecimal digits")
     name = None if node is None else NodeName(node)
-    return events.OperatorRestarts(by, RestartRequest(name, if_pending, digest))
+    return events.OperatorRestarts(
+        by, RestartRequest(name, if_pending, digest, parse_lose_slots(body))
+    )
 
 
 def parse_program_report(by: str, body: dict[str, Any]) -> events.OperatorReportsProgram:

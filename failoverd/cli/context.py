@@ -211,3 +211,8 @@ def with_global_options(arguments: list[str]) -> list[str]:
         else:
             rest.append(word)
     return front + rest
+
+
+lose_slots_option = click.option(
+    "--lose-slots", is_flag=True, help="Switch over even if that loses a logical slot."
+)

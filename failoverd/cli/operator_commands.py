@@ -24,6 +24,7 @@ from failoverd.cli.context import (
     POLL_S,
     Context,
     fail,
+    lose_slots_option,
 )
 from failoverd.cli.copy_progress import follow_copy
 from failoverd.observability.documents import Status
@@ -395,11 +396,12 @@ def require_redirected(after: Status) -> None:
 @click.option("--at", "at", help="Start time, such as 2026-05-01T03:00 (local, or with an offset).")
 @click.option("--dry-run", is_flag=True, help="Show the steps and any obstacles; change nothing.")
 @click.option("--cancel", is_flag=True, help="Cancel a scheduled switchover, or stop a drill.")
+@lose_slots_option
 @follows(SWITCHOVER_S)
 @yes_option
 @click.pass_obj
 def switchover(
-    obj: Context, *, to: str | None, at: str | None, dry_run: bool, cancel: bool
+    obj: Context, *, to: str | None, at: str | None, dry_run: bool, cancel: bool, lose_slots: bool
 ) -> None:
     """Promote a standby without data loss, and make the old primary a standby."""
     if cancel:
@@ -407,10 +409,10 @@ def switchover(
         return
     before, old = obj.with_primary()
     if dry_run:
-        tell_dry_run(obj, {"to": to, "switchover": True})
+        tell_dry_run(obj, {"to": to, "switchover": True, "lose_slots": lose_slots})
     if to is not None and not obj.yes:
         _require_standby(before, to)
-    body: dict[str, Any] = {"to": to}
+    body: dict[str, Any] = {"to": to, "lose_slots": lose_slots}
     if at is not None:
         body["at"] = _seconds(at)
     target = to or "the best standby"
@@ -426,10 +428,11 @@ def switchover(
 
 @click.command()
 @click.option("--to", help="Standby to promote during the drill.")
+@lose_slots_option
 @follows(1800.0)
 @yes_option
 @click.pass_obj
-def drill(obj: Context, *, to: str | None) -> None:
+def drill(obj: Context, *, to: str | None, lose_slots: bool) -> None:
     """Switch over and back, and report how long writes were unavailable."""
     before, home = obj.with_primary()
     warn_of_unreplicated_data(obj)
@@ -438,7 +441,7 @@ def drill(obj: Context, *, to: str | None) -> None:
     )
     obj.act(
         "switchover",
-        {"to": to, "drill": True},
+        {"to": to, "drill": True, "lose_slots": lose_slots},
         f"Accepted: switching over, and then back to {home}.",
     )
     after = obj.follow(lambda now: now["scheduled"] is None)

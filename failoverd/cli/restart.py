@@ -23,6 +23,7 @@ from failoverd.cli.context import (
     POLL_S,
     Context,
     fail,
+    lose_slots_option,
 )
 from failoverd.cli.operator_commands import follows, warn_of_unreplicated_data, yes_option
 from failoverd.observability.documents import RestartPlan, RollingRestartStatus, Status
@@ -55,10 +56,11 @@ DAEMON_RETURNS_WITHIN_S = 60.0
     "--dry-run", is_flag=True, help="Show the restart order and any obstacle; change nothing."
 )
 @click.option("--cancel", is_flag=True, help="Stop a rolling restart, or discard one that failed.")
+@lose_slots_option
 @follows(0.0)
 @yes_option
 @click.pass_obj
-def restart(
+def restart(  # noqa: PLR0913 - one for each option
     obj: Context,
     node: str | None,
     *,
@@ -67,6 +69,7 @@ def restart(
     ssh_user: str | None,
     dry_run: bool,
     cancel: bool,
+    lose_slots: bool,
 ) -> None:
     """Restart every server or only NODE, one at a time, with a single short gap in writes.
 
@@ -88,7 +91,12 @@ def restart(
         _cancel(obj)
         return
     digest = "" if program is None else _digest(program)
-    request = {"node": node, "if_pending": if_pending, "program_digest": digest}
+    request = {
+        "node": node,
+        "if_pending": if_pending,
+        "program_digest": digest,
+        "lose_slots": lose_slots,
+    }
     current = obj.status().get("rolling_restart")
     if current is not None and _is_active(current) and not (dry_run or digest):
         _follow_if_same(obj, current, request)
@@ -163,7 +171,7 @@ def _post(obj: Context, route: str, body: dict[str, Any]) -> Any:
 
 def _follow_if_same(obj: Context, current: RollingRestartStatus, request: dict[str, Any]) -> None:
     """If an identical rolling restart is already running, show its progress to the end and exit."""
-    if current["request"] == request:
+    if current["request"].items() <= request.items():  # An older daemon has fewer options.
         click.echo(f"This rolling restart is already in progress. {current['by']} started it.")
         _follow(obj, None)
         sys.exit(0)

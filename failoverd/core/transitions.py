@@ -22,7 +22,7 @@ from failoverd.core.diagnosis.diagnosis import (
     diagnose,
 )
 from failoverd.core.facts.cluster import Now, in_seconds
-from failoverd.core.failover import salvage
+from failoverd.core.failover import logical_slots, salvage
 from failoverd.core.failover.failed_promotion import (
     after_failed_promotion,
     after_retirement,
@@ -324,6 +324,8 @@ def salvaging(
     successor = salvage.after_salvage(state, event.result, machine, policy)
     if isinstance(successor, Promoting) and is_expired(state.proof, now):
         return salvage.fence_after_salvage(state, event.result, machine, policy)
+    if isinstance(successor, Promoting):
+        return logical_slots.before_promotion(successor, machine)
     return successor
 
 

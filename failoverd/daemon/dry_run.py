@@ -22,12 +22,13 @@ from failoverd.core.failover.preconditions import (
     trial_election,
 )
 from failoverd.core.failover.redirection import close_effects
+from failoverd.core.failover.switchover import with_target
 from failoverd.core.failover.sync_setting import setting_at_promotion
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.rehearsal_checks import rejoin_login
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.reconcile.nodes import upstream_for
-from failoverd.core.state.events import Order, Trigger
+from failoverd.core.state.events import OperatorSwitchover, Order, Trigger
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Incident
 from failoverd.effects.confirm_primary import DEFAULT_WRITE, LOCAL_WRITE, PRIMARY
@@ -63,6 +64,8 @@ def dry_run_document(
     refused = command_refusal(machine, order, policy)
     if machine.memory.primary is None:
         return {"refused": refused, "election": None, "steps": [], "obstacles": [], "warnings": []}
+    if isinstance(order, OperatorSwitchover):
+        order = with_target(machine, order, policy)
     incident = incident_by_order(machine, order, policy)
     election = trial_election(incident, machine, policy)
     memory, standby = machine.memory, machine.view.server(election.candidate)

@@ -65,7 +65,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "unit_crashed",
         }
     ),
-    "Incident": frozenset({"keep_power_on", "not_salvaged", "overrule_synchronous"}),
+    "Incident": frozenset({"keep_power_on", "lose_slots", "not_salvaged", "overrule_synchronous"}),
     "JournalEntry": frozenset(
         {
             "bypasses",
@@ -124,6 +124,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Observed": frozenset({"inventory", "keeper"}),
     "OperatorFailover": frozenset({"overrule_synchronous"}),
     "OperatorPause": frozenset({"reason"}),
+    "OperatorSwitchover": frozenset({"lose_slots"}),
     "OperatorVouches": frozenset({"accept_loss_bytes", "off_since", "overrule_synchronous"}),
     "Policy": frozenset(
         {
@@ -145,7 +146,9 @@ ADDED: Mapping[str, frozenset[str]] = {
     "PrimaryRecord": frozenset({"restarts"}),
     "Rejoin": frozenset({"compares_data", "rebuild"}),
     "Rejoining": frozenset({"progress"}),
+    "RestartRequest": frozenset({"lose_slots"}),
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
+    "Scheduled": frozenset({"lose_slots"}),
     "ServerFacts": frozenset(
         {
             "collations",

@@ -175,7 +175,7 @@ class RollingRestartStatus(TypedDict):
     id: int
     by: str
     request: Mapping[str, object]
-    """The arguments of the restart command: `node`, `if_pending`, `program_digest`."""
+    """The arguments of the restart command: `node`, `if_pending` and the others."""
     step: str
     remaining: list[str]
     """The nodes that are still to be restarted, in order. The first is the current node."""

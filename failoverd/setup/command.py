@@ -15,7 +15,15 @@ import click
 from failoverd.config.models import Cluster
 from failoverd.config.policy import USUAL_PASSWORD_FILE
 from failoverd.core.policy import Mode
-from failoverd.setup import auto_recovery, balancer, health_responder, keeper, start_gate, steps
+from failoverd.setup import (
+    auto_recovery,
+    balancer,
+    health_responder,
+    keeper,
+    logical_slots,
+    start_gate,
+    steps,
+)
 from failoverd.setup.addresses import resolved, with_measured_addresses
 from failoverd.setup.config_edit import load_text, read_configuration
 from failoverd.setup.confirmed_plan import ConfirmedPlan
@@ -134,11 +142,13 @@ class Draft:
     keeper_settings: tuple[str, ...] = ()
     """The settings that `text` has gained for the keeper."""
     stored: str = ""
-    """The text before it gained `keeper_settings`, or "" if it has not."""
+    """The text before it gained `keeper_settings` or `keeps_slots`, or "" if it has not."""
     imported: Sequence[Told] = ()
     """The nodes that the previous failover manager's files describe."""
     drops_mode: bool = False
     """Whether to remove `failover.mode` from an existing file, which makes failovers automatic."""
+    keeps_slots: bool = False
+    """Whether `text` has gained `logical_slots: keep`."""
 
     def with_keeper(self, offer: keeper.Offer) -> Draft:
         return replace(
@@ -259,8 +269,9 @@ def _set_up_servers(
     done, pending, by_hand = steps_for(draft.cluster)
     if any(step.program == "start_gate" for step in (*pending, *by_hand)):
         wanted.say(f"\n{start_gate.COST}")
-    recovers = bool(wanted.auto_recovery)
-    final = _final_steps(draft, local, pending, recovers=recovers, starts=not by_hand)
+    final = _final_steps(
+        draft, local, pending, recovers=bool(wanted.auto_recovery), starts=not by_hand
+    )
     plan = ConfirmedPlan(confirm, record, verbose=wanted.verbose)
     if pending or final:
         plan.propose([*pending, *final], shells, after=list(replacement.notice))
@@ -271,6 +282,7 @@ def _set_up_servers(
     if offer := _accepted_keeper(wanted, draft, servers, local):
         draft = draft.with_keeper(offer)
         done, pending, by_hand = steps_for(draft.cluster)
+    draft = _with_kept_slots(wanted, draft, servers[0])
     pending += _final_steps(draft, local, pending, recovers=recovers, starts=not by_hand)
     record.add_missing([(step, shells[step.node].called) for step in done])
     if pending:
@@ -644,8 +656,22 @@ def _accepted_keeper(
     return offer if _ask(wanted, "Add the keeper?", default=False) else None
 
 
+def _with_kept_slots(wanted: Wanted, draft: Draft, primary: Member) -> Draft:
+    """Offer `logical_slots: keep` if the primary has logical slots, and add it if accepted."""
+    if not (offer := logical_slots.offer_text(draft.cluster, primary)):
+        return draft
+    wanted.say(f"\n{offer}")
+    text = logical_slots.with_kept_slots(draft.text, draft.name)
+    if not (text and wanted.asks and _ask(wanted, "Keep the logical slots?", default=False)):
+        wanted.say(f"To keep them, add `{logical_slots.SETTING}` to the cluster's configuration.")
+        return draft
+    return replace(draft, text=text, stored=draft.stored or draft.text, keeps_slots=True)
+
+
 def _keeper_notes(draft: Draft, servers: Sequence[Member], local: Shell) -> Iterator[str]:
-    """Yield what is left for the operator to do about the keeper."""
+    """Yield what is left for the operator to do about the keeper and the logical slots."""
+    if draft.exists and draft.keeps_slots and not _has_service(local):
+        yield "If failoverd is running, apply the change: failoverd reload"
     if draft.cluster.keeper is None:
         return
     yield from (f"WARNING: {text}" for text in keeper.server_problems(draft.cluster, servers))
@@ -683,8 +709,10 @@ def _final_steps(
         step = steps.new_file("", f"{path}: the configuration", path, text, mode="640", owner=group)
         final.append(step.routine(path))
     else:
-        if draft.keeper_settings:
-            lines = [f"{path}: the keeper for cluster {draft.name}", *draft.keeper_settings]
+        if draft.stored:
+            what = "the keeper" if draft.keeper_settings else "logical slots"
+            lines = [f"{path}: {what} for cluster {draft.name}", *draft.keeper_settings]
+            lines += [logical_slots.SETTING] if draft.keeps_slots else []
             final.append(steps.edited_file("\n".join(lines), path, draft.stored, draft.text))
         if text != draft.text:
             title = f"{path}: automatic recovery for cluster {draft.name}"

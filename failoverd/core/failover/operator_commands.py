@@ -628,10 +628,12 @@ def _switch_over(
     machine: Machine, command: events.OperatorSwitchover, now: Now, policy: Policy
 ) -> Applied:
     by, to, at = command.by, command.to, command.at
-    state = machine.state if at is not None else start_switchover(machine, by, to, now, policy)
+    state = machine.state if at is not None else start_switchover(machine, command, now, policy)
     if command.drill or at is not None:
         home = machine.memory.primary if command.drill else None
-        plan = Scheduled(by, to, at if at is not None else WallTime(now.wall), home)
+        plan = Scheduled(
+            by, to, at if at is not None else WallTime(now.wall), home, command.lose_slots
+        )
         machine = replace(machine, scheduled=plan, plan_ended="")
     return machine, state
 

@@ -63,7 +63,8 @@ def incident_by_order(machine: Machine, command: Order, policy: Policy) -> Incid
     """Create the record of the failover or switchover that an operator's command starts."""
     diagnosis = diagnose(machine.view, machine.memory, policy)
     if isinstance(command, OperatorSwitchover):
-        return new_incident(machine, Trigger.SWITCHOVER, diagnosis, command.by, command.to)
+        incident = new_incident(machine, Trigger.SWITCHOVER, diagnosis, command.by, command.to)
+        return replace(incident, lose_slots=command.lose_slots)
     incident = new_incident(
         machine, command.trigger, diagnosis, command.by, command.to, command.accept_loss_bytes
     )

@@ -275,12 +275,14 @@ def _why_not_successor(
     server = machine.view.server(node)
     if server is None and node in plan.remaining and policy.can_rejoin:
         return ""  # It is started first, and is checked again before the switchover.
-    return why_no_switchover_to(machine, node, policy)
+    return why_no_switchover_to(machine, plan, node, policy)
 
 
-def why_no_switchover_to(machine: Machine, node: NodeName, policy: Policy) -> str:
+def why_no_switchover_to(
+    machine: Machine, plan: RollingRestart, node: NodeName, policy: Policy
+) -> str:
     """Return why the primary cannot be switched over to this standby now, or "" if it can."""
-    if reasons := obstacles(machine, node, policy):
+    if reasons := obstacles(machine, node, policy, lose_slots=plan.request.lose_slots):
         return f"no switchover is possible: {reasons[0]}"
     server, primary = machine.view.server(node), machine.memory.primary
     setting = "" if server is None else server.synchronous_standby_names

@@ -12,7 +12,8 @@ from dataclasses import replace
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, describe, diagnose
 from failoverd.core.diagnosis.memory import backlog_bytes, streams_directly
 from failoverd.core.facts.cluster import NodeName, Now
-from failoverd.core.failover.election import ElectionTerms, elect
+from failoverd.core.failover.election import Election, ElectionTerms, elect
+from failoverd.core.failover.logical_slots import why_slots_forbid
 from failoverd.core.failover.preconditions import incident_by_order, start_failover
 from failoverd.core.failover.redirection import close_effects
 from failoverd.core.policy import Mode, Policy
@@ -32,7 +33,9 @@ def no_such_node(name: str, policy: Policy) -> str:
     return f"there is no node {name!r} (configured nodes: {listed(sorted(policy.nodes))})"
 
 
-def obstacles(machine: Machine, to: NodeName | None, policy: Policy) -> tuple[str, ...]:
+def obstacles(
+    machine: Machine, to: NodeName | None, policy: Policy, *, lose_slots: bool = False
+) -> tuple[str, ...]:
     """Return every reason why a switchover cannot start now. The result is empty if it can."""
     primary = machine.memory.primary
     if primary is None:
@@ -53,7 +56,7 @@ def obstacles(machine: Machine, to: NodeName | None, policy: Policy) -> tuple[st
         " replication: {user: ...}": not policy.can_rejoin,
     }
     present = (obstacle for obstacle, holds in conditions.items() if holds)
-    return (*present, *_candidate_obstacles(machine, to, policy))
+    return (*present, *_candidate_obstacles(machine, to, policy, lose_slots=lose_slots))
 
 
 def _why_busy(machine: Machine) -> str:
@@ -63,16 +66,42 @@ def _why_busy(machine: Machine) -> str:
     return "a failover is in progress" if in_progress else "the cluster is not healthy"
 
 
-def _candidate_obstacles(machine: Machine, to: NodeName | None, policy: Policy) -> tuple[str, ...]:
-    primary, max_lag = machine.primary_report.name, policy.switchover_max_lag_bytes
-    reports = {node: machine.view.report(node) for node in policy.nodes}
-    direct = {n for n, report in reports.items() if streams_directly(report, primary, policy)}
+def _direct_standbys(machine: Machine, policy: Policy) -> set[NodeName]:
+    primary = machine.primary_report.name
+    return {n for n in policy.nodes if streams_directly(machine.view.report(n), primary, policy)}
+
+
+def _elect(machine: Machine, to: NodeName | None, policy: Policy) -> Election:
+    """Choose the standby to switch over to, preferably one that has all logical slots."""
+    primary, direct = machine.primary_report.name, _direct_standbys(machine, policy)
     others = policy.nodes.keys() - direct if direct and to is None else frozenset[NodeName]()
     kept_out = dict.fromkeys(others, f"does not stream from {primary}")
     # A clean shutdown and the old disk prove that nothing is lost, even if standbys are down.
     curable = policy.salvage and policy.disk_first
-    terms = ElectionTerms(max_lag, to, curable=curable, kept_out=kept_out)
-    election = elect(machine.view, machine.memory, policy, terms)
+    terms = ElectionTerms(policy.switchover_max_lag_bytes, to, curable=curable, kept_out=kept_out)
+    if lacking := {n: "lacks slots" for n in direct if why_slots_forbid(machine, n, policy)}:
+        preferring = replace(terms, kept_out={**kept_out, **lacking})
+        if (election := elect(machine.view, machine.memory, policy, preferring)).candidate:
+            return election
+    return elect(machine.view, machine.memory, policy, terms)
+
+
+def with_target(
+    machine: Machine, command: OperatorSwitchover, policy: Policy
+) -> OperatorSwitchover:
+    """Name the standby in advance if the election could choose one that lacks logical slots."""
+    if command.to or not any(
+        why_slots_forbid(machine, n, policy) for n in machine.standbys(policy)
+    ):
+        return command
+    return replace(command, to=_elect(machine, None, policy).candidate)
+
+
+def _candidate_obstacles(
+    machine: Machine, to: NodeName | None, policy: Policy, *, lose_slots: bool
+) -> tuple[str, ...]:
+    primary, max_lag = machine.primary_report.name, policy.switchover_max_lag_bytes
+    direct, election = _direct_standbys(machine, policy), _elect(machine, to, policy)
     if election.candidate is None:
         return (election.sentence,)
     name = election.candidate
@@ -90,15 +119,16 @@ def _candidate_obstacles(machine: Machine, to: NodeName | None, policy: Policy) 
         f"{name} {behind}": lag is None or lag > max_lag,
         f"{name} still has {size(backlog)} of WAL to replay": lag is not None
         and lag <= max_lag < backlog,
+        why_slots_forbid(machine, name, policy): not lose_slots,
     }
-    return tuple(obstacle for obstacle, holds in conditions.items() if holds)
+    return tuple(obstacle for obstacle, holds in conditions.items() if obstacle and holds)
 
 
 def start_switchover(
-    machine: Machine, by: str, to: NodeName | None, now: Now, policy: Policy
+    machine: Machine, command: OperatorSwitchover, now: Now, policy: Policy
 ) -> states.Fencing | states.Blocked:
     """Return the first state of a switchover, in which nothing is stopped yet."""
-    incident = incident_by_order(machine, OperatorSwitchover(by, to), policy)
+    incident = incident_by_order(machine, with_target(machine, command, policy), policy)
     state = start_failover(incident, machine, now, policy)
     if isinstance(state, states.Blocked):
         return state
@@ -121,7 +151,7 @@ def refuse_switchover(machine: Machine, command: OperatorSwitchover, policy: Pol
             command.to not in policy.nodes or command.to == machine.memory.primary
         )
         return obstacles(machine, command.to, policy)[0] if unknown else None
-    return "; ".join(obstacles(machine, command.to, policy)) or None
+    return "; ".join(obstacles(machine, command.to, policy, lose_slots=command.lose_slots)) or None
 
 
 def due_switchover(machine: Machine, now: Now, policy: Policy) -> states.Fencing | None:
@@ -136,9 +166,10 @@ def due_switchover(machine: Machine, now: Now, policy: Policy) -> states.Fencing
         to, must_wait = plan.to, now.wall < plan.at
     else:
         to, must_wait = plan.home, machine.memory.primary == plan.home or bool(machine.jobs)
-    if must_wait or obstacles(machine, to, policy):
+    if must_wait or obstacles(machine, to, policy, lose_slots=plan.lose_slots):
         return None
-    state = start_switchover(machine, plan.by, to, now, policy)
+    command = OperatorSwitchover(plan.by, to, lose_slots=plan.lose_slots)
+    state = start_switchover(machine, command, now, policy)
     return None if isinstance(state, states.Blocked) else state
 
 
@@ -150,7 +181,7 @@ def update_schedule(machine: Machine, now: Now, policy: Policy) -> Machine:
     is_calm = isinstance(machine.state, states.Watching) and not machine.jobs
     if plan.home is None:
         if now.wall > plan.at + GRACE_S and machine.looked_at:
-            reasons = "; ".join(obstacles(machine, plan.to, policy))
+            reasons = "; ".join(obstacles(machine, plan.to, policy, lose_slots=plan.lose_slots))
             why = reasons or "failoverd was not running at the scheduled time"
             why = f"The switchover scheduled by {plan.by} did not run: {why}."
     elif machine.memory.primary == plan.home and is_calm and now.wall > plan.at:
@@ -183,7 +214,8 @@ def after_preparation(
         case Observed():
             if diagnosis not in FINE:
                 return _abort(state, describe(state.primary, diagnosis))
-            reasons = _candidate_obstacles(machine, state.incident.wanted, policy)
+            to, lose_slots = state.incident.wanted, state.incident.lose_slots
+            reasons = _candidate_obstacles(machine, to, policy, lose_slots=lose_slots)
             if reasons:
                 return _abort(state, "; ".join(reasons))
         case _:

@@ -315,7 +315,7 @@ def _why_node_cannot_stop(machine: Machine, plan: RollingRestart, policy: Policy
         return ""
     if machine.scheduled is not None:
         return "another switchover is scheduled"
-    reasons = [why_no_switchover_to(machine, standby, policy) for standby in plan.successors]
+    reasons = [why_no_switchover_to(machine, plan, standby, policy) for standby in plan.successors]
     return reasons[0] if all(reasons) else ""
 
 
@@ -460,14 +460,17 @@ def _enter_step(
         for name in sorted(pausing):
             machine = machine.with_target(name, restart_job(machine.targets[name]))
     elif step is RollingStep.SWITCHING:
-        switchover = Scheduled(plan.by, _successor(machine, plan, policy), now.wall)
+        to = _successor(machine, plan, policy)
+        switchover = Scheduled(plan.by, to, now.wall, lose_slots=plan.request.lose_slots)
         machine = replace(machine, scheduled=switchover, plan_ended="")
     return replace(machine, rolling_restart=plan)
 
 
 def _successor(machine: Machine, plan: RollingRestart, policy: Policy) -> NodeName | None:
     """Return the standby that a rolling restart switches over to, or None to allow any standby."""
-    ready = [node for node in plan.successors if not why_no_switchover_to(machine, node, policy)]
+    ready = [
+        node for node in plan.successors if not why_no_switchover_to(machine, plan, node, policy)
+    ]
     allowed = [name for name, node in policy.nodes.items() if not node.never and name != plan.node]
     return None if len(ready) == len(allowed) else ready[0]
 

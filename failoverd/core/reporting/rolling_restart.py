@@ -64,6 +64,7 @@ def resume_command(request: RestartRequest) -> str:
         "failoverd restart",
         "" if request.node is None else shell_word(request.node),
         "--if-pending" if request.if_pending else "",
+        "--lose-slots" if request.lose_slots else "",
         "--run PROGRAM" if request.program_digest else "",
     )
     return " ".join(filter(None, words))

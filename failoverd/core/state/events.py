@@ -52,6 +52,7 @@ class OperatorSwitchover:
     to: NodeName | None = None
     at: WallTime | None = None
     drill: bool = False
+    lose_slots: bool = False
 
 
 class OperatorCancels(ByOperator):

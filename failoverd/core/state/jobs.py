@@ -95,6 +95,7 @@ class Scheduled:
     at: WallTime = WallTime(0.0)
     home: NodeName | None = None
     """For a drill, the original primary, to which the drill switches back."""
+    lose_slots: bool = False
 
 
 class Job(enum.StrEnum):

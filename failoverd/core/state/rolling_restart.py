@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, TargetName, WallTime
 
@@ -90,6 +90,8 @@ class RestartRequest:
     if_pending: bool = False
     program_digest: str = ""
     """A hash of the operator's `--run` command. The command itself is never sent to the daemon."""
+    lose_slots: bool = field(default=False, compare=False)
+    """Whether logical slots may be lost. It can be added to resume a restart."""
 
 
 @dataclass(frozen=True, slots=True)

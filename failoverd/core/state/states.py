@@ -73,6 +73,8 @@ class Incident:
 
     The option allows this failover to promote a standby that may lack synchronous commits.
     """
+    lose_slots: bool = False
+    """Whether a switchover may lose logical slots despite `logical_slots: keep`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -130,3 +130,17 @@ def test_dead_standby_is_released_and_the_slots_are_then_dropped(lab):
     assert "no longer wait for pg2" in f.w.daemon.log_text
     lose_host(f)
     assert_consumers_fail_visibly(f)
+
+
+def test_switchover_and_restart_that_would_lose_a_slot_need_the_option(lab):
+    f = feeding(lab, 18)
+    f.w.pg1.sql("select pg_create_logical_replication_slot('plain', 'pgoutput')")
+    f.w.wait(lambda: f.survives() == {"nothing", "host_loss"}, 120, "the other slots are ready")
+    for command in ("switchover", "restart", "drill"):
+        refused = lab.monitor.failoverd(command, "--yes", check=False)
+        assert refused.returncode
+        assert "--lose-slots" in refused.stdout + refused.stderr
+    lab.monitor.failoverd("restart", "--yes", "--lose-slots", timeout_s=200)
+    assert f.primary is f.w.pg2
+    assert "Slot plain is lost" in f.report()
+    f.assert_nothing_missed()
