@@ -167,6 +167,10 @@ bench-idle: .venv/ready ## measure the CPU cost of monitoring a healthy cluster,
 bench-health: .venv/ready ## response time and CPU cost of health checks, beside Patroni's; updates docs/performance.md (root)
 	$(BIN)/python -m bench.health_checks --checks $(or $(CHECKS),20) --write docs/performance.md
 
+.PHONY: bench-slots
+bench-slots: .venv/ready ## measure what keeping a logical slot adds to the outage of a crash (root; MAJORS="13 16 18")
+	$(BIN)/python -m bench.slots --trials $(or $(TRIALS),5) $(if $(MAJORS),--majors $(MAJORS))
+
 bench-salvage: .venv/ready ## measure WAL salvage time by standby lag; updates docs/performance.md (root)
 	$(BIN)/python -m bench.salvage --trials $(or $(TRIALS),3) --write docs/performance.md
 

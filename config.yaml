@@ -90,6 +90,7 @@ clusters:
       promote: 60s
       confirm: 10s
       salvage: 60s
+      slots: 30s                        # for copying logical slots, before PostgreSQL 17
       stop_fast: 5s                     # within fence: time for a clean shutdown before SIGQUIT
       stop_immediate: 2s                # within fence: time between SIGQUIT and SIGKILL
       start: 60s                        # for restarting the old primary when a failover is reverted

@@ -1419,6 +1419,8 @@ class Limits(Section):
     """Timeout for committing a test write on the new primary."""
     salvage: Duration = duration("60s")
     """Timeout for copying missing WAL. WAL that is not copied in time counts as lost."""
+    slots: Span = duration("30s")
+    """Timeout for copying logical slots with their WAL. A slot that takes longer is lost."""
     redirect: Span = duration("10s")
     """Timeout for redirecting applications. Late targets are retried in the background."""
     rejoin: Span | None = None
@@ -1638,7 +1640,8 @@ class Cluster(Section):
     logical_slots: Literal["report", "keep"] = "report"
     """Whether to `report` what logical slots would survive, or also `keep` them.
 
-    `keep` maintains slot synchronization on PostgreSQL 17 and later (docs/logical-slots.md).
+    `keep` maintains slot synchronization on PostgreSQL 17 and later. Before that, it copies the
+    slots from the old primary, which restarts the standby (docs/logical-slots.md).
     """
     keeper: Keeper | None = None
     """Lets failoverd's host keep WAL and acknowledge commits (docs/keeper.md). `{}` enables it."""

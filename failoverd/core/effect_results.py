@@ -24,6 +24,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.facts.sync_guarantee import SyncChange
+from failoverd.core.failover.logical_slots import awaits_probe
 from failoverd.core.failover.power_off import record_power_off
 from failoverd.core.failover.preconditions import needs_newer_look, retry_at
 from failoverd.core.failover.salvage import GONE
@@ -253,6 +254,13 @@ def _record_freeze(machine: Machine, reply: Replied, effect: effects.Freeze, _: 
     return replace(machine, saved=saved) if late else machine
 
 
+def _record_slot_salvage(
+    machine: Machine, reply: Replied, effect: effects.SalvageSlots, _: Now
+) -> Machine:
+    """Forget the position of a standby that may have been restarted, so that it is frozen again."""
+    return machine.without_position(effect.node) if reply.visit == machine.visit else machine
+
+
 def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now) -> Machine:
     """Update a node's background job, such as a rejoin, with the result of an action."""
     node = effects.node_of(effect)
@@ -380,6 +388,7 @@ RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now],
     effects.ReadSettings: _record_nothing,
     effects.FreezeKeeper: _record_nothing,
     effects.Salvage: _record_nothing,
+    effects.SalvageSlots: _record_slot_salvage,
     effects.Promote: _record_nothing,
     effects.CloseTarget: _record_nothing,
     effects.Retire: _record_nothing,
@@ -418,7 +427,7 @@ def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
             deadlines.append(at)
         case states.Electing(standbys=standbys, awaits_keeper=False) if all(
             n in machine.frozen for n in standbys
-        ):
+        ) and not awaits_probe(machine):
             deadlines.append(now.monotonic)  # All were frozen during the fence.
         case states.Paused() if machine.paused_until is not None:
             deadlines.append(in_seconds(now, max(0.0, machine.paused_until - now.wall)))

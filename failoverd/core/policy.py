@@ -106,6 +106,7 @@ class StepLimits:
     salvage_s: float = 60.0
     salvage_bytes_s: int = 0
     """Bandwidth limit for copying WAL in bytes per second, or 0 for no limit."""
+    slots_s: float = 30.0
     stall_s: float = 600.0
     """How long a WAL replay, a rewind or a copy may make no progress."""
 
@@ -183,6 +184,11 @@ class Policy:
     @property
     def threshold_s(self) -> float:
         return self.failures * self.interval_s
+
+    @property
+    def salvages_slots(self) -> bool:
+        """Whether logical slots are copied from the fenced primary before PostgreSQL 17."""
+        return self.keeps_slots and self.salvage and self.disk_first
 
     def node_at(self, host: str, port: int) -> NodeName | None:
         """Return the node with this address, or None if there is not exactly one."""

@@ -229,7 +229,7 @@ def fencing(
         if is_valid(state.confirmed, state, machine, now):
             return after_proof(state, state.confirmed, machine, policy)
         return replace(state, confirmed=None, attempt=state.attempt + 1)
-    match event:
+    match logical_slots.with_earlier_proof(event, state, machine, now):
         case Replied(effect=effects.Retire(node=node), result=result):
             return after_retirement(state, node, result, now)
         case Replied(effect=effects.Fence(), result=results.Fenced(proof)):
@@ -296,8 +296,11 @@ def electing(
             state = replace(state, proof=proof, awaits_keeper=False)
         case _:
             pass
-    if set(state.standbys) - set(state.frozen) - set(state.failed) or state.awaits_keeper:
+    is_freezing = set(state.standbys) - set(state.frozen) - set(state.failed) or state.awaits_keeper
+    if is_freezing or logical_slots.awaits_probe(machine):
         return state
+    if resumed := logical_slots.interrupted_copy(state, machine):
+        return resumed
     if predates_freeze(state, machine):
         why = f"{state.proof.node} could have restarted before its standbys were detached"
         return fence_again(state.proof.node, machine, policy, why)
@@ -314,18 +317,23 @@ def electing(
 def salvaging(
     state: Salvaging, machine: Machine, event: Event, now: Now, policy: Policy
 ) -> Salvaging | Promoting | Fencing | Starting | Reverting:
-    """Copy the WAL that the chosen standby lacks, or establish that losing it is acceptable."""
+    """Copy the WAL that the chosen standby lacks, or establish that losing it is acceptable.
+
+    Then copy the logical slots, if they are to be kept.
+    """
     # Do not abort a salvage that outlasts the fence proof. The fence is proved again afterwards.
     interrupted = interruption(state.proof, machine, now, policy, lasting=True)
     if interrupted is not None:
         return interrupted
+    if isinstance(event, Replied) and isinstance(event.effect, effects.SalvageSlots):
+        return logical_slots.after_copy(state, event.result, machine, policy)
     if not (isinstance(event, Replied) and isinstance(event.effect, effects.Salvage)):
         return state
     successor = salvage.after_salvage(state, event.result, machine, policy)
     if isinstance(successor, Promoting) and is_expired(state.proof, now):
         return salvage.fence_after_salvage(state, event.result, machine, policy)
     if isinstance(successor, Promoting):
-        return logical_slots.before_promotion(successor, machine)
+        return logical_slots.before_promotion(state, successor, machine, policy)
     return successor
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
 from failoverd.core.facts.cluster import NodeName, Outcome
+from failoverd.core.facts.logical_slots import SlotCopy
 from failoverd.core.failover.redirection import close_effects, redirect_effects
 from failoverd.core.failover.salvage import known_end
 from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion
@@ -84,6 +85,8 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
             keeper = effects.FreezeKeeper(state.proof.node, machine.epoch)
             detach = tuple(detach_effect(node, machine) for node in waiting)
             return (*detach, keeper) if state.awaits_keeper else detach
+        case states.Salvaging(slots=SlotCopy(node, slots, end), source=source, attempt=attempt):
+            return (effects.SalvageSlots(node, machine.epoch, source, slots, end, attempt),)
         case states.Salvaging() as state:
             proof = state.proof
             salvage = effects.Salvage(

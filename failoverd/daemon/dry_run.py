@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, Now
-from failoverd.core.facts.logical_slots import fate_of, logical, obstacle_to
+from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE, fate_of, logical, obstacle_to
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import effects_of, qualified
 from failoverd.core.failover.election import Election
@@ -70,7 +70,11 @@ def dry_run_document(
     election = trial_election(incident, machine, policy)
     memory, standby = machine.memory, machine.view.server(election.candidate)
     slots = logical(memory.slots) if standby else ()
-    fates = (fate_of(slot, obstacle_to(slot, standby, memory.version)) for slot in slots)
+    salvages = policy.salvages_slots and machine.primary_report.host.look.ok
+    fates = (
+        fate_of(slot, obstacle_to(slot, standby, memory.version, salvages=salvages))
+        for slot in slots
+    )
     inventory = (inventory or memory.inventory).with_slots(fates)
     affected = inventory.affected(has_all_wal=incident.trigger is Trigger.SWITCHOVER)
     warnings = [*effects_of(affected)]
@@ -101,6 +105,24 @@ def rejoin_warnings(machine: Machine, checks: Sequence[Check]) -> list[str]:
         if (check.name, check.node) == (rejoin_login.__name__, machine.memory.primary)
         and check.verdict is Verdict.WARN
     ]
+
+
+def _salvage_steps(
+    machine: Machine, policy: Policy, old: NodeName, new: NodeName
+) -> Iterator[Step]:
+    if policy.salvage:
+        does = "receives any missing WAL from the old primary's disk"
+        does += ", or else from the keeper" if policy.keeper else ""
+        yield _step(
+            "salvage",
+            new,
+            does,
+            f"failoverd's helper program on {old} finds the end of the WAL (wal_end) and sends the"
+            " missing part (wal_send)",
+        )
+    is_copied = policy.salvages_slots and machine.memory.version < SYNCHRONIZES_SINCE
+    if is_copied and logical(machine.memory.slots):
+        yield _step("slots", new, "is restarted with the old primary's logical slots")
 
 
 def _steps(
@@ -137,16 +159,7 @@ def _steps(
         does = "is detached from the primary, so that the standbys can be compared"
         yield _step("freeze", standby, does, *_freeze(incident))
     yield _step("elect", new, "is chosen if it still has the most WAL")
-    if policy.salvage:
-        does = "receives any missing WAL from the old primary's disk"
-        does += ", or else from the keeper" if policy.keeper else ""
-        yield _step(
-            "salvage",
-            new,
-            does,
-            f"failoverd's helper program on {old} finds the end of the WAL (wal_end) and sends the"
-            " missing part (wal_send)",
-        )
+    yield from _salvage_steps(machine, policy, old, new)
     receivers = setting_at_promotion(machine, policy, new)
     setting = (
         [] if receivers is None else [f"alter system set {SETTING} = {sql_literal(receivers)}"]

@@ -12,7 +12,7 @@ from dataclasses import replace
 from failoverd import clock
 from failoverd.core.facts.cluster import Evidence, Instant
 from failoverd.core.state.effect_traits import Starts, effect_queue, traits_of
-from failoverd.core.state.effects import Effect, Salvage, node_of
+from failoverd.core.state.effects import Effect, Salvage, SalvageSlots, node_of
 from failoverd.core.state.events import Progressed, Replied
 from failoverd.core.state.results import EffectFailed, Result
 from failoverd.daemon.journaled_machine import EffectsToStart
@@ -137,10 +137,10 @@ class EffectRunner:
 
 
 def _longest_s(effect: Effect, context: EffectContext) -> float:
-    starts = traits_of(effect).starts
+    starts, limits = traits_of(effect).starts, context.limits
     if starts is Starts.AFTER_STOP:
-        return longest_restart_s(node_of(effect), context) + 2 * EFFECT_GRACE_S
-    limits = context.limits
+        extra_s = limits.slots_s + limits.start_s if isinstance(effect, SalvageSlots) else 0.0
+        return longest_restart_s(node_of(effect), context) + extra_s + 2 * EFFECT_GRACE_S
     rungs_s = sum(rung.limit_s for rung in context.nodes[node_of(effect)].rungs)
     starts_s = limits.start_s if starts is Starts.AND_WAITS else 0.0
     steps = (limits.fence_s, limits.salvage_s, limits.promote_s + starts_s)

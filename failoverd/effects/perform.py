@@ -33,6 +33,7 @@ from failoverd.effects.rejoin import checkpoint, rejoin
 from failoverd.effects.repoint import repoint
 from failoverd.effects.restart import restart, set_gate
 from failoverd.effects.salvage import salvage
+from failoverd.effects.salvage_slots import salvage_slots
 
 
 async def perform(effect: effects.Effect, context: EffectContext) -> Result:
@@ -60,6 +61,7 @@ PERFORMED_BY: Mapping[type[effects.Effect], Callable[[Any, EffectContext], Await
     effects.FreezeKeeper: freeze_keeper,
     effects.Thaw: thaw,
     effects.Salvage: salvage,
+    effects.SalvageSlots: salvage_slots,
     effects.MeasureLoss: measure,
     effects.Promote: promote,
     effects.Confirm: confirm,

@@ -297,7 +297,7 @@ class _WalCopy:
         blocks: asyncio.Queue[bytes] = asyncio.Queue(maxsize=BUFFERED_BYTES // BLOCK)
         sending = asyncio.create_task(self._send(part, blocks))
         try:
-            answer = await self._receive(part, self._paced(self._relay(blocks, sending)))
+            answer = await self._receive(part, paced(self._relay(blocks, sending), self._context))
             failed = not answer.done and sending.done() and not sending.result().done
             if failed and (not packer or self._at > begin):
                 # Report the source's error. The candidate only saw that too little data arrived.
@@ -324,19 +324,6 @@ class _WalCopy:
         answer = await sending
         if answer.done:
             yield answer.field("sha256").encode()
-
-    async def _paced(self, blocks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-        """Yield the blocks within the rate limit, and stop if this daemon loses the leadership."""
-        began, passed = self._context.monotonic(), 0
-        rate = self._context.limits.salvage_bytes_s
-        async for block in blocks:
-            if not self._context.may_act():
-                return
-            yield block
-            passed += len(block)
-            if rate:
-                ahead_s = passed / rate - (self._context.monotonic() - began)
-                await asyncio.sleep(max(0.0, ahead_s))
 
     async def _receive(self, part: Mapping[str, str], blocks: AsyncIterator[bytes]) -> HostAnswer:
         clock = self._context.clock_of(self._candidate.name)
@@ -427,7 +414,7 @@ class _KeeperCopy(_WalCopy):
             except OSError as error:
                 errors.append(error)
 
-        answer = await self._receive(part, self._paced(blocks()))
+        answer = await self._receive(part, paced(blocks(), self._context))
         # An error before the first segment may be the compressor's, so the caller tries without it.
         if errors and ("packer" not in part or self._at > begin):
             raise _CopyFailed(f"the keeper's WAL could not be read: {errors[0]}")
@@ -445,3 +432,17 @@ async def _inline_blocks(held: bytes) -> AsyncIterator[bytes]:
     for at in range(0, len(held), BLOCK):
         yield held[at : at + BLOCK]
     yield hashlib.sha256(held).hexdigest().encode()
+
+
+async def paced(blocks: AsyncIterator[bytes], context: EffectContext) -> AsyncIterator[bytes]:
+    """Yield the blocks within the rate limit, and stop if this daemon loses the leadership."""
+    began, passed = context.monotonic(), 0
+    rate = context.limits.salvage_bytes_s
+    async for block in blocks:
+        if not context.may_act():
+            return
+        yield block
+        passed += len(block)
+        if rate:
+            ahead_s = passed / rate - (context.monotonic() - began)
+            await asyncio.sleep(max(0.0, ahead_s))

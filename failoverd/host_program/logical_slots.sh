@@ -11,12 +11,18 @@ synchronized_standby_slots = '$(printf '%s' "$FD_slots" | tr ' ' ,)'" ||
 	finish 0 set ""
 }
 
-# Drop the logical slots in FD_slots. Their consumers are disconnected first.
+# Drop the logical slots in FD_slots. Their consumers are disconnected first. Also remove the files
+# of a copy that was never installed.
 verb_drop_logical_slots() {
 	may_act
+	rm -rf "$DATA/pg_wal/failoverd.slots"
 	chosen="from pg_replication_slots where slot_type = 'logical' and slot_name = any(string_to_array('$FD_slots', ' '))"
 	query not_dropped "select pg_terminate_backend(active_pid), pg_sleep(0.1) $chosen and active;
 			select 'dropped=' || slot_name || pg_drop_replication_slot(slot_name) $chosen;"
 	printf '%s\n' "$output" | grep '^dropped='
+	# A server that its unit restarted too early has not loaded a copy, but would at its next start.
+	for name in $FD_slots; do
+		[ ! -e "$DATA/pg_replslot/$name/failoverd.copy" ] || rm -rf "$DATA/pg_replslot/$name"
+	done
 	finish 0 dropped ""
 }

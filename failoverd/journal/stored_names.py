@@ -50,7 +50,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Electing": frozenset({"awaits_keeper"}),
     "Fence": frozenset({"keep_power_on"}),
     "FenceProof": frozenset({"lacks_wal", "off_since"}),
-    "Fencing": frozenset({"confirmed"}),
+    "Fencing": frozenset({"confirmed", "earlier"}),
     "Frozen": frozenset({"at", "received"}),
     "Gate": frozenset({"this_boot"}),
     "HostFacts": frozenset(
@@ -65,7 +65,9 @@ ADDED: Mapping[str, frozenset[str]] = {
             "unit_crashed",
         }
     ),
-    "Incident": frozenset({"keep_power_on", "lose_slots", "not_salvaged", "overrule_synchronous"}),
+    "Incident": frozenset(
+        {"keep_power_on", "lose_slots", "not_salvaged", "overrule_synchronous", "slot_copies"}
+    ),
     "JournalEntry": frozenset(
         {
             "bypasses",
@@ -148,6 +150,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Rejoining": frozenset({"progress"}),
     "RestartRequest": frozenset({"lose_slots"}),
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
+    "Salvaging": frozenset({"slots"}),
     "Scheduled": frozenset({"lose_slots"}),
     "ServerFacts": frozenset(
         {
@@ -161,7 +164,7 @@ ADDED: Mapping[str, frozenset[str]] = {
         }
     ),
     "SetGate": frozenset({"this_boot"}),
-    "StepLimits": frozenset({"stall_s"}),
+    "StepLimits": frozenset({"slots_s", "stall_s"}),
     "SyncChange": frozenset({"standby"}),
     "SyncGuarantee": frozenset({"bypasses", "impostor"}),
     "Suspect": frozenset({"counted"}),

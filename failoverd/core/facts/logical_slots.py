@@ -4,6 +4,8 @@ PostgreSQL 17 and later synchronize failover slots to standbys. A copy is usable
 persistent. Even then, a consumer that has received WAL which the promoted standby lacks skips later
 changes without an error. Only `synchronized_standby_slots` prevents that. Source: PostgreSQL
 documentation, "Replication Slot Synchronization".
+
+Earlier versions have no copy until the slot is salvaged from the fenced primary's disk.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from failoverd.core.facts.cluster import ServerFacts, Slot
+from failoverd.core.facts.cluster import NodeName, ServerFacts, Slot, WalEnd
 
 SYNCHRONIZES_SINCE = 170000
 LOST = "lost"
@@ -28,6 +30,8 @@ class Obstacle(enum.Enum):
     NO_ANSWER = "the standby does not respond"
     WAL_LEVEL = "the standby's wal_level is not logical"
     NOT_SET_UP = "the standby is not set up to synchronize slots"
+    DELAYED = "the standby is delayed"
+    NO_DISK = "the old primary's WAL cannot be copied in full"
     NO_COPY = "the standby has not synchronized it"
     TEMPORARY_COPY = "the standby's copy is temporary until the consumer has caught up"
     INVALID_COPY = "the standby's copy is invalidated"
@@ -39,15 +43,25 @@ def logical(slots: Iterable[Slot]) -> list[Slot]:
     return [slot for slot in slots if slot.logical and not slot.temporary]
 
 
-def obstacle_to(slot: Slot, standby: ServerFacts | None, version: int) -> Obstacle | None:
-    """Return why the standby would lack one of the primary's slots, or None if it would have it."""
+def obstacle_to(
+    slot: Slot, standby: ServerFacts | None, version: int, *, salvages: bool
+) -> Obstacle | None:
+    """Return why the standby would lack one of the primary's slots, or None if it would have it.
+
+    `salvages` says whether slots are copied from the old primary's disk before PostgreSQL 17.
+    """
+    is_old = version < SYNCHRONIZES_SINCE
     if slot.wal_status == LOST:
         return Obstacle.INVALID
-    if version < SYNCHRONIZES_SINCE:
-        return Obstacle.OLD_VERSION
-    if not slot.failover:
-        return Obstacle.NOT_FAILOVER
-    return Obstacle.NO_ANSWER if standby is None else _obstacle_to_copy(slot, standby)
+    if not (salvages if is_old else slot.failover):
+        return Obstacle.OLD_VERSION if is_old else Obstacle.NOT_FAILOVER
+    if standby is None:
+        return Obstacle.NO_ANSWER
+    if standby.slot_settings is not None and not standby.slot_settings.is_logical:
+        return Obstacle.WAL_LEVEL
+    if is_old:
+        return Obstacle.DELAYED if standby.apply_delay_ms else None
+    return _obstacle_to_copy(slot, standby)
 
 
 def _obstacle_to_copy(slot: Slot, standby: ServerFacts) -> Obstacle | None:
@@ -56,9 +70,6 @@ def _obstacle_to_copy(slot: Slot, standby: ServerFacts) -> Obstacle | None:
         return Obstacle.INVALID_COPY
     if copy is not None:
         return Obstacle.TEMPORARY_COPY if copy.temporary else None
-    settings = standby.slot_settings
-    if settings is not None and not settings.is_logical:
-        return Obstacle.WAL_LEVEL
     return Obstacle.NO_COPY if is_set_up(standby) else Obstacle.NOT_SET_UP
 
 
@@ -100,3 +111,15 @@ def fate_of(slot: Slot, obstacle: Obstacle | None, *, may_be_ahead: bool = False
     if may_be_ahead:
         return SlotFate(slot.name, SlotOutcome.AT_RISK, Obstacle.AHEAD.value)
     return SlotFate(slot.name, SlotOutcome.KEPT)
+
+
+@dataclass(frozen=True, slots=True)
+class SlotCopy:
+    """A copy of logical slots from the fenced primary to one standby."""
+
+    node: NodeName
+    slots: tuple[str, ...]
+    end: WalEnd
+    """The end of the old primary's WAL. The copy is void if that primary has written since."""
+    fates: tuple[SlotFate, ...] | None = None
+    """The result, or None while the standby may be stopped for the copy."""

@@ -226,7 +226,8 @@ def rank_candidate(
         cascades=name in memory.upstreams,
         priority=policy.nodes[name].priority,
         lost_slots=sum(
-            obstacle_to(slot, server, memory.version) is not None for slot in logical(memory.slots)
+            obstacle_to(slot, server, memory.version, salvages=policy.salvages_slots) is not None
+            for slot in logical(memory.slots)
         ),
     )
 

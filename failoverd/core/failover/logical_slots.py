@@ -1,24 +1,41 @@
-"""Keep a switchover from losing a logical slot, with `logical_slots: keep` (rule 28)."""
+"""Carry logical slots through a change of primary, with `logical_slots: keep` (rule 28).
+
+Before PostgreSQL 17, the slots are salvaged once the candidate has all of the fenced primary's WAL.
+That restarts the candidate, so it happens before a promotion is requested. The old primary is then
+fenced again and the candidate is frozen again, and the failover goes on with or without the slots.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.cluster import FenceProof, NodeName, Now, ProofKind, WalLoss
 from failoverd.core.facts.logical_slots import (
+    SYNCHRONIZES_SINCE,
     Obstacle,
+    SlotCopy,
     SlotFate,
     SlotOutcome,
     fate_of,
     logical,
     obstacle_to,
 )
-from failoverd.core.failover.fence_proof import go_back
+from failoverd.core.failover.fence_proof import fence_again, go_back, is_valid
+from failoverd.core.failover.preconditions import is_disk_readable
 from failoverd.core.policy import Policy
-from failoverd.core.state.events import Trigger
+from failoverd.core.state import results
+from failoverd.core.state.effects import Fence
+from failoverd.core.state.events import Event, Replied, Trigger
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.states import BlockReason, Promoting, Reverting
+from failoverd.core.state.states import (
+    BlockReason,
+    Electing,
+    Fencing,
+    Promoting,
+    Reverting,
+    Salvaging,
+)
 from failoverd.text import listed
 
 
@@ -27,9 +44,11 @@ def why_slots_forbid(machine: Machine, node: NodeName, policy: Policy) -> str:
     if not policy.keeps_slots:
         return ""
     memory, standby = machine.memory, machine.view.server(node)
-    return _refusal(
-        node, (fate_of(s, obstacle_to(s, standby, memory.version)) for s in logical(memory.slots))
+    fates = (
+        fate_of(slot, obstacle_to(slot, standby, memory.version, salvages=policy.salvages_slots))
+        for slot in logical(memory.slots)
     )
+    return _refusal(node, fates)
 
 
 def _refusal(node: NodeName, fates: Iterable[SlotFate]) -> str:
@@ -44,12 +63,98 @@ def _refusal(node: NodeName, fates: Iterable[SlotFate]) -> str:
     return f"{node} would lack the logical {noun} {listed(lost)}. To accept that, add --lose-slots"
 
 
-def before_promotion(promoting: Promoting, machine: Machine) -> Promoting | Reverting:
-    """Undo a switchover that turns out to lose a slot. A failover always goes on."""
+def before_promotion(
+    state: Salvaging, promoting: Promoting, machine: Machine, policy: Policy
+) -> Salvaging | Promoting | Reverting:
+    """Copy the slots if that is due. Undo a switchover, but never a failover, that loses one."""
     incident = machine.incident
-    if not machine.keeps_slots or incident is None:
+    if not policy.keeps_slots or incident is None:
         return promoting
+    copy = _copy_to_make(promoting, machine, policy)
+    if copy is not None and incident.finished_copy(copy.node, copy.end) is None:
+        proof, attempt = promoting.proof, state.attempt + 1
+        return Salvaging(
+            proof, copy.node, copy.end.end, promoting.loss, proof.node, attempt=attempt, slots=copy
+        )
     why = _refusal(promoting.candidate, replace(machine, state=promoting).slot_fates)
     if not why or incident.trigger is not Trigger.SWITCHOVER or incident.lose_slots:
         return promoting
     return replace(go_back(promoting.proof, BlockReason.NO_CANDIDATE, why, machine), then=None)
+
+
+def _copy_to_make(promoting: Promoting, machine: Machine, policy: Policy) -> SlotCopy | None:
+    memory, report = machine.memory, machine.view.report(promoting.candidate)
+    if memory.version >= SYNCHRONIZES_SINCE or promoting.end is None or not promoting.loss.nothing:
+        return None
+    standby, salvages = report.server or report.last_server, policy.salvages_slots
+    names = tuple(
+        slot.name
+        for slot in logical(memory.slots)
+        if obstacle_to(slot, standby, memory.version, salvages=salvages) is None
+    )
+    is_possible = names and is_disk_readable(promoting.proof, machine)
+    return SlotCopy(promoting.candidate, names, promoting.end) if is_possible else None
+
+
+def interrupted_copy(state: Electing, machine: Machine) -> Salvaging | None:
+    """Resume a copy whose standby could not be frozen, because the copy may have stopped it."""
+    for copy in () if machine.incident is None else machine.incident.slot_copies:
+        if copy.fates is None and copy.node not in state.frozen:
+            loss = WalLoss(0, False, "")  # It is calculated again after the copy.
+            return Salvaging(
+                state.proof, copy.node, copy.end.end, loss, state.proof.node, slots=copy
+            )
+    return None
+
+
+def awaits_probe(machine: Machine) -> bool:
+    """Return whether the election must wait for a probe of a standby that a copy has restarted.
+
+    A daemon that started during the copy may never have seen that standby running.
+    """
+    for copy in () if machine.incident is None else machine.incident.slot_copies:
+        report, frozen = machine.view.report(copy.node), machine.frozen.get(copy.node)
+        if frozen and frozen.at and report.last_server is None and report.began_at <= frozen.at:
+            return True
+    return False
+
+
+def after_copy(
+    state: Salvaging, result: results.Result, machine: Machine, policy: Policy
+) -> Salvaging | Fencing:
+    """Wait for a restarted standby that is replaying WAL, or record the result and fence again."""
+    if isinstance(result, results.EffectFailed) and result.reason == results.REPLAYING:
+        return replace(state, source=None, attempt=state.attempt + 1)
+    copy = state.slots
+    assert copy is not None
+    lost = tuple(SlotFate(name, SlotOutcome.LOST, result.evidence.sentence) for name in copy.slots)
+    fates = result.fates if isinstance(result, results.SlotsSalvaged) else lost
+    # This is not the first attempt, so the redirect targets are not closed again.
+    fencing = fence_again(state.proof.node, machine, policy, "the slot copy has ended", attempt=1)
+    return replace(
+        fencing,
+        incident=fencing.incident.with_slot_copy(replace(copy, fates=fates)),
+        # The last poll may have found the standby stopped.
+        standbys=tuple(sorted({*fencing.standbys, copy.node} & policy.nodes.keys())),
+        wal_from=copy.end.last_record,
+        earlier=state.proof if state.proof.kind is ProofKind.STOPPED else None,
+    )
+
+
+def with_earlier_proof(event: Event, state: Fencing, machine: Machine, now: Now) -> Event:
+    """Replace a fence that could not reach the disk with the proof from before the copy, if valid.
+
+    Otherwise a host that goes down during the copy would block the failover, or void the copy.
+    """
+    proof = state.earlier
+    if proof is None or not is_valid(proof, state, machine, now) or machine.writers:
+        return event
+    match event:
+        case Replied(effect=Fence(), result=results.EffectFailed(reason=results.STALE_EPOCH)):
+            return event
+        case Replied(
+            effect=Fence(), result=results.EffectFailed() | results.Fenced(FenceProof(wal_end=None))
+        ):
+            return replace(event, result=results.Fenced(proof))
+        case _:
+            return event

@@ -272,7 +272,7 @@ def note_switchover(before: Machine, after: Machine, now: Now) -> Machine:
     fenced_now = state.preparation is states.Preparation.DONE and after.stopping_since is None
     if state.preparation is states.Preparation.PAUSE:
         after = replace(after, targets=after_closing(after.targets, pausing=True))
-    if not isinstance(before.state, states.Fencing):
+    if not (isinstance(before.state, states.Fencing) or state.incident.slot_copies):
         plan = after.scheduled
         kept = plan if plan is not None and plan.home is not None else None
         return replace(after, scheduled=kept, stopping_since=None)

@@ -72,6 +72,10 @@ REHEARSALS: Mapping[type[effects.Effect], Rehearsal] = {
     effects.SetSynchronous: _WRITE_SETTINGS,
     effects.MaintainSlots: _WRITE_SETTINGS,
     effects.Salvage: _READ_WAL,
+    effects.SalvageSlots: Rehearsal(
+        "failoverd compares each standby's settings and libraries with what the slots need.",
+        ("slot_survival", "local_sql"),
+    ),
     effects.MeasureLoss: _READ_WAL,
     effects.MeasureDivergence: _READ_WAL,
     effects.Promote: Rehearsal(

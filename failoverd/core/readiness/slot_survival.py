@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ClusterView, NodeName, Slot
-from failoverd.core.facts.logical_slots import Obstacle, logical, obstacle_to
+from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE, Obstacle, logical, obstacle_to
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.fixes import Fix, alter_system, as_postgres, here, psql
 from failoverd.core.readiness.survey import Check, OfNode, Row, Survey, passes, warns
@@ -82,11 +82,15 @@ def _prospect(
 ) -> Prospect:
     standby, primary = view.server(node), memory.primary
     assert primary is not None
-    obstacle = obstacle_to(slot, standby, memory.version)
+    obstacle = obstacle_to(slot, standby, memory.version, salvages=policy.salvages_slots)
+    if obstacle is None and memory.version < SYNCHRONIZES_SINCE:
+        return Prospect(Survives.CRASH, f"PostgreSQL {memory.version // 10000}", (_UPGRADE,))
     if obstacle is None and standby and memory.holds_back_consumers(node, standby.received_lsn):
         return Prospect(Survives.HOST_LOSS)
     if node in memory.upstreams and obstacle in (None, Obstacle.NOT_SET_UP, Obstacle.NO_COPY):
         fix = here(f"make {node} stream directly from {primary}")
+    elif obstacle is Obstacle.OLD_VERSION:
+        fix = _SALVAGE if policy.keeps_slots else _KEEP
     elif obstacle in (None, Obstacle.NOT_SET_UP):
         fix = _AUTOMATIC if policy.keeps_slots else _KEEP
     else:
@@ -96,6 +100,8 @@ def _prospect(
     return Prospect(Survives.NOTHING, obstacle.value, (fix,))
 
 
+_UPGRADE = here("upgrade to PostgreSQL 17 or later")
+_SALVAGE = here("set failover.salvage: true", "and make `stop` the first fencing method")
 _KEEP = here("set logical_slots: keep", "then run: failoverd reload")
 _AUTOMATIC = here("wait until the standby keeps up", "if this persists, see failoverd's log")
 
@@ -109,7 +115,7 @@ def _fix(obstacle: Obstacle, slot: Slot, node: NodeName, primary: NodeName) -> F
             psql(f"select pg_drop_replication_slot({sql_literal(slot.name)})"),
             "then create the slot again and copy the data to its consumer",
         ),
-        Obstacle.OLD_VERSION: here("upgrade to PostgreSQL 17 or later"),
+        Obstacle.DELAYED: here(f"give {node} priority: never", "or remove its delay"),
         Obstacle.NOT_FAILOVER: as_postgres(
             primary,
             f"psql -d 'dbname=postgres replication=database' -c {shell_word(alter)}",

@@ -28,7 +28,10 @@ def unreplicated_data(survey: Survey, node: NodeName) -> Check | None:
     standbys = list(filter(None, map(survey.view.server, candidates)))
     memory, inventory = survey.memory, host.inventory
     for slot in logical(memory.slots) if standbys else ():
-        obstacles = (obstacle_to(slot, standby, memory.version) for standby in standbys)
+        obstacles = (
+            obstacle_to(slot, standby, memory.version, salvages=survey.policy.salvages_slots)
+            for standby in standbys
+        )
         inventory = inventory.with_slots([fate_of(slot, next(filter(None, obstacles), None))])
     if not inventory.objects:
         return passes("no unlogged table, logical slot or subscription is affected by a failover")

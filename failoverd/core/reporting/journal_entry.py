@@ -681,4 +681,6 @@ def _election_of_step(before: Machine, after: Machine, policy: Policy) -> Electi
         return None
     if not isinstance(after.state, (states.Salvaging, states.Reverting)):
         return None
+    if isinstance(after.state, states.Salvaging) and after.state.slots is not None:
+        return None  # An interrupted copy of the logical slots is resumed before the election.
     return final_election(after.incident, after, policy, before.state.proof, after.frozen)

@@ -212,6 +212,9 @@ def _salvaging_text(state: states.Salvaging, election: Election | None) -> str:
 
     The lag is not called a loss, since the copy may recover it.
     """
+    if state.slots is not None:
+        names = listed(state.slots.slots)
+        return f"Restarting {state.candidate} with a copy of the logical slots ({names})."
     elected = f"{state.candidate} can take over." if election is None else f"{election.sentence}."
     if not state.loss.lost_bytes:
         return elected
@@ -229,7 +232,7 @@ def _outage_text(before: Machine, after: Machine) -> str:
 def state_sentence(machine: Machine) -> str:
     """Describe the current state, for the status."""
     match machine.state:
-        case states.Salvaging() as state:
+        case states.Salvaging(slots=None) as state:
             progress = f" ({size(state.done_bytes)} of {size(state.of_bytes)})"
             progress = progress if state.of_bytes else ""
             copying = f"Copying the WAL that {state.candidate} may lack{progress}."
@@ -300,6 +303,8 @@ def _fencing_text(state: states.Fencing) -> str:
     action = f"{'stopping' if planned else 'fencing'} {state.primary}"
     if state.retires is not None:
         action = f"stopping {state.retires} before another standby is promoted"
+    elif state.earlier is not None:
+        return f"{kind}: verifying that {state.primary} is still stopped."
     elif state.preparation is not states.Preparation.DONE:
         action = f"preparing, while {state.primary} still accepts writes"
     reason = f" {as_sentence(state.why)}" if shows_reason(state) else ""

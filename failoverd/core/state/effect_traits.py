@@ -80,6 +80,9 @@ TRAITS: Mapping[type[effects.Effect], EffectTraits] = {
     effects.Salvage: EffectTraits(
         "copy the missing WAL to {node}",
         Queue.NONE, Awaited.BY_STATE, Starts.NEVER),
+    effects.SalvageSlots: EffectTraits(
+        "copy the logical slots to {node}",
+        Queue.SERVER, Awaited.BY_STATE, Starts.AFTER_STOP),
     effects.MeasureLoss: EffectTraits(
         "measure the data loss on {node}",
         Queue.NONE, Awaited.BY_STATE, Starts.NEVER),

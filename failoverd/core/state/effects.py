@@ -115,6 +115,18 @@ class Salvage:
 
 
 @dataclass(frozen=True, slots=True)
+class SalvageSlots(OnNode):
+    """Copy logical slots from the fenced primary's disk to a frozen standby, and restart it."""
+
+    source: NodeName | None
+    """The old primary, or None to only wait for a standby that has been restarted."""
+    slots: tuple[str, ...]
+    end: WalEnd
+    """The end of the old primary's WAL, all of which the standby has."""
+    attempt: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class MeasureLoss:
     """Read the old primary's WAL to measure how much data an earlier failover lost."""
 
@@ -390,6 +402,7 @@ Effect = (
     | FreezeKeeper
     | Thaw
     | Salvage
+    | SalvageSlots
     | MeasureLoss
     | Promote
     | Confirm

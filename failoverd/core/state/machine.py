@@ -44,7 +44,9 @@ from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.facts.keeper import KeeperReport, KeptWal
 from failoverd.core.facts.logical_slots import (
+    SYNCHRONIZES_SINCE,
     Obstacle,
+    SlotCopy,
     SlotFate,
     SlotOutcome,
     fate_of,
@@ -398,10 +400,15 @@ class Machine:
         is_held_back = memory.holds_back_consumers(state.candidate, self.requested_position)
         may_be_ahead = not (self._promotes_with_all_wal or is_held_back)
         unsafe = Obstacle.AHEAD if may_be_ahead and self.keeps_slots else None
+        if memory.version < SYNCHRONIZES_SINCE:
+            unsafe = Obstacle.NO_DISK
+        copy = self.incident and self.incident.finished_copy(state.candidate, state.end)
+        copied = {fate.name: fate for fate in (copy and copy.fates) or ()}
         return tuple(
-            fate_of(
+            copied.get(slot.name)
+            or fate_of(
                 slot,
-                obstacle_to(slot, standby, memory.version) or unsafe,
+                obstacle_to(slot, standby, memory.version, salvages=self.keeps_slots) or unsafe,
                 may_be_ahead=may_be_ahead,
             )
             for slot in logical(memory.slots)
@@ -552,6 +559,11 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
             )
         case Electing() if not isinstance(previous, Electing):
             return replace(machine, keeper_frozen=None)
+        case Salvaging(slots=SlotCopy(node=node) as copy) if machine.incident is not None:
+            # The copies are unsafe until this standby has been promoted with them.
+            unsafe = (*machine.unsafe_slots.get(node, ()), *copy.slots)
+            incident = machine.incident.with_slot_copy(copy)
+            return replace(machine.with_unsafe_slots(node, unsafe), incident=incident)
         case Promoting(candidate=candidate, position=position) as asking:
             # Only `stop` leaves a guard. After any other fence, the node may write again once it is
             # on.

@@ -19,6 +19,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import HostClockReading, ServerRun
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.keeper import KeptWal
+from failoverd.core.facts.logical_slots import SlotFate
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.state.rebuild import CopyProgress, DamagedFile
 
@@ -202,6 +203,13 @@ class SynchronousSet(Answer):
     """`synchronous_standby_names` was written and reloaded, but is not yet seen in effect."""
 
 
+@dataclass(frozen=True, slots=True)
+class SlotsSalvaged(Answer):
+    """The copy of the logical slots has ended, whether or not it saved them."""
+
+    fates: tuple[SlotFate, ...]
+
+
 class SlotsMaintained(Answer): ...
 
 
@@ -311,6 +319,7 @@ Result = (
     | Retired
     | SynchronousSet
     | SlotsMaintained
+    | SlotsSalvaged
     | DeadManArmed
     | DeadManDisarmed
     | KeptDown
@@ -347,6 +356,7 @@ ANSWERS: Mapping[type[Result], str] = {
     Retired: "Retired",
     SynchronousSet: "SynchronousSet",
     SlotsMaintained: "SlotsMaintained",
+    SlotsSalvaged: "SlotsSalvaged",
     DeadManArmed: "DeadManArmed",
     DeadManDisarmed: "DeadManDisarmed",
     KeptDown: "KeptDown",

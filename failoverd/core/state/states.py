@@ -10,7 +10,7 @@ from __future__ import annotations
 import enum
 import typing
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import (
@@ -25,6 +25,7 @@ from failoverd.core.facts.cluster import (
     WalEnd,
     WalLoss,
 )
+from failoverd.core.facts.logical_slots import SlotCopy
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.results import Confirmed
@@ -75,6 +76,16 @@ class Incident:
     """
     lose_slots: bool = False
     """Whether a switchover may lose logical slots despite `logical_slots: keep`."""
+    slot_copies: tuple[SlotCopy, ...] = ()
+
+    def with_slot_copy(self, copy: SlotCopy) -> Incident:
+        others = (other for other in self.slot_copies if other.node != copy.node)
+        return replace(self, slot_copies=(*others, copy))
+
+    def finished_copy(self, node: NodeName, end: WalEnd | None) -> SlotCopy | None:
+        """Return the copy of the logical slots to this standby, if it has ended and is not void."""
+        copies = (copy for copy in self.slot_copies if copy.fates is not None)
+        return next((copy for copy in copies if (copy.node, copy.end) == (node, end)), None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,6 +161,8 @@ class Fencing:
 
     In that case, none of the configured fencing methods is tried.
     """
+    earlier: FenceProof | None = None
+    """The proof from before logical slots were copied. It still counts if the host is lost now."""
 
     @property
     def closes_targets(self) -> bool:
@@ -187,6 +200,8 @@ class Salvaging:
     of_bytes: int = 0
     """The total number of bytes to copy, or 0 if copying has not started."""
     attempt: int = 0
+    slots: SlotCopy | None = None
+    """The logical slots that are being copied, now that the standby has all the WAL."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,11 +10,24 @@ from tests.lab.harness.cluster import Watched
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.majors import host_of
 from tests.lab.harness.planned import of, planned
-from tests.lab.harness.server import REPLICATION_PASSWORD, REPLICATION_ROLE, DatabaseHost, quoted
+from tests.lab.harness.server import (
+    APPLICATION_ROLE,
+    REPLICATION_PASSWORD,
+    REPLICATION_ROLE,
+    DatabaseHost,
+    quoted,
+)
 
 SLOTS = ("feed", "warehouse")
 LOGICAL_SLOTS = "select count(*) from pg_replication_slots where slot_type = 'logical'"
-TABLE = "create table overlap (id bigint primary key)"
+# The lab creates its ledger in single-user mode, and such a table cannot be published.
+TABLES = f"""
+drop table ledger;
+create table ledger (id bigint primary key);
+create table overlap (id bigint primary key);
+grant all on ledger to {APPLICATION_ROLE};
+grant all on overlap to {REPLICATION_ROLE};
+"""
 SCRIPT = r"""\set pause random(200, 1500)
 begin;
 insert into overlap values (txid_current() * 1000000 + (random() * 999999)::int);
@@ -22,7 +35,7 @@ insert into overlap values (txid_current() * 1000000 + (random() * 999999)::int)
 commit;
 """
 # Each of these runs until the file /tmp/NAME.off exists, and again once it is gone.
-LOOP = 'while :; do [ -e "/tmp/$0.off" ] || "$@" >>"/tmp/$0.log" 2>&1; sleep 0.3; done'
+LOOP = 'exec >>"/tmp/$0.log" 2>&1; while :; do [ -e "/tmp/$0.off" ] || "$@"; sleep 0.3; done'
 
 
 @dataclass
@@ -42,6 +55,8 @@ class Feeding:
     def wait_until_slots_survive(self, event: str) -> None:
         def is_ready() -> bool:
             self.primary.sql("checkpoint")  # The slots advance while transactions are open.
+            for standby in set(self.w.lab.servers) - {self.primary}:
+                standby.reload()  # This wakes the slot synchronization worker.
             return self.survives() == {event}
 
         self.w.lab.monitor.wait_until(is_ready, 120, f"slots survive a {event}", interval_s=1)
@@ -81,31 +96,36 @@ class Feeding:
         primary.sql("insert into overlap values (-1)")
         self.reader.wait_for_sql("select count(*) from overlap where id = -1", "1", 90)
         self.w.wait(lambda: "-1" in self._decoded("overlap"), 90, "pg_recvlogical is up to date")
+        problems = []
         for table in ("ledger", "overlap"):
             rows, received = (
                 set(host.sql(f"select id from {table}").split()) for host in (primary, self.reader)
             )
             assert len(rows) > 5
-            assert rows ^ received == set(), f"the subscriber's {table} differs"
-            assert rows ^ self._decoded(table) == set(), f"pg_recvlogical's {table} differs"
+            for name, got in (("subscriber", received), ("pg_recvlogical", self._decoded(table))):
+                if got != rows:
+                    missing, extra = (sorted(map(int, ids)) for ids in (rows - got, got - rows))
+                    problems.append(f"{name}, {table}: missing {missing[:20]}, extra {extra[:20]}")
+        assert not problems, "\n".join([*problems, self.reader.server_log_text[-3000:]])
 
     def _decoded(self, table: str) -> set[str]:
         text = self.reader.run(["cat", "/tmp/changes"]).stdout
         return set(re.findall(rf"table public\.{table}: INSERT: id\[bigint\]:(-?\d+)", text))
 
 
-def feeding(lab: Lab, major: int, *, nodes: int = 2, **sections: Any) -> Feeding:
+def feeding(
+    lab: Lab, major: int, *, nodes: int = 2, kind: type[DatabaseHost] | None = None, **sections: Any
+) -> Feeding:
     """Start servers with only `wal_level = logical`, both consumers, the writers and the daemon."""
-    kind = host_of(major, programs_only=True)
-    reader = lab.database_host("reader", "192.0.2.19", kind)
+    plain = host_of(major, programs_only=True)
+    reader, kind = lab.database_host("reader", "192.0.2.19", plain), kind or plain
     lab.servers.remove(reader)
-    reader.initdb_primary({"wal_retrieve_retry_interval": "500ms"})
+    reader.initdb_primary(
+        {"wal_retrieve_retry_interval": "500ms", "wal_receiver_status_interval": "1s"}
+    )
     servers = [lab.database_host(f"pg{n}", f"192.0.2.1{n}", kind) for n in range(1, nodes + 1)]
     servers[0].initdb_primary({"wal_level": "logical", "wal_keep_size": "0"})
-    servers[0].sql(
-        f"{TABLE}; grant all on overlap, ledger to {REPLICATION_ROLE};"
-        " create publication everything for table ledger, overlap"
-    )
+    servers[0].sql(f"{TABLES} create publication everything for table ledger, overlap")
     for standby in servers[1:]:
         standby.clone_from(servers[0], slot=standby.name)
     password = REPLICATION_PASSWORD.replace("\\", "\\\\").replace("'", "\\'")
@@ -115,7 +135,7 @@ def feeding(lab: Lab, major: int, *, nodes: int = 2, **sections: Any) -> Feeding
         f" dbname=postgres user={REPLICATION_ROLE} password='{password}'"
     )
     option, argument = (", failover", ", failover => true") if major >= 17 else ("", "")
-    reader.sql(TABLE)
+    reader.sql(TABLES)
     reader.sql(
         f"create subscription warehouse connection {quoted(conninfo)} publication everything"
         f" with (copy_data = false{option})"
@@ -140,6 +160,6 @@ def feeding(lab: Lab, major: int, *, nodes: int = 2, **sections: Any) -> Feeding
         ["pgbench", "-n", "-c", "4", "-T", "3600", "-f", "/tmp/script"],
     ):
         command = ["sh", "-c", LOOP, program, f"{reader.bin_dir}/{program}", *words, conninfo]
-        reader.spawn(command, user="postgres")
+        reader.run(["setsid", "-f", *command], user="postgres")
     settings = {"logical_slots": "keep", **sections}
     return Feeding(planned(lab, servers=servers, rate=50, **settings), reader)

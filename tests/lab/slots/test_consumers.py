@@ -5,11 +5,14 @@ from __future__ import annotations
 import pytest
 
 from tests.lab.harness.consumers import LOGICAL_SLOTS, SLOTS, feeding
+from tests.lab.harness.held_back import hold_back
+from tests.lab.harness.majors import OF_THE_LAB
 from tests.lab.harness.planned import wait_until_all_stream
+from tests.lab.harness.systemd_host import UNIT, SystemdHost
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
 
-BEST = {18: "host_loss"}
+BEST = {13: "crash", 16: "crash", 18: "host_loss"}
 """For each version, the worst event that a slot can survive."""
 BACKLOG = (
     "alter table overlap add column later int",
@@ -26,11 +29,12 @@ def assert_reported_as_kept(f):
 
 
 def switch_over(f, major):
-    f.wait_until_slots_survive(BEST[major])
+    f.wait_until_slots_survive(BEST.get(major, "crash"))
     f.w.wait(lambda: not f.w.status()["switchover_obstacles"], 60, "a switchover is possible")
     f.w.lab.monitor.failoverd("switchover", "--yes", timeout_s=180)
     assert_reported_as_kept(f)
     wait_until_all_stream(f.w)
+    f.w.assert_outage_was_reported()
 
 
 def lose_host(f):
@@ -83,6 +87,12 @@ def test_unusable_slots_are_named_beforehand_and_in_the_report(lab):
     f = feeding(lab, 18)
     f.wait_until_slots_survive("host_loss")
     create = "select pg_create_logical_replication_slot('{}', 'pgoutput', failover => false)"
+    f.w.pg1.sql(create.format("stale"))
+    timeout = "alter system set idle_replication_slot_timeout = {}; select pg_reload_conf()"
+    f.w.pg1.sql(timeout.format(3))
+    status = "checkpoint; select wal_status from pg_replication_slots where slot_name = 'stale'"
+    f.w.pg1.wait_for_sql(status, "lost", 60)
+    f.w.pg1.sql(timeout.format(0))
     f.w.pg1.sql(create.format("plain"))
     f.w.pg1.sql(create.format("idle"))
     f.switch("pgbench", on=False)
@@ -104,9 +114,10 @@ def test_unusable_slots_are_named_beforehand_and_in_the_report(lab):
     check = lab.monitor.failoverd("check", check=False).stdout
     assert "not a failover slot" in check
     assert "temporary" in check
+    assert "invalidated" in check
     f.w.pg1.kill9_all()
     f.wait_until_replaced(f.w.pg1)
-    assert all(f"Slot {name} is lost" in f.report() for name in ("plain", "idle"))
+    assert all(f"Slot {name} is lost" in f.report() for name in ("plain", "idle", "stale"))
     assert_reported_as_kept(f)
     f.assert_nothing_missed()
 
@@ -143,4 +154,62 @@ def test_switchover_and_restart_that_would_lose_a_slot_need_the_option(lab):
     lab.monitor.failoverd("restart", "--yes", "--lose-slots", timeout_s=200)
     assert f.primary is f.w.pg2
     assert "Slot plain is lost" in f.report()
+    f.assert_nothing_missed()
+
+
+@pytest.mark.parametrize("major", [13, 16])
+def test_hung_primary_with_lagging_standbys_keeps_its_slots(lab, major):
+    f = feeding(lab, major, nodes=3)
+    f.wait_until_slots_survive("crash")
+    hold_back(*lab.servers)
+    f.w.ledger.wait_for(100, 30)
+    f.w.pg1.sigstop_all()
+    f.wait_until_replaced(f.w.pg1)
+    assert_reported_as_kept(f)
+    f.assert_nothing_missed()
+
+
+@pytest.mark.parametrize("major", [13, 16])
+def test_lost_host_is_reported_as_not_covered(lab, major):
+    f = feeding(lab, major)
+    f.wait_until_slots_survive("crash")
+    assert "but not the loss of pg1's host" in lab.monitor.failoverd("status", check=False).stdout
+    lose_host(f)
+    assert_consumers_fail_visibly(f)
+
+
+@pytest.mark.systemd
+def test_slots_are_kept_under_a_unit_that_restarts_the_server(lab):
+    f = feeding(lab, OF_THE_LAB, kind=SystemdHost, postgres={"service": UNIT})
+    switch_over(f, OF_THE_LAB)
+    f.wait_until_slots_survive("crash")
+    f.w.pg2.sigstop_all()
+    f.wait_until_replaced(f.w.pg2)
+    assert_reported_as_kept(f)
+    assert f.w.pg1.show("ActiveState") == "active"
+    f.assert_nothing_missed()
+
+
+STEPS = {
+    "begun": lambda f: "Restarting pg2 with" in f.w.daemon.log_text,
+    "receiving": lambda f: (f.w.pg2.data / "pg_wal/failoverd.slots").exists(),
+    "stopped": lambda f: not (f.w.pg2.data / "postmaster.pid").exists(),
+    "installed": lambda f: (f.w.pg2.data / "pg_replslot/feed").exists(),
+    "fencing_again": lambda f: "is still stopped" in f.w.daemon.log_text,
+    "promoting": lambda f: "Promoting pg2" in f.w.daemon.log_text,
+}
+
+
+@pytest.mark.parametrize("major", [13, 16])
+@pytest.mark.parametrize("step", STEPS)
+def test_daemon_killed_during_the_copy_keeps_the_slots(lab, major, step):
+    f = feeding(lab, major)
+    f.wait_until_slots_survive("crash")
+    f.w.pg1.sql("select pg_switch_wal()")
+    f.w.pg1.kill9_all()
+    lab.monitor.wait_until(lambda: STEPS[step](f), 60, step, interval_s=0.002)
+    f.w.daemon.kill()
+    f.w.restart()
+    f.wait_until_replaced(f.w.pg1)
+    assert_reported_as_kept(f)
     f.assert_nothing_missed()

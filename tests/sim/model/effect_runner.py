@@ -67,6 +67,7 @@ HANDLERS: dict[type, Callable[[Daemon, Any], Steps]] = {
     effects.Rejoin: standbys.rejoin,
     effects.SetSynchronous: new_primary.set_synchronous,
     effects.MaintainSlots: logical_slots.maintain_slots,
+    effects.SalvageSlots: logical_slots.salvage_slots,
     effects.MeasureDivergence: standbys.measure,
     effects.SetGate: restart.set_gate,
     effects.Restart: restart.restart,

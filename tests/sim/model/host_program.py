@@ -364,4 +364,5 @@ _VERBS = {"stop": _stop, "unguard": _unguard, "freeze": _freeze, "thaw": _thaw, 
     "keep_down": _keep_down, "gate": restart_verbs.set_gate, "restart": restart_verbs.restart,
     "stop_and_start": restart_verbs.stop_and_start,
     "drop_logical_slots": logical_slots.maintain, "synchronize_slots": logical_slots.maintain,
+    "slots_install": logical_slots.install,
     "retire": _retire, "dead_man_arm": arm, "record": write_record}  # fmt: skip

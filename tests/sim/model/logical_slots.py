@@ -5,11 +5,18 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from failoverd.core.facts.cluster import NodeName, ServerFacts, Slot, SlotSettings
+from failoverd.core.facts.cluster import (
+    FROZEN_SLOT,
+    Guard,
+    NodeName,
+    ServerFacts,
+    Slot,
+    SlotSettings,
+)
 from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE
 from tests.sim.model.host_request import DONE, NOT_DONE, Act, Answer
 from tests.sim.model.kernel import Steps
-from tests.sim.model.postgres import Host, Server
+from tests.sim.model.postgres import NEW_TIMELINE, Host, Server
 
 if TYPE_CHECKING:
     from tests.sim.model.world import World
@@ -26,10 +33,21 @@ class LogicalSlots:
     settings: dict[NodeName, SlotSettings] = field(default_factory=dict[NodeName, SlotSettings])
     consumed: list[int] = field(default_factory=list[int])
     """The WAL that the consumer has received."""
+    copied_at: dict[NodeName, int] = field(default_factory=dict[NodeName, int])
+    """For each standby with a salvaged copy, the length of the source's WAL at that time."""
+    restarting: set[NodeName] = field(default_factory=set[NodeName])
+    """The standbys that the host program is restarting to install a copy."""
 
     def has_gap(self, server: Server) -> bool:
         """Return whether the consumer would skip changes if it read from this server's slot."""
-        return server.wal[: len(self.consumed)] != self.consumed
+        # Nothing protected the catalog rows of a salvaged copy while the standby replayed more WAL.
+        at = self.copied_at.get(server.name)
+        is_stale = at is not None and server.wal[at : at + 1] not in ([], [NEW_TIMELINE])
+        return is_stale or server.wal[: len(self.consumed)] != self.consumed
+
+    def remove(self, node: NodeName) -> None:
+        self.holders.discard(node)
+        self.copied_at.pop(node, None)
 
     def run(self) -> Steps:
         while True:
@@ -80,8 +98,32 @@ def maintain(world: World, host: Host, act: Act) -> Steps:
     if not host.server.lets_in(world.now):
         return Answer(NOT_DONE, "it does not answer")
     if act.verb == "drop_logical_slots":
-        world.logical.holders.discard(host.name)
+        world.logical.remove(host.name)
     else:
         world.logical.settings[host.name] = SlotSettings(synchronizes=True, awaited=act.standbys)
     world.log(host.name, f"{act.verb} {act.standbys} by {act.owner}")
     return Answer(DONE)
+
+
+def install(world: World, host: Host, act: Act) -> Steps:
+    """Run the verb `slots_install`. `act.carried` is the source's WAL, if a slot was received."""
+    server, slots, boot = host.server, world.logical, host.boot
+    assert slots is not None
+    if server.guard is not Guard.FOREIGN or not server.slot.startswith(FROZEN_SLOT):
+        return Answer(NOT_DONE, "it is not a frozen standby")
+    if act.carried and server.postmaster:
+        world.happened("stopping for slots", server)
+        slots.restarting.add(host.name)
+        enabled, host.enabled = host.enabled, False  # a unit that is stopped is not restarted
+        world.shut_down(server, fast=not server.stopped)
+        host.enabled = enabled
+        yield world.random.uniform(0.1, 2.0)
+        slots.restarting.discard(host.name)
+        if host.boot != boot or not host.up:
+            return None
+        slots.holders.add(host.name)
+        slots.copied_at[host.name] = len(act.carried)
+        world.start_service(host, by=act.owner)
+    if not server.postmaster:
+        return Answer(NOT_DONE, "it is not running")
+    return Answer(DONE, fields={"copied_at": slots.copied_at.get(host.name)})

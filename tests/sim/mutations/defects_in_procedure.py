@@ -64,8 +64,8 @@ MACHINE = of(
     ),
     (
         "first-frozen-wins",
-        "    if set(state.standbys) - set(state.frozen) - set(state.failed) or state.awaits_keeper:\n        return state\n    if predates",
-        "    if not state.frozen and set(state.standbys) - set(state.failed) or state.awaits_keeper:\n        return state\n    if predates",
+        "    is_freezing = set(state.standbys) - set(state.frozen) - set(state.failed) or state.awaits_keeper\n",
+        "    is_freezing = not state.frozen and set(state.standbys) - set(state.failed) or state.awaits_keeper\n",
         "The first standby that is frozen is elected, whatever the others hold.",
     ),
     (

@@ -22,7 +22,7 @@ SECOND = (
     ("order", "pause for 5 s", 0.0),
 )
 """The kind, subject and duration of each fault."""
-VERSIONS = (170005,)
+VERSIONS = (160004, 170005)
 
 
 def slot_plan(

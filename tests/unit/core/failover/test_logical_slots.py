@@ -1,4 +1,4 @@
-"""With `logical_slots: keep`, a planned change of primary loses no slot unless that is accepted."""
+"""With `logical_slots: keep`, a switchover loses no slot, and old versions salvage their slots."""
 
 from __future__ import annotations
 
@@ -7,17 +7,36 @@ from dataclasses import replace
 import pytest
 
 from failoverd.api.commands import COMMANDS
-from failoverd.core.facts.cluster import ControlState, WallTime
+from failoverd.core.facts.cluster import ControlState, Frozen, Lsn, Timeline, WalLoss, WallTime
+from failoverd.core.facts.logical_slots import SlotFate, SlotOutcome
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.failover.restart_plan import plan_restart
-from failoverd.core.state.effects import Checkpoint, Salvage
+from failoverd.core.state.effects import (
+    Checkpoint,
+    Fence,
+    Freeze,
+    MaintainSlots,
+    Salvage,
+    SalvageSlots,
+    Thaw,
+    Unguard,
+)
 from failoverd.core.state.events import OperatorRestarts, OperatorSwitchover
-from failoverd.core.state.results import Checkpointed
+from failoverd.core.state.results import (
+    REPLAYING,
+    STALE_EPOCH,
+    Checkpointed,
+    FrozenAt,
+    Salvaged,
+    SlotsSalvaged,
+    Thawed,
+    Unguarded,
+)
 from failoverd.core.state.rolling_restart import RestartRequest
-from failoverd.core.state.states import Fencing, Promoting, Reverting, Watching
-from tests.support.builders import HERE, PG2, PG3, TRIO, WORDS, dead
+from failoverd.core.state.states import Blocked, Electing, Fencing, Promoting, Reverting, Watching
+from tests.support.builders import FAILED, HERE, OWN, PAIR, PG2, PG3, TRIO, WORDS, dead
 from tests.support.failover_stages import NOTHING
-from tests.support.logical_slots import CDC, COPY, KEEP, Publishing, follower, publisher
+from tests.support.logical_slots import CDC, COPY, END, KEEP, Publishing, follower, publisher
 
 PLANNED = replace(KEEP, can_rejoin=True)
 SWITCH, LOSE = OperatorSwitchover("ann"), OperatorSwitchover("ann", lose_slots=True)
@@ -71,3 +90,68 @@ def test_api_accepts_only_a_boolean(route):
     assert getattr(command, "request", command).lose_slots
     with pytest.raises(ValueError, match="lose_slots"):
         COMMANDS[route]("ann", {"lose_slots": "no"})
+
+
+PLAIN = replace(CDC, failover=False)
+OLD, STANDBY = publisher(slot=PLAIN, version=160004), follower(version=160004)
+SAVED = SlotsSalvaged(WORDS, (SlotFate("cdc", SlotOutcome.KEPT),))
+
+
+def with_all_wal(daemon, end=END):
+    return daemon.answered(Salvage, Salvaged(WalLoss(0, True, "nothing"), WORDS, end))
+
+
+def copying(policy=KEEP, primary=OLD):
+    daemon = Publishing(policy).watches(primary, STANDBY).crashes()
+    return with_all_wal(daemon.fenced_at().froze({PG2: HERE}))
+
+
+def frozen_again(daemon):
+    return daemon.answered(Freeze, FrozenAt(Frozen(PG2, Lsn(HERE), Timeline(1), OWN), WORDS))
+
+
+@pytest.mark.parametrize(
+    ("policy", "primary"), [(PAIR, OLD), (KEEP, publisher(slot=None, version=160004))]
+)
+def test_failover_without_the_key_or_a_slot_has_no_further_step(policy, primary):
+    assert isinstance(copying(policy, primary).state, Promoting)
+
+
+@pytest.mark.parametrize(("result", "outcome"), [(SAVED, "kept"), (FAILED, "lost")])
+def test_copy_is_followed_by_a_fence_a_freeze_and_the_promotion(result, outcome):
+    daemon = copying().sees(dead(), dead(ControlState.SHUT_DOWN_IN_RECOVERY))
+    assert [type(effect) for effect in daemon.asks] == [SalvageSlots]
+    daemon.answered(SalvageSlots, result).sees(dead(), STANDBY).fenced_at()
+    with_all_wal(frozen_again(daemon)).confirmed()
+    assert daemon.fates == {"cdc": outcome}
+    assert bool(daemon.asked(MaintainSlots)) == (outcome == "lost")
+
+
+def test_standby_that_is_replaying_is_waited_for_without_another_copy():
+    daemon = copying().answered(SalvageSlots, replace(FAILED, reason=REPLAYING))
+    assert daemon.asked(SalvageSlots)[0].source is None
+
+
+@pytest.mark.parametrize(
+    ("after_s", "reason", "state"),
+    [(1, "unknown", Electing), (31, "unknown", Blocked), (1, STALE_EPOCH, Blocked)],
+)
+def test_host_lost_during_the_copy_leaves_a_valid_proof_in_force(after_s, reason, state):
+    daemon = copying().answered(SalvageSlots, SAVED).wakes(after_s)
+    assert isinstance(daemon.answered(Fence, replace(FAILED, reason=reason)).state, state)
+
+
+def test_copy_is_repeated_if_the_old_primary_has_written_since():
+    later = replace(END, end=Lsn(HERE + 80))
+    daemon = frozen_again(copying().answered(SalvageSlots, SAVED).fenced_at(later))
+    assert with_all_wal(daemon, later).asked(SalvageSlots)[0].end == later
+
+
+def test_copy_is_dropped_if_the_failover_is_undone():
+    daemon = copying().restarted()
+    daemon.watches(OLD, STANDBY, polls=1)
+    assert isinstance(daemon.state, Reverting)
+    for effect, result in ((Thaw, Thawed(WORDS)), (Unguard, Unguarded(WORDS))):
+        daemon.answered(effect, result)
+    (effect,) = daemon.watches(OLD, STANDBY).asked(MaintainSlots)
+    assert (effect.node, effect.drop) == (PG2, ("cdc",))
