@@ -371,7 +371,8 @@ start_as_standby() {
 	keep_guard
 	forget_dead_postmaster
 	note_log
-	start_service 8<&- || :
+	# A unit can report success before the postmaster has written its PID file.
+	! start_service 8<&- || wait_for 1000 0.05 has_postmaster_or_failed || :
 	scan
 	find_postmaster || rejoin_failed "the server did not start: $(why_not_started)"
 }
