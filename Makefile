@@ -121,6 +121,10 @@ unattended: .venv/ready ## all unattended scenarios and their variants, on hosts
 keeper: .venv/ready ## test the keeper and `synchronous: strict` on lab hosts (root; LABS=2, ONLY=words)
 	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/keeper $(if $(ONLY),-k '$(ONLY)')
 
+.PHONY: slots
+slots: .venv/ready ## compare a subscriber and pg_recvlogical with the commit ledger through failovers (root; LABS=2, ONLY=words)
+	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/slots $(if $(ONLY),-k '$(ONLY)')
+
 .PHONY: safeguards harm
 safeguards: .venv/ready ## check that the start gate and the dead-man switch cause no outage and no second primary (root; LABS=3, ONLY=words)
 	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m lab tests/lab/safeguards --ignore=tests/lab/safeguards/test_harm.py \
@@ -162,6 +166,10 @@ bench-idle: .venv/ready ## measure the CPU cost of monitoring a healthy cluster,
 .PHONY: bench-health
 bench-health: .venv/ready ## response time and CPU cost of health checks, beside Patroni's; updates docs/performance.md (root)
 	$(BIN)/python -m bench.health_checks --checks $(or $(CHECKS),20) --write docs/performance.md
+
+.PHONY: bench-slots
+bench-slots: .venv/ready ## measure what keeping a logical slot adds to the outage of a crash (root; MAJORS="13 16 18")
+	$(BIN)/python -m bench.slots --trials $(or $(TRIALS),5) $(if $(MAJORS),--majors $(MAJORS))
 
 bench-salvage: .venv/ready ## measure WAL salvage time by standby lag; updates docs/performance.md (root)
 	$(BIN)/python -m bench.salvage --trials $(or $(TRIALS),3) --write docs/performance.md

@@ -90,6 +90,7 @@ clusters:
       promote: 60s
       confirm: 10s
       salvage: 60s
+      slots: 30s                        # for copying logical slots, before PostgreSQL 17
       stop_fast: 5s                     # within fence: time for a clean shutdown before SIGQUIT
       stop_immediate: 2s                # within fence: time between SIGQUIT and SIGKILL
       start: 60s                        # for restarting the old primary when a failover is reverted
@@ -98,6 +99,7 @@ clusters:
       stall: 10min                      # how long a replay, rewind or copy may make no progress
     synchronous: unmanaged              # or managed, or strict, which never commits asynchronously
     synchronous_count: 1
+    logical_slots: report               # or keep (docs/logical-slots.md)
     # keeper:                           # this host stores WAL and acknowledges commits (docs/keeper.md)
     #   directory: /var/lib/failoverd/wal   # holds table data
     #   max_size: 8GB

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, Now
+from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE, fate_of, logical, obstacle_to
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import effects_of, qualified
 from failoverd.core.failover.election import Election
@@ -21,13 +22,14 @@ from failoverd.core.failover.preconditions import (
     trial_election,
 )
 from failoverd.core.failover.redirection import close_effects
+from failoverd.core.failover.switchover import with_target
 from failoverd.core.failover.sync_setting import setting_at_promotion
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.difference_checks import breaking_differences
 from failoverd.core.readiness.rehearsal_checks import rejoin_login
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.reconcile.nodes import upstream_for
-from failoverd.core.state.events import Order, Trigger
+from failoverd.core.state.events import OperatorSwitchover, Order, Trigger
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Incident
 from failoverd.effects.confirm_primary import DEFAULT_WRITE, LOCAL_WRITE, PRIMARY
@@ -63,10 +65,18 @@ def dry_run_document(
     refused = command_refusal(machine, order, policy)
     if machine.memory.primary is None:
         return {"refused": refused, "election": None, "steps": [], "obstacles": [], "warnings": []}
+    if isinstance(order, OperatorSwitchover):
+        order = with_target(machine, order, policy)
     incident = incident_by_order(machine, order, policy)
     election = trial_election(incident, machine, policy)
-    standbys = [machine.view.server(election.candidate)] if election.candidate else []
-    inventory = (inventory or machine.memory.inventory).with_slots(machine.memory.slots, *standbys)
+    memory, standby = machine.memory, machine.view.server(election.candidate)
+    slots = logical(memory.slots) if standby else ()
+    salvages = policy.salvages_slots and machine.primary_report.host.look.ok
+    fates = (
+        fate_of(slot, obstacle_to(slot, standby, memory.version, salvages=salvages))
+        for slot in slots
+    )
+    inventory = (inventory or memory.inventory).with_slots(fates)
     affected = inventory.affected(has_all_wal=incident.trigger is Trigger.SWITCHOVER)
     warnings = [*effects_of(affected)]
     if incident.trigger is Trigger.SWITCHOVER:
@@ -97,6 +107,24 @@ def check_warnings(
         for check in checks
         if (check.name, check.node, check.verdict) in wanted
     ]
+
+
+def _salvage_steps(
+    machine: Machine, policy: Policy, old: NodeName, new: NodeName
+) -> Iterator[Step]:
+    if policy.salvage:
+        does = "receives any missing WAL from the old primary's disk"
+        does += ", or else from the keeper" if policy.keeper else ""
+        yield _step(
+            "salvage",
+            new,
+            does,
+            f"failoverd's helper program on {old} finds the end of the WAL (wal_end) and sends the"
+            " missing part (wal_send)",
+        )
+    is_copied = policy.salvages_slots and machine.memory.version < SYNCHRONIZES_SINCE
+    if is_copied and logical(machine.memory.slots):
+        yield _step("slots", new, "is restarted with the old primary's logical slots")
 
 
 def _steps(
@@ -133,16 +161,7 @@ def _steps(
         does = "is detached from the primary, so that the standbys can be compared"
         yield _step("freeze", standby, does, *_freeze(incident))
     yield _step("elect", new, "is chosen if it still has the most WAL")
-    if policy.salvage:
-        does = "receives any missing WAL from the old primary's disk"
-        does += ", or else from the keeper" if policy.keeper else ""
-        yield _step(
-            "salvage",
-            new,
-            does,
-            f"failoverd's helper program on {old} finds the end of the WAL (wal_end) and sends the"
-            " missing part (wal_send)",
-        )
+    yield from _salvage_steps(machine, policy, old, new)
     receivers = setting_at_promotion(machine, policy, new)
     setting = (
         [] if receivers is None else [f"alter system set {SETTING} = {sql_literal(receivers)}"]

@@ -22,6 +22,7 @@ from failoverd.effects.fence import fence
 from failoverd.effects.freeze import freeze, read_settings, thaw
 from failoverd.effects.guard import keep_down, quarantine, retire, unfence, unguard
 from failoverd.effects.keeper import freeze_keeper
+from failoverd.effects.maintain_slots import maintain_slots
 from failoverd.effects.measure_loss import measure, measure_divergence
 from failoverd.effects.planned_restart import stop_and_start
 from failoverd.effects.prepare_primary import prepare_primary, set_synchronous
@@ -32,6 +33,7 @@ from failoverd.effects.rejoin import checkpoint, rejoin
 from failoverd.effects.repoint import repoint
 from failoverd.effects.restart import restart, set_gate
 from failoverd.effects.salvage import salvage
+from failoverd.effects.salvage_slots import salvage_slots
 
 
 async def perform(effect: effects.Effect, context: EffectContext) -> Result:
@@ -59,6 +61,7 @@ PERFORMED_BY: Mapping[type[effects.Effect], Callable[[Any, EffectContext], Await
     effects.FreezeKeeper: freeze_keeper,
     effects.Thaw: thaw,
     effects.Salvage: salvage,
+    effects.SalvageSlots: salvage_slots,
     effects.MeasureLoss: measure,
     effects.Promote: promote,
     effects.Confirm: confirm,
@@ -77,6 +80,7 @@ PERFORMED_BY: Mapping[type[effects.Effect], Callable[[Any, EffectContext], Await
     effects.DisarmDeadMan: disarm,
     effects.MeasureDivergence: measure_divergence,
     effects.SetSynchronous: set_synchronous,
+    effects.MaintainSlots: maintain_slots,
     effects.SetGate: set_gate,
     effects.WriteRecord: write_record,
     effects.Restart: restart,

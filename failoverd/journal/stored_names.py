@@ -50,7 +50,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Electing": frozenset({"awaits_keeper"}),
     "Fence": frozenset({"keep_power_on"}),
     "FenceProof": frozenset({"lacks_wal", "off_since"}),
-    "Fencing": frozenset({"confirmed"}),
+    "Fencing": frozenset({"confirmed", "earlier"}),
     "Frozen": frozenset({"at", "received"}),
     "Gate": frozenset({"this_boot"}),
     "HostFacts": frozenset(
@@ -65,7 +65,9 @@ ADDED: Mapping[str, frozenset[str]] = {
             "unit_crashed",
         }
     ),
-    "Incident": frozenset({"keep_power_on", "not_salvaged", "overrule_synchronous"}),
+    "Incident": frozenset(
+        {"keep_power_on", "lose_slots", "not_salvaged", "overrule_synchronous", "slot_copies"}
+    ),
     "JournalEntry": frozenset(
         {
             "bypasses",
@@ -82,6 +84,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "repeated",
             "repeated_until",
             "restarts",
+            "slot_fates",
             "switch_fired",
             "undo_incomplete",
         }
@@ -93,13 +96,16 @@ ADDED: Mapping[str, frozenset[str]] = {
             "gates",
             "keeper_frozen",
             "keeper_seen",
+            "keeps_slots",
             "powering_off",
             "primary_record",
             "rebuilds",
             "relaxed",
             "restarts",
             "rolling_restart",
+            "slot_changes",
             "unproved_since",
+            "unsafe_slots",
         }
     ),
     "Memory": frozenset(
@@ -113,6 +119,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "maintenance",
             "moved",
             "outage",
+            "slots_wait_for",
         }
     ),
     "NodeJob": frozenset({"compares_data", "is_stranded", "progress", "rebuild", "retries_slowly"}),
@@ -121,12 +128,14 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Observed": frozenset({"inventory", "keeper", "lacking_data"}),
     "OperatorFailover": frozenset({"overrule_synchronous"}),
     "OperatorPause": frozenset({"reason"}),
+    "OperatorSwitchover": frozenset({"lose_slots"}),
     "OperatorVouches": frozenset({"accept_loss_bytes", "off_since", "overrule_synchronous"}),
     "Policy": frozenset(
         {
             "cooldown_mode",
             "fences_without_host",
             "keeper",
+            "keeps_slots",
             "max_unseen_writes_s",
             "on_crash",
             "power_off_s",
@@ -141,19 +150,23 @@ ADDED: Mapping[str, frozenset[str]] = {
     "PrimaryRecord": frozenset({"restarts"}),
     "Rejoin": frozenset({"compares_data", "rebuild"}),
     "Rejoining": frozenset({"progress"}),
+    "RestartRequest": frozenset({"lose_slots"}),
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
+    "Salvaging": frozenset({"slots"}),
+    "Scheduled": frozenset({"lose_slots"}),
     "ServerFacts": frozenset(
         {
             "collations",
             "markers",
             "pending_restart",
             "settings_loaded",
+            "slot_settings",
             "sync_bypasses",
             "waiting_xid",
         }
     ),
     "SetGate": frozenset({"this_boot"}),
-    "StepLimits": frozenset({"stall_s"}),
+    "StepLimits": frozenset({"slots_s", "stall_s"}),
     "SyncChange": frozenset({"standby"}),
     "SyncGuarantee": frozenset({"bypasses", "impostor"}),
     "Suspect": frozenset({"counted"}),

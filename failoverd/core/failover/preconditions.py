@@ -63,7 +63,8 @@ def incident_by_order(machine: Machine, command: Order, policy: Policy) -> Incid
     """Create the record of the failover or switchover that an operator's command starts."""
     diagnosis = diagnose(machine.view, machine.memory, policy)
     if isinstance(command, OperatorSwitchover):
-        return new_incident(machine, Trigger.SWITCHOVER, diagnosis, command.by, command.to)
+        incident = new_incident(machine, Trigger.SWITCHOVER, diagnosis, command.by, command.to)
+        return replace(incident, lose_slots=command.lose_slots)
     incident = new_incident(
         machine, command.trigger, diagnosis, command.by, command.to, command.accept_loss_bytes
     )
@@ -398,6 +399,8 @@ def final_terms(
     tried = () if incident is None else incident.not_salvaged
     terms = election_terms(incident, policy, proof, frozen)
     terms = replace(terms, keeper=frozen_keeper(machine), from_keeper=KEEPER not in tried)
+    if incident is not None and incident.slot_copies:
+        terms = replace(terms, salvaged=incident.slot_copies[-1].node)
     if proof.kind is ProofKind.STOPPED:
         return terms
     curable = policy.salvage and is_disk_readable(proof, machine) and proof.node not in tried

@@ -31,6 +31,7 @@ from failoverd.core.facts.cluster import (
     WallTime,
 )
 from failoverd.core.facts.divergence import Divergence
+from failoverd.core.facts.logical_slots import SlotFate
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.failover import salvage
@@ -40,6 +41,7 @@ from failoverd.core.failover.salvage import exact_loss
 from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import dead_man_change_text
+from failoverd.core.reconcile.logical_slots import released_standbys_text
 from failoverd.core.reconcile.restarts import restart_change_text
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.advice import advice_to_unblock
@@ -142,6 +144,8 @@ class EntryKind(enum.StrEnum):
     """An entry for a server that is being restarted, or that failoverd gave up restarting."""
     SYNCHRONOUS = "synchronous"
     """failoverd chose a new set of synchronous standbys."""
+    SLOTS = "slots"
+    """The consumers of failover slots no longer wait for a standby."""
     KNOWLEDGE = "knowledge"
     """An entry that only stores a new fact about the cluster, so that it survives a restart."""
 
@@ -235,6 +239,8 @@ class JournalEntry:
 
     This is set only in the entry that completes the failover.
     """
+    slot_fates: tuple[SlotFate, ...] = ()
+    """What became of each logical slot, if this entry completes a failover."""
 
     @property
     def statement(self) -> str:
@@ -307,6 +313,7 @@ def journal_entry(
         old_primary=_old_primary(before, after, outcome),
         old_primary_hold=hold_of(after, before.memory.primary) if succeeded else None,
         left_behind=before.left_behind if succeeded else Inventory(),
+        slot_fates=before.slot_fates if succeeded else (),
         restarts=restart_results(before, after),
         switch_fired=before.incident is None
         and after.incident is not None
@@ -361,6 +368,7 @@ def entry_parts(
         (EntryKind.DEAD_MAN, not _failed_to_disarm(event) and dead_man_change_text(before, after)),
         (EntryKind.COMMAND, not is_relax and relaxation_end_text(before, after, policy)),
         (EntryKind.SYNCHRONOUS, _synchronous_text(before, after, policy)),
+        (EntryKind.SLOTS, released_standbys_text(before, after)),
     )
     parts += [EntryPart(kind, text) for kind, text in others if isinstance(text, str)]
     return [part for part in parts if part.text]
@@ -531,6 +539,8 @@ def _kind(before: Machine, event: events.Event, after: Machine, policy: Policy) 
             return EntryKind.RESTART
         case events.Observed() if _synchronous_text(before, after, policy):
             return EntryKind.SYNCHRONOUS
+        case events.Observed() if released_standbys_text(before, after):
+            return EntryKind.SLOTS
         case events.Observed() if before.diagnosis is not after.diagnosis:
             return EntryKind.DIAGNOSIS
         case events.Observed() if misdirected_text(before, after):
@@ -681,4 +691,6 @@ def _election_of_step(before: Machine, after: Machine, policy: Policy) -> Electi
         return None
     if not isinstance(after.state, (states.Salvaging, states.Reverting)):
         return None
+    if isinstance(after.state, states.Salvaging) and after.state.slots is not None:
+        return None  # An interrupted copy of the logical slots is resumed before the election.
     return final_election(after.incident, after, policy, before.state.proof, after.frozen)

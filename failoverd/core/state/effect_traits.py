@@ -80,6 +80,9 @@ TRAITS: Mapping[type[effects.Effect], EffectTraits] = {
     effects.Salvage: EffectTraits(
         "copy the missing WAL to {node}",
         Queue.NONE, Awaited.BY_STATE, Starts.NEVER),
+    effects.SalvageSlots: EffectTraits(
+        "copy the logical slots to {node}",
+        Queue.SERVER, Awaited.BY_STATE, Starts.AFTER_STOP),
     effects.MeasureLoss: EffectTraits(
         "measure the data loss on {node}",
         Queue.NONE, Awaited.BY_STATE, Starts.NEVER),
@@ -116,6 +119,9 @@ TRAITS: Mapping[type[effects.Effect], EffectTraits] = {
     effects.SetSynchronous: EffectTraits(
         "change the synchronous standbys of {node}",
         Queue.SYNCHRONOUS, Awaited.BY_STATE, Starts.NEVER),
+    effects.MaintainSlots: EffectTraits(
+        "maintain the logical slots of {node}",
+        Queue.SETTINGS, Awaited.BY_JOB, Starts.NEVER),
     effects.ArmDeadMan: EffectTraits(
         "arm the dead-man switch on {node}",
         Queue.DEAD_MAN, Awaited.BY_STATE, Starts.NEVER),

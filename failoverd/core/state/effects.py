@@ -115,6 +115,18 @@ class Salvage:
 
 
 @dataclass(frozen=True, slots=True)
+class SalvageSlots(OnNode):
+    """Copy logical slots from the fenced primary's disk to a frozen standby, and restart it."""
+
+    source: NodeName | None
+    """The old primary, or None to only wait for a standby that has been restarted."""
+    slots: tuple[str, ...]
+    end: WalEnd
+    """The end of the old primary's WAL, all of which the standby has."""
+    attempt: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class MeasureLoss:
     """Read the old primary's WAL to measure how much data an earlier failover lost."""
 
@@ -219,6 +231,20 @@ class SetSynchronous:
     node: NodeName
     names: str
     epoch: Epoch
+    attempt: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class MaintainSlots(OnNode):
+    """Either drop logical slots from a node, or apply the settings that synchronize them."""
+
+    drop: tuple[str, ...] = ()
+    awaited: tuple[str, ...] | None = None
+    """The new value of `synchronized_standby_slots`."""
+    create: tuple[str, ...] = ()
+    """The physical slots to create on a primary."""
+    stream_from: str = ""
+    """The physical slot for a standby whose connection lacks a slot or a database name."""
     attempt: int = 0
 
 
@@ -376,6 +402,7 @@ Effect = (
     | FreezeKeeper
     | Thaw
     | Salvage
+    | SalvageSlots
     | MeasureLoss
     | Promote
     | Confirm
@@ -388,6 +415,7 @@ Effect = (
     | PreparePrimary
     | Retire
     | SetSynchronous
+    | MaintainSlots
     | ArmDeadMan
     | DisarmDeadMan
     | KeepDown

@@ -19,6 +19,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import HostClockReading, ServerRun
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.keeper import KeptWal
+from failoverd.core.facts.logical_slots import SlotFate
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.state.rebuild import CopyProgress, DamagedFile
 
@@ -202,6 +203,16 @@ class SynchronousSet(Answer):
     """`synchronous_standby_names` was written and reloaded, but is not yet seen in effect."""
 
 
+@dataclass(frozen=True, slots=True)
+class SlotsSalvaged(Answer):
+    """The copy of the logical slots has ended, whether or not it saved them."""
+
+    fates: tuple[SlotFate, ...]
+
+
+class SlotsMaintained(Answer): ...
+
+
 class Retired(Answer):
     """A standby whose promotion failed is stopped, and can only start as a standby.
 
@@ -307,6 +318,8 @@ Result = (
     | PrimaryPrepared
     | Retired
     | SynchronousSet
+    | SlotsMaintained
+    | SlotsSalvaged
     | DeadManArmed
     | DeadManDisarmed
     | KeptDown
@@ -342,6 +355,8 @@ ANSWERS: Mapping[type[Result], str] = {
     PrimaryPrepared: "Equipped",
     Retired: "Retired",
     SynchronousSet: "SynchronousSet",
+    SlotsMaintained: "SlotsMaintained",
+    SlotsSalvaged: "SlotsSalvaged",
     DeadManArmed: "DeadManArmed",
     DeadManDisarmed: "DeadManDisarmed",
     KeptDown: "KeptDown",

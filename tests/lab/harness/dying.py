@@ -217,7 +217,13 @@ def begin(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:
         (old.data / "pg_wal").rename(old.data / HIDDEN_WAL)
         old.kill9_all()
     else:
-        s.w.lab.monitor.failoverd("switchover", "--yes", "--timeout", "0", check=False)
+        # A refusal, for example after a late probe, would look like a point that is never reached.
+        s.w.wait(lambda: not _is_switchover_refused(s), 120, "the switchover is accepted")
+
+
+def _is_switchover_refused(s: Stage) -> bool:
+    result = s.w.lab.monitor.failoverd("switchover", "--yes", "--timeout", "0", check=False)
+    return result.returncode != 0 and "refused" in (result.stdout + result.stderr).lower()
 
 
 def wait_for_the_end(s: Stage, procedure: Procedure, old: DatabaseHost) -> None:

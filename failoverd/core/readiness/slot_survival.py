@@ -1,0 +1,147 @@
+"""Say what each logical slot would survive and how to improve that, for `status` and `check`."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.facts.cluster import ClusterView, NodeName, Slot
+from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE, Obstacle, logical, obstacle_to
+from failoverd.core.policy import Policy
+from failoverd.core.readiness.fixes import Fix, alter_system, as_postgres, here, psql
+from failoverd.core.readiness.survey import Check, OfNode, Row, Survey, passes, warns
+from failoverd.text import listed, shell_word, sql_identifier, sql_literal
+
+
+class Survives(enum.StrEnum):
+    """The worst event that a slot survives if a given standby takes over."""
+
+    NOTHING = "nothing"
+    CRASH = "crash"
+    """A switchover, or any failover that leaves the old primary's disk readable."""
+    HOST_LOSS = "host_loss"
+
+
+@dataclass(frozen=True, slots=True)
+class Prospect:
+    survives: Survives
+    why: str = ""
+    fixes: tuple[Fix, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SlotProspects:
+    """What one slot survives with each standby that may be promoted."""
+
+    name: str
+    standbys: Mapping[NodeName, Prospect]
+    summary: str
+
+    @property
+    def fixes(self) -> list[Fix]:
+        return list(dict.fromkeys(fix for each in self.standbys.values() for fix in each.fixes))
+
+
+def slot_prospects(view: ClusterView, memory: Memory, policy: Policy) -> Iterator[SlotProspects]:
+    """Yield the prospects of each of the primary's logical slots."""
+    primary = memory.primary
+    if primary is None:
+        return
+    candidates = [n for n, node in sorted(policy.nodes.items()) if n != primary and not node.never]
+    for slot in logical(memory.slots):
+        standbys = {node: _prospect(slot, node, view, memory, policy) for node in candidates}
+        texts = {node: _text(prospect, primary) for node, prospect in standbys.items()}
+        if len(set(texts.values())) > 1:
+            summary = "; ".join(f"with {node}, {text}" for node, text in texts.items())
+        else:
+            summary = next(iter(texts.values()), "has no standby to move to")
+        yield SlotProspects(slot.name, standbys, summary + _waiting_text(slot, primary, view))
+
+
+def _text(prospect: Prospect, primary: NodeName) -> str:
+    host = f"the loss of {primary}'s host"
+    return {
+        Survives.NOTHING: f"is lost in a switchover or failover ({prospect.why})",
+        Survives.CRASH: f"survives a crash or switchover, but not {host} ({prospect.why})",
+        Survives.HOST_LOSS: f"survives a crash, a switchover or {host}",
+    }[prospect.survives]
+
+
+def _waiting_text(slot: Slot, primary: NodeName, view: ClusterView) -> str:
+    server = view.server(primary)
+    if server is None or server.slot_settings is None or not slot.failover:
+        return ""
+    idle = sorted(set(server.slot_settings.awaited) - {s.name for s in server.slots if s.active})
+    return f"; its consumer waits for the inactive slot {listed(idle)}" if idle else ""
+
+
+def _prospect(
+    slot: Slot, node: NodeName, view: ClusterView, memory: Memory, policy: Policy
+) -> Prospect:
+    standby, primary = view.server(node), memory.primary
+    assert primary is not None
+    obstacle = obstacle_to(slot, standby, memory.version, salvages=policy.salvages_slots)
+    if obstacle is None and memory.version < SYNCHRONIZES_SINCE:
+        return Prospect(Survives.CRASH, f"PostgreSQL {memory.version // 10000}", (_UPGRADE,))
+    if obstacle is None and standby and memory.holds_back_consumers(node, standby.received_lsn):
+        return Prospect(Survives.HOST_LOSS)
+    if node in memory.upstreams and obstacle in (None, Obstacle.NOT_SET_UP, Obstacle.NO_COPY):
+        fix = here(f"make {node} stream directly from {primary}")
+    elif obstacle is Obstacle.OLD_VERSION:
+        fix = _SALVAGE if policy.keeps_slots else _KEEP
+    elif obstacle in (None, Obstacle.NOT_SET_UP):
+        fix = _AUTOMATIC if policy.keeps_slots else _KEEP
+    else:
+        fix = _fix(obstacle, slot, node, primary)
+    if obstacle is None:
+        return Prospect(Survives.CRASH, "its consumer can get ahead of the standby", (fix,))
+    return Prospect(Survives.NOTHING, obstacle.value, (fix,))
+
+
+_UPGRADE = here("upgrade to PostgreSQL 17 or later")
+_SALVAGE = here("set failover.salvage: true", "and make `stop` the first fencing method")
+_KEEP = here("set logical_slots: keep", "then run: failoverd reload")
+_AUTOMATIC = here("wait until the standby keeps up", "if this persists, see failoverd's log")
+
+
+def _fix(obstacle: Obstacle, slot: Slot, node: NodeName, primary: NodeName) -> Fix:
+    alter = f"ALTER_REPLICATION_SLOT {sql_identifier(slot.name)} (FAILOVER true)"
+    read_log = here(f"look for 'slot' in the server log of {node}")
+    return {
+        Obstacle.INVALID: as_postgres(
+            primary,
+            psql(f"select pg_drop_replication_slot({sql_literal(slot.name)})"),
+            "then create the slot again and copy the data to its consumer",
+        ),
+        Obstacle.DELAYED: here(f"give {node} priority: never", "or remove its delay"),
+        Obstacle.NOT_FAILOVER: as_postgres(
+            primary,
+            f"psql -d 'dbname=postgres replication=database' -c {shell_word(alter)}",
+            "while the consumer is stopped; for a subscription, use ALTER SUBSCRIPTION ... SET"
+            " (failover = true) instead",
+        ),
+        Obstacle.NO_ANSWER: here(f"bring {node} back"),
+        Obstacle.WAL_LEVEL: alter_system(node, "wal_level", "logical", restart=True),
+        Obstacle.NO_COPY: read_log,
+        Obstacle.TEMPORARY_COPY: here(
+            f"let the consumer of {slot.name} run until it has caught up"
+        ),
+        Obstacle.INVALID_COPY: read_log,
+    }[obstacle]
+
+
+def slot_survival(survey: Survey, node: NodeName) -> Check | None:
+    """Each logical slot survives a switchover, a crash and the loss of the primary's host."""
+    if node != survey.primary:
+        return None
+    slots = list(slot_prospects(survey.view, survey.memory, survey.policy))
+    if not slots:
+        return None
+    sentence = "; ".join(f"the slot {slot.name} {slot.summary}" for slot in slots)
+    fixes = dict.fromkeys(fix for slot in slots for fix in slot.fixes)
+    return warns(sentence, *fixes) if fixes else passes(sentence)
+
+
+ROWS: tuple[Row, ...] = (OfNode(slot_survival),)
