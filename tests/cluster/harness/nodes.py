@@ -20,6 +20,7 @@ def node(pair, server) -> Node:
         "superuser": "postgres",
         "become": " ".join(server.become),
         "state_dir": str(server.directory / "host"),
+        "unrelated_managers": "repmgrd",  # A test in another process starts a fake one.
         "server_log": str(server.log),
     }
     address = SqlAddress(
