@@ -43,7 +43,7 @@ from failoverd.core.readiness.survey import (
 )
 from failoverd.core.reconcile.coverage import coverage
 from failoverd.core.reconcile.dead_man import lost_until_it_ends, why_not_armed, why_not_to_count_on
-from failoverd.core.reconcile.nodes import keeps_failing_to_rejoin, rejoins_by_itself
+from failoverd.core.reconcile.nodes import is_held_back, keeps_failing_to_rejoin, rejoins_by_itself
 from failoverd.core.reporting.advice import command_by_hand, next_step
 from failoverd.core.reporting.synchronous import keeper_fix, keeper_report, way_to_release_commits
 from failoverd.core.state.jobs import Job
@@ -272,6 +272,7 @@ def survey_of(
             if keeps_failing_to_rejoin(job, policy)
         },
         retried=frozenset(n for n in machine.jobs if rejoins_by_itself(machine, n, policy)),
+        held_back=frozenset(node for node, job in machine.jobs.items() if is_held_back(job)),
         to_do=next_step(machine, policy),
         by_hand=command_by_hand(machine, policy),
         obstacles=preview.obstacles,

@@ -426,9 +426,10 @@ def _fenced_node_result(survey: Survey, node: NodeName) -> Check:
         return fails(survey.failed_rebuilds[node], fix)
     if node in survey.failed_rejoins:
         outlook = "keeps trying slowly" if node in survey.retried else "has stopped trying"
+        command = "rebuild" if node in survey.held_back else "rejoin"
         return fails(
             f"this node could not rejoin, and failoverd {outlook}: {survey.failed_rejoins[node]}",
-            here(f"failoverd rejoin {shell_word(node)}", "run this after you have fixed the cause"),
+            here(f"failoverd {command} {shell_word(node)}", "run this after fixing the cause"),
         )
     automatic = survey.policy.rejoin is RejoinChoice.AUTO and survey.policy.can_rejoin
     automatic = automatic and node not in survey.memory.forked

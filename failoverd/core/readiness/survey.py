@@ -368,6 +368,8 @@ class Survey:
     objectives: tuple[Objective, ...] = ()
     accepted_differences: tuple[str, ...] = ()
     """The setting `accept_differences`: patterns for node differences that checks should ignore."""
+    held_back: frozenset[NodeName] = frozenset()
+    """The nodes that are not rejoined, because they may have the only copy of some data."""
     silent: frozenset[NodeName] = frozenset()
     """The standbys that receive no WAL, although their WAL receiver may report that it streams."""
 

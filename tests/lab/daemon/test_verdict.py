@@ -51,3 +51,20 @@ def test_full_disk_is_critical_before_and_after_the_failover(lab):
     full = f"The disk of {primary.name} is nearly full."
     site.wait(lambda: full in output("status"), "the old primary's disk is named", 60)
     assert f"FAIL  main/{primary.name}: disk_space" in output("check")
+
+
+@pytest.mark.systemd
+@pytest.mark.timeout(900)
+def test_check_has_no_note_after_ten_failovers(lab):
+    limits = {"cooldown": "1ms", "max_per_day": 20}
+    site = FailoverdSite.build(lab, settings={"failover": limits})
+    for _ in range(10):
+        old = site.primary
+        site.kill_postmasters(old)
+        site.wait(lambda old=old: site.status()["primary"] != old.name, "it has failed over")
+        site.wait_until_recovered()
+        site.wait_until_protected()
+    site.wait(lambda: site.status()["verdict"]["level"] == "well", "all is well")
+    lines = site.monitor.failoverd("check", "--all", timeout_s=60).stdout.splitlines()
+    assert [line for line in lines if line.startswith(("FAIL", "warn", "note", "?"))] == []
+    assert "All is well" in lines[-1]

@@ -191,6 +191,7 @@ def test_short_table_is_named_and_its_only_copy_is_not_rewound(lab):
     time.sleep(5)  # A retry would come at once.
     assert (pg1.data / path).read_bytes() == intact
     assert pg1.postmaster is None
+    assert "fix: failoverd rebuild pg1" in lab.monitor.failoverd("check", check=False).stdout
     assert "but it lacks" in lab.monitor.failoverd("status", check=False).stdout
 
     lab.monitor.failoverd("rebuild", "pg1", "--yes", timeout_s=120)
