@@ -305,7 +305,9 @@ def _is_held_down(machine: Machine, node: NodeName) -> bool:
     """
     report = machine.view.report(node)
     begun = machine.in_procedure and node == machine.memory.primary and report.host.look.ok
-    return machine.kept_out(node) or report.has_our_guard or begun
+    # The host of a standby that has just rejoined may not have been probed since.
+    is_guarded = report.has_our_guard and (node in machine.jobs or not report.is_standby)
+    return machine.kept_out(node) or is_guarded or begun
 
 
 def objectives_now(
