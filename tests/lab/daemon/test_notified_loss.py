@@ -56,8 +56,8 @@ def test_commits_that_no_standby_acknowledged_are_not_a_confirmed_loss(lab):
     assert notified(lab, "data_lost") == []
 
 
-def with_short_table_on_pg2(lab, **sections):
-    pg1, pg2 = lab.pair(synchronous=False)
+def with_short_table_on_pg2(lab, *, trio=False, **sections):
+    pg1, pg2, *_ = servers = lab.trio() if trio else lab.pair(synchronous=False)
     pg1.sql("create table invoices as select generate_series(1, 100000) as n")
     pg1.sql("vacuum freeze analyze invoices; checkpoint")
     end = pg1.sql("select pg_current_wal_lsn()")
@@ -66,9 +66,18 @@ def with_short_table_on_pg2(lab, **sections):
     os.truncate(pg2.data / pg1.sql("select pg_relation_filepath('invoices')"), 100 * 8192)
     pg2.start()
     pg2.wait_until_streaming()
-    w = planned(lab, servers=(pg1, pg2), rate=20, daemon=DAEMON, **sections)
+    w = planned(lab, servers=servers, rate=20, daemon=DAEMON, **sections)
     assert "invoices" in results(lab)["breaking_differences", "pg2"]["sentence"]
     return w
+
+
+def test_intact_standby_is_elected_over_one_that_lacks_data(lab):
+    w = with_short_table_on_pg2(lab, trio=True)
+    plan = "switchover", "--dry-run"
+    w.wait(lambda: "pg3 would take over" in lab.monitor.failoverd(*plan).stdout, 20, "pg3 leads")
+    w.pg1.kill9_postmaster()
+    w.wait(lambda: w.status()["primary"] == "pg3", 60, "pg3 is the primary")
+    assert of(w, "pg3").sql("select count(*) from invoices") == "100000"
 
 
 def wait_until_pg1_is_held(w):

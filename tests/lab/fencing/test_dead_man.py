@@ -187,7 +187,7 @@ def test_watcher_recovers_from_the_loss_of_its_session_its_directory_and_its_pro
 def test_switch_kills_hung_server_on_a_read_only_disk(lab, pair, dead_man):
     host, _ = pair
     dead_man.arm()
+    lab.link_down(host)  # While it reaches its witness, the watcher may release the lease.
     host.sigstop_all()
     host.data.chmod(0o500)
-    lab.link_down(host)
     dead_man.wait_until_fired()
