@@ -58,6 +58,19 @@ forget_dead_postmaster() {
 	rm -f "$socket_lock" 2>/dev/null || :
 }
 
+# Cancel an exclusive backup (up to PostgreSQL 14) that a crash has interrupted, as a shutdown would.
+# A standby would wait for its end for ever. A restored backup needs its label, and is recognized by
+# a file that is newer than the time in it.
+cancel_exclusive_backup() {
+	label=$DATA/backup_label
+	{ [ "$CONTROL_STATE" = 'in production' ] && grep -qsx 'BACKUP METHOD: pg_start_backup' "$label"; } || return 0
+	began=$(sed -n 's/^START TIME: //p' "$label")
+	{ [ -n "$began" ] && began=$(date -d "$began" +%s 2>/dev/null); } || return 0
+	age=$(($(stat -c %Z "$label") - began))
+	[ "${age#-}" -le 2 ] || return 0
+	rm -f "$DATA/tablespace_map" "$label"
+}
+
 # start_postgres LOG OPTION...: start a postmaster in a new session, with the options of its last
 # start and these, and do not wait for it. pg_ctl is avoided because it passes every path through a
 # shell. LOG's directory is created if needed, as in a fresh copy. The server starts even if LOG is

@@ -179,6 +179,7 @@ find_end() {
 	enter recovering
 	lock_and_check
 	keep_guard
+	cancel_exclusive_backup
 	rm -f "$WORK/recovery.log"
 	recovery_log=$WORK/recovery.log
 	{

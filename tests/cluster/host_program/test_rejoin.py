@@ -20,11 +20,13 @@ from failoverd.core.facts.cluster import Epoch, NodeName
 from failoverd.core.state.effects import Rejoin
 from failoverd.core.state.results import Rejoined, Rejoining
 from failoverd.demo import postgres
+from failoverd.demo.postgres import Binaries
 from failoverd.effects.perform import perform
 from failoverd.transport.local import LocalHost
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 from tests.cluster.harness.servers import chown_to_server_user, host_client
+from tests.lab.harness.majors import programs_of_conda
 from tests.support.waiting import in_vain, wait_until
 
 FINAL_PHASES = ("started", "failed")
@@ -420,7 +422,8 @@ async def killed_in(pair, phase, method):
     pair.promote()
     await pair.start(method)
     first = runners_of(pair.old)
-    pair.wait_for_phase(phase)
+    if phase != "begun":  # The start returns in that phase, or just after it.
+        pair.wait_for_phase(phase)
     for pid in first:
         end(pid)
     for pid in runners_of(pair.old):
@@ -763,3 +766,27 @@ async def test_crash_recovery_needs_nothing_outside_the_data_directory(
     state = await pair.wait_until_finished()
     assert state.field("method") == "rewind", state.run.output
     assert state.field("failure").startswith("the server did not start")
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_only_an_exclusive_backup_that_was_interrupted_here_is_cancelled(
+    installations, work_dir, running, is_restored
+):
+    pair = Pair(installations(Binaries(programs_of_conda(13) / "bin", "13.0")), work_dir, running)
+    label = pair.old.data_dir / "backup_label"
+    postgres.sql(pair.old, "select pg_start_backup('nightly', true, true);")
+    pair.wait_until_received()
+    pair.diverge()
+    postgres.kill(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    if is_restored:
+        label.write_text(re.sub(r"START TIME: \d+", "START TIME: 2020", label.read_text()))
+        await pair.start()
+        log = pair.old.directory / "data.failoverd" / "recovery.log"
+        wait_until(lambda: log.exists() and "redo starts" in log.read_text(), 60, "it recovers")
+        assert label.exists() or label.with_suffix(".old").exists()
+        await pair.old_host().act("rejoin_cancel")
+    else:
+        assert (await pair.rejoin()).field("method") == "rewind"
