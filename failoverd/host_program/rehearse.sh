@@ -264,7 +264,9 @@ print_archive_check() {
 		printf '%s ' "$1" | sed -E 's/ archive-push / /; s/ [^ ]*%p[^ ]*//; s/ --(no-)?(archive|compress|log)-[^ ]*//g'
 		echo '--log-level-console=error --log-level-file=off archive-get 7FFFFFFF.history failoverd.tried || [ $? = 1 ]'
 		;;
-	*[\ /]barman-wal-archive\ * | *[\ /]barman-cloud-wal-archive\ *) printf '%s\n' "$1" | sed 's/wal-archive /&--test /' ;;
+	*[\ /]barman-wal-archive\ * | *[\ /]barman-cloud-wal-archive\ *) # it validates the file's name
+		printf '%s\n' "$1" | sed 's/wal-archive /&--test /; s/%[pf]/000000010000000000000001/g'
+		;;
 	esac
 }
 

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import http.server
 import os
+import shutil
+import threading
 from dataclasses import replace
 from pathlib import Path
 
@@ -249,6 +252,35 @@ async def test_standbys_archive_command_is_tested_without_running_it(cluster, co
         found = (await rehearsal_of(cluster, "pg2")).archive_problem
     assert found.startswith(problem)
     assert bool(found) == bool(problem)
+
+
+@pytest.mark.campaign
+@pytest.mark.skipif(not shutil.which("barman-cloud-wal-archive"), reason="it needs Barman")
+@pytest.mark.parametrize("status", [200, 403])
+async def test_standbys_barman_command_is_tested_without_an_upload(cluster, status):
+    requests = []
+
+    class Bucket(http.server.BaseHTTPRequestHandler):
+        def do_HEAD(self):
+            requests.append(self.command)
+            self.send_response(status)
+            self.end_headers()
+
+        do_PUT = do_HEAD  # noqa: N815 - the name is the library's
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Bucket) as bucket:
+        threading.Thread(target=bucket.serve_forever, daemon=True).start()
+        command = (
+            "env AWS_EC2_METADATA_DISABLED=true AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b"
+            f" no_proxy=127.0.0.1 barman-cloud-wal-archive --endpoint-url"
+            f" http://127.0.0.1:{bucket.server_port} s3://wal main %p"
+        )
+        settings = f"archive_mode = on\narchive_command = '{command}'"
+        with appended(cluster["pg2"].data_dir / "postgresql.conf", settings):
+            problem = (await rehearsal_of(cluster, "pg2")).archive_problem
+        bucket.shutdown()
+    assert set(requests) == {"HEAD"}
+    assert bool(problem) == (status != 200)
 
 
 async def test_dormant_settings_and_missing_files_are_reported(cluster):
