@@ -1661,7 +1661,7 @@ class Cluster(Section):
     accept_differences: list[Annotated[str, Field(min_length=1)]] = []
     """Differences between the nodes that `failoverd check` ignores (docs/differences.md).
 
-    Each entry is a key as `failoverd diff` prints it. `*` matches any text.
+    Each entry is a key as `failoverd diff` or `check` prints it. `*` matches any text.
     """
     switchover: Switchover = Switchover()
     redirect: list[Target] = []

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from failoverd import clock
 from failoverd.core.facts.cluster import Instant, NodeName
@@ -22,7 +22,7 @@ from failoverd.core.readiness.comparison.difference import Comparison
 from failoverd.core.readiness.comparison.missing_data import MissingData, with_data
 from failoverd.core.readiness.survey import Findings
 from failoverd.core.state.machine import Machine
-from failoverd.effects.compare_data import OUTDATED_PROGRAM, NotCompared, missing_data
+from failoverd.effects.compare_data import OUTDATED_PROGRAM, NotCompared, missing_on_either
 from failoverd.effects.context import Node
 from failoverd.probe.description import describe_over_sql, description_from_host
 
@@ -110,8 +110,8 @@ async def compare_nodes(
 
 async def _missing_data(
     primary: Node, standby: Node, findings: Findings, machine: Machine
-) -> tuple[MissingData, ...] | str:
-    """Return the data that a standby lacks, or the reason why that is not known."""
+) -> tuple[Sequence[MissingData], Sequence[MissingData]] | str:
+    """Return the data that a standby and the primary lack, or the reason why that is not known."""
     for node in (primary, standby):
         host = findings.hosts.get(node.name)
         if host is not None and not host.can_list_relations:
@@ -121,7 +121,7 @@ async def _missing_data(
     if server is None or not server.in_recovery or server.timeline != machine.memory.timeline:
         return f"{standby.name} does not follow the primary's timeline"
     try:
-        return await missing_data(primary, standby, DATA_S)
+        return await missing_on_either(primary, standby, DATA_S)
     except NotCompared as error:
         return str(error)
 
@@ -180,13 +180,13 @@ class ComparisonUpdater:
             return
         self._findings.comparisons = comparisons
         self._fingerprint, self._described_at = _fingerprint(self._findings, machine), described_at
+        # A server that is down needs no early retry, because its return changes the fingerprint.
+        running = [item for name, item in descriptions.items() if name in self._findings.servers]
         self._was_incomplete = any(
-            description is None or description.host_problem not in ("", OUTDATED_PROGRAM)
-            for name, description in descriptions.items()
-            # A server that is down needs no early retry, because its return changes the
-            # fingerprint.
-            if name in self._findings.servers
+            item and item.host_problem not in ("", OUTDATED_PROGRAM) for item in running
         )
+        if None in running:
+            self._fingerprint = None  # The verdict waits for a result.
 
 
 def _fingerprint(findings: Findings, machine: Machine) -> object:

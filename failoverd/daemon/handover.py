@@ -27,7 +27,7 @@ from failoverd.observability import log
 from failoverd.text import as_sentence, listed, on_one_line
 
 POLL_S, RETRY_S, LIST_S = 1.0, 10.0, 30.0
-ARCHIVE_DELAYS_S = (0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 0.0)
+ARCHIVE_DELAYS_S = (0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 30.0, 60.0, 150.0, 0.0)
 ARCHIVER_RETRIES_S = 3.0
 """How long PostgreSQL's archiver keeps retrying a file before it pauses."""
 
@@ -168,24 +168,30 @@ class Handover:
             self._on_result(result)
 
     async def _archive(self, change: _Change) -> None:
-        reach, text, waited_s = Reach.UNVERIFIED, "was not seen to archive WAL within a minute", 0.0
+        """Report whether WAL is archived. A failure is corrected if it ends within minutes."""
+        waited_s, has_failed = 0.0, False
         for delay_s in ARCHIVE_DELAYS_S:
             answer = await Attempt(self._context(), change.new, "").select(ARCHIVING)
+            reach, text = Reach.UNVERIFIED, ""
             if answer.ok and not answer.row["is_on"]:
                 if not change.archived:
                     return
                 reach, text = Reach.FAILED, "does not archive WAL, because archive_mode is off"
-                break
-            if answer.ok and not answer.row["waits"]:
+            elif answer.ok and not answer.row["waits"]:
                 reach, text = Reach.VERIFIED, "archives WAL"
-                break
-            if answer.ok and answer.row["fails"] and waited_s >= ARCHIVER_RETRIES_S:
+            elif answer.ok and answer.row["fails"] and waited_s >= ARCHIVER_RETRIES_S:
                 reach, text = Reach.FAILED, f"cannot archive WAL: {answer.row['fails']} failed"
-                break
+            elif waited_s >= 60 and not has_failed:
+                text = "was not seen to archive WAL within a minute"
+            if not await self._wait_until(change, lambda _: True):
+                return
+            if text and not (has_failed and reach is Reach.FAILED):
+                self._report(change, Duty.ARCHIVE, reach, f"{change.new} {text}")
+            if reach is Reach.VERIFIED:
+                return
+            has_failed = has_failed or reach is Reach.FAILED
             await asyncio.sleep(delay_s)
             waited_s += delay_s
-        if await self._wait_until(change, lambda _: True):
-            self._report(change, Duty.ARCHIVE, reach, f"{change.new} {text}")
 
     async def _slots(self, change: _Change) -> None:
         if not change.slots or not await self._wait_until(change, _is_prepared):

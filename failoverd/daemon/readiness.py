@@ -56,7 +56,7 @@ from failoverd.daemon.poll_schedule import PollBudget
 from failoverd.daemon.polling import WatchedCluster
 from failoverd.effects.context import Node
 from failoverd.effects.rehearse import rehearse
-from failoverd.observability.verdict import Symptoms, is_problem
+from failoverd.observability.verdict import Symptoms
 from failoverd.probe.readiness import look_at_host_readiness, look_at_server_readiness
 from failoverd.transport.addresses import resolve
 from failoverd.transport.fence_agent import PowerState, power
@@ -531,8 +531,7 @@ class ReadinessMonitor:
             await self._pace.survey_turn(len(nodes))
             await self._probe(nodes.values(), BACKGROUND_TIMEOUT_S, again_if_outdated=True)
         for node in list(nodes.values()):
-            primary = self._watched.machine.memory.primary
-            ready = not any(is_problem((c.name, c.node), c.verdict, primary) for c in self.checks)
+            ready = not any(check.in_verdict for check in self.checks)
             await self._wait_between_probes(self._pace.survey_every_s(ready=ready) / len(nodes))
             await self._pace.survey_turn(1)
             if self._must_wait() or nodes is not self._watched.nodes or not self.is_of_now:

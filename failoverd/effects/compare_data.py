@@ -21,6 +21,8 @@ from failoverd.transport.host import HostAnswer
 
 Sizes = Mapping[str, tuple[int, int]]
 """The kilobytes of each file in the original and in the copy."""
+Lists = tuple[HostAnswer, HostAnswer]
+"""The lists of the files of the original and of the copy."""
 
 MOST_FILES = 1000
 """How many of the shorter files are examined."""
@@ -53,23 +55,62 @@ async def missing_data(original: Node, copy: Node, limit_s: float) -> tuple[Miss
     `copy` is a standby of `original`, or has been promoted in its place. Each of up to four steps
     takes at most `limit_s` on the hosts.
     """
+    return await _missing_in_copy(original, copy, await _list(original, copy, limit_s), limit_s)
+
+
+async def missing_on_either(
+    primary: Node, standby: Node, limit_s: float
+) -> tuple[tuple[MissingData, ...], tuple[MissingData, ...]]:
+    """Return the data that the standby lacks, and the data that the primary lacks."""
+    lists = await _list(primary, standby, limit_s)
+    return (
+        await _missing_in_copy(primary, standby, lists, limit_s),
+        await _missing_on_primary(primary, standby, lists, limit_s),
+    )
+
+
+async def _list(original: Node, copy: Node, limit_s: float) -> Lists:
     originals, copies = await asyncio.gather(
         _call(original, "relation_sizes", limit_s),
         _call(copy, "relation_sizes", limit_s, mode="position"),
     )
     _require_done(original, originals)
     _require_done(copy, copies)
-    position = _shared_position(originals, copies)
+    return originals, copies
+
+
+async def _missing_in_copy(
+    original: Node, copy: Node, lists: Lists, limit_s: float
+) -> tuple[MissingData, ...]:
+    position = _shared_position(*lists)
     if position is None:
         raise NotCompared(
             f"{copy.name} is not a standby or the direct successor of {original.name}"
         )
-    shorter = await asyncio.to_thread(_shorter_files, originals, copies)
+    shorter = await asyncio.to_thread(_shorter_files, *lists)
     paths = await _with_replayed_pages(original, shorter, position, limit_s)
-    missing = await _confirmed(copy, {path: shorter[path] for path in paths}, limit_s)
+    missing, _ = await _confirmed(copy, {path: shorter[path] for path in paths}, limit_s)
     if not missing and len(shorter) > MOST_FILES:
         raise NotCompared(f"{len(shorter)} files differ in size, and {MOST_FILES} were examined")
     return missing
+
+
+async def _missing_on_primary(
+    primary: Node, standby: Node, lists: Lists, limit_s: float
+) -> tuple[MissingData, ...]:
+    """Return the pages that only the standby has, although it has replayed every truncation."""
+    shorter = await asyncio.to_thread(_shorter_files, lists[1], lists[0])
+    paths = await _with_replayed_pages(standby, shorter, _position(lists[1]) or 0, limit_s)
+    suspects = {path: shorter[path] for path in paths}
+    missing, flushed = await _confirmed(primary, suspects, limit_s, mode="position")
+    if not missing or flushed is None:
+        return ()
+    again = await _call(standby, "relation_sizes", limit_s, mode="position")
+    _require_done(standby, again)
+    if (_position(again) or 0) < flushed:
+        return ()
+    sizes = await asyncio.to_thread(lambda: dict(_sizes(again.fields)))
+    return tuple(item for item in missing if sizes.get(item.path, 0) << 10 == item.expected_bytes)
 
 
 async def _with_replayed_pages(
@@ -89,27 +130,31 @@ async def _with_replayed_pages(
     ]
 
 
-async def _confirmed(copy: Node, suspects: Sizes, limit_s: float) -> tuple[MissingData, ...]:
+async def _confirmed(
+    copy: Node, suspects: Sizes, limit_s: float, **mode: str
+) -> tuple[tuple[MissingData, ...], int | None]:
     """Name the files that belong to a relation of the copy and have not grown since.
 
     A database that is created or moved by copying files has old pages, and may have arrived since.
+    With the mode `position`, a primary's present WAL position is returned too.
     """
     if not suspects:
-        return ()
+        return (), None
     named = await _call(copy, "relation_names", limit_s, pages=" ".join(suspects))
     _require_done(copy, named)
     paths = [path for path in suspects if path not in named.fields.get("obsolete", ())]
     if not paths:
-        return ()
-    again = await _call(copy, "relation_sizes", limit_s)
+        return (), None
+    again = await _call(copy, "relation_sizes", limit_s, **mode)
     _require_done(copy, again)
     sizes = await asyncio.to_thread(lambda: dict(_sizes(again.fields)))
     names = dict(line.partition(" ")[::2] for line in named.fields.get("relation", ()))
-    return tuple(
+    missing = tuple(
         MissingData(names.get(path, path), path, suspects[path][0] << 10, suspects[path][1] << 10)
         for path in paths
         if sizes.get(path, 0) <= suspects[path][1]
     )
+    return missing, _position(again, "flushed")
 
 
 async def _call(node: Node, verb: str, limit_s: float, **extra: str) -> HostAnswer:
@@ -134,8 +179,12 @@ def _shared_position(originals: HostAnswer, copies: HostAnswer) -> int | None:
     lineage = copies.fields.get("lineage")
     if lineage and originals.field("timeline") not in lineage:
         return None
+    return _position(copies)
+
+
+def _position(answer: HostAnswer, field: str = "position") -> int | None:
     try:
-        return Lsn.parse(copies.field("position")).bytes
+        return Lsn.parse(answer.field(field)).bytes
     except ValueError:
         return None
 

@@ -89,6 +89,24 @@ select format('select %L', 'secret_trial=?session:' || c),
        format($$select 'secret_trial==' || left(set_config(%L, %L, true), 0)$$, split_part(c, '=', 1), substr(c, strpos(c, '=') + 1))
   from (select distinct unnest(setconfig) from pg_db_role_setting) s(c) where c ~* '^(timezone|lc_)[[:print:]]*$' \gexec
 
+-- The files that belong to no relation. The last checkpoint has written the segments up to its counters.
+with counters(directory, oldest, next, per_segment) as (
+  select 'pg_xact', (select datfrozenxid from pg_database order by age(datfrozenxid) desc limit 1),
+         split_part(next_xid, ':', 2), 128 * current_setting('block_size')::int from pg_control_checkpoint()
+  union all
+  select 'pg_multixact/offsets', (select datminmxid from pg_database order by mxid_age(datminmxid) desc limit 1),
+         next_multixact_id::text, 8 * current_setting('block_size')::int from pg_control_checkpoint()
+), files(directory, path) as (
+  select directory, directory || '/' || lpad(upper(to_hex(segment % (4294967296 / per_segment))), 4, '0')
+    from counters, int8(oldest::text) first, mod(next::int8 - 1 - first + 4294967296, 4294967296) span,
+         generate_series(first / per_segment, (first + span) / per_segment) segment where span < 2147483648
+  union all
+  select 'base', format('base/%s/%s', oid, unnest(array['PG_VERSION', 'pg_filenode.map']))
+    from pg_database where dattablespace = 1663 and datconnlimit <> -2)
+select format('select %L', 'secret_trial=?system_files:' || directory),
+       format($$select 'secret_trial==' || left(count(pg_stat_file(path))::text, 0) from unnest(%L::text[]) path$$, array_agg(path))
+  from files group by directory \gexec
+
 select 'secret_text_search=' || encode(textsend(to_json(array(
   select pg_ls_dir(setting || '/tsearch_data', true, false) from pg_config where name = 'SHAREDIR'))::text), 'hex');
 
@@ -194,7 +212,10 @@ try_libraries() {
 	1,1) say secret_trial "?library:$1" secret_trial "!$(trial_error)" ;;
 	1,*)
 		read_now
-		[ "$NOW" -lt "${until:=$((NOW + 200))}" ] || return 0
+		if [ "$NOW" -ge "${until:=$((NOW + 200))}" ]; then
+			say secret_trial "?library:$1" secret_trial "!it or one of $(($# - 1)) others does not load: $(trial_error)"
+			return 0
+		fi
 		# shellcheck disable=SC2046 # the names contain no spaces
 		try_libraries $(printf '%s\n' "$@" | tail -n "$(($# / 2))")
 		# shellcheck disable=SC2046

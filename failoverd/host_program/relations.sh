@@ -2,9 +2,11 @@
 # takes no locks. effects/compare_data.py explains how the three verbs are combined.
 
 # Print how far this server's data must be complete: to the replay position on a standby, and to the
-# end of the previous timeline on a primary, which also reports the numbers of both timelines.
+# end of the previous timeline on a primary, which also reports the numbers of both timelines
+# and its own position.
 say_complete_until() {
 	query not_listed "select 'position=' || pg_last_wal_replay_lsn() where pg_is_in_recovery();
+		select 'flushed=' || pg_current_wal_flush_lsn() where not pg_is_in_recovery();
 		select concat_ws(chr(10), 'lineage=' || ('x' || name)::bit(32)::int, 'lineage=' || entry[1], 'position=' || entry[2])
 		  from (select left(pg_walfile_name(pg_current_wal_lsn()), 8) as name where not pg_is_in_recovery()) timeline,
 		       regexp_matches(encode(pg_read_binary_file('pg_wal/' || name || '.history', 0, 10000000, true), 'escape'),

@@ -159,6 +159,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "collations",
             "markers",
             "pending_restart",
+            "read_only_databases",
             "settings_loaded",
             "slot_settings",
             "sync_bypasses",

@@ -19,6 +19,8 @@ class CheckResult(TypedDict):
     fix: str
     note: bool
     """Whether the check's message is shown as a note to the operator although the check passed."""
+    in_verdict: bool
+    """Whether this result keeps the cluster's verdict from being "All is well"."""
 
 
 class NodeDifference(TypedDict):

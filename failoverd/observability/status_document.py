@@ -67,7 +67,6 @@ from failoverd.observability.synchronous_status import keeper_status, synchronou
 from failoverd.observability.verdict import (
     ClusterVerdict,
     FailedChecks,
-    is_problem,
     is_stale,
     judge,
     replication_fault,
@@ -89,6 +88,7 @@ def readiness_document(
                 "sentence": item.sentence,
                 "fix": item.fix,
                 "note": item.is_note,
+                "in_verdict": item.in_verdict,
             }
             for item in checks
         ],
@@ -201,7 +201,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         document["logical_slots"] = slots
     if readiness is not None:
         document["readiness"] = readiness
-    verdict = judge(machine, now, policy, ongoing, preview, _failed_checks(readiness, machine))
+    verdict = judge(machine, now, policy, ongoing, preview, _failed_checks(readiness))
     document["verdict"] = verdict_document(verdict)
     document["headline"], document["details"] = headline(document, now.wall)
     return document
@@ -238,12 +238,11 @@ def verdict_document(verdict: ClusterVerdict) -> VerdictStatus:
     }
 
 
-def _failed_checks(readiness: Readiness | None, machine: Machine) -> FailedChecks | None:
+def _failed_checks(readiness: Readiness | None) -> FailedChecks | None:
     if readiness is not None and readiness["ready"] is None:
         return None
     checks = [] if readiness is None else readiness["checks"]
-    results = (((check["check"], check["node"]), check["verdict"]) for check in checks)
-    return [key for key, verdict in results if is_problem(key, verdict, machine.memory.primary)]
+    return [(c["check"], c["node"], c["verdict"]) for c in checks if c["in_verdict"]]
 
 
 def _incident(machine: Machine) -> ActiveIncident | None:

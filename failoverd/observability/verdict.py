@@ -124,16 +124,8 @@ class ClusterVerdict:
         return any(problem.needs_operator for problem in self.problems)
 
 
-FailedChecks = Sequence[tuple[str, str | None]]
-"""The name and the node of each readiness check that fails."""
-
-
-def is_problem(check: tuple[str, str | None], verdict: str, primary: str | None) -> bool:
-    """Return whether a check's result enters the verdict.
-
-    A primary that does not archive could still be replaced, so its check only warns.
-    """
-    return verdict == Verdict.FAIL or (verdict == Verdict.WARN and check == ("archiver", primary))
+FailedChecks = Sequence[tuple[str, str | None, str]]
+"""The name, the node and the verdict of each readiness check that counts as a problem."""
 
 
 def judge(
@@ -388,6 +380,8 @@ class Symptoms:
     silent: frozenset[NodeName] = frozenset()
     """The standbys that receive no WAL."""
     is_disk_full: bool = False
+    defaults: tuple[object, ...] = ()
+    """The settings of roles and databases that prevent or weaken commits."""
 
 
 def symptoms(machine: Machine, ongoing: Ongoing) -> Symptoms:
@@ -397,8 +391,12 @@ def symptoms(machine: Machine, ongoing: Ongoing) -> Symptoms:
         for node, progress in ongoing.receiving.items()
         if progress.stalled_s >= SILENT_S and _has_working_primary(machine)
     )
-    free_bytes = ongoing.free_bytes.get(machine.memory.primary, MIN_FREE_BYTES)
-    return Symptoms(frozenset(silent), free_bytes < MIN_FREE_BYTES)
+    primary = machine.memory.primary
+    free_bytes = ongoing.free_bytes.get(primary, MIN_FREE_BYTES)
+    report = None if primary is None else machine.view.report(primary)
+    server = report and (report.server or report.last_server)
+    defaults = () if server is None else (*server.read_only_databases, *server.sync_bypasses)
+    return Symptoms(frozenset(silent), free_bytes < MIN_FREE_BYTES, defaults)
 
 
 def _standby_problems(
@@ -462,23 +460,29 @@ _REPEATED_BY = {"failover_possible": Kind.COVERAGE, "keeper": Kind.KEEPER}
 
 _CHECKS = {
     "archiver": "The primary's WAL is not being archived.",
-    "breaking_differences": "A standby lacks something that the primary has.",
+    "breaking_differences": "A standby differs from the primary: see `failoverd diff`.",
+    "synchronous_commit": "Some commits bypass synchronous replication.",
+    "writable_databases": "A database is set read-only.",
 }
 
 
 def _check_problems(failed: FailedChecks | None, known: Sequence[Problem]) -> list[Problem]:
     """Return a problem for each failed check that does not merely repeat a known problem."""
+    running = Problem(Kind.STARTING, Level.PENDING, "The checks are running.", "checks")
     if failed is None:
-        return [Problem(Kind.STARTING, Level.PENDING, "The checks are running.", "checks")]
+        return [running]
     kinds = {problem.kind for problem in known}
     broken = {p.subject for p in known if p.kind in (Kind.NODE, Kind.REPLICATION, Kind.DISK_FULL)}
     measured = {problem.subject for problem in known if problem.kind is Kind.DISK_FULL}
-    full = {node for name, node in failed if name == "disk_space" and node}
+    full = {node for name, node, _ in failed if name == "disk_space" and node}
     names = {
         name
-        for name, node in failed
+        for name, node, verdict in failed
         if name != "disk_space" and node not in broken and _REPEATED_BY.get(name) not in kinds
+        if verdict != Verdict.UNKNOWN
     }
+    if not (known or full or names):
+        return [running] if failed else []
     return [
         *(
             Problem(Kind.DISK_FULL, Level.CRITICAL, f"The disk of {node} is nearly full.", node)

@@ -62,6 +62,11 @@ select (select system_identifier::text from pg_control_system()) as system_ident
          'max_locks_per_transaction', current_setting('max_locks_per_transaction')::int
        )::text as limits,
        current_setting('default_transaction_read_only') = 'on' as read_only,
+       case when not r.in_recovery then
+       (select array_agg(datname::text order by datname)
+          from pg_db_role_setting join pg_database on oid = setdatabase
+         where setrole = 0 and array_to_string(setconfig, ' ')
+               ~* '(^| )default_transaction_read_only=(on|t|y|1)') end as read_only_databases,
        (select row_to_json(w)::text
           from (select status, sender_host, sender_port,
                        extract(epoch from clock_timestamp() - last_msg_receipt_time)::float8 as age
@@ -192,6 +197,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         limits=_limits(row["limits"]),
         position_unknown=row["position_unknown"],
         read_only=row["read_only"] and not row["in_recovery"],
+        read_only_databases=tuple(row.get("read_only_databases") or ()),
         receiver=_receiver(receiver) if readable else None,
         receiver_readable=readable,
         senders=_senders(row["senders"]),

@@ -307,6 +307,8 @@ class ServerFacts:
     """Settings that were changed, and take effect only after a restart."""
     markers: frozenset[str] = frozenset()
     """The IDs of the leases whose marker slots this server has. `slots` omits them."""
+    read_only_databases: tuple[str, ...] = ()
+    """The databases of a primary that set `default_transaction_read_only` for all roles."""
     sync_bypasses: tuple[SyncBypass, ...] = ()
     """The settings of `synchronous_commit` that skip the wait for the synchronous standbys."""
     waiting_xid: int | None = None

@@ -144,7 +144,8 @@ def fence_rungs(survey: Survey, node: NodeName) -> Check | None:
     failed = [trial for trial in trials if trial.works is False]
     if len(trials) < len(survey.means.rungs):
         return not_known("some methods in fencing.ladder have not been tested yet")
-    if [trial.rung for trial in failed] == ["stop"] and len(trials) == 1:
+    is_stopped = survey.view.server(node) is None and node in survey.found.hosts
+    if [trial.rung for trial in failed] == ["stop"] and (len(trials) == 1 or is_stopped):
         return not_known(failed[0].sentence)  # The ssh_login or identity check has the fix.
     if not failed:
         return passes(
@@ -175,7 +176,7 @@ def _try_stop(survey: Survey, node: NodeName) -> list[RungTrial]:
     return [RungTrial("stop", works, message)]
 
 
-_DEAD_MAN = "the dead-man switch, which makes an isolated primary stop itself,"
+_DEAD_MAN = "the dead-man switch"
 
 
 def dead_man(survey: Survey) -> Check | None:

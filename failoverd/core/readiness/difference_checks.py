@@ -28,6 +28,7 @@ from failoverd.core.readiness.survey import (
     fails,
     not_known,
     passes,
+    unfinished,
     warns,
 )
 from failoverd.text import listed, shell_word, visible
@@ -198,7 +199,7 @@ def _is_candidate(survey: Survey, node: NodeName) -> bool:
     return node != survey.primary and not survey.policy.nodes[node].never
 
 
-_NOT_COMPARED = not_known("the standby could not be compared with the primary")
+_NOT_COMPARED = unfinished("the standby could not be compared with the primary")
 
 
 def _by_consequence(

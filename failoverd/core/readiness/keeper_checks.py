@@ -1,13 +1,13 @@
-"""Check the keeper, and that commits wait for synchronous replication at all."""
+"""Check that the keeper streams, and could do so from any node."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from failoverd.core.facts.cluster import NodeName, SyncBypass
+from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.keeper import KeeperReport, KeeperState, is_keeper
 from failoverd.core.facts.keeper_text import SET_ASIDE_FIX, keeper_state_text, set_aside_text
-from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
+from failoverd.core.readiness.fixes import alter_system, here
 from failoverd.core.readiness.server_checks import enough_wal_senders
 from failoverd.core.readiness.survey import (
     Check,
@@ -19,7 +19,7 @@ from failoverd.core.readiness.survey import (
     passes,
     warns,
 )
-from failoverd.text import listed, size, span, sql_identifier, visible
+from failoverd.text import listed, size, span, visible
 
 SLOW_FLUSH_S = 0.1
 LEAST_ROOM_S = 300.0
@@ -134,31 +134,4 @@ def _node_problems(survey: Survey, node: NodeName) -> Iterator[Check]:
         )
 
 
-def synchronous_commit(survey: Survey) -> Check | None:
-    """With synchronous replication, no role or database has a `synchronous_commit` that skips it.
-
-    A session's own `SET` cannot be seen.
-    """
-    primary, server = survey.primary, survey.view.server(survey.primary)
-    if primary is None or server is None or not server.synchronous_standby_names:
-        return None
-    if not server.sync_bypasses:
-        return passes("no role or database skips the wait for synchronous replication")
-    return warns(
-        visible(
-            f"a failover can lose acknowledged commits of {listed(map(str, server.sync_bypasses))}"
-        ),
-        *(_bypass_fix(primary, bypass) for bypass in server.sync_bypasses),
-    )
-
-
-def _bypass_fix(primary: NodeName, bypass: SyncBypass) -> Fix:
-    role = sql_identifier(bypass.role) if bypass.role else "all"
-    scope = f" in database {sql_identifier(bypass.database)}" if bypass.database else ""
-    statements = [f"alter role {role}{scope} reset synchronous_commit"]
-    if not (bypass.role or bypass.database):
-        statements += ["alter system set synchronous_commit = on", RELOAD]
-    return as_postgres(primary, psql(*statements), "then reconnect its sessions")
-
-
-ROWS: tuple[Row, ...] = (OfCluster(synchronous_commit), OfCluster(keeper))
+ROWS: tuple[Row, ...] = (OfCluster(keeper),)

@@ -159,10 +159,7 @@ def _objective(fault: Fault, policy: Policy, means: FailoverTiming, backlog: Bac
             " dead_man"
         )
         if means.dead_man_off:
-            why = (
-                "the dead-man switch, which makes an isolated primary stop itself, is not armed:"
-                f" {means.dead_man_off}"
-            )
+            why = f"the dead-man switch is not armed: {means.dead_man_off}"
         elif means.power_off_refused:
             why = f"the host would not be powered off: {means.power_off_refused}"
         return Objective(fault, None, "", why)

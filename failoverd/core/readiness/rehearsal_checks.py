@@ -34,6 +34,7 @@ from failoverd.core.readiness.survey import (
     fails,
     not_known,
     passes,
+    unfinished,
     warns,
 )
 from failoverd.text import hba_rule, listed, shell_word
@@ -51,7 +52,7 @@ def rehearsal_of(survey: Survey, node: NodeName) -> NodeRehearsal | Check:
         return TOO_OLD
     if host.local_sql or not host.owns_data:
         return not_known("failoverd cannot query the server on its host")
-    return rehearsal or not_known("the node's host did not finish this test in time")
+    return rehearsal or unfinished("the node's host did not finish this test in time")
 
 
 TOO_OLD = not_known(
@@ -278,7 +279,7 @@ def _trials(survey: Survey, node: NodeName, *purposes: LoginPurpose) -> list[Log
     if isinstance(rehearsal, Check):
         return rehearsal
     if rehearsal.logins is None:
-        return not_known("the node's host did not finish the trial logins in time")
+        return unfinished("the node's host did not finish the trial logins in time")
     return [
         trial
         for trial in rehearsal.logins

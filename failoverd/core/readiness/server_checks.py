@@ -16,6 +16,7 @@ from failoverd.core.readiness.survey import (
     Row,
     ServerReadiness,
     Survey,
+    degrades,
     fails,
     passes,
     warns,
@@ -213,13 +214,13 @@ def archiver(survey: Survey, node: NodeName, server: ServerReadiness) -> Check |
     waiting = 0 if host is None else host.unarchived
     fix = as_postgres(node, psql("select * from pg_stat_archiver"), "also check the server log")
     if server.archiving_fails:
-        return warns(
+        return degrades(
             f"{server.archiving_fails} could not be archived: WAL is accumulating, and {waiting}"
             " files would be missing from the archive if this node's host were lost",
             fix,
         )
     if waiting > MANY_FILES:
-        return warns(
+        return degrades(
             f"{waiting} WAL files are waiting to be archived, which delays a switchover", fix
         )
     return passes("this node's WAL is archived")

@@ -56,6 +56,8 @@ class Check:
     """Whether `failoverd check` prints this result's message even though the check has passed."""
     endangers_cluster: bool = False
     """Whether a standby's failure would also do harm if another standby took over."""
+    is_problem: bool = False
+    """Whether the cluster's verdict counts this result although it is not a failure."""
 
     @property
     def fix(self) -> str:
@@ -65,6 +67,10 @@ class Check:
     @property
     def failed(self) -> bool:
         return self.verdict is Verdict.FAIL
+
+    @property
+    def in_verdict(self) -> bool:
+        return self.failed or (self.is_problem and self.verdict is not Verdict.PASS)
 
 
 def passes(sentence: str) -> Check:
@@ -82,6 +88,16 @@ def fails(sentence: str, *fixes: Fix) -> Check:
 def not_known(sentence: str) -> Check:
     """Return the result of a check that could not run."""
     return Check(Verdict.UNKNOWN, sentence)
+
+
+def unfinished(sentence: str) -> Check:
+    """Return the result of a check that ran out of time. The verdict waits for the next one."""
+    return Check(Verdict.UNKNOWN, sentence, is_problem=True)
+
+
+def degrades(sentence: str, *fixes: Fix) -> Check:
+    """Return a warning about harm that is being done now, although a failover would work."""
+    return Check(Verdict.WARN, sentence, fixes, is_problem=True)
 
 
 @dataclass(frozen=True, slots=True)

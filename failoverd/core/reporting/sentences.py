@@ -152,6 +152,11 @@ def _result_text(reply: events.Replied) -> str:
             return f"{divergence.sentence}."
         case results.DeadManArmed() | results.DeadManDisarmed():
             return ""  # dead_man_change_text reports these.
+        case results.EffectFailed(
+            reason=results.REJOIN_FAILED | results.REBUILD_REFUSED | results.ONLY_COPY,
+            advice=advice,
+        ):
+            return with_advice(as_sentence(evidence), as_sentence(advice))
         case results.EffectFailed(advice=advice):
             wanted = traits_of(reply.effect).description.format(node=node)
             return with_advice(f"Could not {wanted}: {as_sentence(evidence)}", as_sentence(advice))

@@ -12,7 +12,7 @@ from failoverd.core.state.effects import Rejoin
 from failoverd.demo import postgres
 from failoverd.demo.postgres import Binaries
 from failoverd.effects import compare_data, rejoin
-from failoverd.effects.compare_data import NotCompared, missing_data
+from failoverd.effects.compare_data import NotCompared, missing_data, missing_on_either
 from failoverd.effects.context import Attempt, NotDone
 from failoverd.text import sql_literal
 from tests.cluster.harness import servers
@@ -77,6 +77,26 @@ async def test_lag_unlogged_tables_and_empty_pages_are_not_missing_data(primary,
     padded = file_of(primary, "padded")
     os.truncate(padded, padded.stat().st_size + 8 * PAGE)
     assert await missing(primary, standby) == {}
+
+
+async def test_pages_that_only_the_standby_has_are_missing_unless_it_lags(primary, standby):
+    async def missing_on_primary():
+        nodes = effect_context(primary, standby).nodes
+        on_standby, on_primary = await missing_on_either(nodes["pg1"], nodes["pg2"], 10)
+        assert on_standby == ()
+        return [item.relation for item in on_primary]
+
+    replicate(primary, standby, "".join(map(TABLE.format, ("short", "vacuumed", "dropped"))))
+    postgres.sql(standby, "select pg_wal_replay_pause(), pg_sleep(0.3)")
+    postgres.sql(primary, "drop table dropped; delete from vacuumed")
+    postgres.sql(primary, "vacuum vacuumed")
+    assert file_of(primary, "vacuumed").stat().st_size == 0
+    assert await missing_on_primary() == []
+
+    postgres.sql(standby, "select pg_wal_replay_resume()")
+    replicate(primary, standby, "")
+    os.truncate(file_of(primary, "short"), PAGE)
+    assert await missing_on_primary() == ["postgres.public.short"]
 
 
 async def test_stopped_old_primary_is_compared_with_what_its_successor_kept(primary, standby):

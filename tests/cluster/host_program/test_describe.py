@@ -178,6 +178,7 @@ async def test_what_fails_only_in_use_is_found(installation, primary, standby):
     os.truncate(standby.directory / "own.so", 5000)
     init_fork = postgres.sql(primary, "select pg_relation_filepath('cache') || '_init'")
     (standby.data_dir / init_fork).unlink()
+    (standby.data_dir / "pg_xact/0000").unlink()
     started = postgres.sql(standby, "select pid from pg_stat_wal_receiver")
 
     comparison = await comparison_of(primary, standby)
@@ -185,12 +186,18 @@ async def test_what_fails_only_in_use_is_found(installation, primary, standby):
         "library:own": "failure",
         "file:rates.csv": "failure",
         "empty_files:postgres": "failure",
+        "system_files:pg_xact": "failure",
         "dynamic_library_path": "other",
     }
     assert "No such file" in next(d for d in comparison.differences if "rates" in d.key).effect
     assert postgres.sql(standby, "select pid from pg_stat_wal_receiver") == started
     description = await description_of(standby)
-    for key in ("library:plpgsql", "text_search:english.stop", "collation:postgres.default"):
+    for key in (
+        "library:plpgsql",
+        "text_search:english.stop",
+        "collation:postgres.default",
+        "system_files:base",
+    ):
         assert not description.trials[key].error
     assert description.trials["session:TimeZone=Asia/Tokyo"] == Trial()
     assert (Resource.LIBRARY, "utf8_and_win") in description.in_use

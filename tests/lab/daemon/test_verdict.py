@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.checks import results
 from tests.lab.harness.machine import run
 from tests.lab.harness.notices import NOTIFY, notified
 from tests.lab.harness.planned import planned
@@ -68,3 +69,20 @@ def test_check_has_no_note_after_ten_failovers(lab):
     lines = site.monitor.failoverd("check", "--all", timeout_s=60).stdout.splitlines()
     assert [line for line in lines if line.startswith(("FAIL", "warn", "note", "?"))] == []
     assert "All is well" in lines[-1]
+
+
+def test_read_only_database_and_bypassing_role_degrade_the_verdict_until_fixed(lab):
+    w = planned(lab, rate=20, synchronous="managed")
+
+    def first_line() -> str:
+        return lab.monitor.failoverd("status").stdout.splitlines()[0]
+
+    w.wait(lambda: "All is well" in first_line(), 60, "all is well")
+    w.pg1.sql("create database shop")
+    w.pg1.sql("alter database shop set default_transaction_read_only = true")
+    w.pg1.sql("create role loader; alter role loader set synchronous_commit = off")
+    problems = "Some commits bypass synchronous replication. A database is set read-only."
+    w.wait(lambda: problems in first_line(), 30, "both are named")
+    for name in ("writable_databases", "synchronous_commit"):
+        w.pg1.run(["sh", "-c", results(lab)[name, ""]["fix"].splitlines()[0]], user="postgres")
+    w.wait(lambda: "All is well" in first_line(), 30, "all is well again")

@@ -163,8 +163,12 @@ def test_old_probes_are_not_well():
         ),
         ((Check(Verdict.WARN, "", name="archiver", node=PG2),), "All is well: pg1 is the primary."),
         (
-            (Check(Verdict.WARN, "", name="archiver", node="pg1"),),
+            (Check(Verdict.WARN, "", name="archiver", node="pg1", is_problem=True),),
             "pg1 is the primary. The primary's WAL is not being archived.",
+        ),
+        (
+            (Check(Verdict.UNKNOWN, "", name="other_role", node=PG2, is_problem=True),),
+            "pg1 is the primary. The checks are running.",
         ),
         ((Check(Verdict.FAIL, "", name="lag"),), "pg1 is the primary. The check lag fails."),
     ],

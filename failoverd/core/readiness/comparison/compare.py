@@ -53,6 +53,8 @@ def _missing_parts(server: Description) -> Iterator[str]:
         "pg_hba.conf": server.access is not None,
         "pg_ident.conf": server.user_maps is not None,
         "libraries": Resource.LIBRARY in server.installed,
+        "whether libraries load": any(key.startswith("library:") for key in server.trials)
+        or not server.trials,
         "locales": Resource.LOCALE in server.installed,
         "text search files": Resource.TEXT_SEARCH in server.installed,
         "TLS files": server.tls is not None,

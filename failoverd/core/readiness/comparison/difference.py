@@ -60,14 +60,15 @@ class Difference:
         return when + ": ".join(filter(None, (self.summary or values, self.effect)))
 
     def is_accepted(self, patterns: Iterable[str]) -> bool:
-        """Return whether an operator has accepted this difference in `accept_differences`.
+        return is_accepted(self.key, patterns)
 
-        `patterns` are the entries of that setting, in which only `*` is a wildcard.
-        """
-        return any(
-            fnmatchcase(self.key.lower(), pattern.lower().replace("[", "[[]").replace("?", "[?]"))
-            for pattern in patterns
-        )
+
+def is_accepted(key: str, patterns: Iterable[str]) -> bool:
+    """Return whether an entry of `accept_differences` matches the key. Only `*` is a wildcard."""
+    return any(
+        fnmatchcase(key.lower(), pattern.lower().replace("[", "[[]").replace("?", "[?]"))
+        for pattern in patterns
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.readiness.comparison.difference import Comparison, Consequence, Difference
-from failoverd.core.readiness.fixes import here
+from failoverd.core.readiness.fixes import Fix, here
 from failoverd.text import listed, shell_word, size, visible
 
 MOST_NAMED = 3
@@ -42,28 +42,37 @@ def nodes_lacking_data(
 
 
 def with_data(
-    comparison: Comparison, standby: str, missing: Sequence[MissingData] | str
+    comparison: Comparison,
+    standby: str,
+    result: tuple[Sequence[MissingData], Sequence[MissingData]] | str,
 ) -> Comparison:
-    """Add a standby's missing data to its comparison, or the reason why that is not known."""
-    if isinstance(missing, str):
-        gap = f"the sizes of tables and indexes ({missing})"
+    """Add the data that the standby and the primary lack, or the reason why that is not known."""
+    if isinstance(result, str):
+        gap = f"the sizes of tables and indexes ({result})"
         return replace(comparison, not_compared=(*comparison.not_compared, gap))
+    on_standby, on_primary = result
     rebuild = here(f"failoverd rebuild {shell_word(standby)}")
+    save = here(f"dump the table from {standby}, which may have the only copy, and restore it")
     differences = (
-        Difference(
-            f"data:{item.relation}",
-            size(item.expected_bytes),
-            size(item.actual_bytes),
-            Consequence.FAILURE,
-            f"the file {item.path} is missing, too short or inaccessible",
-            (rebuild,),
-            summary=f"the standby lacks {missing_text([item])}",
-        )
-        for item in missing
+        *(_difference(item, "primary", save) for item in on_primary),
+        *(_difference(item, "standby", rebuild) for item in on_standby),
     )
     return replace(
         comparison,
         differences=(*differences, *comparison.differences),
-        missing_data=missing_text(missing) if missing else "",
+        missing_data=missing_text(on_standby) if on_standby else "",
         is_data_compared=True,
+    )
+
+
+def _difference(item: MissingData, role: str, fix: Fix) -> Difference:
+    expected, actual = size(item.expected_bytes), size(item.actual_bytes)
+    return Difference(
+        f"data:{item.relation}",
+        expected if role == "standby" else actual,
+        actual if role == "standby" else expected,
+        Consequence.FAILURE,
+        f"the file {item.path} is missing, too short or inaccessible",
+        (fix,),
+        summary=f"the {role} lacks {missing_text([item])}",
     )

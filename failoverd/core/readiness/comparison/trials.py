@@ -12,18 +12,22 @@ from collections.abc import Iterator
 from failoverd.core.readiness.comparison.description import Pair, Resource
 from failoverd.core.readiness.comparison.difference import Consequence, Difference
 from failoverd.core.readiness.fixes import here
+from failoverd.text import shell_word
 
 _NOUNS = {
     "session": "role or database setting",
     "text_search": "text search file",
     "host": "host name",
     "empty_files": "access to the empty and unlogged tables of",
+    "system_files": "access to the files in",
 }
 _WORKS, _FAILS = "works", "fails"
 
 
 def trial_differences(pair: Pair) -> Iterator[Difference]:
     """Yield the trials that only one of the servers passes, or that they answer differently."""
+    node = pair.standby_name
+    rebuild = f"failoverd rebuild {shell_word(node)}"
     for key in sorted(pair.primary.trials.keys() & pair.standby.trials.keys()):
         primary, standby = pair.primary.trials[key], pair.standby.trials[key]
         kind, _, name = key.partition(":")
@@ -33,7 +37,7 @@ def trial_differences(pair: Pair) -> Iterator[Difference]:
         if standby.error:
             yield Difference(
                 key, _WORKS, _FAILS, Consequence.FAILURE, standby.error,
-                (here(f"repair {subject} on {pair.standby_name}"),),
+                (here(rebuild if kind.endswith("_files") else f"repair {subject} on {node}"),),
                 summary=f"{subject} works on the primary, but not on the standby",
             )  # fmt: skip
         elif primary.error:
@@ -46,7 +50,7 @@ def trial_differences(pair: Pair) -> Iterator[Difference]:
             yield Difference(
                 key, primary.answer, standby.answer, Consequence.WARNING,
                 "queries and indexes that use it could give other results",
-                (here(f"install the primary's version of {subject} on {pair.standby_name}"),),
+                (here(f"install the primary's version of {subject} on {node}"),),
                 summary=f"{subject} differs from the primary's",
             )  # fmt: skip
 

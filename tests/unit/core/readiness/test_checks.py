@@ -256,6 +256,8 @@ BROKEN = [
     ("restore_command", of_server(PG2, restore_command="scp postgres@192.0.2.11:/a/%f %p"), WARN,
      "fetches from pg1", "on another host"),
     ("restore_command", restoring_in_vain, FAIL, "exit status 127", "reset restore_command"),
+    ("writable_databases", sees(PG1, read_only_databases=("shop",)), WARN,
+     "the database shop is set read-only", 'in database "shop" reset'),
     ("archiver", of_server(PG1, archiving_fails="000000010000000000000007"), WARN,
      "000000010000000000000007 could not be archived", "pg_stat_archiver"),
     ("archiver", rehearsed(PG2, archive_problem="the program wal-g is missing"), WARN,

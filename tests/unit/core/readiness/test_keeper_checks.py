@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import SyncBypass
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.recovery_time import FailoverTiming
@@ -116,19 +115,3 @@ def test_strict_cluster_is_not_advised_to_become_managed():
     survey = strict(policy(max_data_loss_bytes=0, fences_without_host=True), gap)
     (check,) = checks_of(survey, "not_covered")
     assert check.fix.startswith("failoverd status")
-
-
-def test_every_bypass_is_named_with_fix_in_unmanaged_cluster():
-    bypasses = (
-        SyncBypass("", "", "local"),
-        SyncBypass("", "shop", "off"),
-        SyncBypass('a"pp', "", "remote_write"),
-    )
-    survey = sees(PG1, synchronous_standby_names="pg2", sync_bypasses=bypasses)(healthy())
-    (check,) = checks_of(survey, "synchronous_commit")
-    assert check.verdict is Verdict.WARN
-    assert all(str(bypass) in check.sentence for bypass in bypasses)
-    server, database, role = check.fix.splitlines()
-    assert "alter system set synchronous_commit = on" in server
-    assert 'alter role all in database "shop" reset synchronous_commit' in database
-    assert 'alter role "a""pp" reset synchronous_commit' in role
