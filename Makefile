@@ -125,6 +125,13 @@ keeper: .venv/ready ## test the keeper and `synchronous: strict` on lab hosts (r
 slots: .venv/ready ## compare a subscriber and pg_recvlogical with the commit ledger through failovers (root; LABS=2, ONLY=words)
 	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/slots $(if $(ONLY),-k '$(ONLY)')
 
+.PHONY: sites bench-sites
+sites: .venv/ready ## test failovers within and between sites that are 40 ms apart (root; LABS=2, ONLY=words)
+	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/sites $(if $(ONLY),-k '$(ONLY)')
+
+bench-sites: .venv/ready ## measure what a remote standby adds to a local failover (root)
+	$(BIN)/python -m bench.sites --trials $(or $(TRIALS),7)
+
 .PHONY: safeguards harm
 safeguards: .venv/ready ## check that the start gate and the dead-man switch cause no outage and no second primary (root; LABS=3, ONLY=words)
 	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m lab tests/lab/safeguards --ignore=tests/lab/safeguards/test_harm.py \

@@ -61,6 +61,9 @@ class Trial:
         self._standbys = len(site.standbys)
         hosts = [site.monitor, site.primary, *site.standbys]
         self._hosts = dict(zip(storms.host_roles(self._standbys), hosts, strict=True))
+        if site.places:
+            sites = {role: site.places[host.name] for role, host in self._hosts.items()}
+            self._faults = storms.by_site(faults, sites)
         self._began = 0.0
         self._events: list[Event] = []
         self._reports: list[Report] = []

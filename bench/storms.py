@@ -3,6 +3,7 @@
     python -m bench.storms [--seeds 20] [--first 1] [--labs 4] [--write FILE]
     python -m bench.storms --seeds 100 --first 101 --mix --without-patroni
     python -m bench.storms --seeds 50 --keeper
+    python -m bench.storms --sites
 
 tests/lab/unattended/storms.py defines a storm. Needs root. After each storm, the figures and node
 names in failoverd's reports are compared with the clients' records.
@@ -38,6 +39,7 @@ from bench import patroni
 from bench.patroni_site import PatroniSite
 from bench.storm_trial import Outcome, Trial
 from bench.unattended import FAILOVERD, PATRONI, POLL_PERIOD_S, write
+from tests.lab.harness import sites
 from tests.lab.harness.booted_cluster import FailoverdSite, Site
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.python_tree import CHECKOUT
@@ -55,15 +57,21 @@ class Cluster:
     standbys: int
     is_synchronous: bool
     has_keeper: bool = False
+    has_sites: bool = False
 
     @property
     def layout(self) -> str:
         mode = "keeper" if self.has_keeper else "sync" if self.is_synchronous else "async"
-        return f"{self.standbys + 1}-nodes-{mode}"
+        return f"{self.standbys + 1}-nodes-{mode}{'-sites' if self.has_sites else ''}"
 
     def build(self, lab: Lab) -> Site:
         if self.tool == PATRONI:
             return PatroniSite.build(lab, standbys=self.standbys, synchronous=self.is_synchronous)
+        if self.has_sites and self.standbys == 1:
+            return sites.recommended(lab)
+        if self.has_sites:
+            settings = {**sites.AUTOMATIC, "synchronous_from": "other_site"}
+            return sites.in_sites(lab, sites.TWO_AND_TWO, sites.NORTH, settings, keeper=True)
         if self.has_keeper:
             return FailoverdSite.build(lab, standbys=self.standbys, keeper=True)
         settings = {"synchronous": "managed"} if self.is_synchronous else None
@@ -237,6 +245,9 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--keeper", action="store_true", help="failoverd alone, after `setup --keeper`"
     )
+    parser.add_argument(
+        "--sites", action="store_true", help="like --keeper, with three sites that fail as a whole"
+    )
     parser.add_argument("--directory", type=Path, help="where to keep results and logs")
     parser.add_argument("--write", type=Path, help="the page whose section on storms to update")
     options = parser.parse_args()
@@ -244,6 +255,7 @@ def parse_options() -> argparse.Namespace:
         parser.error("--seeds and --labs must be at least 1")
     if options.mix and (options.synchronous or options.standbys != 1):
         parser.error("--mix chooses --standbys and --synchronous itself")
+    options.keeper |= options.sites
     if options.keeper and (options.mix or options.write):
         parser.error("--keeper cannot be combined with --mix or --write")
     options.without_patroni |= options.keeper
@@ -258,8 +270,13 @@ def main() -> int:
     tools = [FAILOVERD] if options.without_patroni else [FAILOVERD, PATRONI]
     directory = (options.directory or default_directory()).resolve()
     layouts = MIX if options.mix else [(options.standbys, options.synchronous)]
+    layouts = [(1, True), (3, True)] if options.sites else layouts
     storms = [
-        Storm(seed, Cluster(tool, *layouts[seed % len(layouts)], options.keeper), directory)
+        Storm(
+            seed,
+            Cluster(tool, *layouts[seed % len(layouts)], options.keeper, options.sites),
+            directory,
+        )
         for seed in range(options.first, options.first + options.seeds)
         for tool in tools
     ]

@@ -29,6 +29,7 @@ from bench import patroni
 from bench.patroni_site import PatroniSite
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.lab import Lab
+from tests.lab.harness.sites import recommended
 from tests.lab.unattended.scenarios import SCENARIOS, Outcome, Scenario, Wait, measure, play
 
 FAILOVERD, PATRONI = "failoverd", "Patroni"
@@ -42,7 +43,7 @@ Results = Mapping[tuple[int, str], Sequence[Outcome | None]]
 
 
 def run_trial(
-    scenario: Scenario, manager: str, build_lock: Path, *, keeper: bool
+    scenario: Scenario, manager: str, build_lock: Path, *, keeper: bool, sites: bool
 ) -> Outcome | None:
     with (
         tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
@@ -50,7 +51,9 @@ def run_trial(
     ):
         with build_lock.open() as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            if manager == FAILOVERD:
+            if sites:
+                site = recommended(lab, SETTINGS)
+            elif manager == FAILOVERD:
                 site = FailoverdSite.build(lab, settings=SETTINGS, keeper=keeper)
             else:
                 site = PatroniSite.build(lab)
@@ -69,7 +72,7 @@ def run_trial(
 
 
 def run_trials(
-    scenarios: Sequence[Scenario], managers: Sequence[str], trials: int, labs: int, *, keeper: bool
+    scenarios: Sequence[Scenario], managers: Sequence[str], trials: int, labs: int, **layout: bool
 ) -> Results:
     def waits_s(scenario: Scenario) -> float:
         return sum(step.seconds for step in scenario.steps if isinstance(step, Wait))
@@ -80,7 +83,7 @@ def run_trials(
     ):
         futures = {
             (scenario.number, manager): [
-                pool.submit(run_trial, scenario, manager, Path(lock.name), keeper=keeper)
+                pool.submit(run_trial, scenario, manager, Path(lock.name), **layout)
                 for _ in range(trials)
             ]
             for scenario in sorted(scenarios, key=waits_s, reverse=True)
@@ -144,8 +147,10 @@ def main() -> int:
     parser.add_argument("--scenarios", help="numbers, separated by commas; default: all")
     parser.add_argument("--without-patroni", action="store_true")
     parser.add_argument("--keeper", action="store_true", help="use `setup --keeper`")
+    parser.add_argument("--sites", action="store_true", help="the same, in three distant sites")
     parser.add_argument("--write", type=Path)
     options = parser.parse_args()
+    options.keeper |= options.sites
     if options.keeper and options.write:
         parser.error("the page has no table for --keeper")
     options.without_patroni |= options.keeper
@@ -156,7 +161,14 @@ def main() -> int:
     if not options.without_patroni and not patroni.is_installed():
         parser.error("Patroni could not be installed. Pass --without-patroni to go on without it.")
     managers = [FAILOVERD] if options.without_patroni else [FAILOVERD, PATRONI]
-    results = run_trials(scenarios, managers, options.trials, options.labs, keeper=options.keeper)
+    results = run_trials(
+        scenarios,
+        managers,
+        options.trials,
+        options.labs,
+        keeper=options.keeper,
+        sites=options.sites,
+    )
     text = table(scenarios, results, options.trials, options.labs)
     print(text)
     if options.write is not None:

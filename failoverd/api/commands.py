@@ -219,6 +219,13 @@ def _candidate(body: dict[str, Any]) -> NodeName | None:
     return NodeName(to) if to else None
 
 
+def _site(body: dict[str, Any], *, instead_of: str) -> str:
+    site = body.get("site")
+    if site is not None and (not isinstance(site, str) or not site or body.get(instead_of)):
+        raise ValueError(f"site: expected the name of a site, and no field {instead_of}")
+    return site or ""
+
+
 def _accepted_loss(body: dict[str, Any]) -> int | None:
     accepted = _number(body, "accept_loss_bytes", -1, MOST_BYTES, "a number of bytes")
     if isinstance(accepted, float):
@@ -257,14 +264,15 @@ def _relax(by: str, body: dict[str, Any]) -> Command:
 
 
 def _fenced(by: str, body: dict[str, Any]) -> Command:
-    node, reason = body.get("node"), body.get("reason")
+    site, reason = _site(body, instead_of="node"), body.get("reason")
+    node = "" if site else body.get("node")
     if not isinstance(node, str) or not isinstance(reason, str) or not reason.strip():
         raise ValueError("the fields node and reason must be given")
     now, expected = clock.now(), "a Unix time in the past"
     off_since = _number(body, "off_since", now.wall - LONGEST_S, now.wall, expected)
     at = None if off_since is None else Instant(now.monotonic - (now.wall - off_since))
     return events.OperatorVouches(
-        by, NodeName(node), reason, _accepted_loss(body), at, _overrules_synchronous(body)
+        by, NodeName(node), reason, _accepted_loss(body), at, _overrules_synchronous(body), site
     )
 
 
@@ -276,7 +284,8 @@ def _switchover(by: str, body: dict[str, Any]) -> events.OperatorSwitchover:
             "drill: expected true or false; a drill cannot be scheduled with the field `at`"
         )
     when = None if at is None else WallTime(at)
-    return events.OperatorSwitchover(by, to, when, drill, parse_lose_slots(body))
+    site = _site(body, instead_of="to")
+    return events.OperatorSwitchover(by, to, when, drill, parse_lose_slots(body), site)
 
 
 def _rebuild(by: str, body: dict[str, Any]) -> Command:

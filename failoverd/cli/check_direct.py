@@ -50,7 +50,7 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
     cluster = configuration.clusters[name]
     memory = await find_installations(name, cluster)
     cluster = with_installations(cluster, memory)
-    policy, timing = to_policy(cluster), failover_timing(cluster)
+    policy, timing = to_policy(cluster, configuration.daemon), failover_timing(cluster)
     nodes, redirects = nodes_of(name, cluster), redirect_targets(cluster)
     findings = ReadinessFindings()
     try:

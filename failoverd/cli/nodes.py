@@ -146,6 +146,7 @@ def add_host(
     *,
     move_aside: bool = False,
     allow_other_collation: bool = False,
+    site: str | None = None,
 ) -> None:
     """Add a host as a standby, and exit if that fails."""
     with _fast_imports():
@@ -161,13 +162,14 @@ def add_host(
         return move_aside or click.confirm(f"Move the default cluster in {directories} aside?")
 
     with _session(link, "add") as session:
-        request = AddRequest(host, may_move_aside, name, link.source, allow_other_collation)
+        request = AddRequest(host, may_move_aside, name, link.source, allow_other_collation, site)
         add_node(session, request)
 
 
 @click.command()
 @click.argument("host")
 @click.option("--name", help="Name of the node [the standby's application_name, or the host name].")
+@click.option("--site", help="Site of the node, if the other nodes have sites.")
 @copy_options
 @click.option(
     "--move-aside",

@@ -130,7 +130,8 @@ def _overrule_fields(reason: str | None) -> dict[str, Any]:
 
 
 @click.command("confirm-fenced")
-@click.argument("node")
+@click.argument("node", required=False)
+@click.option("--site", help="Confirm that every node of this site is off, instead of NODE.")
 @click.option("--reason", required=True, help="Why you are sure that NODE cannot accept writes.")
 @click.option(
     "--accept-loss",
@@ -144,17 +145,22 @@ def _overrule_fields(reason: str | None) -> dict[str, Any]:
 @click.pass_obj
 def confirm_fenced(
     obj: Context,
-    node: str,
+    node: str | None,
     *,
+    site: str | None,
     reason: str,
     accept_loss: str | None,
     off_since: str | None,
     overrule_synchronous: bool,
 ) -> None:
     """Confirm that NODE is off and will stay off, when failoverd cannot verify that."""
+    name = node or site
+    if not name or (node and site):
+        fail("expected either NODE or --site SITE", EXIT_USAGE)
+    kind, subject = ("site", f"site {name}") if site else ("node", name)
     if not obj.yes and not reason.strip(". "):  # Scripts may pass the placeholder with --yes.
-        fail(f"refused: replace the --reason placeholder with how you know that {node} is off")
-    body: dict[str, Any] = {"node": node, "reason": reason}
+        fail(f"refused: replace the --reason placeholder with how you know that {subject} is off")
+    body: dict[str, Any] = {kind: name, "reason": reason}
     if accept_loss is not None:
         body["accept_loss_bytes"] = _bytes_of(accept_loss)
     if off_since is not None:
@@ -162,7 +168,7 @@ def confirm_fenced(
     if overrule_synchronous:
         body |= _overrule_fields(reason)
     click.echo(
-        f"If {node} still accepts writes, there will be two primaries and data will be lost.\n"
+        f"If {subject} still accepts writes, there will be two primaries and data will be lost.\n"
         f"Reason to be recorded: {reason}"
     )
     if not obj.yes:
@@ -171,14 +177,18 @@ def confirm_fenced(
                 "refused: this command needs confirmation, but there is no terminal; pass --yes to"
                 " confirm"
             )
-        if click.prompt("Type the node's name to confirm") != node:
+        if click.prompt(f"Type the {kind}'s name to confirm") != name:
             fail("The name does not match. Nothing was done.")
-    message = f"Accepted: continuing without {node}, which you have confirmed to be off."
+    message = f"Accepted: continuing without {subject}, which you have confirmed to be off."
     before = obj.status()
     accepted_at = _act_between_attempts(obj, "fenced", body, message)
-    if before["primary"] != node and not before["incident"]:
-        return  # The node was replaced earlier, so there is no failover to follow.
-    _follow_failover(obj, node, over_since(accepted_at))
+    old = before["primary"] or ""
+    if (
+        name not in (old, site and before["nodes"].get(old, {}).get("site"))
+        and not before["incident"]
+    ):
+        return  # It is not the primary, so there is no failover to follow.
+    _follow_failover(obj, node or old, over_since(accepted_at))
 
 
 def _parse_off_since(off_since: str) -> float:
@@ -393,6 +403,7 @@ def require_redirected(after: Status) -> None:
 
 @click.command()
 @click.option("--to", help="Standby to promote.")
+@click.option("--site", help="Promote the best standby of this site.")
 @click.option("--at", "at", help="Start time, such as 2026-05-01T03:00 (local, or with an offset).")
 @click.option("--dry-run", is_flag=True, help="Show the steps and any obstacles; change nothing.")
 @click.option("--cancel", is_flag=True, help="Cancel a scheduled switchover, or stop a drill.")
@@ -401,21 +412,32 @@ def require_redirected(after: Status) -> None:
 @yes_option
 @click.pass_obj
 def switchover(
-    obj: Context, *, to: str | None, at: str | None, dry_run: bool, cancel: bool, lose_slots: bool
+    obj: Context,
+    *,
+    to: str | None,
+    site: str | None,
+    at: str | None,
+    dry_run: bool,
+    cancel: bool,
+    lose_slots: bool,
 ) -> None:
     """Promote a standby without data loss, and make the old primary a standby."""
     if cancel:
         obj.act("cancel", {}, "Cancelled: nothing is scheduled now.")
         return
+    if to and site:
+        fail("--to and --site cannot be used together", EXIT_USAGE)
     before, old = obj.with_primary()
+    if site is not None and site not in {node.get("site") for node in before["nodes"].values()}:
+        fail(f"refused: there is no node in site {site!r}")  # An older daemon would ignore it.
+    body: dict[str, Any] = {"to": to, "lose_slots": lose_slots, **({"site": site} if site else {})}
     if dry_run:
-        tell_dry_run(obj, {"to": to, "switchover": True, "lose_slots": lose_slots})
+        tell_dry_run(obj, {**body, "switchover": True})
     if to is not None and not obj.yes:
         _require_standby(before, to)
-    body: dict[str, Any] = {"to": to, "lose_slots": lose_slots}
     if at is not None:
         body["at"] = _seconds(at)
-    target = to or "the best standby"
+    target = to or f"the best standby{f' in site {site}' if site else ''}"
     when = "" if at is None else f", starting at {at}"
     warn_of_unreplicated_data(obj)
     obj.confirm(f"About to stop {old} of cluster {obj.cluster} and promote {target}{when}.")

@@ -29,8 +29,7 @@ def copy_options(command: Callable[..., None]) -> Callable[..., None]:
         "--from",
         "source",
         metavar="NODE",
-        help="Copy from this node instead of the primary. Naming a standby keeps the load off the"
-        " primary.",
+        help="Copy from this node [the primary, or a standby in the node's own site].",
     )
     rate = click.option(
         "--max-rate",

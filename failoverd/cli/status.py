@@ -53,6 +53,7 @@ def status_screen(status: Status) -> str:
         *_targets(status),
     ]
     lines += [*_problem_lines(status), *_scheduled_lines(status)]
+    lines += [site["sentence"] for site in status.get("sites", {}).values()]
     for slot in status.get("logical_slots", {}).values():
         lines += [slot["sentence"], *(f"  fix: {fix}" for fix in slot["fixes"])]
     dead_man = status["dead_man"]
@@ -162,7 +163,8 @@ def _scheduled_lines(status: Status) -> list[str]:
             f"A switchover drill requested by {plan['by']} is running; it will switch back to"
             f" {plan['home']}."
         ]
-    target = plan["to"] or "the best standby"
+    site = plan.get("site")
+    target = plan["to"] or (f"site {site}" if site else "the best standby")
     return [f"A switchover to {target}, requested by {plan['by']}, starts in {plan['in_s']:.0f} s."]
 
 

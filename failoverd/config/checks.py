@@ -14,6 +14,7 @@ from failoverd.config import models
 from failoverd.config.document import Place
 from failoverd.config.files import etcd_tls, file_problem, read_token, server_tls
 from failoverd.config.policy import node_settings, password_file
+from failoverd.config.sites import check_sites
 from failoverd.core.facts.cluster import slot_name
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.leadership import SHORTEST_TTL_S
@@ -109,6 +110,7 @@ def check_together(configuration: models.Configuration) -> Iterator[Problem]:
         yield from _check_dead_man(name, cluster)
         yield from _check_node_names(name, cluster)
         yield from _check_synchronous(name, cluster, daemon)
+        yield from check_sites(name, cluster, daemon)
 
 
 def _check_synchronous(

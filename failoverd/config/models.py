@@ -547,8 +547,8 @@ class OneOf(Section):
         return self
 
     def written(self) -> dict[str, Any]:
-        """Return the keys that are set, with their values, excluding `name`."""
-        return {key: value for key, value in self if key != "name" and value is not None}
+        """Return the keys that are set, with their values, excluding `name` and `site`."""
+        return {k: value for k, value in self if k not in ("name", "site") and value is not None}
 
     @property
     def called(self) -> str:
@@ -897,6 +897,8 @@ class Target(OneOf):
 
     name: Name | None = None
     """Name of the target in reports and metrics. Defaults to its kind."""
+    site: Name | None = None
+    """The site that the target is in. A virtual IP is held only while the primary is there."""
     haproxy: Haproxy | None = None
     """Redirect through HAProxy."""
     pgbouncer: PgBouncer | None = None
@@ -1095,6 +1097,8 @@ class Daemon(Section):
     """
     ssh_connections: Annotated[int, Field(ge=1, le=100_000)] = 400
     """Maximum number of idle SSH connections kept open, across all clusters."""
+    site: Name | None = None
+    """The site of this daemon and its keepers. It may be one without nodes (docs/sites.md)."""
     log: Log = Log()
     leadership: Leadership = Leadership()
     notify: list[Notify] = []
@@ -1241,6 +1245,8 @@ class Failover(Section):
     """
     on_crash: Annotated[OnCrash, Field(strict=False)] = OnCrash.FAILOVER
     """Whether to try `failover` or `restart` first if the primary has crashed."""
+    across_sites: Literal["manual", "automatic"] = "manual"
+    """Whether a standby in another site takes over only on command, or also automatically."""
     salvage: bool = True
     """Copy missing WAL from the old primary's disk to the standby before promoting it."""
     salvage_rate: Size = size("0")
@@ -1448,6 +1454,8 @@ class Node(Section):
     """Host name or IP address, used for SQL, SSH and replication."""
     replication_host: Host | None = None
     """Address to use in primary_conninfo, if replication uses a separate network."""
+    site: Name | None = None
+    """A name for the nodes that can fail together. Set it on all nodes or none (docs/sites.md)."""
     priority: Priority = 100
     """Tiebreaker between equally current standbys, where the higher value wins.
 
@@ -1637,6 +1645,8 @@ class Cluster(Section):
 
     The keeper counts as one. With `managed`, the number is lower while fewer are caught up.
     """
+    synchronous_from: Literal["any", "other_site"] = "any"
+    """With `synchronous: managed` or `strict`, whether commits must reach another site."""
     logical_slots: Literal["report", "keep"] = "report"
     """Whether to `report` what logical slots would survive, or also `keep` them.
 

@@ -134,12 +134,16 @@ def _with_detected_settings(cluster: Cluster, name: NodeName, memory: Memory) ->
     return node.model_copy(update={"postgres": node.postgres.model_copy(update=update)})
 
 
-def to_policy(cluster: Cluster) -> Policy:
+def to_policy(cluster: Cluster, daemon: Daemon | None = None) -> Policy:
     """Convert a cluster's configuration to a Policy, in seconds and bytes."""
-    failover = cluster.failover
+    failover, is_alone = cluster.failover, daemon and daemon.leadership.kind == "none"
+    converted = ("max_data_loss", "max_unseen_writes", "salvage_rate", "rto", "across_sites")
     return Policy(
         **_with_units(cluster.detection),
-        **_with_units(failover, but=("max_data_loss", "max_unseen_writes", "salvage_rate", "rto")),
+        **_with_units(failover, but=converted),
+        leaves_site=failover.across_sites == "automatic",
+        synchronous_from_other_site=cluster.synchronous_from == "other_site",
+        own_site=(daemon.site or "") if daemon and is_alone else "",
         nodes={NodeName(node): _node(cluster, node) for node in cluster.nodes},
         max_data_loss_bytes=failover.max_data_loss,
         max_unseen_writes_s=failover.max_unseen_writes,
@@ -175,7 +179,10 @@ def to_policy(cluster: Cluster) -> Policy:
         ),
         targets={
             TargetName(target.called): TargetPolicy(
-                closes=target.haproxy is not None, pauses=target.pgbouncer is not None
+                closes=target.haproxy is not None,
+                pauses=target.pgbouncer is not None,
+                site=target.site or "",
+                stays_in_site=bool(target.site and target.virtual_ip),
             )
             for target in cluster.redirect
         },
@@ -208,6 +215,7 @@ def _node(cluster: Cluster, name: str) -> NodePolicy:
         priority=0 if priority == "never" else priority,
         never=priority == "never",
         has_service=bool(settings.postgres.service or settings.postgres.debian_cluster),
+        site=settings.site or "",
     )
 
 

@@ -66,6 +66,7 @@ class NodePolicy:
 
     If so, a fence must also keep that service manager from restarting it.
     """
+    site: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +77,9 @@ class TargetPolicy:
     """Whether the redirect target can cut existing connections to a primary being fenced."""
     pauses: bool = False
     """Whether the redirect target can pause clients, so that they survive a switchover."""
+    site: str = ""
+    stays_in_site: bool = False
+    """Whether the redirect target can point only at the nodes of its site, as a virtual IP can."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,6 +184,11 @@ class Policy:
     keeper: bool = False
     keeps_slots: bool = False
     """Whether `logical_slots` is `keep`."""
+    leaves_site: bool = False
+    """Whether an automatic failover may promote a standby in another site."""
+    synchronous_from_other_site: bool = False
+    own_site: str = ""
+    """The site of this daemon and its keeper, or "" if it is unknown or other daemons can lead."""
 
     @property
     def threshold_s(self) -> float:
@@ -189,6 +198,18 @@ class Policy:
     def salvages_slots(self) -> bool:
         """Whether logical slots are copied from the fenced primary before PostgreSQL 17."""
         return self.keeps_slots and self.salvage and self.disk_first
+
+    def site_of(self, node: NodeName | None) -> str:
+        """Return the node's site. Without sites, all nodes are in the site ""."""
+        return "" if node is None or node not in self.nodes else self.nodes[node].site
+
+    def nodes_in(self, site: str) -> list[NodeName]:
+        return sorted(name for name, node in self.nodes.items() if node.site == site)
+
+    def is_idle(self, target: TargetName, primary: NodeName | None) -> bool:
+        """Return whether a redirect target must point at no node, because of the primary's site."""
+        policy = self.targets.get(target, TargetPolicy())
+        return policy.stays_in_site and policy.site != self.site_of(primary)
 
     def node_at(self, host: str, port: int) -> NodeName | None:
         """Return the node with this address, or None if there is not exactly one."""

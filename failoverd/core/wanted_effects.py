@@ -12,7 +12,7 @@ from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.facts.logical_slots import SlotCopy
 from failoverd.core.failover.redirection import close_effects, redirect_effects
-from failoverd.core.failover.salvage import known_end
+from failoverd.core.failover.salvage import known_end, received_by_source
 from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import arm_effects, disarm_effects, standbys_counted_on
@@ -98,6 +98,7 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
                 epoch=machine.epoch,
                 known_end=known_end(state, machine),
                 attempt=state.attempt,
+                received=received_by_source(state, machine, policy),
             )
             return (salvage,)
         case states.Promoting(proof=proof, candidate=candidate, position=position):

@@ -20,7 +20,7 @@ from failoverd.api.health_checks import serve_health_checks
 from failoverd.api.page import MANY_CLUSTERS
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
-from failoverd.config.models import Cluster, Configuration
+from failoverd.config.models import Cluster, Configuration, Daemon
 from failoverd.config.pitfalls import pitfalls
 from failoverd.config.policy import (
     certificate_files,
@@ -182,10 +182,8 @@ class Clusters:
         return supervisor, journal.transitions(name), journal.failovers(name)
 
     def _cluster_setup(self, name: str, section: Cluster, memory: Memory) -> ClusterSetup:
-        setup, daemon = (
-            cluster_setup(name, section, self._shared, memory),
-            self._configuration.daemon,
-        )
+        daemon = self._configuration.daemon
+        setup = cluster_setup(name, section, daemon, self._shared, memory)
         if section.keeper is None:
             return setup
         directory = keeper_directory(daemon, name, section.keeper)
@@ -753,7 +751,7 @@ def unfinished_jobs(machine: Machine) -> Iterator[str]:
 
 
 def cluster_setup(
-    name: str, section: Cluster, shared: SharedResources, memory: Memory
+    name: str, section: Cluster, daemon: Daemon, shared: SharedResources, memory: Memory
 ) -> ClusterSetup:
     """Build a cluster's policy, nodes and redirect targets from its configuration.
 
@@ -765,7 +763,7 @@ def cluster_setup(
         for node, connection in nodes_of(name, completed, shared.lines).items()
     }
     return ClusterSetup(
-        to_policy(completed),
+        to_policy(completed, daemon),
         nodes,
         redirect_targets(completed),
         read_targets(completed),

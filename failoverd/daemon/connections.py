@@ -182,7 +182,8 @@ def _redirect_target(target: section.Target, cluster: Cluster) -> RedirectTarget
         host = _pgbouncer_host(target.called, target.pgbouncer, cluster)
         return PgBouncer(target.pgbouncer, _addresses(cluster, target.pgbouncer.addresses), host)
     if target.virtual_ip is not None:
-        return VirtualIp(target.virtual_ip)
+        local = (n for n, node in cluster.nodes.items() if target.site and node.site == target.site)
+        return VirtualIp(target.virtual_ip, frozenset(map(NodeName, local)))
     if target.dns is not None:
         return DnsName(target.dns, _addresses(cluster, target.dns.addresses))
     assert target.command is not None

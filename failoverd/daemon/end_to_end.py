@@ -127,7 +127,7 @@ async def probe_end_to_end(
         results = {
             name: group.create_task(verify_target(name, primary, application, context))
             for name in context.targets
-            if name not in machine.targets_to_redirect
+            if name not in machine.targets_to_redirect and not policy.is_idle(name, primary)
         }
         problems = {
             name: group.create_task(rehearse_redirect(name, nodes, context))
@@ -209,6 +209,7 @@ class EndToEnd:
             may_run = is_calm and (
                 is_redirected or name == APPLICATION or self._has_failed_redirect(name)
             )
+            may_run = may_run and not self._watched.policy.is_idle(name, primary)
             is_verified = subject.result is not None and subject.result.reach is Reach.VERIFIED
             if situation != subject.situation or (is_verified and not may_run):
                 subject.result, subject.pause_s = None, 0.0

@@ -44,6 +44,7 @@ from failoverd.core.readiness.survey import (
 from failoverd.core.reconcile.coverage import coverage
 from failoverd.core.reconcile.dead_man import lost_until_it_ends, why_not_armed, why_not_to_count_on
 from failoverd.core.reconcile.nodes import is_held_back, keeps_failing_to_rejoin, rejoins_by_itself
+from failoverd.core.reconcile.site_coverage import site_losses
 from failoverd.core.reporting.advice import command_by_hand, next_step
 from failoverd.core.reporting.synchronous import keeper_fix, keeper_report, way_to_release_commits
 from failoverd.core.state.jobs import Job
@@ -252,6 +253,7 @@ def survey_of(
         host_loss_gap=host_loss.why
         if is_predictable and not preview.obstacles and not is_arming
         else "",
+        site_losses=site_losses(machine, now, policy),
         keeper=keeper_report(machine, policy),
         keeper_fix=keeper_fix(machine, policy),
         release_commits=way_to_release_commits(machine, policy),

@@ -16,6 +16,7 @@ import contextlib
 import hashlib
 import math
 from collections.abc import AsyncIterator, Mapping
+from dataclasses import replace
 from functools import partial
 
 from failoverd.core.facts.cluster import CommandRun, Evidence, Lsn, Outcome, WalEnd, WalLoss
@@ -105,7 +106,15 @@ async def salvage(
         return no_source
     kind = _KeeperCopy if effect.source == KEEPER else _WalCopy
     copy = kind(effect, candidate.at(effect.source), effect.position, began)
-    return nothing_missing(effect) or await copy.run()
+    result = nothing_missing(effect) or await copy.run()
+    received = effect.received
+    if not isinstance(result, Salvaged) or result.end is None or received is None:
+        return result
+    # The source's last record may be incomplete. That is no reason to prefer it to the candidate.
+    source = candidate.at(effect.source)
+    if result.end.end >= received or await find_damage(source, received, effect.timeline, limit_s):
+        return result
+    return replace(result, end=replace(result.end, end=received))
 
 
 class _CopyFailed(Exception):  # noqa: N818  # named after the outcome

@@ -66,7 +66,14 @@ ADDED: Mapping[str, frozenset[str]] = {
         }
     ),
     "Incident": frozenset(
-        {"keep_power_on", "lose_slots", "not_salvaged", "overrule_synchronous", "slot_copies"}
+        {
+            "is_site_confirmed",
+            "keep_power_on",
+            "lose_slots",
+            "not_salvaged",
+            "overrule_synchronous",
+            "slot_copies",
+        }
     ),
     "JournalEntry": frozenset(
         {
@@ -123,26 +130,32 @@ ADDED: Mapping[str, frozenset[str]] = {
         }
     ),
     "NodeJob": frozenset({"compares_data", "is_stranded", "progress", "rebuild", "retries_slowly"}),
+    "NodePolicy": frozenset({"site"}),
     "NodeReport": frozenset({"installation"}),
     "NotSalvaged": frozenset({"damaged_at", "timed_out"}),
     "Observed": frozenset({"inventory", "keeper", "lacking_data"}),
     "OperatorFailover": frozenset({"overrule_synchronous"}),
     "OperatorPause": frozenset({"reason"}),
-    "OperatorSwitchover": frozenset({"lose_slots"}),
-    "OperatorVouches": frozenset({"accept_loss_bytes", "off_since", "overrule_synchronous"}),
+    "OperatorSwitchover": frozenset({"lose_slots", "site"}),
+    "OperatorVouches": frozenset(
+        {"accept_loss_bytes", "off_since", "overrule_synchronous", "site"}
+    ),
     "Policy": frozenset(
         {
             "cooldown_mode",
             "fences_without_host",
             "keeper",
             "keeps_slots",
+            "leaves_site",
             "max_unseen_writes_s",
             "on_crash",
+            "own_site",
             "power_off_s",
             "quick_rejoin",
             "rebuilds_automatically",
             "restart",
             "restart_without_standbys",
+            "synchronous_from_other_site",
             "synchronous_strict",
         }
     ),
@@ -152,8 +165,9 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Rejoining": frozenset({"progress"}),
     "RestartRequest": frozenset({"lose_slots"}),
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
+    "Salvage": frozenset({"received"}),
     "Salvaging": frozenset({"slots"}),
-    "Scheduled": frozenset({"lose_slots"}),
+    "Scheduled": frozenset({"lose_slots", "site"}),
     "ServerFacts": frozenset(
         {
             "collations",
@@ -171,6 +185,8 @@ ADDED: Mapping[str, frozenset[str]] = {
     "SyncChange": frozenset({"standby"}),
     "SyncGuarantee": frozenset({"bypasses", "impostor"}),
     "Suspect": frozenset({"counted"}),
+    "TargetPolicy": frozenset({"site", "stays_in_site"}),
+    "TargetReport": frozenset({"limited_to"}),
     "WalLoss": frozenset({"synchronous_only"}),
     "WriteRecord": frozenset({"restarts"}),
 }

@@ -171,6 +171,7 @@ class ScheduledSwitchover(TypedDict):
     kind: str
     by: str
     to: str | None
+    site: NotRequired[str]
     at: float
     home: str | None
     """The node that becomes the primary again at the end of a drill, or None for a switchover."""
@@ -329,6 +330,7 @@ class RebuildStatus(TypedDict):
 
 class NodeStatus(TypedDict):
     address: str
+    site: NotRequired[str]
     up: bool
     role: str
     expected_primary: bool
@@ -497,6 +499,14 @@ class SlotProspect(TypedDict):
     why: str
 
 
+class SiteStatus(TypedDict):
+    """What the loss of one site would mean."""
+
+    survived: bool
+    """Whether writes would go on without an operator."""
+    sentence: str
+
+
 class LogicalSlotStatus(TypedDict):
     sentence: str
     standbys: dict[str, SlotProspect]
@@ -562,6 +572,7 @@ class Status(TypedDict):
     details: NotRequired[list[str]]
     """The lines that follow the headline: what did not fit into it, and the last failover."""
     logical_slots: NotRequired[dict[str, LogicalSlotStatus]]
+    sites: NotRequired[dict[str, SiteStatus]]
     leadership: NotRequired[LeadershipSummary]
 
 

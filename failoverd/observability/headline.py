@@ -252,11 +252,12 @@ UNKNOWN = "?"
 def node_columns(statuses: Sequence[Status]) -> tuple[str, ...]:
     """Return the column names of the node table.
 
-    The column for pending restarts is included only if some node needs a restart.
+    The columns for sites and pending restarts are included only if some node has one.
     """
-    nodes = (node for status in statuses for node in status["nodes"].values())
+    nodes = [node for status in statuses for node in status["nodes"].values()]
+    site = ("SITE",) if any(node.get("site") for node in nodes) else ()
     pending = any(node.get("pending_restart") and not node.get("stale") for node in nodes)
-    return (*NODES, PENDING_RESTART) if pending else NODES
+    return (NODES[0], *site, *NODES[1:], *([PENDING_RESTART] if pending else []))
 
 
 def node_row(name: str, node: NodeStatus, columns: Sequence[str] = NODES) -> tuple[str, ...]:
@@ -267,6 +268,7 @@ def node_row(name: str, node: NodeStatus, columns: Sequence[str] = NODES) -> tup
     last_role = node.get("last_role", "unknown")
     cells = {
         "NODE": f"{name}*" if node["expected_primary"] else name,
+        "SITE": node.get("site", ""),
         "HOST": node.get("address", "").removesuffix(":5432"),
         "ROLE": last_role if last_role == "unknown" else f"was {last_role}",
         "STATE": node_state(node),

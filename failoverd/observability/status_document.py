@@ -28,6 +28,7 @@ from failoverd.core.readiness.slot_survival import slot_prospects
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
 from failoverd.core.reconcile.dead_man import why_not_armed
+from failoverd.core.reconcile.site_coverage import site_losses
 from failoverd.core.reporting.advice import (
     advice_to_unblock,
     command_to_unblock,
@@ -194,11 +195,15 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "synchronous": synchronous_status(machine, policy, ongoing),
         "keeper": keeper_status(machine, policy, ongoing),
         "nodes": {n: _node(n, machine, now, policy, ongoing) for n in sorted(policy.nodes)},
-        "targets": {n: _target(n, machine, now) for n in sorted(machine.targets)},
+        "targets": {n: _target(n, machine, now, policy) for n in sorted(machine.targets)},
         "last_incident": last_incident,
     }
     if slots := _logical_slots(machine, policy):
         document["logical_slots"] = slots
+    if losses := site_losses(machine, now, policy):
+        document["sites"] = {
+            loss.site: {"survived": loss.is_survived, "sentence": loss.sentence} for loss in losses
+        }
     if readiness is not None:
         document["readiness"] = readiness
     verdict = judge(machine, now, policy, ongoing, preview, _failed_checks(readiness))
@@ -316,17 +321,19 @@ def _scheduled(machine: Machine, now: Now) -> ScheduledSwitchover | None:
         "kind": "switchover" if plan.home is None else "drill",
         "by": plan.by,
         "to": plan.to,
+        "site": plan.site,
         "at": plan.at,
         "home": plan.home,
         "in_s": round(plan.at - now.wall, 1),
     }
 
 
-def _target(name: TargetName, machine: Machine, now: Now) -> TargetStatus:
+def _target(name: TargetName, machine: Machine, now: Now, policy: Policy) -> TargetStatus:
     """Return where a proxy, virtual IP or DNS name points, and whether it must be redirected."""
     job, report = machine.targets[name], machine.targets_seen.get(name)
     is_current = report is not None and report.look.began_at > job.since
-    points_at = report.points_at if report is not None and is_current else {job.points_at} - {None}
+    verified = {None if policy.is_idle(name, job.points_at) else job.points_at} - {None}
+    points_at = report.points_at if report is not None and is_current else verified
     waits = None if job.retry_at is None else round(max(0.0, job.retry_at - now.monotonic), 1)
     return {
         "leads_to": sorted(str(node) for node in points_at),
@@ -363,6 +370,7 @@ def _node(
     may_boot = hold is not None and hold is not Hold.STANDBY_SIGNAL and not report.heard
     return {
         "address": f"{policy.nodes[name].host}:{policy.nodes[name].port}",
+        "site": policy.nodes[name].site,
         "up": report.heard,
         "role": role_of(report),
         "expected_primary": name == machine.memory.primary,

@@ -22,6 +22,7 @@ from failoverd.core.facts.cluster import NodeName, Now
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.preconditions import FailoverPreview
 from failoverd.core.failover.resuming import resume_warning
+from failoverd.core.failover.sync_setting import has_fallen_back
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.survey import Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
@@ -330,6 +331,8 @@ def _guarantee_gap(machine: Machine, policy: Policy) -> str:
         return "Commits are asynchronous."
     if required.count < wanted:
         return f"Commits wait for only {required.count} of {wanted} standbys."
+    if has_fallen_back(machine, policy, server.synchronous_standby_names):
+        return "Commits do not wait for another site."
     is_in_force = guarantee and guarantee.kept and not (guarantee.void or guarantee.impostor)
     return "" if is_in_force else "Synchronous replication is not in force."
 

@@ -57,6 +57,7 @@ class AddRequest:
     name: str | None = None
     source: str | None = None
     allows_other_collation: bool = False
+    site: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +77,10 @@ class _Addition:
     @property
     def source(self) -> Member:
         """Return the node to take the base backup from. Raises SetupError if it is unavailable."""
-        wanted = self.request.source or self.members[0].name
+        nodes = self.session.configuration.cluster.nodes
+        site = nodes[self.name].site if self.name in nodes else self.request.site
+        near = (member.name for member in self.members if nodes[member.name].site == site)
+        wanted = self.request.source or next(near, self.members[0].name)
         for member in self.members:
             if member.name == wanted:
                 return member
@@ -132,6 +136,7 @@ def _inspect(session: Session, request: AddRequest) -> _Addition:
     if isinstance(host, SetupError):
         raise host
     name = _name_of(host, request.name, cluster, status)
+    _require_valid_site(request.site, name, cluster)
     if status is not None and name == status["primary"]:
         raise SetupError(
             f"{request.host} is already in the cluster as the node {name}, and it is the primary."
@@ -141,6 +146,16 @@ def _inspect(session: Session, request: AddRequest) -> _Addition:
         if member.host.host_keys == host.host_keys and member.host.addresses == host.addresses:
             raise SetupError(f"{request.host} is already the host of the node {member.name}.")
     return _Addition(session, request, name, host, members, missing, status)
+
+
+def _require_valid_site(site: str | None, name: str, cluster: Cluster) -> None:
+    sites = sorted({node.site for node in cluster.nodes.values() if node.site})
+    if name in cluster.nodes and site not in (None, cluster.nodes[name].site):
+        raise SetupError(f"{name} is already in the cluster. Change its site in the configuration.")
+    if site is not None and not (sites and is_name(site)):
+        raise SetupError("--site: expected a simple name, in a cluster whose nodes have sites")
+    if sites and site is None and name not in cluster.nodes:
+        raise SetupError(f"the nodes have sites ({listed(sites)}). Add: --site SITE")
 
 
 def _name_of(host: Found, wanted: str | None, cluster: Cluster, status: Status | None) -> str:
@@ -372,6 +387,7 @@ def _plan_config_edit(addition: _Addition, member: Member, *, with_paths: bool) 
     if not current.postgres.become:
         ssh["user"] = current.ssh.user if "user" in cluster.ssh.model_fields_set else server.owner
     keys: dict[str, Any] = {"host": node.host} if is_new else {}
+    keys |= {"site": addition.request.site} if is_new and addition.request.site else {}
     for section, values in (("postgres", postgres), ("ssh", ssh)):
         effective, written = getattr(current, section), getattr(node, section).model_fields_set
         differing = {k: v for k, v in values.items() if str(getattr(effective, k)) != str(v)}

@@ -14,7 +14,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.state.states import Starting, State
 from tests.explore.moves import moves
 from tests.explore.node import Budget, Node, first
-from tests.explore.rules import Broken
+from tests.explore.rules import Broken, check_site
 from tests.explore.state_keys import key
 
 
@@ -60,6 +60,7 @@ def explore(
                 found.transitions.add((left, type(after.machine.state)))
             try:
                 check(node, after)
+                check_site(after, policy)
             except AssertionError as error:
                 raise Broken(f"{error}\n{story(came_from, id(node), what)}\n{after}") from error
             same = key(after)

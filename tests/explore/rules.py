@@ -61,6 +61,18 @@ def invariants(before: Node, after: Node) -> None:
             asked_for(asked[1], after)
 
 
+def check_site(node: Node, policy: Policy) -> None:
+    """Check that a failover leaves the site only if it may, and has to (rule 29)."""
+    m = node.machine
+    home = policy.site_of(m.memory.primary)
+    if not isinstance(m.state, Salvaging) or policy.site_of(m.state.candidate) == home:
+        return
+    assert m.incident is not None
+    assert policy.leaves_site or m.incident.is_commanded, "an automatic failover leaves the site"
+    local = m.frozen.keys() & set(policy.nodes_in(home)) - {*m.incident.given_up}
+    assert not local or m.incident.not_salvaged, f"{sorted(local)} could have taken over"
+
+
 def _check_commits(before: Node, after: Node) -> None:
     """Check that acknowledged commits are on a receiver, and survive a promotion (rule 5)."""
     world, keeper = after.world, after.world.keeper

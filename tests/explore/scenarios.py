@@ -32,6 +32,8 @@ class Scenario:
     """Whether the hosts have start gates and leases, and the settings are those of `setup`."""
     keeper: bool = False
     strict: bool = False
+    sites: tuple[str, ...] = ()
+    leaves_site: bool = False
     most_states: int = 1_000_000
     """Where the breadth-first search stops."""
 
@@ -42,6 +44,9 @@ class Scenario:
         policy = policy_of(self.standbys, mode=self.mode, cooldown_s=self.cooldown_s)
         policy = replace(policy, can_rejoin=self.rejoin, rejoin_delay_s=2.0)
         nodes = {n: replace(node, has_service=self.service) for n, node in policy.nodes.items()}
+        for name, site in zip(sorted(nodes), self.sites, strict=False):
+            nodes[name] = replace(nodes[name], site=site)
+        policy = replace(policy, leaves_site=self.leaves_site)
         if self.gated:
             policy = replace(
                 policy,
@@ -217,6 +222,15 @@ SCENARIOS = {
     "lease: an image is restored before or after a failover": Scenario(
         Budget(crashes=1, restores=1), gated=True
     ),
+    **{
+        f"sites: a crash, a standby lost, an action that fails, {across}": Scenario(
+            Budget(crashes=1, standbys_lost=1, failures=1),
+            2,
+            sites=("east", "west", "east"),
+            leaves_site=across == "automatic",
+        )
+        for across in ("manual", "automatic")
+    },
     "keeper: a crash, the daemon killed": _kept(Budget(commits=1, crashes=1, kills=1)),
     "keeper: a crash, the directory lost": _kept(Budget(commits=1, crashes=1, lost_directories=1)),
     "keeper: a crash, an action that fails": _kept(Budget(commits=1, crashes=1, failures=1)),

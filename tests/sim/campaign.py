@@ -18,7 +18,7 @@ from time import perf_counter
 from tests.explore.explorer import explore
 from tests.explore.rules import invariants
 from tests.explore.scenarios import SCENARIOS
-from tests.sim.model.plan import KEEPER_SEEDS, RECOVERY_SEEDS, plan_of
+from tests.sim.model.plan import KEEPER_SEEDS, RECOVERY_SEEDS, SITE_SEEDS, plan_of
 from tests.sim.scenarios.catalog import scenarios
 from tests.sim.simulation import run_plan
 from tests.sim.timeline import format_run, shrink
@@ -129,8 +129,9 @@ def run(names: list[str], workers: int, worlds: list[str], seconds: float) -> Fi
 
 
 def seeds_of(number: int) -> tuple[int, ...]:
-    """Return one seed of each range. Only every fifth number also has one with the keeper."""
-    return number, RECOVERY_SEEDS + number, *(() if number % 5 else (KEEPER_SEEDS + number // 5,))
+    """Return one seed of each range. Only every fifth number has one with the keeper or sites."""
+    rare = () if number % 5 else (KEEPER_SEEDS + number // 5, SITE_SEEDS + number // 5)
+    return number, RECOVERY_SEEDS + number, *rare
 
 
 def main() -> int:

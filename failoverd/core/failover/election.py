@@ -5,7 +5,8 @@ are broken in this order: a standby that the others can follow, a synchronous st
 collations as the old primary, more of its logical slots, less WAL to replay (in steps of 16 MB),
 streaming directly from the primary, a higher `priority`, and finally the name. A deliberately
 delayed standby ranks after the others, and one that is known to lack table data ranks last. Their
-extra WAL is salvaged.
+extra WAL is salvaged. So is that of a standby in another site, which therefore wins only if its WAL
+cannot be copied.
 
 PostgreSQL pauses replay on a standby whose settings are lower than the primary's, and a promotion
 would shut that server down, so it is excluded. Replay paused by a user is not an obstacle, because
@@ -183,17 +184,26 @@ class CandidateRank:
     priority: int
     lost_slots: int = 0
     """How many of the old primary's logical slots the standby would lack."""
+    reach: Lsn = field(default_factory=lambda: Lsn(0))
+    """How far its WAL would reach after a copy from the keeper or from another site."""
+    is_remote: bool = False
 
     @property
-    def key(self) -> tuple[int, int, int, bool, bool, int, int, bool, int, NodeName]:
+    def backlog_steps(self) -> int:
+        return self.backlog_bytes // BACKLOG_STEP_BYTES
+
+    @property
+    def key(self) -> tuple[int, int, bool, int, int, bool, bool, int, int, bool, int, NodeName]:
         return (
             2 if self.lacks_data else int(self.delayed),
+            -self.reach.bytes,
+            self.is_remote,
             -self.position.bytes,
             self.stranded,
             not self.promised,
             not self.sorts_alike,
             self.lost_slots,
-            self.backlog_bytes // BACKLOG_STEP_BYTES,
+            self.backlog_steps,
             self.cascades,
             -self.priority,
             self.name,
@@ -232,6 +242,7 @@ def rank_candidate(
             obstacle_to(slot, server, memory.version, salvages=policy.salvages_slots) is not None
             for slot in logical(memory.slots)
         ),
+        is_remote=policy.site_of(name) != policy.site_of(memory.primary),
     )
 
 
@@ -241,6 +252,8 @@ def why_ranked_lower(other: CandidateRank, first: CandidateRank) -> str:
         return "lacks table data that the primary had"
     if other.delayed and not first.delayed:
         return "is a delayed standby (recovery_min_apply_delay)"
+    if other.is_remote and not first.is_remote:
+        return "is in another site than the primary"
     if other.position < first.position:
         return f"is behind {first.name}"
     reasons = {
@@ -248,7 +261,7 @@ def why_ranked_lower(other: CandidateRank, first: CandidateRank) -> str:
         "is a synchronous standby": first.promised and not other.promised,
         "has the same collations as the old primary": first.sorts_alike and not other.sorts_alike,
         "keeps more logical slots": first.lost_slots < other.lost_slots,
-        "has less WAL to replay": first.key[6] < other.key[6],
+        "has less WAL to replay": first.backlog_steps < other.backlog_steps,
         "streamed directly from the primary": other.cascades and not first.cascades,
         "has the higher priority": first.priority > other.priority,
     }
@@ -328,6 +341,9 @@ class ElectionTerms:
     """Whether the WAL that the chosen standby lacks can still be copied from the keeper."""
     salvaged: NodeName | None = None
     """A standby whose WAL was read to its end after a copy, so that its position is known."""
+    may_leave_site: bool = True
+    remote_sources: frozenset[NodeName] = frozenset()
+    """The standbys in other sites whose WAL can still be copied to one in the primary's site."""
 
 
 def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerms) -> Election:
@@ -374,10 +390,11 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
         if exclusion is not None:
             refused[name] = exclusion
             continue
-        ranked.append(rank_candidate(name, position, servers, memory, policy, promised, collations))
+        rank = rank_candidate(name, position, servers, memory, policy, promised, collations)
+        ranked.append(replace(rank, reach=_reach(rank, positions, terms)))
     ranked.sort(key=lambda rank: rank.key)
     for first in ranked:
-        loss, reason = _judge_loss(first.position, memory, terms, guarantees)
+        loss, reason = _judge_loss(first.reach, memory, terms, guarantees)
         if reason is None or curable:
             outranked = {
                 other.name: why_ranked_lower(other, first)
@@ -388,6 +405,16 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
             return Election(first.name, first.position, loss, {**refused, **outranked})
         refused[first.name] = reason
     return Election(None, None, None, refused)
+
+
+def _reach(rank: CandidateRank, positions: Mapping[NodeName, Lsn], terms: ElectionTerms) -> Lsn:
+    """Return the WAL position that a standby can reach without the old primary's disk."""
+    ends = [rank.position]
+    if terms.keeper is not None and terms.from_keeper and terms.keeper.continues(rank.position):
+        ends.append(terms.keeper.end)
+    if not rank.is_remote:
+        ends += [positions[node] for node in terms.remote_sources & positions.keys()]
+    return max(ends)
 
 
 def _confirmed_positions(
@@ -405,8 +432,6 @@ def _judge_loss(
 
     The second value is None if the loss is acceptable.
     """
-    if terms.keeper is not None and terms.from_keeper and terms.keeper.continues(position):
-        position = terms.keeper.end
     loss = wal_loss(position, memory, terms.proof, terms)
     reason = _why_loss_too_large(loss, position, memory, terms)
     if loss.nothing:
@@ -508,6 +533,12 @@ def _unobserved_writing_s(
     return unseen_s if bound_s is None else min(unseen_s, bound_s)
 
 
+def remote_sources(memory: Memory, policy: Policy) -> frozenset[NodeName]:
+    """Return the nodes outside the primary's site, if their WAL may be salvaged."""
+    site = policy.site_of(memory.primary)
+    return frozenset(n for n, node in policy.nodes.items() if policy.salvage and node.site != site)
+
+
 def _why_excluded(
     name: NodeName, memory: Memory, policy: Policy, terms: ElectionTerms
 ) -> str | None:
@@ -522,6 +553,8 @@ def _why_excluded(
         return f"is in maintenance (to end it: failoverd maintenance off {name})"
     if terms.wanted is not None and name != terms.wanted:
         return f"is not the requested node ({terms.wanted})"
+    if node.site != policy.site_of(memory.primary) and not terms.may_leave_site:
+        return f"is in site {node.site}, and failover.across_sites is manual"
     return None
 
 

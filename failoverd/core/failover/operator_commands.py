@@ -50,12 +50,17 @@ from failoverd.core.failover.rebuild_command import (
 )
 from failoverd.core.failover.redirection import settling_until
 from failoverd.core.failover.resuming import resume_warning
-from failoverd.core.failover.switchover import no_such_node, refuse_switchover, start_switchover
+from failoverd.core.failover.switchover import (
+    no_such_node,
+    no_such_site,
+    refuse_switchover,
+    start_switchover,
+)
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state import events, results
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.jobs import Job, NodeJob, Scheduled
-from failoverd.core.state.machine import Machine, adopt_primary, mode_of
+from failoverd.core.state.machine import Machine, adopt_primary, mode_of, with_epoch
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import (
     Blocked,
@@ -139,10 +144,12 @@ def loss_by_confirming(
 def _elect_after_confirmation(
     machine: Machine, command: events.OperatorVouches, proof: FenceProof, policy: Policy
 ) -> Election:
-    return trial_election(_confirmed_incident(machine, command), machine, policy, proof)
+    return trial_election(_confirmed_incident(machine, command, policy), machine, policy, proof)
 
 
-def _confirmed_incident(machine: Machine, command: events.OperatorVouches) -> Incident:
+def _confirmed_incident(
+    machine: Machine, command: events.OperatorVouches, policy: Policy
+) -> Incident:
     """Return the record of the failover that a `confirm-fenced` command continues or starts.
 
     The command's `--accept-loss` size and its reason for `--overrule-synchronous` are added to the
@@ -152,6 +159,7 @@ def _confirmed_incident(machine: Machine, command: events.OperatorVouches) -> In
     incident = machine.incident or new_incident(
         machine, events.Trigger.COMMAND, diagnosis, command.by
     )
+    incident = replace(incident, is_site_confirmed=bool(policy.site_of(command.node)))
     if command.overrule_synchronous:
         incident = replace(incident, overrule_synchronous=command.reason)
     return accept_loss(incident, command.accept_loss_bytes)
@@ -191,7 +199,8 @@ def as_command(command: events.Command) -> str:
             why = '"..."' if reason in ("", "...") else shell_word(reason)
             overrule = " --overrule-synchronous" if command.overrule_synchronous else ""
             options = f"{_accept_loss_option(accepted)}{overrule} --reason {why}"
-            return f"failoverd confirm-fenced {shell_word(node)}{options}"
+            subject = f"--site {command.site}" if command.site else shell_word(node)
+            return f"failoverd confirm-fenced {subject}{options}"
         case events.OperatorFailover(to=to, accept_loss_bytes=accepted):
             target = "" if to is None else f" --to {shell_word(to)}"
             reason = command.overrule_synchronous
@@ -492,7 +501,33 @@ def _refuse_failover_loss(
     return f"{election.sentence}. To accept the loss: {accepting}"
 
 
+def _awaited_in_site(machine: Machine, site: str, policy: Policy) -> NodeName | None:
+    """Return the node of this site without whose confirmation a failover cannot go on."""
+    awaited = (*sorted(machine.promotion_requested), machine.memory.primary)
+    return next((node for node in awaited if policy.site_of(node) == site), None)
+
+
+def responding_in(machine: Machine, site: str, policy: Policy) -> list[NodeName]:
+    """Return the nodes of a site whose server or host responded when it was last probed."""
+    reports = map(machine.view.report, policy.nodes_in(site))
+    return [r.name for r in reports if r.heard or (r.host.look.ok and r.host_of_now) or not r.round]
+
+
 def _refuse_confirmation(
+    machine: Machine, command: events.OperatorVouches, policy: Policy
+) -> str | None:
+    if not command.site:
+        return _refuse_for_node(machine, command, policy)
+    if refusal := no_such_site(command.site, policy):
+        return refusal
+    if responding := responding_in(machine, command.site, policy):
+        return f"site {command.site} is not off: {they(responding, 'responds', 'respond')}"
+    if (node := _awaited_in_site(machine, command.site, policy)) is not None:
+        return _refuse_for_node(machine, replace(command, node=node), policy)
+    return _IN_PROGRESS if machine.in_procedure else _refuse_action(machine, policy)
+
+
+def _refuse_for_node(
     machine: Machine, command: events.OperatorVouches, policy: Policy
 ) -> str | None:
     node = command.node
@@ -631,9 +666,8 @@ def _switch_over(
     state = machine.state if at is not None else start_switchover(machine, command, now, policy)
     if command.drill or at is not None:
         home = machine.memory.primary if command.drill else None
-        plan = Scheduled(
-            by, to, at if at is not None else WallTime(now.wall), home, command.lose_slots
-        )
+        when = at if at is not None else WallTime(now.wall)
+        plan = Scheduled(by, to, when, home, command.lose_slots, command.site)
         machine = replace(machine, scheduled=plan, plan_ended="")
     return machine, state
 
@@ -702,8 +736,10 @@ def _rejoin(machine: Machine, command: events.OperatorRejoins, *_: object) -> Ap
     return machine.with_job(command.node, job), machine.state
 
 
-def _rebuild(machine: Machine, command: events.OperatorRebuilds, now: Now, _: Policy) -> Applied:
-    return request_rebuild(machine, command, now), machine.state
+def _rebuild(
+    machine: Machine, command: events.OperatorRebuilds, now: Now, policy: Policy
+) -> Applied:
+    return request_rebuild(machine, command, now, policy), machine.state
 
 
 def _maintain(machine: Machine, command: events.OperatorMaintains, now: Now, _: Policy) -> Applied:
@@ -763,7 +799,17 @@ def _resume_monitoring(machine: Machine, *, over: bool) -> State:
 def _confirm_fence(
     machine: Machine, command: events.OperatorVouches, now: Now, policy: Policy
 ) -> Applied:
-    """Continue the failover on the operator's confirmation that the old primary is off."""
+    """Continue the failover on the operator's confirmation that the old primary is off.
+
+    The other nodes of a lost site count as fenced until their hosts show them to be standbys.
+    """
+    if command.site:
+        machine = with_epoch(machine)
+        for other in set(policy.nodes_in(command.site)) - {machine.memory.primary}:
+            machine = machine.with_job(other, NodeJob(Job.OWED_GUARD, machine.epoch, told=True))
+        if (awaited := _awaited_in_site(machine, command.site, policy)) is None:
+            return machine, machine.state
+        command = replace(command, node=awaited)
     node = command.node
     if node in machine.promotion_requested:
         guarded = machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch, told=True))
@@ -773,7 +819,7 @@ def _confirm_fence(
         job = NodeJob(Job.OWED_GUARD, machine.epoch, told=True)
         return machine.with_job(node, job), machine.state
     proof = replace(confirmed_fence(machine, command, policy)[0], proved_at=now.monotonic)
-    fencing, incident = _unproved_fence(machine), _confirmed_incident(machine, command)
+    fencing, incident = _unproved_fence(machine), _confirmed_incident(machine, command, policy)
     if fencing is not None:
         return replace(machine, incident=incident), after_proof(fencing, proof, machine, policy)
     why = describe(node, Diagnosis.UNREACHABLE)

@@ -5,7 +5,7 @@ A preview reports what would happen if the primary failed now, and what would pr
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from failoverd.core.diagnosis.diagnosis import (
@@ -29,7 +29,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import FIRES_WITHIN_S, TTL_S
 from failoverd.core.facts.keeper import KEEPER
-from failoverd.core.failover.election import Election, ElectionTerms, elect
+from failoverd.core.failover.election import Election, ElectionTerms, elect, remote_sources
 from failoverd.core.failover.kept_wal import frozen_keeper, observed_keeper
 from failoverd.core.failover.restart_safety import why_not_restart
 from failoverd.core.failover.resuming import resume_warning
@@ -278,6 +278,7 @@ def election_terms(
         max_unseen_s=policy.max_unseen_writes_s,
         stops_within_s=_unseen_bound_s(policy) if by_dead_man else None,
         unseen_accepted=by_ladder and not (readable or by_dead_man),
+        may_leave_site=policy.leaves_site,
     )
     if incident is None:
         return terms
@@ -294,6 +295,7 @@ def election_terms(
         loss_accepted=accepted is not None,
         given_up=incident.given_up,
         synchronous_overruled=bool(incident.overrule_synchronous),
+        may_leave_site=policy.leaves_site or incident.is_commanded,
     )
 
 
@@ -304,6 +306,7 @@ def trial_election(
     proof: FenceProof | None = None,
     *,
     disk_is_lost: bool = False,
+    also_lost: Collection[NodeName] = (),
 ) -> Election:
     """Return which standby would be promoted now, based on the last observed positions.
 
@@ -313,7 +316,8 @@ def trial_election(
     if disk_is_lost or machine.diagnosis is Diagnosis.UNREACHABLE:
         terms = replace(terms, kept_out={**unknown_to_primary(machine, policy), **terms.kept_out})
     if disk_is_lost:
-        terms = replace(terms, curable=False)
+        kept_out = {**terms.kept_out, **dict.fromkeys(also_lost, "would be lost too")}
+        terms = replace(terms, curable=False, kept_out=kept_out)
     if proof is None and machine.diagnosis is Diagnosis.UNREACHABLE:
         if machine.dead_man is not None and machine.dead_man.can_prove:
             terms = replace(terms, stops_within_s=_unseen_bound_s(policy))
@@ -349,6 +353,7 @@ def _trial_terms(
     why = "must first rejoin as a standby"
     kept_out = {node: why for node in policy.nodes if machine.kept_out(node)}
     terms = election_terms(incident, policy, proof, None)
+    terms = replace(terms, remote_sources=remote_sources(machine.memory, policy))
     # Salvage cannot supply WAL that the primary has removed.
     jobs = [machine.jobs.get(node) for node in machine.standbys(policy)]
     if jobs and all(job and job.job is Job.DIVERGED and job.is_stranded for job in jobs):
@@ -399,6 +404,7 @@ def final_terms(
     tried = () if incident is None else incident.not_salvaged
     terms = election_terms(incident, policy, proof, frozen)
     terms = replace(terms, keeper=frozen_keeper(machine), from_keeper=KEEPER not in tried)
+    terms = replace(terms, remote_sources=remote_sources(machine.memory, policy) - set(tried))
     if incident is not None and incident.slot_copies:
         terms = replace(terms, salvaged=incident.slot_copies[-1].node)
     if proof.kind is ProofKind.STOPPED:

@@ -115,7 +115,24 @@ def _why_commits_would_hang(machine: Machine, node: NodeName, policy: Policy) ->
     )
 
 
-def request_rebuild(machine: Machine, command: events.OperatorRebuilds, now: Now) -> Machine:
+def _source(machine: Machine, command: events.OperatorRebuilds, policy: Policy) -> NodeName | None:
+    """Return the standby to copy, or None for the primary. The node's own site is preferred."""
+    primary, site = machine.memory.primary, policy.site_of(command.node)
+    if command.source is not None or site == policy.site_of(primary):
+        return None if command.source == primary else command.source
+    for node in policy.nodes_in(site):
+        server = machine.view.server(node)
+        is_current = server is not None and not (server.apply_delay_ms or server.replay_paused)
+        is_intact = node not in {*machine.memory.lacking_data, *machine.memory.maintenance}
+        is_valid = not _why_invalid_source(machine, replace(command, source=node), policy)
+        if is_current and is_intact and is_valid and node not in machine.jobs:
+            return node
+    return None
+
+
+def request_rebuild(
+    machine: Machine, command: events.OperatorRebuilds, now: Now, policy: Policy
+) -> Machine:
     """Start the rebuild that an operator has requested, or mark it as cancelled."""
     node = command.node
     if command.cancel:
@@ -125,7 +142,7 @@ def request_rebuild(machine: Machine, command: events.OperatorRebuilds, now: Now
         return machine.with_job(node, replace(job, rebuild=cancelled, retry_at=None))
     request = RebuildRequest(
         number=round(now.wall * 1000),
-        source=None if command.source == machine.memory.primary else command.source,
+        source=_source(machine, command, policy),
         may_restore=command.source is None,
         in_place=command.in_place,
         max_rate_bytes=command.max_rate_bytes,

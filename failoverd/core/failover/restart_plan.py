@@ -181,11 +181,9 @@ def _lowered_setting(machine: Machine, command: OperatorRestarts) -> str:
 
 def _possible_successors(machine: Machine, policy: Policy) -> tuple[NodeName, ...]:
     """Return the standbys that the configuration allows to be promoted, the preferred one first."""
-    standbys = (
-        name
-        for name, node in policy.nodes.items()
-        if name != machine.memory.primary and not node.never
-    )
+    primary = machine.memory.primary
+    standbys = [name for name, node in policy.nodes.items() if name != primary and not node.never]
+    standbys = [n for n in standbys if policy.site_of(n) == policy.site_of(primary)] or standbys
     return tuple(sorted(standbys, key=lambda name: (-policy.nodes[name].priority, name)))
 
 

@@ -74,6 +74,13 @@ def known_end(state: Salvaging, machine: Machine) -> WalEnd | None:
     return state.proof.wal_end if state.source == state.proof.node else None
 
 
+def received_by_source(state: Salvaging, machine: Machine, policy: Policy) -> Lsn | None:
+    """Return the position of the salvage's source, if that is a standby in another site."""
+    frozen = None if state.source is None else machine.frozen.get(state.source)
+    is_remote = policy.site_of(state.source) != policy.site_of(state.candidate)
+    return frozen.position if frozen is not None and is_remote else None
+
+
 def after_salvage(
     state: Salvaging, result: Result, machine: Machine, policy: Policy
 ) -> Salvaging | Promoting | Reverting:
@@ -155,9 +162,13 @@ def promote_or_revert(
     """
     terms = final_terms(machine.incident, machine, policy, state.proof, None)
     salvaged = None if carried_to is None else state.candidate
-    terms = replace(terms, curable=False, from_keeper=False, salvaged=salvaged)
-    # The loss that the election expected may have counted on the keeper's WAL.
-    lacks_kept_wal = terms.keeper is not None and state.position < terms.keeper.end
+    # The loss that the election expected may have counted on WAL that is not the old primary's.
+    ends = [machine.frozen[node].position for node in terms.remote_sources & machine.frozen.keys()]
+    ends += [] if terms.keeper is None else [terms.keeper.end]
+    lacks_kept_wal = any(state.position < end for end in ends)
+    terms = replace(
+        terms, curable=False, from_keeper=False, remote_sources=frozenset(), salvaged=salvaged
+    )
     is_copied = state.source == state.proof.node
     if carried_to is None and state.loss.nothing and (is_copied or not lacks_kept_wal):
         return Promoting(

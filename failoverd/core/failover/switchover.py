@@ -12,7 +12,7 @@ from dataclasses import replace
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, describe, diagnose
 from failoverd.core.diagnosis.memory import backlog_bytes, streams_directly
 from failoverd.core.facts.cluster import NodeName, Now
-from failoverd.core.failover.election import Election, ElectionTerms, elect
+from failoverd.core.failover.election import Election, ElectionTerms, elect, remote_sources
 from failoverd.core.failover.logical_slots import why_slots_forbid
 from failoverd.core.failover.preconditions import incident_by_order, start_failover
 from failoverd.core.failover.redirection import close_effects
@@ -31,6 +31,14 @@ GRACE_S = 60.0
 
 def no_such_node(name: str, policy: Policy) -> str:
     return f"there is no node {name!r} (configured nodes: {listed(sorted(policy.nodes))})"
+
+
+def no_such_site(site: str, policy: Policy) -> str:
+    """Return why no node is in this site, or "" if one is."""
+    if policy.nodes_in(site):
+        return ""
+    sites = listed(sorted({node.site for node in policy.nodes.values()} - {""}), "none")
+    return f"there is no node in site {site!r} (configured sites: {sites})"
 
 
 def obstacles(
@@ -71,14 +79,17 @@ def _direct_standbys(machine: Machine, policy: Policy) -> set[NodeName]:
     return {n for n in policy.nodes if streams_directly(machine.view.report(n), primary, policy)}
 
 
-def _elect(machine: Machine, to: NodeName | None, policy: Policy) -> Election:
+def _elect(machine: Machine, to: NodeName | None, policy: Policy, site: str = "") -> Election:
     """Choose the standby to switch over to, preferably one that has all logical slots."""
     primary, direct = machine.primary_report.name, _direct_standbys(machine, policy)
     others = policy.nodes.keys() - direct if direct and to is None else frozenset[NodeName]()
     kept_out = dict.fromkeys(others, f"does not stream from {primary}")
+    elsewhere = policy.nodes.keys() - policy.nodes_in(site) if site else ()
+    kept_out |= dict.fromkeys(elsewhere, f"is not in site {site}")
     # A clean shutdown and the old disk prove that nothing is lost, even if standbys are down.
     curable = policy.salvage and policy.disk_first
     terms = ElectionTerms(policy.switchover_max_lag_bytes, to, curable=curable, kept_out=kept_out)
+    terms = replace(terms, remote_sources=remote_sources(machine.memory, policy))
     if lacking := {n: "lacks slots" for n in direct if why_slots_forbid(machine, n, policy)}:
         preferring = replace(terms, kept_out={**kept_out, **lacking})
         if (election := elect(machine.view, machine.memory, policy, preferring)).candidate:
@@ -86,10 +97,20 @@ def _elect(machine: Machine, to: NodeName | None, policy: Policy) -> Election:
     return elect(machine.view, machine.memory, policy, terms)
 
 
+def _target(machine: Machine, to: NodeName | None, site: str, policy: Policy) -> NodeName | None:
+    """Return `to`, or the site's best standby. If none is eligible, a refusal names one of them."""
+    nodes, primary = policy.nodes_in(site) if site else [], machine.memory.primary
+    if not site or primary is None:
+        return to
+    other = min(nodes, key=lambda node: node == primary, default=NodeName(site))
+    return _elect(machine, None, policy, site).candidate or other
+
+
 def with_target(
     machine: Machine, command: OperatorSwitchover, policy: Policy
 ) -> OperatorSwitchover:
     """Name the standby in advance if the election could choose one that lacks logical slots."""
+    command = replace(command, to=_target(machine, command.to, command.site, policy))
     if command.to or not any(
         why_slots_forbid(machine, n, policy) for n in machine.standbys(policy)
     ):
@@ -146,6 +167,9 @@ def refuse_switchover(machine: Machine, command: OperatorSwitchover, policy: Pol
             "a drill is already in progress" if drill else "a switchover is already scheduled"
         )
         return f"{conflict}. To cancel it: failoverd switchover --cancel"
+    if command.site and (refusal := no_such_site(command.site, policy)):
+        return refusal
+    command = replace(command, to=_target(machine, command.to, command.site, policy))
     if command.at is not None:
         unknown = command.to is not None and (
             command.to not in policy.nodes or command.to == machine.memory.primary
@@ -163,7 +187,7 @@ def due_switchover(machine: Machine, now: Now, policy: Policy) -> states.Fencing
     if plan is None:
         return None
     if plan.home is None:
-        to, must_wait = plan.to, now.wall < plan.at
+        to, must_wait = _target(machine, plan.to, plan.site, policy), now.wall < plan.at
     else:
         to, must_wait = plan.home, machine.memory.primary == plan.home or bool(machine.jobs)
     if must_wait or obstacles(machine, to, policy, lose_slots=plan.lose_slots):
@@ -181,7 +205,8 @@ def update_schedule(machine: Machine, now: Now, policy: Policy) -> Machine:
     is_calm = isinstance(machine.state, states.Watching) and not machine.jobs
     if plan.home is None:
         if now.wall > plan.at + GRACE_S and machine.looked_at:
-            reasons = "; ".join(obstacles(machine, plan.to, policy, lose_slots=plan.lose_slots))
+            to = _target(machine, plan.to, plan.site, policy)
+            reasons = "; ".join(obstacles(machine, to, policy, lose_slots=plan.lose_slots))
             why = reasons or "failoverd was not running at the scheduled time"
             why = f"The switchover scheduled by {plan.by} did not run: {why}."
     elif machine.memory.primary == plan.home and is_calm and now.wall > plan.at:

@@ -4,6 +4,9 @@ The value is ANY k of the receivers that keep up. `managed` lowers k when too fe
 never does. A failover must hear from the named receivers, so one that is away is left out where
 possible. But the keeper is never named without the standbys: it disappears with the daemon, which
 could then not name a standby that has returned.
+
+`synchronous_from: other_site` leaves out the receivers in the primary's site. `managed` names them
+again while too few others keep up.
 """
 
 from __future__ import annotations
@@ -12,10 +15,14 @@ from collections.abc import Collection, Sequence
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.kept_wal import keeper_name
 from failoverd.core.policy import Policy
 from failoverd.core.state.machine import Machine
 from failoverd.text import sql_identifier
+
+NOBODY = "failoverd_no_standby"
+"""The name for which a strict primary without any receiver waits."""
 
 
 def is_strict(machine: Machine, policy: Policy) -> bool:
@@ -28,8 +35,13 @@ def sync_setting(
 ) -> str:
     """Return the setting for `primary`, given the available standbys and possibly KEEPER."""
     promotable = [n for n, node in sorted(policy.nodes.items()) if n != primary and not node.never]
-    standbys = [node for node in promotable if node in available]
     keeper = [name] if policy.keeper and (name := keeper_name(machine)) else []
+    remote = remote_receivers(policy, primary)
+    is_enough = len(remote.intersection(available)) >= policy.synchronous_count
+    if policy.synchronous_from_other_site and (is_enough or is_strict(machine, policy)):
+        promotable = [node for node in promotable if node in remote]
+        keeper = keeper if KEEPER in remote else []
+    standbys = [node for node in promotable if node in available]
     has_keeper = bool(keeper) and KEEPER in available
     count, receivers = policy.synchronous_count, len(standbys) + has_keeper
     if not is_strict(machine, policy):
@@ -38,8 +50,26 @@ def sync_setting(
         standbys = promotable
     names = [machine.memory.name_on_primary(node) for node in standbys]
     names += keeper if has_keeper or receivers < count else []
-    # A strict primary without any receiver waits for a name that nobody uses.
-    return format_setting(count, names or ["failoverd_no_standby"])
+    return format_setting(count, names or [NOBODY])
+
+
+def remote_receivers(policy: Policy, primary: NodeName) -> frozenset[NodeName]:
+    """Return the nodes, and possibly KEEPER, that could acknowledge commits in another site."""
+    sites = {name: node.site for name, node in policy.nodes.items() if not node.never}
+    sites |= {KEEPER: policy.own_site} if policy.keeper else {}
+    return frozenset(name for name, site in sites.items() if site != policy.site_of(primary))
+
+
+def has_fallen_back(machine: Machine, policy: Policy, setting: str) -> bool:
+    """Return whether commits can be acknowledged within the site, despite `synchronous_from`."""
+    required, primary = parse_setting(setting), machine.memory.primary
+    if not policy.synchronous_from_other_site or required is None or primary is None:
+        return False
+    names = {
+        keeper_name(machine) if node == KEEPER else machine.memory.name_on_primary(node).lower()
+        for node in remote_receivers(policy, primary)
+    }
+    return not set(required.names) <= {*names, NOBODY}
 
 
 def setting_at_promotion(machine: Machine, policy: Policy, candidate: NodeName) -> str | None:

@@ -19,7 +19,7 @@ from failoverd.core.readiness import rehearsal_checks as rehearsal
 from failoverd.core.readiness import role_checks as role
 from failoverd.core.readiness import server_checks as server
 from failoverd.core.readiness import session_checks as session
-from failoverd.core.readiness import slot_survival
+from failoverd.core.readiness import site_checks, slot_survival
 from failoverd.core.readiness import standby_checks as standby
 from failoverd.core.readiness import unreplicated_checks as unreplicated
 from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdict, not_known
@@ -27,7 +27,7 @@ from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdi
 ROWS: tuple[Row, ...] = (
     *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS, *difference.ROWS,
     *unreplicated.ROWS, *slot_survival.ROWS, *rehearsal.ROWS, *role.ROWS,
-    *cluster.ROWS, *session.ROWS, *keeper.ROWS, *client.ROWS, *recovery.ROWS,
+    *cluster.ROWS, *session.ROWS, *keeper.ROWS, *client.ROWS, *recovery.ROWS, *site_checks.ROWS,
 )  # fmt: skip
 
 NAMES = tuple(row.judge.__name__ for row in ROWS)

@@ -28,6 +28,7 @@ from failoverd.core.readiness.end_to_end import EndToEndFindings
 from failoverd.core.readiness.fixes import Fix
 from failoverd.core.readiness.recovery_time import FailoverTiming, Objective
 from failoverd.core.readiness.rehearsal_results import NodeRehearsal
+from failoverd.core.reconcile.site_coverage import SiteLoss
 from failoverd.core.state.jobs import TargetReport
 
 
@@ -351,6 +352,7 @@ class Survey:
     """
     dead_man_pending: bool = False
     """Whether the dead-man switch is not armed yet, but will be within seconds."""
+    site_losses: tuple[SiteLoss, ...] = ()
     host_loss_gap: str = ""
     """Why failoverd could not fail over if the primary's host were lost, or "" if it could.
 

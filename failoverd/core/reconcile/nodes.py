@@ -35,6 +35,7 @@ from failoverd.core.facts.cluster import (
     FROZEN_SLOT,
     MAX_DOUBLINGS,
     ControlState,
+    Guard,
     NodeName,
     NodeReport,
     Now,
@@ -160,6 +161,10 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
         return machine
     for node, job in machine.jobs.items():
         report = machine.view.report(node)
+        if job.job is Job.OWED_GUARD and policy.site_of(node) and _has_own_signal(report):
+            # A standby of a lost site is back. It is rewound if it cannot follow the primary.
+            machine = machine.with_job(node, NodeJob(Job.REPOINTING, machine.epoch))
+            continue
         done = streams_on(report.server, machine.memory)
         if job.job in RECORDED - {Job.REJOINING}:
             done = done and not report.has_our_guard and streams_directly(report, primary, policy)
@@ -173,6 +178,11 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
         if node not in machine.memory.forked and (repoint := _repoint_job(machine, node, policy)):
             machine = machine.with_job(node, repoint)
     return machine
+
+
+def _has_own_signal(report: NodeReport) -> bool:
+    facts = report.host.facts if report.host.look.ok and report.host_of_now else None
+    return facts is not None and facts.guard is Guard.FOREIGN
 
 
 def _repoint_job(machine: Machine, node: NodeName, policy: Policy) -> NodeJob | None:

@@ -50,7 +50,7 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
         )
     # After a name is removed, an earlier commit may be on none of the receivers that are left. A
     # failover then either honors both settings until they have caught up, or neither.
-    honors_both = policy.synchronous_strict or policy.keeper
+    honors_both = policy.synchronous_strict or policy.keeper or policy.synchronous_from_other_site
     lowers = wanted_count < count or not (honors_both or names <= wanted_names)
     # A poll may replace the guarantee while the change is in flight, so it is marked every time.
     promise = machine.memory.promise

@@ -21,6 +21,7 @@ from failoverd.core.failover.operator_commands import (
     command_refusal,
     loss_by_confirming,
     loss_by_order,
+    responding_in,
     size_to_accept,
     with_reading_time,
 )
@@ -236,6 +237,8 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
         old = events.OperatorUnfences("", machine.memory.primary)
         if machine.primary_report.host.look.ok and command_refusal(machine, old, policy) is None:
             return f"{as_command(old)}, which loses no data; or, accepting data loss: {command}"
+    if isinstance(event, events.OperatorVouches) and event.site and not machine.frozen_elsewhere:
+        return f"make sure that site {event.site} is off, not just cut off, then: {command}"
     untouched = state.returns_to is None and not machine.frozen_elsewhere
     if untouched and isinstance(event, events.OperatorVouches):
         return f"make sure that {event.node} is off and stays off, then: {command}"
@@ -325,8 +328,12 @@ def _confirmations(node: NodeName, machine: Machine, policy: Policy) -> Iterator
 
     The first keeps the guarantee of synchronous replication, and the second waives it.
     """
+    site = policy.site_of(node)
+    is_site_lost = site and not responding_in(machine, site, policy)
     for overrule in (False, True):
         confirmation = events.OperatorVouches("", node, "...", overrule_synchronous=overrule)
+        if is_site_lost:
+            confirmation = replace(confirmation, site=site, reason=f"site {site} is off")
         size = size_to_accept(loss_by_confirming(machine, confirmation, policy).loss)
         yield replace(confirmation, accept_loss_bytes=size)
 

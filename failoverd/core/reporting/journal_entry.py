@@ -38,7 +38,7 @@ from failoverd.core.failover import salvage
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.preconditions import final_election
 from failoverd.core.failover.salvage import exact_loss
-from failoverd.core.failover.sync_setting import is_strict
+from failoverd.core.failover.sync_setting import has_fallen_back, is_strict
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import dead_man_change_text
 from failoverd.core.reconcile.logical_slots import released_standbys_text
@@ -499,6 +499,8 @@ def _synchronous_text(before: Machine, after: Machine, policy: Policy) -> str:
             f"If {now.standby} is promoted, its commits will wait for {now.names or 'no standby'}."
         )
     change = f"Commits now wait for {now.names}" if now.names else "Commits now wait for no standby"
+    if has_fallen_back(after, policy, now.names):
+        return f"{change}. If the primary's site is lost, acknowledged commits may be lost."
     if not now.lowers:
         return f"{change}."
     if is_strict(after, policy):

@@ -94,7 +94,8 @@ def _command_text(command: events.ClusterCommand) -> str:
             return f"{by} resumed failoverd."
         case events.OperatorVouches(by=by, node=node, reason=reason):
             waiver = f" {_OVERRULED}." if command.overrule_synchronous else ""
-            return f"{by} confirmed that {node} is off: {as_sentence(reason)}{waiver}"
+            subject = f"site {command.site}" if command.site else node
+            return f"{by} confirmed that {subject} is off: {as_sentence(reason)}{waiver}"
         case events.OperatorFences(by=by, node=node):
             return f"{by} requested that {node} be fenced."
         case events.OperatorUnfences(by=by, node=node):
@@ -108,7 +109,8 @@ def _command_text(command: events.ClusterCommand) -> str:
         case events.OperatorSwitchover(by=by, to=to, at=at, drill=drill):
             kind = "a drill" if drill else "a switchover"
             verb = "requested" if at is None else "scheduled"
-            return f"{by} {verb} {kind}{f' to {to}' if to else ''}."
+            target = f"site {command.site}" if command.site else to
+            return f"{by} {verb} {kind}{f' to {target}' if target else ''}."
         case events.OperatorCancels(by=by):
             return f"{by} cancelled the scheduled switchover or drill."
         case events.OperatorAcknowledges(by=by):

@@ -112,6 +112,8 @@ class Salvage:
     known_end: WalEnd | None = None
     """Where the source node's WAL ends, if that was already read while it was being fenced."""
     attempt: int = 0
+    received: Lsn | None = None
+    """How much WAL the source has received, if it is a standby in another site."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -53,6 +53,8 @@ class OperatorSwitchover:
     at: WallTime | None = None
     drill: bool = False
     lose_slots: bool = False
+    site: str = ""
+    """The site whose best standby is promoted, instead of the node `to`."""
 
 
 class OperatorCancels(ByOperator):
@@ -193,6 +195,8 @@ class OperatorVouches:
     """When the node went off, if the operator knows."""
     overrule_synchronous: bool = False
     """Whether to promote a standby even if it may lack acknowledged commits."""
+    site: str = ""
+    """The site whose nodes are all off. `node` is then ignored."""
 
 
 class OperatorAcknowledges(ByOperator):

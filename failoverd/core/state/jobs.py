@@ -40,9 +40,15 @@ class TargetReport:
     sentence: str = ""
     paused: bool = False
     """Whether the proxy is holding its clients, because failoverd or an operator has paused it."""
+    limited_to: frozenset[NodeName] = frozenset()
+    """The only nodes that the target can point at, if it cannot leave its site."""
 
     def leads_to(self, primary: NodeName | None) -> bool:
-        return self.look.ok and primary is not None and self.points_at == frozenset({primary})
+        """Return whether the target points at the primary, or at no node if it cannot."""
+        if not self.look.ok or primary is None:
+            return False
+        is_idle = self.limited_to and primary not in self.limited_to
+        return self.points_at == frozenset(() if is_idle else {primary})
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +102,7 @@ class Scheduled:
     home: NodeName | None = None
     """For a drill, the original primary, to which the drill switches back."""
     lose_slots: bool = False
+    site: str = ""
 
 
 class Job(enum.StrEnum):

@@ -77,6 +77,13 @@ class Incident:
     lose_slots: bool = False
     """Whether a switchover may lose logical slots despite `logical_slots: keep`."""
     slot_copies: tuple[SlotCopy, ...] = ()
+    is_site_confirmed: bool = False
+    """Whether an operator has confirmed the fence of a primary that has a site."""
+
+    @property
+    def is_commanded(self) -> bool:
+        """Whether an operator has asked for this failover, which may then leave the site."""
+        return self.trigger is not Trigger.AUTOMATIC or self.is_site_confirmed
 
     def with_slot_copy(self, copy: SlotCopy) -> Incident:
         others = (other for other in self.slot_copies if other.node != copy.node)

@@ -42,7 +42,8 @@ async def rehearse_redirect(
     steps: list[Awaitable[Problems]] = []
     match target:
         case VirtualIp():
-            steps = [_virtual_ip_problems_on(node, target, attempt) for node in nodes]
+            holders = filter(target.can_be_on, nodes)
+            steps = [_virtual_ip_problems_on(node, target, attempt) for node in holders]
         case DnsName():
             steps = [_update_permission(target), _lagging_name_servers(target)]
             steps += [_address_problems(node, target.addresses, context) for node in nodes]

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from failoverd.config import models as section
 from failoverd.core.facts.cluster import NodeName, Outcome
@@ -37,6 +37,11 @@ class VirtualIp(RedirectTarget):
     """An IP address that is assigned only to the primary's host."""
 
     config: section.VirtualIp
+    limited_to: frozenset[NodeName] = frozenset()
+    """The nodes of the address's site, if it has one. No other node is given the address."""
+
+    def can_be_on(self, node: NodeName | None) -> bool:
+        return not self.limited_to or node in self.limited_to
 
     async def look(self, attempt: RedirectAttempt) -> TargetReport:
         began = attempt.context.monotonic()
@@ -44,7 +49,7 @@ class VirtualIp(RedirectTarget):
         holders = {node for node, answer in answers.items() if _has_address(answer)}
         unannounced = {node for node in holders if answers[node].field("announced") == "no"}
         responded = [node for node, answer in answers.items() if answer.done]
-        if not responded:
+        if not responded and self.can_be_on(attempt.context.memory.primary):
             raise RedirectFailed("could not check any host for the virtual IP")
         failures = [
             f"{node} ({_failure_text(answer)})"
@@ -57,12 +62,16 @@ class VirtualIp(RedirectTarget):
         )
         names = " and ".join(sorted(holders)) or "no host"
         sentence = f"{self.config.address} is on {names}{pending}{unknown}"
-        return attempt.seen(began, frozenset(holders - unannounced), sentence)
+        is_idle = not self.can_be_on(attempt.context.memory.primary)
+        report = attempt.seen(
+            began, frozenset(holders if is_idle else holders - unannounced), sentence
+        )
+        return replace(report, limited_to=self.limited_to)
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
         primary = effect.primary
         answers = await self._probe_all_hosts(attempt)
-        if not answers[primary].done:
+        if self.can_be_on(primary) and not answers[primary].done:
             raise RedirectFailed(
                 f"cannot add the virtual IP to {primary}: {_failure_text(answers[primary])}"
             )
@@ -80,6 +89,8 @@ class VirtualIp(RedirectTarget):
                 raise RedirectFailed(
                     f"could not remove the virtual IP from {node}: {_failure_text(removed)}"
                 )
+        if not self.can_be_on(primary):
+            return ""
         fresh = await self._call(primary, attempt, mode="look") if unknown else answers[primary]
         action, ask = attempt.of_an_act(effect.epoch, fresh), "yes" if unknown else "no"
         added = await self._call(primary, attempt, mode="add", ask=ask, **action)
@@ -101,7 +112,7 @@ class VirtualIp(RedirectTarget):
         return await self._call(node, attempt, mode="look", port=port)
 
     async def _probe_all_hosts(self, attempt: RedirectAttempt) -> Mapping[NodeName, HostAnswer]:
-        nodes = sorted(attempt.context.nodes)
+        nodes = sorted(filter(self.can_be_on, attempt.context.nodes))
         answers = await asyncio.gather(*(self._call(node, attempt, mode="look") for node in nodes))
         return dict(zip(nodes, answers, strict=True))
 

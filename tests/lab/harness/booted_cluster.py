@@ -124,6 +124,9 @@ class Site:
     monitor_kind: ClassVar[type[PoweredMonitor]] = PoweredMonitor
     monitor_unit: ClassVar[str] = "failoverd"
     """The systemd unit that the failover manager runs on the monitor."""
+    server_kind: ClassVar[type[PoweredServer]] = DebianServer
+    places: Mapping[str, str] = {}
+    """The site of each host, if they are in several."""
     application: Client
     second_client: Client
 

@@ -7,10 +7,14 @@ are dropped by the receiving host's filter, so the sender sees only a bad networ
 from __future__ import annotations
 
 import contextlib
+import subprocess
+import tempfile
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 
 from tests.lab.harness.host import Host, start_init, stop_init
 from tests.lab.harness.machine import run
+from tests.support.waiting import wait_until
 
 PREFIX_LENGTH = 24
 NETWORK = "192.0.2.0/24"
@@ -24,6 +28,8 @@ class Network:
     def __init__(self) -> None:
         self._init = start_init({"root": None}, ["--net"])
         self._hosts: list[Host] = []
+        self._bridges: dict[str, str] = {}
+        self._relays = contextlib.ExitStack()
         self._ip(
             "link add br0 type bridge stp_state 0 forward_delay 0",
             "link set br0 addrgenmode none",
@@ -34,12 +40,43 @@ class Network:
         enter = ["nsenter", "--target", str(self._init.pid), "--net", "--"]
         run([*enter, "ip", "-batch", "-"], input="\n".join(commands) + "\n")
 
+    def add_remote_site(self, site: str, host_names: Sequence[str], round_trip_ms: int) -> None:
+        """Put these hosts behind a delayed link. Call this before they are connected."""
+        bridge, near, far = f"br-{site}", f"near-{site}", f"far-{site}"
+        commands = [f"link add {bridge} type bridge stp_state 0", f"link set {bridge} up"]
+        for tap, master in ((near, "br0"), (far, bridge)):
+            commands += [f"tuntap add {tap} mode tap", f"link set {tap} master {master} up"]
+        self._ip(*commands)
+        hub = Path(self._relays.enter_context(tempfile.TemporaryDirectory())) / "hub"
+        self._relay("vde_switch", "--hub", "--tap", far, "--sock", str(hub))
+        wait_until((hub / "ctl").exists, 30, "the hub listens")
+        self._relay("wirefilter", "-v", f"{hub}:tap://{near}", "-d", str(round_trip_ms // 2))
+        self._bridges |= dict.fromkeys(host_names, bridge)
+
+    def _relay(self, *command: str) -> None:
+        """Start a program that ends with its standard input, and so with this process."""
+        enter = ["nsenter", "--target", str(self._init.pid), "--net", "--"]
+        quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+        relay = subprocess.Popen([*enter, *command], stdin=subprocess.PIPE, **quiet)
+        self._relays.callback(self._relays.enter_context(relay).kill)
+
+    @contextlib.contextmanager
+    def site_cut_off(self, site: str) -> Iterator[None]:
+        self._ip(f"link set near-{site} nomaster")
+        try:
+            yield
+        finally:
+            self._ip(f"link set near-{site} master br0")
+
+    def _bridge(self, host: Host) -> str:
+        return self._bridges.get(host.name, "br0")
+
     def connect(self, host: Host) -> None:
         """Give the host its address, and a cable to the bridge."""
         self._ip(
             f"link add {_cable(host)} type veth peer name eth0 address {_mac(host)}"
             f" netns {host.init_pid}",
-            f"link set {_cable(host)} master br0 addrgenmode none",
+            f"link set {_cable(host)} master {self._bridge(host)} addrgenmode none",
             f"link set {_cable(host)} up",
         )
         commands = (
@@ -147,7 +184,7 @@ class Network:
         try:
             yield
         finally:
-            self._ip(*(f"link set {_cable(host)} master br0" for host in hosts))
+            self._ip(*(f"link set {_cable(host)} master {self._bridge(host)}" for host in hosts))
 
     def dropped(self, target: Host) -> int:
         """Return how many packets to `target` the current rules have dropped."""
@@ -164,6 +201,7 @@ class Network:
             host.run_in_network(["nft", "flush", "chain", "inet", "lab", "input"])
 
     def stop(self) -> None:
+        self._relays.close()
         stop_init(self._init)
 
 

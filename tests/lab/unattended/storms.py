@@ -9,8 +9,8 @@ from __future__ import annotations
 import enum
 import itertools
 import random
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 STORM_S = 60
 FAULTS_PER_STORM = 6
@@ -75,6 +75,26 @@ def schedule(seed: int, standbys: int) -> list[Fault]:
         end_s = min(round(start_s + duration_s, 1), STORM_S)
         faults.append(Fault(kind, generator.choice(targets[kind]), start_s, end_s))
     return sorted(faults, key=lambda fault: fault.start_s)
+
+
+def by_site(faults: Sequence[Fault], sites: Mapping[str, str]) -> list[Fault]:
+    """Extend each power loss, isolation and link cut from its hosts to their whole sites."""
+
+    def beside(role: str) -> list[str]:
+        return [other for other in sites if sites[other] == sites[role]]
+
+    extended = []
+    for fault in faults:
+        first = beside(fault.hosts[0])
+        kind, targets = fault.kind, [fault.hosts]
+        if kind is Kind.POWER_LOSS:
+            targets = [(role,) for role in first]
+        elif kind is Kind.ISOLATION and len(first) > 1:
+            kind, targets = Kind.LINK_CUT, itertools.product(first, sorted(sites.keys() - first))
+        elif kind is Kind.LINK_CUT and fault.hosts[1] not in first:
+            targets = itertools.product(first, beside(fault.hosts[1]))
+        extended += [replace(fault, kind=kind, hosts=hosts) for hosts in targets]
+    return extended
 
 
 def moments(faults: Sequence[Fault]) -> list[float]:

@@ -19,6 +19,7 @@ from tests.sim.faults.keepers import KEEPERS, LOST_WAL
 from tests.sim.faults.leases import LEASES
 from tests.sim.faults.links import LINKS
 from tests.sim.faults.operators import MANUAL_CHANGES, ORDERS, OTHERS, SCRIPTED_ONLY
+from tests.sim.faults.sites import SITES
 from tests.sim.faults.targets import TARGETS
 from tests.sim.faults.watchers import RESTORES, WATCHERS
 from tests.sim.model.postgres import Host
@@ -28,6 +29,7 @@ HANDLERS: dict[str, Injector] = {
     **SERVERS, **LINKS, **DAEMONS, **MANUAL_CHANGES, **OTHERS, **SCRIPTED_ONLY, **TARGETS,
     **LEASES, **FOLLOWERS,
     **STORAGE, **BOOTS, **SCRIPTED_BOOTS, **WATCHERS, **RESTORES, **KEEPERS, **LOST_WAL,
+    **SITES,
 }  # fmt: skip
 TROUBLE_BEGINS, TROUBLE_ENDS = 4.0, 40.0
 DEADLY = (
@@ -184,6 +186,23 @@ def draw_keeper_faults(rng: random.Random, others: tuple[Fault, ...]) -> tuple[F
     return tuple(sorted((f for f in faults if f.at + f.lasts < 60.0), key=lambda f: f.at))
 
 
+def draw_site_faults(rng: random.Random, others: tuple[Fault, ...]) -> tuple[Fault, ...]:
+    """Let one standby fall behind, fail a site or the primary, and add some of `others`."""
+    at, lasts = rng.uniform(9.0, 16.0), rng.choice((4.0, 16.0, 24.0)) * rng.uniform(0.8, 1.2)
+    kind = rng.choice(("site loses power", "site cut off", "power loss", "disk lost", "crash"))
+    whom = rng.choice(("writer", "writer", _whom(rng))) if kind in SITES else "writer"
+    faults = [Fault(at, kind, whom, lasts, rng.randrange(60))]
+    faults += [Fault(at + rng.uniform(5.0, 12.0), "site confirmed")] * rng.randrange(2)
+    if rng.random() < 0.6:
+        behind_s = rng.uniform(0.3, 3.0)
+        faults.append(Fault(at - behind_s, "one link", "writer", behind_s + 0.5, rng.randrange(60)))
+    for _ in range(rng.choice((0, 0, 1, 2))):
+        kind, when = rng.choice(tuple(SITES)), at + rng.uniform(-4.0, 16.0)
+        faults.append(Fault(when, kind, _whom(rng), _duration(rng), rng.randrange(60)))
+    faults += [f for f in others if rng.random() < 0.3]
+    return tuple(sorted((f for f in faults if f.at + f.lasts < 57.0), key=lambda f: f.at))
+
+
 def over_at(faults: tuple[Fault, ...], latest: float = TROUBLE_ENDS) -> float:
     """Return when the fault period ends: a few seconds after the last fault does."""
     ends = [f.at + f.lasts for f in faults]
@@ -248,6 +267,7 @@ __all__ = [
     "draw_keeper_faults",
     "draw_lease_faults",
     "draw_outages",
+    "draw_site_faults",
     "draw_watcher_faults",
     "inject",
     "over_at",

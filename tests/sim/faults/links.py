@@ -9,7 +9,7 @@ from tests.sim.model.postgres import Host
 from tests.sim.model.world import APPLICATIONS
 
 
-def _cut(s: Stage, links: list[tuple[str, str]]) -> Callable[[], None]:
+def cut(s: Stage, links: list[tuple[str, str]]) -> Callable[[], None]:
     new = [link for link in links if link not in s.world.cut]
     s.world.cut.update(new)
 
@@ -28,12 +28,12 @@ def _daemons(s: Stage, f: Fault) -> list[str]:
 
 def _cut_from_daemon(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     links = [(d, host.name) for d in _daemons(s, f)] + [(host.name, d) for d in _daemons(s, f)]
-    return _cut(s, links)
+    return cut(s, links)
 
 
 def _one_way(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     to = f.number % 2 == 0
-    return _cut(s, [(d, host.name) if to else (host.name, d) for d in _daemons(s, f)])
+    return cut(s, [(d, host.name) if to else (host.name, d) for d in _daemons(s, f)])
 
 
 def _isolated(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
@@ -41,24 +41,24 @@ def _isolated(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     others = [n for n in s.world.hosts if n != host.name] + [d.name for d in s.daemons]
     if f.number % 2:
         others.append(APPLICATIONS)
-    return _cut(s, [pair for o in others for pair in ((o, host.name), (host.name, o))])
+    return cut(s, [pair for o in others for pair in ((o, host.name), (host.name, o))])
 
 
 def _cut_from_standbys(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     others = [n for n in s.world.hosts if n != host.name]
-    return _cut(s, [pair for o in others for pair in ((o, host.name), (host.name, o))])
+    return cut(s, [pair for o in others for pair in ((o, host.name), (host.name, o))])
 
 
 def _one_link(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     others = [n for n in s.world.hosts if n != host.name]
     other = others[f.number % len(others)]
     links = [(host.name, other), (other, host.name)]
-    return _cut(s, links[: 1 + f.number % 2])
+    return cut(s, links[: 1 + f.number % 2])
 
 
 def _we_are_cut_off(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     me = s.daemons[f.number % len(s.daemons)].name
-    return _cut(s, [pair for n in s.world.hosts for pair in ((me, n), (n, me))])
+    return cut(s, [pair for n in s.world.hosts for pair in ((me, n), (n, me))])
 
 
 def _slow(s: Stage, f: Fault, host: Host) -> Callable[[], None]:

@@ -75,12 +75,12 @@ def _order(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
         s.world.hands = True
     refused = d.submit(command)
     if f.whom == "vouch" and refused is None:
-        _vouched_for(s.world.hosts[primary])
+        vouched_for(s.world.hosts[primary])
     s.world.log("operator", f"{f.whom} on {d.name}: {refused or 'accepted'}")
     return (lambda: _resume(s)) if f.whom == "pause" else None
 
 
-def _vouched_for(host: Host) -> None:
+def vouched_for(host: Host) -> None:
     """Record that an operator has confirmed this node's fence.
 
     Unless its start gate is closed, the operator and not failoverd must then keep the node from
@@ -176,7 +176,7 @@ def _blocked_vouch(s: Stage, f: Fault, host: Host) -> None:
         if primary is None or not isinstance(d.machine.state, Blocked):
             continue
         s.world.power_off(s.world.hosts[primary])
-        _vouched_for(s.world.hosts[primary])
+        vouched_for(s.world.hosts[primary])
         refused = d.submit(OperatorVouches("operator", primary, "I turned it off"))
         s.world.log("operator", f"turns {primary} off and vouches: {refused or 'accepted'}")
 

@@ -34,6 +34,10 @@ def fits(world: World, server: Server, effect: Promote, d: Daemon, stood: Stood)
         return f"{server.name} is asked to promote, and its settings would stop it"
     if server.system != d.machine.memory.system_identifier:
         return f"{server.name} of another cluster is asked to promote"
+    incident = d.machine.incident
+    is_automatic = incident is not None and not incident.is_commanded and not d.policy.leaves_site
+    if is_automatic and d.policy.site_of(server.name) != d.policy.site_of(primary):
+        return f"{server.name} is in another site, and is asked to promote without a command"
     return _elsewhere(world, server, d) or _further(world, server, effect, d)
 
 
@@ -69,7 +73,11 @@ def _further(world: World, server: Server, effect: Promote, d: Daemon) -> str | 
         fit = other.timeline == server.timeline and other.recovery
         able = not d.policy.nodes[name].never and name not in d.machine.promotion_requested
         # A standby with lower settings cannot be promoted, so its WAL must be salvaged.
-        holds = lsn(len(server.wal)) if other.connections < needed else effect.position
+        is_remote = d.policy.site_of(name) != d.policy.site_of(primary)
+        is_salvaged = other.connections < needed or is_remote
+        holds = lsn(len(server.wal)) if is_salvaged else effect.position
+        may_leave = d.policy.leaves_site or (incident is not None and incident.is_commanded)
+        able = able and (may_leave or not is_remote)
         if fit and able and frozen.position > holds:
             return f"{server.name} is asked to promote, and {name} holds more"
     return None

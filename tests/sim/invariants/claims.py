@@ -98,7 +98,9 @@ class ClaimChecks:
     ) -> None:
         """Check the reported minimum outage against the gap between the two primaries' commits."""
         commits, least = self.world.acknowledged, report["outage_min_s"]
-        was_blind = self.blind_at.get((d.name, old), -1e9) > self.records[d.name][0][0] - 5.0
+        # The outage may have begun with an earlier attempt, which was undone.
+        began_at = min(self.records[d.name][0][0], self.world.now - (least or 0.0))
+        was_blind = self.blind_at.get((d.name, old), -1e9) > began_at - 5.0
         if least is None or (was_blind and report["diagnosis"] not in UNSEEN):
             return  # The daemon cannot know when, during a partition, the primary really failed.
         until = self.world.now

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from failoverd.core.facts.cluster import NodeName, Outcome
-from failoverd.core.facts.keeper import KeeperState
+from failoverd.core.facts.keeper import KEEPER, KeeperState
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.states import Promoting, Suspect, Watching
 from failoverd.daemon.journaled_machine import StepDone
@@ -19,6 +19,13 @@ RECONNECT_S = 6.5
 """How long a receiver that the setting names may take to replace a dead connection."""
 ADAPT_S = 12.0
 """How long commits may wait if the daemon must first change the setting."""
+
+
+def _counts(policy: Policy, receiver: NodeName, primary: Server) -> bool:
+    """Return whether `synchronous_from` lets a standby or the keeper acknowledge commits."""
+    site = policy.site_of(receiver) if receiver in policy.nodes else policy.own_site
+    is_local = policy.synchronous_from_other_site and site == policy.site_of(primary.name)
+    return receiver != primary.name and not is_local
 
 
 class ReceiverChecks:
@@ -62,10 +69,11 @@ class ReceiverChecks:
             return
         self.guaranteed.add(commit.number)
         position, keeper = server.wal.index(commit.number), self.world.keeper
-        others = (other.wal for other in self.world.servers() if other is not server)
+        policy = self.daemons[0].policy
+        others = (o.wal for o in self.world.servers() if _counts(policy, o.name, server))
         if any(wal[position : position + 1] == [commit.number] for wal in others):
             return
-        directory = None if keeper is None else keeper.directory
+        directory = keeper.directory if keeper and _counts(policy, KEEPER, server) else None
         if directory is not None and not self._standby_positions(server):
             return  # Without a standby, the keeper's WAL is of no use.
         if directory is None or not directory.holds(position, commit.number):
@@ -142,6 +150,7 @@ class ReceiverChecks:
         if self._lasted("named", number, holds=is_enough) > RECONNECT_S:
             self.fail(f"commits on {server.name} wait, although {named} could acknowledge them")
         is_strict = policy.synchronous_strict and not (d.alive and d.machine.relaxed)
+        working = [name for name in working if _counts(policy, name, server)]
         is_enough = len(working) >= policy.synchronous_count or not is_strict
         can_adapt = is_followed and self._can_change_setting(d, server)
         if self._lasted("adapts", number, holds=is_enough and can_adapt) > ADAPT_S:
@@ -203,6 +212,8 @@ def unprotected(world: World, d: Daemon) -> str | None:
             return "strict is still relaxed"
         if unset := [server.name for server in (primary, *standbys) if server.sync is None]:
             return f"commits on {unset} would not wait"
+    promotable = [server for server in promotable if _counts(policy, server.name, primary)]
+    keeper = keeper if _counts(policy, KEEPER, primary) else None
     if len(promotable) + (keeper is not None) < policy.synchronous_count or not promotable:
         return None
     if promise is None or not promise.in_force or promise.void or primary.sync is None:

@@ -26,6 +26,7 @@ from tests.sim.faults.catalog import (
     draw_keeper_faults,
     draw_lease_faults,
     draw_outages,
+    draw_site_faults,
     draw_watcher_faults,
 )
 from tests.sim.model.postgres import SyncNames
@@ -108,6 +109,8 @@ RECOVERY_SEEDS = 1_000_000
 """Seeds from this one on add start gates, restarts and power cuts."""
 KEEPER_SEEDS = 2_000_000
 """Seeds from this one on add the keeper, `synchronous: strict`, or both."""
+SITE_SEEDS = 3_000_000
+"""Seeds from this one on put the nodes of a cluster from `failoverd setup` into sites."""
 
 
 def setup_policy(names: tuple[NodeName, ...]) -> Policy:
@@ -128,9 +131,40 @@ def setup_policy(names: tuple[NodeName, ...]) -> Policy:
 
 def plan_of(seed: int) -> Plan:
     plan = _basic_plan(seed)
+    if seed >= SITE_SEEDS:
+        return _with_sites(plan, random.Random(seed * 41 + 23))
     if seed >= KEEPER_SEEDS:
         return _with_receivers(plan, random.Random(seed * 37 + 19))
     return plan if seed < RECOVERY_SEEDS else _with_recovery(plan, random.Random(seed * 31 + 17))
+
+
+def site_policy(sites: tuple[str, ...], own_site: str, **changes: object) -> Policy:
+    policy = setup_policy(NAMES[: len(sites)])
+    nodes = zip(policy.nodes.items(), sites, strict=True)
+    in_sites = {name: replace(node, site=site) for (name, node), site in nodes}
+    return replace(policy, nodes=in_sites, own_site=own_site, **changes)  # type: ignore[arg-type]
+
+
+def _with_sites(plan: Plan, rng: random.Random) -> Plan:
+    sites = rng.choice(
+        (("east", "east", "west"),) * 3 + (("east", "west", "west"), ("east", "west"))
+    )
+    mode = rng.choice(("unmanaged", "managed", "strict"))
+    is_managed = mode != "unmanaged"
+    policy = site_policy(
+        sites,
+        rng.choice(("east", "west", "north", "north")),
+        leaves_site=rng.random() < 0.6,
+        synchronous_managed=is_managed,
+        synchronous_strict=mode == "strict",
+        synchronous_from_other_site=is_managed and rng.random() < 0.6,
+        keeper=is_managed and rng.random() < 0.4,
+    )
+    return Plan(
+        plan.seed, draw_site_faults(rng, plan.faults), policy, None, ("",) * len(sites), 1,
+        rebuilds=False, foreign=False, rate_s=0.25, gates=("attached",) * len(sites),
+        trouble_ends=60.0,
+    )  # fmt: skip
 
 
 def _with_receivers(plan: Plan, rng: random.Random) -> Plan:

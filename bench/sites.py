@@ -1,0 +1,57 @@
+"""Measure what a remote standby adds to a local failover after a crash. Requires root.
+
+python -m bench.sites [--trials 7]
+
+Fails if the outage is more than 1.5 times as long with a standby that is 40 ms away.
+"""
+
+from __future__ import annotations
+
+import argparse
+import statistics
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.sites import EAST, WEST, in_sites
+
+LIMIT = 1.5
+LAYOUTS = {"two local nodes": (EAST, EAST), "and a remote standby": (EAST, EAST, WEST)}
+
+
+def crash(cluster: FailoverdSite) -> float:
+    """Return the time between the application's commits on the old and on the new primary."""
+    old, since = cluster.primary, time.time()
+    time.sleep(2)
+    cluster.kill_postmasters(old)
+    time.sleep(3)  # Polling would take CPU time from the failover.
+    cluster.wait_until_protected()
+    assert cluster.places[cluster.primary.name] == EAST
+    commits = cluster.application.commits_since(since)
+    last = max(commit.at for commit in commits if commit.node == old.name)
+    return min(commit.at for commit in commits if commit.node != old.name) - last
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--trials", type=int, default=7)
+    trials, medians = parser.parse_args().trials, []
+    settings = {"failover": {"cooldown": "1ms", "max_per_day": 100}, "rejoin_delay": "1s"}
+    for name, sites in LAYOUTS.items():
+        with (
+            tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
+            Lab.start(Path(directory)) as lab,
+        ):
+            cluster = in_sites(lab, sites, EAST, settings)
+            outages = sorted(crash(cluster) for _ in range(trials))
+        medians.append(statistics.median(outages))
+        print(f"{name}: {medians[-1]:.2f} s ({outages[0]:.2f} to {outages[-1]:.2f})", flush=True)
+    print(f"ratio of the medians: {medians[1] / medians[0]:.2f}")
+    sys.exit(int(medians[1] > LIMIT * medians[0]))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,102 @@
+"""Predict what the loss of each site would mean."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
+from failoverd.core.facts.cluster import NodeName, Now
+from failoverd.core.facts.keeper import is_keeper
+from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
+from failoverd.core.failover.election import Election
+from failoverd.core.failover.operator_commands import ANY_LOSS_BYTES
+from failoverd.core.failover.preconditions import blocking_rules, new_incident, trial_election
+from failoverd.core.failover.sync_setting import is_strict
+from failoverd.core.policy import Policy
+from failoverd.core.reconcile.dead_man import why_no_proof
+from failoverd.core.state.events import Trigger
+from failoverd.core.state.machine import Machine
+from failoverd.text import size, they
+
+
+@dataclass(frozen=True, slots=True)
+class SiteLoss:
+    site: str
+    outcome: str
+    is_survived: bool
+    """Whether writes would go on without an operator."""
+    also_lost: tuple[str, ...]
+    """The redirect targets in the site, and failoverd if it runs there."""
+
+    @property
+    def sentence(self) -> str:
+        also = f" {they(self.also_lost, 'would', 'would')} be lost too." if self.also_lost else ""
+        return f"If site {self.site} were lost, {self.outcome}.{also}"
+
+
+def site_losses(machine: Machine, now: Now, policy: Policy) -> tuple[SiteLoss, ...]:
+    """Return a prediction for each site, or none without sites or without a working primary."""
+    primary = machine.memory.primary
+    if not policy.site_of(primary) or machine.in_procedure or machine.diagnosis not in FINE:
+        return ()
+    losses: list[SiteLoss] = []
+    for site in sorted({policy.own_site, *(node.site for node in policy.nodes.values())} - {""}):
+        if site == policy.site_of(primary):
+            outcome, is_survived = _without_primary(machine, site, now, policy)
+        else:
+            outcome, is_survived = _with_primary(machine, site, policy)
+        also = [str(name) for name, target in sorted(policy.targets.items()) if target.site == site]
+        also += ["failoverd"] if site == policy.own_site else []
+        losses.append(SiteLoss(site, outcome, is_survived, tuple(also)))
+    return tuple(losses)
+
+
+def _witnesses(machine: Machine) -> frozenset[NodeName]:
+    return frozenset() if machine.dead_man is None else machine.dead_man.standbys
+
+
+def _with_primary(machine: Machine, site: str, policy: Policy) -> tuple[str, bool]:
+    primary, lost = machine.primary_report, policy.nodes_in(site)
+    has_daemon, witnesses = site != policy.own_site, _witnesses(machine)
+    if not has_daemon and witnesses and witnesses.issubset(lost):
+        return f"{primary.name} would be stopped by its dead-man switch", False
+    server = primary.server
+    required = None if server is None else parse_setting(server.synchronous_standby_names)
+    names = {machine.memory.name_on_primary(node).lower() for node in lost}
+    left = sum(
+        row.sync_state in {*SYNCHRONOUS, "potential"}
+        and row.application_name.lower() not in names
+        and (has_daemon or not is_keeper(row.application_name))
+        for row in (() if server is None else server.senders)
+    )
+    adapts = has_daemon and policy.synchronous_managed and not is_strict(machine, policy)
+    if required is not None and left < required.count and not adapts:
+        return f"commits on {primary.name} would wait", False
+    return f"{primary.name} would continue", True
+
+
+def _without_primary(machine: Machine, site: str, now: Now, policy: Policy) -> tuple[str, bool]:
+    if site == policy.own_site:
+        return "no standby would take over", False
+    lost = policy.nodes_in(site)
+    # A fence agent does not count, because it is lost with its site.
+    has_proof = not why_no_proof(machine, now, policy) and _witnesses(machine).isdisjoint(lost)
+    election = trial_election(None, machine, policy, disk_is_lost=True, also_lost=lost)
+    if election.candidate and has_proof and not any(blocking_rules(machine, now, policy)):
+        return f"{election.candidate} would take over, {_loss_text(election)}", True
+    command = new_incident(machine, Trigger.COMMAND, Diagnosis.UNREACHABLE)
+    for reason in ("", "the site is lost"):
+        incident = replace(command, accept_loss_bytes=ANY_LOSS_BYTES, overrule_synchronous=reason)
+        election = trial_election(incident, machine, policy, disk_is_lost=True, also_lost=lost)
+        if election.candidate is not None:
+            loss = _loss_text(election)
+            return f"{election.candidate} could take over on your command, {loss}", False
+    return "no standby could take over", False
+
+
+def _loss_text(election: Election) -> str:
+    loss = election.loss
+    if loss is not None and loss.synchronous_only:
+        return "with every synchronous commit"
+    behind = f" ({size(loss.lost_bytes)} of WAL now)" if loss and loss.lost_bytes else ""
+    return f"and the last commits could be lost{behind}"

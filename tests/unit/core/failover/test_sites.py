@@ -1,0 +1,157 @@
+"""A site decides which standby is promoted, and never how much is lost (rule 29)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.cli.status import status_screen
+from failoverd.core.facts.cluster import Lsn, Outcome, Timeline, WalEnd, WalLoss
+from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.failover.operator_commands import command_refusal
+from failoverd.core.failover.sync_setting import sync_setting
+from failoverd.core.reporting.advice import command_to_unblock
+from failoverd.core.state.effects import Promote, Rejoin, Salvage
+from failoverd.core.state.events import OperatorRebuilds, OperatorSwitchover, OperatorVouches
+from failoverd.core.state.jobs import Job
+from failoverd.core.state.results import NotSalvaged, Salvaged
+from failoverd.core.state.states import Blocked, Reverting
+from failoverd.observability.status_document import status_document
+from tests.support.builders import (
+    HERE,
+    PG1,
+    PG2,
+    PG3,
+    TRIO,
+    WORDS,
+    crashed,
+    cut_off,
+    gone,
+    healthy,
+    sender,
+    streaming,
+    watching,
+)
+
+
+def sites(*names, **changes):
+    nodes = zip(TRIO.nodes.items(), names or ("east", "east", "west"), strict=True)
+    return replace(TRIO, nodes={n: replace(node, site=s) for (n, node), s in nodes}, **changes)
+
+
+OTHER_SITE = {"synchronous_managed": True, "synchronous_from_other_site": True}
+SYNCHRONOUS = healthy(sync='ANY 1 ("pg3")', senders=(sender(PG2), sender(PG3, "quorum")))
+
+
+def copying_from_remote(policy):
+    """Return a daemon whose local candidate is behind, and cannot read the old primary's disk."""
+    daemon = crashed(policy).fenced().froze({PG2: HERE - 1000, PG3: HERE})
+    daemon.answered(Salvage, NotSalvaged(WORDS))
+    (salvage,) = daemon.asked(Salvage)
+    assert (salvage.candidate, salvage.source, salvage.received) == (PG2, PG3, Lsn(HERE))
+    return daemon
+
+
+@pytest.mark.parametrize("leaves_site", [False, True])
+def test_local_standby_is_promoted_with_the_wal_of_the_remote_one(leaves_site):
+    copied = Salvaged(WalLoss(0, True, ""), WORDS, WalEnd(Timeline(1), Lsn(HERE), Lsn(HERE - 50)))
+    daemon = copying_from_remote(sites(leaves_site=leaves_site)).answered(Salvage, copied)
+    assert daemon.asked(Promote)[0].candidate == PG2
+
+
+@pytest.mark.parametrize(("leaves_site", "promoted"), [(False, PG2), (True, PG3)])
+def test_remote_standby_wins_if_its_wal_cannot_be_copied_and_it_may(leaves_site, promoted):
+    daemon = copying_from_remote(sites(leaves_site=leaves_site))
+    assert daemon.answered(Salvage, NotSalvaged(WORDS)).asked(Promote)[0].candidate == promoted
+
+
+def test_local_standby_is_not_promoted_without_the_commits_of_the_remote_one():
+    daemon = watching(sites(**OTHER_SITE), primary=SYNCHRONOUS)
+    daemon.machine = replace(
+        copying_from_remote(daemon.policy).machine,
+        memory=replace(
+            crashed(daemon.policy).machine.memory, promise=daemon.machine.memory.promise
+        ),
+    )
+    assert isinstance(daemon.answered(Salvage, NotSalvaged(WORDS)).state, Reverting)
+
+
+def test_failover_does_not_leave_the_site_by_itself():
+    state = crashed(sites("east", "west", "west")).state
+    assert "pg2 is in site west, and failover.across_sites is manual" in getattr(state, "why", "")
+
+
+@pytest.mark.parametrize(
+    ("strict", "available", "expected"),
+    [
+        (False, [PG2, PG3], 'ANY 1 ("pg3")'),
+        (False, [PG2], 'ANY 1 ("pg2")'),
+        (True, [PG2, KEEPER], 'ANY 1 ("pg3")'),
+    ],
+)
+def test_only_managed_falls_back_to_the_primarys_site(strict, available, expected):
+    policy = sites(**OTHER_SITE, synchronous_strict=strict, own_site="east")
+    assert sync_setting(watching(policy).machine, policy, PG1, available) == expected
+
+
+def lost_east():
+    daemon = watching(sites(**OTHER_SITE), primary=SYNCHRONOUS)
+    for _ in range(6):
+        daemon.sees(gone(), gone(), cut_off(reach=Outcome.TIMED_OUT))
+    assert isinstance(daemon.state, Blocked)
+    return daemon
+
+
+def test_one_command_confirms_every_node_of_a_lost_site():
+    daemon = lost_east()
+    command = command_to_unblock(daemon.machine, daemon.policy)
+    assert command == "failoverd confirm-fenced --site east --reason 'site east is off'"
+    daemon.told(OperatorVouches("root", "", "it is off", site="east")).wakes(0.01)
+    daemon.froze({PG3: HERE})
+    assert daemon.asked(Salvage)[0].candidate == PG3
+    assert daemon.machine.jobs[PG2].job is Job.OWED_GUARD
+
+
+@pytest.mark.parametrize(
+    ("site", "refusal"),
+    [("east", "site east is not off: pg2 responds"), ("south", "there is no node in site 'south'")],
+)
+def test_site_that_responds_or_is_unknown_is_not_confirmed(site, refusal):
+    daemon = lost_east().sees(gone(), cut_off(), cut_off())
+    command = OperatorVouches("root", "", "it is off", site=site)
+    assert command_refusal(daemon.machine, command, daemon.policy).startswith(refusal)
+
+
+def test_switchover_to_a_site_promotes_a_standby_there():
+    daemon = watching(sites(can_rejoin=True)).told(OperatorSwitchover("root", site="west"))
+    assert daemon.machine.incident.wanted == PG3
+
+
+@pytest.mark.parametrize(("names", "source"), [(("east", "west", "west"), PG2), ((), None)])
+def test_rebuild_copies_within_the_site_if_it_can(names, source):
+    daemon = watching(sites(*names, can_rejoin=True)).told(OperatorRebuilds("root", PG3))
+    assert daemon.asked(Rejoin)[0].rebuild.source == source
+
+
+@pytest.mark.parametrize(
+    ("changes", "line"),
+    [
+        ({}, "If site east were lost, pg3 could take over on your command, with every synchronous"),
+        ({}, "If site west were lost, pg1 would continue.\n"),
+        ({"synchronous_strict": True}, "If site west were lost, commits on pg1 would wait."),
+        ({"own_site": "west"}, "commits on pg1 would wait. failoverd would be lost too."),
+        ({"own_site": "east"}, "If site east were lost, no standby would take over. failoverd"),
+    ],
+)
+def test_status_says_what_the_loss_of_each_site_would_mean(changes, line):
+    daemon = watching(sites(**OTHER_SITE, **changes), primary=SYNCHRONOUS)
+    status = status_document("main", daemon.machine, daemon.now, daemon.policy)
+    assert line in f"{status_screen(status)}\n"
+
+
+def test_fallback_to_the_primarys_site_degrades_the_verdict():
+    local = healthy(sync='ANY 1 ("pg2")', senders=(sender(PG2, "quorum"),))
+    daemon = watching(sites(**OTHER_SITE), primary=local).sees(local, streaming(), gone())
+    status = status_document("main", daemon.machine, daemon.now, daemon.policy)
+    assert "Commits do not wait for another site." in status["headline"][0]
