@@ -55,7 +55,7 @@ def copying_from_remote(policy):
 
 @pytest.mark.parametrize("leaves_site", [False, True])
 def test_local_standby_is_promoted_with_the_wal_of_the_remote_one(leaves_site):
-    copied = Salvaged(WalLoss(0, True, ""), WORDS, WalEnd(Timeline(1), Lsn(HERE), Lsn(HERE - 50)))
+    copied = Salvaged(WalLoss(0, True, ""), WORDS, WalEnd(Timeline(1), Lsn(HERE - 50), Lsn(HERE)))
     daemon = copying_from_remote(sites(leaves_site=leaves_site)).answered(Salvage, copied)
     assert daemon.asked(Promote)[0].candidate == PG2
 
