@@ -50,7 +50,7 @@ def test_local_standby_takes_over_with_the_wal_of_a_remote_one(lab):
     cluster.wait_until_recovered()
     assert cluster.primary is pg2
     cluster.assert_nothing_lost()
-    assert "copied from pg3" in cluster.monitor.failoverd("report").stdout
+    assert any("copied from pg3" in record["event"] for record in cluster.log_records())
 
 
 def test_primary_without_local_standby_is_restarted_unless_it_may_leave_its_site(lab):
