@@ -91,6 +91,20 @@ say_free_space() {
 	done
 }
 
+# Report where the WAL in pg_wal begins. Names sort by timeline first, so compare them all.
+say_oldest_wal() {
+	is_number "$WAL_SEGMENT" || return 0
+	oldest=''
+	set +f
+	for segment in "$DATA"/pg_wal/????????????????????????; do
+		segment=${segment#"$DATA"/pg_wal/????????}
+		case $segment in *[!0-9A-F]*) continue ;; esac
+		[ -n "$oldest" ] && [ "$((0x$segment))" -ge "$((0x$oldest))" ] || oldest=$segment
+	done
+	set -f
+	[ -z "$oldest" ] || printf 'oldest_wal=%s/%X\n' "${oldest%????????}" "$((0x${oldest#????????} * WAL_SEGMENT))"
+}
+
 verb_status() {
 	find_data_dir
 	scan

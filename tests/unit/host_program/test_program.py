@@ -157,6 +157,16 @@ def test_trimmed_program_defines_every_function_its_verb_calls():
         subprocess.run(["sh", "-n"], input=sent.encode(), check=True)
 
 
+def test_every_called_function_exists():
+    """The shell reports a missing function only on standard error, and then continues."""
+    code = re.sub(r"(?m)^\t*#.*|\\\n", "", source())
+    command = r"(?m)(?:^\t+|(?:&&|\|\||[!{;]|\bthen|\bdo|\belse|\bif) |\$\()([a-z]+_\w+)(?=[ ;]|$)"
+    # A name in SQL can look like a call, but does not begin with one of these verbs.
+    words = ("check", "find", "keep", "make", "print", "read", "run", "say", "take", "write")
+    called = {name for name in re.findall(command, code) if name.partition("_")[0] in words}
+    assert called - defined(source()) == set()
+
+
 def test_probe_verbs_send_small_part_of_program():
     assert len(source_for("status")) < len(source()) / 6
     assert len(source_for("reach")) < len(source()) / 15
