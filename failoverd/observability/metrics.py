@@ -195,7 +195,7 @@ class ClusterMetrics:
     @property
     def verdict(self) -> ClusterVerdict:
         """The verdict as of the latest step."""
-        failed = [(check.name, check.node) for check in self.checks if check.failed]
+        failed = [(c.name, c.node, c.verdict) for c in self.checks if c.in_verdict]
         known = failed if self.has_current_checks() else None
         if self._verdict is None or self._verdict[0] != known:
             verdict = judge(self.machine, self.now, self.policy, self.ongoing, self.preview, known)

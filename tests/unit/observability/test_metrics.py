@@ -21,6 +21,7 @@ from prometheus_client.utils import floatToGoString
 
 from failoverd.core.facts.cluster import NodeName, Outcome, TargetName, WallTime
 from failoverd.core.policy import NodePolicy, TargetPolicy
+from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.state.events import OperatorMaintains, OperatorPause
 from failoverd.core.state.results import StillAlive
 from failoverd.core.state.states import name_of
@@ -205,6 +206,14 @@ def test_refused_reload_is_counted_but_keeps_last_success_time():
     assert samples[at, frozenset()] == 1234.0
     refused = frozenset({("outcome", "refused")})
     assert samples["failoverd_config_reloads_total", refused] == 1
+
+
+@pytest.mark.parametrize("verdict", [Verdict.FAIL, Verdict.WARN])
+def test_check_that_counts_as_a_problem_changes_the_verdict(verdict):
+    metrics = told(Story().all_well())
+    before = chosen(metrics, "failoverd_verdict", "level")
+    metrics.clusters["main"].checks = (Check(verdict, "", name="slots", node=PG2, is_problem=True),)
+    assert chosen(metrics, "failoverd_verdict", "level") != before
 
 
 def test_pause_clears_ready():
