@@ -36,6 +36,9 @@ def set_on_nodes(
             previews = _previews(servers, status, changes, away)
             if primary in away:
                 fail(f"refused: the primary {primary} cannot be changed: {away[primary]}")
+            known = {name for server in previews.values() for name in (*server.old, *server.new)}
+            if unknown := [c.name for c in changes if c.name not in known and "." not in c.name]:
+                fail(f"refused: there is no setting {listed(unknown)}")
             if reason := why_no_restart_order(previews, primary, changes):
                 fail(f"refused: {reason}.")
             is_lowered = any(
@@ -149,10 +152,12 @@ def _print_plan(
     primary: str,
     changes: Sequence[Change],
 ) -> None:
+    settings, nodes_by_text = previews[primary].running, dict[str, list[str]]()
     for node, server in previews.items():
-        click.echo(f"{node}:" if server.running else f"{node} (not running):")
-        for change in changes:
-            setting = previews[primary].running.get(change.name, Running())
-            click.echo(f"  {server.describe(change, setting)}")
+        lines = (server.describe(c, settings.get(c.name, Running())) for c in changes)
+        label = node if server.running else f"{node} (not running)"
+        nodes_by_text.setdefault("\n  ".join(lines), []).append(label)
+    for text, nodes in nodes_by_text.items():
+        click.echo(f"{listed(nodes)}:\n  {text}")
     for node, why in away.items():
         click.echo(f"{node} is left out: {why}")

@@ -69,6 +69,8 @@ class Change:
         if re.search("[\n\0]", self.value or ""):
             # ALTER SYSTEM rewrites the whole file, and does not escape line breaks.
             return f"{self.name}: PostgreSQL cannot store a line break in postgresql.auto.conf"
+        if re.fullmatch("'.*'", self.value or "") and not self.is_secret:
+            return f"{self.name}: omit the single quotes, which would become part of the value"
         if self.name == "listen_addresses" and listens_everywhere(self.value or ""):
             return ""
         reasons = (why for names, why in _REFUSED.items() if re.fullmatch(names, self.name))
@@ -125,6 +127,8 @@ class Preview:
             for value in (self.old.get(change.name), self.new.get(change.name))
         )  # fmt: skip
         remark = " (needs a restart)" if self.needs_restart(change.name) else ""
+        if change.value is None and self.old.get(change.name) == self.new.get(change.name):
+            remark += " (not changed by a reset of postgresql.auto.conf)"
         return f"{change.name}: {old} -> {new}{remark}"
 
 

@@ -86,7 +86,8 @@ def site(shared_site):
 def test_commands_of_the_manual_set_and_reset(site):
     setting, resetting = block("rolling-restart.md", "failoverd set", __file__).splitlines()
     output = site.set(*shlex.split(setting)[2:])
-    assert ("pg2:\n  work_mem: 4MB -> 64MB\n" in output, "restart" in output) == (True, False)
+    assert output.startswith("pg1 and pg2:\n  work_mem: 4MB -> 64MB\n")
+    assert "restart" not in output
     site.wait_for_value("work_mem", "64MB")
     site.wait_for_value("search_path", '"$user", shop, public')
     site.set(*shlex.split(resetting)[2:])
@@ -124,6 +125,8 @@ def in_campaign(*values):
         ("include=other.conf", "not a setting"),
         ("'a b=1'", "consists of letters"),
         ("'a.b=x\nfsync=off'", "line break"),
+        ("\"search_path='a, b'\"", "omit the single quotes"),
+        in_campaign("--reset work_men", "there is no setting work_men"),
         in_campaign("work_men=1", 'unrecognized configuration parameter "work_men"'),
         in_campaign("block_size=1", "cannot be changed"),
         in_campaign("log_destination=nowhere", "invalid value"),
