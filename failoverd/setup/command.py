@@ -281,8 +281,8 @@ def _set_up_servers(
     recovers = _should_recover(wanted, draft)
     if offer := _accepted_keeper(wanted, draft, servers, local):
         draft = draft.with_keeper(offer)
+    if (draft := _with_kept_slots(wanted, draft, servers[0])).keeps_slots or offer:
         done, pending, by_hand = steps_for(draft.cluster)
-    draft = _with_kept_slots(wanted, draft, servers[0])
     pending += _final_steps(draft, local, pending, recovers=recovers, starts=not by_hand)
     record.add_missing([(step, shells[step.node].called) for step in done])
     if pending:
@@ -665,7 +665,9 @@ def _with_kept_slots(wanted: Wanted, draft: Draft, primary: Member) -> Draft:
     if not (text and wanted.asks and _ask(wanted, "Keep the logical slots?", default=False)):
         wanted.say(f"To keep them, add `{logical_slots.SETTING}` to the cluster's configuration.")
         return draft
-    return replace(draft, text=text, stored=draft.stored or draft.text, keeps_slots=True)
+    cluster = draft.cluster.model_copy(update={"logical_slots": "keep"})
+    stored = draft.stored or draft.text
+    return replace(draft, text=text, cluster=cluster, stored=stored, keeps_slots=True)
 
 
 def _keeper_notes(draft: Draft, servers: Sequence[Member], local: Shell) -> Iterator[str]:

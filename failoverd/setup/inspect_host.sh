@@ -45,6 +45,7 @@ select json_build_object(
   'slots', (select coalesce(json_agg(json_build_object('name', slot_name, 'active', active, 'address', host(client_addr))), '[]')
               from pg_replication_slots left join pg_stat_replication on pid = active_pid
              where slot_type = 'physical' and not temporary),
+  'scram_replicators', array(select rolname from pg_authid where rolreplication and not rolsuper and rolpassword like 'SCRAM%'),
   'logical_slots', array(select slot_name from pg_replication_slots where slot_type = 'logical' and not temporary order by 1),
   'slot_limit', coalesce((select setting from pg_file_settings
                            where name = 'max_slot_wal_keep_size' and sourcefile like '%auto.conf' limit 1), ''),

@@ -17,6 +17,7 @@ from failoverd.config.models import Cluster, Configuration, Node, Postgres, Ssh
 from failoverd.config.policy import USUAL_PASSWORD_FILE, node_settings, with_installations
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import Installation, NodeName
+from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE
 from failoverd.daemon.connections import installed_program
 from failoverd.effects.conninfo import NotUnderstood, parse_conninfo
 from failoverd.setup import steps
@@ -310,6 +311,11 @@ def _hba_rules(cluster: Cluster, member: Member, members: Sequence[Member]) -> l
         }
         database = cluster.replication.database
         rules += [hba_rule(database, user, other, replication=True) for other in sorted(others)]
+        # A standby synchronizes slots over an ordinary connection, as the role that it streams as.
+        if cluster.logical_slots == "keep" and member.server.major >= SYNCHRONIZES_SINCE // 10000:
+            roles = {str(other.server.sql["replication_user"]) for other in members} - {user}
+            roles &= set(member.server.sql["scram_replicators"])
+            rules += [hba_rule(database, r, a) for r in sorted(roles) for a in sorted(others)]
     if cluster.keeper is not None:
         rules.append(steps.keeper_rule(user, member.host.machine.seen_from))
     return rules

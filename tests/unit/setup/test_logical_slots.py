@@ -8,7 +8,7 @@ import click
 import pytest
 
 from failoverd.setup.command import Draft, Wanted, _with_kept_slots
-from failoverd.setup.plan import configuration_text
+from failoverd.setup.plan import _hba_rules, configuration_text
 from tests.support.inspected_hosts import cluster_of, pair
 
 
@@ -29,4 +29,21 @@ def test_key_is_written_only_if_accepted(monkeypatch, capsys, slots, key, yes, i
     draft = Draft(file, text, "main", cluster_of(text), exists=True)
     draft = _with_kept_slots(Wanted(("pg1",), file, yes=yes), draft, servers[0])
     assert ("(cdc)" in capsys.readouterr().out) == is_offered
-    assert cluster_of(draft.text).logical_slots == value
+    assert cluster_of(draft.text).logical_slots == draft.cluster.logical_slots == value
+
+
+@pytest.mark.parametrize(
+    ("version", "key", "role", "is_admitted"),
+    [
+        (170000, "keep", "replicator", True),
+        (160000, "keep", "replicator", False),
+        (170000, "report", "replicator", False),
+        (170000, "keep", "postgres", False),
+    ],
+)
+def test_standby_may_log_in_to_synchronize_slots(version, key, role, is_admitted):
+    facts = {"version": version, "scram_replicators": ["replicator"]}
+    servers = pair(facts, {**facts, "replication_user": role})
+    text = configuration_text(servers, "/etc/failoverd", "main", observe=False)
+    rules = _hba_rules(cluster_of(f"{text}    logical_slots: {key}\n"), servers[0], servers)
+    assert any(rule.startswith(f'host "postgres" "{role}" ') for rule in rules) == is_admitted
