@@ -666,10 +666,11 @@ def _wait_until_it_may_stop(obj: Context, node: str) -> None:
         fail(f"The maintenance of {node} has already ended.")
     until = clock_time(window["until"])
     click.echo(f"{node} may be stopped or rebooted now. Its maintenance ends at {until}.")
-    click.echo(
-        f"If a load balancer asks {node} itself for /replica, first run there:"
-        " touch /etc/failoverd-health/noloadbalance   # remove it afterwards"
-    )
+    if after["nodes"][node]["up"]:
+        click.echo(
+            f"If a load balancer asks {node} itself for /replica, first run there:"
+            " touch /etc/failoverd-health/noloadbalance   # remove it afterwards"
+        )
     click.echo(after["headline"][1])
     click.echo(f"To end the maintenance sooner: failoverd maintenance off {node}")
 

@@ -256,6 +256,7 @@ def survey_of(
         keeper_fix=keeper_fix(machine, policy),
         release_commits=way_to_release_commits(machine, policy),
         fenced=frozenset(node for node in policy.nodes if _is_held_down(machine, node)),
+        rejoining=frozenset(n for n, job in machine.jobs.items() if job.job is Job.REJOINING),
         rebuilding=frozenset(
             node
             for node, job in machine.jobs.items()
@@ -632,6 +633,8 @@ class ReadinessMonitor:
                 own = group.create_task(self._probe_own_host())
             findings.own = own.result()
             probed.set()
+        if self.checks and self._must_wait() and not describing:
+            return  # The checks would take the steps of the failover for faults.
         if again_if_outdated and not situation.is_still(self._situation()):
             await self._probe(nodes, within_s)
             return
@@ -675,7 +678,7 @@ class ReadinessMonitor:
         async with asyncio.TaskGroup() as group:
             for node in self._nodes.values():
                 group.create_task(self._findings.try_rungs(node, within_s))
-        if then_judge:
+        if then_judge and not self._must_wait():
             self.judge()
 
     def judge_again(self) -> None:

@@ -19,8 +19,9 @@ async def maintain_slots(effect: MaintainSlots, context: EffectContext) -> Slots
         return attempt.done(answer).fields.get("dropped", ())
 
     if effect.drop:
-        dropped = listed(await act("drop_logical_slots", effect.drop), "none was left")
-        sentence = f"Dropped the logical slots on {effect.node} that could skip changes: {dropped}"
+        sentence = f"{effect.node} has no logical slot that could skip changes"
+        if dropped := listed(await act("drop_logical_slots", effect.drop), ""):
+            sentence = f"Dropped logical slots on {effect.node} that could skip changes: {dropped}"
         return SlotsMaintained(attempt.evidence(sentence))
     if effect.stream_from:
         await _complete_connection(attempt, effect.stream_from)

@@ -154,6 +154,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
     "Salvaging": frozenset({"slots"}),
     "Scheduled": frozenset({"lose_slots"}),
+    "Sender": frozenset({"is_logical"}),
     "ServerFacts": frozenset(
         {
             "collations",

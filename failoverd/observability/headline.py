@@ -159,7 +159,7 @@ def account(incident: IncidentSummary) -> str:
         took_over += f" with {size(kept_bytes)} of WAL from the keeper"
     exceptions = incident.get("not_replicated")
     lost = (
-        f"{_loss_clause(incident)}, apart from {exceptions}"
+        f"{_loss_clause(incident)}, not counting {exceptions}"
         if exceptions
         else _loss_clause(incident)
     )

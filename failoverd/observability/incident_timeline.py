@@ -31,6 +31,11 @@ _RESULTS_QUOTED = frozenset(
     }
 )
 
+_STEP_TEXTS = {
+    ANSWERS[results.Fenced]: "{old} is fenced",
+    ANSWERS[results.SlotsSalvaged]: "The copy of the logical slots has ended",
+    ANSWERS[results.Promoted]: "{new} is promoted",
+}
 
 MOST_STEPS = 24
 """Maximum milestones in a timeline. A longer one keeps its beginning and its end."""
@@ -62,13 +67,11 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
     elif moved and entry.from_state is StateName.SUSPECT and entry.to_state is StateName.FENCING:
         cause = what_happened_to(old, entry.diagnosis, switch_fired=entry.switch_fired)
         yield f"Failover started: {cause}"
-    elif entry.answer == ANSWERS[results.Fenced]:
-        yield f"{old} is fenced"
+    elif entry.answer in _STEP_TEXTS:
+        yield _STEP_TEXTS[entry.answer].format(old=old, new=new)
     elif entry.answer == ANSWERS[results.Salvaged] and entry.salvaged_bytes:
         source = KEEPER if entry.keeper_bytes else old
         yield f"Copied {size(entry.salvaged_bytes)} of WAL from {source}"
-    elif entry.answer == ANSWERS[results.Promoted]:
-        yield f"{new} is promoted"
     elif entry.answer == ANSWERS[results.Confirmed]:
         waits = ", but commits wait for a synchronous standby" if entry.commits_hang else ""
         yield f"{new} accepts writes{waits}"

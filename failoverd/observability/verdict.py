@@ -19,6 +19,7 @@ from failoverd.core.diagnosis.diagnosis import (
     how_it_stopped,
 )
 from failoverd.core.facts.cluster import NodeName, Now
+from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.preconditions import FailoverPreview
 from failoverd.core.failover.resuming import resume_warning
@@ -382,6 +383,8 @@ class Symptoms:
     is_disk_full: bool = False
     defaults: tuple[object, ...] = ()
     """The settings of roles and databases that prevent or weaken commits."""
+    slots: tuple[object, ...] = ()
+    """The state of each server's logical slots."""
 
 
 def symptoms(machine: Machine, ongoing: Ongoing) -> Symptoms:
@@ -394,9 +397,16 @@ def symptoms(machine: Machine, ongoing: Ongoing) -> Symptoms:
     primary = machine.memory.primary
     free_bytes = ongoing.free_bytes.get(primary, MIN_FREE_BYTES)
     report = None if primary is None else machine.view.report(primary)
-    server = report and (report.server or report.last_server)
+    server = None if report is None else report.server or report.last_server
     defaults = () if server is None else (*server.read_only_databases, *server.sync_bypasses)
-    return Symptoms(frozenset(silent), free_bytes < MIN_FREE_BYTES, defaults)
+    slots = (
+        (node, slot.name, slot.temporary, slot.failover, slot.wal_status == LOST)
+        for node, seen in sorted(machine.view.nodes.items())
+        if (facts := seen.server or seen.last_server) is not None
+        for slot in facts.slots
+        if slot.logical and (slot.synced or not slot.temporary)
+    )
+    return Symptoms(frozenset(silent), free_bytes < MIN_FREE_BYTES, defaults, tuple(slots))
 
 
 def _standby_problems(
@@ -461,6 +471,7 @@ _REPEATED_BY = {"failover_possible": Kind.COVERAGE, "keeper": Kind.KEEPER}
 _CHECKS = {
     "archiver": "The primary's WAL is not being archived.",
     "breaking_differences": "A standby differs from the primary: see `failoverd diff`.",
+    "slot_survival": "A failover would lose a logical slot.",
     "synchronous_commit": "Some commits bypass synchronous replication.",
     "writable_databases": "A database is set read-only.",
 }

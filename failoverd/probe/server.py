@@ -73,7 +73,8 @@ select (select system_identifier::text from pg_control_system()) as system_ident
                   from pg_stat_wal_receiver) w) as receiver,
        (select coalesce(json_agg(s), '[]')::text
           from (select a.application_name, host(a.client_addr) as client_address, w.state,
-                       w.sync_state, w.flush_lsn::text as flush_lsn
+                       w.sync_state, w.flush_lsn::text as flush_lsn,
+                       a.datid is not null as is_logical
                   from pg_stat_get_wal_senders() w, pg_stat_get_activity(w.pid) a) s) as senders,
        (select coalesce(json_agg(l), '[]')::text
           from (select slot_name, active, wal_status,
@@ -286,6 +287,7 @@ def _sender(row: Mapping[str, Any]) -> Sender:
         state=row["state"] or "",
         sync_state=row["sync_state"] or "",
         flush_lsn=_lsn(row["flush_lsn"]),
+        is_logical=row["is_logical"],
     )
 
 

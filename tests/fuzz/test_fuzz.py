@@ -178,6 +178,7 @@ SENDERS = st.lists(st.fixed_dictionaries({
     "application_name": nullable(st.text(max_size=9)),
     "client_address": nullable(st.text(max_size=9)), "state": nullable(st.text(max_size=9)),
     "sync_state": nullable(st.text(max_size=9)), "flush_lsn": nullable(LSN),
+    "is_logical": st.booleans(),
 }), max_size=3).map(json.dumps)  # fmt: skip
 SLOTS = st.lists(st.fixed_dictionaries({
     "slot_name": st.text(max_size=9), "active": st.booleans(), "logical": st.booleans(),

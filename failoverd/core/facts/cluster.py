@@ -73,6 +73,7 @@ class Sender:
     state: str
     sync_state: str
     flush_lsn: Lsn | None
+    is_logical: bool = False
 
     @property
     def streams(self) -> bool:

@@ -31,7 +31,7 @@ class Obstacle(enum.Enum):
     WAL_LEVEL = "the standby's wal_level is not logical"
     NOT_SET_UP = "the standby is not set up to synchronize slots"
     DELAYED = "the standby is delayed"
-    NO_DISK = "the old primary's WAL cannot be copied in full"
+    NO_DISK = "the old primary's disk cannot be read, or its WAL not copied in full"
     NO_COPY = "the standby has not synchronized it"
     TEMPORARY_COPY = "the standby's copy is temporary until the consumer has caught up"
     INVALID_COPY = "the standby's copy is invalidated"

@@ -56,7 +56,7 @@ def exceptions_text(inventory: Inventory) -> str:
 def qualified(loss: str, inventory: Inventory) -> str:
     """Append the lost unreplicated objects, such as unlogged tables, to a data loss statement."""
     exceptions = exceptions_text(inventory)
-    return f"{loss}, apart from {exceptions}" if exceptions else loss
+    return f"{loss}, not counting {exceptions}" if exceptions else loss
 
 
 def _by_kind(inventory: Inventory) -> Iterator[tuple[UnreplicatedKind, str]]:
@@ -96,7 +96,8 @@ def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
             )
             return (
                 f"{label} does not exist on {primary}. Create it there, then copy the data to its"
-                " consumer again, because a new slot delivers only later changes.",
+                " consumer again: a new slot delivers only later changes, and the consumer may hold"
+                " rows that the failover lost.",
                 psql_in(item.database, create) if item.plugin else "",
             )
         case UnreplicatedKind.SLOT_AT_RISK:

@@ -111,6 +111,7 @@ def unknown_walsenders(survey: Survey) -> Check | None:
         (sender.application_name, sender.client_address.partition("/")[0])
         for sender in server.senders
         if sender.application_name not in known_names | BACKUPS
+        and not sender.is_logical
         and not (survey.policy.keeper and is_keeper(sender.application_name))
         and sender.client_address.partition("/")[0] not in addresses
     )
@@ -436,15 +437,15 @@ def not_covered(survey: Survey) -> Check | None:
     if unfenced and survey.means.dead_man_off:
         return not_known(f"{_DEAD_MAN} is not armed")
     if unfenced and unfenced[0].by:
-        return warns(
-            f"if the primary's host is lost or isolated, {unfenced[0].why}",
-            _RESTORE_RECEIVERS
-            if survey.policy.synchronous_managed
-            else here(
-                "list only running standbys in synchronous_standby_names, or raise"
-                " failover.max_data_loss"
-            ),
+        fix = here(
+            "list only running standbys in synchronous_standby_names, or raise"
+            " failover.max_data_loss"
         )
+        if survey.policy.synchronous_managed:
+            fix = _RESTORE_RECEIVERS
+        elif not any(survey.view.report(node).is_standby for node in survey.policy.nodes):
+            fix = here("bring a standby back")
+        return warns(f"if the primary's host is lost or isolated, {unfenced[0].why}", fix)
     if survey.host_loss_gap and survey.policy.fences_without_host:
         message = f"if the primary's host is lost or isolated, {survey.host_loss_gap}"
         return warns(message, *_loss_limit_fixes(survey))

@@ -419,6 +419,8 @@ def _fenced_node_result(survey: Survey, node: NodeName) -> Check:
             "this node is being rebuilt",
             here("no action is needed while the copy is making progress"),
         )
+    if node in survey.rejoining:
+        return fails("this node is rejoining", here("no action is needed"))
     if node in survey.failed_rebuilds:
         fix = here(
             f"failoverd rebuild {shell_word(node)}", "run this after you have fixed the cause"

@@ -11,7 +11,7 @@ from failoverd.core.facts.cluster import ClusterView, NodeName, Slot
 from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE, Obstacle, logical, obstacle_to
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.fixes import Fix, alter_system, as_postgres, here, psql
-from failoverd.core.readiness.survey import Check, OfNode, Row, Survey, passes, warns
+from failoverd.core.readiness.survey import Check, OfNode, Row, Survey, degrades, passes, warns
 from failoverd.text import listed, shell_word, sql_identifier, sql_literal
 
 
@@ -29,6 +29,7 @@ class Prospect:
     survives: Survives
     why: str = ""
     fixes: tuple[Fix, ...] = ()
+    obstacle: Obstacle | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +39,12 @@ class SlotProspects:
     name: str
     standbys: Mapping[NodeName, Prospect]
     summary: str
+
+    @property
+    def is_unprotected(self) -> bool:
+        """Return whether a standby responds, but none would have the slot."""
+        heard = [p for p in self.standbys.values() if p.obstacle is not Obstacle.NO_ANSWER]
+        return {prospect.survives for prospect in heard} == {Survives.NOTHING}
 
     @property
     def fixes(self) -> list[Fix]:
@@ -97,12 +104,12 @@ def _prospect(
         fix = _fix(obstacle, slot, node, primary)
     if obstacle is None:
         return Prospect(Survives.CRASH, "its consumer can get ahead of the standby", (fix,))
-    return Prospect(Survives.NOTHING, obstacle.value, (fix,))
+    return Prospect(Survives.NOTHING, obstacle.value, (fix,), obstacle)
 
 
 _UPGRADE = here("upgrade to PostgreSQL 17 or later")
-_SALVAGE = here("set failover.salvage: true", "and make `stop` the first fencing method")
-_KEEP = here("set logical_slots: keep", "then run: failoverd reload")
+_SALVAGE = here("configure failover.salvage: true", "and make `stop` the first fencing method")
+_KEEP = here("add logical_slots: keep to the configuration file", "then run: failoverd reload")
 _AUTOMATIC = here("wait until the standby keeps up", "if this persists, see failoverd's log")
 
 
@@ -124,9 +131,12 @@ def _fix(obstacle: Obstacle, slot: Slot, node: NodeName, primary: NodeName) -> F
         ),
         Obstacle.NO_ANSWER: here(f"bring {node} back"),
         Obstacle.WAL_LEVEL: alter_system(node, "wal_level", "logical", restart=True),
-        Obstacle.NO_COPY: read_log,
+        Obstacle.NO_COPY: here(
+            f"look for 'slot' in the server log of {node}",
+            "if pg_hba.conf rejects its login to the database, run: failoverd setup",
+        ),
         Obstacle.TEMPORARY_COPY: here(
-            f"let the consumer of {slot.name} run until it has caught up"
+            f"wait until the consumer of {slot.name} has caught up", "start it if it is stopped"
         ),
         Obstacle.INVALID_COPY: read_log,
     }[obstacle]
@@ -141,6 +151,8 @@ def slot_survival(survey: Survey, node: NodeName) -> Check | None:
         return None
     sentence = "; ".join(f"the slot {slot.name} {slot.summary}" for slot in slots)
     fixes = dict.fromkeys(fix for slot in slots for fix in slot.fixes)
+    if survey.policy.keeps_slots and any(slot.is_unprotected for slot in slots):
+        return degrades(sentence, *fixes)
     return warns(sentence, *fixes) if fixes else passes(sentence)
 
 

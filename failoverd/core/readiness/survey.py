@@ -367,6 +367,7 @@ class Survey:
     """The nodes that keep failing to rejoin, each with the last error."""
     retried: frozenset[NodeName] = frozenset()
     """The nodes that are left out, and that failoverd will try to rejoin by itself."""
+    rejoining: frozenset[NodeName] = frozenset()
     rebuilding: frozenset[NodeName] = frozenset()
     failed_rebuilds: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     """The nodes that are out of the cluster because their copy has failed, each with the error."""

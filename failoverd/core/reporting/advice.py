@@ -26,7 +26,7 @@ from failoverd.core.failover.operator_commands import (
 )
 from failoverd.core.failover.preconditions import FailoverPreview, trial_election
 from failoverd.core.failover.rebuild_command import missing_data_text
-from failoverd.core.policy import Choice, Mode, Policy
+from failoverd.core.policy import Choice, Mode, Policy, RejoinChoice
 from failoverd.core.reconcile.nodes import LEFT_OUT, rejoins_by_itself
 from failoverd.core.reconcile.split_brain import split_brain_text, stale_writers
 from failoverd.core.state import events
@@ -185,14 +185,18 @@ def way_back(machine: Machine, node: NodeName, policy: Policy) -> str:
     facts, count = report.host.facts, machine.divergences.get(node)
     if is_stalled(report.server) and facts is not None and facts.last_error:
         lines.append(f"The last error in the log of {node} is {facts.last_error}")
-    if job is None or job.job not in LEFT_OUT or node in machine.memory.maintenance:
+    if job is None or job.job not in LEFT_OUT:
         return "".join(lines)
-    if not rejoins_by_itself(machine, node, policy):
+    commits = count.divergence if count and count.divergence and count.divergence.commits else None
+    if node in machine.memory.maintenance:
+        if commits and policy.rejoin is RejoinChoice.AUTO:
+            lines.append(f"{commits.sentence}. It is rewound when its maintenance ends.")
+    elif not rejoins_by_itself(machine, node, policy):
         if job.is_stranded:
             lines.append(f"To copy it again: failoverd rebuild {name}")
-    elif count and count.divergence and count.divergence.commits and not job.failures:
+    elif commits and not job.failures:
         lines.append(
-            f"{count.divergence.sentence}. To keep that data and inspect it (docs/recovery.md):"
+            f"{commits.sentence}. To put off its rewind and inspect that data (docs/recovery.md):"
             f" failoverd maintenance on {name}"
         )
     return "\n".join(lines)

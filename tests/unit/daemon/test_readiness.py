@@ -11,6 +11,7 @@ import pytest
 
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.readiness.recovery_time import FailoverTiming
+from failoverd.core.readiness.survey import passes
 from failoverd.core.state.events import (
     OperatorAcknowledges,
     OperatorMaintains,
@@ -32,7 +33,7 @@ from tests.support.builders import (
     streaming,
     watching,
 )
-from tests.support.failover_stages import NEW_PRIMARY, failed_over
+from tests.support.failover_stages import NEW_PRIMARY, confirming, failed_over
 
 
 class BrokenCluster:
@@ -156,3 +157,16 @@ def test_results_are_outdated_when_a_full_disk_has_room_again():
     assert judged.is_still(checks._situation())
     ongoing.free_bytes[daemon.machine.memory.primary] = 1 << 30
     assert not judged.is_still(checks._situation())
+
+
+async def test_probes_that_end_during_a_failover_are_not_judged():
+    daemon, judged = watching(), []
+
+    async def own_host():
+        watched.machine = confirming().machine
+
+    watched = SimpleNamespace(machine=daemon.machine, policy=daemon.policy, nodes={})
+    readiness = ReadinessMonitor(watched, FailoverTiming, own_host, None, None, PollBudget())
+    readiness.checks, readiness.judge = (passes("earlier"),), lambda: judged.append(True)
+    await readiness._probe((), 1.0)
+    assert judged == []

@@ -47,7 +47,7 @@ def test_switchover_qualifies_every_claim_and_lists_the_repairs():
     report = markdown(*incident_of(switched_over(EVERYTHING)))
     claims = [line for line in report.splitlines() if "no data" in line.lower()]
     assert len(claims) >= 3
-    assert all("apart from the rows of the unlogged table public.baskets" in c for c in claims)
+    assert all("not counting the rows of the unlogged table public.baskets" in c for c in claims)
     assert "- Lost: unreplicated data only" in report
     assert """-d shop -c "select pg_create_logical_replication_slot('reports', 'pgo""" in report
     assert "prices" not in report
@@ -55,7 +55,7 @@ def test_switchover_qualifies_every_claim_and_lists_the_repairs():
 
 def test_election_in_the_json_report_is_qualified_too():
     report = document(*incident_of(switched_over(EVERYTHING)))
-    assert "apart from the rows of the unlogged table" in report["election"]["loss"]["sentence"]
+    assert "not counting the rows of the unlogged table" in report["election"]["loss"]["sentence"]
 
 
 def test_failover_names_the_subscription():

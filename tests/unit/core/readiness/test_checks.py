@@ -627,3 +627,8 @@ def test_starting_server_does_not_fail_local_sql():
     )
     assert "sql" in failing(run_checks(survey))
     assert "local_sql" not in failing(run_checks(survey))
+
+
+def test_logical_consumer_is_not_an_unknown_standby():
+    survey = sees(PG1, senders=(replace(STALE, is_logical=True),))(healthy())
+    assert [check.verdict for check in checks_of(survey, "unknown_walsenders")] == [Verdict.PASS]

@@ -10,9 +10,14 @@ from failoverd.cli.status import status_screen
 from failoverd.core.facts.cluster import SlotSettings
 from failoverd.core.facts.unreplicated import UnreplicatedKind
 from failoverd.core.failover.preconditions import trial_election
+from failoverd.core.readiness.recovery_time import FailoverTiming
+from failoverd.core.readiness.slot_survival import slot_survival
 from failoverd.core.state.effects import Salvage
+from failoverd.daemon.readiness import ReadinessFindings, survey_of
 from failoverd.observability import incident_report
+from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.status_document import status_document
+from failoverd.observability.verdict import symptoms
 from tests.support.builders import HERE, PG2, PG3, TRIO, gone, watching
 from tests.support.failover_stages import NOTHING
 from tests.support.logical_slots import CDC, COPY, END, Publishing, follower, publisher
@@ -86,3 +91,23 @@ def test_report_says_what_became_of_the_slot(primary, standby, end, outcome, har
     assert incident_report.document("main", 1, records)["logical_slots"][0]["outcome"] == outcome
     assert "## Logical slots\n\n- Slot cdc " in incident_report.markdown("main", 1, records)
     assert daemon.machine.memory.slots_wait_for == {}
+
+
+@pytest.mark.parametrize(
+    ("keeps", "standby", "degrades"),
+    [(True, follower(), True), (True, follower(COPY), False), (True, gone(), False),
+     (False, follower(), False)],
+)  # fmt: skip
+def test_slot_that_keep_cannot_protect_degrades_the_verdict(keeps, standby, degrades):
+    daemon = Publishing().watches(publisher("pg2"), standby)
+    policy = replace(daemon.policy, keeps_slots=keeps)
+    survey = survey_of(ReadinessFindings(), daemon.machine, daemon.now, policy, FailoverTiming())
+    assert slot_survival(survey, daemon.machine.memory.primary).in_verdict == degrades
+
+
+def test_copy_that_becomes_usable_outdates_the_checks():
+    temporary, usable = (
+        symptoms(Publishing().watches(publisher("pg2"), follower(copy)).machine, Ongoing())
+        for copy in (replace(COPY, temporary=True), COPY)
+    )
+    assert temporary != usable
