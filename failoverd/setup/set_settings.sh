@@ -10,6 +10,9 @@
 prepare_change() {
 	need base64 cut flock
 	check_identity
+	find_work
+	# A rewind sets the node's own file aside, and later puts it back.
+	{ ! rejoin_runs && [ ! -e "$WORK/saved/postgresql.auto.conf" ]; } || not_done rejoining "its rejoin has not finished"
 	pattern=$(printf '%s' "$FD_changed" | sed 's/\./\\./g; s/ /|/g')
 	entries=$(grep -a -s -i -E "^[[:space:]]*($pattern)[[:space:]=]" "$DATA/postgresql.auto.conf" |
 		sed -E 's/^[[:space:]]*([^[:space:]=]+)[[:space:]]*=?[[:space:]]*/\1 = /')

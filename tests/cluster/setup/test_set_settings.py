@@ -7,6 +7,7 @@ import fcntl
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -226,3 +227,15 @@ def test_stopped_standby_gets_the_change_unless_it_could_not_start_with_it(site)
         servers.start(site.pair.standby)
     site.wait_until_up("pg2")
     site.wait_for_value("work_mem", "6MB")
+
+
+@pytest.mark.campaign
+def test_file_that_an_unfinished_rewind_would_replace_is_not_changed(site):
+    data_dir = site.pair.standby.data_dir
+    saved = data_dir.with_name(f"{data_dir.name}.failoverd") / "saved"
+    saved.mkdir(parents=True)
+    (saved / "postgresql.auto.conf").touch()
+    try:
+        assert "rejoin has not finished" in site.refusal("set", "work_mem=7MB")
+    finally:
+        shutil.rmtree(saved.parent)
