@@ -40,6 +40,14 @@ find_oldest() {
 	set -f
 }
 
+# Succeed if pg_wal has a WAL segment. It has none if its file system is not mounted.
+has_wal() {
+	set +f
+	set -- "$DATA"/pg_wal/0???????????????????????
+	set -f
+	[ -e "$1" ]
+}
+
 # Count the commits in pg_waldump's output, and pass on the error with which it stops. That error
 # reads "error in WAL record at LAST: invalid record length at END: ...", but some variants omit
 # END. A transaction that is still prepared counts too, because its coordinator relies on it.
@@ -102,6 +110,7 @@ verb_diverged() {
 		written=$BYTES
 		read_position "$CHECKPOINT_LSN"
 		[ "$CONTROL_TIMELINE" != "$FD_timeline" ] || [ "$BYTES" -le "$written" ] || complete=no
+		has_wal || complete=no
 		say commits 0
 		[ "$complete" = no ] || say end "$FD_start"
 		say complete "$complete"

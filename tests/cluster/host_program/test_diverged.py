@@ -152,3 +152,15 @@ async def test_missing_history_file_is_reported(diverged):
     answer = await (await client_for(standby)).call("history", timeline="2")
     assert not answer.done
     assert "00000002.history is missing" in answer.field("reason")
+
+
+@pytest.mark.campaign
+async def test_count_without_any_wal_is_not_complete(diverged):
+    """The WAL volume may not be mounted after a reboot."""
+    primary, standby = diverged
+    fork = await fork_of(standby)
+    commits(primary, 7)
+    postgres.kill(primary)
+    (primary.data_dir / "pg_wal").rename(primary.directory / "wal")
+    answer = await (await client_for(primary)).call("diverged", timeline="1", start=fork)
+    assert (answer.field("commits"), answer.field("complete")) == ("0", "no"), answer.run
