@@ -23,6 +23,7 @@ find_configuration() {
 		-D/*) CONFIG_DIR=${word#-D} ;;
 		-cconfig_file=/* | --config[-_]file=/*) CONFIG_FILE=${word#*=} ;;
 		-D* | -cconfig_file=* | --config[-_]file=*) ;;
+		-clisten_addresses= | -cprimary_conninfo= | -crestore_command=) ;; # an operator has inspected the server
 		*) START_OPTIONS=$START_OPTIONS$word$LINE_END ;;
 		esac
 	done
