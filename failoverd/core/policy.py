@@ -158,8 +158,8 @@ class Policy:
     rejoin: RejoinChoice = RejoinChoice.AUTO
     rejoin_delay_s: float = 60.0
     quick_rejoin: bool = False
-    rebuilds_automatically: bool = False
     """Whether an old primary that has no commit to inspect skips the delay."""
+    rebuilds_automatically: bool = False
     can_rejoin: bool = False
     """Whether replication credentials for a rejoin are configured."""
     switchover_max_lag_bytes: int = 16 * 1024 * 1024

@@ -46,7 +46,6 @@ from failoverd.core.reconcile.dead_man import lost_until_it_ends, why_not_armed,
 from failoverd.core.reconcile.nodes import is_held_back, keeps_failing_to_rejoin, rejoins_by_itself
 from failoverd.core.reporting.advice import command_by_hand, next_step
 from failoverd.core.reporting.synchronous import keeper_fix, keeper_report, way_to_release_commits
-from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked
 from failoverd.daemon.cluster_tasks import is_out_of_memory
@@ -256,11 +255,7 @@ def survey_of(
         keeper_fix=keeper_fix(machine, policy),
         release_commits=way_to_release_commits(machine, policy),
         fenced=frozenset(node for node in policy.nodes if _is_held_down(machine, node)),
-        rebuilding=frozenset(
-            node
-            for node, job in machine.jobs.items()
-            if job.rebuild is not None or (job.is_stranded and job.job is Job.REJOINING)
-        ),
+        rebuilding=frozenset(node for node, job in machine.jobs.items() if job.is_rebuilding),
         failed_rebuilds={
             node: result.sentence
             for node, result in machine.rebuilds.items()

@@ -46,7 +46,7 @@ class NotCompared(Exception):  # noqa: N818  # named after the outcome
     def __init__(self, reason: str, *, is_transient: bool = False) -> None:
         super().__init__(reason)
         self.is_transient = is_transient
-        """Whether a host did not answer, so that another attempt may succeed."""
+        """Whether a host or server did not answer, so that another attempt may succeed."""
 
 
 async def missing_data(original: Node, copy: Node, limit_s: float) -> tuple[MissingData, ...]:
@@ -166,7 +166,8 @@ def _require_done(node: Node, answer: HostAnswer) -> None:
     if answer.code == HOST_PROGRAM:
         raise NotCompared(f"on {node.name}, {OUTDATED_PROGRAM}")
     if not answer.done:
-        is_transient = answer.outcome is not Outcome.OK
+        # A new primary may be too busy to name the suspect files, or have no free connection.
+        is_transient = answer.outcome is not Outcome.OK or answer.field("verdict") == "not_named"
         raise NotCompared(f"on {node.name}, {failure_text(answer)}", is_transient=is_transient)
 
 

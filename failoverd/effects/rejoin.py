@@ -18,6 +18,7 @@ from failoverd.core.readiness.comparison.missing_data import missing_text
 from failoverd.core.state.effects import Checkpoint, Rejoin
 from failoverd.core.state.rebuild import CopyProgress, DamagedFile
 from failoverd.core.state.results import (
+    NOT_COMPARED,
     ONLY_COPY,
     REBUILD_REFUSED,
     REJOIN_FAILED,
@@ -193,6 +194,8 @@ def _host_failure(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> NotDo
         why += f" ({note})"
     if status.field("cause") == "no_room":
         why += f". To delete its old data first: {rebuild} --in-place"
+    if status.field("cause") == "unusable":
+        why += f"{'' if why.endswith(('.', '?')) else '.'} If its data is lost: {rebuild}"
     damaged = None
     if path := status.field("damaged"):
         damaged = DamagedFile(NodeName(status.field("copied_from") or effect.primary), path)
@@ -243,7 +246,8 @@ async def _start_on_host(attempt: Attempt, effect: Rejoin, *, again: bool = Fals
     if node.replication is None:
         raise _failed(attempt, effect, "no replication role is configured")
     primary, slot = attempt.at(effect.primary), slot_for_rejoin(context, node.name)
-    ready = await primary.act_now("rejoin_source", SOURCE_LIMIT_S, slot=slot)
+    unattended = {"method": "copy"} if effect.copied and request is None else {}
+    ready = await primary.act_now("rejoin_source", SOURCE_LIMIT_S, slot=slot, **unattended)
     if not ready.done:
         sentence = (
             f"{node.name} is waiting for {effect.primary} before it can become a standby:"
@@ -288,9 +292,9 @@ async def _keep_only_copy(attempt: Attempt, effect: Rejoin) -> None:
     try:
         missing = await missing_data(attempt.node, primary.node, COMPARE_LIMIT_S)
     except NotCompared as error:
-        if error.is_transient and effect.attempt < MOST_ATTEMPTS:
+        if error.is_transient and effect.failed_comparisons < MOST_ATTEMPTS:
             why = f"{attempt.name} could not be compared with {primary.name} yet: {error}"
-            raise attempt.not_done(why, "no_answer") from None
+            raise attempt.not_done(why, NOT_COMPARED) from None
         lacking = "table data" if primary.name in attempt.context.memory.lacking_data else ""
     else:
         lacking = missing_text(missing) if missing else ""

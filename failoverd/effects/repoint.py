@@ -36,7 +36,6 @@ select (greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0')::
  where pg_is_in_recovery()
    and not exists (select from pg_stat_wal_receiver)
    and not pg_is_wal_replay_paused()
-   and current_setting('recovery_min_apply_delay') = '0'
    and exists (select from pg_stat_activity where backend_type = 'startup'
                and wait_event = 'RecoveryRetrieveRetryInterval')
 """

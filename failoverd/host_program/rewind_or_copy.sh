@@ -27,6 +27,7 @@ verb_rejoin_run() {
 		load_volumes || rejoin_failed "$WORK/volumes is missing, so the interrupted copy cannot be completed"
 		replace_data
 	fi
+	[ -n "$FD_request" ] || check_volumes
 	if [ -z "$FD_again" ] && has_installed_copy; then
 		METHOD=$COPY_METHOD REJOIN_RESUMED=yes
 	elif [ "$FD_method" = copy ]; then
@@ -83,6 +84,20 @@ lock_and_check() {
 	# No owner is recorded before the first incident.
 	{ [ "$SEEN_EPOCH" = "$FD_epoch" ] && { [ -z "$SEEN_OWNER" ] || [ "$SEEN_OWNER" = "$FD_owner" ]; }; } ||
 		rejoin_failed "a later failover (incident $SEEN_EPOCH) has acted on this host" interrupted
+}
+
+# Fail if the WAL or a tablespace is missing. Crash recovery would skip its files for good, and a
+# rewind or a copy would fill the mount point. A rewind or a restore may itself leave them incomplete.
+check_volumes() {
+	{ [ ! -e "$WORK/spoiled" ] && [ ! -e "$DATA/backup_label" ]; } || return 0
+	has_wal || rejoin_failed "$DATA/pg_wal has no WAL. Is its file system mounted?" unusable
+	each_entry "$DATA/pg_tblspc" has_tablespace_data ||
+		rejoin_failed "the tablespace in $(readlink "$DATA/pg_tblspc/$tablespace") has no data. Is its file system mounted?" unusable
+}
+
+has_tablespace_data() {
+	tablespace=${1##*/}
+	[ ! -L "$1" ] || ! each_entry "$1" is_not_tablespace_data
 }
 
 # Create our guard, unless a standby.signal already prevents a read-write start.
@@ -193,7 +208,7 @@ find_end() {
 		recovery_error=$(last_words <"$recovery_log")
 		clean_up_recovery
 		fail_if_stopped "its crash recovery"
-		rejoin_failed "recovery as a standby failed: $recovery_error"
+		rejoin_failed "recovery as a standby failed: $recovery_error" unusable
 	}
 	END=$(echo 'select pg_last_wal_replay_lsn()' | FD_socket_dir=$ROOM sql) END_IS=end
 	stop_recovery

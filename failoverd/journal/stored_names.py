@@ -122,7 +122,16 @@ ADDED: Mapping[str, frozenset[str]] = {
             "slots_wait_for",
         }
     ),
-    "NodeJob": frozenset({"compares_data", "is_stranded", "progress", "rebuild", "retries_slowly"}),
+    "NodeJob": frozenset(
+        {
+            "compares_data",
+            "failed_comparisons",
+            "is_stranded",
+            "progress",
+            "rebuild",
+            "retries_slowly",
+        }
+    ),
     "NodeReport": frozenset({"installation"}),
     "NotSalvaged": frozenset({"damaged_at", "timed_out"}),
     "Observed": frozenset({"inventory", "keeper", "lacking_data"}),
@@ -148,7 +157,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     ),
     "Promote": frozenset({"is_strict"}),
     "PrimaryRecord": frozenset({"restarts"}),
-    "Rejoin": frozenset({"compares_data", "rebuild"}),
+    "Rejoin": frozenset({"compares_data", "failed_comparisons", "rebuild"}),
     "Rejoining": frozenset({"progress"}),
     "RestartRequest": frozenset({"lose_slots"}),
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
@@ -157,6 +166,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "ServerFacts": frozenset(
         {
             "collations",
+            "is_replaying",
             "markers",
             "pending_restart",
             "read_only_databases",

@@ -54,6 +54,10 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        r.in_recovery and not exists (select from pg_stat_wal_receiver)
          and coalesce(pg_last_wal_receive_lsn() < pg_last_wal_replay_lsn(), true)
          as position_unknown,
+       r.in_recovery and not exists (select from pg_stat_wal_receiver)
+         and not exists (select from pg_stat_get_activity(null) where wait_event
+                           in ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream'))
+         as is_replaying,
        jsonb_build_object(
          'max_connections', current_setting('max_connections')::int,
          'max_worker_processes', current_setting('max_worker_processes')::int,
@@ -196,6 +200,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         replay_paused=row["replay_paused"],
         limits=_limits(row["limits"]),
         position_unknown=row["position_unknown"],
+        is_replaying=bool(row.get("is_replaying")),
         read_only=row["read_only"] and not row["in_recovery"],
         read_only_databases=tuple(row.get("read_only_databases") or ()),
         receiver=_receiver(receiver) if readable else None,

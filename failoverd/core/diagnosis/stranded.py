@@ -47,11 +47,11 @@ def why_slot_is_gone(view: ClusterView, node: NodeName, policy: Policy) -> str:
 def _awaited_upstream(view: ClusterView, node: NodeName, policy: Policy) -> NodeName | None:
     """Return the responding node from which a stalled standby should be streaming, if any.
 
-    A standby whose replay is paused or delayed starts no WAL receiver until it has replayed its
-    own WAL, so its position shows nothing.
+    A standby starts no WAL receiver until it has replayed the WAL on its disk and in its archive.
+    Until then its position shows nothing.
     """
     server = view.server(node)
-    if server is None or not is_stalled(server) or server.replay_paused or server.apply_delay_ms:
+    if server is None or not is_stalled(server) or server.replay_paused or server.is_replaying:
         return None
     upstream = policy.node_at(server.upstream_host, server.upstream_port)
     sender = view.server(upstream)

@@ -314,6 +314,8 @@ class ServerFacts:
     waiting_xid: int | None = None
     """The lowest ID of a transaction whose commit is waiting for a synchronous standby."""
     slot_settings: SlotSettings | None = None
+    is_replaying: bool = False
+    """Whether a standby needs no WAL receiver yet, because it has WAL on disk or in an archive."""
 
 
 class ControlState(enum.StrEnum):

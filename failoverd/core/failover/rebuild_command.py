@@ -29,7 +29,7 @@ def why_not_to_rebuild(
     node, job = command.node, machine.jobs.get(command.node)
     report = machine.view.report(node)
     if command.cancel:
-        is_rebuilding = job is not None and job.rebuild is not None
+        is_rebuilding = job is not None and job.is_rebuilding
         return None if is_rebuilding else f"{node} is not being rebuilt"
     if node == machine.memory.primary:
         return f"{node} is the primary, which is never rebuilt. Switch over first"
@@ -120,8 +120,7 @@ def request_rebuild(machine: Machine, command: events.OperatorRebuilds, now: Now
     node = command.node
     if command.cancel:
         job = machine.jobs[node]
-        assert job.rebuild is not None
-        cancelled = replace(job.rebuild, cancelled=True)
+        cancelled = replace(job.rebuild or RebuildRequest(round(now.wall * 1000)), cancelled=True)
         return machine.with_job(node, replace(job, rebuild=cancelled, retry_at=None))
     request = RebuildRequest(
         number=round(now.wall * 1000),
@@ -136,7 +135,8 @@ def request_rebuild(machine: Machine, command: events.OperatorRebuilds, now: Now
     interrupted = RebuildResult(False, sentence, None if previous is None else previous.damaged)
     machine = with_result(with_epoch(machine), node, interrupted)
     said = f"{node} is being copied: preparing"
-    job = NodeJob(Job.REJOINING, machine.epoch, said=said, rebuild=request)
+    is_stranded = node in machine.jobs and machine.jobs[node].is_stranded
+    job = NodeJob(Job.REJOINING, machine.epoch, said=said, rebuild=request, is_stranded=is_stranded)
     return machine.with_job(node, job)
 
 

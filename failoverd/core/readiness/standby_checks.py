@@ -76,10 +76,13 @@ def _progress(survey: Survey, node: NodeName, upstream: str, *, is_paused: bool)
         reach = as_postgres(node, f"ping {shell_word(upstream)}", "check the network")
         return fails(f"this standby receives no WAL from {upstream}", reach)
     if is_paused:
-        resume = psql("select pg_wal_replay_resume()")
-        note = "if its log names a setting that is too low, raise that and restart it instead"
-        return warns("replay is paused on this standby", as_postgres(node, resume, note))
+        return warns("replay is paused on this standby", _resume_replay(node))
     return passes(f"this standby streams from {upstream}")
+
+
+def _resume_replay(node: NodeName) -> Fix:
+    note = "if its log names a setting that is too low, raise that and restart it instead"
+    return as_postgres(node, psql("select pg_wal_replay_resume()"), note)
 
 
 def _not_streaming(survey: Survey, node: NodeName, server: ServerFacts) -> Check:
@@ -90,6 +93,12 @@ def _not_streaming(survey: Survey, node: NodeName, server: ServerFacts) -> Check
         survey.view.report(node).host.facts,
     )
     quote = "" if facts is None else facts.log_quote
+    # A rejoin would replay all the WAL at once, which a pause or a delay is meant to prevent.
+    if server.replay_paused:
+        return fails(f"{problem}, and its replay is paused", _resume_replay(node))
+    if server.is_replaying and server.apply_delay_ms:
+        wait = here("failoverd check", "run this again after its recovery_min_apply_delay")
+        return fails(f"{problem} until it has replayed the WAL that it already has", wait)
     if why := why_wal_is_gone(survey.view, node, survey.policy):
         note = "or wait: failoverd does this by itself" if node in survey.retried else ""
         return fails(f"{problem}: {why}{quote}", here(f"failoverd rebuild {node}", note))

@@ -369,7 +369,7 @@ def rejoin_effects(machine: Machine, policy: Policy) -> Iterator[effects.Rejoin]
             copied = job.rebuild is not None or job.is_stranded or needs_full_copy(machine, node)
             yield effects.Rejoin(
                 node, primary, machine.epoch, job.begun, job.attempt, copied, job.rebuild,
-                job.compares_data,
+                job.compares_data, job.failed_comparisons,
             )  # fmt: skip
 
 
@@ -403,6 +403,8 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
             continue
         if node in machine.memory.maintenance or not report.host.look.ok or report.writable:
             continue
+        if job.is_stranded and report.server is not None and report.server.is_replaying:
+            continue  # Its archive may have become available again.
         is_due = job.rejoin_at is not None and job.rejoin_at <= now.monotonic
         if is_due or _may_skip_delay(machine, node, policy):
             is_old_primary = job.job is not Job.DIVERGED

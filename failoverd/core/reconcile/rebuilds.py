@@ -51,8 +51,11 @@ def record_rejoin(
             reason=results.REJOIN_FAILED | results.REBUILD_REFUSED | results.ONLY_COPY
         ):
             return _after_failure(machine, node, polled, result)
+        case results.EffectFailed(reason=results.NOT_COMPARED):
+            polled = replace(polled, failed_comparisons=job.failed_comparisons + 1)
         case _:
-            return machine.with_job(node, replace(polled, retry_at=in_seconds(now, RETRY_S)))
+            pass
+    return machine.with_job(node, replace(polled, retry_at=in_seconds(now, RETRY_S)))
 
 
 def _request_number(request: RebuildRequest | None) -> int | None:

@@ -281,6 +281,7 @@ class Rejoin:
     rebuild: RebuildRequest | None = None
     compares_data: bool = False
     """Whether to verify first that the primary has the node's data."""
+    failed_comparisons: int = 0
 
 
 @dataclass(frozen=True, slots=True)

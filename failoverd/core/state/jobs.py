@@ -183,6 +183,8 @@ class NodeJob:
     progress: CopyProgress | None = None
     compares_data: bool = False
     """Whether this rejoin is given up if the primary has lost data that the node still has."""
+    failed_comparisons: int = 0
+    """How often this rejoin has tried in vain to compare the node's data with the primary's."""
     is_stranded: bool = False
     """Whether the standby lost its WAL or slot outside a failover, so that a copy needs a key."""
     retries_slowly: bool = False
@@ -191,6 +193,11 @@ class NodeJob:
     It is not if the node may have the only copy of some data, which older releases record in the
     same way as failed attempts.
     """
+
+    @property
+    def is_rebuilding(self) -> bool:
+        """Return whether the node is being rebuilt, on request or automatically."""
+        return self.rebuild is not None or (self.is_stranded and self.job is Job.REJOINING)
 
 
 def start_by_hand_advice(primary: NodeName) -> str:

@@ -274,6 +274,9 @@ REJOIN_FAILED = "rejoin_failed"
 A rejoin that fails with any other code is simply retried.
 """
 
+NOT_COMPARED = "not_compared"
+"""Failure code: a rejoin waits, because a server did not answer the comparison of their data."""
+
 ONLY_COPY = "only_copy"
 """Failure code: a node was not rejoined, because it may have the only copy of some data."""
 

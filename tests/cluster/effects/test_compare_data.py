@@ -9,6 +9,7 @@ import pytest
 
 from failoverd.core.facts.cluster import Epoch, NodeName
 from failoverd.core.state.effects import Rejoin
+from failoverd.core.state.results import NOT_COMPARED
 from failoverd.demo import postgres
 from failoverd.demo.postgres import Binaries
 from failoverd.effects import compare_data, rejoin
@@ -174,8 +175,9 @@ async def test_refused_login_does_not_turn_a_dropped_table_into_missing_data(pri
     rules = standby.data_dir / "pg_hba.conf"
     rules.write_text(f"local shop all reject\n{rules.read_text()}")
     postgres.sql(standby, "select pg_reload_conf(), pg_sleep(0.2)")
-    with pytest.raises(NotCompared, match=r"pg_hba\.conf"):
+    with pytest.raises(NotCompared, match=r"pg_hba\.conf") as raised:
         await missing(primary, standby)
+    assert raised.value.is_transient, "a server without a free connection refuses in the same way"
 
 
 async def test_comparison_that_always_times_out_delays_a_rejoin_only_for_a_while(
@@ -189,11 +191,11 @@ async def test_comparison_that_always_times_out_delays_a_rejoin_only_for_a_while
     node = context.nodes[name]
     node = replace(node, arguments={**node.arguments, "bin_dir": str(slow.parent)})
     attempt = Attempt(replace(context, nodes={**context.nodes, name: node}), name, "")
-    first = Rejoin(attempt.name, NodeName("pg1"), Epoch(1), False, 0, compares_data=True)
+    first = Rejoin(attempt.name, NodeName("pg1"), Epoch(1), False, 99, compares_data=True)
     with pytest.raises(NotDone) as raised:
         await rejoin._keep_only_copy(attempt, first)
-    assert "could not be compared" in raised.value.result.evidence.sentence
-    last = replace(first, attempt=compare_data.MOST_ATTEMPTS)
+    assert raised.value.result.reason == NOT_COMPARED
+    last = replace(first, failed_comparisons=compare_data.MOST_ATTEMPTS)
     await rejoin._keep_only_copy(attempt, last)
 
     memory = replace(context.memory, lacking_data=frozenset({"pg1"}))

@@ -36,6 +36,7 @@ from failoverd.effects.context import Attempt
 from failoverd.effects.freeze import SETTINGS, _saved
 from failoverd.effects.perform import perform
 from failoverd.effects.repoint import missing_wal
+from failoverd.probe.server import STATUS
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 
@@ -188,6 +189,33 @@ async def test_repoint_advises_rebuild_if_upstream_no_longer_has_the_needed_wal(
         assert refused.reason == WAL_GONE
         assert "pg1 no longer has the WAL that pg2 needs" in refused.evidence.sentence
         assert refused.advice == "failoverd rebuild pg2"
+
+
+@pytest.mark.campaign
+async def test_delayed_standby_lacks_wal_only_once_it_has_replayed_its_own(installations):
+    installation = installations(servers.binaries_by_major()[0])
+    with servers.cluster(installation, "pg2", wal_keep_size="0") as cluster:
+        pg1, pg2 = cluster.pg1, cluster["pg2"]
+        postgres.sql(
+            pg2, "alter system set recovery_min_apply_delay = '1h'; select pg_reload_conf();"
+        )
+        postgres.sql(pg1, "create table delayed ();")
+        waits = "select wait_event from pg_stat_activity where backend_type = 'startup';"
+        servers.wait_until(lambda: postgres.sql(pg2, waits) == "RecoveryApplyDelay", "the delay")
+        postgres.stop(pg2)
+        for number in range(3):
+            postgres.sql(pg1, f"create table later{number} (); select pg_switch_wal(); checkpoint;")
+        servers.start(pg2)
+        attempt = Attempt(effect_context(pg1, pg2), PG2, "")
+        assert (await attempt.select(STATUS)).row["is_replaying"]
+        assert await missing_wal(attempt, PG1) is None
+
+        postgres.sql(pg2, "alter system set recovery_min_apply_delay = '1ms';")
+        postgres.stop(pg2)
+        servers.start(pg2)
+        servers.wait_until(lambda: "Retry" in postgres.sql(pg2, waits), "it waits for WAL")
+        assert not (await attempt.select(STATUS)).row["is_replaying"]
+        assert "no longer has the WAL" in await missing_wal(attempt, PG1)
 
 
 @pytest.mark.long

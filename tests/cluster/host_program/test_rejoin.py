@@ -21,7 +21,9 @@ from failoverd.core.state.effects import Rejoin
 from failoverd.core.state.results import Rejoined, Rejoining
 from failoverd.demo import postgres
 from failoverd.demo.postgres import Binaries
+from failoverd.effects.context import Attempt
 from failoverd.effects.perform import perform
+from failoverd.effects.rejoin import _host_failure
 from failoverd.transport.local import LocalHost
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
@@ -790,3 +792,34 @@ async def test_only_an_exclusive_backup_that_was_interrupted_here_is_cancelled(
         await pair.old_host().act("rejoin_cancel")
     else:
         assert (await pair.rejoin()).field("method") == "rewind"
+
+
+@pytest.mark.campaign
+async def test_options_of_an_inspection_do_not_keep_the_node_from_streaming(pair):
+    old = pair.old
+    pair.diverge()
+    postgres.kill(old)
+    await fence(old)
+    pair.promote()
+    remove_lock_files(old)
+    pg_ctl = [old.binaries.directory / "pg_ctl", "-w", "-D", old.data_dir, "-l", old.log]
+    options = "-c listen_addresses='' -c primary_conninfo='' -c restore_command=''"
+    postgres.run([*old.become, *pg_ctl, "-o", options, "start"])
+    postgres.stop(old)
+    await pair.rejoin()
+    emptied = "select name from pg_settings where source = 'command line' and setting = '';"
+    assert postgres.sql(old, emptied) == ""
+
+
+@pytest.mark.campaign
+async def test_failed_crash_recovery_names_the_command_that_works(pair):
+    postgres.kill(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    for segment in (pair.old.data_dir / "pg_wal").glob("0" * 7 + "*"):
+        segment.write_bytes(bytes(segment.stat().st_size))
+    await pair.start()
+    rejoin = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7), begun=True)
+    attempt = Attempt(effect_context(pair.new, pair.old), rejoin.node, "")
+    failure = _host_failure(attempt, rejoin, await pair.wait_until_finished()).result
+    assert failure.evidence.sentence.endswith("failoverd rebuild pg1"), failure

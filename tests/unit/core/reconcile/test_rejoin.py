@@ -28,7 +28,13 @@ from failoverd.core.reporting.advice import way_back
 from failoverd.core.state.effects import Fence, Rejoin
 from failoverd.core.state.events import OperatorRejoins
 from failoverd.core.state.jobs import Job, LossToMeasure, NodeJob
-from failoverd.core.state.results import ONLY_COPY, REJOIN_FAILED, EffectFailed, Rejoining
+from failoverd.core.state.results import (
+    NOT_COMPARED,
+    ONLY_COPY,
+    REJOIN_FAILED,
+    EffectFailed,
+    Rejoining,
+)
 from failoverd.core.state.states import Blocked, BlockReason, Fencing
 from failoverd.effects.conninfo import (
     passfile_line,
@@ -96,6 +102,14 @@ def test_node_with_the_only_copy_rejoins_only_on_request():
     assert daemon.machine.jobs[PG2].job is Job.QUARANTINED
     (requested,) = daemon.told(REJOIN).asked(Rejoin)
     assert not requested.compares_data
+
+
+def test_only_failed_comparisons_count_toward_their_limit():
+    daemon = quarantined().sees(healthy(), dead(), after=61)
+    waiting = Rejoining(False, Evidence("the first checkpoint has not completed"))
+    for result in (waiting, FAILED, EffectFailed(NOT_COMPARED, Evidence("timed out")), waiting):
+        daemon.answered(Rejoin, result).wakes(11)
+    assert [(e.attempt, e.failed_comparisons) for e in daemon.asked(Rejoin)] == [(4, 1)]
 
 
 @pytest.mark.parametrize(("wrote_on", "copied"), [(2, True), (1, False)])

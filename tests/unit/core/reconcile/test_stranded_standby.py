@@ -23,9 +23,9 @@ from failoverd.core.failover.preconditions import trial_election
 from failoverd.core.policy import Mode, RejoinChoice
 from failoverd.core.reporting.advice import way_back
 from failoverd.core.state.effects import Rejoin, Repoint
-from failoverd.core.state.events import OperatorRejoins
+from failoverd.core.state.events import OperatorRebuilds, OperatorRejoins
 from failoverd.core.state.jobs import Job, NodeJob
-from failoverd.core.state.results import REBUILD_REFUSED, WAL_GONE, EffectFailed
+from failoverd.core.state.results import REBUILD_REFUSED, REJOIN_FAILED, WAL_GONE, EffectFailed
 from tests.support.builders import (
     HERE,
     HOSTS,
@@ -102,6 +102,35 @@ def test_refused_copy_leaves_the_standby_running_and_is_retried():
 )
 def test_standby_that_may_still_catch_up_is_left_alone(primary):
     assert not watching(AUTO).sees(primary, BEHIND).machine.jobs
+
+
+def behind(**facts):
+    return cut_off(LAG, reach=Outcome.NOT_TRIED, upstream_host=HOSTS[PG1], **facts)
+
+
+@pytest.mark.parametrize("apply_delay_ms", [0, 3_600_000])
+@pytest.mark.parametrize("is_replaying", [False, True])
+def test_standby_is_stranded_only_once_it_has_nothing_to_replay(apply_delay_ms, is_replaying):
+    standby = behind(apply_delay_ms=apply_delay_ms, is_replaying=is_replaying)
+    assert bool(watching(AUTO).sees(TRIMMED, standby).asked(Repoint)) != is_replaying
+
+
+def test_standby_whose_archive_has_come_back_is_not_copied():
+    daemon = watching(AUTO).sees(TRIMMED, BEHIND).answered(Repoint, GONE).sees(TRIMMED, BEHIND)
+    assert daemon.sees(TRIMMED, behind(is_replaying=True), after=61).asked(Rejoin) == []
+
+
+def test_cancelled_rebuild_is_not_repeated_without_the_key():
+    daemon = stranded(replace(AUTO, rebuilds_automatically=False))
+    daemon.told(OperatorRebuilds("ann", PG2))
+    daemon.answered(Rejoin, EffectFailed(REJOIN_FAILED, Evidence("it was cancelled")))
+    assert daemon.sees(TRIMMED, dead()).sees(TRIMMED, dead(), after=3600).asked(Rejoin) == []
+
+
+def test_automatic_rebuild_can_be_cancelled():
+    daemon, cancel = stranded(), OperatorRebuilds("ann", PG2, cancel=True)
+    assert command_refusal(daemon.machine, cancel, AUTO) is None
+    assert daemon.told(cancel).machine.jobs[PG2].rebuild.cancelled
 
 
 def test_stranded_standby_is_left_alone_in_maintenance_and_in_observe_mode():
