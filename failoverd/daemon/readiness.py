@@ -257,11 +257,7 @@ def survey_of(
         release_commits=way_to_release_commits(machine, policy),
         fenced=frozenset(node for node in policy.nodes if _is_held_down(machine, node)),
         rejoining=frozenset(n for n, job in machine.jobs.items() if job.job is Job.REJOINING),
-        rebuilding=frozenset(
-            node
-            for node, job in machine.jobs.items()
-            if job.rebuild is not None or (job.is_stranded and job.job is Job.REJOINING)
-        ),
+        rebuilding=frozenset(node for node, job in machine.jobs.items() if job.is_rebuilding),
         failed_rebuilds={
             node: result.sentence
             for node, result in machine.rebuilds.items()
