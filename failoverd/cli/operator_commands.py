@@ -183,10 +183,8 @@ def confirm_fenced(
     before = obj.status()
     accepted_at = _act_between_attempts(obj, "fenced", body, message)
     old = before["primary"] or ""
-    if (
-        name not in (old, site and before["nodes"].get(old, {}).get("site"))
-        and not before["incident"]
-    ):
+    old_site = before["nodes"][old].get("site") if old and site else None
+    if name not in (old, old_site) and not before["incident"]:
         return  # It is not the primary, so there is no failover to follow.
     _follow_failover(obj, node or old, over_since(accepted_at))
 
@@ -688,10 +686,11 @@ def _wait_until_it_may_stop(obj: Context, node: str) -> None:
         fail(f"The maintenance of {node} has already ended.")
     until = clock_time(window["until"])
     click.echo(f"{node} may be stopped or rebooted now. Its maintenance ends at {until}.")
-    click.echo(
-        f"If a load balancer asks {node} itself for /replica, first run there:"
-        " touch /etc/failoverd-health/noloadbalance   # remove it afterwards"
-    )
+    if after["nodes"][node]["up"]:
+        click.echo(
+            f"If a load balancer asks {node} itself for /replica, first run there:"
+            " touch /etc/failoverd-health/noloadbalance   # remove it afterwards"
+        )
     click.echo(after["headline"][1])
     click.echo(f"To end the maintenance sooner: failoverd maintenance off {node}")
 

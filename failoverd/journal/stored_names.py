@@ -129,7 +129,16 @@ ADDED: Mapping[str, frozenset[str]] = {
             "slots_wait_for",
         }
     ),
-    "NodeJob": frozenset({"compares_data", "is_stranded", "progress", "rebuild", "retries_slowly"}),
+    "NodeJob": frozenset(
+        {
+            "compares_data",
+            "failed_comparisons",
+            "is_stranded",
+            "progress",
+            "rebuild",
+            "retries_slowly",
+        }
+    ),
     "NodePolicy": frozenset({"site"}),
     "NodeReport": frozenset({"installation"}),
     "NotSalvaged": frozenset({"damaged_at", "timed_out"}),
@@ -161,16 +170,18 @@ ADDED: Mapping[str, frozenset[str]] = {
     ),
     "Promote": frozenset({"is_strict"}),
     "PrimaryRecord": frozenset({"restarts"}),
-    "Rejoin": frozenset({"compares_data", "rebuild"}),
+    "Rejoin": frozenset({"compares_data", "failed_comparisons", "rebuild"}),
     "Rejoining": frozenset({"progress"}),
     "RestartRequest": frozenset({"lose_slots"}),
     "Reverting": frozenset({"has_successor", "lacks_wal", "start_error"}),
     "Salvage": frozenset({"received"}),
     "Salvaging": frozenset({"slots"}),
     "Scheduled": frozenset({"lose_slots", "site"}),
+    "Sender": frozenset({"is_logical"}),
     "ServerFacts": frozenset(
         {
             "collations",
+            "is_replaying",
             "markers",
             "pending_restart",
             "read_only_databases",

@@ -73,6 +73,7 @@ class Sender:
     state: str
     sync_state: str
     flush_lsn: Lsn | None
+    is_logical: bool = False
 
     @property
     def streams(self) -> bool:
@@ -314,6 +315,8 @@ class ServerFacts:
     waiting_xid: int | None = None
     """The lowest ID of a transaction whose commit is waiting for a synchronous standby."""
     slot_settings: SlotSettings | None = None
+    is_replaying: bool = False
+    """Whether a standby needs no WAL receiver yet, because it has WAL on disk or in an archive."""
 
 
 class ControlState(enum.StrEnum):

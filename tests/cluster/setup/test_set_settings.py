@@ -7,6 +7,7 @@ import fcntl
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -86,7 +87,8 @@ def site(shared_site):
 def test_commands_of_the_manual_set_and_reset(site):
     setting, resetting = block("rolling-restart.md", "failoverd set", __file__).splitlines()
     output = site.set(*shlex.split(setting)[2:])
-    assert ("pg2:\n  work_mem: 4MB -> 64MB\n" in output, "restart" in output) == (True, False)
+    assert output.startswith("pg1 and pg2:\n  work_mem: 4MB -> 64MB\n")
+    assert "restart" not in output
     site.wait_for_value("work_mem", "64MB")
     site.wait_for_value("search_path", '"$user", shop, public')
     site.set(*shlex.split(resetting)[2:])
@@ -124,6 +126,8 @@ def in_campaign(*values):
         ("include=other.conf", "not a setting"),
         ("'a b=1'", "consists of letters"),
         ("'a.b=x\nfsync=off'", "line break"),
+        ("\"search_path='a, b'\"", "omit the single quotes"),
+        in_campaign("--reset work_men", "there is no setting work_men"),
         in_campaign("work_men=1", 'unrecognized configuration parameter "work_men"'),
         in_campaign("block_size=1", "cannot be changed"),
         in_campaign("log_destination=nowhere", "invalid value"),
@@ -226,3 +230,15 @@ def test_stopped_standby_gets_the_change_unless_it_could_not_start_with_it(site)
         servers.start(site.pair.standby)
     site.wait_until_up("pg2")
     site.wait_for_value("work_mem", "6MB")
+
+
+@pytest.mark.campaign
+def test_file_that_an_unfinished_rewind_would_replace_is_not_changed(site):
+    data_dir = site.pair.standby.data_dir
+    saved = data_dir.with_name(f"{data_dir.name}.failoverd") / "saved"
+    saved.mkdir(parents=True)
+    (saved / "postgresql.auto.conf").touch()
+    try:
+        assert "rejoin has not finished" in site.refusal("set", "work_mem=7MB")
+    finally:
+        shutil.rmtree(saved.parent)

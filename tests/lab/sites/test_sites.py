@@ -149,7 +149,7 @@ def holders(cluster) -> dict[str, list[str]]:
 
 
 def test_switchover_moves_receivers_and_addresses_to_a_site_and_back(lab):
-    cluster = in_sites(lab, (EAST, WEST, WEST), NORTH, OTHER_SITE)
+    cluster = in_sites(lab, (EAST, WEST, WEST), NORTH, OTHER_SITE | AUTOMATIC)
     rights = "postgres ALL=(root) NOPASSWD: /usr/sbin/ip addr *, /usr/bin/arping *\n"
     for server in cluster.servers:
         server.run(["sh", "-c", "umask 337; cat >/etc/sudoers.d/addresses"], input=rights)

@@ -287,6 +287,9 @@ BROKEN = [
      "observe"),
     ("streaming", sees(PG2, receiver=None), FAIL, "not receiving WAL", "failoverd rejoin pg2"),
     ("streaming", sees(PG2, replay_paused=True), WARN, "paused", "pg_wal_replay_resume"),
+    ("streaming", sees(PG2, receiver=None, replay_paused=True), FAIL, "paused", "replay_resume"),
+    ("streaming", sees(PG2, receiver=None, is_replaying=True, apply_delay_ms=9), FAIL, "until it",
+     "failoverd check"),
     ("streaming", whole(silent={PG2}), FAIL, "receives no WAL", "ping"),
     ("streaming", sees(PG2, receiver=NAMELESS), FAIL, "(waiting)", "failoverd rejoin pg2"),
     ("streaming", sees(PG2, primary_slot_name="failoverd_frozen_7"), FAIL, "detached", "reset"),
@@ -627,3 +630,8 @@ def test_starting_server_does_not_fail_local_sql():
     )
     assert "sql" in failing(run_checks(survey))
     assert "local_sql" not in failing(run_checks(survey))
+
+
+def test_logical_consumer_is_not_an_unknown_standby():
+    survey = sees(PG1, senders=(replace(STALE, is_logical=True),))(healthy())
+    assert [check.verdict for check in checks_of(survey, "unknown_walsenders")] == [Verdict.PASS]
