@@ -18,6 +18,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench.page import medians, write
 from failoverd.text import size
 from tests.lab.harness.growing import Growing
 from tests.lab.harness.lab import Lab
@@ -32,10 +33,10 @@ from tests.lab.harness.server import (
 MOST_RATIO = 1.15
 LIMIT_S = 1800
 ROWS_PER_MEGABYTE = 128
-BEGIN, END = "<!-- add: begin -->", "<!-- add: end -->"
 HEAD = """\
 | data | trials | `pg_basebackup` | `failoverd add` | of that, before the copy | ratio |
 |---|---|---|---|---|---|"""
+PAGE_COLUMNS = {0: "data", 1: "trials", 3: "`add`", 2: "`pg_basebackup`"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,10 +140,7 @@ def main() -> None:
     print(f"{HEAD}\n{row}")
     print(f"The ratio is {'within' if ratio <= MOST_RATIO else 'ABOVE'} the goal of {MOST_RATIO}.")
     if options.write is not None:
-        caption = "Times are in seconds, as median / maximum. Measured with `python -m bench.add`."
-        before, _, rest = options.write.read_text().partition(BEGIN)
-        table = f"{caption}\n\n{HEAD}\n{row}"
-        options.write.write_text(f"{before}{BEGIN}\n{table}\n{END}{rest.partition(END)[2]}")
+        write(options.write, medians([HEAD, row], PAGE_COLUMNS), "add")
 
 
 if __name__ == "__main__":

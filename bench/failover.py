@@ -23,6 +23,7 @@ from datetime import datetime
 from pathlib import Path
 
 from bench import patroni
+from bench.page import medians, write
 from tests.lab.harness.bmc import PASSWORD, Controller, ladder
 from tests.lab.harness.cluster import Watched, watched
 from tests.lab.harness.lab import Lab
@@ -214,20 +215,16 @@ def row(fault: str, count: int, *, with_patroni: bool) -> str:
     detected = _figures([trial.detected_s for trial in ours])
     outage = _figures(_outages(ours))
     cells = [str(count), detected, outage, _predicted(ours)]
-    cells += [_against(ours, results.get(method)) for method in (by_hand, by_patroni)]
-    return f"| {fault}: {FAULTS[fault].means} | {' | '.join(cells)} |"
+    cells += [_median(results.get(method)) for method in (by_hand, by_patroni)]
+    return f"| {fault} | {' | '.join(cells)} |"
 
 
 def _outages(trials: Sequence[Trial]) -> list[float]:
     return [trial.outage_s for trial in trials]
 
 
-def _against(ours: Sequence[Trial], others: Sequence[Trial] | None) -> str:
-    """Format the ratio of failoverd's median outage to that of `others`, and then their median."""
-    if not others:
-        return "-"
-    other = statistics.median(_outages(others))
-    return f"{statistics.median(_outages(ours)) / other:.2g} × {other:.2f}"
+def _median(trials: Sequence[Trial] | None) -> str:
+    return f"{statistics.median(_outages(trials)):.2f}" if trials else "-"
 
 
 def _predicted(trials: Sequence[Trial]) -> str:
@@ -245,28 +242,23 @@ def _figures(seconds: list[float]) -> str:
 
 HEAD = """\
 | fault | trials | detected, median / max | write outage, median / max | worst case, computed \
-| against the baseline | against Patroni |
+| baseline | Patroni |
 |---|---|---|---|---|---|---|"""
-NOTES = """\
-- The *baseline* is a script that writes the guard, kills the server and promotes, with no
-  detection or checks. *2 × 0.12* means twice its median of 0.12 s.
-- *Patroni* 4.1 runs with one etcd and its fastest settings: `loop_wait: 1`, `ttl: 20` and
-  `primary_start_timeout: 0`."""
+PAGE_COLUMNS = {0: "fault", 1: "trials", 3: "failoverd", 6: "Patroni"}
 BEGIN, END = "<!-- failover: begin -->", "<!-- failover: end -->"
 
 
-def write(page: Path, rows: Sequence[str]) -> None:
+def update(page: Path, rows: Sequence[str]) -> None:
     """Update the table in the page, keeping the rows of faults that were not run."""
-    text = page.read_text()
-    before, _, rest = text.partition(BEGIN)
-    kept, _, after = rest.partition(END)
-    by_fault = {_fault_of(line): line for line in (*kept.splitlines(), *rows) if line}
-    table = "\n".join([HEAD, *(by_fault[fault] for fault in FAULTS if fault in by_fault)])
-    page.write_text(f"{before}{BEGIN}\n{table}\n\n{NOTES}\n{END}{after}")
+    kept = page.read_text().partition(BEGIN)[2].partition(END)[0].splitlines()
+    measured = medians([HEAD, *rows], PAGE_COLUMNS).splitlines()
+    by_fault = {_fault_of(line): line for line in (*kept, *measured)}
+    table = [*measured[:2], *(by_fault[fault] for fault in FAULTS if fault in by_fault)]
+    write(page, "\n".join(table), "failover")
 
 
 def _fault_of(line: str) -> str:
-    return line.removeprefix("| ").partition(":")[0]
+    return line.removeprefix("| ").partition(" |")[0]
 
 
 def main() -> None:
@@ -280,9 +272,9 @@ def main() -> None:
     rows = []
     for fault in options.faults.split(","):
         rows.append(row(fault, options.trials, with_patroni=not options.without_patroni))
-        print(rows[-1], flush=True)
+        print(rows[-1], FAULTS[fault].means, flush=True)
     if options.write is not None:
-        write(options.write, rows)
+        update(options.write, rows)
 
 
 if __name__ == "__main__":

@@ -3,6 +3,10 @@
 Requires root and an otherwise idle machine. Both clusters run at the same time, and the whole run
 takes under three minutes.
 
+CPU is what all processes on the checked host use, including systemd and PostgreSQL, minus what they
+use without checks. The primary is idle and the failoverd daemon is stopped, so a standby must ask
+the primary in order to tell idleness from a broken stream.
+
     python -m bench.health_checks [--seconds 20] [--write docs/performance.md]
 """
 
@@ -19,6 +23,7 @@ from pathlib import Path
 
 from bench import patroni
 from bench.idle import cpu_s
+from bench.page import medians, write
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.health_checks import send_checks
 from tests.lab.harness.host import Host
@@ -32,18 +37,11 @@ CHECKS = (
 """The server index and URL path of each measured check. The other paths do the same work."""
 
 BASELINE_S = 10
-BEGIN, END = "<!-- health: begin -->", "<!-- health: end -->"
 HEAD = (
     "| responder | check | median | 99th percentile | CPU, of one core |",
     "|---|---|---|---|---|",
 )
-NOTES = """\
-Measured with `make bench-health`. Each path is checked once a second for {seconds} s, so its 99th
-percentile is its slowest answer. The row "all" combines the paths. CPU is what all processes on the
-checked host use, including systemd and PostgreSQL, minus what they use without checks. The primary
-is idle and the failoverd daemon is stopped, so a standby must ask the primary in order to tell
-idleness from a broken stream. Patroni has no lag limit in time, and answers from a process that is
-always running."""
+PAGE_COLUMNS = {0: "responder", 2: "response", 4: "CPU"}
 
 
 def failoverd_pair(lab: Lab) -> Sequence[Host]:
@@ -127,12 +125,11 @@ def main() -> None:
     options = parser.parse_args()
     has_patroni = not options.without_patroni and patroni.is_installed()
     responders = [name for name in RESPONDERS if name != "Patroni" or has_patroni]
-    table = "\n".join([*HEAD, *measure(responders, options.seconds)])
-    print(table)
+    lines = measure(responders, options.seconds)
+    print(*HEAD, *lines, sep="\n")
     if options.write is not None:
-        before, _, rest = options.write.read_text().partition(BEGIN)
-        notes = NOTES.format(seconds=options.seconds)
-        options.write.write_text(f"{before}{BEGIN}\n{table}\n\n{notes}\n{END}{rest.split(END)[1]}")
+        table = medians([*HEAD, *(line for line in lines if "| all |" in line)], PAGE_COLUMNS)
+        write(options.write, f"{table}\n\nChecks per path: {options.seconds}.", "health")
 
 
 if __name__ == "__main__":

@@ -30,8 +30,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench import patroni
+from bench.page import medians, write
 from bench.patroni_site import PatroniSite
-from bench.unattended import FAILOVERD, PATRONI, write
+from bench.unattended import FAILOVERD, PATRONI
 from tests.lab.harness.booted_cluster import FailoverdSite, Site
 from tests.lab.harness.host import Host
 from tests.lab.harness.lab import Lab
@@ -189,7 +190,7 @@ def _table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     return "\n".join([first, f"{'|---' * len(header)}|", *others])
 
 
-def summary(measurements: Mapping[str, Measurement], seconds: float) -> str:
+def summary(measurements: Mapping[str, Measurement]) -> str:
     rows = []
     for setup, measurement in measurements.items():
         shares = [
@@ -198,11 +199,7 @@ def summary(measurements: Mapping[str, Measurement], seconds: float) -> str:
         ]
         check = "-" if measurement.check_s is None else f"{measurement.check_s:.2f} s"
         rows.append([setup, *map(_percent, [*shares, measurement.total]), check])
-    return (
-        _table(("watched by", *COLUMNS, "total", "one `check`"), rows)
-        + f"\n\nOne trial of {seconds:g} s with `make bench-idle`, all pairs at the same time,"
-        f" on {os.cpu_count()} cores."
-    )
+    return _table(("watched by", *COLUMNS, "total", "one `check`"), rows)
 
 
 def breakdown(measurement: Measurement) -> str:
@@ -231,12 +228,13 @@ def main() -> None:
     if any(PATRONI in setup for setup in setups) and not patroni.is_installed():
         parser.error("Patroni could not be installed. Choose the other rows with --only.")
     measurements = measure_together(setups, options.seconds)
-    text = summary(measurements, options.seconds)
+    text = summary(measurements)
     print(text)
     for setup, measurement in measurements.items():
         print(f"\nWatched by {setup}:\n\n{breakdown(measurement)}")
     if options.write is not None:
-        write(options.write, text, section="idle")
+        table = medians([text], {0: "watched by", 4: "CPU"})
+        write(options.write, f"{table}\n\nOne trial of {options.seconds:g} s.", "idle")
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 
-from bench.unattended import write
+from bench.page import medians, write
 from failoverd.core.facts.cluster import Lsn
 from failoverd.keeper.control import Order, Source, encode_order
 from tests.lab.harness import python_tree
@@ -48,6 +48,7 @@ CLIENTS = (1, 16)
 STANDBY, BOTH, KEEPER = "one synchronous standby", "standby and keeper", "keeper alone"
 BACKLOG_DIR, SEGMENTS_DIR = f"{STATE_DIR}/backlog", f"{STATE_DIR}/segments"
 LATENESS = "failoverd_round_late_seconds"
+NOT_ON_PAGE = re.compile("standby away|lateness|storing")
 
 Samples = defaultdict[tuple[str, str], list[float]]
 """The measured values by quantity and contender."""
@@ -315,7 +316,10 @@ def main() -> None:
     text = table(samples, options)
     print(text)
     if options.write is not None:
-        write(options.write, text, section="keeper")
+        shown = [line for line in text.splitlines() if not NOT_ON_PAGE.search(line)]
+        brief = medians(shown, {0: "measurement", 1: "keeper", 2: "baseline"})
+        counts = f"Rounds: {options.rounds}. Failovers: {options.failovers}."
+        write(options.write, f"{brief}\n\n{counts}", "keeper")
 
 
 if __name__ == "__main__":

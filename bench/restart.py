@@ -13,6 +13,7 @@ import statistics
 import tempfile
 from pathlib import Path
 
+from bench.page import medians, write
 from tests.lab.harness.cluster import Watched
 from tests.lab.harness.dying import NEVER_TOO_SOON
 from tests.lab.harness.lab import Lab
@@ -25,7 +26,6 @@ REPLICATION = {"asynchronous": {}, "`synchronous: managed`": {"synchronous": "ma
 HEAD = """\
 | replication | trials | switchover | restart with a switchover | restart in place |
 |---|---|---|---|---|"""
-BEGIN, END = "<!-- restart: begin -->", "<!-- restart: end -->"
 
 
 def outage_s(w: Watched, command: str, max_connections: str) -> float:
@@ -63,9 +63,8 @@ def main() -> None:
         rows.append(row(replication, options.trials))
         print(rows[-1], flush=True)
     if options.write is not None:
-        before, _, rest = options.write.read_text().partition(BEGIN)
-        table = "\n".join([HEAD, *rows])
-        options.write.write_text(f"{before}{BEGIN}\n{table}\n{END}{rest.partition(END)[2]}")
+        columns = {0: "replication", 1: "trials", 3: "with switchover", 4: "in place"}
+        write(options.write, medians([HEAD, *rows], columns), "restart")
 
 
 if __name__ == "__main__":

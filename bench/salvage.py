@@ -21,6 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from bench.failover import COMMITS_A_SECOND
+from bench.page import medians, write
 from tests.lab.harness.cluster import Watched, watched
 from tests.lab.harness.held_back import fill, fill_quickly, hold_back
 from tests.lab.harness.host import UNPRIVILEGED
@@ -30,7 +31,6 @@ from tests.lab.harness.server import DATA_DIR, HOME, DatabaseHost
 LIMIT_S = 3600
 RECONNECT_MS = 20
 MEGABYTE = 1024 * 1024
-BEGIN, END = "<!-- salvage: begin -->", "<!-- salvage: end -->"
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,11 +132,6 @@ def _figures(seconds: list[float]) -> str:
     return f"{statistics.median(seconds):.2f} / {max(seconds):.2f}"
 
 
-def write(page: Path, table: str) -> None:
-    before, _, rest = page.read_text().partition(BEGIN)
-    page.write_text(f"{before}{BEGIN}\n{table}\n{END}{rest.partition(END)[2]}")
-
-
 HEAD = """\
 | behind by | trials | copied | in salvage, median / max | `ssh a cat \\| ssh b cat` \
 | salvage / pipe, median | write outage, median / max | daemon's peak memory |
@@ -164,8 +159,8 @@ def main() -> None:
         rows.append(row(options.large_megabytes, [large]))
         print(rows[-1], flush=True)
     if options.write is not None:
-        caption = "Times are in seconds. Measured with `make bench-salvage`."
-        write(options.write, "\n".join([caption, "", HEAD, *rows]))
+        columns = {0: "behind", 1: "trials", 3: "salvage", 4: "pipe", 6: "outage"}
+        write(options.write, medians([HEAD, *rows], columns), "salvage")
 
 
 if __name__ == "__main__":

@@ -26,7 +26,7 @@ import time
 import urllib.error
 import urllib.request
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -34,6 +34,7 @@ from typing import Any
 import asyncssh
 import yaml
 
+from bench.page import medians, write
 from failoverd.config.load import load as configured
 from failoverd.daemon.connections import nodes_of
 from failoverd.demo import pair as pairs
@@ -465,7 +466,7 @@ HEAD = """\
 | late > 50 ms | p99 lateness (s) | late during a failover | scrape time (s) | RSS (MB) \
 | descriptors | startup (s) |
 |---|---|---|---|---|---|---|---|---|---|---|---|---|"""
-BEGIN, END = "<!-- scale: begin -->", "<!-- scale: end -->"
+PAGE_COLUMNS = {0: "clusters", 3: "cores", 10: "MB"}
 
 
 def imports() -> list[str]:
@@ -483,20 +484,6 @@ def imports() -> list[str]:
     total_ms = sum(microseconds.values()) / 1000
     slowest = ", ".join(f"{name} {us / 1000:.0f}" for name, us in microseconds.most_common(10))
     return [f"Imports: {total_ms:.0f} ms in all; by package: {slowest}."]
-
-
-def caption(options: argparse.Namespace) -> str:
-    """Return the sentence above the table that says how it was measured."""
-    return (
-        f"One run per row with `make bench-scale`, on {os.cpu_count()} cores (one for the daemon)"
-        f" and {options.pairs} real pairs. {options.note}".rstrip()
-    )
-
-
-def write(page: Path, lines: Sequence[str]) -> None:
-    before, _, rest = page.read_text().partition(BEGIN)
-    _, _, after = rest.partition(END)
-    page.write_text("\n".join([f"{before}{BEGIN}", *lines, END]) + after)
 
 
 def main() -> None:
@@ -525,7 +512,8 @@ def main() -> None:
             rows.append(measure(bed, load, options).row())
             print(rows[-1], flush=True)
             if options.write is not None:
-                write(options.write, [caption(options), "", *rows])
+                table = medians(rows, PAGE_COLUMNS)
+                write(options.write, f"{table}\n\n{options.note}".rstrip(), "scale")
     print(*imports(), flush=True)
 
 

@@ -36,9 +36,10 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from bench import patroni
+from bench.page import medians, write
 from bench.patroni_site import PatroniSite
 from bench.storm_trial import Outcome, Trial
-from bench.unattended import FAILOVERD, PATRONI, POLL_PERIOD_S, write
+from bench.unattended import FAILOVERD, PATRONI, POLL_PERIOD_S
 from tests.lab.harness import sites
 from tests.lab.harness.booted_cluster import FailoverdSite, Site
 from tests.lab.harness.lab import Lab
@@ -183,6 +184,12 @@ def run_storms(storms: Sequence[Storm], labs: int) -> None:
             future.result()
 
 
+PAGE_COLUMNS = {
+    0: "tool", 1: "storms", 2: "seconds down", 4: "recovered", 5: "two primaries",
+    6: "lost commits",
+}  # fmt: skip
+
+
 def summary(outcomes: Mapping[Storm, Outcome], tools: Sequence[str], labs: int) -> str:
     """Return a table of the seeds that every tool has completed, so that the sums compare."""
     by_tool = {
@@ -293,7 +300,8 @@ def main() -> int:
         print(f"Storms without a result: {missing}. Repeat the command to play them.")
         return 1
     if options.write is not None:
-        write(options.write, text, section="storms-mix" if options.mix else "storms")
+        table = medians([text], PAGE_COLUMNS)
+        write(options.write, table, "storms-mix" if options.mix else "storms")
     ours = [storm for storm in storms if storm.cluster.tool == FAILOVERD]
     return int(any(storm.has_failed(outcomes[storm]) for storm in ours))
 

@@ -11,15 +11,15 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
+from bench.page import medians, write
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.planned import planned, wait_until_all_stream
 
 LOADS: Mapping[str, tuple[str, int, float | None]] = {
-    "idle": ("one application, 20 commits a second", 1, 20.0),
-    "loaded": ("8 writers, as fast as the server answers", 8, None),
+    "idle": ("20 commits/s", 1, 20.0),
+    "loaded": ("8 writers", 8, None),
 }
 HEAD = "| cluster | trials | write outage, median / max | commits lost |\n|---|---|---|---|"
-BEGIN, END = "<!-- switchover: begin -->", "<!-- switchover: end -->"
 
 
 def trial(load: str) -> float:
@@ -57,12 +57,8 @@ def main() -> None:
         rows.append(row(load, options.trials))
         print(rows[-1], flush=True)
     if options.write is not None:
-        text = options.write.read_text()
-        before, _, rest = text.partition(BEGIN)
-        _, _, after = rest.partition(END)
-        caption = "Times are in seconds. Measured with `make bench-switchover`."
-        table = "\n".join([caption, "", HEAD, *rows])
-        options.write.write_text(f"{before}{BEGIN}\n{table}\n{END}{after}")
+        columns = {0: "cluster", 1: "trials", 2: "outage"}
+        write(options.write, medians([HEAD, *rows], columns), "switchover")
 
 
 if __name__ == "__main__":

@@ -26,6 +26,7 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 from bench import patroni
+from bench.page import medians, write
 from bench.patroni_site import PatroniSite
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.lab import Lab
@@ -129,13 +130,15 @@ def table(scenarios: Sequence[Scenario], results: Results, trials: int, labs: in
     return "\n".join([*lines, "", f"{counts}, on {os.cpu_count()} cores."])
 
 
-def write(page: Path, text: str, section: str = "unattended") -> None:
-    begin, end = f"<!-- {section}: begin -->", f"<!-- {section}: end -->"
-    before, _, rest = page.read_text().partition(begin)
-    _, found, after = rest.partition(end)
-    if not found:
-        sys.exit(f"{page} has no section between {begin} and {end}")
-    page.write_text(f"{before}{begin}\n{text}\n{end}{after}")
+def page_text(text: str, results: Results, trials: int, labs: int) -> str:
+    """Return the outages of the printed table, and each tool's largest loss."""
+    lost: dict[str, int] = {}
+    for (_, manager), outcomes in results.items():
+        counts = [max(o.lost, o.lost_by_second_client) for o in outcomes if o]
+        lost[manager] = max([lost.get(manager, 0), *counts])
+    outages = medians([text], {0: "scenario", 1: FAILOVERD, 2: PATRONI})
+    losses = ", ".join(f"{manager} {count}" for manager, count in lost.items())
+    return f"{outages}\n\nTrials: {trials}. Parallel labs: {labs}. Most commits lost: {losses}."
 
 
 def main() -> int:
@@ -172,7 +175,7 @@ def main() -> int:
     text = table(scenarios, results, options.trials, options.labs)
     print(text)
     if options.write is not None:
-        write(options.write, text)
+        write(options.write, page_text(text, results, options.trials, options.labs), "unattended")
     ours = [outcome for s in scenarios for outcome in results[s.number, FAILOVERD]]
     has_loss = any(outcome and outcome.lost + outcome.lost_by_second_client for outcome in ours)
     has_failed = any(outcome is None or outcome.stale for outcome in ours)
