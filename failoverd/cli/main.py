@@ -25,10 +25,9 @@ from failoverd.cli.setup import setup, start_gate
 from failoverd.observability.headline import clock_time
 
 SECTIONS = {
-    "Inspect": ("status", "list", "check", "diff", "history", "report", "explain"),
-    "Change the primary, or suspend failovers": (
-        "maintenance", "restart", "switchover", "failover", "drill", "pause", "resume", "ack",
-    ),
+    "Every day": ("status", "check", "report", "maintenance", "restart", "switchover"),
+    "Inspect": ("list", "diff", "history", "explain"),
+    "Fail over, or suspend failovers": ("failover", "drill", "pause", "resume", "ack"),
     "Repair": (
         "confirm-fenced", "rejoin", "rebuild", "relax", "fence", "unfence", "adopt", "accept",
     ),
