@@ -98,7 +98,7 @@ def test_documented_downgrade_restores_the_old_journal(old_journal, tmp_path):
     Journal(tmp_path).close()
     (tmp_path / "journal.sqlite3-wal").write_text("of a daemon that was killed")
     paths = {"/var/lib/failoverd": str(tmp_path)}
-    commands = block("operation.md", "journal-before-1.sqlite3", __file__, **paths)
+    commands = block("upgrade.md", "journal-before-1.sqlite3", __file__, **paths)
     subprocess.run(["sh", "-ec", commands], check=True)
     assert {file.name for file in tmp_path.glob("journal*")} == {"journal.sqlite3"}
     with closing(sqlite3.connect(tmp_path / "journal.sqlite3")) as db:

@@ -109,6 +109,10 @@ outstanding now. The check `rto` fails if the total exceeds `failover.rto`.
 | PostgreSQL setting | warning if it is | reason |
 |---|---|---|
 {settings}
+
+## Every action and its rehearsal
+
+{rehearsals()}
 """
 
 
@@ -117,7 +121,6 @@ PAGES: Mapping[str, Callable[[], str]] = {
     "detection.md": lambda: with_part("detection.md", "diagnoses", diagnoses),
     "configuration.md": configuration,
     "readiness.md": readiness,
-    "rehearsals.md": lambda: with_part("rehearsals.md", "rehearsals", rehearsals),
     "metrics.md": metrics,
     "../packaging/failoverd.8": manual,
     "../packaging/completions/failoverd.bash": lambda: completion("bash"),

@@ -65,7 +65,7 @@ def test_marked_block_runs_without_error(where, tmp_path):
 
 
 def test_minimal_configuration_is_valid(tmp_path):
-    page = (ROOT / "docs" / "install.md").read_text()
+    page = (ROOT / "docs" / "manual-setup.md").read_text()
     (shown,) = re.findall(r"^```yaml\n(clusters:.*?)^```", page, re.MULTILINE | re.DOTALL)
     (tmp_path / "config.yaml").write_text(shown)
     assert list(load(tmp_path / "config.yaml", check_files=False).clusters) == ["main"]

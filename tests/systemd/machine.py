@@ -107,7 +107,7 @@ def _run(*command: str) -> None:
 
 
 def install(root: Path) -> None:
-    """Install the service as docs/install.md describes, using the tests' Python environment."""
+    """Install the service as the manual describes, using the tests' Python environment."""
     command = root / "usr/local/bin/failoverd"
     command.write_text(COMMAND)
     command.chmod(0o755)

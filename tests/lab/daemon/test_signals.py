@@ -1,4 +1,4 @@
-"""The signals documented in docs/operation.md, sent to the real daemon."""
+"""The signals documented in failoverd(8), sent to the real daemon."""
 
 from __future__ import annotations
 

@@ -25,12 +25,12 @@ class InstalledMonitor(ServiceMonitor):
 
     def _install(self):
         super()._install()
-        lines = block("install.md", "LoadCredential=replication", __file__)
+        lines = block("manual-setup.md", "LoadCredential=replication", __file__)
         (self._root / "etc/systemd/system/failoverd.service.d/override.conf").write_text(lines)
 
     def start_daemon(self, *_, **__):
         self.run(["install", "-d", "-o", "failoverd", "-g", "failoverd", "/var/lib/failoverd"])
-        output = paste(self, block("install.md", "systemctl enable --now failoverd", __file__))
+        output = paste(self, block("manual-setup.md", "systemctl enable --now failoverd", __file__))
         assert "main" in output
         return super().start_daemon()
 

@@ -13,7 +13,7 @@ FILE = f"{HOME}/failoverd-host"
 
 
 def hardened(lab, package=None):
-    """Install the host program and restrict the key to it, as docs/install.md describes.
+    """Install the host program and restrict the key to it, as the manual describes.
 
     The program goes in the home directory because /usr is read-only on lab hosts. If `package` is
     given, that release of failoverd generates the program.

@@ -61,7 +61,7 @@ class DeadManChecks:
     def counted_as_expired(self, d: Daemon, server: Server, *, excused: bool) -> None:
         """Check that the server cannot commit once the daemon takes its switch to have fired."""
         if self.world.now - self.stood_still.get(server.name, -9.0) < FIRES_AWAKE_S:
-            # Commits between resuming and firing are a documented limit (docs/dead-man.md).
+            # Commits between resuming and firing are a known limit (docs/two-primaries.md).
             excused = not (server.standby_signal or server.powered_off)
             self.slept[server.name] = Slept(server.life, excused)
         elif server.may_commit() and not excused and not self._booted_unseen(d, server):

@@ -1,0 +1,63 @@
+"""The manual stays short, its index is complete, and benchmarks can update their page."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from click.testing import CliRunner
+
+from bench.page import medians, write
+from failoverd.cli.main import cli
+from tests.support.written import PAGES, README, ROOT
+
+DOCS = ROOT / "docs"
+GENERATED = {"configuration.md", "metrics.md", "readiness.md"}
+LIMITS = {
+    "README": ([README], 899),
+    "path to production": (
+        [README, DOCS / "index.md", DOCS / "install.md", DOCS / "before-production.md"],
+        2500,
+    ),
+    "performance": ([DOCS / "performance.md"], 1199),
+    "written pages": ([p for p in PAGES if p != README and p.name not in GENERATED], 30_000),
+}
+"""The pages of each part, and the most words that they may have together."""
+
+
+@pytest.mark.parametrize("part", LIMITS)
+def test_part_is_within_its_word_limit(part):
+    pages, limit = LIMITS[part]
+    assert sum(len(page.read_text().split()) for page in pages) <= limit
+
+
+def test_index_links_to_every_page_but_redirects():
+    linked = set(re.findall(r"\]\(([\w-]+\.md)", (DOCS / "index.md").read_text()))
+    pages = {page.name for page in DOCS.glob("*.md") if page.read_text().count("\n") > 1}
+    assert pages - linked == {"index.md"}
+
+
+def test_help_lists_the_daily_commands_first():
+    commands = re.findall(
+        r"^  ([a-z][\w-]+)  ", CliRunner().invoke(cli, ["--help"]).output, re.MULTILINE
+    )
+    assert commands[:6] == ["status", "check", "report", "maintenance", "restart", "switchover"]
+
+
+def test_benchmark_writes_chosen_columns_without_spreads(tmp_path):
+    printed = "| a | b | c | d | e |\n|---|---|---|---|---|\n| x | 1.5 / 2.0 | 9 | 3 (2 to 4) |  |"
+    page = tmp_path / "page.md"
+    page.write_text("before\n<!-- x: begin -->\nold\n<!-- x: end -->\nafter\n")
+    write(page, medians([printed, "", "A note."], {0: "A", 3: "D", 1: "B", 4: "E"}), "x")
+    assert page.read_text() == (
+        "before\n<!-- x: begin -->\n| A | D | B | E |\n|---|---|---|---|\n| x | 3 | 1.5 | - |\n"
+        "<!-- x: end -->\nafter\n"
+    )
+
+
+def test_performance_page_has_the_section_of_each_benchmark():
+    sections = re.findall(r"<!-- ([\w-]+): begin -->", (DOCS / "performance.md").read_text())
+    assert set(sections) == {
+        "add", "failover", "health", "idle", "keeper", "restart", "salvage", "scale", "storms",
+        "storms-mix", "switchover", "unattended",
+    }  # fmt: skip
