@@ -293,8 +293,7 @@ def _job_after(reply: Replied, job: NodeJob, now: Now) -> NodeJob | None:
         case effects.Quarantine(), Job.OWED_GUARD, results.Quarantined():
             return NodeJob(Job.QUARANTINED, job.epoch)
         case effects.Quarantine(), Job.OWED_GUARD, _:
-            # An operator's confirmation that the node is off remains valid.
-            return replace(_with_retry(job, now, URGENT_RETRY_S), told=job.told)
+            return _with_retry(job, now, URGENT_RETRY_S)
         case effects.KeepDown(), (Job.QUARANTINED | Job.OWED_FENCE), results.KeptDown():
             return replace(job, told=True)
         case effects.KeepDown(), (Job.QUARANTINED | Job.OWED_FENCE), _:
@@ -324,7 +323,9 @@ def _job_after(reply: Replied, job: NodeJob, now: Now) -> NodeJob | None:
 
 def _with_retry(job: NodeJob, now: Now, seconds: float = RETRY_S) -> NodeJob:
     """Return a node's background job with its next attempt scheduled `seconds` from now."""
-    return replace(job, attempt=job.attempt + 1, retry_at=in_seconds(now, seconds), told=False)
+    # An operator's confirmation that the node is off remains valid.
+    told = job.told and job.job is Job.OWED_GUARD
+    return replace(job, attempt=job.attempt + 1, retry_at=in_seconds(now, seconds), told=told)
 
 
 def _record_thaw(machine: Machine, reply: Replied, effect: effects.Thaw, now: Now) -> Machine:

@@ -10,10 +10,11 @@ from collections.abc import Iterator
 
 from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
 from failoverd.core.facts.cluster import NodeName, Outcome
+from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import SlotCopy
 from failoverd.core.failover.redirection import close_effects, redirect_effects
 from failoverd.core.failover.salvage import known_end, received_by_source
-from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion
+from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion, strict_receivers
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import arm_effects, disarm_effects, standbys_counted_on
 from failoverd.core.reconcile.logical_slots import slot_effects
@@ -106,7 +107,7 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
             strict = is_strict(machine, policy)
             return (effects.Promote(candidate, proof, position, machine.epoch, names, strict),)
         case states.Confirming(candidate=candidate):
-            waits = is_strict(machine, policy) and not policy.keeper
+            waits = is_strict(machine, policy) and KEEPER not in strict_receivers(policy, candidate)
             return (effects.Confirm(candidate, machine.memory.timeline, waits),)
         case states.Settling(primary=primary):
             # Prepare the new primary immediately, before it removes WAL that the standbys need.

@@ -344,6 +344,8 @@ class ElectionTerms:
     may_leave_site: bool = True
     remote_sources: frozenset[NodeName] = frozenset()
     """The standbys in other sites whose WAL can still be copied to one in the primary's site."""
+    passed_over: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
+    """Like `kept_out`, but the WAL positions of these standbys still count for rule 5."""
 
 
 def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerms) -> Election:
@@ -555,7 +557,7 @@ def _why_excluded(
         return f"is not the requested node ({terms.wanted})"
     if node.site != policy.site_of(memory.primary) and not terms.may_leave_site:
         return f"is in site {node.site}, and failover.across_sites is manual"
-    return None
+    return terms.passed_over.get(name)
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,7 @@ from failoverd.core.facts.cluster import (
     ControlState,
     Evidence,
     FenceProof,
+    Instant,
     Lsn,
     Maintenance,
     NodeName,
@@ -501,10 +502,21 @@ def _refuse_failover_loss(
     return f"{election.sentence}. To accept the loss: {accepting}"
 
 
-def _awaited_in_site(machine: Machine, site: str, policy: Policy) -> NodeName | None:
-    """Return the node of this site without whose confirmation a failover cannot go on."""
-    awaited = (*sorted(machine.promotion_requested), machine.memory.primary)
-    return next((node for node in awaited if policy.site_of(node) == site), None)
+def _with_standbys_off(machine: Machine, site: str, at: Instant, policy: Policy) -> Machine:
+    """Record that a site's nodes other than the primary are off, and abandon their promotion.
+
+    They count as fenced until their hosts show them to be standbys.
+    """
+    machine = with_epoch(machine)
+    for node in sorted(set(policy.nodes_in(site)) - {machine.memory.primary}):
+        job = machine.jobs.get(node)
+        if job is None or job.job not in (Job.QUARANTINED, Job.REJOINING):
+            machine = machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch, told=True))
+        if node in machine.promotion_requested and isinstance(machine.state, (Blocked, Fencing)):
+            state = _abandon_promotion(machine, node, at, policy)
+            machine = replace(machine.without_request(node), state=state)
+        machine = machine.without_position(node)
+    return machine
 
 
 def responding_in(machine: Machine, site: str, policy: Policy) -> list[NodeName]:
@@ -522,8 +534,12 @@ def _refuse_confirmation(
         return refusal
     if responding := responding_in(machine, command.site, policy):
         return f"site {command.site} is not off: {they(responding, 'responds', 'respond')}"
-    if (node := _awaited_in_site(machine, command.site, policy)) is not None:
-        return _refuse_for_node(machine, replace(command, node=node), policy)
+    primary = machine.memory.primary
+    after = _with_standbys_off(machine, command.site, machine.entered_at, policy)
+    if primary is not None and policy.site_of(primary) == command.site:
+        return _refuse_for_node(after, replace(command, node=primary), policy)
+    if after.promotion_requested != machine.promotion_requested:
+        return None
     return _IN_PROGRESS if machine.in_procedure else _refuse_action(machine, policy)
 
 
@@ -799,21 +815,17 @@ def _resume_monitoring(machine: Machine, *, over: bool) -> State:
 def _confirm_fence(
     machine: Machine, command: events.OperatorVouches, now: Now, policy: Policy
 ) -> Applied:
-    """Continue the failover on the operator's confirmation that the old primary is off.
-
-    The other nodes of a lost site count as fenced until their hosts show them to be standbys.
-    """
+    """Continue the failover on the operator's confirmation that the old primary is off."""
     if command.site:
-        machine = with_epoch(machine)
-        for other in set(policy.nodes_in(command.site)) - {machine.memory.primary}:
-            machine = machine.with_job(other, NodeJob(Job.OWED_GUARD, machine.epoch, told=True))
-        if (awaited := _awaited_in_site(machine, command.site, policy)) is None:
+        primary = machine.memory.primary
+        machine = _with_standbys_off(machine, command.site, now.monotonic, policy)
+        if primary is None or policy.site_of(primary) != command.site:
             return machine, machine.state
-        command = replace(command, node=awaited)
+        command = replace(command, node=primary)
     node = command.node
     if node in machine.promotion_requested:
         guarded = machine.with_job(node, NodeJob(Job.OWED_GUARD, machine.epoch, told=True))
-        after = _abandon_promotion(machine, node, now, policy)
+        after = _abandon_promotion(machine, node, now.monotonic, policy)
         return guarded.without_request(node).without_position(node), after
     if _is_unfenced_former_primary(machine, node, policy):
         job = NodeJob(Job.OWED_GUARD, machine.epoch, told=True)
@@ -829,7 +841,7 @@ def _confirm_fence(
     return machine, replace(fencing, confirmed=replace(proof, epoch=incident.epoch))
 
 
-def _abandon_promotion(machine: Machine, node: NodeName, now: Now, policy: Policy) -> State:
+def _abandon_promotion(machine: Machine, node: NodeName, at: Instant, policy: Policy) -> State:
     """Abandon the promotion of a node that the operator has confirmed to be off.
 
     The blocked failover is retried at the next poll.
@@ -843,7 +855,9 @@ def _abandon_promotion(machine: Machine, node: NodeName, now: Now, policy: Polic
         pending = fence_again(pending.proof.node, machine, policy, why, pending.attempt + 1)
     if isinstance(pending, Fencing) and pending.retires == node:
         pending = replace(pending, retires=None)
-    return replace(state, returns_to=pending, retry_at=now.monotonic)
+    # The only standbys left may be in another site. No retry then asks for the primary's fence.
+    reason = BlockReason.NO_FENCE_PROOF if policy.site_of(node) else state.reason
+    return replace(state, reason=reason, returns_to=pending, retry_at=at)
 
 
 COMMANDS: Mapping[

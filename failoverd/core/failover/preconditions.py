@@ -353,12 +353,22 @@ def _trial_terms(
     why = "must first rejoin as a standby"
     kept_out = {node: why for node in policy.nodes if machine.kept_out(node)}
     terms = election_terms(incident, policy, proof, None)
-    terms = replace(terms, remote_sources=remote_sources(machine.memory, policy))
-    # Salvage cannot supply WAL that the primary has removed.
-    jobs = [machine.jobs.get(node) for node in machine.standbys(policy)]
-    if jobs and all(job and job.job is Job.DIVERGED and job.is_stranded for job in jobs):
+    terms = replace(terms, remote_sources=_useful_sources(machine, policy))
+    if _are_all_stranded(machine, policy, only_local=not terms.may_leave_site):
         terms = replace(terms, curable=False)
     return replace(terms, kept_out=kept_out, keeper=observed_keeper(machine), from_keeper=True)
+
+
+def _are_all_stranded(machine: Machine, policy: Policy, *, only_local: bool) -> bool:
+    """Return whether the standbys need WAL that has been removed, which salvage cannot supply."""
+    local = policy.nodes_in(policy.site_of(machine.memory.primary))
+    jobs = [machine.jobs.get(n) for n in machine.standbys(policy) if n in local or not only_local]
+    return bool(jobs) and all(job and job.job is Job.DIVERGED and job.is_stranded for job in jobs)
+
+
+def _useful_sources(machine: Machine, policy: Policy) -> frozenset[NodeName]:
+    is_useless = _are_all_stranded(machine, policy, only_local=True)
+    return frozenset() if is_useless else remote_sources(machine.memory, policy)
 
 
 def stops_within_s(policy: Policy) -> float:
@@ -404,7 +414,7 @@ def final_terms(
     tried = () if incident is None else incident.not_salvaged
     terms = election_terms(incident, policy, proof, frozen)
     terms = replace(terms, keeper=frozen_keeper(machine), from_keeper=KEEPER not in tried)
-    terms = replace(terms, remote_sources=remote_sources(machine.memory, policy) - set(tried))
+    terms = replace(terms, remote_sources=_useful_sources(machine, policy) - set(tried))
     if incident is not None and incident.slot_copies:
         terms = replace(terms, salvaged=incident.slot_copies[-1].node)
     if proof.kind is ProofKind.STOPPED:

@@ -14,8 +14,13 @@ from dataclasses import replace
 from failoverd.core.diagnosis.diagnosis import FINE, describe
 from failoverd.core.facts.cluster import Maintenance, NodeName, Now, WallTime
 from failoverd.core.facts.sync_guarantee import parse_setting
-from failoverd.core.failover.stopping_standby import commits_would_hang, why_not_to_stop_yet
+from failoverd.core.failover.stopping_standby import (
+    commits_would_hang,
+    how_to_avoid_waiting,
+    why_not_to_stop_yet,
+)
 from failoverd.core.failover.switchover import no_such_node, obstacles
+from failoverd.core.failover.sync_setting import would_wait_without
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.events import (
     OperatorCancelsRestart,
@@ -282,7 +287,10 @@ def why_no_switchover_to(
     """Return why the primary cannot be switched over to this standby now, or "" if it can."""
     if reasons := obstacles(machine, node, policy, lose_slots=plan.request.lose_slots):
         return f"no switchover is possible: {reasons[0]}"
-    server, primary = machine.view.server(node), machine.memory.primary
+    server, primary = machine.view.server(node), machine.primary_report.name
+    if policy.synchronous_from_other_site and would_wait_without(machine, policy, node, [primary]):
+        hang = f"after a switchover, commits on {node} would hang while {primary} is down"
+        return f"{hang}. {how_to_avoid_waiting(policy)}"
     setting = "" if server is None else server.synchronous_standby_names
     required = None if policy.synchronous_managed else parse_setting(setting)
     if required is None:

@@ -155,20 +155,18 @@ def _proof_with_wal_end(state: Salvaging, end: WalEnd | None, machine: Machine) 
 
 def promote_or_revert(
     state: Salvaging, carried_to: Lsn | None, machine: Machine, policy: Policy
-) -> Promoting | Reverting:
+) -> Salvaging | Promoting | Reverting:
     """Promote the chosen standby if the remaining data loss is acceptable, or undo the failover.
 
+    A remote standby that now wins instead gets a salvage of its own first (rule 29).
     `carried_to` is where the standby's WAL ends after missing WAL was copied to it, if any was.
     """
     terms = final_terms(machine.incident, machine, policy, state.proof, None)
     salvaged = None if carried_to is None else state.candidate
     # The loss that the election expected may have counted on WAL that is not the old primary's.
-    ends = [machine.frozen[node].position for node in terms.remote_sources & machine.frozen.keys()]
-    ends += [] if terms.keeper is None else [terms.keeper.end]
+    remote = {n: machine.frozen[n].position for n in terms.remote_sources & machine.frozen.keys()}
+    ends = [*remote.values(), *([] if terms.keeper is None else [terms.keeper.end])]
     lacks_kept_wal = any(state.position < end for end in ends)
-    terms = replace(
-        terms, curable=False, from_keeper=False, remote_sources=frozenset(), salvaged=salvaged
-    )
     is_copied = state.source == state.proof.node
     if carried_to is None and state.loss.nothing and (is_copied or not lacks_kept_wal):
         return Promoting(
@@ -177,7 +175,20 @@ def promote_or_revert(
     frozen, wal_reach = dict(machine.frozen), max(state.position, carried_to or state.position)
     if state.candidate in frozen:
         frozen[state.candidate] = replace(frozen[state.candidate], position=wal_reach)
-    election = elect(machine.view, machine.memory, policy, replace(terms, frozen=frozen))
+    # A promotion request cannot be revoked, so none goes to a site that was cut off meanwhile.
+    silent = {n for n in remote if n != state.candidate and not machine.view.report(n).answers}
+    terms = replace(terms, frozen=frozen, salvaged=salvaged, remote_sources=frozenset())
+    if policy.site_of(state.candidate) == policy.site_of(state.proof.node):
+        ahead = {node for node, position in remote.items() if position > wal_reach} - silent
+        others = dict.fromkeys(frozen.keys() - ahead, "")
+        election = elect(machine.view, machine.memory, policy, replace(terms, passed_over=others))
+        if election.candidate is not None:
+            # If the fence must be repeated, the next election does not count on this copy again.
+            anew = start_salvage(state.proof, election, machine, policy)
+            return replace(anew, tried=(*anew.tried, election.candidate))
+    passed_over = dict.fromkeys(silent, "is not responding")
+    terms = replace(terms, curable=False, from_keeper=False, passed_over=passed_over)
+    election = elect(machine.view, machine.memory, policy, terms)
     candidate, loss = election.candidate, election.loss
     if candidate is None or loss is None:
         final_loss = wal_loss(wal_reach, machine.memory, state.proof)

@@ -60,6 +60,23 @@ def remote_receivers(policy: Policy, primary: NodeName) -> frozenset[NodeName]:
     return frozenset(name for name, site in sites.items() if site != policy.site_of(primary))
 
 
+def strict_receivers(policy: Policy, primary: NodeName) -> frozenset[NodeName]:
+    """Return the nodes, and possibly KEEPER, for which `strict` may let `primary` wait."""
+    if policy.synchronous_from_other_site:
+        return remote_receivers(policy, primary)
+    standbys = [name for name, node in policy.nodes.items() if name != primary and not node.never]
+    return frozenset([*standbys, KEEPER] if policy.keeper else standbys)
+
+
+def would_wait_without(
+    machine: Machine, policy: Policy, successor: NodeName, absent: Collection[NodeName]
+) -> bool:
+    """Return whether `strict` would let commits on a new primary wait for the `absent` nodes."""
+    others = strict_receivers(policy, successor).difference(absent)
+    count = sum(node == KEEPER or machine.view.report(node).is_standby for node in others)
+    return is_strict(machine, policy) and count < policy.synchronous_count
+
+
 def has_fallen_back(machine: Machine, policy: Policy, setting: str) -> bool:
     """Return whether commits can be acknowledged within the site, despite `synchronous_from`."""
     required, primary = parse_setting(setting), machine.memory.primary
@@ -69,7 +86,7 @@ def has_fallen_back(machine: Machine, policy: Policy, setting: str) -> bool:
         keeper_name(machine) if node == KEEPER else machine.memory.name_on_primary(node).lower()
         for node in remote_receivers(policy, primary)
     }
-    return not set(required.names) <= {*names, NOBODY}
+    return "*" in required.names or len(set(required.names) - {*names, NOBODY}) >= required.count
 
 
 def setting_at_promotion(machine: Machine, policy: Policy, candidate: NodeName) -> str | None:

@@ -11,11 +11,11 @@ from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.operator_commands import ANY_LOSS_BYTES
 from failoverd.core.failover.preconditions import blocking_rules, new_incident, trial_election
-from failoverd.core.failover.sync_setting import is_strict
-from failoverd.core.policy import Policy
+from failoverd.core.failover.sync_setting import is_strict, would_wait_without
+from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import why_no_proof
 from failoverd.core.state.events import Trigger
-from failoverd.core.state.machine import Machine
+from failoverd.core.state.machine import Machine, mode_of
 from failoverd.text import size, they
 
 
@@ -69,7 +69,8 @@ def _with_primary(machine: Machine, site: str, policy: Policy) -> tuple[str, boo
         and (has_daemon or not is_keeper(row.application_name))
         for row in (() if server is None else server.senders)
     )
-    adapts = has_daemon and policy.synchronous_managed and not is_strict(machine, policy)
+    acts = has_daemon and machine.paused_by is None and mode_of(machine, policy) is not Mode.OBSERVE
+    adapts = acts and policy.synchronous_managed and not is_strict(machine, policy)
     if required is not None and left < required.count and not adapts:
         return f"commits on {primary.name} would wait", False
     return f"{primary.name} would continue", True
@@ -83,15 +84,20 @@ def _without_primary(machine: Machine, site: str, now: Now, policy: Policy) -> t
     has_proof = not why_no_proof(machine, now, policy) and _witnesses(machine).isdisjoint(lost)
     election = trial_election(None, machine, policy, disk_is_lost=True, also_lost=lost)
     if election.candidate and has_proof and not any(blocking_rules(machine, now, policy)):
-        return f"{election.candidate} would take over, {_loss_text(election)}", True
+        waits = _waiting_text(machine, policy, election.candidate, lost)
+        return f"{election.candidate} would take over, {_loss_text(election)}{waits}", not waits
     command = new_incident(machine, Trigger.COMMAND, Diagnosis.UNREACHABLE)
     for reason in ("", "the site is lost"):
         incident = replace(command, accept_loss_bytes=ANY_LOSS_BYTES, overrule_synchronous=reason)
         election = trial_election(incident, machine, policy, disk_is_lost=True, also_lost=lost)
         if election.candidate is not None:
-            loss = _loss_text(election)
+            loss = _loss_text(election) + _waiting_text(machine, policy, election.candidate, lost)
             return f"{election.candidate} could take over on your command, {loss}", False
     return "no standby could take over", False
+
+
+def _waiting_text(machine: Machine, policy: Policy, node: NodeName, lost: list[NodeName]) -> str:
+    return ", but its commits would wait" if would_wait_without(machine, policy, node, lost) else ""
 
 
 def _loss_text(election: Election) -> str:

@@ -260,6 +260,11 @@ def _candidate_commands(
     state: Blocked, machine: Machine, policy: Policy
 ) -> Iterator[events.Command]:
     """Yield the commands that might unblock the failover, best first. Some may be refused."""
+    primary, requested = machine.memory.primary, machine.promotion_requested
+    site = policy.site_of(primary)
+    is_local = requested and requested.issubset(policy.nodes_in(site))
+    if primary and site and is_local and not responding_in(machine, site, policy):
+        yield from _confirmations(primary, machine, policy)
     match state:
         case Blocked(reason=BlockReason.COOLDOWN | BlockReason.TOO_MANY_FAILOVERS) if (
             not _needs_confirmation(machine, policy)

@@ -63,7 +63,9 @@ def test_local_standby_is_promoted_with_the_wal_of_the_remote_one(leaves_site):
 @pytest.mark.parametrize(("leaves_site", "promoted"), [(False, PG2), (True, PG3)])
 def test_remote_standby_wins_if_its_wal_cannot_be_copied_and_it_may(leaves_site, promoted):
     daemon = copying_from_remote(sites(leaves_site=leaves_site))
-    assert daemon.answered(Salvage, NotSalvaged(WORDS)).asked(Promote)[0].candidate == promoted
+    while daemon.asked(Salvage):
+        daemon.answered(Salvage, NotSalvaged(WORDS))
+    assert daemon.asked(Promote)[0].candidate == promoted
 
 
 def test_local_standby_is_not_promoted_without_the_commits_of_the_remote_one():
