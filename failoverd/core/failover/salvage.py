@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from failoverd.core.facts.cluster import FenceProof, Lsn, NodeName, WalEnd, WalLoss
 from failoverd.core.facts.keeper import KEEPER
-from failoverd.core.failover.election import Election, elect, wal_loss
+from failoverd.core.failover.election import Election, elect, remote_sources, wal_loss
 from failoverd.core.failover.fence_proof import fence_after_expiry, go_back, with_wal_end
 from failoverd.core.failover.kept_wal import checked_against_keeper, frozen_keeper
 from failoverd.core.failover.preconditions import final_election, final_terms, is_disk_readable
@@ -164,7 +164,8 @@ def promote_or_revert(
     terms = final_terms(machine.incident, machine, policy, state.proof, None)
     salvaged = None if carried_to is None else state.candidate
     # The loss that the election expected may have counted on WAL that is not the old primary's.
-    remote = {n: machine.frozen[n].position for n in terms.remote_sources & machine.frozen.keys()}
+    sources = remote_sources(machine.memory, policy) & machine.frozen.keys()
+    remote = {node: machine.frozen[node].position for node in sources}
     ends = [*remote.values(), *([] if terms.keeper is None else [terms.keeper.end])]
     lacks_kept_wal = any(state.position < end for end in ends)
     is_copied = state.source == state.proof.node
@@ -177,9 +178,9 @@ def promote_or_revert(
         frozen[state.candidate] = replace(frozen[state.candidate], position=wal_reach)
     # A promotion request cannot be revoked, so none goes to a site that was cut off meanwhile.
     silent = {n for n in remote if n != state.candidate and not machine.view.report(n).answers}
+    ahead = {n for n in terms.remote_sources & sources if remote[n] > wal_reach} - silent
     terms = replace(terms, frozen=frozen, salvaged=salvaged, remote_sources=frozenset())
-    if policy.site_of(state.candidate) == policy.site_of(state.proof.node):
-        ahead = {node for node, position in remote.items() if position > wal_reach} - silent
+    if ahead and policy.site_of(state.candidate) == policy.site_of(state.proof.node):
         others = dict.fromkeys(frozen.keys() - ahead, "")
         election = elect(machine.view, machine.memory, policy, replace(terms, passed_over=others))
         if election.candidate is not None:
