@@ -35,6 +35,8 @@ class Obstacle(enum.Enum):
     NO_COPY = "the standby has not synchronized it"
     TEMPORARY_COPY = "the standby's copy is temporary until the consumer has caught up"
     INVALID_COPY = "the standby's copy is invalidated"
+    GONE = "it was dropped or invalidated on the old primary"
+    NO_PLUGIN = "the standby lacks its output plugin"
     AHEAD = "its consumer may have received WAL that the new primary lacks"
 
 

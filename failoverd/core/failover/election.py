@@ -183,15 +183,18 @@ class CandidateRank:
     priority: int
     lost_slots: int = 0
     """How many of the old primary's logical slots the standby would lack."""
+    had_slot_copy: bool = False
+    """Whether a copy of logical slots was tried. Choosing another standby would repeat it."""
 
     @property
-    def key(self) -> tuple[int, int, int, bool, bool, int, int, bool, int, NodeName]:
+    def key(self) -> tuple[int, int, int, bool, bool, bool, int, int, bool, int, NodeName]:
         return (
             2 if self.lacks_data else int(self.delayed),
             -self.position.bytes,
             self.stranded,
             not self.promised,
             not self.sorts_alike,
+            not self.had_slot_copy,
             self.lost_slots,
             self.backlog_bytes // BACKLOG_STEP_BYTES,
             self.cascades,
@@ -247,8 +250,9 @@ def why_ranked_lower(other: CandidateRank, first: CandidateRank) -> str:
         "has settings that more standbys can follow": first.stranded < other.stranded,
         "is a synchronous standby": first.promised and not other.promised,
         "has the same collations as the old primary": first.sorts_alike and not other.sorts_alike,
+        "was chosen for the copy of the logical slots": first.had_slot_copy,
         "keeps more logical slots": first.lost_slots < other.lost_slots,
-        "has less WAL to replay": first.key[6] < other.key[6],
+        "has less WAL to replay": first.key[7] < other.key[7],
         "streamed directly from the primary": other.cascades and not first.cascades,
         "has the higher priority": first.priority > other.priority,
     }
@@ -328,6 +332,7 @@ class ElectionTerms:
     """Whether the WAL that the chosen standby lacks can still be copied from the keeper."""
     salvaged: NodeName | None = None
     """A standby whose WAL was read to its end after a copy, so that its position is known."""
+    slots_copied_to: NodeName | None = None
 
 
 def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerms) -> Election:
@@ -374,7 +379,8 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
         if exclusion is not None:
             refused[name] = exclusion
             continue
-        ranked.append(rank_candidate(name, position, servers, memory, policy, promised, collations))
+        rank = rank_candidate(name, position, servers, memory, policy, promised, collations)
+        ranked.append(replace(rank, had_slot_copy=name == terms.slots_copied_to))
     ranked.sort(key=lambda rank: rank.key)
     for first in ranked:
         loss, reason = _judge_loss(first.position, memory, terms, guarantees)

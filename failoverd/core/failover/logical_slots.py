@@ -52,10 +52,11 @@ def why_slots_forbid(machine: Machine, node: NodeName, policy: Policy) -> str:
 
 
 def _refusal(node: NodeName, fates: Iterable[SlotFate]) -> str:
+    lost_anyway = (Obstacle.INVALID.value, Obstacle.GONE.value)
     lost = [
         f"{fate.name} ({fate.why})"
         for fate in fates
-        if fate.outcome is SlotOutcome.LOST and fate.why != Obstacle.INVALID.value
+        if fate.outcome is SlotOutcome.LOST and fate.why not in lost_anyway
     ]
     if not lost:
         return ""

@@ -400,7 +400,8 @@ def final_terms(
     terms = election_terms(incident, policy, proof, frozen)
     terms = replace(terms, keeper=frozen_keeper(machine), from_keeper=KEEPER not in tried)
     if incident is not None and incident.slot_copies:
-        terms = replace(terms, salvaged=incident.slot_copies[-1].node)
+        node = incident.slot_copies[-1].node
+        terms = replace(terms, salvaged=node, slots_copied_to=node)
     if proof.kind is ProofKind.STOPPED:
         return terms
     curable = policy.salvage and is_disk_readable(proof, machine) and proof.node not in tried

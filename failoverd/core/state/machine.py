@@ -579,7 +579,8 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
             )
         case Settling(primary=primary) if primary != machine.memory.primary:
             proof = previous.proof if isinstance(previous, Confirming) else None
-            return _after_promotion(_drop_lost_slots(machine, previous), proof, state, now)
+            promoted = _after_promotion(machine, proof, state, now)
+            return _with_slot_fates(promoted, replace(machine, state=previous), primary)
         case Starting():
             return incident_over(_after_foreign_promotion(machine))
         case Watching() if machine.memory.primary is None:
@@ -650,14 +651,16 @@ def _after_promotion(
     )
 
 
-def _drop_lost_slots(machine: Machine, promotion: State) -> Machine:
-    """Request that a new primary drop its copies of the slots that were not kept (rule 28)."""
-    if not isinstance(promotion, Confirming):
-        return machine
-    node, fates = promotion.candidate, replace(machine, state=promotion).slot_fates
-    lost = {fate.name for fate in fates if fate.outcome is SlotOutcome.LOST and machine.keeps_slots}
-    kept = {fate.name for fate in fates if fate.outcome is SlotOutcome.KEPT}
-    machine = machine.with_unsafe_slots(node, {*lost, *machine.unsafe_slots.get(node, ())} - kept)
+def _with_slot_fates(machine: Machine, before: Machine, node: NodeName) -> Machine:
+    """Record a new primary's logical slots, and request that it drop other copies (rule 28)."""
+    lost = {fate.name for fate in before.slot_fates if fate.outcome is SlotOutcome.LOST}
+    kept = tuple(slot for slot in logical(before.memory.slots) if slot.name not in lost)
+    # A copy outlives its slot for a while, even one that an earlier failover dropped for its gap.
+    server = before.view.server(node)
+    copies = {slot.name for slot in (server.slots if server else ()) if slot.synced}
+    unsafe = {*machine.unsafe_slots.get(node, ()), *(lost | copies if machine.keeps_slots else ())}
+    machine = replace(machine, memory=replace(machine.memory, slots=kept))
+    machine = machine.with_unsafe_slots(node, unsafe - {slot.name for slot in kept})
     if node not in machine.unsafe_slots:
         return machine
     request = MaintainSlots(node, machine.epoch, machine.unsafe_slots[node])

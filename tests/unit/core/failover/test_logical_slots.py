@@ -8,7 +8,8 @@ import pytest
 
 from failoverd.api.commands import COMMANDS
 from failoverd.core.facts.cluster import ControlState, Frozen, Lsn, Timeline, WalLoss, WallTime
-from failoverd.core.facts.logical_slots import SlotFate, SlotOutcome
+from failoverd.core.facts.logical_slots import Obstacle, SlotFate, SlotOutcome
+from failoverd.core.failover.election import BACKLOG_STEP_BYTES
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.failover.restart_plan import plan_restart
 from failoverd.core.state.effects import (
@@ -106,8 +107,8 @@ def copying(policy=KEEP, primary=OLD):
     return with_all_wal(daemon.fenced_at().froze({PG2: HERE}))
 
 
-def frozen_again(daemon):
-    return daemon.answered(Freeze, FrozenAt(Frozen(PG2, Lsn(HERE), Timeline(1), OWN), WORDS))
+def frozen_again(daemon, node=PG2):
+    return daemon.answered(Freeze, FrozenAt(Frozen(node, Lsn(HERE), Timeline(1), OWN), WORDS))
 
 
 @pytest.mark.parametrize(
@@ -155,3 +156,38 @@ def test_copy_is_dropped_if_the_failover_is_undone():
         daemon.answered(effect, result)
     (effect,) = daemon.watches(OLD, STANDBY).asked(MaintainSlots)
     assert (effect.node, effect.drop) == (PG2, ("cdc",))
+
+
+def test_standby_that_was_restarted_for_the_copy_wins_a_tie():
+    """Otherwise the other one would be restarted too, which doubles the outage."""
+    behind = follower(version=160004, replayed_lsn=Lsn(HERE - 2 * BACKLOG_STEP_BYTES))
+    daemon = Publishing(replace(TRIO, keeps_slots=True)).watches(OLD, behind, STANDBY).crashes()
+    with_all_wal(daemon.fenced_at().froze({PG2: HERE, PG3: HERE}))
+    assert daemon.asked(SalvageSlots)[0].node == PG3
+    daemon.answered(SalvageSlots, SAVED).sees(dead(), STANDBY, STANDBY).fenced_at()
+    assert frozen_again(daemon, PG3).state.candidate == PG3
+
+
+@pytest.mark.parametrize(("why", "state"), [(Obstacle.GONE.value, Promoting), ("full", Reverting)])
+def test_switchover_is_not_undone_for_a_slot_that_was_dropped_meanwhile(why, state):
+    daemon = Publishing(PLANNED).watches(OLD, STANDBY).told(SWITCH)
+    daemon.answered(Checkpoint, Checkpointed(WORDS)).fenced_at(control=ControlState.SHUT_DOWN)
+    with_all_wal(daemon.froze({PG2: HERE}))
+    daemon.answered(SalvageSlots, SlotsSalvaged(WORDS, (SlotFate("cdc", SlotOutcome.LOST, why),)))
+    daemon.fenced_at(control=ControlState.SHUT_DOWN)
+    assert isinstance(with_all_wal(frozen_again(daemon)).state, state)
+
+
+@pytest.mark.parametrize(("policy", "drops"), [(KEEP, [("cdc",)]), (PAIR, [])])
+def test_copy_of_a_slot_that_the_primary_no_longer_had_is_dropped(policy, drops):
+    """An earlier failover may have dropped that slot because of a gap."""
+    daemon = Publishing(policy).watches(publisher(slot=None), follower(COPY)).crashes()
+    with_all_wal(daemon.fenced_at().froze({PG2: HERE})).confirmed()
+    assert [effect.drop for effect in daemon.asked(MaintainSlots)] == drops
+
+
+def test_kept_slot_is_known_before_the_first_poll_of_the_new_primary():
+    """Otherwise a second failover would not account for it."""
+    daemon = Publishing(KEEP).watches(publisher("pg2"), follower(COPY)).crashes()
+    with_all_wal(daemon.fenced_at().froze({PG2: HERE})).confirmed()
+    assert [slot.name for slot in daemon.machine.memory.slots] == ["cdc"]
