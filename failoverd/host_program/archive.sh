@@ -34,14 +34,17 @@ verb_take_over() {
 }
 
 # Limit the WAL that slots retain to half of the free space, so that standbys that never return
-# cannot fill the disk. Keep an explicit max_slot_wal_keep_size, even if it is unlimited. The limit is
-# an odd number of megabytes, by which the comparison of nodes tells it from an operator's.
+# cannot fill the disk. Add the backlog of the logical slots, which is on the disk already. Keep an
+# explicit max_slot_wal_keep_size, even if it is unlimited. The limit is an odd number of megabytes, by
+# which the comparison of nodes tells it from an operator's.
 bound_slots() {
-	chosen=$(echo "select source <> 'default' from pg_settings where name = 'max_slot_wal_keep_size'" | sql)
+	backlog=$(echo "select (select coalesce(max(pg_current_wal_lsn() - restart_lsn), 0)::int8 >> 20
+		from pg_replication_slots where slot_type = 'logical' and wal_status <> 'lost')
+		from pg_settings where name = 'max_slot_wal_keep_size' and source = 'default'" | sql)
 	free=$(say_free)
-	{ [ "$chosen" = f ] && [ -n "$free" ]; } || return 0
+	{ is_number "$backlog" && [ -n "$free" ]; } || return 0
 	kept=$((${free##*=} / 2097152)) # the last value is for the WAL file system
 	[ "$kept" -ge 64 ] || kept=64
-	kept=$((kept | 1))
+	kept=$(((kept + backlog) | 1))
 	write_settings "$(set_to max_slot_wal_keep_size "${kept}MB")" && reload true >/dev/null && say slots_keep_mb "$kept"
 }
