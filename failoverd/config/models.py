@@ -1420,7 +1420,10 @@ class Limits(Section):
     salvage: Duration = duration("60s")
     """Timeout for copying missing WAL. WAL that is not copied in time counts as lost."""
     slots: Span = duration("30s")
-    """Timeout for copying logical slots with their WAL. A slot that takes longer is lost."""
+    """Timeout for copying logical slots with their WAL. A slot that takes longer is lost.
+
+    It also limits the WAL that the standby may have to replay after its restart, at 40 MB/s.
+    """
     redirect: Span = duration("10s")
     """Timeout for redirecting applications. Late targets are retried in the background."""
     rejoin: Span | None = None

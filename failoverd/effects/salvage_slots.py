@@ -10,8 +10,8 @@ import asyncio
 from collections.abc import AsyncIterator
 from functools import partial
 
-from failoverd.core.facts.cluster import Outcome
-from failoverd.core.facts.logical_slots import SlotFate, SlotOutcome
+from failoverd.core.facts.cluster import SPOKE, Outcome
+from failoverd.core.facts.logical_slots import REPLAY_BYTES_S, SlotFate, SlotOutcome
 from failoverd.core.state.effects import SalvageSlots
 from failoverd.core.state.results import REPLAYING, SlotsSalvaged
 from failoverd.effects.context import Attempt, EffectContext, failure_text
@@ -71,7 +71,9 @@ async def _copy(
     answers: list[HostAnswer],
 ) -> None:
     """Relay the files to the standby's host, and add the hosts' replies to `answers`."""
-    limit_s = standby.context.limits.slots_s + 1
+    slots_s = standby.context.limits.slots_s
+    limit_s = slots_s + 1
+    restart_limits = {"count": str(int(slots_s * REPLAY_BYTES_S)), "seconds": str(int(limit_s))}
     blocks: asyncio.Queue[bytes] = asyncio.Queue(maxsize=BUFFERED_BYTES // BLOCK)
 
     async def send() -> None:
@@ -90,7 +92,7 @@ async def _copy(
         if clock is not None:
             data = paced(relay(), standby.context)
             exchange = partial(write_stream, blocks=data, hear=lambda _: None)
-            request = {**standby.of_an_act(clock), **arguments}
+            request = {**standby.of_an_act(clock), **arguments, **restart_limits}
             answer = standby.runs.add(
                 await standby.call("slots_receive", request, limit_s, exchange)
             )
@@ -128,9 +130,9 @@ async def _wait_for_replay(attempt: Attempt, arguments: dict[str, str]) -> list[
             return list(answer.row["slots"])
         if context.monotonic() - probed_at >= HOST_POLL_S:
             status = await attempt.call("status", {}, context.limits.freeze_s)
-            if not status.done:
+            if not status.done and answer.look.outcome not in SPOKE:
                 raise attempt.not_done(failure_text(status))
-            if "process" not in status.fields:
+            if status.done and "process" not in status.fields:
                 # The server has failed after its start. This starts it without the slots.
                 if not may_start or not (await _install(attempt, arguments)).done:
                     raise attempt.not_done("the standby did not start again")

@@ -84,10 +84,17 @@ name_staging() {
 	STAGED=$DATA/pg_wal/failoverd.slots/$COPY_MARK
 }
 
+# Succeed if the copy leaves more room than it takes. Its backlog may be what filled the primary's disk.
 has_room_for_segment() {
+	staged_segments=$((${staged_segments-0} + 1))
 	free_blocks=$(stat -f -c '%a * %S' "$STAGED") || return 1
 	# shellcheck disable=SC2004 # the variable holds an expression
-	[ "$(($free_blocks))" -gt "$(((SPARE_SEGMENTS + 1) * WAL_SEGMENT))" ]
+	[ "$(($free_blocks))" -gt "$(((SPARE_SEGMENTS + 1 + staged_segments) * WAL_SEGMENT))" ]
+}
+
+# Succeed if a restart would replay at most FD_count bytes of WAL a second time.
+restarts_in_time() {
+	[ "$(echo "select pg_last_wal_replay_lsn() - redo_lsn <= $FD_count from pg_control_checkpoint()" | sql 3)" = t ]
 }
 
 # Store the output of slots_send, which follows the program on descriptor 3. The server keeps running.
@@ -101,6 +108,8 @@ verb_slots_receive() {
 	mkdir -p "$STAGED/snapshots" "$STAGED/mappings" "$STAGED/wal" "$STAGED/slot" 2>/dev/null ||
 		not_done not_received "$DATA/pg_wal cannot be written"
 	exec 9<&-
+	restarts_in_time || { echo checkpoint | sql "$FD_seconds" >/dev/null && restarts_in_time; } ||
+		not_done not_received "a restart of the standby would replay more WAL than limits.slots allows"
 	while read -r kind name file_sum size <&3; do
 		case $kind in snapshots | mappings | wal | slot) ;; *) not_done not_received "the copy was damaged" ;; esac
 		case $name in '' | .* | *[!A-Za-z0-9_.-]*) size= ;; esac
@@ -122,6 +131,26 @@ has_plugin() {
 		where name = 'PKGLIBDIR' and (pg_stat_file(replace(folder, '\$libdir', setting) || '/$1.so', true)).size > 0" | sql 3)" = t ]
 }
 
+# Refuse a restart after which the daemon may be unable to connect, and so to promote the server.
+check_stays_reachable() {
+	for setting in $PENDING; do
+		case $setting in hot_standby | listen_addresses | port | unix_socket_directories)
+			refuse_restart "a restart of the standby would change $setting"
+			;;
+		esac
+	done
+	[ "$(echo "select count(*) < current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+		from pg_stat_activity where backend_type = 'client backend'" | sql 3)" != f ] ||
+		refuse_restart "the standby has no free connection, so a restart could lock failoverd out"
+}
+
+# Succeed unless the first checkpoint would invalidate this received slot.
+may_retain() {
+	read_slot_state "$STAGED/slot/$1"
+	read_position "$FD_until"
+	! is_number "$keep_megabytes" || [ "$((BYTES / WAL_SEGMENT - RESTART / WAL_SEGMENT))" -lt "$(((keep_megabytes << 20) / WAL_SEGMENT))" ]
+}
+
 # Set CHOSEN to the received slots that the server can start with and use.
 choose_slots() {
 	CHOSEN=''
@@ -133,12 +162,16 @@ choose_slots() {
 	inspect_next_start
 	[ -z "$START_PROBLEM" ] || refuse_restart "$START_PROBLEM"
 	check_standby_limits
+	check_stays_reachable
+	keep_megabytes=$(configured max_slot_wal_keep_size)
 	[ "$(configured wal_level)" = logical ] || refuse_restart "the standby's wal_level is not logical"
 	# shellcheck disable=SC2010 # slot names are plain
 	room=$(($(configured max_replication_slots) - $(ls "$DATA/pg_replslot" | grep -c -v -x -F "$candidates")))
 	for slot_name in $candidates; do
 		if ! has_plugin "$(slot_plugin "$STAGED/slot/$slot_name")"; then
 			say skipped "$slot_name the standby lacks its output plugin"
+		elif ! may_retain "$slot_name"; then
+			say skipped "$slot_name its backlog exceeds the standby's max_slot_wal_keep_size"
 		elif [ "$room" -le 0 ]; then
 			say skipped "$slot_name the standby's max_replication_slots is too low"
 		else

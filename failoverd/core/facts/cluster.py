@@ -93,6 +93,7 @@ class Slot:
     synced: bool = False
     """On a standby, whether this is a failover slot copied from the primary."""
     temporary: bool = False
+    plugin: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +108,8 @@ class SlotSettings:
     """Whether `primary_conninfo` names a database. It is also true if that cannot be read."""
     awaited: tuple[str, ...] = ()
     """The physical slots in `synchronized_standby_slots`, sorted."""
+    max_wal_bytes: int = 0
+    """`max_wal_size`, which is about the most WAL that a restart replays."""
 
 
 NodeName = NewType("NodeName", str)
@@ -573,6 +576,10 @@ class ClusterView:
     """The reports of the other live daemons, keyed by their identity."""
     login_stamp: str = ""
     """A value that changes whenever the nodes' replication login or addresses may have changed."""
+    slot_obstacles: Mapping[NodeName, Mapping[str, str]] = field(
+        default_factory=dict[NodeName, Mapping[str, str]]
+    )
+    """By standby and logical slot, the name of an `Obstacle` that the readiness checks found."""
 
     def report(self, name: NodeName) -> NodeReport:
         return self.nodes.get(name) or NodeReport(name)

@@ -14,11 +14,13 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from failoverd.core.facts.cluster import NodeName, ServerFacts, Slot, WalEnd
+from failoverd.core.facts.cluster import ClusterView, NodeName, ServerFacts, Slot, WalEnd
 
 SYNCHRONIZES_SINCE = 170000
 LOST = "lost"
 """The `wal_status` of a slot that was invalidated, for whatever reason."""
+REPLAY_BYTES_S = 40 << 20
+"""The speed at which a restarted standby is assumed to replay WAL."""
 
 
 class Obstacle(enum.Enum):
@@ -37,6 +39,7 @@ class Obstacle(enum.Enum):
     INVALID_COPY = "the standby's copy is invalidated"
     GONE = "it was dropped or invalidated on the old primary"
     NO_PLUGIN = "the standby lacks its output plugin"
+    OLD_PROGRAM = "an installed host program is too old to copy slots"
     AHEAD = "its consumer may have received WAL that the new primary lacks"
 
 
@@ -64,6 +67,18 @@ def obstacle_to(
     if is_old:
         return Obstacle.DELAYED if standby.apply_delay_ms else None
     return _obstacle_to_copy(slot, standby)
+
+
+def expected_obstacle(
+    slot: Slot, node: NodeName | None, view: ClusterView, version: int, *, salvages: bool
+) -> Obstacle | None:
+    """Predict why a standby would lack a slot, using the results of the readiness checks too.
+
+    Those may be out of date, so a failover does not skip or drop a slot because of them.
+    """
+    obstacle = obstacle_to(slot, view.server(node), version, salvages=salvages)
+    name = None if node is None else view.slot_obstacles.get(node, {}).get(slot.name)
+    return obstacle or (Obstacle[name] if name else None)
 
 
 def _obstacle_to_copy(slot: Slot, standby: ServerFacts) -> Obstacle | None:

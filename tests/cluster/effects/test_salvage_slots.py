@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import pytest
 
 from failoverd.core.facts.cluster import NodeName
-from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE
+from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE, Obstacle
 from failoverd.core.state.effects import MaintainSlots, SalvageSlots
 from failoverd.core.state.results import SlotsMaintained, SlotsSalvaged
 from failoverd.demo import postgres
 from failoverd.effects.perform import perform
 from tests.cluster.harness import servers
-from tests.cluster.harness.salvage import EPOCH, Scene, write
+from tests.cluster.harness.salvage import (
+    EPOCH,
+    Scene,
+    TamperingHost,
+    flushed,
+    hold_back,
+    local,
+    write,
+)
 
 PG1, PG2 = NodeName("pg1"), NodeName("pg2")
 OLD = [b for b in servers.binaries_by_major() if b.major < SYNCHRONIZES_SINCE // 10000]
@@ -85,9 +93,9 @@ async def test_slots_that_cannot_be_saved_do_not_affect_the_others(s):
     state.write_bytes(state.read_bytes().replace(b"test_decoding", b"none_decoding"))
     assert await salvaged(s, "cdc", "gone", "newer", "plugin") == {
         "cdc": f"{oldest} could not be read on the old primary",
-        "gone": "it was dropped or invalidated on the old primary",
+        "gone": Obstacle.GONE.value,
         "newer": "",
-        "plugin": "the standby lacks its output plugin",
+        "plugin": Obstacle.NO_PLUGIN.value,
     }
     drop = await perform(MaintainSlots(PG2, EPOCH, drop=("cdc", "newer")), s.context())
     assert isinstance(drop, SlotsMaintained)
@@ -110,3 +118,61 @@ async def test_standby_that_rejects_the_slot_is_started_without_it(s):
     state.write_bytes(state.read_bytes().replace(b"cdc", b"cdx"))  # This breaks its checksum.
     assert await salvaged(s, "cdc") == {"cdc": "the standby did not start with it"}
     assert s.promoted() == s.wanted
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("has_checkpoint", [False, True])
+async def test_standby_is_restarted_only_if_its_replay_fits(s, has_checkpoint, monkeypatch):
+    monkeypatch.setattr("failoverd.effects.salvage_slots.REPLAY_BYTES_S", 50_000)
+    write(s.primary, 3, "other")
+    postgres.sql(s.primary, "checkpoint;" * has_checkpoint + "insert into t values (0);")
+    replayed = f"select pg_last_wal_replay_lsn() >= '{flushed(s.primary)}';"
+    servers.wait_until(lambda: postgres.sql(s.standby, replayed) == "t", "it has replayed all")
+    pid, why = postgres.postmaster_pid(s.standby), (await salvaged(s.crash(), "cdc"))["cdc"]
+    assert (why == "") if has_checkpoint else ("limits.slots" in why), why
+    assert (postgres.postmaster_pid(s.standby) != pid) == has_checkpoint
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("hot_standby", "off"), ("listen_addresses", ""), ("max_slot_wal_keep_size", "16MB")],
+)
+async def test_standby_is_not_restarted_into_a_setting_that_defeats_it(s, name, value):
+    s.limits = replace(s.limits, start_s=10.0)
+    for _ in range(4):
+        switch_wal(s.primary)
+    with_settings(s.standby, **{name: value})
+    pid = postgres.postmaster_pid(s.standby)
+    assert name in (await salvaged(s.crash(), "cdc"))["cdc"]
+    assert postgres.postmaster_pid(s.standby) == pid
+
+
+@dataclass
+class SlowAfterInstalling(TamperingHost):
+    """A host whose probes time out once its server has been restarted."""
+
+    is_slow: bool = False
+
+    async def call(self, verb, arguments, *, timeout_s, data=None):
+        limit_s = 0.001 if self.is_slow and verb == "status" else timeout_s
+        answer = await self.host.call(verb, arguments, timeout_s=limit_s, data=data)
+        self.is_slow = self.is_slow or verb == "slots_install"
+        return answer
+
+
+@pytest.mark.campaign
+async def test_slow_host_is_waited_for_while_its_server_responds(s):
+    hold_back(s.standby)
+    postgres.sql(s.primary, "insert into t values (0); select pg_switch_wal();" * 4)
+    with_settings(s.standby, restore_command="sleep 2; false")
+    s.hosts = {PG2: SlowAfterInstalling(local(PG2))}
+    assert await salvaged(s.crash(), "cdc") == {"cdc": ""}
+
+
+@pytest.mark.campaign
+async def test_slot_survives_a_crash_right_after_a_segment_switch(s):
+    postgres.sql(s.primary, "insert into t values (103); select pg_switch_wal();")
+    assert await salvaged(s.crash(), "cdc") == {"cdc": ""}
+    s.promoted()
+    assert "a[bigint]:103 " in postgres.sql(s.standby, CONSUME)
