@@ -158,7 +158,7 @@ class Clusters:
         )
         supervisor.handover.findings = self.readiness[supervisor.name].findings
         supervisor.surveyed_inventory = self.readiness[supervisor.name].inventory
-        supervisor.comparisons = lambda: self.readiness[supervisor.name].findings().comparisons
+        supervisor.findings = self.readiness[supervisor.name].findings
         self.readiness[supervisor.name].end_to_end = lambda: supervisor.end_to_end.findings
         supervisor.end_to_end.on_findings = self.readiness[supervisor.name].judge_again
         self._recent[supervisor.name] = RecentHours(clock.monotonic())

@@ -10,7 +10,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, Now
-from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE, fate_of, logical, obstacle_to
+from failoverd.core.facts.logical_slots import (
+    SYNCHRONIZES_SINCE,
+    expected_obstacle,
+    fate_of,
+    logical,
+)
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import effects_of, qualified
 from failoverd.core.failover.election import Election
@@ -69,11 +74,11 @@ def dry_run_document(
         order = with_target(machine, order, policy)
     incident = incident_by_order(machine, order, policy)
     election = trial_election(incident, machine, policy)
-    memory, standby = machine.memory, machine.view.server(election.candidate)
-    slots = logical(memory.slots) if standby else ()
+    memory, view, node = machine.memory, machine.view, election.candidate
+    slots = logical(memory.slots) if view.server(node) else ()
     salvages = policy.salvages_slots and machine.primary_report.host.look.ok
     fates = (
-        fate_of(slot, obstacle_to(slot, standby, memory.version, salvages=salvages))
+        fate_of(slot, expected_obstacle(slot, node, view, memory.version, salvages=salvages))
         for slot in slots
     )
     inventory = (inventory or memory.inventory).with_slots(fates)

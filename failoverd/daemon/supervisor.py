@@ -29,8 +29,9 @@ from failoverd.core.facts.keeper import KeeperOrder
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Policy
-from failoverd.core.readiness.comparison.difference import Comparison
 from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
+from failoverd.core.readiness.slot_survival import with_slot_obstacles
+from failoverd.core.readiness.survey import Findings
 from failoverd.core.reconcile.dead_man import stays_armed_on_stop
 from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.state.daemon_restart import follower_machine, take_over_machine
@@ -167,8 +168,8 @@ class Supervisor:
         self._wal: dict[NodeName, WalOnDisk] = {}
         self.surveyed_inventory: Callable[[], Inventory | None] = lambda: None
         """A callback that returns the primary's unreplicated data from the last readiness probe."""
-        self.comparisons: Callable[[], Mapping[NodeName, Comparison]] = dict
-        """A callback that returns the latest comparison of each standby with the primary."""
+        self.findings: Callable[[], Findings] = Findings
+        """A callback that returns the results of the latest readiness probes."""
         self._login_stamp, self._login_stamp_due = "", 0.0
         self._stopping = False
         self._stopped = False
@@ -476,10 +477,11 @@ class Supervisor:
             self.leadership.others,
             self._current_login_stamp(),
         )
+        view = with_slot_obstacles(view, self.findings(), self.machine.memory)
         inventory = self.surveyed_inventory()
         changed = None if inventory == self.machine.memory.inventory else inventory
         known = self.machine.memory.lacking_data
-        lacking = nodes_lacking_data(known, self.comparisons())
+        lacking = nodes_lacking_data(known, self.findings().comparisons)
         self._queue.put_nowait(
             Observed(
                 view, self._target_probes.seen, changed, self._keeper.report,

@@ -171,7 +171,7 @@ verb_readiness() {
 		finish "$EXIT_NO_DATA_DIR" no_data_dir "no data directory at $FD_data_dir"
 	say user "$(id -un)"
 	say program "$DIGEST"
-	say knows_gate yes knows_describe yes knows_rehearsal yes knows_relations yes
+	say knows_gate yes knows_describe yes knows_rehearsal yes knows_relations yes knows_slots yes
 	say_tools
 	if [ "$ME" = 0 ] || [ "$ME" = "$identity" ]; then
 		say owns_data yes

@@ -42,7 +42,7 @@ ADDED: Mapping[str, frozenset[str]] = {
         {"gated", "inherited_at", "lease", "marker", "refused", "since", "supervised"}
     ),
     "Checkpointed": frozenset({"inventory"}),
-    "ClusterView": frozenset({"login_stamp"}),
+    "ClusterView": frozenset({"login_stamp", "slot_obstacles"}),
     "Confirm": frozenset({"commits_wait"}),
     "DeadManArmed": frozenset({"marked", "supervised", "witnesses"}),
     "Doubt": frozenset({"stopped_at"}),
@@ -177,6 +177,7 @@ ADDED: Mapping[str, frozenset[str]] = {
         }
     ),
     "SetGate": frozenset({"this_boot"}),
+    "Slot": frozenset({"plugin"}),
     "StepLimits": frozenset({"slots_s", "stall_s"}),
     "SyncChange": frozenset({"standby"}),
     "SyncGuarantee": frozenset({"bypasses", "impostor"}),

@@ -125,6 +125,7 @@ def host_readiness(
         knows_rehearsal=answer.field("knows_rehearsal") == "yes",
         can_describe=answer.field("knows_describe") == "yes",
         can_list_relations=answer.field("knows_relations") == "yes",
+        can_copy_slots=answer.field("knows_slots") == "yes",
         program_outdated=answer.field("program") != digest(),
         login_s=max(0.0, round_trip_s - int(answer.field("took")) / CENTISECONDS),
         clock_ahead_s=_clock_ahead_s(int(answer.field("clock")), asked_at, answered_at),

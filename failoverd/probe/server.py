@@ -83,7 +83,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
           from (select slot_name, active, wal_status,
                        (case when r.in_recovery then pg_last_wal_receive_lsn()
                              else pg_current_wal_lsn() end - restart_lsn)::int8 as retained,
-                       slot_type = 'logical' as logical, temporary,
+                       slot_type = 'logical' as logical, temporary, plugin,
                        coalesce(to_jsonb(s) ->> 'failover', 'false')::bool as failover,
                        coalesce(to_jsonb(s) ->> 'synced', 'false')::bool as synced
                   from pg_get_replication_slots() s order by slot_name) l) as slots,
@@ -159,7 +159,8 @@ select string_agg(name, ' ' order by name) filter (where pending_restart) as nam
        not bool_or(name = 'primary_conninfo'
                    and setting !~ '(^|[\s?&])dbname\s*=|^postgres(ql)?://[^/?]*/[^?]')
          as has_dbname,
-       current_setting('synchronized_standby_slots', true) as awaited
+       current_setting('synchronized_standby_slots', true) as awaited,
+       pg_size_bytes(current_setting('max_wal_size')) as max_wal_bytes
   from pg_settings
 """
 """A query for the changed settings that need a restart, and for those that logical slots need.
@@ -252,7 +253,11 @@ def _slots(text: str) -> tuple[Slot, ...]:
 def _slot_settings(row: Mapping[str, Any]) -> SlotSettings:
     awaited = {name.strip(' \t"').lower() for name in (row["awaited"] or "").split(",")} - {""}
     return SlotSettings(
-        row["is_logical"], row["synchronizes"], row["has_dbname"], tuple(sorted(awaited))
+        row["is_logical"],
+        row["synchronizes"],
+        row["has_dbname"],
+        tuple(sorted(awaited)),
+        row["max_wal_bytes"],
     )
 
 
@@ -281,6 +286,7 @@ def _slot(row: Mapping[str, Any]) -> Slot:
         failover=row["failover"],
         synced=row["synced"],
         temporary=row["temporary"],
+        plugin=row["plugin"] or "",
     )
 
 

@@ -182,6 +182,7 @@ SENDERS = st.lists(st.fixed_dictionaries({
 SLOTS = st.lists(st.fixed_dictionaries({
     "slot_name": st.text(max_size=9), "active": st.booleans(), "logical": st.booleans(),
     "failover": st.booleans(), "synced": st.booleans(), "temporary": st.booleans(),
+    "plugin": nullable(st.text(max_size=9)),
     "wal_status": nullable(st.text(max_size=9)), "retained": nullable(st.integers()),
 }), max_size=3).map(json.dumps)  # fmt: skip
 ROW = st.fixed_dictionaries({

@@ -520,7 +520,7 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
 
 def _lasting_part(slot: Slot) -> Slot:
     status = LOST if slot.logical and slot.wal_status == LOST else ""
-    return replace(slot, wal_status=status, retained_bytes=None)
+    return replace(slot, wal_status=status, retained_bytes=None, plugin="")
 
 
 RATE_HALVES_S = 60.0

@@ -210,12 +210,12 @@ def rank_candidate(
     memory: Memory,
     policy: Policy,
     promised: frozenset[NodeName],
-    collations: str,
+    view: ClusterView,
 ) -> CandidateRank:
-    """Return the values by which a standby is ranked for promotion.
-
-    `collations` are the old primary's collation versions. Unknown versions count as matching.
-    """
+    """Return the values by which a standby is ranked. Unknown collations count as matching."""
+    assert memory.primary is not None
+    old_primary = view.report(memory.primary).last_server
+    collations = "" if old_primary is None else old_primary.collations
     server = standbys[name]
     replayed = None if server is None else server.replayed_lsn
     own = "" if server is None else server.collations
@@ -233,6 +233,7 @@ def rank_candidate(
         priority=policy.nodes[name].priority,
         lost_slots=sum(
             obstacle_to(slot, server, memory.version, salvages=policy.salvages_slots) is not None
+            or slot.name in view.slot_obstacles.get(name, ())
             for slot in logical(memory.slots)
         ),
     )
@@ -370,8 +371,6 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
     ]
     guarantees = [guarantee for guarantee in holders if guarantee is not None]
     promised = frozenset(name for guarantee in guarantees for name in guarantee.promised)
-    old_primary = view.report(memory.primary).last_server
-    collations = "" if old_primary is None else old_primary.collations
     ranked: list[CandidateRank] = []
     servers = {n: view.report(n).server or view.report(n).last_server for n in positions}
     for name, position in positions.items():
@@ -379,7 +378,7 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
         if exclusion is not None:
             refused[name] = exclusion
             continue
-        rank = rank_candidate(name, position, servers, memory, policy, promised, collations)
+        rank = rank_candidate(name, position, servers, memory, policy, promised, view)
         ranked.append(replace(rank, had_slot_copy=name == terms.slots_copied_to))
     ranked.sort(key=lambda rank: rank.key)
     for first in ranked:

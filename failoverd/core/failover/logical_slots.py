@@ -17,6 +17,7 @@ from failoverd.core.facts.logical_slots import (
     SlotCopy,
     SlotFate,
     SlotOutcome,
+    expected_obstacle,
     fate_of,
     logical,
     obstacle_to,
@@ -43,9 +44,9 @@ def why_slots_forbid(machine: Machine, node: NodeName, policy: Policy) -> str:
     """Return why a switchover to this standby needs `--lose-slots`, or "" if it does not."""
     if not policy.keeps_slots:
         return ""
-    memory, standby = machine.memory, machine.view.server(node)
+    memory, view, salvages = machine.memory, machine.view, policy.salvages_slots
     fates = (
-        fate_of(slot, obstacle_to(slot, standby, memory.version, salvages=policy.salvages_slots))
+        fate_of(slot, expected_obstacle(slot, node, view, memory.version, salvages=salvages))
         for slot in logical(memory.slots)
     )
     return _refusal(node, fates)

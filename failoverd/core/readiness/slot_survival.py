@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ClusterView, NodeName, Slot
-from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE, Obstacle, logical, obstacle_to
+from failoverd.core.facts.logical_slots import (
+    REPLAY_BYTES_S,
+    SYNCHRONIZES_SINCE,
+    Obstacle,
+    expected_obstacle,
+    logical,
+)
 from failoverd.core.policy import Policy
+from failoverd.core.readiness.comparison.description import Resource
+from failoverd.core.readiness.comparison.difference import ABSENT
+from failoverd.core.readiness.comparison.setting_rules import library_name
 from failoverd.core.readiness.fixes import Fix, alter_system, as_postgres, here, psql
-from failoverd.core.readiness.survey import Check, OfNode, Row, Survey, passes, warns
-from failoverd.text import listed, shell_word, sql_identifier, sql_literal
+from failoverd.core.readiness.survey import Check, Findings, OfNode, Row, Survey, passes, warns
+from failoverd.text import listed, shell_word, size, sql_identifier, sql_literal
 
 
 class Survives(enum.StrEnum):
@@ -42,6 +52,22 @@ class SlotProspects:
     @property
     def fixes(self) -> list[Fix]:
         return list(dict.fromkeys(fix for each in self.standbys.values() for fix in each.fixes))
+
+
+def with_slot_obstacles(view: ClusterView, found: Findings, memory: Memory) -> ClusterView:
+    """Add the obstacles that only the readiness probes of the hosts can show."""
+    obstacles: dict[NodeName, dict[str, str]] = {}
+    outdated = {node for node, host in found.hosts.items() if not host.can_copy_slots}
+    primary = None if memory.primary is None else view.report(memory.primary).last_server
+    for slot in logical(primary.slots) if primary else ():
+        library = f"{Resource.LIBRARY}:{library_name(slot.plugin)}"
+        for node, comparison in found.comparisons.items():
+            if any(d.key == library and d.standby == ABSENT for d in comparison.differences):
+                obstacles.setdefault(node, {})[slot.name] = Obstacle.NO_PLUGIN.name
+        for node in found.hosts if memory.version < SYNCHRONIZES_SINCE else ():
+            if node in outdated or memory.primary in outdated:
+                obstacles.setdefault(node, {})[slot.name] = Obstacle.OLD_PROGRAM.name
+    return replace(view, slot_obstacles=obstacles) if obstacles else view
 
 
 def slot_prospects(view: ClusterView, memory: Memory, policy: Policy) -> Iterator[SlotProspects]:
@@ -82,9 +108,9 @@ def _prospect(
 ) -> Prospect:
     standby, primary = view.server(node), memory.primary
     assert primary is not None
-    obstacle = obstacle_to(slot, standby, memory.version, salvages=policy.salvages_slots)
+    obstacle = expected_obstacle(slot, node, view, memory.version, salvages=policy.salvages_slots)
     if obstacle is None and memory.version < SYNCHRONIZES_SINCE:
-        return Prospect(Survives.CRASH, f"PostgreSQL {memory.version // 10000}", (_UPGRADE,))
+        return _salvage_prospect(view, memory, policy)
     if obstacle is None and standby and memory.holds_back_consumers(node, standby.received_lsn):
         return Prospect(Survives.HOST_LOSS)
     if node in memory.upstreams and obstacle in (None, Obstacle.NOT_SET_UP, Obstacle.NO_COPY):
@@ -98,6 +124,18 @@ def _prospect(
     if obstacle is None:
         return Prospect(Survives.CRASH, "its consumer can get ahead of the standby", (fix,))
     return Prospect(Survives.NOTHING, obstacle.value, (fix,))
+
+
+def _salvage_prospect(view: ClusterView, memory: Memory, policy: Policy) -> Prospect:
+    why, server = f"PostgreSQL {memory.version // 10000}", view.server(memory.primary)
+    most_bytes = server.slot_settings.max_wal_bytes if server and server.slot_settings else 0
+    limit_bytes = int(policy.limits.slots_s * REPLAY_BYTES_S)
+    if most_bytes <= limit_bytes:
+        return Prospect(Survives.CRASH, why, (_UPGRADE,))
+    why += f"; a crash more than {size(limit_bytes)} of WAL after a checkpoint loses it too"
+    needed_s = math.ceil(most_bytes / REPLAY_BYTES_S)
+    fix = here(f"set limits.slots: {needed_s}s", "or lower max_wal_size")
+    return Prospect(Survives.CRASH, why, (fix, _UPGRADE))
 
 
 _UPGRADE = here("upgrade to PostgreSQL 17 or later")
@@ -129,6 +167,8 @@ def _fix(obstacle: Obstacle, slot: Slot, node: NodeName, primary: NodeName) -> F
             f"let the consumer of {slot.name} run until it has caught up"
         ),
         Obstacle.INVALID_COPY: read_log,
+        Obstacle.NO_PLUGIN: here(f"install that plugin on {node}", "then run: failoverd check"),
+        Obstacle.OLD_PROGRAM: here("failoverd setup", "this updates the helper program"),
     }[obstacle]
 
 
@@ -136,7 +176,8 @@ def slot_survival(survey: Survey, node: NodeName) -> Check | None:
     """Each logical slot survives a switchover, a crash and the loss of the primary's host."""
     if node != survey.primary:
         return None
-    slots = list(slot_prospects(survey.view, survey.memory, survey.policy))
+    view = with_slot_obstacles(survey.view, survey.found, survey.memory)
+    slots = list(slot_prospects(view, survey.memory, survey.policy))
     if not slots:
         return None
     sentence = "; ".join(f"the slot {slot.name} {slot.summary}" for slot in slots)

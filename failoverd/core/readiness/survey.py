@@ -243,6 +243,7 @@ class HostReadiness:
     """
     can_list_relations: bool = False
     """Whether that program can also report the sizes of tables and indexes."""
+    can_copy_slots: bool = True
     login_s: float = 0.0
     """The seconds that the network and the login shell add to each SSH command on this host."""
     clock_ahead_s: float = 0.0

@@ -9,13 +9,18 @@ import pytest
 from failoverd.cli.status import status_screen
 from failoverd.core.facts.cluster import SlotSettings
 from failoverd.core.facts.unreplicated import UnreplicatedKind
+from failoverd.core.failover.logical_slots import why_slots_forbid
 from failoverd.core.failover.preconditions import trial_election
+from failoverd.core.readiness.comparison.difference import ABSENT, Comparison, Difference
+from failoverd.core.readiness.slot_survival import with_slot_obstacles
+from failoverd.core.readiness.survey import Findings, HostReadiness
 from failoverd.core.state.effects import Salvage
+from failoverd.core.state.events import Observed
 from failoverd.observability import incident_report
 from failoverd.observability.status_document import status_document
-from tests.support.builders import HERE, PG2, PG3, TRIO, gone, watching
+from tests.support.builders import HERE, PG1, PG2, PG3, TRIO, gone, healthy, watching
 from tests.support.failover_stages import NOTHING
-from tests.support.logical_slots import CDC, COPY, END, Publishing, follower, publisher
+from tests.support.logical_slots import CDC, COPY, END, KEEP, Publishing, follower, publisher
 
 
 def status(daemon):
@@ -86,3 +91,53 @@ def test_report_says_what_became_of_the_slot(primary, standby, end, outcome, har
     assert incident_report.document("main", 1, records)["logical_slots"][0]["outcome"] == outcome
     assert "## Logical slots\n\n- Slot cdc " in incident_report.markdown("main", 1, records)
     assert daemon.machine.memory.slots_wait_for == {}
+
+
+def surveyed(daemon, found):
+    """Return the daemon after a poll that carries these results of the readiness probes."""
+    machine = daemon.machine
+    return daemon.happens(Observed(with_slot_obstacles(machine.view, found, machine.memory)))
+
+
+OLD = publisher(slot=replace(CDC, plugin="wal2json"), version=160004)
+STANDBY = follower(version=160004)
+HOST = HostReadiness("postgres", owns_data=True, major=16)
+OLD_HOST = replace(HOST, can_copy_slots=False)
+
+
+def lacking(library):
+    difference = Difference(f"library:{library}", "installed", ABSENT)
+    return Findings(comparisons={PG2: Comparison(PG1, (difference,))})
+
+
+@pytest.mark.parametrize(
+    ("found", "fix"),
+    [
+        (lacking("wal2json"), "install that plugin on pg2"),
+        (Findings(hosts={PG1: HOST, PG2: OLD_HOST}), "failoverd setup"),
+        (Findings(hosts={PG1: OLD_HOST, PG2: HOST}), "failoverd setup"),
+        (Findings(hosts={PG1: HOST, PG2: HOST}), None),
+        (lacking("other"), None),
+    ],
+)
+def test_status_and_switchover_know_what_the_hosts_lack(found, fix):
+    daemon = surveyed(Publishing(KEEP).watches(OLD, STANDBY), found)
+    slot = status(daemon)["logical_slots"]["cdc"]
+    assert slot["standbys"][PG2]["survives"] == ("nothing" if fix else "crash")
+    assert (fix or "upgrade") in slot["fixes"][0]
+    assert bool(why_slots_forbid(daemon.machine, PG2, KEEP)) == bool(fix)
+
+
+def test_missing_plugin_breaks_a_tie():
+    policy = replace(TRIO, keeps_slots=True)
+    daemon = surveyed(Publishing(policy).watches(OLD, STANDBY, STANDBY), lacking("wal2json"))
+    assert trial_election(None, daemon.machine, policy).candidate == PG3
+
+
+@pytest.mark.parametrize(("gigabytes", "fix"), [(1, "upgrade"), (16, "limits.slots: 410s")])
+def test_status_says_if_a_restart_could_exceed_the_limit(gigabytes, fix):
+    settings = SlotSettings(max_wal_bytes=gigabytes << 30)
+    primary = healthy(version=160004, slots=(CDC,), slot_settings=settings)
+    slot = status(Publishing(KEEP).watches(primary, STANDBY))["logical_slots"]["cdc"]
+    assert fix in slot["fixes"][0]
+    assert ("after a checkpoint loses it" in slot["sentence"]) == (gigabytes > 1)
