@@ -187,13 +187,15 @@ class CandidateRank:
     reach: Lsn = field(default_factory=lambda: Lsn(0))
     """How far its WAL would reach after a copy from the keeper or from another site."""
     is_remote: bool = False
+    had_slot_copy: bool = False
+    """Whether a copy of logical slots was tried. Choosing another standby would repeat it."""
 
     @property
     def backlog_steps(self) -> int:
         return self.backlog_bytes // BACKLOG_STEP_BYTES
 
     @property
-    def key(self) -> tuple[int, int, bool, int, int, bool, bool, int, int, bool, int, NodeName]:
+    def key(self) -> tuple[int | NodeName, ...]:
         return (
             2 if self.lacks_data else int(self.delayed),
             -self.reach.bytes,
@@ -202,6 +204,7 @@ class CandidateRank:
             self.stranded,
             not self.promised,
             not self.sorts_alike,
+            not self.had_slot_copy,
             self.lost_slots,
             self.backlog_steps,
             self.cascades,
@@ -217,12 +220,12 @@ def rank_candidate(
     memory: Memory,
     policy: Policy,
     promised: frozenset[NodeName],
-    collations: str,
+    view: ClusterView,
 ) -> CandidateRank:
-    """Return the values by which a standby is ranked for promotion.
-
-    `collations` are the old primary's collation versions. Unknown versions count as matching.
-    """
+    """Return the values by which a standby is ranked. Unknown collations count as matching."""
+    assert memory.primary is not None
+    old_primary = view.report(memory.primary).last_server
+    collations = "" if old_primary is None else old_primary.collations
     server = standbys[name]
     replayed = None if server is None else server.replayed_lsn
     own = "" if server is None else server.collations
@@ -240,6 +243,7 @@ def rank_candidate(
         priority=policy.nodes[name].priority,
         lost_slots=sum(
             obstacle_to(slot, server, memory.version, salvages=policy.salvages_slots) is not None
+            or slot.name in view.slot_obstacles.get(name, ())
             for slot in logical(memory.slots)
         ),
         is_remote=policy.site_of(name) != policy.site_of(memory.primary),
@@ -260,6 +264,7 @@ def why_ranked_lower(other: CandidateRank, first: CandidateRank) -> str:
         "has settings that more standbys can follow": first.stranded < other.stranded,
         "is a synchronous standby": first.promised and not other.promised,
         "has the same collations as the old primary": first.sorts_alike and not other.sorts_alike,
+        "was chosen for the copy of the logical slots": first.had_slot_copy,
         "keeps more logical slots": first.lost_slots < other.lost_slots,
         "has less WAL to replay": first.backlog_steps < other.backlog_steps,
         "streamed directly from the primary": other.cascades and not first.cascades,
@@ -346,6 +351,7 @@ class ElectionTerms:
     """The standbys in other sites whose WAL can still be copied to one in the primary's site."""
     passed_over: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     """Like `kept_out`, but the WAL positions of these standbys still count for rule 5."""
+    slots_copied_to: NodeName | None = None
 
 
 def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerms) -> Election:
@@ -383,8 +389,6 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
     ]
     guarantees = [guarantee for guarantee in holders if guarantee is not None]
     promised = frozenset(name for guarantee in guarantees for name in guarantee.promised)
-    old_primary = view.report(memory.primary).last_server
-    collations = "" if old_primary is None else old_primary.collations
     ranked: list[CandidateRank] = []
     servers = {n: view.report(n).server or view.report(n).last_server for n in positions}
     for name, position in positions.items():
@@ -392,7 +396,8 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
         if exclusion is not None:
             refused[name] = exclusion
             continue
-        rank = rank_candidate(name, position, servers, memory, policy, promised, collations)
+        rank = rank_candidate(name, position, servers, memory, policy, promised, view)
+        rank = replace(rank, had_slot_copy=name == terms.slots_copied_to)
         ranked.append(replace(rank, reach=_reach(rank, positions, terms)))
     ranked.sort(key=lambda rank: rank.key)
     for first in ranked:

@@ -17,6 +17,7 @@ from failoverd.core.facts.logical_slots import (
     SlotCopy,
     SlotFate,
     SlotOutcome,
+    expected_obstacle,
     fate_of,
     logical,
     obstacle_to,
@@ -43,19 +44,20 @@ def why_slots_forbid(machine: Machine, node: NodeName, policy: Policy) -> str:
     """Return why a switchover to this standby needs `--lose-slots`, or "" if it does not."""
     if not policy.keeps_slots:
         return ""
-    memory, standby = machine.memory, machine.view.server(node)
+    memory, view, salvages = machine.memory, machine.view, policy.salvages_slots
     fates = (
-        fate_of(slot, obstacle_to(slot, standby, memory.version, salvages=policy.salvages_slots))
+        fate_of(slot, expected_obstacle(slot, node, view, memory.version, salvages=salvages))
         for slot in logical(memory.slots)
     )
     return _refusal(node, fates)
 
 
 def _refusal(node: NodeName, fates: Iterable[SlotFate]) -> str:
+    lost_anyway = (Obstacle.INVALID.value, Obstacle.GONE.value)
     lost = [
         f"{fate.name} ({fate.why})"
         for fate in fates
-        if fate.outcome is SlotOutcome.LOST and fate.why != Obstacle.INVALID.value
+        if fate.outcome is SlotOutcome.LOST and fate.why not in lost_anyway
     ]
     if not lost:
         return ""
