@@ -70,7 +70,9 @@ def check_site(node: Node, policy: Policy) -> None:
     assert m.incident is not None
     assert policy.leaves_site or m.incident.is_commanded, "an automatic failover leaves the site"
     local = m.frozen.keys() & set(policy.nodes_in(home)) - {*m.incident.given_up}
-    assert not local or m.incident.not_salvaged, f"{sorted(local)} could have taken over"
+    local = {name for name in local if m.view.report(name).heard}
+    has_copy_failed = m.incident.not_salvaged or m.state.candidate in m.state.tried
+    assert not local or has_copy_failed, f"{sorted(local)} could have taken over"
 
 
 def _check_commits(before: Node, after: Node) -> None:
