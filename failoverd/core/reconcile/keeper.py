@@ -16,7 +16,8 @@ from failoverd.core.facts.cluster import (
     Timeline,
     slot_name,
 )
-from failoverd.core.facts.keeper import KeeperOrder
+from failoverd.core.facts.keeper import KEEPER, KeeperOrder
+from failoverd.core.failover.sync_setting import remote_receivers
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.nodes import streams_on
 from failoverd.core.state.machine import Machine
@@ -83,7 +84,8 @@ def update_keep_from(machine: Machine, policy: Policy) -> Machine:
     elif primary is None or primary.in_recovery or primary.timeline != memory.timeline:
         return machine
     else:
-        keep_from = _keep_from(machine, primary, policy)
+        positions = (_keep_from(machine, primary, group) for group in _groups(machine, policy))
+        keep_from = min(filter(None, positions), default=None)
     if keep_from == memory.keep_from:
         return machine
     return replace(machine, memory=replace(memory, keep_from=keep_from))
@@ -96,8 +98,19 @@ def standbys_served_by_keeper(machine: Machine, policy: Policy) -> list[NodeName
     return sorted(n for n, node in policy.nodes.items() if n not in excluded and not node.never)
 
 
-def _keep_from(machine: Machine, primary: ServerFacts, policy: Policy) -> Lsn | None:
+def _groups(machine: Machine, policy: Policy) -> list[list[NodeName]]:
+    """Return the groups of standbys, each of which must have WAL before the keeper releases it.
+
+    A keeper that acknowledges commits for another site cannot rely on the primary's neighbors.
+    """
     standbys = standbys_served_by_keeper(machine, policy)
+    remote = remote_receivers(policy, machine.primary_report.name)
+    if policy.synchronous_from_other_site and KEEPER in remote:
+        return [standbys, [node for node in standbys if node in remote]]
+    return [standbys]
+
+
+def _keep_from(machine: Machine, primary: ServerFacts, standbys: list[NodeName]) -> Lsn | None:
     streaming = [_streamed_position(machine, primary, node) for node in standbys]
     if not standbys or any(streaming):
         return min(filter(None, streaming), default=None)

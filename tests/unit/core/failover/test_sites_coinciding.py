@@ -163,3 +163,12 @@ def test_confirmation_does_not_wait_for_a_keeper_that_is_in_the_new_primarys_sit
     daemon.answered(Salvage, COPIED)
     daemon.policy = replace(daemon.policy, keeper=True, own_site="west")
     assert daemon.answered(Promote, Promoted(WORDS)).asked(Confirm)[0].commits_wait
+
+
+@pytest.mark.parametrize(("own_site", "kept_from"), [("north", HERE), ("east", HERE + 500)])
+def test_remote_keeper_holds_wal_that_only_the_primarys_site_has(own_site, kept_from):
+    daemon = watching(sites(**OTHER_SITE, keeper=True, own_site=own_site))
+    daemon.machine = replace(daemon.machine, memory=replace(daemon.machine.memory, primary=PG1))
+    daemon.sees(healthy(), streaming(), streaming())
+    daemon.sees(healthy(HERE + 500), streaming(-500), gone())
+    assert daemon.machine.memory.keep_from == Lsn(kept_from)
