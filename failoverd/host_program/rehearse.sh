@@ -133,7 +133,8 @@ say_memory_problem() {
 	while read -r key value _; do
 		case $key in MemTotal: | SwapTotal:) total_kb=$((total_kb + value)) ;; Hugetlb:) huge_kb=$value ;; esac
 	done </proc/meminfo
-	{ read -r overcommit </proc/sys/vm/overcommit_memory; } 2>/dev/null || overcommit=1
+	# dash's `read` fails here: it reads byte by byte, and a numeric sysctl file allows only one read.
+	overcommit=$(cat /proc/sys/vm/overcommit_memory 2>/dev/null) || overcommit=1
 	next_setting huge_pages
 	if [ "$VALUE" = on ] && grep -q Hugetlb /proc/meminfo && [ "$1" -gt $((huge_kb / 1024)) ]; then
 		say start_problem "huge_pages is on and the server needs $1 MB, but the host has $((huge_kb / 1024)) MB of huge pages"

@@ -149,6 +149,13 @@ def test_harmful_change_is_refused(site, words, reason):
     assert reason in site.refusal("set", *shlex.split(words))
 
 
+@pytest.mark.skipif(
+    Path("/proc/sys/vm/overcommit_memory").read_text() == "1\n", reason="any size is granted"
+)
+def test_more_shared_memory_than_the_host_has_is_refused(site):
+    assert "MB of shared memory, but the host has" in site.refusal("set", "shared_buffers=7TB")
+
+
 @pytest.mark.campaign
 def test_library_settings_are_accepted_and_their_text_is_hidden(site):
     output = site.set("--dry-run", "session_preload_libraries=auto_explain", "app.token=s3cr3t")
