@@ -177,8 +177,21 @@ def why_restart_instead(machine: Machine, now: Now, policy: Policy) -> str:
     election = trial_election(None, machine, policy)
     if election.candidate is None:
         return election.sentence
+    if _lacks_removed_wal(election, machine):
+        return f"{election.candidate} lacks WAL that the primary has already removed"
     limited = _refused_by_rate_limit(machine, now, policy)
     return "" if limited is None else limited.why
+
+
+def _lacks_removed_wal(election: Election, machine: Machine) -> bool:
+    """Return whether salvage is known to fail, so that only a restart keeps every commit."""
+    node, position, keeper = election.candidate, election.position, observed_keeper(machine)
+    if node is None or position is None or (keeper is not None and keeper.continues(position)):
+        return False
+    job, facts = machine.jobs.get(node), machine.primary_report.host.facts
+    oldest = None if facts is None else facts.oldest_wal
+    is_verified = job is not None and job.is_stranded and job.job is Job.DIVERGED
+    return is_verified or (oldest is not None and oldest > position)
 
 
 def _refused_by_rate_limit(machine: Machine, now: Now, policy: Policy) -> Blocked | None:

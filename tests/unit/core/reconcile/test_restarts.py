@@ -10,6 +10,7 @@ from failoverd.core.failover.restart_safety import why_not_restart
 from failoverd.core.policy import CooldownMode, Mode, OnCrash
 from failoverd.core.state.effects import Fence, Promote, Restart, Salvage
 from failoverd.core.state.events import OperatorAcknowledges, OperatorMaintains, OperatorPause
+from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Suspect, Watching
@@ -308,3 +309,12 @@ def test_promoted_node_is_not_started_while_the_old_primary_could_be_running():
     cluster = promotion_without_a_reply()
     cluster.machine = replace(cluster.machine, gates={})
     assert restarted_nodes(cluster.sees(gone(), down_primary(), after=0.2)) == []
+
+
+@pytest.mark.parametrize("is_stranded", [False, True])
+def test_crashed_primary_is_restarted_if_its_standby_lacks_wal_that_is_gone(is_stranded):
+    cluster = healthy_cluster(WITHOUT_SWITCH)
+    if is_stranded:
+        job = NodeJob(Job.DIVERGED, cluster.machine.epoch, is_stranded=True)
+        cluster.machine = cluster.machine.with_job(PG2, job)
+    assert restarted_nodes(crash(cluster)) == ([(PG1, True)] if is_stranded else [])
