@@ -272,11 +272,14 @@ def _abort(state: states.Fencing, why: str) -> states.Reverting:
 
 
 def _end_failed_drill(before: Machine, after: Machine) -> Machine:
-    """End a drill (a switchover and back) if one of its two switchovers was undone."""
+    """End a drill if one of its two switchovers was undone, or if a failover has begun."""
     plan, over = after.scheduled, before.incident is not None and after.incident is None
-    if plan is None or plan.home is None or not over or isinstance(before.state, states.Settling):
+    if plan is None or plan.home is None:
         return after
-    if before.memory.primary != after.memory.primary:
+    if after.incident is not None and after.incident.trigger is not Trigger.SWITCHOVER:
+        return replace(after, scheduled=None, plan_ended="The drill ended because of a failover.")
+    is_undone = over and not isinstance(before.state, states.Settling)
+    if not is_undone or before.memory.primary != after.memory.primary:
         return after
     why = (
         f"The drill ended because its switchover was undone: {after.memory.primary} is the primary."

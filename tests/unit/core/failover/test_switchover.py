@@ -314,6 +314,16 @@ def test_drill_switches_over_and_back():
     assert daemon.machine.scheduled is None
 
 
+def test_failover_ends_a_drill_that_waits_to_switch_back():
+    daemon = clean(checkpointed(OF_THREE, OperatorSwitchover("ann", PG2, drill=True)))
+    confirmed(daemon.froze({PG2: HERE, PG3: HERE}))
+    daemon.sees(dead(), healthy(timeline=2), streaming(timeline=2, upstream=HOSTS[PG2]))
+    assert daemon.machine.scheduled.home == PG1
+    while not isinstance(daemon.state, Fencing):
+        daemon.sees(dead(), dead(timeline=2), cut_off(timeline=2, upstream=HOSTS[PG2]))
+    assert daemon.machine.scheduled is None
+
+
 def test_write_downtime_is_reported_only_for_switchover():
     daemon = clean(checkpointed(OF_THREE, OperatorSwitchover("ann", PG2)))
     daemon.at += 1.5
