@@ -509,8 +509,9 @@ def _follow_switchover(obj: Context, old: str, timeout_s: float | None = None) -
 
     def over(now: Status) -> bool:
         settled = now["state"] in ("watching", "blocked") and now["incident"] is None
-        has_rejoined = now["primary"] == old or now["nodes"][old]["job"] != "rejoining"
-        return bool(settled and has_rejoined)
+        if now["primary"] == old:  # Right after its restart, the diagnosis is out of date.
+            return settled and (now["state"] == "blocked" or now["diagnosis"] in SERVES)
+        return settled and now["nodes"][old]["job"] != "rejoining"
 
     after = obj.follow(over, timeout_s)
     if after["primary"] == old:

@@ -35,11 +35,13 @@ class Obstacle(enum.Enum):
     DELAYED = "the standby is delayed"
     NO_DISK = "the old primary's disk cannot be read, or its WAL not copied in full"
     NO_COPY = "the standby has not synchronized it"
-    TEMPORARY_COPY = "the standby's copy is temporary until the consumer has caught up"
+    TEMPORARY_COPY = "the standby's copy is still temporary"
     INVALID_COPY = "the standby's copy is invalidated"
     GONE = "it was dropped or invalidated on the old primary"
     NO_PLUGIN = "the standby lacks its output plugin"
     OLD_PROGRAM = "an installed host program is too old to copy slots"
+    NO_RESTART = "the standby would not start again"
+    NO_ROOM = "the standby's max_replication_slots is too low"
     AHEAD = "its consumer may have received WAL that the new primary lacks"
 
 

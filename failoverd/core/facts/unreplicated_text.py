@@ -95,9 +95,9 @@ def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
                 f"({sql_literal(item.name)}, {sql_literal(item.plugin)})"
             )
             return (
-                f"{label} does not exist on {primary}. Create it there, then copy the data to its"
-                " consumer again: a new slot delivers only later changes, and the consumer may hold"
-                " rows that the failover lost.",
+                f"{label} does not exist on {primary}. First stop its consumer, which would"
+                " otherwise resume with a gap. Then create the slot, and replace the consumer's"
+                " data with a new copy. For a subscription, drop and create that instead.",
                 psql_in(item.database, create) if item.plugin else "",
             )
         case UnreplicatedKind.SLOT_AT_RISK:

@@ -257,7 +257,8 @@ def _why_change_would_be_lost(
         first = f"failoverd restart {shell_word(node)} && " if start.pending else ""
         return (
             f"{problem} {listed(start.lacks)}.\n"
-            f"To change it on every node: failoverd set {start.lacks[0]}=VALUE\n"
+            f"To change it on every node: failoverd set {start.lacks[0]}=VALUE"
+            "   # failoverd diff shows the value\n"
             f"If the nodes are meant to differ, run instead: {first}failoverd switchover"
         )
     unapplied = [name for name in start.pending if name in changes]

@@ -73,17 +73,34 @@ class SlotProspects:
 def with_slot_obstacles(view: ClusterView, found: Findings, memory: Memory) -> ClusterView:
     """Add the obstacles that only the readiness probes of the hosts can show."""
     obstacles: dict[NodeName, dict[str, str]] = {}
-    outdated = {node for node, host in found.hosts.items() if not host.can_copy_slots}
     primary = None if memory.primary is None else view.report(memory.primary).last_server
-    for slot in logical(primary.slots) if primary else ():
+    slots = logical(primary.slots) if primary else []
+    for slot in slots:
         library = f"{Resource.LIBRARY}:{library_name(slot.plugin)}"
         for node, comparison in found.comparisons.items():
             if any(d.key == library and d.standby == ABSENT for d in comparison.differences):
                 obstacles.setdefault(node, {})[slot.name] = Obstacle.NO_PLUGIN.name
         for node in found.hosts if memory.version < SYNCHRONIZES_SINCE else ():
-            if node in outdated or memory.primary in outdated:
-                obstacles.setdefault(node, {})[slot.name] = Obstacle.OLD_PROGRAM.name
+            if obstacle := _obstacle_to_restart(node, found, memory, len(slots)):
+                obstacles.setdefault(node, {})[slot.name] = obstacle.name
     return replace(view, slot_obstacles=obstacles) if obstacles else view
+
+
+def _obstacle_to_restart(
+    node: NodeName, found: Findings, memory: Memory, slot_count: int
+) -> Obstacle | None:
+    """Return why a standby could not be restarted with copies of the primary's slots."""
+    outdated = {name for name, host in found.hosts.items() if not host.can_copy_slots}
+    if node in outdated or memory.primary in outdated:
+        return Obstacle.OLD_PROGRAM
+    if node in found.rehearsals and found.rehearsals[node].start_problems:
+        return Obstacle.NO_RESTART
+    differences = found.comparisons[node].differences if node in found.comparisons else ()
+    values = {difference.key: difference.standby for difference in differences}
+    if values.get("wal_level", "logical") != "logical":
+        return Obstacle.WAL_LEVEL
+    limit = values.get("max_replication_slots", "")
+    return Obstacle.NO_ROOM if limit.isdigit() and int(limit) < slot_count else None
 
 
 def slot_prospects(view: ClusterView, memory: Memory, policy: Policy) -> Iterator[SlotProspects]:
@@ -183,10 +200,13 @@ def _fix(obstacle: Obstacle, slot: Slot, node: NodeName, primary: NodeName) -> F
             "if pg_hba.conf rejects its login to the database, run: failoverd setup",
         ),
         Obstacle.TEMPORARY_COPY: here(
-            f"wait until the consumer of {slot.name} has caught up", "start it if it is stopped"
+            f"wait until the consumer of {slot.name} has caught up",
+            "start it if it is stopped; if it is current, commit any DDL statement",
         ),
         Obstacle.INVALID_COPY: read_log,
         Obstacle.NO_PLUGIN: here(f"install that plugin on {node}", "then run: failoverd check"),
+        Obstacle.NO_RESTART: here("failoverd check", f"see the check server_start of {node}"),
+        Obstacle.NO_ROOM: here(f"failoverd diff {shell_word(node)}", "then raise that setting"),
         Obstacle.OLD_PROGRAM: here("failoverd setup", "this updates the helper program"),
     }[obstacle]
 

@@ -108,7 +108,7 @@ TRAITS: Mapping[type[effects.Effect], EffectTraits] = {
         "stop {node}",
         Queue.NONE, Awaited.BY_STATE, Starts.NEVER),
     effects.Repoint: EffectTraits(
-        "point {node} at the new primary",
+        "point {node} at the primary",
         Queue.SETTINGS, Awaited.BY_STATE, Starts.NEVER),
     effects.PreparePrimary: EffectTraits(
         "prepare {node} as the new primary",

@@ -406,15 +406,14 @@ class Machine:
             unsafe = Obstacle.NO_DISK
         copy = self.incident and self.incident.finished_copy(state.candidate, state.end)
         copied = {fate.name: fate for fate in (copy and copy.fates) or ()}
-        return tuple(
-            copied.get(slot.name)
-            or fate_of(
-                slot,
-                obstacle_to(slot, standby, memory.version, salvages=self.keeps_slots) or unsafe,
-                may_be_ahead=may_be_ahead,
-            )
-            for slot in logical(memory.slots)
-        )
+
+        def fate(slot: Slot) -> SlotFate:
+            obstacle = obstacle_to(slot, standby, memory.version, salvages=self.keeps_slots)
+            if obstacle is Obstacle.NOT_SET_UP:  # Any frozen standby looks like that.
+                obstacle = Obstacle.NO_COPY
+            return fate_of(slot, obstacle or unsafe, may_be_ahead=may_be_ahead)
+
+        return tuple(copied.get(slot.name) or fate(slot) for slot in logical(memory.slots))
 
     @property
     def left_behind(self) -> Inventory:

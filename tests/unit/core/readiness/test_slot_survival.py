@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -129,6 +130,14 @@ HOST = HostReadiness("postgres", owns_data=True, major=16)
 OLD_HOST = replace(HOST, can_copy_slots=False)
 
 
+BROKEN = SimpleNamespace(start_problems=("a library is missing",))
+
+
+def differing(key, value):
+    comparison = Comparison(PG1, (Difference(key, "other", value, after_restart=True),))
+    return Findings(hosts={PG2: HOST}, comparisons={PG2: comparison})
+
+
 def lacking(library):
     difference = Difference(f"library:{library}", "installed", ABSENT)
     return Findings(comparisons={PG2: Comparison(PG1, (difference,))})
@@ -142,6 +151,10 @@ def lacking(library):
         (Findings(hosts={PG1: OLD_HOST, PG2: HOST}), "failoverd setup"),
         (Findings(hosts={PG1: HOST, PG2: HOST}), None),
         (lacking("other"), None),
+        (differing("wal_level", "replica"), "wal_level = logical"),
+        (differing("max_replication_slots", "0"), "raise that setting"),
+        (differing("max_replication_slots", "1"), None),
+        (Findings(hosts={PG2: HOST}, rehearsals={PG2: BROKEN}), "server_start"),
     ],
 )
 def test_status_and_switchover_know_what_the_hosts_lack(found, fix):
