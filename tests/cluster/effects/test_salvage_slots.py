@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+import asyncio
+from dataclasses import dataclass, field, replace
 
 import pytest
 
-from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE, Obstacle
 from failoverd.core.state.effects import MaintainSlots, SalvageSlots
 from failoverd.core.state.results import SlotsMaintained, SlotsSalvaged
@@ -18,7 +19,6 @@ from tests.cluster.harness.salvage import (
     Scene,
     TamperingHost,
     flushed,
-    hold_back,
     local,
     write,
 )
@@ -150,24 +150,30 @@ async def test_standby_is_not_restarted_into_a_setting_that_defeats_it(s, name, 
 
 @dataclass
 class SlowAfterInstalling(TamperingHost):
-    """A host whose probes time out once its server has been restarted."""
+    """A host whose probes time out after `slots_install`."""
 
     is_slow: bool = False
+    timed_out: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def call(self, verb, arguments, *, timeout_s, data=None):
-        limit_s = 0.001 if self.is_slow and verb == "status" else timeout_s
-        answer = await self.host.call(verb, arguments, timeout_s=limit_s, data=data)
+        answer = await self.host.call(verb, arguments, timeout_s=timeout_s, data=data)
         self.is_slow = self.is_slow or verb == "slots_install"
+        if self.is_slow and verb == "status":
+            self.timed_out.set()
+            return replace(answer, outcome=Outcome.TIMED_OUT, exit_status=None, fields={})
         return answer
 
 
 @pytest.mark.campaign
 async def test_slow_host_is_waited_for_while_its_server_responds(s):
-    hold_back(s.standby)
-    postgres.sql(s.primary, "insert into t values (0); select pg_switch_wal();" * 4)
-    with_settings(s.standby, restore_command="sleep 2; false")
-    s.hosts = {PG2: SlowAfterInstalling(local(PG2))}
-    assert await salvaged(s.crash(), "cdc") == {"cdc": ""}
+    postgres.sql(s.standby, "select pg_wal_replay_pause();")
+    write(s.primary)
+    end = (await s.crash().salvage(await s.freeze())).end
+    s.hosts = {PG2: (host := SlowAfterInstalling(local(PG2)))}
+    waiting = asyncio.create_task(perform(SalvageSlots(PG2, EPOCH, None, (), end), s.context()))
+    await host.timed_out.wait()
+    postgres.sql(s.standby, "select pg_wal_replay_resume();")
+    assert isinstance(await waiting, SlotsSalvaged)
 
 
 @pytest.mark.campaign
