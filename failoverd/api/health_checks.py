@@ -13,7 +13,7 @@ from http import HTTPStatus
 
 from failoverd.config.models import HealthChecks
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName
-from failoverd.core.reporting.health import (
+from failoverd.core.routing.health import (
     MAX_POSITIONS,
     CheckKind,
     HealthCheck,

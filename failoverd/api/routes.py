@@ -13,7 +13,7 @@ from failoverd.api.events import LIVE, EventStream, event_stream_response
 from failoverd.api.page import POLICY, ClusterOnPage, incident_page, page
 from failoverd.api.server import LARGEST_BYTES
 from failoverd.core.facts.cluster import NodeName
-from failoverd.core.reporting.health import CheckKind, HealthCheck, why_check_fails
+from failoverd.core.routing.health import CheckKind, HealthCheck, why_check_fails
 from failoverd.core.state.machine import Machine
 from failoverd.observability.documents import RecentSeries, Status
 from failoverd.observability.history import Incidents

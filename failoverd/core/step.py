@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from failoverd.core.commands.operator_commands import apply_command
 from failoverd.core.effect_results import is_awaited, record_answer, resume_due, wake_at
 from failoverd.core.facts.cluster import Instant, Now
-from failoverd.core.failover.operator_commands import apply_command
 from failoverd.core.failover.power_off import settle_power_off
 from failoverd.core.failover.redirection import update_targets
 from failoverd.core.failover.switchover import note_switchover, update_schedule

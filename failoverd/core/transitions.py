@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
+from failoverd.core.commands.operator_commands import COMMANDED
 from failoverd.core.diagnosis.diagnosis import (
     FINE,
     ROW_OF,
@@ -44,7 +45,6 @@ from failoverd.core.failover.fence_proof import (
     while_fence_is_pending,
 )
 from failoverd.core.failover.kept_wal import checked_against_keeper
-from failoverd.core.failover.operator_commands import COMMANDED
 from failoverd.core.failover.preconditions import (
     LONGEST_RETRY_S,
     RETRY_S,

@@ -16,7 +16,7 @@ from failoverd.config.policy import ladder_of, merge_sections, node_settings, pa
 from failoverd.core.facts.cluster import NodeName, TargetName
 from failoverd.core.policy import Mode
 from failoverd.core.readiness.survey import Login
-from failoverd.core.reporting.read_pool import ReadPolicy
+from failoverd.core.routing.read_pool import ReadPolicy
 from failoverd.effects.context import Node, RedirectTarget
 from failoverd.effects.redirect.command import CommandTarget
 from failoverd.effects.redirect.dns import DnsName

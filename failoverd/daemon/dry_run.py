@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, Now
 from failoverd.core.facts.logical_slots import (
     SYNCHRONIZES_SINCE,
@@ -19,7 +20,6 @@ from failoverd.core.facts.logical_slots import (
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import effects_of, qualified
 from failoverd.core.failover.election import Election
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.failover.preconditions import (
     incident_by_order,
     preview_failover,

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field, replace
 
 from failoverd import clock
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, TargetName
-from failoverd.core.reporting.health import MAX_POSITIONS, record_position
-from failoverd.core.reporting.read_pool import (
+from failoverd.core.routing.health import MAX_POSITIONS, record_position
+from failoverd.core.routing.read_pool import (
     ReadPolicy,
     ReadPool,
     may_route_reads,

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from failoverd import clock
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import (
     ClusterView,
@@ -27,7 +28,6 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import HostClockReading, Phase
 from failoverd.core.facts.keeper import KeeperOrder
 from failoverd.core.facts.unreplicated import Inventory
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
 from failoverd.core.readiness.slot_survival import with_slot_obstacles

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import asdict
 
-from failoverd.core.failover.restart_plan import plan_restart, restart_to_resume
+from failoverd.core.commands.rolling_restart import plan_restart, restart_to_resume
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.rolling_restart import (
     plan_lines,

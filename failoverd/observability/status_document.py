@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from failoverd.core.commands.stopping_standby import commits_would_hang, why_not_to_stop_yet
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, diagnose, fault_text
 from failoverd.core.diagnosis.memory import backlog_bytes, backlog_sentence, changed_identity
 from failoverd.core.facts.cluster import (
@@ -19,7 +20,6 @@ from failoverd.core.facts.dead_man import FIRED, Phase
 from failoverd.core.failover.preconditions import cooldown_remaining_s, preview_failover
 from failoverd.core.failover.restart_safety import down_facts, why_not_restart
 from failoverd.core.failover.resuming import resume_warning
-from failoverd.core.failover.stopping_standby import commits_would_hang, why_not_to_stop_yet
 from failoverd.core.failover.switchover import obstacles
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import failing
@@ -36,9 +36,9 @@ from failoverd.core.reporting.advice import (
     expectation,
     way_back,
 )
-from failoverd.core.reporting.health import is_synchronous
 from failoverd.core.reporting.recovery import Hold, hold_of, hold_text
 from failoverd.core.reporting.sentences import primary_message, state_sentence
+from failoverd.core.routing.health import is_synchronous
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.recovery import RestartPhase

@@ -11,8 +11,8 @@ from click.testing import CliRunner
 from failoverd.api.commands import COMMANDS
 from failoverd.cli import context
 from failoverd.cli.main import cli
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import Frozen, Lsn, Timeline
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.state.effects import (
     Effect,
     Fence,

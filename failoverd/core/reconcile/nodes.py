@@ -22,6 +22,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from failoverd.core.commands.rebuild import needs_full_copy
+from failoverd.core.commands.stopping_standby import is_awaited_alone
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.diagnosis.memory import (
     Memory,
@@ -45,8 +47,6 @@ from failoverd.core.facts.cluster import (
     slot_name,
 )
 from failoverd.core.facts.keeper import is_keeper
-from failoverd.core.failover.rebuild_command import needs_full_copy
-from failoverd.core.failover.stopping_standby import is_awaited_alone
 from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Mode, Policy, RejoinChoice
 from failoverd.core.state import effects

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from failoverd.core.commands.rebuild import with_result
 from failoverd.core.facts.cluster import MAX_DOUBLINGS, NodeName, Now, in_seconds
-from failoverd.core.failover.rebuild_command import with_result
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.nodes import TRIES, after_failed_rejoin
 from failoverd.core.state import effects, events, results

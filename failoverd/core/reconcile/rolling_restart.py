@@ -18,6 +18,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from failoverd.core.commands.rolling_restart import (
+    STEP_LIMIT_S,
+    why_commits_would_hang,
+    why_no_switchover_to,
+)
+from failoverd.core.commands.stopping_standby import why_not_to_stop_yet
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, describe
 from failoverd.core.diagnosis.memory import backlog_bytes
 from failoverd.core.facts.cluster import (
@@ -30,13 +36,7 @@ from failoverd.core.facts.cluster import (
     is_due,
 )
 from failoverd.core.facts.dead_man import Phase
-from failoverd.core.failover.restart_plan import (
-    STEP_LIMIT_S,
-    why_commits_would_hang,
-    why_no_switchover_to,
-)
 from failoverd.core.failover.restart_safety import down_facts
-from failoverd.core.failover.stopping_standby import why_not_to_stop_yet
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.nodes import LEFT_OUT, streams_on
 from failoverd.core.state import effects, results

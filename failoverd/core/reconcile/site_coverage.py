@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from failoverd.core.commands.operator_commands import ANY_LOSS_BYTES
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
 from failoverd.core.facts.cluster import NodeName, Now
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
 from failoverd.core.failover.election import Election
-from failoverd.core.failover.operator_commands import ANY_LOSS_BYTES
 from failoverd.core.failover.preconditions import blocking_rules, new_incident, trial_election
 from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Policy

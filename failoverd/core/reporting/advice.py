@@ -12,11 +12,7 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, FailsOver
-from failoverd.core.diagnosis.stranded import is_stalled
-from failoverd.core.facts.cluster import NodeName
-from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
-from failoverd.core.failover.operator_commands import (
+from failoverd.core.commands.operator_commands import (
     as_command,
     command_refusal,
     loss_by_confirming,
@@ -25,8 +21,12 @@ from failoverd.core.failover.operator_commands import (
     size_to_accept,
     with_reading_time,
 )
+from failoverd.core.commands.rebuild import missing_data_text
+from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, FailsOver
+from failoverd.core.diagnosis.stranded import is_stalled
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.preconditions import FailoverPreview, trial_election
-from failoverd.core.failover.rebuild_command import missing_data_text
 from failoverd.core.policy import Choice, Mode, Policy, RejoinChoice
 from failoverd.core.reconcile.nodes import LEFT_OUT, rejoins_by_itself
 from failoverd.core.reconcile.split_brain import split_brain_text, stale_writers

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from failoverd.config.grants import grants, replication_grants
-from failoverd.core.reporting.health import STANDBY_RULES
+from failoverd.core.routing.health import STANDBY_RULES
 from failoverd.demo import postgres
 from failoverd.setup.health_responder import ACCOUNT, responder_program, role_statements
 from tests.cluster.harness import servers

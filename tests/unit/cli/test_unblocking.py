@@ -9,8 +9,8 @@ import pytest
 
 from failoverd import clock
 from failoverd.cli.status import status_screen
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import Lsn, Outcome, Timeline, WalEnd
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.advice import advice_to_unblock, command_to_unblock
 from failoverd.core.reporting.journal_entry import journal_entry

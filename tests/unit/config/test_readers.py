@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from failoverd.config.load import load
-from failoverd.core.reporting.read_pool import ReadPolicy
+from failoverd.core.routing.read_pool import ReadPolicy
 from failoverd.daemon.connections import read_targets
 from tests.support.config_errors import told
 from tests.support.config_files import SHORT, write

@@ -8,9 +8,9 @@ from dataclasses import replace
 import asyncssh
 import pytest
 
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.diagnosis.memory import changed_identity
 from failoverd.core.facts.cluster import Installation
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.state.events import OperatorAccepts
 from failoverd.transport.ssh import read_host_key, replace_host_key
 from tests.support.builders import PG1, PG2, healthy, streaming, watching

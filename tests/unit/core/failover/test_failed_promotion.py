@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import Lsn
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.reporting.sentences import state_sentence
 from failoverd.core.state.effects import (
     Confirm,

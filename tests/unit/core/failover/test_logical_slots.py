@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 
 from failoverd.api.commands import COMMANDS
+from failoverd.core.commands.operator_commands import command_refusal
+from failoverd.core.commands.rolling_restart import plan_restart
 from failoverd.core.facts.cluster import ControlState, Frozen, Lsn, Timeline, WalLoss, WallTime
 from failoverd.core.facts.logical_slots import Obstacle, SlotFate, SlotOutcome
 from failoverd.core.failover.election import BACKLOG_STEP_BYTES
-from failoverd.core.failover.operator_commands import command_refusal
-from failoverd.core.failover.restart_plan import plan_restart
 from failoverd.core.state.effects import (
     Checkpoint,
     Fence,

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.commands.operator_commands import command_refusal
+from failoverd.core.commands.stopping_standby import why_not_to_stop_yet
 from failoverd.core.facts.cluster import Outcome, WallTime
-from failoverd.core.failover.operator_commands import command_refusal
-from failoverd.core.failover.stopping_standby import why_not_to_stop_yet
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.survey import Verdict
 from failoverd.core.reporting.advice import command_to_unblock

@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from failoverd.cli.status import status_screen
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import Lsn, Outcome, Timeline, WalEnd, WalLoss
 from failoverd.core.facts.keeper import KEEPER
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.failover.sync_setting import sync_setting
 from failoverd.core.reporting.advice import command_to_unblock
 from failoverd.core.state.effects import Promote, Rejoin, Salvage

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.commands.operator_commands import command_refusal
+from failoverd.core.commands.rolling_restart import why_commits_would_hang
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.facts.keeper import KeeperReport, KeeperState
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.failover.preconditions import trial_election
-from failoverd.core.failover.restart_plan import why_commits_would_hang
 from failoverd.core.state.events import ClockSet, OperatorMaintains, OperatorPause, OperatorRelaxes
 from tests.support.builders import (
     HERE,

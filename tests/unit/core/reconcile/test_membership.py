@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import ClusterView, Epoch, GateState
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.failover.preconditions import trial_election
 from failoverd.core.state import effects
 from failoverd.core.state.events import Observed, OperatorVouches

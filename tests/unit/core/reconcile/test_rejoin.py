@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.config.models import Replication
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import (
     ClusterView,
@@ -21,7 +22,6 @@ from failoverd.core.facts.cluster import (
     slot_name,
 )
 from failoverd.core.facts.divergence import DivergenceCount
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import RejoinChoice, StepLimits
 from failoverd.core.reconcile.nodes import TRIES
 from failoverd.core.reporting.advice import way_back

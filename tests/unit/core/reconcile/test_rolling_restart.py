@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.commands.rolling_restart import STEP_LIMIT_S, plan_restart
 from failoverd.core.facts.cluster import ControlState, Outcome, TargetName, WallTime
-from failoverd.core.failover.restart_plan import STEP_LIMIT_S, plan_restart
 from failoverd.core.failover.restart_safety import why_not_restart
 from failoverd.core.policy import NodePolicy, TargetPolicy
 from failoverd.core.reporting.rolling_restart import step_detail

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import (
     NO_DATA_DIR,
     Epoch,
@@ -18,7 +19,6 @@ from failoverd.core.facts.cluster import (
     Slot,
     Timeline,
 )
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.failover.preconditions import trial_election
 from failoverd.core.policy import Mode, RejoinChoice
 from failoverd.core.reporting.advice import way_back

@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from failoverd.core.commands.stopping_standby import commits_would_hang, why_not_to_stop_yet
 from failoverd.core.diagnosis.diagnosis import FINE, describe
 from failoverd.core.facts.cluster import Maintenance, NodeName, Now, WallTime
 from failoverd.core.facts.sync_guarantee import parse_setting
-from failoverd.core.failover.stopping_standby import commits_would_hang, why_not_to_stop_yet
 from failoverd.core.failover.switchover import no_such_node, obstacles
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.events import (

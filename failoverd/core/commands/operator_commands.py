@@ -16,6 +16,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
+from failoverd.core.commands import rolling_restart as restart_plan
+from failoverd.core.commands.rebuild import (
+    missing_data_text,
+    request_rebuild,
+    why_not_to_rebuild,
+)
 from failoverd.core.diagnosis.diagnosis import FINE, OVERRIDABLE, Diagnosis, describe, diagnose
 from failoverd.core.diagnosis.memory import with_installation
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
@@ -32,7 +38,6 @@ from failoverd.core.facts.cluster import (
     WallTime,
 )
 from failoverd.core.facts.sync_guarantee import Relaxation
-from failoverd.core.failover import restart_plan
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.election import Election, writes_until_loss
 from failoverd.core.failover.fence_proof import after_proof, fence_again, give_up_fence
@@ -42,11 +47,6 @@ from failoverd.core.failover.preconditions import (
     start_failover,
     trial_election,
     why_nobody_is_promoted,
-)
-from failoverd.core.failover.rebuild_command import (
-    missing_data_text,
-    request_rebuild,
-    why_not_to_rebuild,
 )
 from failoverd.core.failover.redirection import settling_until
 from failoverd.core.failover.resuming import resume_warning

@@ -9,8 +9,8 @@ import pytest
 
 from failoverd.core.facts.cluster import Epoch, Maintenance, Outcome, WallTime
 from failoverd.core.policy import Mode
-from failoverd.core.reporting.health import record_position
-from failoverd.core.reporting.read_pool import (
+from failoverd.core.routing.health import record_position
+from failoverd.core.routing.read_pool import (
     ReadPolicy,
     ReadPool,
     may_route_reads,

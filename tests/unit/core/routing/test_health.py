@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import Epoch, Instant, Lsn, Maintenance, Outcome, WallTime
-from failoverd.core.reporting.health import CheckKind, HealthCheck, why_check_fails
+from failoverd.core.routing.health import CheckKind, HealthCheck, why_check_fails
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Electing

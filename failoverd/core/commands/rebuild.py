@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from failoverd.core.commands.stopping_standby import how_to_avoid_waiting
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.facts.cluster import NodeName, NodeReport, Now
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
-from failoverd.core.failover.stopping_standby import how_to_avoid_waiting
 from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Policy
 from failoverd.core.state import events

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import (
     NodeName,
     Outcome,
@@ -13,7 +14,6 @@ from failoverd.core.facts.cluster import (
     Timeline,
     WallTime,
 )
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Mode
 from failoverd.core.state.effects import (
     Confirm,

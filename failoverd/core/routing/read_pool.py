@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from failoverd.core.diagnosis.diagnosis import GONE, Diagnosis
 from failoverd.core.facts.cluster import Instant, NodeName
 from failoverd.core.policy import Mode, Policy
-from failoverd.core.reporting.health import (
+from failoverd.core.routing.health import (
     CheckKind,
     HealthCheck,
     Positions,
