@@ -19,7 +19,7 @@ from failoverd.cli.incidents import COMMANDS as OF_INCIDENTS
 from failoverd.cli.nodes import add, remove
 from failoverd.cli.operator_commands import COMMANDS, yes_option
 from failoverd.cli.rebuild import rebuild
-from failoverd.cli.restart import restart
+from failoverd.cli.rolling_restart import restart
 from failoverd.cli.set import set_settings
 from failoverd.cli.setup import setup, start_gate
 from failoverd.observability.headline import clock_time

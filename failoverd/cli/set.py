@@ -10,7 +10,7 @@ import click
 from failoverd.cli.client import Remote
 from failoverd.cli.context import EXIT_USAGE, Context, fail
 from failoverd.cli.operator_commands import yes_option
-from failoverd.cli.restart import offer_restart
+from failoverd.cli.rolling_restart import offer_restart
 
 
 @click.command("set")

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 import click
 
 from failoverd.cli.context import Context, fail
-from failoverd.cli.restart_program import log_in, ssh_targets
+from failoverd.cli.rolling_restart_program import log_in, ssh_targets
 from failoverd.config.policy import node_settings
 from failoverd.core.state.jobs import Job
 from failoverd.observability.documents import NodeStatus, Status

@@ -29,12 +29,12 @@ from failoverd.core.failover.power_off import record_power_off
 from failoverd.core.failover.preconditions import needs_newer_look, retry_at
 from failoverd.core.failover.salvage import GONE
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.crash_restarts import record_restart
 from failoverd.core.reconcile.dead_man import lose_dead_man, record_dead_man
 from failoverd.core.reconcile.logical_slots import record_slot_change
 from failoverd.core.reconcile.nodes import diverged
 from failoverd.core.reconcile.primary_record import record_primary_record
 from failoverd.core.reconcile.rebuilds import record_rejoin
-from failoverd.core.reconcile.restarts import record_restart
 from failoverd.core.reconcile.start_gates import record_gate
 from failoverd.core.state import effects, results, states
 from failoverd.core.state.effect_traits import Awaited, traits_of

@@ -16,6 +16,7 @@ from failoverd.core.failover.power_off import settle_power_off
 from failoverd.core.failover.redirection import update_targets
 from failoverd.core.failover.switchover import note_switchover, update_schedule
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.crash_restarts import update_restarts
 from failoverd.core.reconcile.dead_man import after_late_thaw, update_dead_man
 from failoverd.core.reconcile.keeper import update_keep_from
 from failoverd.core.reconcile.logical_slots import update_logical_slots
@@ -23,7 +24,6 @@ from failoverd.core.reconcile.membership import forget_removed_nodes
 from failoverd.core.reconcile.nodes import update_node_jobs, update_rejoins
 from failoverd.core.reconcile.primary_record import update_primary_record
 from failoverd.core.reconcile.rebuilds import forget_old_results
-from failoverd.core.reconcile.restarts import update_restarts
 from failoverd.core.reconcile.rolling_restart import update_rolling_restart
 from failoverd.core.reconcile.split_brain import update_split_brain
 from failoverd.core.reconcile.start_gates import update_gates

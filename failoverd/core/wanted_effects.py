@@ -15,6 +15,7 @@ from failoverd.core.failover.redirection import close_effects, redirect_effects
 from failoverd.core.failover.salvage import known_end, received_by_source
 from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion
 from failoverd.core.policy import Mode, Policy
+from failoverd.core.reconcile.crash_restarts import restart_effects
 from failoverd.core.reconcile.dead_man import arm_effects, disarm_effects, standbys_counted_on
 from failoverd.core.reconcile.logical_slots import slot_effects
 from failoverd.core.reconcile.nodes import (
@@ -24,7 +25,6 @@ from failoverd.core.reconcile.nodes import (
     thaw_effects,
 )
 from failoverd.core.reconcile.primary_record import primary_record_effects
-from failoverd.core.reconcile.restarts import restart_effects
 from failoverd.core.reconcile.rolling_restart import (
     awaits_program,
     keeps_clients_paused,

@@ -18,7 +18,7 @@ from failoverd.core.state.results import EffectFailed, Result
 from failoverd.daemon.journaled_machine import EffectsToStart
 from failoverd.effects.context import JUST_NOW_S, EffectContext
 from failoverd.effects.perform import perform
-from failoverd.effects.planned_restart import longest_restart_s
+from failoverd.effects.rolling_restart import longest_restart_s
 from failoverd.effects.salvage import immediate_result
 
 EFFECT_GRACE_S = 15.0

@@ -17,6 +17,7 @@ from failoverd.core.state import effects
 from failoverd.core.state.results import EffectFailed, Result
 from failoverd.effects.confirm_primary import confirm
 from failoverd.effects.context import NOT_LEADING, EffectContext, NotDone
+from failoverd.effects.crash_restart import restart, set_gate
 from failoverd.effects.dead_man import arm, disarm
 from failoverd.effects.fence import fence
 from failoverd.effects.freeze import freeze, read_settings, thaw
@@ -24,14 +25,13 @@ from failoverd.effects.guard import keep_down, quarantine, retire, unfence, ungu
 from failoverd.effects.keeper import freeze_keeper
 from failoverd.effects.maintain_slots import maintain_slots
 from failoverd.effects.measure_loss import measure, measure_divergence
-from failoverd.effects.planned_restart import stop_and_start
 from failoverd.effects.prepare_primary import prepare_primary, set_synchronous
 from failoverd.effects.primary_record import write_record
 from failoverd.effects.promote import promote
 from failoverd.effects.redirect.redirect import close_target, redirect
 from failoverd.effects.rejoin import checkpoint, rejoin
 from failoverd.effects.repoint import repoint
-from failoverd.effects.restart import restart, set_gate
+from failoverd.effects.rolling_restart import stop_and_start
 from failoverd.effects.salvage import salvage
 from failoverd.effects.salvage_slots import salvage_slots
 

@@ -15,7 +15,7 @@ from failoverd.core.facts.logical_slots import REPLAY_BYTES_S, SlotFate, SlotOut
 from failoverd.core.state.effects import SalvageSlots
 from failoverd.core.state.results import REPLAYING, SlotsSalvaged
 from failoverd.effects.context import Attempt, EffectContext, failure_text
-from failoverd.effects.planned_restart import longest_restart_s
+from failoverd.effects.rolling_restart import longest_restart_s
 from failoverd.effects.salvage import BUFFERED_BYTES, paced
 from failoverd.text import span
 from failoverd.transport.host import BLOCK, HostAnswer, read_stream, write_stream

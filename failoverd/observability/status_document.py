@@ -17,8 +17,8 @@ from failoverd.core.facts.cluster import (
     TargetName,
 )
 from failoverd.core.facts.dead_man import FIRED, Phase
+from failoverd.core.failover.crash_restart_safety import down_facts, why_not_restart
 from failoverd.core.failover.preconditions import cooldown_remaining_s, preview_failover
-from failoverd.core.failover.restart_safety import down_facts, why_not_restart
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.failover.switchover import obstacles
 from failoverd.core.policy import Policy

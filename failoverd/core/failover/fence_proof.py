@@ -30,6 +30,7 @@ from failoverd.core.facts.cluster import (
     WalLoss,
 )
 from failoverd.core.facts.loss_statement import NOT_KNOWN
+from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.election import Election, eligible_position
 from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.preconditions import (
@@ -38,7 +39,6 @@ from failoverd.core.failover.preconditions import (
     is_disk_readable,
     trial_election,
 )
-from failoverd.core.failover.restart_safety import why_not_restart
 from failoverd.core.policy import Policy
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.machine import Machine

@@ -29,9 +29,9 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import FIRES_WITHIN_S, TTL_S
 from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.election import Election, ElectionTerms, elect, remote_sources
 from failoverd.core.failover.kept_wal import frozen_keeper, observed_keeper
-from failoverd.core.failover.restart_safety import why_not_restart
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.policy import CooldownMode, Mode, Policy
 from failoverd.core.state.effects import StopMode

@@ -6,6 +6,7 @@ import enum
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import NodeName, Now
+from failoverd.core.failover.crash_restart_safety import why_not_restart_if_down
 from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import (
     FailoverPreview,
@@ -13,7 +14,6 @@ from failoverd.core.failover.preconditions import (
     trial_election,
     why_restart_instead,
 )
-from failoverd.core.failover.restart_safety import why_not_restart_if_down
 from failoverd.core.policy import Mode, OnCrash, Policy
 from failoverd.core.reconcile.dead_man import why_no_proof
 from failoverd.core.state.machine import Machine

@@ -36,7 +36,7 @@ from failoverd.core.facts.cluster import (
     is_due,
 )
 from failoverd.core.facts.dead_man import Phase
-from failoverd.core.failover.restart_safety import down_facts
+from failoverd.core.failover.crash_restart_safety import down_facts
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.nodes import LEFT_OUT, streams_on
 from failoverd.core.state import effects, results

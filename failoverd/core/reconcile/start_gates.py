@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import GateState, NodeName, Now, next_retry
-from failoverd.core.failover.restart_safety import unseen_nodes
+from failoverd.core.failover.crash_restart_safety import unseen_nodes
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state import effects, results
 from failoverd.core.state.events import Replied

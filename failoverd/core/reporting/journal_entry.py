@@ -40,9 +40,9 @@ from failoverd.core.failover.preconditions import final_election
 from failoverd.core.failover.salvage import exact_loss
 from failoverd.core.failover.sync_setting import has_fallen_back, is_strict
 from failoverd.core.policy import Mode, Policy
+from failoverd.core.reconcile.crash_restarts import restart_change_text
 from failoverd.core.reconcile.dead_man import dead_man_change_text
 from failoverd.core.reconcile.logical_slots import released_standbys_text
-from failoverd.core.reconcile.restarts import restart_change_text
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.bypassed_commits import bypasses_at_risk, stated_loss

@@ -1,4 +1,4 @@
-"""Simulates restarts and changes of the start gate (see effects/restart.py)."""
+"""Simulates restarts and changes of the start gate (see effects/crash_restart.py)."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 from failoverd.core.facts.cluster import Evidence, Guard, Lsn, NodeName, Outcome
 from failoverd.core.state.effects import Restart, SetGate, StopAndStart
 from failoverd.core.state.results import NOT_STARTED, GateSet, Restarted
+from failoverd.effects.crash_restart import HOST_CHECK_S, WAL_CHECK_S
 from failoverd.effects.guard import START_GRACE_S
-from failoverd.effects.restart import HOST_CHECK_S, WAL_CHECK_S
 from tests.sim.model.connections import CallResult, call, session_outcome
 from tests.sim.model.effects.on_host import LAST_LOOK_S, act_now, failed, serves
 from tests.sim.model.host_request import BUSY, EXPIRED, Act

@@ -8,7 +8,7 @@ import pytest
 
 from failoverd.core.facts.cluster import Lsn, SyncBypass, Timeline, WalEnd, WalLoss
 from failoverd.core.facts.keeper import KEEPER, KeeperReport, KeeperState
-from failoverd.core.failover.restart_safety import required_position
+from failoverd.core.failover.crash_restart_safety import required_position
 from failoverd.core.state.effects import Fence, FreezeKeeper, Promote, Salvage
 from failoverd.core.state.results import Fenced, NotSalvaged, Salvaged
 from failoverd.core.state.states import Blocked, Electing, Promoting, Reverting, Salvaging

@@ -8,7 +8,7 @@ import pytest
 
 from failoverd.core.commands.rolling_restart import STEP_LIMIT_S, plan_restart
 from failoverd.core.facts.cluster import ControlState, Outcome, TargetName, WallTime
-from failoverd.core.failover.restart_safety import why_not_restart
+from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.policy import NodePolicy, TargetPolicy
 from failoverd.core.reporting.rolling_restart import step_detail
 from failoverd.core.state.effects import Checkpoint, CloseTarget, Redirect, StopAndStart

@@ -12,8 +12,7 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import SEEN_DEAD, Diagnosis
 from failoverd.core.facts.cluster import Epoch, NodeName, Now, Timeline, in_seconds
-from failoverd.core.failover.preconditions import why_restart_instead
-from failoverd.core.failover.restart_safety import (
+from failoverd.core.failover.crash_restart_safety import (
     DownCause,
     down_cause,
     down_facts,
@@ -22,6 +21,7 @@ from failoverd.core.failover.restart_safety import (
     unseen_nodes,
     why_not_restart,
 )
+from failoverd.core.failover.preconditions import why_restart_instead
 from failoverd.core.policy import OnCrash, Policy
 from failoverd.core.state import effects, results
 from failoverd.core.state.events import Replied

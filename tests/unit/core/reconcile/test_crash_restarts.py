@@ -6,7 +6,7 @@ import pytest
 
 from failoverd.core.facts.cluster import ControlState, Evidence, GateState, Guard, Lsn, WallTime
 from failoverd.core.facts.dead_man import FIRED
-from failoverd.core.failover.restart_safety import why_not_restart
+from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.policy import CooldownMode, Mode, OnCrash
 from failoverd.core.state.effects import Fence, Promote, Restart, Salvage
 from failoverd.core.state.events import OperatorAcknowledges, OperatorMaintains, OperatorPause

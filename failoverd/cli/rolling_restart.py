@@ -30,7 +30,7 @@ from failoverd.observability.documents import RestartPlan, RollingRestartStatus,
 from failoverd.text import as_sentence, listed, shell_word
 
 if TYPE_CHECKING:
-    from failoverd.cli.restart_program import Program
+    from failoverd.cli.rolling_restart_program import Program
 
 HTTP_OK, HTTP_REFUSED = 200, 409
 
@@ -112,7 +112,7 @@ def restart(  # noqa: PLR0913 - one for each option
     with contextlib.ExitStack() as stack:
         runner = None
         if program is not None:
-            from failoverd.cli.restart_program import logged_in_to
+            from failoverd.cli.rolling_restart_program import logged_in_to
 
             runner = stack.enter_context(logged_in_to(obj, plan["nodes"], program, ssh_user))
         obj.confirm(_confirmation_text(obj, plan))

@@ -1,7 +1,7 @@
 """Decide whether a server that is down may be restarted in its old role (rule 20).
 
 A standby may be restarted as a standby. A primary may be restarted only if no other node can have
-been promoted. effects/restart.py checks that again right before the start, and reads the disks.
+been promoted. effects/crash_restart.py checks that again just before the start, on the disks.
 """
 
 from __future__ import annotations
