@@ -74,7 +74,6 @@ from failoverd.daemon.readiness import ReadinessMonitor
 from failoverd.daemon.single_instance import WatchedAlready, WatchedClusters
 from failoverd.daemon.supervisor import LET_GO_WITHIN_S, ClusterSetup, Supervisor
 from failoverd.daemon.verdict_watch import VerdictWatch
-from failoverd.effects.redirect.application import application_of
 from failoverd.journal.schema import JournalError
 from failoverd.journal.store import Journal
 from failoverd.observability import log
@@ -94,7 +93,8 @@ from failoverd.observability.rolling_restart import restart_plan_document
 from failoverd.observability.status_document import changes as changed_checks
 from failoverd.observability.status_document import readiness_document, status_document
 from failoverd.observability.verdict import Symptoms, symptoms
-from failoverd.probe.readiness import daemon_host_readiness
+from failoverd.survey.application import application_of
+from failoverd.survey.probes import daemon_host_readiness
 
 NewCluster = tuple[Supervisor, Mapping[tuple[str, str, str], int], Mapping[tuple[str, str], int]]
 """A supervisor that has not started yet, with the journal's transition and failover counts."""

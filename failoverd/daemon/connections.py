@@ -58,7 +58,7 @@ _APPLICATION_NAMES = {
 }
 """The prefix of the application_name that failoverd's sessions use in each failover mode.
 
-probe/readiness.py looks for this prefix to detect other active daemons on the same server.
+survey/probes.py looks for this prefix to detect other active daemons on the same server.
 """
 
 

@@ -30,11 +30,11 @@ from failoverd.core.state.states import name_of
 from failoverd.daemon.cluster_tasks import is_out_of_memory
 from failoverd.daemon.polling import WatchedCluster
 from failoverd.effects.context import EffectContext
-from failoverd.effects.redirect.application import Application, login_errors, verify_application
-from failoverd.effects.redirect.rehearsal import rehearse_redirect
-from failoverd.effects.redirect.verification import NO_ENDPOINT, verify_target
 from failoverd.observability import log
 from failoverd.observability.documents import EndToEndStatus, VerificationStatus
+from failoverd.survey.application import Application, login_errors, verify_application
+from failoverd.survey.redirect_rehearsal import rehearse_redirect
+from failoverd.survey.redirect_verification import NO_ENDPOINT, verify_target
 from failoverd.text import as_sentence, on_one_line
 
 APPLICATION = TargetName("")

@@ -51,14 +51,14 @@ from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked
 from failoverd.daemon.cluster_tasks import is_out_of_memory
-from failoverd.daemon.comparison import ComparisonUpdater, describe
 from failoverd.daemon.keeper_orders import try_keeper_login
 from failoverd.daemon.poll_schedule import PollBudget
 from failoverd.daemon.polling import WatchedCluster
 from failoverd.effects.context import Node
-from failoverd.effects.rehearse import rehearse
 from failoverd.observability.verdict import Symptoms
-from failoverd.probe.readiness import look_at_host_readiness, look_at_server_readiness
+from failoverd.survey.comparison import ComparisonUpdater, describe
+from failoverd.survey.probes import look_at_host_readiness, look_at_server_readiness
+from failoverd.survey.rehearse import rehearse
 from failoverd.transport.addresses import resolve
 from failoverd.transport.fence_agent import PowerState, power
 

@@ -71,12 +71,12 @@ from failoverd.daemon.polling import Polling, TargetLooks
 from failoverd.daemon.read_routing import Readers, ReadRouting
 from failoverd.effects.context import Attempt, EffectContext, Node, RedirectTarget, WalOnDisk
 from failoverd.effects.primary_record import login_stamp
-from failoverd.effects.redirect.application import Application
 from failoverd.effects.rolling_restart import read_next_starts
 from failoverd.effects.wal_consumers import Consumer, find_consumers
 from failoverd.journal.records import Record
 from failoverd.journal.schema import JournalFailed
 from failoverd.observability import log
+from failoverd.survey.application import Application
 from failoverd.transport.keeper import KeeperProcess
 
 LET_GO_WITHIN_S = 8.0

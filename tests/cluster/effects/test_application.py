@@ -9,7 +9,7 @@ import pytest
 from failoverd.config.load import load
 from failoverd.core.readiness.end_to_end import Reach
 from failoverd.demo import postgres
-from failoverd.effects.redirect.application import application_of, login_errors, verify_application
+from failoverd.survey.application import application_of, login_errors, verify_application
 from tests.cluster.harness import pooler
 from tests.cluster.harness.effect_context import effect_context
 from tests.cluster.harness.servers import chown_to_server_user, wait_until

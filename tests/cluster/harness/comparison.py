@@ -6,7 +6,7 @@ from failoverd.core.readiness.comparison.compare import compare
 from failoverd.core.readiness.comparison.description import Description, Pair
 from failoverd.core.readiness.comparison.difference import Comparison, Consequence
 from failoverd.demo import postgres
-from failoverd.probe.description import description_from_host
+from failoverd.survey.description import description_from_host
 from tests.cluster.harness import servers
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from failoverd import clock
-from failoverd.probe.readiness import look_at_host_readiness
+from failoverd.survey.probes import look_at_host_readiness
 from tests.cluster.harness import servers
 
 

@@ -14,7 +14,7 @@ from failoverd.config.connection_string import (
     parse_connection_string,
 )
 from failoverd.config.load import load
-from failoverd.effects.redirect.application import application_of
+from failoverd.survey.application import application_of
 from tests.support.config_errors import told
 from tests.support.config_files import SHORT, write
 

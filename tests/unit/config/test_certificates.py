@@ -17,7 +17,7 @@ from failoverd.config.certificates import (
 )
 from failoverd.config.load import load
 from failoverd.config.policy import certificate_files
-from failoverd.probe.readiness import daemon_host_readiness
+from failoverd.survey.probes import daemon_host_readiness
 from tests.support.api_server import TLS, authority, configured, daemon  # noqa: F401 - a fixture
 from tests.support.certificates import issue, written
 

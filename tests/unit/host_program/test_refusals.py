@@ -10,7 +10,7 @@ import subprocess
 import pytest
 
 from failoverd.clock import monotonic, wall
-from failoverd.probe.readiness import look_at_host_readiness
+from failoverd.survey.probes import look_at_host_readiness
 from failoverd.transport.local import LocalHost
 from tests.support import readiness
 from tests.support.installed_program import install

@@ -10,19 +10,19 @@ from failoverd.core.facts.addresses import canonical_address
 from failoverd.core.facts.cluster import SPOKE, NodeName, Outcome, TargetName
 from failoverd.core.readiness.end_to_end import Reach, Verification, worst_of
 from failoverd.effects.context import EffectContext
-from failoverd.effects.redirect.application import Application
-from failoverd.effects.redirect.arrival import (
+from failoverd.effects.redirect.command import CommandTarget
+from failoverd.effects.redirect.dns import DnsName
+from failoverd.effects.redirect.haproxy import Haproxy
+from failoverd.effects.redirect.pgbouncer import PgBouncer
+from failoverd.effects.redirect.virtual_ip import VirtualIp
+from failoverd.survey.application import Application
+from failoverd.survey.arrival import (
     CONNECT_S,
     arrival,
     monitoring_login,
     shown,
     visit_node,
 )
-from failoverd.effects.redirect.command import CommandTarget
-from failoverd.effects.redirect.dns import DnsName
-from failoverd.effects.redirect.haproxy import Haproxy
-from failoverd.effects.redirect.pgbouncer import PgBouncer
-from failoverd.effects.redirect.virtual_ip import VirtualIp
 from failoverd.text import listed
 from failoverd.transport.application_connection import (
     ClientLogin,

@@ -15,7 +15,7 @@ from failoverd.config.files import reveal
 from failoverd.core.facts.cluster import SPOKE, NodeName
 from failoverd.core.readiness.end_to_end import Reach, Verification
 from failoverd.effects.context import EffectContext
-from failoverd.effects.redirect.arrival import arrival, shown, visit_node
+from failoverd.survey.arrival import arrival, shown, visit_node
 from failoverd.transport.application_connection import ClientLogin, Visit, visit
 
 

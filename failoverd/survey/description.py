@@ -6,7 +6,7 @@ import json
 from dataclasses import replace
 
 from failoverd.core.readiness.comparison.description import Description
-from failoverd.probe.readiness import NAMED
+from failoverd.survey.probes import NAMED
 from failoverd.transport.description import parse_description
 from failoverd.transport.host import HostAnswer
 from failoverd.transport.postgres import Monotonic, SqlAddress, connect

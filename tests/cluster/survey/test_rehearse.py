@@ -18,7 +18,7 @@ from failoverd.core.facts.cluster import TRIAL_LOGIN_NAME, Instant
 from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpose
 from failoverd.demo import postgres
 from failoverd.demo.postgres import PostgresFailed
-from failoverd.effects.rehearse import rehearse
+from failoverd.survey.rehearse import rehearse
 from failoverd.text import sql_literal
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context

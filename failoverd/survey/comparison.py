@@ -24,7 +24,7 @@ from failoverd.core.readiness.survey import Findings
 from failoverd.core.state.machine import Machine
 from failoverd.effects.compare_data import OUTDATED_PROGRAM, NotCompared, missing_on_either
 from failoverd.effects.context import Node
-from failoverd.probe.description import describe_over_sql, description_from_host
+from failoverd.survey.description import describe_over_sql, description_from_host
 
 EVERY_S = 3600.0
 """The interval between routine comparisons of the standbys with the primary.

@@ -11,12 +11,12 @@ from failoverd.core.facts.cluster import NodeName, TargetName
 from failoverd.core.readiness.end_to_end import Reach, RedirectProblem
 from failoverd.core.readiness.fixes import alter_system, as_root, here
 from failoverd.effects.context import EffectContext, RedirectAttempt, RedirectFailed
-from failoverd.effects.redirect.arrival import monitoring_login, shown
 from failoverd.effects.redirect.dns import DnsName
 from failoverd.effects.redirect.haproxy import Haproxy
 from failoverd.effects.redirect.pgbouncer import PgBouncer
-from failoverd.effects.redirect.verification import LIMIT_S, connect_through
 from failoverd.effects.redirect.virtual_ip import VirtualIp
+from failoverd.survey.arrival import monitoring_login, shown
+from failoverd.survey.redirect_verification import LIMIT_S, connect_through
 from failoverd.text import listed, shell_word
 from failoverd.transport import dns
 from failoverd.transport.addresses import resolve

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from failoverd import clock
 from failoverd.core.state.machine import Machine
-from failoverd.daemon.comparison import AFTER_PROBLEM_S, EVERY_S, ComparisonUpdater
+from failoverd.survey.comparison import AFTER_PROBLEM_S, EVERY_S, ComparisonUpdater
 from tests.support.readiness import healthy, sees
 from tests.support.scripted_failover import PG2
 
