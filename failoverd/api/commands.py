@@ -21,8 +21,8 @@ from failoverd import clock
 from failoverd.api.rolling_restart import parse_lose_slots, parse_program_report, parse_restart
 from failoverd.api.routes import Source, application, cluster_of
 from failoverd.api.server import peer_of
+from failoverd.config.daemon_section import Daemon
 from failoverd.config.files import read_token
-from failoverd.config.models import Daemon
 from failoverd.core.facts.cluster import Instant, NodeName, WallTime
 from failoverd.core.state import events
 from failoverd.core.state.events import Command, Order, Trigger

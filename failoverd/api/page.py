@@ -31,20 +31,16 @@ from failoverd.observability.documents import (
 from failoverd.observability.headline import (
     ALLOW_ASYNCHRONOUS,
     HISTORY,
-    RUNNING,
     advice_for_hanging_commits,
     command_for_hanging_commits,
     end_to_end_notes,
     history_row,
-    node_columns,
-    node_lag,
     node_notes,
-    node_row,
-    node_state,
     read_routing_notes,
     what_happened,
     what_happened_to,
 )
+from failoverd.observability.node_table import RUNNING, node_columns, node_lag, node_row, node_state
 from failoverd.observability.recent_samples import FAILED, WRITE
 from failoverd.observability.verdict import NOT_STREAMING, Level
 from failoverd.text import capital, size, span

@@ -26,14 +26,15 @@ from failoverd.core.state.machine import Machine
 from failoverd.daemon.connections import nodes_of, redirect_targets
 from failoverd.daemon.end_to_end import probe_end_to_end
 from failoverd.daemon.leadership import seen_in_etcd
-from failoverd.daemon.readiness import ReadinessFindings, survey_of
 from failoverd.effects.context import EffectContext, Node
 from failoverd.effects.redirect.redirect import look_at
 from failoverd.observability.documents import Readiness
 from failoverd.observability.status_document import readiness_document
 from failoverd.probe.node import Attention, NodeProbe, find_server
 from failoverd.survey.application import application_of
+from failoverd.survey.assemble import survey_of
 from failoverd.survey.comparison import compare_nodes
+from failoverd.survey.findings import ReadinessFindings
 from failoverd.survey.probes import daemon_host_readiness
 
 NODES_S = 3.0

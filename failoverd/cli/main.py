@@ -11,13 +11,16 @@ from typing import Any
 import click
 
 from failoverd import __version__
+from failoverd.cli.accept import accept
 from failoverd.cli.check import check
 from failoverd.cli.client import Remote, remote
 from failoverd.cli.context import EXIT_USAGE, Context, fail, with_global_options
 from failoverd.cli.diff import diff
+from failoverd.cli.following import yes_option
 from failoverd.cli.incidents import COMMANDS as OF_INCIDENTS
+from failoverd.cli.maintenance import maintenance
 from failoverd.cli.nodes import add, remove
-from failoverd.cli.operator_commands import COMMANDS, yes_option
+from failoverd.cli.operator_commands import COMMANDS
 from failoverd.cli.rebuild import rebuild
 from failoverd.cli.rolling_restart import restart
 from failoverd.cli.set import set_settings
@@ -185,7 +188,7 @@ def pause(obj: Context, duration: str | None) -> None:
     """Suspend failovers until `resume` or for a set time. A running failover finishes first."""
     body: dict[str, Any] = {}
     if duration is not None:
-        from failoverd.config.models import duration as seconds
+        from failoverd.config.values import duration as seconds
 
         try:
             body["for_s"] = seconds(duration)
@@ -300,5 +303,7 @@ for command in (
     start_gate,
 ):
     cli.add_command(command)
+cli.add_command(accept)
+cli.add_command(maintenance)
 cli.add_command(add)
 cli.add_command(remove)

@@ -15,7 +15,7 @@ import click
 
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, Context, fail
-from failoverd.cli.operator_commands import yes_option
+from failoverd.cli.following import yes_option
 from failoverd.cli.rebuild import copy_options, follow_rebuild, start_rebuild
 from failoverd.observability.documents import Status
 from failoverd.text import as_sentence

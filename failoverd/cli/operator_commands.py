@@ -6,7 +6,6 @@ shows progress, so it can be interrupted at any time.
 
 from __future__ import annotations
 
-import asyncio
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -16,10 +15,8 @@ from typing import Any, NoReturn
 
 import click
 
-from failoverd.cli.client import Remote
 from failoverd.cli.context import (
     EXIT_REFUSED,
-    EXIT_TIMED_OUT,
     EXIT_USAGE,
     POLL_S,
     Context,
@@ -27,106 +24,23 @@ from failoverd.cli.context import (
     lose_slots_option,
 )
 from failoverd.cli.copy_progress import follow_copy
+from failoverd.cli.following import (
+    SERVES,
+    SWITCHOVER_S,
+    current_state,
+    follows,
+    is_retrying,
+    over_since,
+    overrule_fields,
+    overrule_option,
+    result,
+    was_reverted,
+    yes_option,
+)
 from failoverd.observability.documents import Status
-from failoverd.observability.headline import clock_time, node_state
-from failoverd.text import as_sentence, capital, listed, shell_word
-
-SWITCHOVER_S = 300.0
-Decorated = Callable[[Callable[..., None]], Callable[..., None]]
-
-
-def _store(context: click.Context, option: click.Parameter, value: object) -> None:
-    """Store a command-line option's value on the `Context`, for `confirm` and `follow` to use."""
-    setattr(context.obj, str(option.name), value)
-
-
-yes_option = click.option(
-    "--yes",
-    is_flag=True,
-    help="Do not ask for confirmation.",
-    callback=_store,
-    expose_value=False,
-)
-
-
-def follows(seconds: float) -> Decorated:
-    """Add --wait and --timeout to a command that waits for its result."""
-    limit = click.option("--timeout", "timeout_s", default=seconds, callback=_store,
-                         expose_value=False, help="Seconds to wait for completion.")  # fmt: skip
-    wait = click.option("--wait/--no-wait", default=True, callback=_store, expose_value=False,
-                        help="Wait for completion (default).")  # fmt: skip
-    return lambda command: wait(limit(command))
-
-
-SERVES = frozenset({"healthy", "read_only", "sync_blocked"})
-"""The diagnoses which mean that the primary is running and accepts connections."""
-
-
-def current_state(primary: str, now: Status) -> str:
-    """Describe the primary after a failover attempt that did not replace it."""
-    if now["diagnosis"] in SERVES:
-        return f"{primary} is still the primary."
-    advice = (now["blocked"] and now["blocked"]["advice"]) or "failoverd status"
-    return f"{primary} is not working and has not been replaced. To do: {advice}"
-
-
-def is_retrying(now: Status) -> bool:
-    """Return whether the daemon is retrying the step at which a failover was blocked."""
-    block = now.get("blocked")
-    return bool(block and block.get("retrying"))
-
-
-def is_blocked(now: Status) -> bool:
-    """Return whether the failover is blocked, and the daemon is not retrying it right now."""
-    return now["state"] == "blocked" and not is_retrying(now)
-
-
-def was_reverted(now: Status) -> bool:
-    """Return whether a failover attempt has ended with a working primary or in a blocked state."""
-    return is_blocked(now) or (now["state"] == "watching" and now["diagnosis"] in SERVES)
-
-
-def over_since(accepted_at: float) -> Callable[[Status], bool]:
-    """Return a function that tells from a cluster's status whether a command has finished.
-
-    It has finished when the cluster is back to normal monitoring or is in a blocked state. A
-    blocked state that began before `accepted_at` does not count, because the daemon has yet to
-    retry.
-    """
-
-    def over(now: Status) -> bool:
-        if is_blocked(now):
-            return bool(now["since_s"] <= time.monotonic() - accepted_at)  # noqa: TID251
-        return bool(now["state"] == "watching")
-
-    return over
-
-
-def result(after: Status) -> str:
-    """Return a summary of the cluster's status, with the last failover's outage and data loss."""
-    return "\n".join([(after.get("headline") or [after["sentence"]])[0], *after.get("details", ())])
-
-
-overrule_option = click.option(
-    "--overrule-synchronous",
-    is_flag=True,
-    help="Promote a standby even if it may lack synchronously replicated commits. Needs --reason.",
-)
-
-
-def _overrule_fields(reason: str | None) -> dict[str, Any]:
-    """Return the request fields for --overrule-synchronous, after warning about its effect."""
-    if reason is None or not reason.strip(". "):
-        fail(
-            "--overrule-synchronous needs a --reason that says why you accept the risk of losing"
-            " commits",
-            EXIT_USAGE,
-        )
-    click.echo(
-        "A standby may now be promoted even if it lacks synchronously replicated commits, so"
-        " acknowledged commits may be lost."
-    )
-    return {"overrule_synchronous": True, "reason": reason}
+from failoverd.observability.headline import clock_time
+from failoverd.observability.node_table import node_state
+from failoverd.text import as_sentence, capital, listed
 
 
 @click.command("confirm-fenced")
@@ -166,7 +80,7 @@ def confirm_fenced(
     if off_since is not None:
         body["off_since"] = _parse_off_since(off_since)
     if overrule_synchronous:
-        body |= _overrule_fields(reason)
+        body |= overrule_fields(reason)
     click.echo(
         f"If {subject} still accepts writes, there will be two primaries and data will be lost.\n"
         f"Reason to be recorded: {reason}"
@@ -320,7 +234,7 @@ def failover(
     accepted = _bytes_of(accept_loss)
     body: dict[str, Any] = {"to": to, "accept_loss_bytes": accepted}
     if overrule_synchronous:
-        body |= _overrule_fields(reason)
+        body |= overrule_fields(reason)
     before, old = obj.with_primary()
     if before["incident"] and (block := before["blocked"]) and block["advice"] and not dry_run:
         fail(f"refused: a failover has already begun, and is blocked. To do: {block['advice']}")
@@ -337,7 +251,7 @@ def failover(
 def _bytes_of(accept_loss: str | None) -> int | None:
     if accept_loss is None:
         return None
-    from failoverd.config.models import size
+    from failoverd.config.values import size
 
     try:
         return size(accept_loss)
@@ -586,150 +500,13 @@ def tell_dry_run(obj: Context, request: dict[str, Any]) -> NoReturn:
     sys.exit(0 if plan["refused"] is None else EXIT_REFUSED)
 
 
-READY_S = 30.0
-"""How long `maintenance on` waits until the node can be stopped safely.
-
-A node can be stopped once commits no longer wait for it, and the primary's dead-man switch no
-longer relies on it.
-"""
-
-
-@click.command()
-@click.argument("on_or_off", type=click.Choice(["on", "off"]))
-@click.argument("node", required=False)
-@click.option(
-    "--for",
-    "duration",
-    default="1h",
-    show_default=True,
-    help="End the maintenance after this time.",
-)
-@click.option("--reason", default="", help="Reason to record in the log.")
-@click.option("--switchover", is_flag=True, help="If NODE is the primary, switch over first.")
-@yes_option
-@click.pass_obj
-def maintenance(
-    obj: Context, on_or_off: str, node: str | None, *, duration: str, reason: str, switchover: bool
-) -> None:
-    """Put NODE into maintenance before working on it: it is not promoted and raises no alerts.
-
-    Without NODE, failovers are suspended for the whole cluster, as with `failoverd pause`.
-    """
-    from failoverd.config.models import duration as in_seconds
-
-    status = obj.status()
-    if node is not None and node not in status["nodes"]:
-        fail(f"refused: unknown node {node!r}; the nodes are {listed(status['nodes'])}")
-    if on_or_off == "off":
-        _end_maintenance(obj, status, node)
-        return
-    try:
-        body = {"on": True, "for_s": in_seconds(duration), "reason": reason}
-    except ValueError as error:
-        fail(f"--for: {error}", EXIT_USAGE)
-    if node is not None and node == status["primary"]:
-        if switchover:
-            warn_of_unreplicated_data(obj)
-        if switchover or _wants_switchover(obj, status):
-            switch_over(obj, node)
-        else:
-            click.echo(f"{node} stays the primary. Writes will be unavailable while it is down.")
-            node = None
-    if node is None:
-        obj.act("maintenance", body)
-        _print_pause(obj.status())
-        return
-    obj.act("maintenance", {**body, "node": node})
-    _wait_until_it_may_stop(obj, node)
-
-
-def _wants_switchover(obj: Context, status: Status) -> bool:
-    """Ask the operator whether to switch over before the maintenance begins.
-
-    The question is asked only on a terminal, and only if a switchover is possible.
-    """
-    node, obstacles = status["primary"], status["switchover_obstacles"]
-    click.echo(f"{node} is the primary.")
-    if obstacles:
-        click.echo(f"A switchover is not possible: {obstacles[0]}.")
-        return False
-    if not sys.stdin.isatty():
-        click.echo("To switch over to another node first, pass --switchover.")
-        return False
-    if warn_of_unreplicated_data(obj):
-        return click.confirm("Switch over to another node first?", default=False)
-    return click.confirm("Switch over to another node first, without data loss?", default=True)
-
-
-def _print_pause(status: Status) -> None:
-    if status["paused_until"] is None:  # The pause has ended, or waits for a running failover.
-        click.echo(status["sentence"])
-        return
-    until = clock_time(status["paused_until"])
-    click.echo(f"Failovers of cluster {status['cluster']} are suspended until {until}.")
-    click.echo("To end the maintenance sooner: failoverd maintenance off")
-
-
-def _wait_until_it_may_stop(obj: Context, node: str) -> None:
-    """Wait until the node can be stopped safely. Exit with 1 if that needs an operator."""
-
-    def is_decided(status: Status) -> bool:
-        return not _reason_to_wait(status, node) or _commits_would_hang(status, node)
-
-    before = obj.status()
-    if not is_decided(before):
-        click.echo(f"Do not stop {node} yet: {_reason_to_wait(before, node)}. Waiting.")
-    after = before if is_decided(before) else obj.follow(is_decided, READY_S)
-    if _commits_would_hang(after, node):
-        fail(f"{node} is in maintenance, but do not stop it yet: {_reason_to_wait(after, node)}")
-    window = after["nodes"][node]["maintenance"]
-    if window is None:
-        fail(f"The maintenance of {node} has already ended.")
-    until = clock_time(window["until"])
-    click.echo(f"{node} may be stopped or rebooted now. Its maintenance ends at {until}.")
-    if after["nodes"][node]["up"]:
-        click.echo(
-            f"If a load balancer asks {node} itself for /replica, first run there:"
-            " touch /etc/failoverd-health/noloadbalance   # remove it afterwards"
-        )
-    click.echo(after["headline"][1])
-    click.echo(f"To end the maintenance sooner: failoverd maintenance off {node}")
-
-
-def _commits_would_hang(status: Status, node: str) -> bool:
-    """Return whether commits would hang if the node stopped. Older daemons do not report this."""
-    window = status["nodes"][node]["maintenance"]
-    return window is not None and window.get("commits_would_hang", False)
-
-
-def _reason_to_wait(status: Status, node: str) -> str:
-    window = status["nodes"][node]["maintenance"]
-    return str(window["wait"]) if window else ""
-
-
-def _end_maintenance(obj: Context, status: Status, node: str | None) -> None:
-    """End the maintenance of one node or, if `node` is None, of the whole cluster."""
-    named = [name for name, fields in status["nodes"].items() if fields["maintenance"]]
-    nodes = named if node is None else [node]
-    if status["paused_by"] is not None and node in (None, status["primary"]):
-        obj.confirm_resuming(status)
-        obj.act("maintenance", {"on": False})
-        nodes = [name for name in nodes if name != status["primary"]]
-    elif not nodes:
-        click.echo("No node is in maintenance.")
-    for name in nodes:
-        obj.act("maintenance", {"on": False, "node": name})
-    if status["paused_by"] is not None or nodes:
-        click.echo("\n".join(obj.status()["headline"]))
-
-
 @click.command()
 @click.option("--for", "duration", help="How long, such as 1h. Required, except with --cancel.")
 @click.option("--cancel", is_flag=True, help="Make `synchronous` strict again now.")
 @click.pass_obj
 def relax(obj: Context, *, duration: str | None, cancel: bool) -> None:
     """Allow asynchronous commits for a set time, despite `synchronous: strict`."""
-    from failoverd.config.models import duration as in_seconds
+    from failoverd.config.values import duration as in_seconds
 
     if cancel == (duration is not None):
         fail("pass either --for DURATION, such as --for 1h, or --cancel", EXIT_USAGE)
@@ -751,102 +528,6 @@ def relax(obj: Context, *, duration: str | None, cancel: bool) -> None:
 
 
 HOST_KEY, SYSTEM_IDENTIFIER = "host_key", "system_identifier"
-SEEN_WITHIN_S = 60.0
-"""How long `failoverd accept` waits for the daemon to probe the changed host again.
-
-A daemon with many clusters probes each host less often.
-"""
 
 
-@click.command()
-@click.argument("node")
-@yes_option
-@click.pass_obj
-def accept(obj: Context, node: str) -> None:
-    """Accept the new host key, data directory or system identifier of a rebuilt NODE."""
-    nodes = obj.status()["nodes"]
-    if node not in nodes:
-        fail(f"refused: unknown node {node!r}; the nodes are {listed(nodes)}")
-    changed = nodes[node]["changed"]
-    if not changed:
-        fail(
-            f"refused: the identity of {node} has not changed (its SSH host key, data directory and"
-            " system identifier), so there is nothing to accept"
-        )
-    while changed:
-        click.echo("\n".join(f"{node}: {sentence}." for sentence in changed.values()))
-        if HOST_KEY in changed:
-            _accept_host_key(obj, node)
-            accepted = {HOST_KEY}
-        else:
-            _accept_server(obj, node, changed)
-            accepted = set(changed)
-        changed = _remaining_changes(obj, node, accepted)
-    click.echo(f"Accepted the new identity of {node}. To verify the cluster: failoverd check")
-
-
-def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
-    """Ask for confirmation, then have the daemon accept that the node's server has changed.
-
-    A new data directory is accepted with the `accept` command. A new system identifier needs
-    `adopt`, which also covers a new data directory.
-    """
-    if SYSTEM_IDENTIFIER not in changed:
-        obj.confirm(f"About to accept the new data directory of {node}.")
-        obj.act("accept", {"node": node})
-        return
-    obj.confirm(
-        f"About to adopt {node} as the primary of {obj.cluster} and stop monitoring the previous"
-        " cluster. Do this only after an upgrade, or if the whole cluster was reinitialized."
-    )
-    obj.act("adopt", {"node": node})
-
-
-def _accept_host_key(obj: Context, node: str) -> None:
-    """Replace the node's key in the known hosts file, which is on the daemon's host."""
-    if isinstance(obj.daemon, Remote):
-        fail(
-            "refused: a host key can only be accepted on the daemon's host. Log in there and run:"
-            f" failoverd accept {shell_word(node)}"
-        )
-    from failoverd.config.policy import node_settings
-    from failoverd.transport.ssh import read_host_key, replace_host_key
-
-    cluster = obj.configuration(check_files=False).clusters[obj.cluster]
-    settings = node_settings(cluster, node)
-    file, port = settings.ssh.host_keys, settings.ssh.port
-    try:
-        key = asyncio.run(read_host_key(settings.host, port))
-    except ValueError as error:
-        fail(f"refused: could not read the host key of {node}: {error}")
-    obj.confirm(
-        f"The new host key is {key.get_algorithm()} {key.get_fingerprint()}. To verify it, run"
-        f" `ssh-keygen -l -f FILE` on the console of {node}, where FILE is the"
-        " /etc/ssh/ssh_host_*_key.pub of that type."
-    )
-    try:
-        replace_host_key(file, settings.host, port, key)
-    except OSError as error:
-        fail(f"refused: could not write {file} ({error.strerror}); try again as root")
-
-
-def _remaining_changes(obj: Context, node: str, accepted: set[str]) -> dict[str, str]:
-    """Wait for the daemon to probe a node after `failoverd accept`, and return what else changed.
-
-    Accepting one change can reveal another. For example, the daemon can only see a new data
-    directory once the new host key is accepted.
-    """
-    click.echo("Accepted. Waiting for failoverd to probe the node ...")
-    deadline = time.monotonic() + SEEN_WITHIN_S  # noqa: TID251 - CLI timing
-    while accepted & (now := obj.status()["nodes"][node]["changed"]).keys():
-        if time.monotonic() >= deadline:  # noqa: TID251
-            command = f"failoverd check --cluster {obj.cluster}"
-            fail(f"failoverd has not seen the change yet. To see why: {command}", EXIT_TIMED_OUT)
-        time.sleep(POLL_S)
-    return dict(now)
-
-
-COMMANDS = (
-    confirm_fenced, fence, unfence, adopt, failover, ack, switchover, drill, rejoin, maintenance,
-    accept, relax,
-)  # fmt: skip
+COMMANDS = (confirm_fenced, fence, unfence, adopt, failover, ack, switchover, drill, rejoin, relax)

@@ -8,14 +8,14 @@ import click
 
 from failoverd.cli.context import Context, fail
 from failoverd.cli.copy_progress import follow_copy
-from failoverd.cli.operator_commands import follows, yes_option
+from failoverd.cli.following import follows, yes_option
 from failoverd.text import as_sentence, shell_word, visible
 
 
 def _rate(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
     if text is None:
         return None
-    from failoverd.config.models import copy_rate
+    from failoverd.config.values import copy_rate
 
     try:
         return copy_rate(text.removesuffix("/s"))

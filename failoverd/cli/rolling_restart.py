@@ -25,7 +25,8 @@ from failoverd.cli.context import (
     fail,
     lose_slots_option,
 )
-from failoverd.cli.operator_commands import follows, warn_of_unreplicated_data, yes_option
+from failoverd.cli.following import follows, yes_option
+from failoverd.cli.operator_commands import warn_of_unreplicated_data
 from failoverd.observability.documents import RestartPlan, RollingRestartStatus, Status
 from failoverd.text import as_sentence, listed, shell_word
 

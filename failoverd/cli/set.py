@@ -9,7 +9,7 @@ import click
 
 from failoverd.cli.client import Remote
 from failoverd.cli.context import EXIT_USAGE, Context, fail
-from failoverd.cli.operator_commands import yes_option
+from failoverd.cli.following import yes_option
 from failoverd.cli.rolling_restart import offer_restart
 
 

@@ -26,11 +26,10 @@ from failoverd.observability.headline import (
     advice_for_hanging_commits,
     command_for_hanging_commits,
     end_to_end_notes,
-    node_columns,
     node_notes,
-    node_row,
     read_routing_notes,
 )
+from failoverd.observability.node_table import node_columns, node_row
 from failoverd.text import shell_word, visible
 
 

@@ -11,10 +11,14 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from failoverd.config import models
+from failoverd.config.daemon_section import Daemon, Leadership, Notify, NotifyCommand, Tls
 from failoverd.config.document import Place
 from failoverd.config.files import etcd_tls, file_problem, read_token, server_tls
 from failoverd.config.policy import node_settings, password_file
+from failoverd.config.redirect_section import Dns, Haproxy, RedirectCommand
+from failoverd.config.section import Secret, Section
 from failoverd.config.sites import check_sites
+from failoverd.config.values import show_duration
 from failoverd.core.facts.cluster import slot_name
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.leadership import SHORTEST_TTL_S
@@ -49,16 +53,14 @@ def check_targets(name: str, cluster: models.Cluster) -> Iterator[Problem]:
                 )
 
 
-def _check_target_nodes(
-    section: models.Section, cluster: models.Cluster, at: Place
-) -> Iterator[Problem]:
+def _check_target_nodes(section: Section, cluster: models.Cluster, at: Place) -> Iterator[Problem]:
     for key in ("servers", "addresses", "interfaces"):
         for node in getattr(section, key, {}):
             if node not in cluster.nodes:
                 choices = " or ".join(sorted(cluster.nodes))
                 yield (*at, key, node), f"this is not a node of this cluster; write {choices}"
-    needs_ip = isinstance(section, models.Dns) or (
-        isinstance(section, models.Haproxy) and section.server is not None
+    needs_ip = isinstance(section, Dns) or (
+        isinstance(section, Haproxy) and section.server is not None
     )
     if not needs_ip:
         return
@@ -113,9 +115,7 @@ def check_together(configuration: models.Configuration) -> Iterator[Problem]:
         yield from check_sites(name, cluster, daemon)
 
 
-def _check_synchronous(
-    name: str, cluster: models.Cluster, daemon: models.Daemon
-) -> Iterator[Problem]:
+def _check_synchronous(name: str, cluster: models.Cluster, daemon: Daemon) -> Iterator[Problem]:
     """Check that `strict` has enough receivers, and that the keeper has what it depends on."""
     at: Place = ("clusters", name)
     promotable = sum(node.priority != "never" for node in cluster.nodes.values())
@@ -309,7 +309,7 @@ def _client_key_problem(sql: models.Sql) -> str | None:
     return None
 
 
-def _check_daemon_files(daemon: models.Daemon) -> Iterator[Problem]:
+def _check_daemon_files(daemon: Daemon) -> Iterator[Problem]:
     """Check the files of the `daemon` section, including that certificates match their keys."""
     yield from _check_programs_and_secrets(daemon.notify, ("daemon", "notify"))
     if daemon.token_file is not None:
@@ -328,7 +328,7 @@ def _check_daemon_files(daemon: models.Daemon) -> Iterator[Problem]:
 
 
 def _check_certificates(
-    section: models.Tls | models.Leadership, at: Place, build: Callable[[], object], message: str
+    section: Tls | Leadership, at: Place, build: Callable[[], object], message: str
 ) -> Iterator[Problem]:
     """Check that a section's TLS files are usable, first one by one and then together.
 
@@ -351,15 +351,15 @@ def _check_certificates(
 
 def _check_programs_and_secrets(value: Any, at: Place) -> Iterator[Problem]:
     """Check recursively that programs are executable and that secret files are private."""
-    if isinstance(value, models.Secret) and value.file is not None:
+    if isinstance(value, Secret) and value.file is not None:
         if problem := file_problem(value.file, private=True):
             yield at, problem
     elif isinstance(value, models.Agent):
         yield from _check_program(value.path, (*at, "path"))
-    elif isinstance(value, models.OwnCommand | models.RedirectCommand | models.NotifyCommand):
+    elif isinstance(value, models.OwnCommand | RedirectCommand | NotifyCommand):
         yield from _check_program(Path(value.argv[0]), (*at, "argv"))
     children: Iterable[tuple[str | int, Any]] = ()
-    if isinstance(value, models.Section):
+    if isinstance(value, Section):
         children = value
     elif isinstance(value, list):
         children = enumerate(value)
@@ -408,7 +408,7 @@ s after which the dead-man switch on the primary's host disarms itself.
 _LEADERSHIP: Place = ("daemon", "leadership")
 
 
-def _check_leadership(section: models.Leadership) -> Iterator[Problem]:
+def _check_leadership(section: Leadership) -> Iterator[Problem]:
     """Check that the keys of the `leadership` section are consistent with each other."""
     if section.kind == "none":
         for key in sorted(section.model_fields_set - {"kind"}):
@@ -428,7 +428,7 @@ def _check_leadership(section: models.Leadership) -> Iterator[Problem]:
 
 
 def _check_ttl(ttl_s: float) -> Iterator[Problem]:
-    show, message = models.show_duration, ""
+    show, message = show_duration, ""
     got = f"(got {show(ttl_s)})"
     if ttl_s < SHORTEST_TTL_S:
         message = (
@@ -449,7 +449,7 @@ def _check_ttl(ttl_s: float) -> Iterator[Problem]:
         yield (*_LEADERSHIP, "ttl"), message
 
 
-def _check_plaintext(section: models.Leadership) -> Iterator[Problem]:
+def _check_plaintext(section: Leadership) -> Iterator[Problem]:
     plaintext = [url for url in section.endpoints if url.startswith("http://")]
     remote = [url for url in plaintext if not _loopback(urlsplit(url).hostname or "")]
     if remote and not section.plaintext:
@@ -478,7 +478,7 @@ def _loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def _check_notify(targets: list[models.Notify]) -> Iterator[Problem]:
+def _check_notify(targets: list[Notify]) -> Iterator[Problem]:
     """Check that notification targets have unique names."""
     taken: set[str] = set()
     for number, target in enumerate(targets):

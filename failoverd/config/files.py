@@ -11,7 +11,8 @@ import stat
 from pathlib import Path
 
 from failoverd.config.certificates import RenewedContext
-from failoverd.config.models import Leadership, Secret, Tls
+from failoverd.config.daemon_section import Leadership, Tls
+from failoverd.config.section import Secret
 
 
 def file_problem(file: Path, *, private: bool) -> str | None:

@@ -17,7 +17,9 @@ from pydantic import BaseModel, ValidationError
 from failoverd.config import checks
 from failoverd.config.default_paths import may_make, own_socket, own_state_dir
 from failoverd.config.document import ConfigurationErrors, Document, Message, Place, read
-from failoverd.config.models import Cluster, Configuration, Section, WrongValueError
+from failoverd.config.models import Cluster, Configuration
+from failoverd.config.section import Section
+from failoverd.config.values import WrongValueError
 
 
 def _validation_messages(

@@ -8,21 +8,21 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from failoverd.config.certificates import CertificateFile
+from failoverd.config.daemon_section import Daemon
 from failoverd.config.files import first_line, reveal
 from failoverd.config.models import (
     Agent,
     AnyRung,
     Cluster,
-    Daemon,
     DeadMan,
     Keeper,
     Node,
     OwnCommand,
     Replication,
-    Section,
     Sql,
     Stop,
 )
+from failoverd.config.section import Section
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import NodeName, TargetName
 from failoverd.core.policy import (

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from failoverd.config import models
+from failoverd.config.daemon_section import Daemon
 from failoverd.config.document import Place
 
 
-def check_sites(
-    name: str, cluster: models.Cluster, daemon: models.Daemon
-) -> Iterator[tuple[Place, str]]:
+def check_sites(name: str, cluster: models.Cluster, daemon: Daemon) -> Iterator[tuple[Place, str]]:
     at: Place = ("clusters", name)
     sites = sorted({node.site for node in cluster.nodes.values() if node.site})
     for node in (n for n, section in cluster.nodes.items() if sites and not section.site):
@@ -29,7 +28,7 @@ def check_sites(
         yield (*at, "synchronous_from"), problem
 
 
-def _why_no_other_site(cluster: models.Cluster, daemon: models.Daemon) -> str:
+def _why_no_other_site(cluster: models.Cluster, daemon: Daemon) -> str:
     if cluster.synchronous == "unmanaged":
         return "failoverd does not choose the synchronous standbys; write synchronous: managed"
     candidates = [node.site for node in cluster.nodes.values() if node.priority != "never"]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -18,9 +18,10 @@ from failoverd.api.events import EventStream
 from failoverd.api.haproxy_agent import ports_of, serve_agent_checks
 from failoverd.api.health_checks import serve_health_checks
 from failoverd.api.page import MANY_CLUSTERS
+from failoverd.config.daemon_section import Daemon
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
-from failoverd.config.models import Cluster, Configuration, Daemon
+from failoverd.config.models import Cluster, Configuration
 from failoverd.config.pitfalls import pitfalls
 from failoverd.config.policy import (
     certificate_files,
@@ -37,7 +38,6 @@ from failoverd.core.policy import Mode
 from failoverd.core.readiness.end_to_end import Reach
 from failoverd.core.readiness.recovery_time import Objective
 from failoverd.core.readiness.survey import Check, DaemonHostReadiness, Verdict
-from failoverd.core.reconcile.nodes import pending_thaws
 from failoverd.core.reporting.journal_entry import incident_of_step
 from failoverd.core.reporting.sentences import state_sentence
 from failoverd.core.state.daemon_restart import restore_machine
@@ -48,11 +48,17 @@ from failoverd.core.state.events import (
     OperatorSwitchover,
     Order,
 )
-from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Starting, StateName, name_of
 from failoverd.daemon.audit_log import Audit
 from failoverd.daemon.cluster_tasks import ClusterTasks, Work, start_times
+from failoverd.daemon.configuration_changes import (
+    Changes,
+    ConfigurationFile,
+    changes,
+    unfinished_jobs,
+    why_not_removed,
+)
 from failoverd.daemon.connections import nodes_of, read_targets, redirect_targets
 from failoverd.daemon.dead_man_renewal import RenewalResult
 from failoverd.daemon.dry_run import check_warnings, dry_run_document
@@ -85,9 +91,9 @@ from failoverd.observability.documents import (
     RestartPlan,
     Status,
 )
-from failoverd.observability.headline import job_state
+from failoverd.observability.exposition import exposition
 from failoverd.observability.history import Incidents
-from failoverd.observability.metrics import Metrics, exposition
+from failoverd.observability.metrics import Metrics
 from failoverd.observability.recent_samples import RecentHours
 from failoverd.observability.rolling_restart import restart_plan_document
 from failoverd.observability.status_document import changes as changed_checks
@@ -648,106 +654,6 @@ def _readiness(monitor: ReadinessMonitor) -> Readiness:
     """Return the most recent readiness results as a JSON document."""
     ago = None if monitor.judged_at is None else round(clock.monotonic() - monitor.judged_at, 1)
     return readiness_document(monitor.checks, monitor.objectives, ago)
-
-
-@dataclass(frozen=True, slots=True)
-class Changes:
-    """The sorted names of the clusters that a reload adds, removes and changes."""
-
-    added: tuple[str, ...]
-    removed: tuple[str, ...]
-    changed: tuple[str, ...]
-
-    def __str__(self) -> str:
-        groups = {"added": self.added, "removed": self.removed, "changed": self.changed}
-        parts = [f"clusters {word}: {', '.join(names)}" for word, names in groups.items() if names]
-        return "; ".join(parts) or "no cluster has changed"
-
-
-def changes(before: Configuration, after: Configuration) -> Changes:
-    """Return the clusters that differ between two configurations.
-
-    Files that a configuration refers to are not compared, because they are read on each use.
-    """
-    old, new = before.clusters, after.clusters
-    return Changes(
-        added=tuple(sorted(new.keys() - old.keys())),
-        removed=tuple(sorted(old.keys() - new.keys())),
-        changed=tuple(sorted(name for name in new.keys() & old.keys() if new[name] != old[name])),
-    )
-
-
-class ConfigurationFile:
-    """Compares the configuration file on disk with the configuration in effect."""
-
-    def __init__(self, path: Path, in_force: Configuration) -> None:
-        self._path = path
-        self._in_force = in_force
-        self._read: tuple[object, Configuration | None] = (self._file_signature(), in_force)
-        self._reading = asyncio.Lock()
-
-    def _file_signature(self) -> object:
-        try:
-            stat = self._path.stat()
-        except OSError as error:
-            return error.errno
-        return stat.st_ino, stat.st_size, stat.st_mtime_ns
-
-    async def compare(self, cluster: str, own: DaemonHostReadiness) -> DaemonHostReadiness:
-        """Check whether the configuration file has changes that are not in effect yet.
-
-        `own` holds the results of the readiness probes of the daemon's own host. Return those
-        results, with a note added if the settings of this cluster or of the daemon have changed.
-        The file is parsed again only when it changes.
-        """
-        async with self._reading:
-            stamp = self._file_signature()
-            if stamp != self._read[0]:
-                self._read = (stamp, await asyncio.to_thread(self._load))
-        on_disk, changed = self._read[1], f"{self._path} has changes that are not in effect yet"
-        if on_disk is None:
-            invalid = f"{self._path} is now invalid: failoverd would fail to restart"
-            return replace(own, not_in_force=invalid, reload=f"failoverd -c {self._path} check")
-        if on_disk.daemon != self._in_force.daemon:
-            return replace(own, not_in_force=changed, reload="systemctl restart failoverd")
-        if on_disk.clusters.get(cluster) != self._in_force.clusters.get(cluster):
-            return replace(own, not_in_force=changed)
-        return own
-
-    def _load(self) -> Configuration | None:
-        try:
-            return load(self._path)
-        except ConfigurationErrors:
-            return None
-
-
-def why_not_removed(removed: tuple[str, ...], machines: Mapping[str, Machine]) -> str | None:
-    """Return an error message if a cluster to be removed is in a failover, and otherwise None."""
-    for name in removed:
-        machine = machines[name]
-        in_failover = machine.incident is not None or machine.in_procedure
-        if in_failover and not isinstance(machine.state, Blocked):
-            return (
-                f"clusters.{name} cannot be removed during a failover "
-                f"({name_of(machine.state)}): reload when it has finished; nothing was changed"
-            )
-    return None
-
-
-def unfinished_jobs(machine: Machine) -> Iterator[str]:
-    """Yield the pending actions that would be abandoned if the cluster were no longer monitored."""
-    for node, job in sorted(machine.jobs.items()):
-        if job.job is not Job.SUPERSEDED:
-            yield f"{node} ({job_state(job.job)})"
-    for node in sorted(pending_thaws(machine)):
-        if node not in machine.jobs:
-            yield f"{node} (detached from its primary)"
-    if machine.dead_man is not None:
-        node = machine.dead_man.node
-        yield (
-            f"{node} (its dead-man switch may be armed, and disarms itself within minutes; until"
-            " then it can stop PostgreSQL if the node is isolated)"
-        )
 
 
 def cluster_setup(

@@ -19,8 +19,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from failoverd import clock
-from failoverd.config.models import Daemon
-from failoverd.config.models import Leadership as Section
+from failoverd.config.daemon_section import Daemon
+from failoverd.config.daemon_section import Leadership as Section
 from failoverd.core.facts.cluster import ClusterView, DaemonReport, Instant, NodeReport
 from failoverd.core.leadership import (
     BEAT_S,

@@ -25,8 +25,8 @@ import aiohttp
 
 from failoverd import clock
 from failoverd.config.certificates import verifying_context
+from failoverd.config.daemon_section import Notify, Webhook
 from failoverd.config.files import SecretMissing, reveal
-from failoverd.config.models import Notify, Webhook
 from failoverd.core.facts.cluster import Epoch, NodeName, Now, WallTime
 from failoverd.core.facts.keeper_text import SET_ASIDE_FIX, keeper_state_text, set_aside_text
 from failoverd.core.policy import Policy

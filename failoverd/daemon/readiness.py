@@ -8,20 +8,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from failoverd import clock
-from failoverd.config.models import Agent, AnyRung, Stop
-from failoverd.core.diagnosis.memory import backlog_bytes
-from failoverd.core.facts.cluster import Instant, Look, NodeName, Now, Outcome
+from failoverd.core.facts.cluster import Instant, NodeName, Now, Outcome
 from failoverd.core.facts.unreplicated import Inventory
-from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import (
     cooldown_remaining_s,
     preview_failover,
-    trial_election,
 )
 from failoverd.core.policy import Policy
 from failoverd.core.readiness import rehearsal_checks
@@ -29,314 +24,37 @@ from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.comparison.description import Description
 from failoverd.core.readiness.difference_checks import NOT_IN_ELECTION
 from failoverd.core.readiness.end_to_end import EndToEndFindings
-from failoverd.core.readiness.host_checks import SLOW_LOGIN_S
-from failoverd.core.readiness.recovery_time import Backlog, FailoverTiming, Objective, objectives
+from failoverd.core.readiness.recovery_time import FailoverTiming, Objective
 from failoverd.core.readiness.survey import (
     Check,
     DaemonHostReadiness,
     Findings,
-    HostReadiness,
-    RungTrial,
-    ServerReadiness,
     Survey,
     Verdict,
 )
-from failoverd.core.reconcile.coverage import coverage
-from failoverd.core.reconcile.dead_man import lost_until_it_ends, why_not_armed, why_not_to_count_on
-from failoverd.core.reconcile.nodes import is_held_back, keeps_failing_to_rejoin, rejoins_by_itself
-from failoverd.core.reconcile.site_coverage import site_losses
-from failoverd.core.reporting.advice import command_by_hand, next_step
-from failoverd.core.reporting.synchronous import keeper_fix, keeper_report, way_to_release_commits
-from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked
 from failoverd.daemon.cluster_tasks import is_out_of_memory
-from failoverd.daemon.keeper_orders import try_keeper_login
 from failoverd.daemon.poll_schedule import PollBudget
 from failoverd.daemon.polling import WatchedCluster
 from failoverd.effects.context import Node
 from failoverd.observability.verdict import Symptoms
-from failoverd.survey.comparison import ComparisonUpdater, describe
-from failoverd.survey.probes import look_at_host_readiness, look_at_server_readiness
-from failoverd.survey.rehearse import rehearse
-from failoverd.transport.addresses import resolve
-from failoverd.transport.fence_agent import PowerState, power
+from failoverd.survey.assemble import survey_of
+from failoverd.survey.comparison import ComparisonUpdater
+from failoverd.survey.findings import (
+    ASKED_S,
+    BACKGROUND_TIMEOUT_S,
+    HOST_S,
+    ReadinessFindings,
+    probe_until,
+)
+from failoverd.survey.probes import look_at_host_readiness
 
-SQL_S, HOST_S = 3.0, 8.0
 INVENTORY_S = 5.0
 """The timeout for listing the primary's unreplicated data, such as unlogged tables, in a dry run.
 
 It must be well below the 10 s that the command line waits for the daemon's whole reply.
 """
-
-LOOK_AGAIN_S = 2.0
-ASKED_S, BACKGROUND_TIMEOUT_S = 7.0, 60.0
-"""The timeout for all readiness probes of one node: on an operator's request, and otherwise."""
-
-TRIES, TRIES_IN_SILENCE = 2, 3
-"""How often a failing readiness probe is attempted: normally, and if it gets no response.
-
-Probes are retried so that a single transient error does not fail a check.
-"""
-
-SILENCE = frozenset({Outcome.TIMED_OUT, Outcome.OUR_FAULT, Outcome.LOST, Outcome.UNKNOWN})
-AnyReadiness = TypeVar("AnyReadiness", ServerReadiness, HostReadiness)
-
-
-class ReadinessFindings(Findings):
-    """Probes servers, hosts and fencing methods, and stores the results for readiness checks."""
-
-    async def look(
-        self,
-        node: Node,
-        within_s: float = ASKED_S,
-        cluster: Mapping[NodeName, Node] | None = None,
-        *,
-        describing: bool = False,
-    ) -> Description | None:
-        """Run the readiness probes on a node's server and host concurrently.
-
-        If `cluster` (all nodes) is given, the host also tests the steps of a failover without
-        performing them. If `describing` is true, return the node's settings for a comparison with
-        other nodes.
-        """
-        self.run_by[node.name] = node.arguments
-        until = Instant(clock.monotonic() + within_s)
-        async with asyncio.TaskGroup() as group:
-            server = group.create_task(self._server(node, until))
-            await self._host(node, until, self.hosts.get(node.name) if cluster is None else None)
-            if cluster is not None:
-                group.create_task(self._rehearse(node, cluster, until))
-            await server
-            return await describe(node, self, until) if describing else None
-
-    async def _rehearse(self, node: Node, cluster: Mapping[NodeName, Node], until: Instant) -> None:
-        host, rehearsal = self.hosts.get(node.name), None
-        if host is not None and host.knows_rehearsal and host.owns_data and not host.local_sql:
-            rehearsal = await rehearse(node, cluster, clock.monotonic, until)
-        if rehearsal is None:
-            self.rehearsals.pop(node.name, None)
-        else:
-            self.rehearsals[node.name] = rehearsal
-
-    async def _server(self, node: Node, until: Instant) -> None:
-        look, result = await _probe_with_retries(
-            lambda: look_at_server_readiness(node.address, clock.monotonic, SQL_S), until
-        )
-        self.server_looks[node.name] = look
-        if result is None:
-            self.servers.pop(node.name, None)
-        else:
-            self.servers[node.name] = result
-
-    async def _host(self, node: Node, until: Instant, previous: HostReadiness | None) -> None:
-        async def probe() -> tuple[Look, HostReadiness | None]:
-            arguments = {**node.arguments, "address": await _ipv4(node.address.host)}
-            return await look_at_host_readiness(
-                node.host, arguments, clock.monotonic, clock.wall, HOST_S, previous
-            )
-
-        look, result = await _probe_with_retries(probe, until)
-        if result is not None and result.login_s > SLOW_LOGIN_S:
-            # Measure again: the first probe includes connecting, or the host was briefly busy.
-            _, again = await _probe_until(probe, until)
-            result = result if again is None or again.login_s > result.login_s else again
-        self.host_looks[node.name] = look
-        if node.login is not None:
-            self.logins[node.name] = await asyncio.to_thread(node.login)
-        if result is None:
-            self.hosts.pop(node.name, None)
-        else:
-            self.hosts[node.name] = result
-
-    async def try_keeper(self, node: Node, policy: Policy) -> None:
-        """Test the keeper's login, if the node may ever be the primary."""
-        is_wanted = (
-            policy.keeper and node.name in policy.nodes and not policy.nodes[node.name].never
-        )
-        refusal = await try_keeper_login(node, SQL_S) if is_wanted else None
-        if refusal is None:
-            self.keeper_logins.pop(node.name, None)
-        else:
-            self.keeper_logins[node.name] = refusal
-
-    async def try_rungs(self, node: Node, within_s: float = ASKED_S) -> None:
-        """Test each configured fencing method, without actually fencing a node."""
-        rungs = [rung for rung in node.rungs if not isinstance(rung, Stop)]
-        trials = await asyncio.gather(*(_trial(node, rung, within_s) for rung in rungs))
-        self.rungs[node.name] = tuple(trials)
-
-
-async def _ipv4(host: str) -> str:
-    """Return the host's IPv4 address, or "" if it has none.
-
-    The script that runs on the host looks for this address on its network interfaces.
-    """
-    try:
-        result = await resolve(host, SQL_S)
-    except OSError:
-        return ""
-    return next((address for address in result if ":" not in address), "")
-
-
-async def _probe_until(
-    probe: Callable[[], Awaitable[tuple[Look, AnyReadiness | None]]], until: Instant
-) -> tuple[Look, AnyReadiness | None]:
-    """Run a probe, and report a timeout if it has not finished by the deadline `until`."""
-    began = clock.monotonic()
-    try:
-        async with asyncio.timeout(max(0.0, until - began)):
-            return await probe()
-    except TimeoutError:
-        return Look(Outcome.TIMED_OUT, began, clock.monotonic()), None
-
-
-async def _probe_with_retries(
-    probe: Callable[[], Awaitable[tuple[Look, AnyReadiness | None]]], until: Instant
-) -> tuple[Look, AnyReadiness | None]:
-    """Run a probe, retrying a few times until it succeeds, and return the last attempt."""
-    tries = 1
-    while True:
-        look, result = await _probe_until(probe, until)
-        wanted = TRIES_IN_SILENCE if look.outcome in SILENCE else TRIES
-        if result is not None or tries >= wanted or clock.monotonic() + LOOK_AGAIN_S >= until:
-            return look, result
-        tries += 1
-        await asyncio.sleep(LOOK_AGAIN_S)
-
-
-async def _trial(node: Node, rung: AnyRung, within_s: float) -> RungTrial:
-    if not isinstance(rung, Agent):
-        return RungTrial(rung.name, None, _WHY_NOT_TESTED[rung.name])
-    agent = rung.model_copy(update={"timeout": min(within_s, rung.timeout)})
-    state, run, _ = await power(agent, node.name, clock.monotonic)
-    if state is PowerState.UNKNOWN:
-        last_line = run.output.strip().rsplit("\n", 1)[-1] or "no output"
-        return RungTrial(rung.name, False, last_line)
-    return RungTrial(rung.name, True, f"the fence agent reports that the host is {state}")
-
-
-_WHY_NOT_TESTED = {
-    "command": "custom command, not tested",
-    "dead_man": "covered by the separate check dead_man",
-    "stop": "covered by the separate check ssh_login",
-}
-
-
-def survey_of(
-    findings: ReadinessFindings, machine: Machine, now: Now, policy: Policy, timing: FailoverTiming
-) -> Survey:
-    """Build the input of the readiness checks from the probe results and the cluster state."""
-    if policy.dead_man is not None and findings.own.in_daemon:
-        timing = replace(timing, dead_man_off=why_not_to_count_on(machine, now, policy))
-    preview = preview_failover(machine, now, policy)
-    host_loss = coverage(machine, now, policy).host_loss
-    # Without a running daemon the dead-man switch is never armed, so the response to a lost host
-    # cannot be predicted.
-    is_predictable = findings.own.in_daemon or policy.dead_man is None
-    is_arming = _is_arming_pending(machine, now, policy)
-    survey = Survey(
-        at=now.wall,
-        view=machine.view,
-        memory=machine.memory,
-        policy=policy,
-        found=findings,
-        targets={
-            name: report
-            for name, report in machine.targets_seen.items()
-            # A probe from before the last verified redirect is out of date.
-            if name not in machine.targets or report.look.began_at > machine.targets[name].since
-        },
-        dead_man=None if policy.dead_man is None else why_not_armed(machine, now, policy),
-        dead_man_loss_bytes=lost_until_it_ends(machine, policy),
-        dead_man_pending=is_arming,
-        host_loss_gap=host_loss.why
-        if is_predictable and not preview.obstacles and not is_arming
-        else "",
-        site_losses=site_losses(machine, now, policy),
-        keeper=keeper_report(machine, policy),
-        keeper_fix=keeper_fix(machine, policy),
-        release_commits=way_to_release_commits(machine, policy),
-        fenced=frozenset(node for node in policy.nodes if _is_held_down(machine, node)),
-        rejoining=frozenset(n for n, job in machine.jobs.items() if job.job is Job.REJOINING),
-        rebuilding=frozenset(node for node, job in machine.jobs.items() if job.is_rebuilding),
-        failed_rebuilds={
-            node: result.sentence
-            for node, result in machine.rebuilds.items()
-            if node in machine.jobs and machine.jobs[node].said == result.sentence
-        },
-        failed_rejoins={
-            node: job.said
-            for node, job in machine.jobs.items()
-            if keeps_failing_to_rejoin(job, policy)
-        },
-        retried=frozenset(n for n in machine.jobs if rejoins_by_itself(machine, n, policy)),
-        held_back=frozenset(node for node, job in machine.jobs.items() if is_held_back(job)),
-        to_do=next_step(machine, policy),
-        by_hand=command_by_hand(machine, policy),
-        obstacles=preview.obstacles,
-        commands=preview.commands,
-        means=timing,
-    )
-    return replace(survey, objectives=objectives_now(machine, policy, timing))
-
-
-def _is_arming_pending(machine: Machine, now: Now, policy: Policy) -> bool:
-    """Return whether the dead-man switch is not armed yet but is about to be.
-
-    Either arming is in progress, or it waits only for the primary's start gate, the script that
-    prevents an unauthorized start, to be closed.
-    """
-    if policy.dead_man is None or machine.memory.primary is None:
-        return False
-    if not why_not_armed(machine, now, policy):
-        return False
-    gate = machine.gates.get(machine.primary_report.name)
-    is_closing = gate is not None and gate.closed and not gate.confirmed and not gate.attempt
-    return is_closing or not why_not_to_count_on(machine, now, policy)
-
-
-def _is_held_down(machine: Machine, node: NodeName) -> bool:
-    """Return whether failoverd is deliberately keeping the node out of service.
-
-    That applies to a fenced node. It also applies to the primary during a failover, if its host is
-    reachable.
-    """
-    report = machine.view.report(node)
-    begun = machine.in_procedure and node == machine.memory.primary and report.host.look.ok
-    # The host of a standby that has just rejoined may not have been probed since.
-    is_guarded = report.has_our_guard and (node in machine.jobs or not report.is_standby)
-    return machine.kept_out(node) or is_guarded or begun
-
-
-def objectives_now(
-    machine: Machine, policy: Policy, timing: FailoverTiming
-) -> tuple[Objective, ...]:
-    """Estimate the outage and data loss of a failover that started now.
-
-    Return the estimates together with the recovery objectives. They assume that the standby with
-    the most WAL is promoted.
-    """
-    backlogs = [
-        Backlog(
-            max(0, machine.memory.primary_lsn - server.received_lsn), backlog_bytes(server) or 0
-        )
-        for name in policy.nodes
-        if (server := machine.view.report(name).server) is not None
-        and server.in_recovery
-        and server.received_lsn is not None
-        and machine.memory.primary_lsn is not None
-        and not policy.nodes[name].never
-        and name not in machine.memory.maintenance
-    ]
-    least = min(backlogs, key=lambda backlog: backlog.missing_bytes, default=Backlog())
-    if machine.memory.primary is not None:
-        without_disk = trial_election(None, machine, policy, disk_is_lost=True)
-        if without_disk.candidate is None:
-            least = replace(least, why_disk_is_needed=without_disk.sentence)
-        elif policy.fences_without_host:
-            timing = replace(timing, power_off_refused=why_not_power_off(None, machine, policy))
-    return objectives(policy, timing, least)
 
 
 @dataclass(frozen=True, slots=True)
@@ -482,7 +200,7 @@ class ReadinessMonitor:
         if node is None or report.server is None or not report.host.look.ok:
             return None
         arguments = {**node.arguments, "address": ""}
-        _, host = await _probe_until(
+        _, host = await probe_until(
             lambda: look_at_host_readiness(
                 node.host, arguments, clock.monotonic, clock.wall, HOST_S
             ),

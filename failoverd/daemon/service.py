@@ -17,10 +17,10 @@ from aiohttp import web
 from failoverd import clock
 from failoverd.api.commands import serve_control, tcp_application
 from failoverd.api.server import limited, listen, runner_of
+from failoverd.config.daemon_section import Daemon
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.files import server_tls
 from failoverd.config.load import load
-from failoverd.config.models import Daemon
 from failoverd.core.state.events import OperatorFailover, OperatorPause, OperatorResume, Trigger
 from failoverd.daemon.cluster_tasks import end_when_out_of_memory
 from failoverd.daemon.clusters import Clusters

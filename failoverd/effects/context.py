@@ -11,7 +11,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
-from failoverd.config.models import AnyRung, AnyTarget, Rebuild, Replication, Stop
+from failoverd.config.models import AnyRung, Rebuild, Replication, Stop
+from failoverd.config.redirect_section import AnyTarget
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import (
     ClusterView,

@@ -1,15 +1,12 @@
-"""Restart a server that is down, and open or close its start gate.
-
-The start gate is a script that can keep a server from starting as a primary.
-"""
+"""Restart a server that is down."""
 
 from __future__ import annotations
 
 import asyncio
 
-from failoverd.core.facts.cluster import GateState, Guard, Lsn
-from failoverd.core.state.effects import Restart, SetGate
-from failoverd.core.state.results import NOT_STARTED, GateSet, Restarted
+from failoverd.core.facts.cluster import Guard, Lsn
+from failoverd.core.state.effects import Restart
+from failoverd.core.state.results import NOT_STARTED, Restarted
 from failoverd.effects.context import LAST_LOOK_S, Attempt, EffectContext, failure_text
 from failoverd.effects.guard import START_GRACE_S
 from failoverd.effects.own_primary import accepts_our_writes
@@ -23,20 +20,6 @@ select pg_is_in_recovery() as in_recovery, pg_last_wal_replay_lsn()::text as rep
 HOST_CHECK_S = 2.0
 WAL_CHECK_S = 10.0
 """The timeout for finding the end of the primary's WAL."""
-
-
-async def set_gate(effect: SetGate, context: EffectContext) -> GateSet:
-    """Open or close a node's start gate, and store that durably on its host."""
-    attempt = Attempt(context, effect.node, "gate_not_set", effect.epoch)
-    state = GateState.CLOSED if effect.closed else GateState.OPEN
-    facts = context.view.report(effect.node).host.facts
-    knows_boots = facts is not None and facts.recorded_timeline is not None
-    mode = "open_this_boot" if effect.this_boot and knows_boots else state
-    answer = attempt.done(await attempt.act_now("gate", context.limits.freeze_s, mode=mode))
-    if answer.field("verdict") != state:
-        raise attempt.not_done("the node's start gate is no longer installed")
-    sentence = f"The start gate of {effect.node} is {state}"
-    return GateSet(attempt.evidence(sentence))
 
 
 async def restart(effect: Restart, context: EffectContext) -> Restarted:

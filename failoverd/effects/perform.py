@@ -17,7 +17,7 @@ from failoverd.core.state import effects
 from failoverd.core.state.results import EffectFailed, Result
 from failoverd.effects.confirm_primary import confirm
 from failoverd.effects.context import NOT_LEADING, EffectContext, NotDone
-from failoverd.effects.crash_restart import restart, set_gate
+from failoverd.effects.crash_restart import restart
 from failoverd.effects.dead_man import arm, disarm
 from failoverd.effects.fence import fence
 from failoverd.effects.freeze import freeze, read_settings, thaw
@@ -34,6 +34,7 @@ from failoverd.effects.repoint import repoint
 from failoverd.effects.rolling_restart import stop_and_start
 from failoverd.effects.salvage import salvage
 from failoverd.effects.salvage_slots import salvage_slots
+from failoverd.effects.start_gate import set_gate
 
 
 async def perform(effect: effects.Effect, context: EffectContext) -> Result:

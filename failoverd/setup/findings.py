@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import Any, Literal
 
-from failoverd.config.models import NODE_NAME
+from failoverd.config.values import NODE_NAME
 from failoverd.core.facts.cluster import slot_name
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.text import visible

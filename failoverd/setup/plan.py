@@ -13,8 +13,9 @@ import yaml
 from pydantic import ValidationError
 
 from failoverd.config.grants import NEWEST_MAJOR, OLDEST_MAJOR, has_password, verifier
-from failoverd.config.models import Cluster, Configuration, Node, Postgres, Ssh
+from failoverd.config.models import Cluster, Configuration, Node, Postgres
 from failoverd.config.policy import USUAL_PASSWORD_FILE, node_settings, with_installations
+from failoverd.config.section import Ssh
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import Installation, NodeName
 from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE

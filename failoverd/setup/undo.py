@@ -15,9 +15,10 @@ from pathlib import Path
 
 import click
 
+from failoverd.config.daemon_section import Daemon
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
-from failoverd.config.models import Configuration, Daemon, Keeper
+from failoverd.config.models import Configuration, Keeper
 from failoverd.config.policy import keeper_directory
 from failoverd.setup import steps
 from failoverd.setup.confirmed_plan import ConfirmedPlan

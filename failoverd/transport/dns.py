@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from failoverd.config.files import reveal
-from failoverd.config.models import Dns
+from failoverd.config.redirect_section import Dns
 from failoverd.core.facts.addresses import canonical_address
 from failoverd.transport.addresses import resolve
 from failoverd.transport.error_outcomes import os_error_text

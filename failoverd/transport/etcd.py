@@ -19,8 +19,8 @@ from typing import Annotated
 import aiohttp
 from pydantic import Base64Str, BaseModel, Field, StrictBool, ValidationError
 
+from failoverd.config.daemon_section import Leadership
 from failoverd.config.files import SecretMissing, etcd_tls, first_line
-from failoverd.config.models import Leadership
 from failoverd.transport.error_outcomes import os_error_text
 
 ATTEMPT_S = 0.8

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from failoverd.config.models import Haproxy
+from failoverd.config.redirect_section import Haproxy
 
 LONGEST_ANSWER = 1 << 20
 

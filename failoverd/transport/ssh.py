@@ -27,7 +27,7 @@ from typing import Any
 
 import asyncssh
 
-from failoverd.config.models import Ssh
+from failoverd.config.section import Ssh
 from failoverd.core.facts.cluster import Instant, NodeName
 from failoverd.core.readiness.survey import Login
 from failoverd.transport.error_outcomes import Failure, ssh_outcome

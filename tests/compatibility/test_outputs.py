@@ -18,7 +18,7 @@ from failoverd.api.commands import control_application
 from failoverd.api.events import EventStream
 from failoverd.cli.main import FORMER_NAMES, cli
 from failoverd.config.load import schema
-from failoverd.config.models import NODE_NAME
+from failoverd.config.values import NODE_NAME
 from failoverd.core.facts.cluster import Epoch, TargetName
 from failoverd.core.leadership import LeadershipStatus
 from failoverd.core.policy import TargetPolicy
@@ -33,9 +33,9 @@ from failoverd.effects.fence import variables
 from failoverd.host_program.program import NEWER_ARGUMENTS, names, source, verbs
 from failoverd.journal.schema import older_file
 from failoverd.observability import log
+from failoverd.observability.exposition import exposition
 from failoverd.observability.history import Incidents
 from failoverd.observability.log import fields_of, message_id
-from failoverd.observability.metrics import exposition
 from failoverd.observability.status_document import readiness_document, status_document
 from tests.compatibility.stored_shape import stored_example
 from tests.support.dry_run import nodes

@@ -14,7 +14,7 @@ from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.states import BlockReason
 from failoverd.daemon.notifications import NoticeKind
-from failoverd.observability.headline import job_state
+from failoverd.observability.node_table import job_state
 from tests.docs import configuration_page
 from tests.docs.pages import PAGES
 from tests.lab.detection.catalog import CONDITIONS

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from failoverd.observability.metrics import Metrics, exposition
+from failoverd.observability.exposition import exposition
+from failoverd.observability.metrics import Metrics
 
 
 def told(story, metrics=None):

@@ -8,7 +8,7 @@ import contextlib
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from failoverd.config.models import Notify
+from failoverd.config.daemon_section import Notify
 from failoverd.daemon.notifications import Notifications
 from failoverd.observability.metrics import Metrics
 

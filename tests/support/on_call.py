@@ -17,7 +17,6 @@ from failoverd.core.readiness.survey import DaemonHostReadiness
 from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
 from failoverd.core.state.events import Event
 from failoverd.daemon.notifications import notice
-from failoverd.daemon.readiness import ReadinessFindings, survey_of
 from failoverd.journal.records import (
     Basis,
     Record,
@@ -31,6 +30,8 @@ from failoverd.observability.headline import HISTORY, history_row
 from failoverd.observability.incident_report import markdown
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.status_document import readiness_document, status_document
+from failoverd.survey.assemble import survey_of
+from failoverd.survey.findings import ReadinessFindings
 from tests.support import readiness
 from tests.support.builders import PG1, Daemon
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from failoverd.config.models import RedirectCommand
+from failoverd.config.redirect_section import RedirectCommand
 from failoverd.effects.redirect.command import CommandTarget
 
 

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from failoverd import clock
-from failoverd.config.models import Daemon
-from failoverd.config.models import Leadership as Section
+from failoverd.config.daemon_section import Daemon
+from failoverd.config.daemon_section import Leadership as Section
 from failoverd.core.facts.cluster import (
     Epoch,
     Instant,

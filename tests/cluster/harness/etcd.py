@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 
 from failoverd import clock
-from failoverd.config.models import Leadership
+from failoverd.config.daemon_section import Leadership
 from failoverd.demo.postgres import free_ports
 from failoverd.transport.etcd import EtcdClient, EtcdFailed
 from tests.support.waiting import in_vain, wait_until

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from failoverd.config.models import Dns
+from failoverd.config.redirect_section import Dns
 from failoverd.demo.postgres import free_ports
 from failoverd.transport.dns import DnsFailed, addresses, lead
 from tests.support.waiting import wait_until

@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 
 from failoverd import clock
-from failoverd.config.models import Leadership
+from failoverd.config.daemon_section import Leadership
 from failoverd.demo.postgres import free_ports
 from failoverd.transport.etcd import EtcdClient, EtcdFailed
 from tests.cluster.harness.etcd import Store, at, until_answered

@@ -20,7 +20,7 @@ import pytest
 from click.testing import CliRunner
 
 from failoverd.cli.main import cli
-from failoverd.config.models import Ssh
+from failoverd.config.section import Ssh
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.demo import postgres
 from failoverd.transport import ssh

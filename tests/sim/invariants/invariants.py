@@ -29,7 +29,8 @@ from failoverd.core.state.states import Confirming, Fencing, Paused, Settling, n
 from failoverd.core.wanted_effects import wanted_effects
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone
 from failoverd.journal.codec import loads
-from failoverd.observability.metrics import Metrics, exposition
+from failoverd.observability.exposition import exposition
+from failoverd.observability.metrics import Metrics
 from tests.sim.invariants.beliefs import Beliefs
 from tests.sim.invariants.candidates import fits
 from tests.sim.invariants.claims import ClaimChecks

@@ -8,13 +8,8 @@ from datetime import time as time_of_day
 
 import pytest
 
-from failoverd.cli.operator_commands import (
-    SERVES,
-    _seconds,
-    current_state,
-    last_time_at,
-    was_reverted,
-)
+from failoverd.cli.following import SERVES, current_state, was_reverted
+from failoverd.cli.operator_commands import _seconds, last_time_at
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.observability.headline import clock_time
 

@@ -10,20 +10,13 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
+from failoverd.config.daemon_section import Daemon
 from failoverd.config.files import SecretMissing, reveal
 from failoverd.config.load import load, schema
-from failoverd.config.models import (
-    Cluster,
-    Configuration,
-    Daemon,
-    Node,
-    Secret,
-    Section,
-    duration,
-    show_duration,
-    size,
-)
+from failoverd.config.models import Cluster, Configuration, Node
 from failoverd.config.policy import node_settings, password, to_policy
+from failoverd.config.section import Secret, Section
+from failoverd.config.values import duration, show_duration, size
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.policy import DeadManPolicy, Policy
 from failoverd.daemon.connections import nodes_of

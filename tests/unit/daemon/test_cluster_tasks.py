@@ -20,7 +20,7 @@ from failoverd.daemon.cluster_tasks import (
     ClusterTasks,
     start_times,
 )
-from failoverd.daemon.clusters import why_not_removed
+from failoverd.daemon.configuration_changes import why_not_removed
 from failoverd.demo.postgres import free_ports
 from tests.support.haproxy_agent import word
 

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from failoverd.config.models import Notify, Webhook
+from failoverd.config.daemon_section import Notify, Webhook
 from failoverd.core.facts.cluster import WalLoss
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.journal_entry import EntryKind

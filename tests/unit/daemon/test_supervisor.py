@@ -15,7 +15,7 @@ from failoverd.core.policy import NodePolicy, Policy
 from failoverd.core.readiness.survey import DaemonHostReadiness
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Watching
-from failoverd.daemon.clusters import ConfigurationFile
+from failoverd.daemon.configuration_changes import ConfigurationFile
 from failoverd.daemon.leadership import Leadership
 from failoverd.daemon.poll_schedule import LoopLag, PollBudget, SharedResources
 from failoverd.daemon.supervisor import ClusterSetup, Supervisor

@@ -10,7 +10,7 @@ import pytest
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.policy import TargetPolicy
 from failoverd.core.state.events import OperatorMaintains, OperatorPause
-from failoverd.observability.metrics import exposition as served
+from failoverd.observability.exposition import exposition as served
 from tests.support import monitored
 from tests.support.metrics import told
 from tests.support.scripted_failover import PG1, Story, failover

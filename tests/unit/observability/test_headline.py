@@ -7,8 +7,9 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.state.events import OperatorPause
-from failoverd.observability.headline import node_notes, node_state
+from failoverd.observability.headline import node_notes
 from failoverd.observability.incident_summary import summary
+from failoverd.observability.node_table import node_state
 from failoverd.observability.status_document import status_document
 from tests.support.builders import PG2
 from tests.support.scripted_failover import Story, failover

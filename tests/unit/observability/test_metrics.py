@@ -26,7 +26,8 @@ from failoverd.core.state.events import OperatorMaintains, OperatorPause
 from failoverd.core.state.results import StillAlive
 from failoverd.core.state.states import name_of
 from failoverd.core.transitions import transitions
-from failoverd.observability.metrics import BUCKETS, METRICS, Durations, Metrics, exposition
+from failoverd.observability.exposition import exposition
+from failoverd.observability.metrics import BUCKETS, METRICS, Durations, Metrics
 from tests.support.metrics import served, told
 from tests.support.scripted_failover import PG1, PG2, POLICY, Story, dead, failover, look, well
 

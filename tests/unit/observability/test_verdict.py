@@ -14,7 +14,7 @@ from failoverd.core.reconcile.nodes import TRIES
 from failoverd.core.state.effects import Restart
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.states import Blocked, BlockReason
-from failoverd.observability.headline import node_state
+from failoverd.observability.node_table import node_state
 from failoverd.observability.status_document import readiness_document, status_document
 from failoverd.observability.verdict import Kind, Level, _ends_by_itself, _fitted
 from tests.support.builders import HERE, PAIR, PG2, dead, gone, healthy, says, sender, streaming

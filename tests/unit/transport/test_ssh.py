@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from failoverd.clock import monotonic
-from failoverd.config.models import Ssh
+from failoverd.config.section import Ssh
 from failoverd.core.facts.cluster import NodeName
 from failoverd.transport import ssh
 

@@ -10,7 +10,8 @@ from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.recovery_time import FailoverTiming
 from failoverd.core.readiness.survey import Verdict
-from failoverd.daemon.readiness import ReadinessFindings, survey_of
+from failoverd.survey.assemble import survey_of
+from failoverd.survey.findings import ReadinessFindings
 from tests.support.builders import PG1, PG2
 from tests.support.keeper import DORMANT, WITH_KEEPER, keeper_row
 from tests.support.readiness import (

@@ -19,8 +19,9 @@ from failoverd.core.reconcile.nodes import TRIES
 from failoverd.core.state import events
 from failoverd.core.state.jobs import Job, NodeJob, TargetJob, TargetReport
 from failoverd.core.state.states import Fencing
-from failoverd.daemon.readiness import ReadinessFindings, survey_of
 from failoverd.observability.status_document import status_document
+from failoverd.survey.assemble import survey_of
+from failoverd.survey.findings import ReadinessFindings
 from tests.support import readiness
 from tests.support.builders import (
     PAIR,

@@ -18,11 +18,12 @@ from failoverd.core.readiness.slot_survival import slot_survival, with_slot_obst
 from failoverd.core.readiness.survey import Findings, HostReadiness
 from failoverd.core.state.effects import Salvage
 from failoverd.core.state.events import Observed
-from failoverd.daemon.readiness import ReadinessFindings, survey_of
 from failoverd.observability import incident_report
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.status_document import status_document
 from failoverd.observability.verdict import symptoms
+from failoverd.survey.assemble import survey_of
+from failoverd.survey.findings import ReadinessFindings
 from tests.support.builders import HERE, PG1, PG2, PG3, TRIO, gone, healthy, watching
 from tests.support.failover_stages import NOTHING
 from tests.support.logical_slots import CDC, COPY, END, KEEP, Publishing, follower, publisher

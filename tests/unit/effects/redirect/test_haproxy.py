@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from failoverd.config import models
+from failoverd.config import redirect_section
 from failoverd.core.facts.cluster import Epoch
 from failoverd.core.state.effects import CloseTarget
 from failoverd.core.state.results import EffectFailed, Redirected, TargetClosed
@@ -69,7 +69,7 @@ async def runtime_api(tmp_path):
 def haproxy(api, **more):
     places = {name: (host, 5432) for name, host in HOSTS.items()}
     return Haproxy(
-        models.Haproxy(**{"backend": "postgres", "timeout": "1s", **api, **more}), places
+        redirect_section.Haproxy(**{"backend": "postgres", "timeout": "1s", **api, **more}), places
     )
 
 

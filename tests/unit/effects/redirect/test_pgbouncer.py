@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from failoverd.config import models
+from failoverd.config import redirect_section
 from failoverd.core.facts.cluster import Epoch, NodeName
 from failoverd.core.state.effects import Redirect
 from failoverd.core.state.results import EffectFailed
@@ -19,7 +19,7 @@ from tests.support.fake_targets import HOSTS, WAY, led, monotonic, world
 def bouncer(file) -> PgBouncer:
     places = {name: (host, 5432) for name, host in HOSTS.items()}
     databases = {"app": "dbname=app pool_size=20 ", "other": ""}
-    config = models.PgBouncer(
+    config = redirect_section.PgBouncer(
         host="127.0.0.1", port=1, sslmode="disable", file=str(file), databases=databases,
         pause_timeout="200ms",
     )  # fmt: skip
@@ -81,7 +81,7 @@ HERE = {"host": "192.0.2.6", "file": "/etc/pgbouncer/f.ini"}
 
 def refused(**databases):
     try:
-        models.PgBouncer(**HERE, databases=databases)
+        redirect_section.PgBouncer(**HERE, databases=databases)
     except ValueError as error:
         return " ".join(str(error).split())
     return ""
@@ -104,6 +104,6 @@ def test_quoted_text_is_not_parsed_as_key():
 
 
 def test_spaces_inside_quotes_are_preserved():
-    config = models.PgBouncer(**HERE, databases={"app": "dbname='a  b'"})
+    config = redirect_section.PgBouncer(**HERE, databases={"app": "dbname='a  b'"})
     target = PgBouncer(config, {"pg1": ("192.0.2.11", 5432)}, None)
     assert "dbname='a  b'" in target.lines("pg1")

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from failoverd.config import models
+from failoverd.config import redirect_section
 from failoverd.core.state.results import EffectFailed, Redirected
 from failoverd.effects.redirect.redirect import look_at
 from failoverd.effects.redirect.virtual_ip import VirtualIp
 from tests.support.builders import PG1, PG2
 from tests.support.fake_targets import HOSTS, WAY, FakeHost, led, world
 
-VIP = VirtualIp(models.VirtualIp(address="192.0.2.100/24", interface="eth0"))
+VIP = VirtualIp(redirect_section.VirtualIp(address="192.0.2.100/24", interface="eth0"))
 
 
 async def test_address_is_removed_from_old_host_before_it_is_added():

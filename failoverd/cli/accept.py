@@ -1,0 +1,116 @@
+"""`failoverd accept`: accept a replaced server or a changed host key."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Mapping
+
+import click
+
+from failoverd.cli.client import Remote
+from failoverd.cli.context import (
+    EXIT_TIMED_OUT,
+    POLL_S,
+    Context,
+    fail,
+)
+from failoverd.cli.following import (
+    yes_option,
+)
+from failoverd.cli.operator_commands import HOST_KEY, SYSTEM_IDENTIFIER
+from failoverd.text import listed, shell_word
+
+SEEN_WITHIN_S = 60.0
+"""How long `failoverd accept` waits for the daemon to probe the changed host again.
+
+A daemon with many clusters probes each host less often.
+"""
+
+
+@click.command()
+@click.argument("node")
+@yes_option
+@click.pass_obj
+def accept(obj: Context, node: str) -> None:
+    """Accept the new host key, data directory or system identifier of a rebuilt NODE."""
+    nodes = obj.status()["nodes"]
+    if node not in nodes:
+        fail(f"refused: unknown node {node!r}; the nodes are {listed(nodes)}")
+    changed = nodes[node]["changed"]
+    if not changed:
+        fail(
+            f"refused: the identity of {node} has not changed (its SSH host key, data directory and"
+            " system identifier), so there is nothing to accept"
+        )
+    while changed:
+        click.echo("\n".join(f"{node}: {sentence}." for sentence in changed.values()))
+        if HOST_KEY in changed:
+            _accept_host_key(obj, node)
+            accepted = {HOST_KEY}
+        else:
+            _accept_server(obj, node, changed)
+            accepted = set(changed)
+        changed = _remaining_changes(obj, node, accepted)
+    click.echo(f"Accepted the new identity of {node}. To verify the cluster: failoverd check")
+
+
+def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
+    """Ask for confirmation, then have the daemon accept that the node's server has changed.
+
+    A new data directory is accepted with the `accept` command. A new system identifier needs
+    `adopt`, which also covers a new data directory.
+    """
+    if SYSTEM_IDENTIFIER not in changed:
+        obj.confirm(f"About to accept the new data directory of {node}.")
+        obj.act("accept", {"node": node})
+        return
+    obj.confirm(
+        f"About to adopt {node} as the primary of {obj.cluster} and stop monitoring the previous"
+        " cluster. Do this only after an upgrade, or if the whole cluster was reinitialized."
+    )
+    obj.act("adopt", {"node": node})
+
+
+def _accept_host_key(obj: Context, node: str) -> None:
+    """Replace the node's key in the known hosts file, which is on the daemon's host."""
+    if isinstance(obj.daemon, Remote):
+        fail(
+            "refused: a host key can only be accepted on the daemon's host. Log in there and run:"
+            f" failoverd accept {shell_word(node)}"
+        )
+    from failoverd.config.policy import node_settings
+    from failoverd.transport.ssh import read_host_key, replace_host_key
+
+    cluster = obj.configuration(check_files=False).clusters[obj.cluster]
+    settings = node_settings(cluster, node)
+    file, port = settings.ssh.host_keys, settings.ssh.port
+    try:
+        key = asyncio.run(read_host_key(settings.host, port))
+    except ValueError as error:
+        fail(f"refused: could not read the host key of {node}: {error}")
+    obj.confirm(
+        f"The new host key is {key.get_algorithm()} {key.get_fingerprint()}. To verify it, run"
+        f" `ssh-keygen -l -f FILE` on the console of {node}, where FILE is the"
+        " /etc/ssh/ssh_host_*_key.pub of that type."
+    )
+    try:
+        replace_host_key(file, settings.host, port, key)
+    except OSError as error:
+        fail(f"refused: could not write {file} ({error.strerror}); try again as root")
+
+
+def _remaining_changes(obj: Context, node: str, accepted: set[str]) -> dict[str, str]:
+    """Wait for the daemon to probe a node after `failoverd accept`, and return what else changed.
+
+    Accepting one change can reveal another. For example, the daemon can only see a new data
+    directory once the new host key is accepted.
+    """
+    click.echo("Accepted. Waiting for failoverd to probe the node ...")
+    deadline = time.monotonic() + SEEN_WITHIN_S  # noqa: TID251 - CLI timing
+    while accepted & (now := obj.status()["nodes"][node]["changed"]).keys():
+        if time.monotonic() >= deadline:  # noqa: TID251
+            command = f"failoverd check --cluster {obj.cluster}"
+            fail(f"failoverd has not seen the change yet. To see why: {command}", EXIT_TIMED_OUT)
+        time.sleep(POLL_S)
+    return dict(now)

@@ -1,0 +1,112 @@
+"""Options and helpers for commands that send an order to the daemon and follow its result."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any
+
+import click
+
+from failoverd.cli.context import (
+    EXIT_USAGE,
+    fail,
+)
+from failoverd.observability.documents import Status
+
+SWITCHOVER_S = 300.0
+Decorated = Callable[[Callable[..., None]], Callable[..., None]]
+
+
+def _store(context: click.Context, option: click.Parameter, value: object) -> None:
+    """Store a command-line option's value on the `Context`, for `confirm` and `follow` to use."""
+    setattr(context.obj, str(option.name), value)
+
+
+yes_option = click.option(
+    "--yes",
+    is_flag=True,
+    help="Do not ask for confirmation.",
+    callback=_store,
+    expose_value=False,
+)
+
+
+def follows(seconds: float) -> Decorated:
+    """Add --wait and --timeout to a command that waits for its result."""
+    limit = click.option("--timeout", "timeout_s", default=seconds, callback=_store,
+                         expose_value=False, help="Seconds to wait for completion.")  # fmt: skip
+    wait = click.option("--wait/--no-wait", default=True, callback=_store, expose_value=False,
+                        help="Wait for completion (default).")  # fmt: skip
+    return lambda command: wait(limit(command))
+
+
+SERVES = frozenset({"healthy", "read_only", "sync_blocked"})
+"""The diagnoses which mean that the primary is running and accepts connections."""
+
+
+def current_state(primary: str, now: Status) -> str:
+    """Describe the primary after a failover attempt that did not replace it."""
+    if now["diagnosis"] in SERVES:
+        return f"{primary} is still the primary."
+    advice = (now["blocked"] and now["blocked"]["advice"]) or "failoverd status"
+    return f"{primary} is not working and has not been replaced. To do: {advice}"
+
+
+def is_retrying(now: Status) -> bool:
+    """Return whether the daemon is retrying the step at which a failover was blocked."""
+    block = now.get("blocked")
+    return bool(block and block.get("retrying"))
+
+
+def is_blocked(now: Status) -> bool:
+    """Return whether the failover is blocked, and the daemon is not retrying it right now."""
+    return now["state"] == "blocked" and not is_retrying(now)
+
+
+def was_reverted(now: Status) -> bool:
+    """Return whether a failover attempt has ended with a working primary or in a blocked state."""
+    return is_blocked(now) or (now["state"] == "watching" and now["diagnosis"] in SERVES)
+
+
+def over_since(accepted_at: float) -> Callable[[Status], bool]:
+    """Return a function that tells from a cluster's status whether a command has finished.
+
+    It has finished when the cluster is back to normal monitoring or is in a blocked state. A
+    blocked state that began before `accepted_at` does not count, because the daemon has yet to
+    retry.
+    """
+
+    def over(now: Status) -> bool:
+        if is_blocked(now):
+            return bool(now["since_s"] <= time.monotonic() - accepted_at)  # noqa: TID251
+        return bool(now["state"] == "watching")
+
+    return over
+
+
+def result(after: Status) -> str:
+    """Return a summary of the cluster's status, with the last failover's outage and data loss."""
+    return "\n".join([(after.get("headline") or [after["sentence"]])[0], *after.get("details", ())])
+
+
+overrule_option = click.option(
+    "--overrule-synchronous",
+    is_flag=True,
+    help="Promote a standby even if it may lack synchronously replicated commits. Needs --reason.",
+)
+
+
+def overrule_fields(reason: str | None) -> dict[str, Any]:
+    """Return the request fields for --overrule-synchronous, after warning about its effect."""
+    if reason is None or not reason.strip(". "):
+        fail(
+            "--overrule-synchronous needs a --reason that says why you accept the risk of losing"
+            " commits",
+            EXIT_USAGE,
+        )
+    click.echo(
+        "A standby may now be promoted even if it lacks synchronously replicated commits, so"
+        " acknowledged commits may be lost."
+    )
+    return {"overrule_synchronous": True, "reason": reason}

@@ -1,0 +1,156 @@
+"""`failoverd maintenance`: take a node or the whole cluster out of automatic care for a while."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from failoverd.cli.context import (
+    EXIT_USAGE,
+    Context,
+    fail,
+)
+from failoverd.cli.following import (
+    yes_option,
+)
+from failoverd.cli.operator_commands import switch_over, warn_of_unreplicated_data
+from failoverd.observability.documents import Status
+from failoverd.observability.headline import clock_time
+from failoverd.text import listed
+
+READY_S = 30.0
+"""How long `maintenance on` waits until the node can be stopped safely.
+
+A node can be stopped once commits no longer wait for it, and the primary's dead-man switch no
+longer relies on it.
+"""
+
+
+@click.command()
+@click.argument("on_or_off", type=click.Choice(["on", "off"]))
+@click.argument("node", required=False)
+@click.option(
+    "--for",
+    "duration",
+    default="1h",
+    show_default=True,
+    help="End the maintenance after this time.",
+)
+@click.option("--reason", default="", help="Reason to record in the log.")
+@click.option("--switchover", is_flag=True, help="If NODE is the primary, switch over first.")
+@yes_option
+@click.pass_obj
+def maintenance(
+    obj: Context, on_or_off: str, node: str | None, *, duration: str, reason: str, switchover: bool
+) -> None:
+    """Put NODE into maintenance before working on it: it is not promoted and raises no alerts.
+
+    Without NODE, failovers are suspended for the whole cluster, as with `failoverd pause`.
+    """
+    from failoverd.config.values import duration as in_seconds
+
+    status = obj.status()
+    if node is not None and node not in status["nodes"]:
+        fail(f"refused: unknown node {node!r}; the nodes are {listed(status['nodes'])}")
+    if on_or_off == "off":
+        _end_maintenance(obj, status, node)
+        return
+    try:
+        body = {"on": True, "for_s": in_seconds(duration), "reason": reason}
+    except ValueError as error:
+        fail(f"--for: {error}", EXIT_USAGE)
+    if node is not None and node == status["primary"]:
+        if switchover:
+            warn_of_unreplicated_data(obj)
+        if switchover or _wants_switchover(obj, status):
+            switch_over(obj, node)
+        else:
+            click.echo(f"{node} stays the primary. Writes will be unavailable while it is down.")
+            node = None
+    if node is None:
+        obj.act("maintenance", body)
+        _print_pause(obj.status())
+        return
+    obj.act("maintenance", {**body, "node": node})
+    _wait_until_it_may_stop(obj, node)
+
+
+def _wants_switchover(obj: Context, status: Status) -> bool:
+    """Ask the operator whether to switch over before the maintenance begins.
+
+    The question is asked only on a terminal, and only if a switchover is possible.
+    """
+    node, obstacles = status["primary"], status["switchover_obstacles"]
+    click.echo(f"{node} is the primary.")
+    if obstacles:
+        click.echo(f"A switchover is not possible: {obstacles[0]}.")
+        return False
+    if not sys.stdin.isatty():
+        click.echo("To switch over to another node first, pass --switchover.")
+        return False
+    if warn_of_unreplicated_data(obj):
+        return click.confirm("Switch over to another node first?", default=False)
+    return click.confirm("Switch over to another node first, without data loss?", default=True)
+
+
+def _print_pause(status: Status) -> None:
+    if status["paused_until"] is None:  # The pause has ended, or waits for a running failover.
+        click.echo(status["sentence"])
+        return
+    until = clock_time(status["paused_until"])
+    click.echo(f"Failovers of cluster {status['cluster']} are suspended until {until}.")
+    click.echo("To end the maintenance sooner: failoverd maintenance off")
+
+
+def _wait_until_it_may_stop(obj: Context, node: str) -> None:
+    """Wait until the node can be stopped safely. Exit with 1 if that needs an operator."""
+
+    def is_decided(status: Status) -> bool:
+        return not _reason_to_wait(status, node) or _commits_would_hang(status, node)
+
+    before = obj.status()
+    if not is_decided(before):
+        click.echo(f"Do not stop {node} yet: {_reason_to_wait(before, node)}. Waiting.")
+    after = before if is_decided(before) else obj.follow(is_decided, READY_S)
+    if _commits_would_hang(after, node):
+        fail(f"{node} is in maintenance, but do not stop it yet: {_reason_to_wait(after, node)}")
+    window = after["nodes"][node]["maintenance"]
+    if window is None:
+        fail(f"The maintenance of {node} has already ended.")
+    until = clock_time(window["until"])
+    click.echo(f"{node} may be stopped or rebooted now. Its maintenance ends at {until}.")
+    if after["nodes"][node]["up"]:
+        click.echo(
+            f"If a load balancer asks {node} itself for /replica, first run there:"
+            " touch /etc/failoverd-health/noloadbalance   # remove it afterwards"
+        )
+    click.echo(after["headline"][1])
+    click.echo(f"To end the maintenance sooner: failoverd maintenance off {node}")
+
+
+def _commits_would_hang(status: Status, node: str) -> bool:
+    """Return whether commits would hang if the node stopped. Older daemons do not report this."""
+    window = status["nodes"][node]["maintenance"]
+    return window is not None and window.get("commits_would_hang", False)
+
+
+def _reason_to_wait(status: Status, node: str) -> str:
+    window = status["nodes"][node]["maintenance"]
+    return str(window["wait"]) if window else ""
+
+
+def _end_maintenance(obj: Context, status: Status, node: str | None) -> None:
+    """End the maintenance of one node or, if `node` is None, of the whole cluster."""
+    named = [name for name, fields in status["nodes"].items() if fields["maintenance"]]
+    nodes = named if node is None else [node]
+    if status["paused_by"] is not None and node in (None, status["primary"]):
+        obj.confirm_resuming(status)
+        obj.act("maintenance", {"on": False})
+        nodes = [name for name in nodes if name != status["primary"]]
+    elif not nodes:
+        click.echo("No node is in maintenance.")
+    for name in nodes:
+        obj.act("maintenance", {"on": False, "node": name})
+    if status["paused_by"] is not None or nodes:
+        click.echo("\n".join(obj.status()["headline"]))

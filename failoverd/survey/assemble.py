@@ -1,0 +1,145 @@
+"""Combine the probe results and the cluster state into the input of the readiness checks."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.diagnosis.memory import backlog_bytes
+from failoverd.core.facts.cluster import NodeName, Now
+from failoverd.core.failover.power_off import why_not_power_off
+from failoverd.core.failover.preconditions import (
+    preview_failover,
+    trial_election,
+)
+from failoverd.core.policy import Policy
+from failoverd.core.readiness.recovery_time import Backlog, FailoverTiming, Objective, objectives
+from failoverd.core.readiness.survey import (
+    Survey,
+)
+from failoverd.core.reconcile.coverage import coverage
+from failoverd.core.reconcile.dead_man import lost_until_it_ends, why_not_armed, why_not_to_count_on
+from failoverd.core.reconcile.nodes import is_held_back, keeps_failing_to_rejoin, rejoins_by_itself
+from failoverd.core.reconcile.site_coverage import site_losses
+from failoverd.core.reporting.advice import command_by_hand, next_step
+from failoverd.core.reporting.synchronous import keeper_fix, keeper_report, way_to_release_commits
+from failoverd.core.state.jobs import Job
+from failoverd.core.state.machine import Machine
+from failoverd.survey.findings import (
+    ReadinessFindings,
+)
+
+
+def survey_of(
+    findings: ReadinessFindings, machine: Machine, now: Now, policy: Policy, timing: FailoverTiming
+) -> Survey:
+    """Build the input of the readiness checks from the probe results and the cluster state."""
+    if policy.dead_man is not None and findings.own.in_daemon:
+        timing = replace(timing, dead_man_off=why_not_to_count_on(machine, now, policy))
+    preview = preview_failover(machine, now, policy)
+    host_loss = coverage(machine, now, policy).host_loss
+    # Without a running daemon the dead-man switch is never armed, so the response to a lost host
+    # cannot be predicted.
+    is_predictable = findings.own.in_daemon or policy.dead_man is None
+    is_arming = _is_arming_pending(machine, now, policy)
+    survey = Survey(
+        at=now.wall,
+        view=machine.view,
+        memory=machine.memory,
+        policy=policy,
+        found=findings,
+        targets={
+            name: report
+            for name, report in machine.targets_seen.items()
+            # A probe from before the last verified redirect is out of date.
+            if name not in machine.targets or report.look.began_at > machine.targets[name].since
+        },
+        dead_man=None if policy.dead_man is None else why_not_armed(machine, now, policy),
+        dead_man_loss_bytes=lost_until_it_ends(machine, policy),
+        dead_man_pending=is_arming,
+        host_loss_gap=host_loss.why
+        if is_predictable and not preview.obstacles and not is_arming
+        else "",
+        site_losses=site_losses(machine, now, policy),
+        keeper=keeper_report(machine, policy),
+        keeper_fix=keeper_fix(machine, policy),
+        release_commits=way_to_release_commits(machine, policy),
+        fenced=frozenset(node for node in policy.nodes if _is_held_down(machine, node)),
+        rejoining=frozenset(n for n, job in machine.jobs.items() if job.job is Job.REJOINING),
+        rebuilding=frozenset(node for node, job in machine.jobs.items() if job.is_rebuilding),
+        failed_rebuilds={
+            node: result.sentence
+            for node, result in machine.rebuilds.items()
+            if node in machine.jobs and machine.jobs[node].said == result.sentence
+        },
+        failed_rejoins={
+            node: job.said
+            for node, job in machine.jobs.items()
+            if keeps_failing_to_rejoin(job, policy)
+        },
+        retried=frozenset(n for n in machine.jobs if rejoins_by_itself(machine, n, policy)),
+        held_back=frozenset(node for node, job in machine.jobs.items() if is_held_back(job)),
+        to_do=next_step(machine, policy),
+        by_hand=command_by_hand(machine, policy),
+        obstacles=preview.obstacles,
+        commands=preview.commands,
+        means=timing,
+    )
+    return replace(survey, objectives=objectives_now(machine, policy, timing))
+
+
+def _is_arming_pending(machine: Machine, now: Now, policy: Policy) -> bool:
+    """Return whether the dead-man switch is not armed yet but is about to be.
+
+    Either arming is in progress, or it waits only for the primary's start gate, the script that
+    prevents an unauthorized start, to be closed.
+    """
+    if policy.dead_man is None or machine.memory.primary is None:
+        return False
+    if not why_not_armed(machine, now, policy):
+        return False
+    gate = machine.gates.get(machine.primary_report.name)
+    is_closing = gate is not None and gate.closed and not gate.confirmed and not gate.attempt
+    return is_closing or not why_not_to_count_on(machine, now, policy)
+
+
+def _is_held_down(machine: Machine, node: NodeName) -> bool:
+    """Return whether failoverd is deliberately keeping the node out of service.
+
+    That applies to a fenced node. It also applies to the primary during a failover, if its host is
+    reachable.
+    """
+    report = machine.view.report(node)
+    begun = machine.in_procedure and node == machine.memory.primary and report.host.look.ok
+    # The host of a standby that has just rejoined may not have been probed since.
+    is_guarded = report.has_our_guard and (node in machine.jobs or not report.is_standby)
+    return machine.kept_out(node) or is_guarded or begun
+
+
+def objectives_now(
+    machine: Machine, policy: Policy, timing: FailoverTiming
+) -> tuple[Objective, ...]:
+    """Estimate the outage and data loss of a failover that started now.
+
+    Return the estimates together with the recovery objectives. They assume that the standby with
+    the most WAL is promoted.
+    """
+    backlogs = [
+        Backlog(
+            max(0, machine.memory.primary_lsn - server.received_lsn), backlog_bytes(server) or 0
+        )
+        for name in policy.nodes
+        if (server := machine.view.report(name).server) is not None
+        and server.in_recovery
+        and server.received_lsn is not None
+        and machine.memory.primary_lsn is not None
+        and not policy.nodes[name].never
+        and name not in machine.memory.maintenance
+    ]
+    least = min(backlogs, key=lambda backlog: backlog.missing_bytes, default=Backlog())
+    if machine.memory.primary is not None:
+        without_disk = trial_election(None, machine, policy, disk_is_lost=True)
+        if without_disk.candidate is None:
+            least = replace(least, why_disk_is_needed=without_disk.sentence)
+        elif policy.fences_without_host:
+            timing = replace(timing, power_off_refused=why_not_power_off(None, machine, policy))
+    return objectives(policy, timing, least)
