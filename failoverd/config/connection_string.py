@@ -1,4 +1,4 @@
-"""Parses an application's libpq connection string, in keyword or URI form.
+"""Validates an application's libpq connection string, in keyword or URI form.
 
 Error messages never quote the string, because it may contain a password. Source: PostgreSQL,
 "Connection Strings".
@@ -7,10 +7,10 @@ Error messages never quote the string, because it may contain a password. Source
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from urllib.parse import unquote
+
+from failoverd.config.conninfo import NotUnderstood, parse_conninfo
 
 SSL_MODES = ("disable", "allow", "prefer", "require", "verify-ca", "verify-full")
 DEFAULT_PORT, HIGHEST_PORT = 5432, 65535
@@ -28,9 +28,6 @@ _IGNORED = frozenset(
 )  # fmt: skip
 """The libpq parameters that are accepted but ignored, because they do not affect a login."""
 
-_PAIR = re.compile(r"\s*(\w+)\s*=\s*(?:'((?:[^'\\]|\\.)*)'|(?!')((?:[^\s\\]|\\.)*))\s*")
-_URI = re.compile(r"postgres(?:ql)?://(?:([^@/]*)@)?([^/?]*)(?:/([^?]*))?(?:\?(.*))?")
-_URI_HOST = re.compile(r"(?:\[([^\]]*)\]|([^:]*))(?::(.*))?")
 _HOST = re.compile(r"[A-Za-z0-9_:][A-Za-z0-9._:%-]*")
 
 
@@ -61,8 +58,13 @@ class ConnectionString:
 
 def parse_connection_string(text: str) -> ConnectionString:
     """Parse a connection string, or raise ConnectionStringError."""
-    uri = _URI.fullmatch(text)
-    values = dict(_keyword_pairs(text) if uri is None else _uri_pairs(uri))
+    try:
+        values = parse_conninfo(text)
+    except NotUnderstood:
+        raise ConnectionStringError(
+            "the value of `connection` is not a connection string",
+            "write host=NAME dbname=NAME user=NAME, or postgresql://USER@HOST/DATABASE",
+        ) from None
     if values.keys() & {"password", "passfile", "sslpassword"}:
         raise ConnectionStringError(
             "the connection string contains a password",
@@ -107,33 +109,6 @@ def parse_connection_string(text: str) -> ConnectionString:
         options=values.get("options", ""),
         skips_standbys=wanted != "any",
     )
-
-
-def _keyword_pairs(text: str) -> Iterator[tuple[str, str]]:
-    position = 0
-    while position < len(text):
-        pair = _PAIR.match(text, position)
-        if pair is None:
-            raise ConnectionStringError(
-                "the value of `connection` is not a connection string",
-                "write host=NAME dbname=NAME user=NAME, or postgresql://USER@HOST/DATABASE",
-            )
-        yield pair[1], re.sub(r"\\(.)", r"\1", pair[2] or pair[3] or "")
-        position = pair.end()
-
-
-def _uri_pairs(uri: re.Match[str]) -> Iterator[tuple[str, str]]:
-    user, has_password, _ = (uri[1] or "").partition(":")
-    if has_password:
-        yield "password", ""
-    hosts = [host for part in uri[2].split(",") if (host := _URI_HOST.fullmatch(part))]
-    yield "user", unquote(user)
-    yield "host", ",".join(unquote(host[1] or host[2] or "") for host in hosts)
-    yield "port", ",".join(host[3] or "" for host in hosts)
-    yield "dbname", unquote(uri[3] or "")
-    for parameter in filter(None, (uri[4] or "").split("&")):
-        name, _, value = parameter.partition("=")
-        yield unquote(name), unquote(value)
 
 
 def _endpoints(host_list: str, port_list: str) -> tuple[tuple[str, int], ...]:

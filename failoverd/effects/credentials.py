@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from failoverd.config.conninfo import parse_conninfo
 from failoverd.config.files import SecretMissing
 from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginTrial
-from failoverd.effects.conninfo import parse_conninfo, write_conninfo
+from failoverd.effects.conninfo import write_conninfo
 from failoverd.effects.context import Attempt, Node
 from failoverd.effects.logins import (
     LOGINS_S,

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from failoverd.config.conninfo import NotUnderstood, parse_conninfo
 from failoverd.core.state.effects import MaintainSlots
 from failoverd.core.state.results import SlotsMaintained
-from failoverd.effects.conninfo import NotUnderstood, parse_conninfo, write_conninfo
+from failoverd.effects.conninfo import write_conninfo
 from failoverd.effects.context import Attempt, EffectContext
 from failoverd.effects.repoint import CONNINFO, follow, own_setting
 from failoverd.text import listed

@@ -14,10 +14,11 @@ from __future__ import annotations
 import asyncio
 import base64
 
+from failoverd.config.conninfo import NotUnderstood
 from failoverd.core.facts.cluster import SLOT_NAME, NodeName, SavedSettings
 from failoverd.core.state.effects import Repoint
 from failoverd.core.state.results import WAL_GONE, Repointed
-from failoverd.effects.conninfo import NotUnderstood, conninfo_to
+from failoverd.effects.conninfo import conninfo_to
 from failoverd.effects.context import Attempt, EffectContext, Node, failure_text
 from failoverd.effects.credentials import try_credentials
 from failoverd.effects.freeze import settings_to_restore

@@ -12,6 +12,7 @@ from typing import Any
 import yaml
 from pydantic import ValidationError
 
+from failoverd.config.conninfo import NotUnderstood, parse_conninfo
 from failoverd.config.grants import NEWEST_MAJOR, OLDEST_MAJOR, has_password, verifier
 from failoverd.config.models import Cluster, Configuration, Node, Postgres
 from failoverd.config.policy import USUAL_PASSWORD_FILE, node_settings, with_installations
@@ -20,7 +21,6 @@ from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import Installation, NodeName
 from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE
 from failoverd.daemon.connections import installed_program
-from failoverd.effects.conninfo import NotUnderstood, parse_conninfo
 from failoverd.setup import steps
 from failoverd.setup.findings import Member, replicates_from
 from failoverd.setup.hosts import SetupError

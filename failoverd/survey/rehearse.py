@@ -10,6 +10,7 @@ import contextlib
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
+from failoverd.config.conninfo import parse_conninfo
 from failoverd.config.files import SecretMissing
 from failoverd.core.facts.cluster import Instant, NodeName
 from failoverd.core.readiness.rehearsal_results import (
@@ -20,7 +21,6 @@ from failoverd.core.readiness.rehearsal_results import (
     RoleFacts,
     WriteObstacle,
 )
-from failoverd.effects.conninfo import parse_conninfo
 from failoverd.effects.context import Node
 from failoverd.effects.logins import (
     LOGINS_S,

@@ -9,12 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from failoverd.effects.conninfo import (
-    NotUnderstood,
-    conninfo_to,
-    parse_conninfo,
-    write_conninfo,
-)
+from failoverd.config.conninfo import NotUnderstood, parse_conninfo
+from failoverd.effects.conninfo import conninfo_to, write_conninfo
 from tests.cluster.harness.servers import binaries_by_major
 
 TEXT = st.text().filter(lambda value: "\0" not in value)
