@@ -309,7 +309,7 @@ def _job_after(reply: Replied, job: NodeJob, now: Now) -> NodeJob | None:
             Job.REPOINTING | Job.DETACHED
         ), results.EffectFailed() as failed if failed.reason == results.WAL_GONE:
             said = failed.evidence.sentence
-            return NodeJob(Job.DIVERGED, job.epoch, said=said, is_stranded=job.is_stranded)
+            return NodeJob(Job.DIVERGED, job.epoch, detail=said, is_stranded=job.is_stranded)
         case (
             ((effects.Unguard() | effects.Unfence()), _, results.EffectFailed())
             # If the server was started again, its service must be kept down again too.
@@ -501,11 +501,11 @@ def _job_without_expired_timers(
         job = replace(job, keep_down_at=None)
     if not is_due(job.retry_at, now):
         return job
-    repointed = job.job is Job.REPOINTING and job.told
+    repointed = job.job is Job.REPOINTING and job.is_carried_out
     if repointed and diverged(machine.view.report(node), machine.memory):
         message = (
             f"{node} has WAL that the new primary lacks, so it cannot replicate from it. To bring"
             f" it back: failoverd rejoin {node}"
         )
-        return NodeJob(Job.DIVERGED, job.epoch, said=message)
+        return NodeJob(Job.DIVERGED, job.epoch, detail=message)
     return replace(job, retry_at=None)

@@ -20,7 +20,7 @@ from failoverd.core.facts.cluster import FROZEN_SLOT, DaemonReport, Epoch, Insta
 Term = NewType("Term", int)
 """The number of one daemon's period as the leader, or 0 if there is no leader election.
 
-Each new leader gets a higher term. The term cannot replace the failover number (epoch), because a
+Each new leader gets a higher term. The term cannot replace the epoch, because a
 recreated etcd counts from 1 again, which is below what the hosts have seen.
 """
 

@@ -454,7 +454,7 @@ class Clusters:
             document["end_to_end"] = end_to_end
         return {**document, "leadership": leadership_document(standing)}
 
-    def told(self) -> list[str]:
+    def status_lines(self) -> list[str]:
         """Return one status line per cluster, for display by `systemctl status`.
 
         If there are many clusters, those under normal monitoring are left out.

@@ -124,7 +124,7 @@ def _salvage_steps(
             "salvage",
             new,
             does,
-            f"failoverd's helper program on {old} finds the end of the WAL (wal_end) and sends the"
+            f"the host program on {old} finds the end of the WAL (wal_end) and sends the"
             " missing part (wal_send)",
         )
     is_copied = policy.salvages_slots and machine.memory.version < SYNCHRONIZES_SINCE
@@ -208,7 +208,7 @@ def _describe_fence_method(name: str, node: Node, incident: Incident) -> str:
         return f"the fencing method {name}, as configured in fencing.ladder"
     data = node.arguments.get("data_dir", "the data directory")
     return (
-        f"failoverd's helper program on {node.name}: stop mode={stop_mode(incident)}"
+        f"the host program on {node.name}: stop mode={stop_mode(incident)}"
         f" epoch={incident.epoch}. It writes standby.signal and"
         f" failoverd.guard in {data} to prevent a start as a primary. It may send SIGQUIT, then"
         " SIGKILL to the server's processes"

@@ -159,7 +159,7 @@ class Polling:
         watch = self._watches.get(name)
         return None if watch is None else watch.probe.held
 
-    def look_at_everyone(self) -> None:
+    def poll_all_nodes(self) -> None:
         for name in self._watches:
             self._hurry(name, Cause.NEW_PRIMARY)
 

@@ -216,7 +216,7 @@ class Service:
         while True:
             if microseconds and self._clusters.alive():
                 notify("WATCHDOG=1")
-            lines = self._clusters.told()
+            lines = self._clusters.status_lines()
             if self._stop_signals and self._clusters.in_procedure:
                 lines = [*lines, "finishing the failover before stopping"]
                 notify("EXTEND_TIMEOUT_USEC=30000000")

@@ -328,7 +328,7 @@ class Supervisor:
         self._journaled.lead(take_over_machine(newest, self.machine, clock.monotonic()))
         self._journaled.wake_at = clock.monotonic()
         self._effects.begin(group, self._journaled.resume(self.policy))
-        self._polling.look_at_everyone()
+        self._polling.poll_all_nodes()
 
     def _follow(self, shared: Machine | None) -> None:
         """Stop acting as the leader. Work in progress is cancelled before its next operation."""
@@ -421,7 +421,7 @@ class Supervisor:
         self.read_routing.stepped()
         self.end_to_end.stepped()
         if done and primary != self.machine.memory.primary:
-            self._polling.look_at_everyone()
+            self._polling.poll_all_nodes()
             self._target_probes.hasten()
         if done and was_starting and isinstance(self.machine.state, Watching):
             # The first probes may already show a failure, so do not wait for the next poll.

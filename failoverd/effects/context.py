@@ -179,7 +179,7 @@ class EffectContext:
     """A monotonic clock that keeps counting while failoverd's own host is suspended."""
     poll_timeout_s: float
     owner: str = ""
-    """The ID of this daemon. Hosts use it to tell apart daemons with the same failover number."""
+    """The ID of this daemon. Hosts use it to tell apart daemons with the same epoch."""
     clocks: dict[NodeName, HostClockReading] = field(default_factory=dict)
     """The latest clock reading of each host, updated by every reply that includes one."""
     wal: dict[NodeName, WalOnDisk] = field(default_factory=dict)
@@ -192,7 +192,7 @@ class EffectContext:
     renewals: Renewals = field(default_factory=Renewals)
     """The renewals of the dead-man switch that this process has sent."""
     frozen_at: dict[tuple[NodeName, Epoch], Instant] = field(default_factory=dict)
-    """When each detached standby confirmed that it was detached, by node and failover number.
+    """When each detached standby confirmed that it was detached, by node and epoch.
 
     The times are readings of `boottime`, the clock that keeps counting during a suspend.
     """
@@ -446,7 +446,7 @@ def failure_text(answer: HostAnswer) -> str:
         detail = f": {last_line}" if last_line and answer.outcome is Outcome.MISCONFIGURED else ""
         return f"the node's host did not respond ({answer.outcome.words}){detail}"
     return answer.field("reason") or (
-        f"failoverd's helper program on the host ended with exit status {answer.exit_status}"
+        f"the host program ended with exit status {answer.exit_status}"
     )
 
 

@@ -129,10 +129,7 @@ async def _rejoin_status(attempt: Attempt, effect: Rejoin) -> HostAnswer:
         if effect.attempt == 0 and not status.done:
             raise _failed(attempt, effect, failure_text(status), REBUILD_REFUSED)
         if status.done and "request" not in status.fields:
-            why = (
-                "failoverd's helper program on the node's host is too old. To update it: failoverd"
-                " setup"
-            )
+            why = "the host program is too old. To update it: failoverd setup"
             raise _failed(attempt, effect, why, REBUILD_REFUSED)
     return attempt.done(status, "no_answer")
 

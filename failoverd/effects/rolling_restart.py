@@ -88,10 +88,7 @@ def _lacking_changes(
 
 def parse_next_start(answer: HostAnswer) -> NextStart:
     if answer.exit_status == REFUSED_BY_HOST_PROGRAM:
-        return NextStart(
-            problem="failoverd's helper program on the node's host is out of date. To update it:"
-            " failoverd setup"
-        )
+        return NextStart(problem="the host program is out of date. To update it: failoverd setup")
     if not answer.done:
         return NextStart(problem=failure_text(answer))
     pairs = (word.partition(":") for word in answer.field("limits").split())

@@ -115,7 +115,7 @@ fill_staging() {
 	COPY_REQUEST=$FD_request
 	rm -f "$WORK/wal_command"
 	if [ -n "$FD_restore" ] && [ -z "$FD_copy_command" ]; then
-		REJOIN_NOTE="failoverd's helper program on the node's host has no restore command; to update it, run failoverd setup"
+		REJOIN_NOTE="the host program has no restore command; to update it, run failoverd setup"
 	elif [ -n "$FD_restore" ]; then
 		restore_backup && return 0
 		REJOIN_NOTE="the restored backup was not used: $(first_line "$PROBLEM")"

@@ -60,7 +60,7 @@ plan_volumes() {
 	done
 	unset IFS
 	[ "$described" = "$FD_tablespaces" ] ||
-		rejoin_failed "the host of $FD_source did not report where its tablespaces are. To update failoverd's helper program there: failoverd setup"
+		rejoin_failed "the host of $FD_source did not report where its tablespaces are. To update the host program there: failoverd setup"
 	{ printf '%s\n' "$VOLUMES" >"$WORK/volumes" && sync "$WORK/volumes" && load_volumes; } || rejoin_failed "cannot write to $WORK"
 }
 

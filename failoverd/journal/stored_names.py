@@ -33,6 +33,7 @@ FIELDS: Mapping[str, Mapping[str, str]] = {
         "split_brain": "split",
         "manages_sync_standbys": "managed",
     },
+    "NodeJob": {"detail": "said"},
     "NodeReport": {"our_fault": "ours"},
 }
 """Renamed fields, as `"ClassInCode": {"name_in_code": "stored_name"}`."""

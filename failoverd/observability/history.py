@@ -35,7 +35,7 @@ class IncidentReader:
     def __init__(self, journal: JournalReader) -> None:
         self._reader = journal
 
-    def told(self, cluster: str, number: Number) -> Told:
+    def records_of(self, cluster: str, number: Number) -> Told:
         """Return the records of one incident, or nothing if it does not exist."""
         if isinstance(number, int):
             return self._reader.entries(cluster, number)
@@ -45,7 +45,7 @@ class IncidentReader:
     def listed(self, cluster: str) -> list[IncidentWithTimeline]:
         """Return all incidents of the cluster, newest first."""
         begun = [
-            report.line(cluster, epoch, self.told(cluster, epoch))
+            report.line(cluster, epoch, self.records_of(cluster, epoch))
             for epoch in self._reader.incidents(cluster)
         ]
         suspicions = [
@@ -57,7 +57,7 @@ class IncidentReader:
         )
 
     def document(self, cluster: str, number: Number) -> dict[str, Any] | None:
-        records = self.told(cluster, number)
+        records = self.records_of(cluster, number)
         return report.document(cluster, number, records) if records else None
 
     def text(self, cluster: str, number: Number, form: str) -> str | None:
@@ -65,7 +65,7 @@ class IncidentReader:
 
         The formats are `markdown`, `full` (Markdown with all the evidence) and `svg`.
         """
-        records = self.told(cluster, number)
+        records = self.records_of(cluster, number)
         if not records:
             return None
         if form == "svg":
@@ -116,7 +116,7 @@ class Incidents(IncidentReader):
     def latest(self, cluster: str) -> IncidentSummary | None:
         """Read the last failover or switchover from the journal. Return None if there is none."""
         for epoch in self._journal.incidents(cluster, 1):
-            self._latest[cluster] = summary(cluster, epoch, self.told(cluster, epoch))
+            self._latest[cluster] = summary(cluster, epoch, self.records_of(cluster, epoch))
         return self.latest_known(cluster)
 
     def latest_known(self, cluster: str) -> IncidentSummary | None:
@@ -196,7 +196,7 @@ class Incidents(IncidentReader):
                 if not doubts:
                     return
                 number = f"s{doubts[-1].number}"
-            records = self.told(cluster, number)
+            records = self.records_of(cluster, number)
             if isinstance(number, int) and (number,) == self._journal.incidents(cluster, 1):
                 self._latest[cluster] = summary(cluster, number, records)
             file = report.write(directory, cluster, number, records)

@@ -39,7 +39,7 @@ from failoverd.core.reporting.advice import (
 from failoverd.core.reporting.recovery import Hold, hold_of, hold_text
 from failoverd.core.reporting.sentences import primary_message, state_sentence
 from failoverd.core.routing.health import is_synchronous
-from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.jobs import NodeJob
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import Blocked, Suspect, Watching, name_of
@@ -414,7 +414,7 @@ def _node(
         "other_manager": machine.memory.other_managers.get(name, ""),
         "job": str(job.job) if job is not None else "ok",
         "being_replaced": machine.incident is not None and name == machine.memory.primary,
-        "job_detail": job.said if job is not None else "",
+        "job_detail": job.detail if job is not None else "",
         "way_back": way_back(machine, name, policy),
         "rejoin_in_s": _rejoin_in_s(job, machine, now),
         "progress": _progress(job),
@@ -423,7 +423,7 @@ def _node(
         "maintenance": _maintenance(name, machine, policy),
         "restart": _restart(name, machine, policy),
         "start_gate": _start_gate(name, machine),
-        "fence_confirmed": job is not None and job.job is Job.OWED_GUARD and job.told,
+        "fence_confirmed": job is not None and job.is_confirmed_off,
         "held_by": None if hold is None else str(hold),
         "last_error": _last_error(report),
         "stopped_by_dead_man": _is_stopped_by_switch(report),

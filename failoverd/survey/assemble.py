@@ -69,10 +69,10 @@ def survey_of(
         failed_rebuilds={
             node: result.sentence
             for node, result in machine.rebuilds.items()
-            if node in machine.jobs and machine.jobs[node].said == result.sentence
+            if node in machine.jobs and machine.jobs[node].detail == result.sentence
         },
         failed_rejoins={
-            node: job.said
+            node: job.detail
             for node, job in machine.jobs.items()
             if keeps_failing_to_rejoin(job, policy)
         },

@@ -195,7 +195,7 @@ def in_order(node: Node) -> str | None:
         job = m.jobs[name].job if name in m.jobs else None
         if world[name].process != UP and job is Job.OWED_THAW:
             # It was stopped after a failed promotion. It stays down, which must be reported.
-            if name not in m.jobs[name].said:
+            if name not in m.jobs[name].detail:
                 return f"{name} is down, and nobody is told why"
             continue
         if world[name].frozen:

@@ -424,7 +424,7 @@ def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Po
     if report.writable:
         return f"{node} accepts writes. Stop it first: failoverd fence {node}"
     if job is not None and job.job is Job.REJOINING:
-        return f"{node} is already rejoining ({job.said or 'just started'})"
+        return f"{node} is already rejoining ({job.detail or 'just started'})"
     if report.lacks_data_directory:
         return missing_data_text(report)
     if job is not None and job.job in (Job.OWED_FENCE, Job.OWED_GUARD):
@@ -731,7 +731,7 @@ def _accept(machine: Machine, command: events.OperatorAccepts, *_: object) -> Ap
 
 def _rejoin(machine: Machine, command: events.OperatorRejoins, *_: object) -> Applied:
     job = NodeJob(
-        Job.REJOINING, machine.epoch, said=f"{command.by} requested the rejoin of {command.node}"
+        Job.REJOINING, machine.epoch, detail=f"{command.by} requested the rejoin of {command.node}"
     )
     return machine.with_job(command.node, job), machine.state
 

@@ -153,7 +153,9 @@ def request_rebuild(
     machine = with_result(with_epoch(machine), node, interrupted)
     said = f"{node} is being copied: preparing"
     is_stranded = node in machine.jobs and machine.jobs[node].is_stranded
-    job = NodeJob(Job.REJOINING, machine.epoch, said=said, rebuild=request, is_stranded=is_stranded)
+    job = NodeJob(
+        Job.REJOINING, machine.epoch, detail=said, rebuild=request, is_stranded=is_stranded
+    )
     return machine.with_job(node, job)
 
 

@@ -381,7 +381,7 @@ class HostFacts:
     guard: Guard
     guard_epoch: Epoch | None
     epoch: Epoch
-    """The highest failover number (epoch) that this host has seen, or 0 if it has seen none."""
+    """The highest epoch that this host has seen, or 0 if it has seen none."""
     recovering: str = ""
     """The WAL file that the startup process is reading, if the server is in recovery."""
     dead_man: str = ""

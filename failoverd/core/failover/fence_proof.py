@@ -279,7 +279,7 @@ def ended_by_others(
 def promoted_despite_failed_fence(fencing: Fencing, machine: Machine, since: Instant) -> bool:
     """Return whether our chosen standby was promoted, but another daemon has taken over since.
 
-    The old primary's host has then seen a higher failover number (epoch), and refuses our fencing
+    The old primary's host has then seen a higher epoch, and refuses our fencing
     action. Our failover cannot continue, so the promotion is handled as if someone else had made
     it.
 

@@ -265,14 +265,13 @@ def unit_restart(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
 def host_program(_: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The copy of failoverd's program that is installed on the host, if any, is up to date."""
     if not host.program_outdated:
-        return passes("failoverd's helper program on the node's host is from this release")
+        return passes("the host program is from this release")
     name = shell_word(node)
     return warns(
-        "failoverd's helper program on the node's host is from another release: it works, but may"
-        " lack newer features",
+        "the host program is from another release: it works, but may lack newer features",
         here(
             "failoverd setup",
-            f"this updates the helper program; to print it instead: failoverd host-program {name}",
+            f"this updates the host program; to print it instead: failoverd host-program {name}",
         ),
     )
 
@@ -547,11 +546,11 @@ def ssh_login(survey: Survey, node: NodeName) -> Check | None:
         name = shell_word(node)
         reason = f" ({look.detail})" if look.detail else ""
         return fails(
-            f"failoverd's helper program on the node's host did not accept the request{reason}: it"
+            f"the host program did not accept the request{reason}: it"
             " may have been generated for another server or other settings",
             here(
                 "failoverd setup",
-                "this reinstalls the helper program; to print it instead: failoverd host-program"
+                "this reinstalls the host program; to print it instead: failoverd host-program"
                 f" {name}",
             ),
         )

@@ -49,7 +49,7 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
     )
     if gate == GateStatus():
         return warns(
-            "failoverd's helper program on the node's host is too old to restart the server or to"
+            "the host program is too old to restart the server or to"
             f" keep it from starting: {_RISK}",
             install,
         )

@@ -55,10 +55,7 @@ def rehearsal_of(survey: Survey, node: NodeName) -> NodeRehearsal | Check:
     return rehearsal or unfinished("the node's host did not finish this test in time")
 
 
-TOO_OLD = not_known(
-    "failoverd's helper program on the node's host is too old for this test; failoverd setup"
-    " updates it"
-)
+TOO_OLD = not_known("the host program is too old for this test; failoverd setup updates it")
 
 
 def settings_writable(survey: Survey, node: NodeName) -> Check | None:

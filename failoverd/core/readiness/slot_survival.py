@@ -207,7 +207,7 @@ def _fix(obstacle: Obstacle, slot: Slot, node: NodeName, primary: NodeName) -> F
         Obstacle.NO_PLUGIN: here(f"install that plugin on {node}", "then run: failoverd check"),
         Obstacle.NO_RESTART: here("failoverd check", f"see the check server_start of {node}"),
         Obstacle.NO_ROOM: here(f"failoverd diff {shell_word(node)}", "then raise that setting"),
-        Obstacle.OLD_PROGRAM: here("failoverd setup", "this updates the helper program"),
+        Obstacle.OLD_PROGRAM: here("failoverd setup", "this updates the host program"),
     }[obstacle]
 
 

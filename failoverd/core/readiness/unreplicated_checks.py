@@ -21,9 +21,7 @@ def unreplicated_data(survey: Survey, node: NodeName) -> Check | None:
     if host is None:
         return not_known("the node's host did not respond over SSH")
     if host.inventory is None:
-        return not_known(
-            "failoverd's helper program on the node's host did not inspect the databases"
-        )
+        return not_known("the host program did not inspect the databases")
     candidates = (name for name in survey.standbys if not survey.policy.nodes[name].never)
     standbys = list(filter(None, map(survey.view.server, candidates)))
     memory, inventory = survey.memory, host.inventory

@@ -617,7 +617,7 @@ def _request_arming(
 ) -> Machine:
     """Request that the dead-man switch be armed on the primary's host.
 
-    The request carries the current failover number (epoch), or a new one if there is none yet.
+    The request carries the current epoch, or a new one if there is none yet.
     """
     assert machine.memory.primary is not None
     epoch = machine.epoch or machine.next_epoch

@@ -84,7 +84,7 @@ def _effect_for_job(job: NodeJob, node: NodeName, machine: Machine) -> effects.E
             return effects.Fence(node, effects.StopMode.FAST, machine.epoch, job.attempt)
         case Job.QUARANTINED if _takes_writes_again(machine, node):
             return effects.Fence(node, effects.StopMode.FAST, machine.epoch, job.attempt)
-        case Job.QUARANTINED if not job.told and job.keep_down_at is None:
+        case Job.QUARANTINED if not job.is_carried_out and job.keep_down_at is None:
             return effects.KeepDown(node, machine.epoch, job.attempt)
         case _:
             return None
@@ -403,7 +403,7 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
         writes = machine.view.report(node).writable and node != machine.memory.primary
         if job.job is Job.REJOINING and writes:
             message = f"{node} was started as a primary while it was rejoining"
-            fenced = NodeJob(Job.QUARANTINED, job.epoch, said=message)
+            fenced = NodeJob(Job.QUARANTINED, job.epoch, detail=message)
             machine = machine.with_job(node, after_failed_rejoin(fenced, job.failures + 1))
     if not machine.jobs or not _is_calm(machine):
         return machine
@@ -460,7 +460,7 @@ def _may_skip_delay(machine: Machine, node: NodeName, policy: Policy) -> bool:
         other.job is Job.EQUIPPING for other in machine.jobs.values()
     )
     # A KeepDown action that is still in progress would stop the rejoined server.
-    is_kept_down = job.told or not policy.nodes[node].has_service
+    is_kept_down = job.is_carried_out or not policy.nodes[node].has_service
     return has_no_commit and is_kept_down and not is_disk_needed
 
 

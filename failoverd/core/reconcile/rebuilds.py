@@ -34,7 +34,7 @@ def record_rejoin(
         or _request_number(job.rebuild) != _request_number(effect.rebuild)
     ):
         return machine
-    polled = replace(job, attempt=job.attempt + 1, said=result.evidence.sentence, progress=None)
+    polled = replace(job, attempt=job.attempt + 1, detail=result.evidence.sentence, progress=None)
     match result:
         case results.Rejoining(begun=begun, progress=progress):
             retry_at = in_seconds(now, _poll_s(progress))
@@ -45,7 +45,7 @@ def record_rejoin(
             forked = {name: why for name, why in machine.memory.forked.items() if name != node}
             machine = replace(machine, memory=replace(machine.memory, forked=forked))
             if job.rebuild is not None:
-                machine = with_result(machine, node, RebuildResult(True, polled.said))
+                machine = with_result(machine, node, RebuildResult(True, polled.detail))
             return machine.without_freeze(node).without_job(node)
         case results.EffectFailed(
             reason=results.REJOIN_FAILED | results.REBUILD_REFUSED | results.ONLY_COPY
@@ -75,7 +75,7 @@ def _after_failure(
     A running standby is not marked if its copy was refused before it changed anything.
     """
     if job.rebuild is not None or failure.damaged is not None:
-        machine = with_result(machine, node, RebuildResult(False, job.said, failure.damaged))
+        machine = with_result(machine, node, RebuildResult(False, job.detail, failure.damaged))
     report = machine.view.report(node)
     is_intact = failure.reason == results.REBUILD_REFUSED and not report.has_our_guard
     if is_intact and report.is_standby and job.rebuild is not None:
@@ -85,7 +85,7 @@ def _after_failure(
     is_harmless = (job.rebuild is not None or job.is_stranded) and not report.has_our_guard
     kind = Job.DIVERGED if is_intact and job.is_stranded else Job.QUARANTINED
     left_out = NodeJob(
-        kind, machine.epoch, told=is_harmless, said=job.said, is_stranded=job.is_stranded
+        kind, machine.epoch, told=is_harmless, detail=job.detail, is_stranded=job.is_stranded
     )
     if failure.reason == results.ONLY_COPY:
         return machine.with_job(node, replace(left_out, failures=TRIES))

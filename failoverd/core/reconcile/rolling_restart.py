@@ -253,7 +253,7 @@ def _node_problem(machine: Machine, plan: RollingRestart) -> str:
         return ""
     if job is not None:
         failed = job.job in LEFT_OUT
-        return (job.said or f"{node} has not rejoined as a standby") if failed else ""
+        return (job.detail or f"{node} has not rejoined as a standby") if failed else ""
     facts = down_facts(machine, node) if _is_probed(machine, plan, node) else None
     return "" if facts is None else f"{node} stopped again after its restart{facts.log_quote}"
 

@@ -60,7 +60,7 @@ class Fence:
 
 @dataclass(frozen=True, slots=True)
 class OnNode:
-    """Base class for actions whose only parameters are a node and a failover number (epoch)."""
+    """Base class for actions whose only parameters are a node and an epoch."""
 
     node: NodeName
     epoch: Epoch

@@ -168,11 +168,7 @@ class NodeJob:
     attempt: int = 0
     retry_at: Instant | None = None
     told: bool = False
-    """Whether the job's action has been carried out, and only its result remains to be observed.
-
-    For a fenced node that still needs a standby.signal (`OWED_GUARD`), it means instead that an
-    operator has confirmed that the node is off and will stay off.
-    """
+    """The stored value behind `is_carried_out` and `is_confirmed_off`."""
     keep_down_at: Instant | None = None
     """When to retry a failed attempt to keep the node's service stopped."""
     timeline: Timeline = Timeline(0)
@@ -183,7 +179,7 @@ class NodeJob:
     """The number of failed rejoin attempts."""
     rejoin_at: Instant | None = None
     """When the node rejoins automatically."""
-    said: str = ""
+    detail: str = ""
     """A message for operators with the progress of this work, or the reason why it failed."""
     rebuild: RebuildRequest | None = None
     """The operator's request, if this rejoin must replace the node's data with a full copy."""
@@ -200,6 +196,16 @@ class NodeJob:
     It is not if the node may have the only copy of some data, which older releases record in the
     same way as failed attempts.
     """
+
+    @property
+    def is_carried_out(self) -> bool:
+        """Return whether the job's action is done, and only its result remains to be observed."""
+        return self.told and self.job is not Job.OWED_GUARD
+
+    @property
+    def is_confirmed_off(self) -> bool:
+        """Return whether an operator has confirmed that the node is off and will stay off."""
+        return self.told and self.job is Job.OWED_GUARD
 
     @property
     def is_rebuilding(self) -> bool:

@@ -609,7 +609,9 @@ def _after_promotion(
     jobs = {n: j for n, j in machine.jobs.items() if n != primary}
     for standby in machine.saved:
         if standby != primary and not machine.kept_out(standby):
-            jobs[standby] = NodeJob(Job.REPOINTING, machine.epoch, said=_why_down(machine, standby))
+            jobs[standby] = NodeJob(
+                Job.REPOINTING, machine.epoch, detail=_why_down(machine, standby)
+            )
     if old is not None:
         old_job = job_after_proof(proof)
         jobs[old] = NodeJob(old_job, machine.epoch)
@@ -681,7 +683,7 @@ def _explain_stopped_candidates(machine: Machine) -> Machine:
     """Record why a standby is down if it was stopped after a failed promotion."""
     for node in () if machine.incident is None else machine.incident.given_up:
         if node in machine.saved and node not in machine.jobs:
-            job = NodeJob(Job.OWED_THAW, machine.epoch, said=_why_down(machine, node))
+            job = NodeJob(Job.OWED_THAW, machine.epoch, detail=_why_down(machine, node))
             machine = machine.with_job(node, job)
     return machine
 
@@ -794,7 +796,7 @@ def seen_since(view: ClusterView, instant: Instant) -> ClusterView:
 
 
 def with_epoch(machine: Machine) -> Machine:
-    """Set a failover number (epoch) if the journal has none yet but a host has seen one.
+    """Set an epoch if the journal has none yet but a host has seen one.
 
     The new number is higher than any that the hosts have seen, because a host refuses actions that
     carry a lower number than its own.

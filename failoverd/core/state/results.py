@@ -251,7 +251,7 @@ NOT_STARTED = "not_started"
 """The failure reason when a start was attempted and the server did not come up."""
 
 STALE_EPOCH = "stale_epoch"
-"""Failure code: a host refused a fence because it has seen a higher failover number.
+"""Failure code: a host refused a fence because it has seen a higher epoch.
 
 Another daemon, or a later failover, has acted on that host.
 """

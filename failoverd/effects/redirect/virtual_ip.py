@@ -28,7 +28,7 @@ def _failure_text(answer: HostAnswer) -> str:
     if answer.outcome is not Outcome.OK:
         return f"the node's host did not respond ({answer.outcome.words})"
     return answer.field("reason") or (
-        f"failoverd's helper program on the host ended with exit status {answer.exit_status}"
+        f"the host program ended with exit status {answer.exit_status}"
     )
 
 

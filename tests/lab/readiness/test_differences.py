@@ -127,7 +127,7 @@ def test_older_host_program_still_allows_comparing_the_running_settings(lab):
     (note,) = [line for line in output.splitlines() if "not compared: " in line]
     assert note.startswith("note  main/pg2: ")
     assert "pg_hba.conf" in note
-    assert "(on pg2, failoverd's helper program on the host is too old" in note
+    assert "(on pg2, the host program is too old" in note
 
     file.write_text(lab.monitor.failoverd("host-program", "pg2").stdout)
     assert "not compared" not in failoverd(lab, "diff").stdout

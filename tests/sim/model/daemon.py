@@ -284,7 +284,7 @@ class Daemon:
         if not done and self.world.keeper is not None:
             self.world.keeper.obey(keeper_order(self.machine))
         if done and primary != self.machine.memory.primary:
-            life.rounds.look_at_everyone()
+            life.rounds.poll_all_nodes()
             life.looks.hasten()
         if done:
             life.rounds.hasten()

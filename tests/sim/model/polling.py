@@ -105,7 +105,7 @@ class Poller:
             if name != self.d.machine.memory.primary:
                 self._hurry(name, Cause.DOUBT)
 
-    def look_at_everyone(self) -> None:
+    def poll_all_nodes(self) -> None:
         for name in self.d.world.hosts:
             self._hurry(name, Cause.NEW_PRIMARY)
 

@@ -29,7 +29,7 @@ async def polled(monkeypatch, together_s):
         report = seen(name, at)
         rounds[name].put_nowait(report)
         if any(earlier.name == name for earlier in reports):
-            poller.look_at_everyone()
+            poller.poll_all_nodes()
         await until(lambda: report in reports, f"the round of {name} is over")
         return report
 

@@ -197,7 +197,7 @@ def test_block_needs_no_operator_while_the_missing_standby_is_being_restarted():
 
 def test_old_primary_with_the_only_copy_needs_an_operator():
     cluster = pair().sees(healthy(), dead())
-    held = NodeJob(Job.QUARANTINED, 1, failures=TRIES, said="pg2 is kept stopped")
+    held = NodeJob(Job.QUARANTINED, 1, failures=TRIES, detail="pg2 is kept stopped")
     cluster.machine = cluster.machine.with_job(PG2, held)
     assert cluster.status()["headline"][0].startswith("Needs you: pg2 will not rejoin by itself.")
 

@@ -243,8 +243,8 @@ def test_only_candidate_dying_restarts_old_primary():
     while isinstance(daemon.state, Blocked):
         daemon.sees(healthy(), dead(), after=31)
     assert isinstance(daemon.state, Watching)
-    assert "was stopped because its promotion failed" in daemon.machine.jobs[PG2].said
-    assert "failoverd rejoin pg2" in daemon.machine.jobs[PG2].said
+    assert "was stopped because its promotion failed" in daemon.machine.jobs[PG2].detail
+    assert "failoverd rejoin pg2" in daemon.machine.jobs[PG2].detail
     daemon.sees(healthy(), cut_off(), after=11).answered(Thaw, Thawed(WORDS))
     assert PG2 not in daemon.machine.jobs
 
@@ -254,7 +254,7 @@ def test_retired_candidate_gets_rejoin_advice_after_another_is_promoted():
     daemon.answered(Salvage, NOTHING).answered(Promote, Promoted(WORDS))
     daemon.answered(Confirm, CONFIRMED)
     assert daemon.machine.memory.primary == PG3
-    assert "failoverd rejoin pg2" in daemon.machine.jobs[PG2].said
+    assert "failoverd rejoin pg2" in daemon.machine.jobs[PG2].detail
 
 
 def test_promoted_candidate_that_is_down_must_be_started():

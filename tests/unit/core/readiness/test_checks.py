@@ -376,7 +376,7 @@ BROKEN = [
      "1 bytes",
      "enlarge"),
     ("host_program", of_host(PG1, program_outdated=True), WARN, "from another release",
-     "failoverd setup   # this updates the helper program; to print it instead: failoverd"
+     "failoverd setup   # this updates the host program; to print it instead: failoverd"
      " host-program pg1"),
     ("reload", finds(own=DaemonHostReadiness(not_in_force="/c was changed")), WARN, "was changed",
      "failoverd reload"),

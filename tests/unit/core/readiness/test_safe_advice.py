@@ -155,7 +155,7 @@ def test_resume_asks_only_in_a_terminal_before_a_failover(
 
 def test_check_reports_a_rejoin_that_was_given_up():
     daemon = watching(replace(PAIR, can_rejoin=True)).sees(healthy(), dead())
-    job = NodeJob(Job.QUARANTINED, daemon.machine.epoch, failures=TRIES, said="the disk is full")
+    job = NodeJob(Job.QUARANTINED, daemon.machine.epoch, failures=TRIES, detail="the disk is full")
     daemon.machine = daemon.machine.with_job(PG2, job)
     (check,) = (check for check in checks_of(daemon) if (check.name, check.node) == ("sql", PG2))
     assert "stopped trying: the disk is full" in check.sentence

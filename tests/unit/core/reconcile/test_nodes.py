@@ -148,7 +148,7 @@ def test_standby_missing_wal_is_marked_diverged_with_reason():
     daemon.answered(Repoint, EffectFailed(WAL_GONE, evidence))
     job = daemon.machine.jobs[PG3]
     assert job.job is Job.DIVERGED
-    assert job.said == evidence.sentence
+    assert job.detail == evidence.sentence
     daemon.sees(gone(), NEW_PRIMARY, cut_off(), after=13)
     assert not daemon.asked(Repoint)
 

@@ -194,7 +194,7 @@ def test_rejoin_waits_for_reachable_host_and_healthy_primary():
 def test_rejoin_progress_is_shown_and_polled_every_second():
     daemon = quarantined().sees(healthy(), dead(), after=61)
     daemon.answered(Rejoin, Rejoining(True, Evidence("it is being rewound")))
-    assert daemon.machine.jobs[PG2].said == "it is being rewound"
+    assert daemon.machine.jobs[PG2].detail == "it is being rewound"
     assert daemon.asked(Rejoin) == []
     daemon.wakes(1.1)
     assert daemon.asked(Rejoin)[0].begun
@@ -214,7 +214,7 @@ def test_failed_rejoin_stays_quarantined_and_is_retried_ever_more_slowly(delay_s
     for _ in expected:
         daemon.sees(healthy(), dead(), after=20_000).answered(Rejoin, BROKEN)
         job = daemon.sees(healthy(), dead()).machine.jobs[PG2]
-        assert (job.job, job.said) == (Job.QUARANTINED, "pg_rewind failed half way")
+        assert (job.job, job.detail) == (Job.QUARANTINED, "pg_rewind failed half way")
         waits.append(round(job.rejoin_at - daemon.machine.view.report(PG2).began_at))
     assert waits == expected
 
