@@ -245,7 +245,7 @@ def _choose(host: Found, data_dir: str | None, port: int | None, clusters: set[s
     if server.trouble:
         raise SetupError(
             f"the server on {host.target} ({server.data_dir}) cannot be set up automatically:"
-            f" {server.trouble}. Configure it by hand (docs/install.md)"
+            f" {server.trouble}. Configure it by hand (docs/manual-setup.md)"
         )
     return server
 

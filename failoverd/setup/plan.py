@@ -150,7 +150,7 @@ def refuse(members: Sequence[Member], has_made: Callable[[str, str], bool]) -> N
             raise SetupError(
                 f"{member.host.program} on {member.name} is already set up for another server"
                 f" ({member.host.watched}). Setup handles only one server per host, so set up this"
-                " one by hand: docs/install.md"
+                " one by hand: docs/manual-setup.md"
             )
         if not member.host.machine.seen_from:
             raise SetupError(

@@ -141,7 +141,7 @@ class Survey:
                     "cannot tell which node is the primary, and so whose start gate to open."
                     f" Running as a primary: {listed(writable, 'none')}. Nothing was removed."
                     f"{''.join(problems)}\nStart the primary, stop any other, then try again."
-                    " If its start is held, see docs/start-gate.md."
+                    " If its start is held, see docs/dead-man.md."
                 )
 
     def is_gate_still_closed(self, target: str) -> bool:

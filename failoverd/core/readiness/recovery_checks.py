@@ -45,7 +45,7 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
         return passes("the unit or script that starts PostgreSQL runs the start gate")
     install = here(
         INSTALL_GATE,
-        "this asks for confirmation; see docs/start-gate.md for drawbacks and manual installation",
+        "this asks for confirmation; see docs/dead-man.md for the costs",
     )
     if gate == GateStatus():
         return warns(
