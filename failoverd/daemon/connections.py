@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 
 from failoverd import clock
 from failoverd.clock import monotonic
-from failoverd.config import models as section
+from failoverd.config import redirect_section as section
 from failoverd.config.models import Cluster, Limits
 from failoverd.config.models import Node as NodeSettings
 from failoverd.config.policy import ladder_of, merge_sections, node_settings, password

@@ -119,7 +119,7 @@ async def _missing_data(
     # On another timeline, the same WAL position does not mean the same pages.
     server = machine.view.server(standby.name)
     if server is None or not server.in_recovery or server.timeline != machine.memory.timeline:
-        return f"{standby.name} does not follow the primary's timeline"
+        return f"{standby.name} is not known to be on the primary's timeline"
     try:
         return await missing_on_either(primary, standby, DATA_S)
     except NotCompared as error:

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from failoverd.config import models as section
+from failoverd.config import redirect_section as section
 from failoverd.core.facts.cluster import Epoch, NodeName
 from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.events import Replied

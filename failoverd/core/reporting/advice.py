@@ -28,7 +28,7 @@ from failoverd.core.facts.cluster import NodeName
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.preconditions import FailoverPreview, trial_election
 from failoverd.core.policy import Choice, Mode, Policy, RejoinChoice
-from failoverd.core.reconcile.nodes import LEFT_OUT, rejoins_by_itself
+from failoverd.core.reconcile.nodes import LEFT_OUT, is_held_back, rejoins_by_itself
 from failoverd.core.reconcile.split_brain import split_brain_text, stale_writers
 from failoverd.core.state import events
 from failoverd.core.state.jobs import RECORDED, Job
@@ -195,6 +195,9 @@ def way_back(machine: Machine, node: NodeName, policy: Policy) -> str:
     elif not rejoins_by_itself(machine, node, policy):
         if job.is_stranded:
             lines.append(f"To copy it again: failoverd rebuild {name}")
+        elif policy.rejoin is not RejoinChoice.AUTO and policy.can_rejoin and not is_held_back(job):
+            lines += [f"{commits.sentence}, which a rejoin discards."] if commits else []
+            lines.append(f"{node} waits for your command: failoverd rejoin {name}")
     elif commits and not job.failures:
         lines.append(
             f"{commits.sentence}. To put off its rewind and inspect that data (docs/recovery.md):"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 
-from failoverd.config import models as section
+from failoverd.config import redirect_section as section
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.state.effects import Redirect
 from failoverd.core.state.jobs import TargetReport

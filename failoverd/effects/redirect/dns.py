@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Mapping
 from dataclasses import dataclass
 from typing import TypeVar
 
-from failoverd.config import models as section
+from failoverd.config import redirect_section as section
 from failoverd.core.facts.addresses import canonical_address
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.state.effects import Redirect

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from failoverd.config import models as section
+from failoverd.config import redirect_section as section
 from failoverd.core.facts.addresses import same_address
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.state.effects import Redirect

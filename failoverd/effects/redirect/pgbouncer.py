@@ -13,7 +13,7 @@ import functools
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from failoverd.config import models as section
+from failoverd.config import redirect_section as section
 from failoverd.config.files import reveal
 from failoverd.core.facts.addresses import canonical_address
 from failoverd.core.facts.cluster import NodeName, Outcome

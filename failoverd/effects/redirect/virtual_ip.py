@@ -12,7 +12,7 @@ import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from failoverd.config import models as section
+from failoverd.config import redirect_section as section
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.state.effects import Redirect
 from failoverd.core.state.jobs import TargetReport

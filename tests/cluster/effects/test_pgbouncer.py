@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from failoverd.config import models as section
+from failoverd.config import redirect_section as section
 from failoverd.core.facts.cluster import Epoch, NodeName, Outcome
 from failoverd.core.state.effects import CloseTarget
 from failoverd.core.state.results import Redirected, TargetClosed

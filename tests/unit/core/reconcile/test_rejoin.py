@@ -233,6 +233,8 @@ def test_status_says_how_to_keep_the_commits_of_a_node_that_is_about_to_rejoin()
     machine = replace(daemon.machine, divergences={PG2: count})
     assert way_back(machine, PG2, AUTO).endswith("failoverd maintenance on pg2")
     assert way_back(daemon.machine, PG2, AUTO) == ""
+    manual = way_back(machine, PG2, replace(AUTO, rejoin=RejoinChoice.MANUAL))
+    assert manual.endswith("a rejoin discards.\npg2 waits for your command: failoverd rejoin pg2")
 
 
 def test_old_primary_that_followed_its_successor_at_boot_rejoins_at_once():
