@@ -9,6 +9,7 @@ clusters:
         host: 192.0.2.12
         priority: 100                   # tiebreaker between standbys, higher wins; never: not a candidate
         postgres: {}                    # per-node overrides of the postgres, ssh and sql sections
+        # site: east                    # on every node or on none (docs/sites.md)
         # replication_host: 10.1.0.12   # for primary_conninfo, if replication uses a separate network
         # transport: local              # overrides the cluster's transport
         ssh: {}
@@ -66,6 +67,7 @@ clusters:
       restart: true                     # restart crashed servers where that is safe (docs/restarts.md)
       restart_without_standbys: false   # restart the primary even while a standby is unreachable
       on_crash: failover                # failover | restart
+      across_sites: manual              # manual | automatic: whether a failover may leave the primary's site
       salvage: true                     # copy missing WAL from the old primary first (docs/data-loss.md)
       salvage_rate: 0                   # bytes per second, e.g. 50MB; 0 is unlimited
       # rto: 15s                        # `failoverd check` fails if an outage could last longer
@@ -99,6 +101,7 @@ clusters:
       stall: 10min                      # how long a replay, rewind or copy may make no progress
     synchronous: unmanaged              # or managed, or strict, which never commits asynchronously
     synchronous_count: 1
+    synchronous_from: any               # or other_site
     logical_slots: report               # or keep (docs/logical-slots.md)
     # keeper:                           # this host stores WAL and acknowledges commits (docs/keeper.md)
     #   directory: /var/lib/failoverd/wal   # holds table data
@@ -163,6 +166,7 @@ daemon:
   listen: 127.0.0.1:9187                # status page, metrics and API; read-only without a token
   # tls: {cert_file: /etc/failoverd/tls.crt, key_file: /etc/failoverd/tls.key, client_ca_file: /etc/failoverd/ca.crt}
   # token_file: /etc/failoverd/token    # authorizes commands over HTTPS
+  # site: north                         # the site of this host and its keeper
   state_dir: /var/lib/failoverd         # journal and reports; must be on a local disk
   journal_size: 1GB                     # the oldest entries are deleted first
   journal_age: 366d

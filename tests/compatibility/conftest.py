@@ -64,5 +64,5 @@ def _missing(was, now, where):
                 yield f"{where}: {key}"
     elif isinstance(was, list) and isinstance(now, list):
         yield from (f"{where}: {item}" for item in was if item not in now)
-    elif was != now:
+    elif was != now and not (where.endswith(": required") and was):  # It may become optional.
         yield f"{where}: {was!r} is {now!r}"

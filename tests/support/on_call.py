@@ -6,14 +6,14 @@ from scripted views.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from failoverd.cli.check import check_lines
 from failoverd.cli.status import status_screen, table
 from failoverd.core.facts.cluster import Epoch, NodeName
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.recovery_time import FailoverTiming
-from failoverd.core.readiness.survey import DaemonHostReadiness
+from failoverd.core.readiness.survey import DaemonHostReadiness, Verdict
 from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
 from failoverd.core.state.events import Event
 from failoverd.daemon.notifications import notice
@@ -112,4 +112,9 @@ class Watched(Daemon):
             if report.host.look.ok:
                 findings.hosts[name] = readiness.host()
         cluster_survey = survey_of(findings, self.machine, self.now, self.policy, FailoverTiming())
-        return readiness_document(run_checks(cluster_survey), cluster_survey.objectives, 0.0)
+        # Rehearsals and comparisons are not modeled, so their checks would never finish.
+        checks = [
+            replace(check, is_problem=False) if check.verdict is Verdict.UNKNOWN else check
+            for check in run_checks(cluster_survey)
+        ]
+        return readiness_document(checks, cluster_survey.objectives, 0.0)

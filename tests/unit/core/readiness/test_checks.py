@@ -459,8 +459,8 @@ def test_lost_host_fails_only_one_check():
     assert "ping 192.0.2.12" in failed[0].fix
 
 
-SYNCHRONOUS_ONLY = {"keeper", "synchronous_commit"}
-"""These checks do not apply to an asynchronous pair. test_keeper_checks.py covers them."""
+NOT_FOR_PLAIN_PAIR = {"keeper", "synchronous_commit", "sites"}
+"""These checks do not apply to a plain pair. test_keeper_checks.py and test_sites.py cover them."""
 
 
 def test_healthy_pair_passes_every_check_with_a_message():
@@ -472,7 +472,7 @@ def test_healthy_pair_passes_every_check_with_a_message():
     ]
     assert worse == []
     assert all(check.sentence for check in results)
-    assert {check.name for check in results} == set(NAMES) - SYNCHRONOUS_ONLY - {"slot_survival"}
+    assert {check.name for check in results} == set(NAMES) - NOT_FOR_PLAIN_PAIR - {"slot_survival"}
 
 
 @pytest.mark.parametrize(
@@ -488,7 +488,7 @@ def test_fault_is_reported_by_its_check_with_a_fix(name, broken, verdict, senten
 
 
 def test_every_check_has_a_fault_case():
-    assert {case[0] for case in BROKEN} == set(NAMES) - SYNCHRONOUS_ONLY
+    assert {case[0] for case in BROKEN} == set(NAMES) - NOT_FOR_PLAIN_PAIR
 
 
 def test_check_without_data_is_unknown():
