@@ -29,12 +29,12 @@ from failoverd.core.failover.power_off import record_power_off
 from failoverd.core.failover.preconditions import needs_newer_look, retry_at
 from failoverd.core.failover.salvage import GONE
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.crash_restarts import record_restart
 from failoverd.core.reconcile.dead_man import lose_dead_man, record_dead_man
 from failoverd.core.reconcile.logical_slots import record_slot_change
 from failoverd.core.reconcile.nodes import diverged
 from failoverd.core.reconcile.primary_record import record_primary_record
 from failoverd.core.reconcile.rebuilds import record_rejoin
-from failoverd.core.reconcile.restarts import record_restart
 from failoverd.core.reconcile.start_gates import record_gate
 from failoverd.core.state import effects, results, states
 from failoverd.core.state.effect_traits import Awaited, traits_of
@@ -308,7 +308,7 @@ def _job_after(reply: Replied, job: NodeJob, now: Now) -> NodeJob | None:
             Job.REPOINTING | Job.DETACHED
         ), results.EffectFailed() as failed if failed.reason == results.WAL_GONE:
             said = failed.evidence.sentence
-            return NodeJob(Job.DIVERGED, job.epoch, said=said, is_stranded=job.is_stranded)
+            return NodeJob(Job.DIVERGED, job.epoch, detail=said, is_stranded=job.is_stranded)
         case (
             ((effects.Unguard() | effects.Unfence()), _, results.EffectFailed())
             # If the server was started again, its service must be kept down again too.
@@ -502,11 +502,11 @@ def _job_without_expired_timers(
         job = replace(job, keep_down_at=None)
     if not is_due(job.retry_at, now):
         return job
-    repointed = job.job is Job.REPOINTING and job.told
+    repointed = job.job is Job.REPOINTING and job.is_carried_out
     if repointed and diverged(machine.view.report(node), machine.memory):
         message = (
             f"{node} has WAL that the new primary lacks, so it cannot replicate from it. To bring"
             f" it back: failoverd rejoin {node}"
         )
-        return NodeJob(Job.DIVERGED, job.epoch, said=message)
+        return NodeJob(Job.DIVERGED, job.epoch, detail=message)
     return replace(job, retry_at=None)

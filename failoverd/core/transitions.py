@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
+from failoverd.core.commands.operator_commands import COMMANDED
 from failoverd.core.diagnosis.diagnosis import (
     FINE,
     ROW_OF,
@@ -44,7 +45,6 @@ from failoverd.core.failover.fence_proof import (
     while_fence_is_pending,
 )
 from failoverd.core.failover.kept_wal import checked_against_keeper
-from failoverd.core.failover.operator_commands import COMMANDED
 from failoverd.core.failover.preconditions import (
     LONGEST_RETRY_S,
     RETRY_S,
@@ -59,9 +59,9 @@ from failoverd.core.failover.preconditions import (
 from failoverd.core.failover.redirection import settling_until
 from failoverd.core.failover.switchover import after_preparation, due_switchover, must_go_back
 from failoverd.core.policy import Mode, Policy
+from failoverd.core.reconcile.crash_restarts import is_restarting_primary
 from failoverd.core.reconcile.dead_man import fired_without_successor
 from failoverd.core.reconcile.nodes import leads_standbys, pending_thaws
-from failoverd.core.reconcile.restarts import is_restarting_primary
 from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
 from failoverd.core.reconcile.split_brain import split_brain_text
 from failoverd.core.state import effects, results

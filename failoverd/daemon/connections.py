@@ -9,14 +9,14 @@ from collections.abc import Callable, Mapping
 
 from failoverd import clock
 from failoverd.clock import monotonic
-from failoverd.config import models as section
+from failoverd.config import redirect_section as section
 from failoverd.config.models import Cluster, Limits
 from failoverd.config.models import Node as NodeSettings
 from failoverd.config.policy import ladder_of, merge_sections, node_settings, password
 from failoverd.core.facts.cluster import NodeName, TargetName
 from failoverd.core.policy import Mode
 from failoverd.core.readiness.survey import Login
-from failoverd.core.reporting.read_pool import ReadPolicy
+from failoverd.core.routing.read_pool import ReadPolicy
 from failoverd.effects.context import Node, RedirectTarget
 from failoverd.effects.redirect.command import CommandTarget
 from failoverd.effects.redirect.dns import DnsName
@@ -58,7 +58,7 @@ _APPLICATION_NAMES = {
 }
 """The prefix of the application_name that failoverd's sessions use in each failover mode.
 
-probe/readiness.py looks for this prefix to detect other active daemons on the same server.
+survey/probes.py looks for this prefix to detect other active daemons on the same server.
 """
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, Now
 from failoverd.core.facts.logical_slots import (
     SYNCHRONIZES_SINCE,
@@ -19,7 +20,6 @@ from failoverd.core.facts.logical_slots import (
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import effects_of, qualified
 from failoverd.core.failover.election import Election
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.failover.preconditions import (
     incident_by_order,
     preview_failover,
@@ -124,7 +124,7 @@ def _salvage_steps(
             "salvage",
             new,
             does,
-            f"failoverd's helper program on {old} finds the end of the WAL (wal_end) and sends the"
+            f"the host program on {old} finds the end of the WAL (wal_end) and sends the"
             " missing part (wal_send)",
         )
     is_copied = policy.salvages_slots and machine.memory.version < SYNCHRONIZES_SINCE
@@ -208,7 +208,7 @@ def _describe_fence_method(name: str, node: Node, incident: Incident) -> str:
         return f"the fencing method {name}, as configured in fencing.ladder"
     data = node.arguments.get("data_dir", "the data directory")
     return (
-        f"failoverd's helper program on {node.name}: stop mode={stop_mode(incident)}"
+        f"the host program on {node.name}: stop mode={stop_mode(incident)}"
         f" epoch={incident.epoch}. It writes standby.signal and"
         f" failoverd.guard in {data} to prevent a start as a primary. It may send SIGQUIT, then"
         " SIGKILL to the server's processes"

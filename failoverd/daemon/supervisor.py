@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from failoverd import clock
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import (
     ClusterView,
@@ -27,7 +28,6 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import HostClockReading, Phase
 from failoverd.core.facts.keeper import KeeperOrder
 from failoverd.core.facts.unreplicated import Inventory
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
 from failoverd.core.readiness.slot_survival import with_slot_obstacles
@@ -70,13 +70,13 @@ from failoverd.daemon.poll_schedule import SharedResources
 from failoverd.daemon.polling import Polling, TargetLooks
 from failoverd.daemon.read_routing import Readers, ReadRouting
 from failoverd.effects.context import Attempt, EffectContext, Node, RedirectTarget, WalOnDisk
-from failoverd.effects.planned_restart import read_next_starts
 from failoverd.effects.primary_record import login_stamp
-from failoverd.effects.redirect.application import Application
+from failoverd.effects.rolling_restart import read_next_starts
 from failoverd.effects.wal_consumers import Consumer, find_consumers
 from failoverd.journal.records import Record
 from failoverd.journal.schema import JournalFailed
 from failoverd.observability import log
+from failoverd.survey.application import Application
 from failoverd.transport.keeper import KeeperProcess
 
 LET_GO_WITHIN_S = 8.0
@@ -328,7 +328,7 @@ class Supervisor:
         self._journaled.lead(take_over_machine(newest, self.machine, clock.monotonic()))
         self._journaled.wake_at = clock.monotonic()
         self._effects.begin(group, self._journaled.resume(self.policy))
-        self._polling.look_at_everyone()
+        self._polling.poll_all_nodes()
 
     def _follow(self, shared: Machine | None) -> None:
         """Stop acting as the leader. Work in progress is cancelled before its next operation."""
@@ -421,7 +421,7 @@ class Supervisor:
         self.read_routing.stepped()
         self.end_to_end.stepped()
         if done and primary != self.machine.memory.primary:
-            self._polling.look_at_everyone()
+            self._polling.poll_all_nodes()
             self._target_probes.hasten()
         if done and was_starting and isinstance(self.machine.state, Watching):
             # The first probes may already show a failure, so do not wait for the next poll.

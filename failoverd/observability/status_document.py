@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from failoverd.core.commands.stopping_standby import commits_would_hang, why_not_to_stop_yet
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, diagnose, fault_text
 from failoverd.core.diagnosis.memory import backlog_bytes, backlog_sentence, changed_identity
 from failoverd.core.facts.cluster import (
@@ -16,10 +17,9 @@ from failoverd.core.facts.cluster import (
     TargetName,
 )
 from failoverd.core.facts.dead_man import FIRED, Phase
+from failoverd.core.failover.crash_restart_safety import down_facts, why_not_restart
 from failoverd.core.failover.preconditions import cooldown_remaining_s, preview_failover
-from failoverd.core.failover.restart_safety import down_facts, why_not_restart
 from failoverd.core.failover.resuming import resume_warning
-from failoverd.core.failover.stopping_standby import commits_would_hang, why_not_to_stop_yet
 from failoverd.core.failover.switchover import obstacles
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import failing
@@ -36,10 +36,10 @@ from failoverd.core.reporting.advice import (
     expectation,
     way_back,
 )
-from failoverd.core.reporting.health import is_synchronous
 from failoverd.core.reporting.recovery import Hold, hold_of, hold_text
 from failoverd.core.reporting.sentences import primary_message, state_sentence
-from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.routing.health import is_synchronous
+from failoverd.core.state.jobs import NodeJob
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import Blocked, Suspect, Watching, name_of
@@ -414,7 +414,7 @@ def _node(
         "other_manager": machine.memory.other_managers.get(name, ""),
         "job": str(job.job) if job is not None else "ok",
         "being_replaced": machine.incident is not None and name == machine.memory.primary,
-        "job_detail": job.said if job is not None else "",
+        "job_detail": job.detail if job is not None else "",
         "way_back": way_back(machine, name, policy),
         "rejoin_in_s": _rejoin_in_s(job, machine, now),
         "progress": _progress(job),
@@ -423,7 +423,7 @@ def _node(
         "maintenance": _maintenance(name, machine, policy),
         "restart": _restart(name, machine, policy),
         "start_gate": _start_gate(name, machine),
-        "fence_confirmed": job is not None and job.job is Job.OWED_GUARD and job.told,
+        "fence_confirmed": job is not None and job.is_confirmed_off,
         "held_by": None if hold is None else str(hold),
         "last_error": _last_error(report),
         "stopped_by_dead_man": _is_stopped_by_switch(report),

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import Any, Literal
 
-from failoverd.config.models import NODE_NAME
+from failoverd.config.values import NODE_NAME
 from failoverd.core.facts.cluster import slot_name
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.text import visible
@@ -245,7 +245,7 @@ def _choose(host: Found, data_dir: str | None, port: int | None, clusters: set[s
     if server.trouble:
         raise SetupError(
             f"the server on {host.target} ({server.data_dir}) cannot be set up automatically:"
-            f" {server.trouble}. Configure it by hand (docs/install.md)"
+            f" {server.trouble}. Configure it by hand (docs/manual-setup.md)"
         )
     return server
 

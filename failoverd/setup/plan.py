@@ -12,14 +12,15 @@ from typing import Any
 import yaml
 from pydantic import ValidationError
 
+from failoverd.config.conninfo import NotUnderstood, parse_conninfo
 from failoverd.config.grants import NEWEST_MAJOR, OLDEST_MAJOR, has_password, verifier
-from failoverd.config.models import Cluster, Configuration, Node, Postgres, Ssh
+from failoverd.config.models import Cluster, Configuration, Node, Postgres
 from failoverd.config.policy import USUAL_PASSWORD_FILE, node_settings, with_installations
+from failoverd.config.section import Ssh
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import Installation, NodeName
 from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE
 from failoverd.daemon.connections import installed_program
-from failoverd.effects.conninfo import NotUnderstood, parse_conninfo
 from failoverd.setup import steps
 from failoverd.setup.findings import Member, replicates_from
 from failoverd.setup.hosts import SetupError
@@ -149,7 +150,7 @@ def refuse(members: Sequence[Member], has_made: Callable[[str, str], bool]) -> N
             raise SetupError(
                 f"{member.host.program} on {member.name} is already set up for another server"
                 f" ({member.host.watched}). Setup handles only one server per host, so set up this"
-                " one by hand: docs/install.md"
+                " one by hand: docs/manual-setup.md"
             )
         if not member.host.machine.seen_from:
             raise SetupError(

@@ -6,18 +6,17 @@ from scripted views.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from failoverd.cli.check import check_lines
 from failoverd.cli.status import status_screen, table
 from failoverd.core.facts.cluster import Epoch, NodeName
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.recovery_time import FailoverTiming
-from failoverd.core.readiness.survey import DaemonHostReadiness
+from failoverd.core.readiness.survey import DaemonHostReadiness, Verdict
 from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
 from failoverd.core.state.events import Event
 from failoverd.daemon.notifications import notice
-from failoverd.daemon.readiness import ReadinessFindings, survey_of
 from failoverd.journal.records import (
     Basis,
     Record,
@@ -31,6 +30,8 @@ from failoverd.observability.headline import HISTORY, history_row
 from failoverd.observability.incident_report import markdown
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.status_document import readiness_document, status_document
+from failoverd.survey.assemble import survey_of
+from failoverd.survey.findings import ReadinessFindings
 from tests.support import readiness
 from tests.support.builders import PG1, Daemon
 
@@ -111,4 +112,9 @@ class Watched(Daemon):
             if report.host.look.ok:
                 findings.hosts[name] = readiness.host()
         cluster_survey = survey_of(findings, self.machine, self.now, self.policy, FailoverTiming())
-        return readiness_document(run_checks(cluster_survey), cluster_survey.objectives, 0.0)
+        # Rehearsals and comparisons are not modeled, so their checks would never finish.
+        checks = [
+            replace(check, is_problem=False) if check.verdict is Verdict.UNKNOWN else check
+            for check in run_checks(cluster_survey)
+        ]
+        return readiness_document(checks, cluster_survey.objectives, 0.0)

@@ -30,6 +30,7 @@ from failoverd.core.facts.cluster import (
     WalLoss,
 )
 from failoverd.core.facts.loss_statement import NOT_KNOWN
+from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.election import Election, eligible_position
 from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.preconditions import (
@@ -38,7 +39,6 @@ from failoverd.core.failover.preconditions import (
     is_disk_readable,
     trial_election,
 )
-from failoverd.core.failover.restart_safety import why_not_restart
 from failoverd.core.policy import Policy
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.machine import Machine
@@ -279,7 +279,7 @@ def ended_by_others(
 def promoted_despite_failed_fence(fencing: Fencing, machine: Machine, since: Instant) -> bool:
     """Return whether our chosen standby was promoted, but another daemon has taken over since.
 
-    The old primary's host has then seen a higher failover number (epoch), and refuses our fencing
+    The old primary's host has then seen a higher epoch, and refuses our fencing
     action. Our failover cannot continue, so the promotion is handled as if someone else had made
     it.
 

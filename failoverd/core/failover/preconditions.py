@@ -29,9 +29,9 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import FIRES_WITHIN_S, TTL_S
 from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.election import Election, ElectionTerms, elect, remote_sources
 from failoverd.core.failover.kept_wal import frozen_keeper, observed_keeper
-from failoverd.core.failover.restart_safety import why_not_restart
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.policy import CooldownMode, Mode, Policy
 from failoverd.core.state.effects import StopMode
@@ -177,8 +177,21 @@ def why_restart_instead(machine: Machine, now: Now, policy: Policy) -> str:
     election = trial_election(None, machine, policy)
     if election.candidate is None:
         return election.sentence
+    if _lacks_removed_wal(election, machine):
+        return f"{election.candidate} lacks WAL that the primary has already removed"
     limited = _refused_by_rate_limit(machine, now, policy)
     return "" if limited is None else limited.why
+
+
+def _lacks_removed_wal(election: Election, machine: Machine) -> bool:
+    """Return whether salvage is known to fail, so that only a restart keeps every commit."""
+    node, position, keeper = election.candidate, election.position, observed_keeper(machine)
+    if node is None or position is None or (keeper is not None and keeper.continues(position)):
+        return False
+    job, facts = machine.jobs.get(node), machine.primary_report.host.facts
+    oldest = None if facts is None else facts.oldest_wal
+    is_verified = job is not None and job.is_stranded and job.job is Job.DIVERGED
+    return is_verified or (oldest is not None and oldest > position)
 
 
 def _refused_by_rate_limit(machine: Machine, now: Now, policy: Policy) -> Blocked | None:

@@ -14,7 +14,7 @@ from failoverd.core.reconcile.nodes import TRIES
 from failoverd.core.state.effects import Restart
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.states import Blocked, BlockReason
-from failoverd.observability.headline import node_state
+from failoverd.observability.node_table import node_state
 from failoverd.observability.status_document import readiness_document, status_document
 from failoverd.observability.verdict import Kind, Level, _ends_by_itself, _fitted
 from tests.support.builders import HERE, PAIR, PG2, dead, gone, healthy, says, sender, streaming
@@ -197,7 +197,7 @@ def test_block_needs_no_operator_while_the_missing_standby_is_being_restarted():
 
 def test_old_primary_with_the_only_copy_needs_an_operator():
     cluster = pair().sees(healthy(), dead())
-    held = NodeJob(Job.QUARANTINED, 1, failures=TRIES, said="pg2 is kept stopped")
+    held = NodeJob(Job.QUARANTINED, 1, failures=TRIES, detail="pg2 is kept stopped")
     cluster.machine = cluster.machine.with_job(PG2, held)
     assert cluster.status()["headline"][0].startswith("Needs you: pg2 will not rejoin by itself.")
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.commands.operator_commands import command_refusal
+from failoverd.core.commands.rolling_restart import plan_restart
 from failoverd.core.facts.cluster import Frozen, Lsn, Outcome, Timeline, WalEnd, WalLoss
-from failoverd.core.failover.operator_commands import command_refusal
-from failoverd.core.failover.restart_plan import plan_restart
 from failoverd.core.failover.sync_setting import has_fallen_back
 from failoverd.core.reconcile.coverage import Action, coverage
 from failoverd.core.reconcile.site_coverage import site_losses

@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.config.models import Replication
+from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import (
     ClusterView,
@@ -21,7 +22,6 @@ from failoverd.core.facts.cluster import (
     slot_name,
 )
 from failoverd.core.facts.divergence import DivergenceCount
-from failoverd.core.failover.operator_commands import command_refusal
 from failoverd.core.policy import RejoinChoice, StepLimits
 from failoverd.core.reconcile.nodes import TRIES
 from failoverd.core.reporting.advice import way_back
@@ -194,7 +194,7 @@ def test_rejoin_waits_for_reachable_host_and_healthy_primary():
 def test_rejoin_progress_is_shown_and_polled_every_second():
     daemon = quarantined().sees(healthy(), dead(), after=61)
     daemon.answered(Rejoin, Rejoining(True, Evidence("it is being rewound")))
-    assert daemon.machine.jobs[PG2].said == "it is being rewound"
+    assert daemon.machine.jobs[PG2].detail == "it is being rewound"
     assert daemon.asked(Rejoin) == []
     daemon.wakes(1.1)
     assert daemon.asked(Rejoin)[0].begun
@@ -214,7 +214,7 @@ def test_failed_rejoin_stays_quarantined_and_is_retried_ever_more_slowly(delay_s
     for _ in expected:
         daemon.sees(healthy(), dead(), after=20_000).answered(Rejoin, BROKEN)
         job = daemon.sees(healthy(), dead()).machine.jobs[PG2]
-        assert (job.job, job.said) == (Job.QUARANTINED, "pg_rewind failed half way")
+        assert (job.job, job.detail) == (Job.QUARANTINED, "pg_rewind failed half way")
         waits.append(round(job.rejoin_at - daemon.machine.view.report(PG2).began_at))
     assert waits == expected
 
@@ -233,6 +233,8 @@ def test_status_says_how_to_keep_the_commits_of_a_node_that_is_about_to_rejoin()
     machine = replace(daemon.machine, divergences={PG2: count})
     assert way_back(machine, PG2, AUTO).endswith("failoverd maintenance on pg2")
     assert way_back(daemon.machine, PG2, AUTO) == ""
+    manual = way_back(machine, PG2, replace(AUTO, rejoin=RejoinChoice.MANUAL))
+    assert manual.endswith("a rejoin discards.\npg2 waits for your command: failoverd rejoin pg2")
 
 
 def test_old_primary_that_followed_its_successor_at_boot_rejoins_at_once():
