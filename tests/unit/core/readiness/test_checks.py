@@ -35,6 +35,7 @@ from failoverd.core.readiness.survey import (
     RungTrial,
     Verdict,
 )
+from failoverd.core.reconcile.site_coverage import SiteLoss
 from tests.support.readiness import (
     DAY,
     FOUND,
@@ -460,7 +461,7 @@ def test_lost_host_fails_only_one_check():
 
 
 NOT_FOR_PLAIN_PAIR = {"keeper", "synchronous_commit", "sites"}
-"""These checks do not apply to a plain pair. test_keeper_checks.py and test_sites.py cover them."""
+"""These checks do not apply to an asynchronous pair without sites, and have their own tests."""
 
 
 def test_healthy_pair_passes_every_check_with_a_message():
@@ -635,3 +636,14 @@ def test_starting_server_does_not_fail_local_sql():
 def test_logical_consumer_is_not_an_unknown_standby():
     survey = sees(PG1, senders=(replace(STALE, is_logical=True),))(healthy())
     assert [check.verdict for check in checks_of(survey, "unknown_walsenders")] == [Verdict.PASS]
+
+
+@pytest.mark.parametrize(("is_survived", "verdict"), [(True, Verdict.PASS), (False, WARN)])
+def test_sites_warns_only_if_the_loss_of_another_site_stops_the_primary(is_survived, verdict):
+    survey = healthy()
+    nodes = {name: replace(node, site=name) for name, node in survey.policy.nodes.items()}
+    losses = (SiteLoss(PG1, "nothing would", False, ()), SiteLoss(PG2, "it would", is_survived, ()))
+    survey = finds(own=replace(survey.found.own, in_daemon=True))(survey)
+    survey = replace(survey, policy=replace(survey.policy, nodes=nodes), site_losses=losses)
+    (check,) = checks_of(survey, "sites")
+    assert (check.verdict, "If site pg2 were lost" in check.sentence) == (verdict, True)
