@@ -58,6 +58,7 @@ class PoweredHost(BootedHost):
     """A host that boots into multi-user.target, with none of the machine's services enabled."""
 
     is_on = False
+    container_options: tuple[str, ...] = ()
     _network: Network | None = None
 
     def _install_target(self) -> None:
@@ -92,6 +93,7 @@ class PoweredHost(BootedHost):
         offsets = [f"--{name}={1 - int(time.clock_gettime(id_))}" for name, id_ in clocks.items()]
         self._start_container(
             f"--network-namespace-path=/proc/{self._network_stack.pid}/ns/net",
+            *self.container_options,
             wrapper=["unshare", "--time", *offsets],
         )
         self.is_on = True

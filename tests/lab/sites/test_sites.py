@@ -9,6 +9,7 @@ import time
 import pytest
 
 from tests.lab.harness.held_back import fill, hold_back
+from tests.lab.harness.powered import PoweredHost
 from tests.lab.harness.sites import (
     AUTOMATIC,
     EAST,
@@ -148,7 +149,8 @@ def holders(cluster) -> dict[str, list[str]]:
     return {site: [n for n in shown if f"{at}/" in shown[n]] for site, at in ADDRESSES.items()}
 
 
-def test_switchover_moves_receivers_and_addresses_to_a_site_and_back(lab):
+def test_switchover_moves_receivers_and_addresses_to_a_site_and_back(lab, monkeypatch):
+    monkeypatch.setattr(PoweredHost, "container_options", ("--capability=CAP_NET_ADMIN",))
     cluster = in_sites(lab, (EAST, WEST, WEST), NORTH, OTHER_SITE | AUTOMATIC)
     rights = "postgres ALL=(root) NOPASSWD: /usr/sbin/ip addr *, /usr/bin/arping *\n"
     for server in cluster.servers:

@@ -57,7 +57,7 @@ RECEIVERS = of(
         "        case _ if machine.paused_by:\n            return None\n        case Electing() | Salvaging() | Starting(resuming=True):\n",
      "A pause detaches the keeper, so commits hang while the standby is away."),
     ("keeper-releases-everything",
-        "        keep_from = _keep_from(machine, primary, policy)\n", "        keep_from = primary.written_lsn\n",
+        "        keep_from = min(filter(None, positions), default=None)\n", "        keep_from = primary.written_lsn\n",
      "The keeper starts at the primary's position, and releases WAL that no standby has."),
     ("absent-standby-forgotten",
         "    if memory.keep_from is None or report is None:\n", "    if True:\n        return None\n    if report is None:\n",
