@@ -65,7 +65,7 @@ class BootedHost(Host):
         self._start_container("--private-network")
         return self._booted()
 
-    def _start_container(self, network_option: str, wrapper: Sequence[str] = ()) -> None:
+    def _start_container(self, *options: str, wrapper: Sequence[str] = ()) -> None:
         """Start the container in its own cgroup, since two in one cgroup would kill each other."""
         self._groups = [Path(group, self._container) for group in CGROUPS if Path(group).is_dir()]
         for group in self._groups:
@@ -74,7 +74,7 @@ class BootedHost(Host):
         command = [
             "sh", "-c", f'{enter}exec "$@"', "sh", *wrapper,
             "systemd-nspawn", "--register=no", "--keep-unit", "--settings=no", "-D", self._root,
-            "-M", self._container, network_option, "--console=pipe", "--link-journal=no",
+            "-M", self._container, *options, "--console=pipe", "--link-journal=no",
             *self._binds, "--boot", "--", "systemd.unit=lab.target", "systemd.firstboot=off",
         ]  # fmt: skip
         with (self.directory / "boot.log").open("wb") as output:

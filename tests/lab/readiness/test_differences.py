@@ -56,7 +56,7 @@ def test_application_access_rules_and_other_differences_are_reported_but_do_not_
     check, diff = failoverd(lab, "check"), failoverd(lab, "diff", "pg2")
     assert (check.returncode, diff.returncode) == (1, 1)
     *lines, verdict = check.stdout.splitlines()
-    assert "A standby lacks something that the primary has." in verdict
+    assert "A standby differs from the primary: see `failoverd diff`." in verdict
     (failure,) = [line for line in lines if "breaking_differences" in line]
     assert failure.startswith("FAIL  main/pg2:")
     assert OF_THE_SHOP in failure

@@ -23,7 +23,6 @@ from tests.support.builders import (
     PG1,
     PG2,
     PG3,
-    TRIO,
     WORDS,
     crashed,
     cut_off,
@@ -33,24 +32,7 @@ from tests.support.builders import (
     streaming,
     watching,
 )
-
-
-def sites(*names, **changes):
-    nodes = zip(TRIO.nodes.items(), names or ("east", "east", "west"), strict=True)
-    return replace(TRIO, nodes={n: replace(node, site=s) for (n, node), s in nodes}, **changes)
-
-
-OTHER_SITE = {"synchronous_managed": True, "synchronous_from_other_site": True}
-SYNCHRONOUS = healthy(sync='ANY 1 ("pg3")', senders=(sender(PG2), sender(PG3, "quorum")))
-
-
-def copying_from_remote(policy):
-    """Return a daemon whose local candidate is behind, and cannot read the old primary's disk."""
-    daemon = crashed(policy).fenced().froze({PG2: HERE - 1000, PG3: HERE})
-    daemon.answered(Salvage, NotSalvaged(WORDS))
-    (salvage,) = daemon.asked(Salvage)
-    assert (salvage.candidate, salvage.source, salvage.received) == (PG2, PG3, Lsn(HERE))
-    return daemon
+from tests.support.sites import OTHER_SITE, SYNCHRONOUS, copying_from_remote, sites
 
 
 @pytest.mark.parametrize("leaves_site", [False, True])

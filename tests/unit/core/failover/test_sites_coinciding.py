@@ -41,7 +41,7 @@ from tests.support.builders import (
     streaming,
     watching,
 )
-from tests.unit.core.failover.test_sites import OTHER_SITE, SYNCHRONOUS, copying_from_remote, sites
+from tests.support.sites import OTHER_SITE, SYNCHRONOUS, copying_from_remote, sites
 
 COPIED = Salvaged(WalLoss(0, True, ""), WORDS, WalEnd(Timeline(1), Lsn(HERE), Lsn(HERE + 100)))
 EAST_IS_OFF = OperatorVouches("root", "", "it is off", site="east")
