@@ -162,7 +162,9 @@ class Context:
                 node["job_detail"] for node in status["nodes"].values() if node["job_detail"]
             )
             advice = status["blocked"]["advice"] if status["blocked"] else ""
-            progress = " ".join([status["sentence"], *map(as_sentence, details)])
+            progress = " ".join(
+                [status["sentence"], *map(as_sentence, details), *drill_notes(status)]
+            )
             progress += f" To do: {advice}" if advice else ""
             if progress != printed:
                 printed = progress
@@ -188,6 +190,13 @@ class Context:
 
         for warning in pitfalls(configuration, Path(self.config)):
             click.echo(f"WARNING: {warning}", err=True)
+
+
+def drill_notes(status: Status) -> list[str]:
+    """Return a sentence that says what a drill is waiting for, if it is waiting."""
+    plan = status.get("scheduled")
+    why = "; ".join(plan.get("obstacles", ())) if plan else ""
+    return [f"The drill is waiting to switch back, because {as_sentence(why)}"] if why else []
 
 
 def fail(text: str, status: int = EXIT_REFUSED) -> NoReturn:

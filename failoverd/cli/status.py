@@ -18,7 +18,7 @@ from typing import Any
 import click
 
 from failoverd.cli.client import TimedOut, Unreachable, ask
-from failoverd.cli.context import Context
+from failoverd.cli.context import Context, drill_notes
 from failoverd.observability.documents import BlockedStatus, Readiness, Status
 from failoverd.observability.headline import (
     ALLOW_ASYNCHRONOUS,
@@ -160,7 +160,8 @@ def _scheduled_lines(status: Status) -> list[str]:
     if plan["kind"] == "drill":
         return [
             f"A switchover drill requested by {plan['by']} is running; it will switch back to"
-            f" {plan['home']}."
+            f" {plan['home']}.",
+            *drill_notes(status),
         ]
     site = plan.get("site")
     target = plan["to"] or (f"site {site}" if site else "the best standby")

@@ -156,6 +156,8 @@ def watching(
     report = machine.primary_report
     if report.began_at <= machine.memory.primary_since or is_primary_down_on_purpose(machine):
         return state
+    if _predates_undo(machine):
+        return state
     diagnosis = diagnose(machine.view, machine.memory, policy)
     if machine.paused_by is not None and not (diagnosis in FINE and leads_standbys(machine)):
         return Paused(machine.paused_by)
@@ -172,6 +174,13 @@ def watching(
             return due_switchover(machine, now, policy) or state
         case _:
             return Suspect(diagnosis, now.monotonic, report.began_at)
+
+
+def _predates_undo(machine: Machine) -> bool:
+    """Return whether the latest probe shows the outage of a failover that has been undone since."""
+    outage, is_watching = machine.memory.outage, isinstance(machine.state, Watching)
+    is_of_incident = outage is not None and bool(outage.incident)
+    return is_watching and is_of_incident and machine.primary_report.began_at < machine.entered_at
 
 
 def suspect(
@@ -439,6 +448,8 @@ def reverting(
         cause, advice = _why_not_started(state, barred=barred)
         why = f"{state.primary} was not restarted because {cause}; {state.why}"
         again = resume_fence(state.primary, machine, policy, why)
+        if machine.keeps_slots:  # Otherwise a switchover would be undone for a slot again.
+            again = replace(again, incident=replace(again.incident, lose_slots=True))
         return Blocked(BlockReason.NO_FENCE_PROOF, why, now.monotonic, at, advice, again)
     # Work that is pending on an unreachable host is retried as a background job.
     return Watching() if state.then is None else Blocked(state.then, state.why, now.monotonic, at)

@@ -13,6 +13,7 @@ from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, Now
 from failoverd.core.facts.logical_slots import (
     SYNCHRONIZES_SINCE,
+    SlotFate,
     expected_obstacle,
     fate_of,
     logical,
@@ -74,18 +75,14 @@ def dry_run_document(
         order = with_target(machine, order, policy)
     incident = incident_by_order(machine, order, policy)
     election = trial_election(incident, machine, policy)
-    memory, view, node = machine.memory, machine.view, election.candidate
-    slots = logical(memory.slots) if view.server(node) else ()
-    salvages = policy.salvages_slots and machine.primary_report.host.look.ok
-    fates = (
-        fate_of(slot, expected_obstacle(slot, node, view, memory.version, salvages=salvages))
-        for slot in slots
-    )
-    inventory = (inventory or memory.inventory).with_slots(fates)
+    fates = _expected_fates(machine, election.candidate, policy)
+    inventory = (inventory or machine.memory.inventory).with_slots(fates)
     affected = inventory.affected(has_all_wal=incident.trigger is Trigger.SWITCHOVER)
     warnings = [*effects_of(affected)]
+    loss = None if election.loss is None else election.loss.sentence
     if incident.trigger is Trigger.SWITCHOVER:
         warnings += stall_warnings(consumers)
+        loss = loss and "no data loss is expected"  # Otherwise the switchover is undone.
     return {
         "refused": refused,
         "warnings": warnings,
@@ -93,11 +90,20 @@ def dry_run_document(
         "election": {
             "candidate": election.candidate,
             "position": None if election.position is None else str(election.position),
-            "loss": None if election.loss is None else qualified(election.loss.sentence, affected),
+            "loss": loss and qualified(loss, affected),
             "refused": dict(sorted(election.refused.items())),
         },
         "steps": list(_steps(incident, machine, policy, nodes, election, consumers)),
     }
+
+
+def _expected_fates(machine: Machine, node: NodeName | None, policy: Policy) -> list[SlotFate]:
+    memory, view = machine.memory, machine.view
+    salvages = policy.salvages_slots and machine.primary_report.host.look.ok
+    return [
+        fate_of(slot, expected_obstacle(slot, node, view, memory.version, salvages=salvages))
+        for slot in (logical(memory.slots) if view.server(node) else ())
+    ]
 
 
 def check_warnings(
@@ -127,9 +133,10 @@ def _salvage_steps(
             f"the host program on {old} finds the end of the WAL (wal_end) and sends the"
             " missing part (wal_send)",
         )
-    is_copied = policy.salvages_slots and machine.memory.version < SYNCHRONIZES_SINCE
-    if is_copied and logical(machine.memory.slots):
-        yield _step("slots", new, "is restarted with the old primary's logical slots")
+    if kept := [fate.name for fate in _expected_fates(machine, new, policy) if not fate.is_harmed]:
+        is_copied = machine.memory.version < SYNCHRONIZES_SINCE
+        does = "is restarted with" if is_copied else "already has"
+        yield _step("slots", new, f"{does} the old primary's logical slots ({listed(kept)})")
 
 
 def _steps(

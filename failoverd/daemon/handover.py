@@ -7,10 +7,11 @@ changes of roles.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import Epoch, NodeName, Outcome, Slot, TargetName, slot_name
+from failoverd.core.facts.logical_slots import SlotFate, SlotOutcome
 from failoverd.core.readiness.comparison.missing_data import missing_text
 from failoverd.core.readiness.end_to_end import HANDOVER_ANSWERS, Duty, Reach, Verification
 from failoverd.core.readiness.survey import Findings
@@ -73,6 +74,7 @@ class _Change:
     slots: tuple[Slot, ...]
     archived: bool
     missing_data: str
+    fates: tuple[SlotFate, ...]
 
 
 class Handover:
@@ -92,7 +94,7 @@ class Handover:
         self.findings: Callable[[], Findings] = Findings
         """A callback that returns the results of the latest readiness probes."""
 
-    def note_change_of_roles(self, machine: Machine) -> None:
+    def note_change_of_roles(self, machine: Machine, entry: JournalEntry | None) -> None:
         """Begin the verification if a failover or switchover is ending in this state."""
         new, incident = machine.memory.primary, machine.incident
         if not machine.is_redirecting or incident is None or new is None:
@@ -118,6 +120,7 @@ class Handover:
             _inherited_slots(machine, new),
             archived=server is not None and server.settings.get("archive_mode", "off") != "off",
             missing_data="" if comparison is None else comparison.missing_data,
+            fates=() if entry is None else entry.slot_fates,
         )
         self._pending = set(Duty)
         self._changed.set()
@@ -200,9 +203,8 @@ class Handover:
         reach, text = Reach.VERIFIED, f"has the replication slots that {change.old} served"
         if not answer.ok:
             reach, text = Reach.UNVERIFIED, f"did not list its slots ({answer.look.outcome.words})"
-        elif absent := [slot.name for slot in change.slots if slot.name not in answer.row["names"]]:
-            noun = "slots" if len(absent) > 1 else "slot"
-            reach, text = Reach.FAILED, f"lacks {change.old}'s replication {noun} {listed(absent)}"
+        elif faults := slot_faults(change.old, change.slots, change.fates, answer.row["names"]):
+            reach, text = Reach.FAILED, faults
         self._report(change, Duty.SLOTS, reach, f"{change.new} {text}")
 
     async def _data(self, change: _Change) -> None:
@@ -251,6 +253,20 @@ class Handover:
         elif not_compared:
             reach, text = Reach.UNVERIFIED, f"was not compared with {change.old}: {not_compared}"
         self._report(change, Duty.DATA, reach, f"{change.new} {text}", lost)
+
+
+def slot_faults(
+    old: NodeName, slots: Collection[Slot], fates: Collection[SlotFate], present: Collection[str]
+) -> str:
+    """Describe the slots that the new primary lacks or must not be trusted with, or return ""."""
+    # A slot that is lost may still exist, until it has been dropped.
+    lost = {fate.name: fate.is_harmed for fate in fates if fate.outcome is SlotOutcome.LOST}
+    absent = [slot.name for slot in slots if lost.get(slot.name, slot.name not in present)]
+    at_risk = [f.name for f in fates if f.outcome is SlotOutcome.AT_RISK and f.name in present]
+    noun = "slots" if len(absent) > 1 else "slot"
+    faults = [f"lacks {old}'s replication {noun} {listed(absent)}"] if absent else []
+    faults += [f"may skip changes for the consumer of {listed(at_risk)}"] if at_risk else []
+    return ", and ".join(faults)
 
 
 def _inherited_slots(machine: Machine, new: NodeName) -> tuple[Slot, ...]:

@@ -409,7 +409,7 @@ class Supervisor:
                     self._observer.stepped(self.name, request)
                     self.end_to_end.note_change_of_roles(request.after)
                     if self._journaled.leads:
-                        self.handover.note_change_of_roles(request.after)
+                        self.handover.note_change_of_roles(request.after, request.entry)
                 case EffectsToStart():
                     if not isinstance(self.machine.state, Salvaging):
                         self._effects.end_salvage()

@@ -24,6 +24,10 @@ async def maintain_slots(effect: MaintainSlots, context: EffectContext) -> Slots
         if dropped := listed(await act("drop_logical_slots", effect.drop), ""):
             sentence = f"Dropped logical slots on {effect.node} that could skip changes: {dropped}"
         return SlotsMaintained(attempt.evidence(sentence))
+    if effect.advances:
+        await act("advance_slots", ())
+        sentence = f"Analyzed pg_am on {effect.node}, so that its slots' copies can become usable"
+        return SlotsMaintained(attempt.evidence(sentence))
     if effect.stream_from:
         await _complete_connection(attempt, effect.stream_from)
     await act("synchronize_slots", effect.awaited or ())

@@ -10,6 +10,7 @@ say_databases() {
 select $$select 'inventory=' || jsonb_build_object(
   'databases', array(select datname from pg_database
                       where datallowconn and datconnlimit <> -2 order by oid),
+  'two_phase', array(select slot_name from pg_replication_slots s where to_jsonb(s) ->> 'two_phase' = 'true'),
   'objects', array(
     select jsonb_build_array('logical_slot', slot_name, database, plugin) as object
       from pg_replication_slots s

@@ -11,6 +11,17 @@ synchronized_standby_slots = '$(printf '%s' "$FD_slots" | tr ' ' ,)'" ||
 	finish 0 set ""
 }
 
+# Let the catalog_xmin of the consumed slots advance, which a standby's temporary copy waits for. While
+# transactions overlap, it follows the snapshot that decoding built at the last change to a catalog.
+# Analyzing a tiny catalog is such a change, and fires no event trigger.
+# Source: src/backend/replication/logical/snapbuild.c, SnapBuildProcessRunningXacts.
+verb_advance_slots() {
+	may_act
+	query not_advanced "set synchronous_commit = local; select pg_log_standby_snapshot();
+			analyze (skip_locked) pg_catalog.pg_am; select pg_log_standby_snapshot();"
+	finish 0 advanced ""
+}
+
 # Drop the logical slots in FD_slots. Their consumers are disconnected first. Also remove the files
 # of a copy that was never installed.
 verb_drop_logical_slots() {

@@ -27,18 +27,32 @@ send_slot_file() {
 	file_sum=${4:-$(cksum <"$3")} && printf '%s %s %s\n' "$1" "$2" "$file_sum" && cat "$3"
 }
 
+# send_snapshots POSITION: send those that a slot with this restart_lsn needs, unless they were sent.
+# Source: src/backend/replication/logical/snapbuild.c, CheckPointSnapBuild.
+send_snapshots() {
+	UNREAD=pg_logical/snapshots
+	for name in $snapshots; do
+		case $name in [0-9A-F]*-[0-9A-F]*.snap) position=${name%.snap} ;; *) continue ;; esac
+		case $position in *[!0-9A-F-]*) continue ;; esac
+		read_position "${position%%-*}/${position##*-}"
+		[ "$BYTES" -lt "$1" ] || { [ -n "$previous_restart" ] && [ "$BYTES" -ge "$previous_restart" ]; } ||
+			send_slot_file snapshots "$name" "$DATA/pg_logical/snapshots/$name" || return 1
+	done
+	previous_restart=$1
+}
+
 # Send the slots with the shortest backlog first. On failure, UNREAD names the file.
 send_slots() {
-	for kind in snapshots mappings; do
-		UNREAD=pg_logical/$kind
-		files=$(ls "$DATA/pg_logical/$kind") || return 1
-		for name in $files; do
-			case $name in *.snap | map-*) send_slot_file "$kind" "$name" "$DATA/pg_logical/$kind/$name" || return 1 ;; esac
-		done
+	UNREAD=pg_logical
+	{ snapshots=$(ls "$DATA/pg_logical/snapshots") && mappings=$(ls "$DATA/pg_logical/mappings"); } || return 1
+	for name in $mappings; do
+		case $name in map-*) send_slot_file mappings "$name" "$DATA/pg_logical/mappings/$name" || return 1 ;; esac
 	done
+	previous_restart=
 	read_position "$FD_start"
 	sent_from=$((BYTES / WAL_SEGMENT))
 	while read -r restart_at slot_name state_sum; do
+		send_snapshots "$restart_at" || return 1
 		while [ "$sent_from" -gt "$((restart_at / WAL_SEGMENT))" ]; do
 			sent_from=$((sent_from - 1))
 			find_segment "$sent_from"
@@ -64,6 +78,8 @@ verb_slots_send() {
 	for name in $FD_slots; do
 		if state_sum=$(cksum 2>/dev/null <"$DATA/pg_replslot/$name/state") && read_slot_state "$DATA/pg_replslot/$name/state"; then
 			FOUND_SLOTS="$FOUND_SLOTS$RESTART $name $state_sum$LINE_END"
+		elif [ -x "$DATA/pg_replslot" ] && [ ! -e "$DATA/pg_replslot/$name" ]; then
+			say skipped "$name it was dropped on the old primary"
 		else
 			say skipped "$name it was dropped or invalidated on the old primary"
 		fi

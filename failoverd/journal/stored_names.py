@@ -98,6 +98,7 @@ ADDED: Mapping[str, frozenset[str]] = {
         }
     ),
     "Look": frozenset({"code"}),
+    "MaintainSlots": frozenset({"advances"}),
     "Machine": frozenset(
         {
             "earlier_unmeasured",
@@ -200,6 +201,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "Suspect": frozenset({"counted"}),
     "TargetPolicy": frozenset({"site", "stays_in_site"}),
     "TargetReport": frozenset({"limited_to"}),
+    "Unreplicated": frozenset({"two_phase"}),
     "WalLoss": frozenset({"synchronous_only"}),
     "WriteRecord": frozenset({"restarts"}),
 }

@@ -176,6 +176,8 @@ class ScheduledSwitchover(TypedDict):
     home: str | None
     """The node that becomes the primary again at the end of a drill, or None for a switchover."""
     in_s: float
+    obstacles: NotRequired[list[str]]
+    """Why a drill cannot switch back yet."""
 
 
 class RollingRestartStatus(TypedDict):

@@ -199,7 +199,8 @@ def _seconds(seconds: float) -> str:
 def what_happened(incident: IncidentSummary) -> str:
     """Summarize an incident in a sentence or two."""
     if incident["new_primary"]:
-        return account(incident)
+        text = account(incident)
+        return capital(text) if text.startswith("an operator ") else text
     under_way = incident["outcome"] == "under_way" and not incident.get("blocked")
     return incident["sentence"] if under_way else incident["statement"]
 

@@ -322,8 +322,10 @@ def _needs_operator(before: Machine, after: Machine) -> bool:
 def _is_routine(event: Event, after: Machine, kind: EntryKind) -> bool:
     """Return whether an event of this kind is routine, rather than a sign of a new problem."""
     match kind:
-        case EntryKind.TARGET | EntryKind.KNOWLEDGE | EntryKind.RESTART | EntryKind.SLOTS:
+        case EntryKind.TARGET | EntryKind.KNOWLEDGE | EntryKind.RESTART:
             return False
+        case EntryKind.SLOTS:
+            return bool(after.memory.slots_wait_for)
         case EntryKind.DEAD_MAN:
             phase = None if after.dead_man is None else after.dead_man.phase
             is_planned = isinstance(event, (DaemonStops, Command, Replied))

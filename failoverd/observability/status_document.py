@@ -20,7 +20,7 @@ from failoverd.core.facts.dead_man import FIRED, Phase
 from failoverd.core.failover.crash_restart_safety import down_facts, why_not_restart
 from failoverd.core.failover.preconditions import cooldown_remaining_s, preview_failover
 from failoverd.core.failover.resuming import resume_warning
-from failoverd.core.failover.switchover import obstacles
+from failoverd.core.failover.switchover import drill_obstacles, obstacles
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import failing
 from failoverd.core.readiness.recovery_time import Objective
@@ -171,7 +171,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         ),
         "incident": _incident(machine),
         "split_brain": machine.split_brain or None,
-        "scheduled": _scheduled(machine, now),
+        "scheduled": _scheduled(machine, now, policy),
         "plan_ended": machine.plan_ended,
         "rolling_restart": rolling_restart_status(machine, policy),
         "switchover_obstacles": list(obstacles(machine, None, policy)),
@@ -313,7 +313,7 @@ def _blocked(
     }
 
 
-def _scheduled(machine: Machine, now: Now) -> ScheduledSwitchover | None:
+def _scheduled(machine: Machine, now: Now, policy: Policy) -> ScheduledSwitchover | None:
     plan = machine.scheduled
     if plan is None:
         return None
@@ -325,6 +325,7 @@ def _scheduled(machine: Machine, now: Now) -> ScheduledSwitchover | None:
         "at": plan.at,
         "home": plan.home,
         "in_s": round(plan.at - now.wall, 1),
+        "obstacles": list(drill_obstacles(machine, policy)),
     }
 
 

@@ -24,8 +24,15 @@ def parse_inventory(fields: Mapping[str, Sequence[str]]) -> Inventory | None:
     try:
         (cluster,) = map(json.loads, fields.get("inventory", ()))
         databases = [_text(name) for name in cluster["databases"]]
+        two_phase = [(UnreplicatedKind.LOGICAL_SLOT, name) for name in cluster.get("two_phase", ())]
         shared = [
-            Unreplicated(UnreplicatedKind(kind), _text(name), _text(database), _text(plugin))
+            Unreplicated(
+                UnreplicatedKind(kind),
+                _text(name),
+                _text(database),
+                _text(plugin),
+                (kind, name) in two_phase,
+            )
             for kind, name, database, plugin in cluster["objects"]
         ]
     except (ValueError, KeyError, TypeError):

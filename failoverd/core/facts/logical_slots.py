@@ -38,6 +38,8 @@ class Obstacle(enum.Enum):
     TEMPORARY_COPY = "the standby's copy is still temporary"
     INVALID_COPY = "the standby's copy is invalidated"
     GONE = "it was dropped or invalidated on the old primary"
+    DROPPED = "it was dropped on the old primary"
+    OTHER_STANDBY = "another standby did not return from its restart for the copy"
     NO_PLUGIN = "the standby lacks its output plugin"
     OLD_PROGRAM = "an installed host program is too old to copy slots"
     NO_RESTART = "the standby would not start again"
@@ -114,6 +116,11 @@ class SlotFate:
     name: str
     outcome: SlotOutcome
     why: str = ""
+
+    @property
+    def is_harmed(self) -> bool:
+        """Whether the slot's consumer needs a repair."""
+        return self.outcome is not SlotOutcome.KEPT and self.why != Obstacle.DROPPED.value
 
     def sentence(self, primary: str) -> str:
         what = {

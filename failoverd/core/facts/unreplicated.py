@@ -37,6 +37,8 @@ class Unreplicated:
     """The database that contains the object, or empty if that is not known."""
     plugin: str = ""
     """The output plugin of a logical slot, or empty if that is not known."""
+    two_phase: bool = False
+    """Whether a logical slot decodes prepared transactions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +57,7 @@ class Inventory:
         """Add the logical slots that a promotion harms, and remove those that it keeps."""
         listed = {item.name: item for item in self.of_kind(UnreplicatedKind.LOGICAL_SLOT)}
         for fate in fates:
-            if fate.outcome is SlotOutcome.KEPT:
+            if not fate.is_harmed:
                 listed.pop(fate.name, None)
             elif fate.outcome is SlotOutcome.AT_RISK:
                 listed[fate.name] = Unreplicated(UnreplicatedKind.SLOT_AT_RISK, fate.name)

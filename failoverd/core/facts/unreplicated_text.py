@@ -90,9 +90,10 @@ def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
         case UnreplicatedKind.UNLOGGED_TABLE:
             return f"{label} is empty on {primary}. Load its rows again from their source.", ""
         case UnreplicatedKind.LOGICAL_SLOT:
+            option = ", twophase => true" if item.two_phase else ""
             create = (
                 "select pg_create_logical_replication_slot"
-                f"({sql_literal(item.name)}, {sql_literal(item.plugin)})"
+                f"({sql_literal(item.name)}, {sql_literal(item.plugin)}{option})"
             )
             return (
                 f"{label} does not exist on {primary}. First stop its consumer, which would"

@@ -53,22 +53,25 @@ def why_slots_forbid(machine: Machine, node: NodeName, policy: Policy) -> str:
 
 
 def _refusal(node: NodeName, fates: Iterable[SlotFate]) -> str:
-    lost_anyway = (Obstacle.INVALID.value, Obstacle.GONE.value)
-    lost = [
-        f"{fate.name} ({fate.why})"
-        for fate in fates
-        if fate.outcome is SlotOutcome.LOST and fate.why not in lost_anyway
-    ]
+    lost_anyway = (Obstacle.INVALID.value, Obstacle.GONE.value, Obstacle.DROPPED.value)
+    lost = [f for f in fates if f.outcome is SlotOutcome.LOST and f.why not in lost_anyway]
     if not lost:
         return ""
     noun = "slots" if len(lost) > 1 else "slot"
-    return f"{node} would lack the logical {noun} {listed(lost)}. To accept that, add --lose-slots"
+    names = listed(
+        f"{listed(fate.name for fate in lost if fate.why == why)} ({why})"
+        for why in dict.fromkeys(fate.why for fate in lost)
+    )
+    return f"{node} would lack the logical {noun} {names}. To accept that, add --lose-slots"
 
 
 def before_promotion(
     state: Salvaging, promoting: Promoting, machine: Machine, policy: Policy
 ) -> Salvaging | Promoting | Reverting:
-    """Copy the slots if that is due. Undo a switchover, but never a failover, that loses one."""
+    """Copy the slots if that is due. Undo a switchover, but never a failover, that loses one.
+
+    A switchover is a failover once the old primary had to be fenced by other means than a stop.
+    """
     incident = machine.incident
     if not policy.keeps_slots or incident is None:
         return promoting
@@ -79,7 +82,10 @@ def before_promotion(
             proof, copy.node, copy.end.end, promoting.loss, proof.node, attempt=attempt, slots=copy
         )
     why = _refusal(promoting.candidate, replace(machine, state=promoting).slot_fates)
-    if not why or incident.trigger is not Trigger.SWITCHOVER or incident.lose_slots:
+    is_planned = (
+        incident.trigger is Trigger.SWITCHOVER and promoting.proof.kind is ProofKind.STOPPED
+    )
+    if not why or not is_planned or incident.lose_slots:
         return promoting
     return replace(go_back(promoting.proof, BlockReason.NO_CANDIDATE, why, machine), then=None)
 
@@ -95,6 +101,8 @@ def _copy_to_make(promoting: Promoting, machine: Machine, policy: Policy) -> Slo
         if obstacle_to(slot, standby, memory.version, salvages=salvages) is None
     )
     is_possible = names and is_disk_readable(promoting.proof, machine)
+    # The same fault could keep every standby from starting, one after the other.
+    is_possible = is_possible and not machine.has_other_copy_failed(promoting.candidate)
     return SlotCopy(promoting.candidate, names, promoting.end) if is_possible else None
 
 
@@ -139,14 +147,15 @@ def after_copy(
         # The last poll may have found the standby stopped.
         standbys=tuple(sorted({*fencing.standbys, copy.node} & policy.nodes.keys())),
         wal_from=copy.end.last_record,
-        earlier=state.proof if state.proof.kind is ProofKind.STOPPED else None,
+        earlier=state.proof if state.proof.kind in (ProofKind.STOPPED, ProofKind.VOUCHED) else None,
     )
 
 
 def with_earlier_proof(event: Event, state: Fencing, machine: Machine, now: Now) -> Event:
     """Replace a fence that could not reach the disk with the proof from before the copy, if valid.
 
-    Otherwise a host that goes down during the copy would block the failover, or void the copy.
+    Otherwise a host that goes down during the copy would block the failover, or void the copy. An
+    operator would also have to confirm a fence twice.
     """
     proof = state.earlier
     if proof is None or not is_valid(proof, state, machine, now) or machine.writers:

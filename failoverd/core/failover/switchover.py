@@ -197,6 +197,16 @@ def due_switchover(machine: Machine, now: Now, policy: Policy) -> states.Fencing
     return None if isinstance(state, states.Blocked) else state
 
 
+def drill_obstacles(machine: Machine, policy: Policy) -> tuple[str, ...]:
+    """Return why a drill cannot switch back yet, once the nodes have settled."""
+    plan = machine.scheduled
+    if plan is None or plan.home in (None, machine.memory.primary):
+        return ()
+    if machine.incident is not None or machine.jobs:
+        return ()
+    return obstacles(machine, plan.home, policy, lose_slots=plan.lose_slots)
+
+
 def update_schedule(machine: Machine, now: Now, policy: Policy) -> Machine:
     """Clear a scheduled switchover or drill that has finished or expired."""
     plan, why = machine.scheduled, ""
@@ -293,6 +303,8 @@ def note_switchover(before: Machine, after: Machine, now: Now) -> Machine:
     When the switchover begins, its schedule is cleared. When its preparation ends, the time at
     which the old primary is asked to stop is recorded.
     """
+    if before.incident is None and after.incident is not None:
+        after = replace(after, plan_ended="")
     after = _end_failed_drill(before, after)
     state = after.state
     if not isinstance(state, states.Fencing) or state.incident.trigger is not Trigger.SWITCHOVER:

@@ -113,10 +113,10 @@ def slot_prospects(view: ClusterView, memory: Memory, policy: Policy) -> Iterato
         standbys = {node: _prospect(slot, node, view, memory, policy) for node in candidates}
         texts = {node: _text(prospect, primary) for node, prospect in standbys.items()}
         if len(set(texts.values())) > 1:
-            summary = "; ".join(f"with {node}, {text}" for node, text in texts.items())
+            summary = "; ".join(f"{text} if {node} takes over" for node, text in texts.items())
         else:
             summary = next(iter(texts.values()), "has no standby to move to")
-        yield SlotProspects(slot.name, standbys, summary + _waiting_text(slot, primary, view))
+        yield SlotProspects(slot.name, standbys, summary + _waiting_text(slot, view, memory))
 
 
 def _text(prospect: Prospect, primary: NodeName) -> str:
@@ -128,12 +128,25 @@ def _text(prospect: Prospect, primary: NodeName) -> str:
     }[prospect.survives]
 
 
-def _waiting_text(slot: Slot, primary: NodeName, view: ClusterView) -> str:
-    server = view.server(primary)
+STALLED_S = 2.0
+"""How long a standby must have made no progress before consumers are said to wait for it."""
+
+
+def _waiting_text(slot: Slot, view: ClusterView, memory: Memory) -> str:
+    server = view.server(memory.primary)
     if server is None or server.slot_settings is None or not slot.failover:
         return ""
-    idle = sorted(set(server.slot_settings.awaited) - {s.name for s in server.slots if s.active})
-    return f"; its consumer waits for the inactive slot {listed(idle)}" if idle else ""
+    # The slot of a standby that is cut off stays active until wal_sender_timeout.
+    advancing = {s.name for s in server.slots if s.active} - {
+        memory.slot_of(node)
+        for node, progress in memory.keeping.items()
+        if progress.seen_at == server.seen_at and progress.away_since is not None
+        if progress.seen_at - progress.away_since >= STALLED_S
+    }
+    nodes = {memory.slot_of(node): node for node in view.nodes}
+    stalled = [name for name in server.slot_settings.awaited if name not in advancing]
+    names = listed((nodes.get(name, f"the inactive slot {name}") for name in stalled), "")
+    return names and f"; its consumer receives nothing while it waits for {names}"
 
 
 def _prospect(
@@ -143,26 +156,36 @@ def _prospect(
     assert primary is not None
     obstacle = expected_obstacle(slot, node, view, memory.version, salvages=policy.salvages_slots)
     if obstacle is None and memory.version < SYNCHRONIZES_SINCE:
-        return _salvage_prospect(view, memory, policy)
+        return _salvage_prospect(slot, view, memory, policy)
     if obstacle is None and standby and memory.holds_back_consumers(node, standby.received_lsn):
         return Prospect(Survives.HOST_LOSS)
     if node in memory.upstreams and obstacle in (None, Obstacle.NOT_SET_UP, Obstacle.NO_COPY):
         fix = here(f"make {node} stream directly from {primary}")
+    elif obstacle is Obstacle.OLD_VERSION and policy.keeps_slots:
+        return Prospect(Survives.NOTHING, "salvage is not configured", (_SALVAGE,), obstacle)
     elif obstacle is Obstacle.OLD_VERSION:
-        fix = _SALVAGE if policy.keeps_slots else _KEEP
+        fix = _KEEP
     elif obstacle in (None, Obstacle.NOT_SET_UP):
         fix = _AUTOMATIC if policy.keeps_slots else _KEEP
     else:
         fix = _fix(obstacle, slot, node, primary)
     if obstacle is None:
-        return Prospect(Survives.CRASH, "its consumer can get ahead of the standby", (fix,))
+        harm = "" if policy.keeps_slots else ", and then skip changes without an error"
+        return Prospect(Survives.CRASH, f"its consumer can get ahead of the standby{harm}", (fix,))
     return Prospect(Survives.NOTHING, obstacle.value, (fix,), obstacle)
 
 
-def _salvage_prospect(view: ClusterView, memory: Memory, policy: Policy) -> Prospect:
+def _salvage_prospect(slot: Slot, view: ClusterView, memory: Memory, policy: Policy) -> Prospect:
     why, server = f"PostgreSQL {memory.version // 10000}", view.server(memory.primary)
     most_bytes = server.slot_settings.max_wal_bytes if server and server.slot_settings else 0
     limit_bytes = int(policy.limits.slots_s * REPLAY_BYTES_S)
+    current = (s for s in (server.slots if server else ()) if s.name == slot.name)
+    if (backlog_bytes := next(current, slot).retained_bytes or 0) > limit_bytes:
+        why += (
+            f"; it is lost if its {size(backlog_bytes)} of WAL are not copied within limits.slots"
+        )
+        fix = here(f"let the consumer of {slot.name} catch up", "or raise limits.slots")
+        return Prospect(Survives.CRASH, why, (fix, _UPGRADE))
     if most_bytes <= limit_bytes:
         return Prospect(Survives.CRASH, why, (_UPGRADE,))
     why += f"; a crash more than {size(limit_bytes)} of WAL after a checkpoint loses it too"
@@ -190,8 +213,8 @@ def _fix(obstacle: Obstacle, slot: Slot, node: NodeName, primary: NodeName) -> F
         Obstacle.NOT_FAILOVER: as_postgres(
             primary,
             f"psql -d 'dbname=postgres replication=database' -c {shell_word(alter)}",
-            "while the consumer is stopped; for a subscription, use ALTER SUBSCRIPTION ... SET"
-            " (failover = true) instead",
+            "stop the consumer first, or this hangs; for a subscription, use ALTER SUBSCRIPTION"
+            " ... SET (failover = true) instead",
         ),
         Obstacle.NO_ANSWER: here(f"bring {node} back"),
         Obstacle.WAL_LEVEL: alter_system(node, "wal_level", "logical", restart=True),

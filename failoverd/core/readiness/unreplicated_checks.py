@@ -26,11 +26,12 @@ def unreplicated_data(survey: Survey, node: NodeName) -> Check | None:
     standbys = list(filter(None, map(survey.view.server, candidates)))
     memory, inventory = survey.memory, host.inventory
     for slot in logical(memory.slots) if standbys else ():
-        obstacles = (
+        obstacles = [
             obstacle_to(slot, standby, memory.version, salvages=survey.policy.salvages_slots)
             for standby in standbys
-        )
-        inventory = inventory.with_slots([fate_of(slot, next(filter(None, obstacles), None))])
+        ]
+        # The check slot_survival reports a slot that only some of the standbys lack.
+        inventory = inventory.with_slots([fate_of(slot, obstacles[0] if all(obstacles) else None)])
     if not inventory.objects:
         return passes("no unlogged table, logical slot or subscription is affected by a failover")
     return warns("; ".join(effects_of(inventory)), *_fixes(node, inventory))

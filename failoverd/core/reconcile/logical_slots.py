@@ -4,6 +4,9 @@
 consumer. With `logical_slots: keep` it therefore names only the standbys that keep up. Before a
 name is removed, the journal records that consumers no longer wait for that standby.
 
+Only candidates that stream from the primary are set up. PostgreSQL cannot synchronize slots from a
+standby, and the feedback of a standby that is never promoted would hold back VACUUM for nothing.
+
 Without that key, the setting is only observed. Without logical slots, nothing here runs.
 """
 
@@ -35,12 +38,14 @@ def update_logical_slots(machine: Machine, now: Now, policy: Policy) -> Machine:
     """Request the changes that the latest poll calls for, and record whom consumers wait for."""
     memory = machine.memory
     has_work = memory.slots_wait_for or machine.unsafe_slots or machine.slot_changes
-    if not (has_work or _has_failover_slots(machine)):
+    has_leftover = any(_has_leftover(machine, node, policy) for node in policy.nodes)
+    if not (has_work or has_leftover or _has_failover_slots(machine)):
         return machine
     primary = machine.view.server(memory.primary)
     if primary is None or primary.in_recovery or primary.written_lsn is None:
         return machine
-    was_changing = memory.primary in machine.slot_changes
+    change = machine.slot_changes.get(machine.primary_report.name)
+    was_changing = change is not None and not change.request.advances
     may_act = machine.paused_by is None and mode_of(machine, policy) is not Mode.OBSERVE
     if may_act and (policy.keeps_slots or machine.unsafe_slots):
         machine = _request_changes(machine, primary, now, policy)
@@ -57,6 +62,14 @@ def update_logical_slots(machine: Machine, now: Now, policy: Policy) -> Machine:
 
 def _has_failover_slots(machine: Machine) -> bool:
     return any(slot.failover for slot in machine.memory.slots)
+
+
+def _has_leftover(machine: Machine, node: NodeName, policy: Policy) -> bool:
+    """Return whether a standby still has the `synchronized_standby_slots` of a primary."""
+    server = machine.view.server(node) if policy.keeps_slots else None
+    settings = None if server is None else server.slot_settings
+    is_left = settings is not None and settings.synchronizes and bool(settings.awaited)
+    return is_left and node not in machine.jobs and streams_on(server, machine.memory)
 
 
 def _awaited(machine: Machine, primary: ServerFacts, policy: Policy) -> list[NodeName]:
@@ -85,10 +98,11 @@ def _request_changes(machine: Machine, primary: ServerFacts, now: Now, policy: P
     changes: dict[NodeName, SlotChange] = {}
     for node in policy.nodes:
         old = machine.slot_changes.get(node)
-        if old is not None and not is_due(old.retry_at, now):
+        request = _wanted_change(machine, node, primary, policy)
+        is_retry = old is not None and replace(old.request, attempt=0) == request
+        if old and not is_due(old.retry_at, now) and (is_retry or not old.request.advances):
             changes[node] = old
-        elif request := _wanted_change(machine, node, primary, policy):
-            is_retry = old is not None and replace(old.request, attempt=0) == request
+        elif request:
             attempt = old.request.attempt + 1 if old is not None and is_retry else 0
             changes[node] = SlotChange(replace(request, attempt=attempt))
     return replace(machine, slot_changes=changes)
@@ -103,18 +117,23 @@ def _wanted_change(
     if node in machine.unsafe_slots:
         return replace(nothing, drop=machine.unsafe_slots[node])
     settings = server.slot_settings
+    # A standby names no slot, because early releases of PostgreSQL 17 reject one that it lacks.
+    reset = replace(nothing, awaited=()) if _has_leftover(machine, node, policy) else None
     if settings is None or not (policy.keeps_slots and _has_failover_slots(machine)):
-        return None
+        return reset
     followers = {n: machine.memory.slot_of(n) for n in _followers(machine, policy)}
     existing = {slot.name for slot in primary.slots if not slot.logical}
     if server is primary:
         missing = tuple(sorted(set(followers.values()) - existing))
         awaited = tuple(sorted(_slots_to_await(machine, primary, policy)))
-        is_done = settings.synchronizes and awaited == settings.awaited and not missing
-        return None if is_done else replace(nothing, awaited=awaited, create=missing)
-    if followers.get(node) not in existing or (is_set_up(server) and not settings.awaited):
-        return None
-    # A standby names no slot, because early releases of PostgreSQL 17 reject one that it lacks.
+        if not settings.synchronizes or awaited != settings.awaited or missing:
+            return replace(nothing, awaited=awaited, create=missing)
+        consumed = {slot.name for slot in primary.slots if slot.failover and slot.active}
+        copies = (s for n in followers if (f := machine.view.server(n)) for s in f.slots)
+        is_pending = any(copy.temporary and copy.name in consumed for copy in copies)
+        return replace(nothing, advances=True) if is_pending else None
+    if followers.get(node) not in existing or is_set_up(server):
+        return reset
     is_connected = settings.has_dbname and server.primary_slot_name
     return replace(nothing, awaited=(), stream_from="" if is_connected else followers[node])
 
@@ -176,7 +195,7 @@ def released_standbys_text(before: Machine, after: Machine) -> str:
         return ""
     if not _has_failover_slots(after):
         return ""
-    return (
-        f"The consumers of failover slots no longer wait for {listed(released)}. A failover that"
-        " loses WAL can now break them."
-    )
+    text = f"The consumers of failover slots no longer wait for {listed(released)}."
+    if others := sorted(after.memory.slots_wait_for):
+        return f"{text} They still wait for {listed(others)}."
+    return f"{text} A failover that loses WAL can now break them."

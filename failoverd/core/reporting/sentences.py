@@ -339,7 +339,9 @@ def _watching_text(before: Machine, after: Machine) -> str:
         return "The primary is not known yet."
     match before.state:
         case states.Reverting() as state:
-            return _reverted_text(state, after)
+            is_planned = before.incident and before.incident.trigger is events.Trigger.SWITCHOVER
+            why = f"The switchover failed: {as_sentence(state.why)} " if is_planned else ""
+            return (why if state.restart else "") + _reverted_text(state, after)
         case states.Suspect():
             return f"{primary} has recovered."
         case states.Settling() if after.targets_to_redirect:
@@ -393,7 +395,7 @@ def _reverting_text(state: states.Reverting) -> str:
     text = f"Reverting to {state.primary} as the primary: {as_sentence(state.why)}"
     if not state.guard_owed:
         return f"{text} Restoring the settings of its standbys."
-    return f"{text} Restarting it." if state.restart else text
+    return f"{text} Restarting {state.primary}." if state.restart else text
 
 
 # Changes to the memory.

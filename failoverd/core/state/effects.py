@@ -238,7 +238,7 @@ class SetSynchronous:
 
 @dataclass(frozen=True, slots=True)
 class MaintainSlots(OnNode):
-    """Either drop logical slots from a node, or apply the settings that synchronize them."""
+    """Drop logical slots from a node, advance them, or apply the settings that synchronize them."""
 
     drop: tuple[str, ...] = ()
     awaited: tuple[str, ...] | None = None
@@ -248,6 +248,8 @@ class MaintainSlots(OnNode):
     stream_from: str = ""
     """The physical slot for a standby whose connection lacks a slot or a database name."""
     attempt: int = 0
+    advances: bool = False
+    """Whether to let the primary's slots advance, so that their copies become persistent."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -391,6 +391,11 @@ class Machine:
             self.incident is not None and self.incident.trigger is Trigger.SWITCHOVER
         )
 
+    def has_other_copy_failed(self, node: NodeName) -> bool:
+        """Return whether another standby could not be frozen again after a copy of the slots."""
+        copies = () if self.incident is None else self.incident.slot_copies
+        return any(copy.node not in (node, *self.frozen) for copy in copies)
+
     @property
     def slot_fates(self) -> tuple[SlotFate, ...]:
         """Return what the current promotion does to each of the old primary's logical slots."""
@@ -403,7 +408,8 @@ class Machine:
         may_be_ahead = not (self._promotes_with_all_wal or is_held_back)
         unsafe = Obstacle.AHEAD if may_be_ahead and self.keeps_slots else None
         if memory.version < SYNCHRONIZES_SINCE:
-            unsafe = Obstacle.NO_DISK
+            is_skipped = self.has_other_copy_failed(state.candidate)
+            unsafe = Obstacle.OTHER_STANDBY if is_skipped else Obstacle.NO_DISK
         copy = self.incident and self.incident.finished_copy(state.candidate, state.end)
         copied = {fate.name: fate for fate in (copy and copy.fates) or ()}
 

@@ -93,7 +93,7 @@ async def test_slots_that_cannot_be_saved_do_not_affect_the_others(s):
     state.write_bytes(state.read_bytes().replace(b"test_decoding", b"none_decoding"))
     assert await salvaged(s, "cdc", "gone", "newer", "plugin") == {
         "cdc": f"{oldest} could not be read on the old primary",
-        "gone": Obstacle.GONE.value,
+        "gone": Obstacle.DROPPED.value,
         "newer": "",
         "plugin": Obstacle.NO_PLUGIN.value,
     }
@@ -182,3 +182,15 @@ async def test_slot_survives_a_crash_right_after_a_segment_switch(s):
     assert await salvaged(s.crash(), "cdc") == {"cdc": ""}
     s.promoted()
     assert "a[bigint]:103 " in postgres.sql(s.standby, CONSUME)
+
+
+@pytest.mark.campaign
+async def test_backlog_of_an_idle_slot_does_not_delay_a_current_one(s):
+    old_snapshot = f"pg_logical/snapshots/{str(flushed(s.primary)).replace('/', '-')}.snap"
+    switch_wal(s.primary)
+    postgres.sql(s.primary, CREATE.format("current"))
+    (s.crash().primary.data_dir / old_snapshot).write_bytes(bytes(16 << 20))
+    end = (await s.salvage(await s.freeze())).end
+    s.limits = replace(s.limits, slots_s=8.0, salvage_bytes_s=1 << 20)
+    result = await perform(SalvageSlots(PG2, EPOCH, PG1, ("cdc", "current"), end), s.context())
+    assert [str(fate.outcome) for fate in result.fates] == ["lost", "kept"]

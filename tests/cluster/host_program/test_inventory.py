@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
 from failoverd.demo import postgres
 from failoverd.text import sql_identifier, sql_literal
@@ -41,3 +43,14 @@ async def test_each_kind_is_found_whatever_its_database_is_called(installation, 
         Unreplicated(UnreplicatedKind.SUBSCRIPTION, "prices", "postgres"),
         Unreplicated(UnreplicatedKind.UNINSPECTED_DATABASE, "new\nline"),
     )
+
+
+@pytest.mark.campaign
+async def test_two_phase_slot_is_marked(installation, work_dir, running):
+    server = running(servers.start_primary(installation, work_dir, wal_level="logical"))
+    if int(postgres.sql(server, "show server_version_num")) < 140000:
+        pytest.skip("needs PostgreSQL 14")
+    postgres.sql(
+        server, "select pg_create_logical_replication_slot('xa', 'pgoutput', twophase => true)"
+    )
+    assert [item.two_phase for item in (await inventory_of(server)).objects] == [True]

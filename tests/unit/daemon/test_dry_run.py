@@ -6,6 +6,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import click
+import pytest
 from click.testing import CliRunner
 
 from failoverd.cli.operator_commands import tell_dry_run
@@ -15,6 +16,7 @@ from failoverd.core.state.events import OperatorFailover, OperatorSwitchover, Tr
 from failoverd.daemon.dry_run import check_warnings, dry_run_document
 from tests.support.builders import HOSTS, PG2, PG3, TRIO, gone, healthy, streaming, watching
 from tests.support.dry_run import nodes
+from tests.support.logical_slots import COPY, KEEP, Publishing, follower, publisher
 
 
 def dry_run(daemon, policy=TRIO, **order):
@@ -98,3 +100,15 @@ def test_plan_warns_of_what_the_candidate_lacks():
     ]
     (warning,) = check_warnings(watching().machine, checks, "pg2", is_switchover=False)
     assert warning.endswith("it lacks pg2.t")
+
+
+@pytest.mark.parametrize(
+    ("version", "does"), [(160004, "is restarted with"), (170005, "already has")]
+)
+def test_dry_run_of_a_switchover_names_the_kept_slots_and_no_lost_wal(version, does):
+    standby = follower(COPY, version=version, lag=176)
+    daemon = Publishing(KEEP).watches(publisher(version=version), standby)
+    plan = dry_run_document(daemon.machine, daemon.now, KEEP, nodes(), OperatorSwitchover("ann"))
+    steps = {step["step"]: step["does"] for step in plan["steps"]}
+    assert steps["slots"] == f"{does} the old primary's logical slots (cdc)"
+    assert plan["election"]["loss"] == "no data loss is expected"

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 
 def maintain_slots(d: Daemon, effect: MaintainSlots) -> Steps:
+    assert not effect.advances, "the model has no temporary copy"
     verb = "drop_logical_slots" if effect.drop else "synchronize_slots"
     heard = yield from act_now(d, effect.node, verb, effect.epoch, standbys=effect.awaited or ())
     return SlotsMaintained(Evidence("done")) if heard.done else failed("not_set", heard.why)

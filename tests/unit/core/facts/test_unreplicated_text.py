@@ -11,7 +11,7 @@ from failoverd.core.facts.unreplicated_text import effects_of
 from failoverd.core.state.effects import Checkpoint
 from failoverd.core.state.events import Observed, OperatorSwitchover
 from failoverd.core.state.results import Checkpointed
-from failoverd.observability.headline import account
+from failoverd.observability.headline import account, what_happened
 from failoverd.observability.incident_report import document, markdown
 from failoverd.observability.incident_summary import summary
 from tests.support.builders import HERE, PAIR, WORDS, cut_off, dead, watching
@@ -84,3 +84,13 @@ def test_inventory_survives_a_daemon_restart():
     daemon = watching()
     daemon.happens(Observed(daemon.machine.view, inventory=EVERYTHING)).restarted()
     assert daemon.machine.memory.inventory == EVERYTHING
+
+
+def test_slot_is_created_again_with_two_phase():
+    report = markdown(*incident_of(switched_over(Inventory((replace(SLOT, two_phase=True),)))))
+    assert "('reports', 'pgoutput', twophase => true)" in report
+
+
+def test_summary_of_a_commanded_failover_begins_with_a_capital():
+    head = {**summary(*incident_of(switched_over(Inventory()))), "trigger": "command"}
+    assert what_happened(head).startswith("An operator asked to replace pg1")

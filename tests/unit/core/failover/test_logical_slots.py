@@ -7,9 +7,18 @@ from dataclasses import replace
 import pytest
 
 from failoverd.api.commands import COMMANDS
+from failoverd.cli.status import status_screen
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.commands.rolling_restart import plan_restart
-from failoverd.core.facts.cluster import ControlState, Frozen, Lsn, Timeline, WalLoss, WallTime
+from failoverd.core.facts.cluster import (
+    ControlState,
+    Frozen,
+    Lsn,
+    ProofKind,
+    Timeline,
+    WalLoss,
+    WallTime,
+)
 from failoverd.core.facts.logical_slots import Obstacle, SlotFate, SlotOutcome
 from failoverd.core.failover.election import BACKLOG_STEP_BYTES
 from failoverd.core.state.effects import (
@@ -17,9 +26,11 @@ from failoverd.core.state.effects import (
     Fence,
     Freeze,
     MaintainSlots,
+    Redirect,
     Salvage,
     SalvageSlots,
     Thaw,
+    Unfence,
     Unguard,
 )
 from failoverd.core.state.events import OperatorRestarts, OperatorSwitchover
@@ -27,15 +38,32 @@ from failoverd.core.state.results import (
     REPLAYING,
     STALE_EPOCH,
     Checkpointed,
+    Fenced,
     FrozenAt,
+    NotConfigured,
     Salvaged,
     SlotsSalvaged,
     Thawed,
+    Unfenced,
     Unguarded,
 )
 from failoverd.core.state.rolling_restart import RestartRequest
 from failoverd.core.state.states import Blocked, Electing, Fencing, Promoting, Reverting, Watching
-from tests.support.builders import FAILED, HERE, OWN, PAIR, PG2, PG3, TRIO, WORDS, dead
+from failoverd.observability.status_document import status_document
+from tests.support.builders import (
+    FAILED,
+    HERE,
+    HOSTS,
+    OWN,
+    PAIR,
+    PG2,
+    PG3,
+    TRIO,
+    WORDS,
+    dead,
+    healthy,
+    proof,
+)
 from tests.support.failover_stages import NOTHING
 from tests.support.logical_slots import CDC, COPY, END, KEEP, Publishing, follower, publisher
 
@@ -168,7 +196,10 @@ def test_standby_that_was_restarted_for_the_copy_wins_a_tie():
     assert frozen_again(daemon, PG3).state.candidate == PG3
 
 
-@pytest.mark.parametrize(("why", "state"), [(Obstacle.GONE.value, Promoting), ("full", Reverting)])
+@pytest.mark.parametrize(
+    ("why", "state"),
+    [(Obstacle.GONE.value, Promoting), (Obstacle.DROPPED.value, Promoting), ("full", Reverting)],
+)
 def test_switchover_is_not_undone_for_a_slot_that_was_dropped_meanwhile(why, state):
     daemon = Publishing(PLANNED).watches(OLD, STANDBY).told(SWITCH)
     daemon.answered(Checkpoint, Checkpointed(WORDS)).fenced_at(control=ControlState.SHUT_DOWN)
@@ -191,3 +222,76 @@ def test_kept_slot_is_known_before_the_first_poll_of_the_new_primary():
     daemon = Publishing(KEEP).watches(publisher("pg2"), follower(COPY)).crashes()
     with_all_wal(daemon.fenced_at().froze({PG2: HERE})).confirmed()
     assert [slot.name for slot in daemon.machine.memory.slots] == ["cdc"]
+
+
+def undone_for_slots(*names):
+    slots = tuple(replace(PLAIN, name=name) for name in names)
+
+    def primary(name, at):
+        report = OLD(name, at)
+        return replace(report, server=replace(report.server, slots=slots))
+
+    daemon = Publishing(PLANNED).watches(primary, STANDBY).told(SWITCH)
+    daemon.answered(Checkpoint, Checkpointed(WORDS)).fenced_at(control=ControlState.SHUT_DOWN)
+    daemon.sees(dead(ControlState.SHUT_DOWN), follower(version=160004, receiver=None))
+    with_all_wal(daemon.froze({PG2: HERE})).answered(SalvageSlots, FAILED)
+    with_all_wal(frozen_again(daemon.fenced_at(control=ControlState.SHUT_DOWN)))
+    return daemon.answered(Thaw, Thawed(WORDS))
+
+
+def test_undone_switchover_gives_its_reason_once_and_keeps_its_outage():
+    daemon = undone_for_slots("a", "b").answered(Unfence, Unfenced(WORDS))
+    assert "would lack the logical slots a and b (no answer)" in daemon.entry.sentence
+    daemon.at -= 0.01  # This probe began before the restart had ended.
+    assert isinstance(daemon.sees(dead(ControlState.SHUT_DOWN), STANDBY, after=0).state, Watching)
+    assert not isinstance(daemon.sees(dead(), STANDBY).state, Watching)
+
+
+def test_switchover_goes_on_without_the_slot_if_the_old_primary_does_not_start():
+    daemon = undone_for_slots("cdc")
+    while daemon.asked(Unfence):
+        daemon.answered(Unfence, FAILED).wakes(30)
+    daemon.watches(dead(ControlState.SHUT_DOWN), follower(version=160004, receiver=None), polls=30)
+    daemon.fenced_at(control=ControlState.SHUT_DOWN)
+    assert isinstance(with_all_wal(daemon.froze({PG2: HERE})).state, Promoting)
+
+
+def test_switchover_is_not_undone_for_a_primary_that_was_powered_off():
+    daemon = Publishing(PLANNED).watches(OLD, STANDBY).told(SWITCH)
+    daemon.answered(Checkpoint, Checkpointed(WORDS)).fenced_at(None, kind=ProofKind.POWERED_OFF)
+    assert isinstance(with_all_wal(daemon.froze({PG2: HERE}), None).state, Promoting)
+
+
+def test_no_other_standby_is_restarted_after_one_did_not_return():
+    daemon = Publishing(replace(TRIO, keeps_slots=True)).watches(OLD, STANDBY, STANDBY).crashes()
+    with_all_wal(daemon.fenced_at().froze({PG2: HERE, PG3: HERE})).answered(SalvageSlots, FAILED)
+    daemon.sees(dead(), dead(), STANDBY).fenced_at().answered(Freeze, FAILED)
+    assert isinstance(with_all_wal(daemon).state, Promoting)
+    assert daemon.confirmed().entry.slot_fates[0].why == Obstacle.OTHER_STANDBY.value
+
+
+def test_fence_that_an_operator_confirmed_is_not_needed_twice():
+    daemon = Publishing(KEEP).watches(OLD, STANDBY).crashes()
+    vouched = replace(proof(daemon.at, epoch=daemon.machine.epoch), kind=ProofKind.VOUCHED)
+    with_all_wal(daemon.answered(Fence, Fenced(vouched)).froze({PG2: HERE}))
+    daemon.answered(SalvageSlots, SAVED).answered(Fence, FAILED)
+    assert isinstance(with_all_wal(frozen_again(daemon)).state, Promoting)
+
+
+def test_slot_that_was_dropped_on_purpose_needs_no_repair():
+    dropped = SlotsSalvaged(WORDS, (SlotFate("cdc", SlotOutcome.LOST, Obstacle.DROPPED.value),))
+    daemon = with_all_wal(frozen_again(copying().answered(SalvageSlots, dropped).fenced_at()))
+    assert daemon.confirmed().fates == {"cdc": "lost"}
+    assert daemon.entry.left_behind.objects == ()
+
+
+def test_drill_says_why_it_cannot_switch_back():
+    daemon = Publishing(PLANNED).watches(publisher(), follower(COPY))
+    daemon.told(replace(SWITCH, drill=True)).answered(Checkpoint, Checkpointed(WORDS))
+    with_all_wal(daemon.fenced_at(control=ControlState.SHUT_DOWN).froze({PG2: HERE})).confirmed()
+    daemon.answered(Redirect, NotConfigured(WORDS))
+    daemon.machine = replace(daemon.machine, jobs={}, saved={})
+    rejoined = follower(replace(COPY, temporary=True), timeline=2, upstream=HOSTS[PG2])
+    daemon.watches(rejoined, healthy(timeline=2, version=170005, slots=(CDC,)))
+    screen = status_screen(status_document("main", daemon.machine, daemon.now, PLANNED))
+    assert "waiting to switch back, because pg1 would lack the logical slot cdc" in screen

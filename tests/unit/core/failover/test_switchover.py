@@ -312,6 +312,7 @@ def test_drill_switches_over_and_back():
     daemon.sees(healthy(timeline=3), streaming(timeline=3))
     assert daemon.machine.plan_ended == "The switchover drill is over: pg1 is the primary again."
     assert daemon.machine.scheduled is None
+    assert daemon.told(NOW).machine.plan_ended == ""
 
 
 def test_failover_ends_a_drill_that_waits_to_switch_back():

@@ -9,13 +9,14 @@ import pytest
 
 from failoverd.cli.status import status_screen
 from failoverd.core.facts.cluster import SlotSettings
-from failoverd.core.facts.unreplicated import UnreplicatedKind
+from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.failover.logical_slots import why_slots_forbid
 from failoverd.core.failover.preconditions import trial_election
 from failoverd.core.readiness.comparison.difference import ABSENT, Comparison, Difference
 from failoverd.core.readiness.recovery_time import FailoverTiming
 from failoverd.core.readiness.slot_survival import slot_survival, with_slot_obstacles
-from failoverd.core.readiness.survey import Findings, HostReadiness
+from failoverd.core.readiness.survey import Findings, HostReadiness, Verdict
+from failoverd.core.readiness.unreplicated_checks import unreplicated_data
 from failoverd.core.state.effects import Salvage
 from failoverd.core.state.events import Observed
 from failoverd.observability import incident_report
@@ -24,7 +25,7 @@ from failoverd.observability.status_document import status_document
 from failoverd.observability.verdict import symptoms
 from failoverd.survey.assemble import survey_of
 from failoverd.survey.findings import ReadinessFindings
-from tests.support.builders import HERE, PG1, PG2, PG3, TRIO, gone, healthy, watching
+from tests.support.builders import HERE, PG1, PG2, PG3, TRIO, gone, healthy, sender, watching
 from tests.support.failover_stages import NOTHING
 from tests.support.logical_slots import CDC, COPY, END, KEEP, Publishing, follower, publisher
 
@@ -37,7 +38,7 @@ def status(daemon):
     ("primary", "standby", "survives", "why", "fix"),
     [
         (publisher("pg2"), follower(COPY), "host_loss", "", None),
-        (publisher(), follower(COPY), "crash", "get ahead", "slots: keep"),
+        (publisher(), follower(COPY), "crash", "skip changes", "slots: keep"),
         (publisher("pg2"), follower(COPY, lag=9), "crash", "get ahead", "slots: keep"),
         (publisher(), follower(), "nothing", "not synchronized", "server log of pg2"),
         (publisher(), follower(CDC), "nothing", "not synchronized", "server log of pg2"),
@@ -64,9 +65,9 @@ def test_status_says_what_the_slot_survives(primary, standby, survives, why, fix
 def test_status_screen_names_each_standby_if_they_differ():
     daemon = Publishing(TRIO).watches(publisher("pg2", "pg3"), follower(COPY), follower())
     assert (
-        "Slot cdc: with pg2, survives a crash, a switchover or the loss of pg1's host; with pg3, is"
-        " lost in a switchover or failover (the standby has not synchronized it); its consumer"
-        " waits for the inactive slot pg3.\n  fix: look for"
+        "Slot cdc: survives a crash, a switchover or the loss of pg1's host if pg2 takes over; is"
+        " lost in a switchover or failover (the standby has not synchronized it) if pg3 takes over;"
+        " its consumer receives nothing while it waits for pg3.\n  fix: look for"
     ) in status_screen(status(daemon))
 
 
@@ -179,3 +180,32 @@ def test_status_says_if_a_restart_could_exceed_the_limit(gigabytes, fix):
     slot = status(Publishing(KEEP).watches(primary, STANDBY))["logical_slots"]["cdc"]
     assert fix in slot["fixes"][0]
     assert ("after a checkpoint loses it" in slot["sentence"]) == (gigabytes > 1)
+
+
+def test_status_names_a_silent_standby_whose_slot_is_still_active():
+    def primary(name, at):
+        report = publisher("pg2", lsn=HERE + 80)(name, at)
+        return replace(report, server=replace(report.server, senders=(sender(PG2),)))
+
+    daemon = Publishing(KEEP).watches(publisher("pg2"), follower(COPY))
+    assert "waits" not in status_screen(status(daemon.sees(primary, gone())))
+    assert "while it waits for pg2" in status_screen(status(daemon.watches(primary, gone())))
+
+
+def test_status_names_a_backlog_that_may_take_too_long_to_copy():
+    primary = publisher(slot=replace(CDC, retained_bytes=5 << 30), version=160004)
+    slot = status(Publishing(KEEP).watches(primary, STANDBY))["logical_slots"]["cdc"]
+    assert "GB of WAL are not copied within limits.slots" in slot["sentence"]
+
+
+def test_status_says_that_keep_needs_salvage():
+    daemon = Publishing(replace(KEEP, salvage=False)).watches(OLD, STANDBY)
+    assert "(salvage is not configured)" in status(daemon)["logical_slots"]["cdc"]["sentence"]
+
+
+@pytest.mark.parametrize(("third", "verdict"), [(follower(COPY), "PASS"), (follower(), "WARN")])
+def test_slot_is_unreplicated_only_if_every_standby_lacks_it(third, verdict):
+    daemon = Publishing(TRIO).watches(publisher(), follower(), third)
+    survey = survey_of(ReadinessFindings(), daemon.machine, daemon.now, TRIO, FailoverTiming())
+    survey = replace(survey, found=Findings(hosts={PG1: replace(HOST, inventory=Inventory())}))
+    assert unreplicated_data(survey, PG1).verdict is Verdict[verdict]

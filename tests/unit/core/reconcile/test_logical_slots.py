@@ -11,9 +11,22 @@ from failoverd.core.policy import Mode
 from failoverd.core.state.effects import MaintainSlots, Salvage
 from failoverd.core.state.events import OperatorPause
 from failoverd.core.state.results import SlotsMaintained
-from tests.support.builders import FAILED, HERE, PAIR, PG1, PG2, TRIO, WORDS, dead, gone, healthy
+from tests.support.builders import (
+    FAILED,
+    HERE,
+    HOSTS,
+    PAIR,
+    PG1,
+    PG2,
+    PG3,
+    TRIO,
+    WORDS,
+    dead,
+    gone,
+    healthy,
+)
 from tests.support.failover_stages import NOTHING
-from tests.support.logical_slots import COPY, KEEP, SET_UP, Publishing, follower, publisher
+from tests.support.logical_slots import CDC, COPY, KEEP, SET_UP, Publishing, follower, publisher
 
 DONE = SlotsMaintained(WORDS)
 
@@ -95,3 +108,56 @@ def test_slot_whose_consumer_may_be_ahead_is_dropped_until_that_succeeds():
     assert asked(daemon)[PG2].drop == ("cdc",)
     daemon.answered(MaintainSlots, DONE).watches(dead(), promoted, polls=5)
     assert asked(daemon) == {}
+
+
+OF_THREE = replace(TRIO, keeps_slots=True)
+NEVER = replace(OF_THREE, nodes={**TRIO.nodes, PG3: replace(TRIO.nodes[PG3], never=True)})
+
+
+@pytest.mark.parametrize(
+    ("policy", "upstream", "is_set_up"),
+    [(OF_THREE, PG1, True), (OF_THREE, PG2, False), (NEVER, PG1, False)],
+)
+def test_only_a_candidate_that_streams_from_the_primary_is_set_up(policy, upstream, is_set_up):
+    primary = publisher("pg2", standbys=(PG2, PG3) if upstream == PG1 else (PG2,))
+    third = follower(settings=SlotSettings(), upstream=HOSTS[upstream])
+    effects = asked(Publishing(policy).watches(primary, follower(COPY), third))
+    assert effects.keys() == ({PG1, PG3} if is_set_up else set())
+
+
+@pytest.mark.parametrize(("policy", "slot"), [(OF_THREE, None), (NEVER, CDC)])
+def test_former_primary_stops_naming_slots_even_if_it_synchronizes_none(policy, slot):
+    former = follower(settings=replace(SET_UP, awaited=("pg1",)))
+    daemon = Publishing(policy).watches(publisher("pg2", slot=slot), follower(), former)
+    assert {node: effect.awaited for node, effect in asked(daemon).items()} == {PG3: ()}
+
+
+def test_release_of_one_standby_names_those_that_remain():
+    primary, standby = publisher("pg2", "pg3", standbys=(PG2, PG3)), follower(COPY)
+    daemon = Publishing(OF_THREE).watches(primary, standby, standby)
+    daemon.watches(publisher("pg2", "pg3"), standby, gone(), polls=31)
+    assert daemon.entry.sentence.endswith("no longer wait for pg3. They still wait for pg2.")
+
+
+TEMPORARY = follower(replace(COPY, temporary=True))
+
+
+@pytest.mark.parametrize(
+    ("slot", "standby", "advances"),
+    [
+        (CDC, TEMPORARY, [True]),
+        (CDC, follower(COPY), []),
+        (replace(CDC, active=False), TEMPORARY, []),
+    ],
+)
+def test_consumed_slot_is_advanced_while_its_copy_is_temporary(slot, standby, advances):
+    daemon = Publishing(KEEP).watches(publisher("pg2", slot=slot), standby)
+    assert [effect.advances for effect in asked(daemon).values()] == advances
+    assert list(daemon.machine.memory.slots_wait_for) == [PG2]
+
+
+def test_advancing_a_slot_does_not_delay_a_change_of_the_setting():
+    daemon = Publishing(OF_THREE).watches(publisher("pg2"), TEMPORARY, gone())
+    daemon.answered(MaintainSlots, DONE)
+    daemon.sees(publisher("pg2", standbys=(PG2, PG3)), TEMPORARY, follower(COPY), after=0.1)
+    assert asked(daemon)[PG1].awaited == ("pg2", "pg3")
