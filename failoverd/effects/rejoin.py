@@ -268,6 +268,7 @@ async def _start_on_host(attempt: Attempt, effect: Rejoin, *, again: bool = Fals
         attempt,
         "rejoin_start",
         method="copy" if again or effect.copied else "auto",
+        behind="yes" if effect.is_behind else "",
         **limit_arguments(context.limits),
         **following_arguments(node, node.replication, primary.node, ready, secret, slot),
         **copy_arguments(node, node.replication, source.node, request, again=again),

@@ -3,7 +3,7 @@
 # The copy is made in staging directories (copy_volumes.sh), by the restore command if there is one
 # and otherwise by pg_basebackup. It is verified (copy_checks.sh) before it replaces anything. The
 # old data is moved aside and kept. It is deleted only if FD_in_place is set, which happens only on
-# an operator's command.
+# an operator's command. Of a standby that only fell behind, just the latest old data is kept.
 #
 # The file `copy` in the work directory records the stage, so that a new process can continue:
 #   staged      the copy is complete and verified
@@ -72,10 +72,37 @@ prepare_full_copy() {
 	[ "$COPY_STAGE" != staged ] || record_stage none
 	! load_volumes || remove_staging
 	plan_volumes
+	! has_only_fallen_behind || remove_outdated_data
 	check_room
 	check_source "${FD_copy_from:-$FD_source}" "$(copy_conninfo)"
 	PREPARED=yes
 }
+
+# Succeed if the daemon knows of no commit that only this node has, and the directory belongs to an
+# unfenced standby on the primary's timeline.
+has_only_fallen_behind() {
+	{ [ -n "$FD_behind" ] && [ "$CONTENT" = cluster ] && [ -f "$DATA/PG_VERSION" ]; } || return 1
+	read_guard
+	read_control
+	case $GUARD/$CONTROL_TIMELINE/$CONTROL_STATE in "foreign/$FD_timeline/"*recovery) ;; *) return 1 ;; esac
+}
+
+# Remove the data that was kept when the standby last fell behind. The present data is a later state
+# of it. It stays if an operator has renamed it or started a server on it.
+remove_outdated_data() {
+	select_volume data
+	set +f
+	set -- "$VOLUME_AREA"/old-*/failoverd.behind
+	set -f
+	for marker in "$@"; do
+		{ read -r outdated <"$marker"; } 2>/dev/null || continue
+		directory=${marker%/*}
+		{ [ "${directory##*/}" = "$outdated" ] && [ ! -e "$directory/postmaster.opts" ]; } || continue
+		each_volume remove_old_data "$outdated" || :
+	done
+}
+
+remove_old_data() { rm -rf "${VOLUME_AREA:?}/$1"; }
 
 make_full_copy() {
 	prepare_full_copy
@@ -263,7 +290,9 @@ replace_data() {
 	lock_and_check
 	stop_what_runs # the old server may have been started during the copy
 	enter replacing
+	was_behind=no
 	if [ "$COPY_STAGE" = staged ]; then
+		! has_only_fallen_behind || was_behind=yes
 		COPY_OLD=old-$FD_epoch
 		until each_volume lacks_old_name; do COPY_OLD=${COPY_OLD}a; done
 		bar_data_directory
@@ -271,6 +300,7 @@ replace_data() {
 	fi
 	if [ "$COPY_STAGE" = moving_out ]; then
 		each_volume move_volume_out || rejoin_failed "the old data in $VOLUME_PATH cannot be moved to $VOLUME_AREA/$COPY_OLD"
+		[ "$was_behind" = no ] || echo "$COPY_OLD" >"$OLD_DATA/failoverd.behind"
 		record_stage moving_in
 	fi
 	each_volume move_volume_in || rejoin_failed "the copy in $VOLUME_AREA/new cannot be moved to $VOLUME_PATH"

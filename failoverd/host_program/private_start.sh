@@ -71,6 +71,14 @@ cancel_exclusive_backup() {
 	rm -f "$DATA/tablespace_map" "$label"
 }
 
+# Succeed if recovery would wait for the end of an exclusive backup. A server that has started as a
+# standby in the meantime has moved that from the label to its control file.
+awaits_end_of_backup() {
+	grep -qsx 'BACKUP METHOD: pg_start_backup' "$DATA/backup_label" && return 0
+	[ "$(control_value 'Backup start location')" != 0/0 ] &&
+		grep -qsx 'BACKUP METHOD: pg_start_backup' "$DATA/backup_label.old"
+}
+
 # start_postgres LOG OPTION...: start a postmaster in a new session, with the options of its last
 # start and these, and do not wait for it. pg_ctl is avoided because it passes every path through a
 # shell. LOG's directory is created if needed, as in a fresh copy. The server starts even if LOG is

@@ -44,6 +44,7 @@ _NAME = re.compile(r"[a-z][a-z0-9_]*")
 NEWER_ARGUMENTS = frozenset(
     {
         "again",
+        "behind",
         "consumers",
         "copy_command",
         "copy_conninfo",

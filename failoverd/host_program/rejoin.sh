@@ -144,6 +144,7 @@ verb_rejoin_start() {
 		REJOIN_TRIES=0
 	fi
 	[ "$REJOIN_REQUEST" = "$FD_request" ] || REJOIN_NOTE=''
+	adopt_overtaken_copy
 	if [ -n "$FD_again" ] && error=$(recent_error) && [ -n "$error" ]; then
 		REJOIN_NOTE="before the copy, the last error in its log was $error"
 	fi
@@ -157,6 +158,14 @@ verb_rejoin_start() {
 	read_rejoin
 	say_rejoin yes
 	finish 0 started ""
+}
+
+# A rebuild cancels a running rejoin. If that has completed its copy anyway, use it for the rebuild.
+adopt_overtaken_copy() {
+	[ -e "$WORK/cancel" ] || return 0
+	[ "$PHASE/$COPY_STAGE/$COPY_REQUEST/${COPY_FROM:-$FD_source}" = "started/installed//${FD_copy_from:-$FD_source}" ] || return 0
+	COPY_REQUEST=$FD_request
+	record_stage installed
 }
 
 # Succeed if no server runs here that could be a primary. Otherwise set PROBLEM. Call `scan` first.
@@ -207,7 +216,7 @@ start_rejoining() {
 	{
 		for name in $FD_forward system_identifier owner epoch incident source method history timeline total \
 			tablespaces limit source_conninfo secret_passfile secret_settings slot start request stall rate in_place again \
-			restore copy_command copy_from copy_conninfo locations wal_location; do
+			restore copy_command copy_from copy_conninfo locations wal_location behind; do
 			eval "value=\${FD_$name-}"
 			printf 'FD_%s=%s\n' "$name" "$(in_quotes "$value")"
 		done

@@ -50,9 +50,13 @@ verb_rejoin_run() {
 	elif [ -n "$COPY_STAGE" ] && is_barred; then
 		# An interrupted copy has left the mode with which no server starts, even for crash recovery.
 		make_full_copy
+	elif ! find_end; then
+		REJOIN_NOTE="an exclusive backup that never ended prevented its crash recovery"
+		make_full_copy
+	elif is_followed; then
+		METHOD=follow
 	else
-		find_end
-		if is_followed; then METHOD=follow; else rewind_or_copy; fi
+		rewind_or_copy
 	fi
 	case $METHOD in rewind) put_back "$DATA" ;; copy | restore) configure_copy ;; esac
 	configure_standby "$DATA"
@@ -187,7 +191,7 @@ as_owner() {
 # Set END to the end of the server's WAL. After a clean shutdown as a primary, that is the shutdown
 # checkpoint. Otherwise start the server once as an isolated standby, let it replay all its WAL, and
 # stop it. pg_rewind requires a clean shutdown, and its own crash recovery fails if standby.signal
-# exists.
+# exists. Fail if the recovery could never end.
 find_end() {
 	END=$CHECKPOINT_LSN END_IS=start FOUND_STATE=$CONTROL_STATE
 	[ "$CONTROL_STATE" != 'shut down' ] || return 0
@@ -195,6 +199,10 @@ find_end() {
 	lock_and_check
 	keep_guard
 	cancel_exclusive_backup
+	if awaits_end_of_backup; then
+		exec 9<&-
+		return 1
+	fi
 	rm -f "$WORK/recovery.log"
 	recovery_log=$WORK/recovery.log
 	{
@@ -347,14 +355,13 @@ complaint_of_log() {
 		echo "the program printed no message"
 }
 
-# A reload logs a changed primary_conninfo, so move the password, its last option, to a file.
+# A reload logs a changed primary_conninfo, so move the password, its last option, to a file. The WAL
+# receiver runs in the data directory, so a relative path still works after that has been moved.
 move_password_to_file() {
 	case $FD_secret_settings in *' password='*) ;; *) return 0 ;; esac
 	file=$DATA/replication.pgpass
 	(umask 077 && rm -f "$file" && printf '%s\n' "$FD_secret_passfile" >"$file") && owned "$file" && sync "$file" || return 1
-	# The path is quoted for libpq if necessary, as setup does, and then for the configuration file.
-	quoted=$(printf '%s\n' "$file" | sed "s/[\\']/\\\\&/g; /[\\'[:space:]]/s/.*/'&'/; s/[\\']/&&/g")
-	FD_secret_settings="${FD_secret_settings%%" password="*} passfile=$quoted'$LINE_END${FD_secret_settings##*"$LINE_END"}"
+	FD_secret_settings="${FD_secret_settings%%" password="*} passfile=replication.pgpass'$LINE_END${FD_secret_settings##*"$LINE_END"}"
 }
 
 # configure_standby DIRECTORY: configure the directory as a standby of the source, and only then restore the

@@ -221,7 +221,7 @@ def _conninfo_steps(
         changes.append(f"application_name={member.name}")
     if password and options.get("user") == user:
         is_new = not has_password(primary.server.sql["passwords"].get(user, ""), password)
-        has_file = options.get("passfile", "").endswith(f"/{steps.PASSFILE}")
+        has_file = options.get("passfile", "").rpartition("/")[2] == steps.PASSFILE
         if options["password"] != password if "password" in options else is_new or has_file:
             options["password"] = password
             changes.append(f"the current password of {user}")

@@ -352,7 +352,8 @@ def primary_conninfo(member: Member, title: str, options: Mapping[str, str]) -> 
     public = {name: value for name, value in options.items() if name != "password"}
     more, path = {"session_options": UNLOGGED}, f"{member.server.data_dir}/{PASSFILE}"
     if password := options.get("password"):
-        public["passfile"], line = path, passfile_line(password)
+        # The WAL receiver finds a relative path even after the data directory has been moved.
+        public["passfile"], line = PASSFILE, passfile_line(password)
         more |= {"passfile": path, "secret": line, "password_sum": checksum(f"{line}\n")}
         title += f"\nthe password goes to {path}, which keeps it out of the server's log"
     current, new = "current_setting('primary_conninfo')", sql_literal(write_conninfo(public))

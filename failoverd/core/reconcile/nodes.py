@@ -379,8 +379,15 @@ def rejoin_effects(machine: Machine, policy: Policy) -> Iterator[effects.Rejoin]
             copied = job.rebuild is not None or job.is_stranded or needs_full_copy(machine, node)
             yield effects.Rejoin(
                 node, primary, machine.epoch, job.begun, job.attempt, copied, job.rebuild,
-                job.compares_data, job.failed_comparisons,
+                job.compares_data, job.failed_comparisons, _is_only_behind(machine, node),
             )  # fmt: skip
+
+
+def _is_only_behind(machine: Machine, node: NodeName) -> bool:
+    """Return whether an automatic copy replaces data of which the primary has everything."""
+    job, memory = machine.jobs[node], machine.memory
+    may_have_more = needs_full_copy(machine, node) or memory.primary in memory.lacking_data
+    return job.is_stranded and job.rebuild is None and not may_have_more
 
 
 def _rebuild_must_wait(machine: Machine, node: NodeName, policy: Policy) -> bool:
@@ -415,6 +422,7 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
             continue
         if job.is_stranded and report.server is not None and report.server.is_replaying:
             continue  # Its archive may have become available again.
+        at = in_seconds(now, _delay_s(job.failures, policy))
         is_due = job.rejoin_at is not None and job.rejoin_at <= now.monotonic
         if is_due or _may_skip_delay(machine, node, policy):
             is_old_primary = job.job is not Job.DIVERGED
@@ -423,8 +431,7 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
                 is_stranded=job.is_stranded,
             )  # fmt: skip
             machine = machine.with_job(node, next_job)
-        elif job.rejoin_at is None:
-            at = in_seconds(now, _delay_s(job.failures, policy))
+        elif job.rejoin_at is None or at < job.rejoin_at:  # A reload may have lowered the delay.
             machine = machine.with_job(node, replace(job, rejoin_at=at))
     return machine
 

@@ -286,6 +286,8 @@ class Rejoin:
     compares_data: bool = False
     """Whether to verify first that the primary has the node's data."""
     failed_comparisons: int = 0
+    is_behind: bool = False
+    """Whether the node is copied only because it fell behind, and has no commit of its own."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -679,7 +679,7 @@ async def test_rejoin_does_not_print_or_leave_the_password(installation, work_di
     # A reload would log a password in the settings.
     passfile = pair.old.data_dir / "replication.pgpass"
     settings = (pair.old.data_dir / "postgresql.auto.conf").read_text()
-    assert f"passfile={passfile}'" in settings
+    assert " passfile=replication.pgpass'" in settings
     assert "nobody asks for" not in settings
     assert passfile.read_text() == "*:*:*:*:a word that nobody asks for\n"
     assert passfile.stat().st_mode & 0o777 == 0o600
@@ -771,9 +771,9 @@ async def test_crash_recovery_needs_nothing_outside_the_data_directory(
 
 
 @pytest.mark.campaign
-@pytest.mark.parametrize("is_restored", [False, True])
-async def test_only_an_exclusive_backup_that_was_interrupted_here_is_cancelled(
-    installations, work_dir, running, is_restored
+@pytest.mark.parametrize("case", ["interrupted", "of_unknown_origin", "booted"])
+async def test_exclusive_backup_is_cancelled_if_it_was_interrupted_here_and_else_copied_over(
+    installations, work_dir, running, case
 ):
     pair = Pair(installations(Binaries(programs_of_conda(13) / "bin", "13.0")), work_dir, running)
     label = pair.old.data_dir / "backup_label"
@@ -783,15 +783,18 @@ async def test_only_an_exclusive_backup_that_was_interrupted_here_is_cancelled(
     postgres.kill(pair.old)
     await fence(pair.old)
     pair.promote()
-    if is_restored:
+    if case == "of_unknown_origin":
         label.write_text(re.sub(r"START TIME: \d+", "START TIME: 2020", label.read_text()))
-        await pair.start()
-        log = pair.old.directory / "data.failoverd" / "recovery.log"
-        wait_until(lambda: log.exists() and "redo starts" in log.read_text(), 60, "it recovers")
-        assert label.exists() or label.with_suffix(".old").exists()
-        await pair.old_host().act("rejoin_cancel")
-    else:
-        assert (await pair.rejoin()).field("method") == "rewind"
+    elif case == "booted":
+        remove_lock_files(pair.old)
+        pg_ctl = [pair.old.binaries.directory / "pg_ctl", "-D", pair.old.data_dir]
+        postgres.run([*pair.old.become, *pg_ctl, "-W", "-l", pair.old.log, "start"])
+        wait_until(lambda: "redo starts" in pair.old.log.read_text(), 60, "it recovers")
+        postgres.kill(pair.old)
+    finished = await pair.rejoin()
+    assert finished.field("method") == ("rewind" if case == "interrupted" else "copy")
+    if case != "interrupted":
+        assert list(Path(finished.field("kept")).glob("backup_label*"))  # noqa: ASYNC240
 
 
 @pytest.mark.campaign
@@ -823,3 +826,47 @@ async def test_failed_crash_recovery_names_the_command_that_works(pair):
     attempt = Attempt(effect_context(pair.new, pair.old), rejoin.node, "")
     failure = _host_failure(attempt, rejoin, await pair.wait_until_finished()).result
     assert failure.evidence.sentence.endswith("failoverd rebuild pg1"), failure
+
+
+def kept_directories(server):
+    return sorted(path.name for path in (server.directory / "data.failoverd").glob("old-*"))
+
+
+async def copy_again(pair, **arguments):
+    await pair.start("copy", **arguments)
+    state = await pair.wait_until_finished()
+    assert state.field("phase") == "started", state.run.output
+    postgres.wait_until_streaming(pair.new, pair.old)
+    return Path((await pair.old_host().act("rejoin_finish")).field("kept"))
+
+
+@pytest.mark.campaign
+@pytest.mark.timeout(400)
+async def test_standby_that_keeps_falling_behind_keeps_only_its_latest_old_data(pair):
+    pair.diverge()
+    postgres.kill(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    with_commits = await copy_again(pair, behind="yes")  # The host does not rely on the daemon.
+    inspected = await copy_again(pair, behind="yes")
+    (inspected / "postmaster.opts").touch()
+    outdated = await copy_again(pair, behind="yes")
+    (outdated / "mark").touch()
+    latest = await copy_again(pair, behind="yes")
+    assert kept_directories(pair.old) == [with_commits.name, inspected.name, latest.name]
+    assert not (latest / "mark").exists()
+
+
+@pytest.mark.campaign
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("is_overtaken", [True, False])
+async def test_rebuild_uses_the_copy_of_a_rejoin_that_it_could_not_cancel(pair, is_overtaken):
+    postgres.kill(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    await pair.start("copy")
+    await pair.wait_until_finished()
+    if is_overtaken:
+        (pair.old.directory / "data.failoverd" / "cancel").touch()
+    await copy_again(pair, request="5")
+    assert len(kept_directories(pair.old)) == (1 if is_overtaken else 2)

@@ -153,7 +153,7 @@ def test_changed_conninfo_has_its_password_only_in_a_file(conninfo, password):
     plan = steps_for(pair(standby={"conninfo": conninfo, "own_name": ""}))
     (step,) = (step for step in plan if "primary_conninfo" in step.title)
     assert step.arguments["secret"] == f"*:*:*:*:{password}"
-    assert f"passfile=/data/{steps.PASSFILE}" in step.arguments["statements"]
+    assert f"passfile={steps.PASSFILE}" in step.arguments["statements"]
     assert password not in step.arguments["statements"] + step.to_paste + step.title
 
 
