@@ -126,7 +126,8 @@ def offer_restart(obj: Context, *, is_confirmed: bool) -> None:
     later = "To apply the change: failoverd restart --if-pending"
     plan: RestartPlan = _post(obj, "restart-plan", request)
     if plan["refused"] is not None:
-        click.echo(f"A restart is needed, but is not possible now: {plan['refused']}\n{later}")
+        click.echo(f"A restart is needed, but is not possible now: {plan['refused']}")
+        click.echo("Once that is fixed: failoverd restart --if-pending")
         sys.exit(EXIT_REFUSED if is_confirmed else 0)
     _print_steps(obj, request, plan)
     if not plan["nodes"]:

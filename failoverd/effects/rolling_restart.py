@@ -92,13 +92,14 @@ def parse_next_start(answer: HostAnswer) -> NextStart:
     if not answer.done:
         return NextStart(problem=failure_text(answer))
     pairs = (word.partition(":") for word in answer.field("limits").split())
+    problem = answer.field("problem")
     return NextStart(
         pending=tuple(answer.field("pending").split()),
         version=answer.field("version").partition(" ")[0],
         limits=tuple(
             (name, int(value)) for name, _, value in pairs if value.isascii() and value.isdigit()
         ),
-        problem=answer.field("problem"),
+        problem=problem and f"{problem.removesuffix('.')}. For the fix: failoverd check",
     )
 
 

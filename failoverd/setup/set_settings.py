@@ -27,6 +27,7 @@ from failoverd.core.readiness.comparison.setting_rules import (
     MUST_NOT_BE_LOWER,
     list_items,
     listens_everywhere,
+    why_set_refuses,
 )
 from failoverd.core.readiness.comparison.settings import with_unit
 from failoverd.host_program.program import source
@@ -39,18 +40,6 @@ WRITE_S, DECISION_S = 30.0, 60
 """How long the hosts may take to write the change, and how long they then wait for the decision."""
 
 _NAME = re.compile(r"[a-z_][a-z0-9_]*(\.[a-z_][a-z0-9_]*)*")
-_REFUSED = {
-    "primary_conninfo|primary_slot_name|synchronous_standby_names|synchronized_standby_slots"
-    "|recovery_target.*|promote_trigger_file|hot_standby":
-        "failoverd manages or relies on this setting, which depends on each node's role",
-    "port|unix_socket_directories|cluster_name|data_directory|(config|hba|ident|external_pid)_file"
-    "|recovery_min_apply_delay|listen_addresses":
-        "each node has its own value, so change it on that node",
-    "include(_dir|_if_exists)?|role|seed|session_authorization"
-    "|transaction_(read_only|isolation|deferrable)":
-        "this is not a setting of the server",
-}  # fmt: skip
-"""Maps a pattern for the names that `failoverd set` refuses to the reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,8 +62,8 @@ class Change:
             return f"{self.name}: omit the single quotes, which would become part of the value"
         if self.name == "listen_addresses" and listens_everywhere(self.value or ""):
             return ""
-        reasons = (why for names, why in _REFUSED.items() if re.fullmatch(names, self.name))
-        return next((f"{self.name}: {why}" for why in reasons), "")
+        why = why_set_refuses(self.name)
+        return why and f"{self.name}: {why}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +93,8 @@ class Preview:
     old: Mapping[str, str] = field(repr=False)
     new: Mapping[str, str] = field(repr=False)
     running: Mapping[str, Running]
+    connections: int = 0
+    """The number of connections that are open or reserved for superusers."""
 
     def needs_restart(self, name: str) -> bool:
         setting = self.running.get(name, Running())
@@ -129,7 +120,15 @@ class Preview:
         remark = " (needs a restart)" if self.needs_restart(change.name) else ""
         if change.value is None and self.old.get(change.name) == self.new.get(change.name):
             remark += " (not changed by a reset of postgresql.auto.conf)"
-        return f"{change.name}: {old} -> {new}{remark}"
+        return f"{change.name}: {old} -> {new}{remark}{self._warning(change.name)}"
+
+    def _warning(self, name: str) -> str:
+        """Return a remark about a valid value that would lock applications out, or ""."""
+        if name == "default_transaction_read_only" and self.new[name] == "on":
+            return " (WARNING: applications can no longer write)"
+        if name == "max_connections" and int(self.new[name]) <= self.connections:
+            return f" (WARNING: {self.connections} connections are already open or reserved)"
+        return ""
 
 
 class ChangeRefusedError(SetupError):
@@ -156,7 +155,8 @@ def preview(server: Server, changes: Sequence[Change], *, is_up: bool) -> Previe
         name: Running(kind, unit, context, origin, _text(bytes.fromhex(value)))
         for name, kind, unit, context, origin, value in rows
     }
-    effect = Preview(_values(answer, "old"), _values(answer, "new"), running)
+    connections = answer.number("connections") or 0
+    effect = Preview(_values(answer, "old"), _values(answer, "new"), running, connections)
     if reason := next(_server_objections(effect, answer, changes), ""):
         raise ChangeRefusedError(reason)
     return effect

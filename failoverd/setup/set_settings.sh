@@ -45,6 +45,8 @@ say_running() {
 		select 'used=max_replication_slots ' || count(*) from pg_replication_slots where not temporary
 		union all select 'used=max_prepared_transactions ' || count(*) from pg_prepared_xacts
 		union all select 'used=max_wal_senders ' || count(*) from pg_stat_replication
+		union all select 'connections=' || count(*) + current_setting('superuser_reserved_connections')::int
+		  from pg_stat_activity where backend_type = 'client backend'
 		union all select 'logical_slot=' || slot_name from pg_replication_slots where slot_type = 'logical';" | sql) || {
 		say not_running "$(complaint "$output")"
 		return 1

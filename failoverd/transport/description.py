@@ -12,6 +12,7 @@ import itertools
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from cryptography import x509
@@ -109,7 +110,9 @@ def _names(values: Any) -> frozenset[str]:
 
 def _settings(fields: Fields) -> dict[str, Setting]:
     part = _json(fields, "settings")
-    return settings_with_files(part["running"], part["files"] or (), part["overridden"])
+    settings = settings_with_files(part["running"], part["files"] or (), part["overridden"])
+    altered = {name.lower() for name in part.get("altered", ())} & settings.keys()
+    return settings | {name: replace(settings[name], is_altered=True) for name in altered}
 
 
 def _libraries(fields: Fields) -> frozenset[str]:

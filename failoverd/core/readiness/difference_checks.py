@@ -137,6 +137,13 @@ def harmful_differences(survey: Survey, node: NodeName, check: str) -> list[Diff
     return [item for item in differences if item.check == check and item.consequence in _HARMFUL]
 
 
+def _set_command(survey: Survey, node: NodeName) -> str:
+    """Return one command that repeats every `failoverd set` which the node has missed, or ""."""
+    missed = (d for d in _unaccepted(survey, node) if d.consequence is not Consequence.EXPECTED)
+    assignments = dict.fromkeys(item.assignment for item in missed if item.assignment)
+    return f"failoverd set {' '.join(assignments)}" if assignments else ""
+
+
 def report(node: NodeName, differences: Sequence[Difference]) -> Check | None:
     """Return a check result for harmful differences, or None if there are none."""
     if not differences:
@@ -210,7 +217,11 @@ def _by_consequence(
     comparison = comparison_of(survey, node)
     if comparison is None:
         return _NOT_COMPARED
-    harmful = harmful_differences(survey, node, "")
+    repeat = here(_set_command(survey, node), "this gives every node the primary's values")
+    harmful = [
+        replace(item, fixes=(repeat,)) if item.assignment else item
+        for item in harmful_differences(survey, node, "")
+    ]
     result = report(node, [item for item in harmful if item.consequence is consequence])
     if result is None and comparison.is_partial:
         return not_known("only the standby's running settings could be compared with the primary's")
@@ -233,6 +244,8 @@ def other_differences(survey: Survey, node: NodeName) -> Check | None:
     if not remarks:
         return passes("the standby has no other unexpected difference from the primary")
     sentence = f"{'; '.join(remarks)}; see failoverd diff {shell_word(node)}"
+    if command := _set_command(survey, node):
+        sentence += f". To give every node the primary's values: {command}"
     return replace(passes(visible(sentence)), is_note=True)
 
 

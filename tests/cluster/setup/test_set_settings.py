@@ -223,7 +223,9 @@ def test_restart_refuses_to_switch_over_to_a_node_without_the_change(site):
 
 def test_restart_refuses_to_stop_a_server_that_would_not_start(site):
     postgres.sql(site.pair.standby, "alter system set shared_preload_libraries = no_such")
-    assert "pg2 cannot be restarted: it would not start again" in site.refusal("restart", "pg2")
+    refusal = site.refusal("restart", "pg2")
+    assert "pg2 cannot be restarted: it would not start again" in refusal
+    assert "For the fix: failoverd check" in refusal
 
 
 @pytest.mark.campaign
@@ -249,3 +251,11 @@ def test_file_that_an_unfinished_rewind_would_replace_is_not_changed(site):
         assert "rejoin has not finished" in site.refusal("set", "work_mem=7MB")
     finally:
         shutil.rmtree(saved.parent)
+
+
+@pytest.mark.campaign
+def test_value_that_locks_applications_out_gets_a_warning(site):
+    output = site.set("--dry-run", "max_connections=4", "default_transaction_read_only=yes")
+    assert "connections are already open or reserved" in output
+    assert "applications can no longer write" in output
+    assert "WARNING" not in site.set("--dry-run", "max_connections=200")

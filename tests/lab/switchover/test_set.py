@@ -70,7 +70,7 @@ def test_node_that_was_away_is_reported_until_it_has_the_value(lab):
     assert "pg2 is left out" in change(site, "work_mem=64MB")
     site.power_on(standby)
     site.wait_until_protected()
-    note = "differs from the primary in work_mem"
+    note = "failoverd set work_mem=64MB\n"
     assert note in site.monitor.failoverd("check", check=False).stdout
     change(site, "work_mem=64MB")
     assert "work_mem" not in site.monitor.failoverd("check", check=False).stdout

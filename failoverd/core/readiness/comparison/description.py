@@ -32,6 +32,8 @@ class Setting:
     """
     is_custom: bool = False
     """Whether this is a custom setting, such as `app.region`, that no loaded library defines."""
+    is_altered: bool = False
+    """Whether it is in postgresql.auto.conf, where `failoverd set` and ALTER SYSTEM write it."""
 
 
 @dataclass(frozen=True, slots=True)

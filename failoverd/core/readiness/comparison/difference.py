@@ -49,6 +49,8 @@ class Difference:
 
     If this is empty, one of the general checks reports it, according to how serious it is.
     """
+    assignment: str = ""
+    """The argument of the `failoverd set` that the standby may have missed, quoted for a shell."""
 
     @property
     def sentence(self) -> str:

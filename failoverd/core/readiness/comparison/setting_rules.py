@@ -7,6 +7,7 @@ those whose difference is a warning or a failure. Any other difference is merely
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
@@ -235,3 +236,22 @@ def rule_for_custom(name: str, primary: str, standby: str) -> Rule:
     if not standby:
         return _failure("queries that read this setting would fail")
     return _warning("queries that read this setting would get a different value")
+
+
+_REFUSED_BY_SET = {
+    "primary_conninfo|primary_slot_name|synchronous_standby_names|synchronized_standby_slots"
+    "|recovery_target.*|promote_trigger_file|hot_standby":
+        "failoverd manages or relies on this setting, which depends on each node's role",
+    "port|unix_socket_directories|cluster_name|data_directory|(config|hba|ident|external_pid)_file"
+    "|recovery_min_apply_delay|listen_addresses":
+        "each node has its own value, so change it on that node",
+    "include(_dir|_if_exists)?|role|seed|session_authorization"
+    "|transaction_(read_only|isolation|deferrable)":
+        "this is not a setting of the server",
+}  # fmt: skip
+"""Maps a pattern for the names that `failoverd set` refuses to the reason."""
+
+
+def why_set_refuses(name: str) -> str:
+    """Return why `failoverd set` does not change the setting, or "" if it does."""
+    return next((why for names, why in _REFUSED_BY_SET.items() if re.fullmatch(names, name)), "")

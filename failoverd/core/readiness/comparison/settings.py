@@ -14,9 +14,10 @@ from failoverd.core.readiness.comparison.setting_rules import (
     list_items,
     rule_for,
     rule_for_custom,
+    why_set_refuses,
 )
 from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
-from failoverd.text import sql_identifier, sql_literal, typed_size
+from failoverd.text import shell_word, sql_identifier, sql_literal, typed_size
 
 _OF_SETTINGS_CHECK = frozenset({"wal_level", "shared_preload_libraries"})
 """The settings whose differences are reported by the readiness check named `settings`."""
@@ -79,7 +80,18 @@ def _difference(
         (_fix(pair, name, primary, standby, wanted),),
         after_restart,
         check="settings" if name in _OF_SETTINGS_CHECK and not after_restart else "",
+        assignment=_assignment(name, primary, standby),
     )
+
+
+def _assignment(name: str, primary: Setting, standby: Setting) -> str:
+    """Return the argument of `failoverd set` that gives every node the primary's value, or ""."""
+    value = primary.after_restart
+    if not primary.is_altered or value in (None, standby.after_restart) or why_set_refuses(name):
+        return ""
+    if primary.is_secret:
+        return f"--secret {shell_word(name)}"
+    return shell_word(f"{name}={with_unit(value or '', primary.unit)}")
 
 
 def _rule(pair: Pair, name: str, primary: str, standby: str) -> Rule:

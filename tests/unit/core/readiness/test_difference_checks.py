@@ -7,8 +7,11 @@ from dataclasses import replace
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.policy import NodePolicy
 from failoverd.core.readiness.checks import failing, run_checks
+from failoverd.core.readiness.comparison.compare import compare
+from failoverd.core.readiness.comparison.description import Setting
 from failoverd.core.readiness.comparison.difference import Comparison
 from failoverd.core.readiness.survey import Verdict
+from tests.support.descriptions import pair_of
 from tests.support.readiness import (
     PG3,
     checks_of,
@@ -63,3 +66,22 @@ def test_rejoining_node_keeps_its_checks():
     assert checks_of(streaming, "streaming")[0].verdict is Verdict.PASS
     stopped = sees(PG2, receiver=None)(no_server(PG2, Outcome.REFUSED)(streaming))
     assert checks_of(stopped, "streaming")[0].verdict is Verdict.UNKNOWN
+
+
+def test_missed_set_is_reported_with_one_command_that_repeats_it():
+    def altered(value, **more):
+        return Setting(value, value, is_altered=True, **more)
+
+    on_primary = {
+        "app.key": altered("hash", is_secret=True),
+        "jit": Setting("off", "off"),
+        "max_connections": Setting("100", "150", needs_restart=True, is_altered=True),
+        "recovery_min_apply_delay": altered("1"),
+        "work_mem": altered("9216", unit="kB"),
+    }
+    on_standby = {name: Setting("100", "100") for name in on_primary}
+    comparison = compare(pair_of("settings", on_primary, on_standby))
+    survey = finds(comparisons={PG2: comparison})(healthy())
+    command = "failoverd set max_connections=150 --secret app.key work_mem=9MB"
+    assert checks_of(survey, "breaking_differences")[0].fixes[0].command == command
+    assert checks_of(survey, "other_differences")[0].sentence.endswith(command)
