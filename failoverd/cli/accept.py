@@ -43,7 +43,9 @@ def accept(obj: Context, node: str) -> None:
             f"refused: the identity of {node} has not changed (its SSH host key, data directory and"
             " system identifier), so there is nothing to accept"
         )
+    is_moved = False
     while changed:
+        is_moved = is_moved or "data_dir" in changed
         click.echo("\n".join(f"{node}: {sentence}." for sentence in changed.values()))
         if HOST_KEY in changed:
             _accept_host_key(obj, node)
@@ -53,6 +55,8 @@ def accept(obj: Context, node: str) -> None:
             accepted = set(changed)
         changed = _remaining_changes(obj, node, accepted)
     click.echo(f"Accepted the new identity of {node}. To verify the cluster: failoverd check")
+    if is_moved:
+        click.echo("If setup installed this host, first give it the new path: failoverd setup")
 
 
 def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:

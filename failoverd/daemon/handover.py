@@ -220,6 +220,8 @@ class Handover:
         if not await self._wait_until(change, is_probed):
             return
         is_reported, reason = False, f"the host of {change.old} does not respond"
+        if self._watched.machine.view.report(change.old).lacks_data_directory:
+            reason = f"{change.old} has no data directory"
         for _ in range(MOST_ATTEMPTS):
             if responds(self._watched.machine):
                 nodes = self._watched.nodes

@@ -35,6 +35,9 @@ STREAMING_STANDBY_EVERY_S = 30.0
 Any doubt about the cluster ends this, so a failover does not depend on it.
 """
 
+EXPLAIN_STALL_AFTER_POLLS = 3
+"""When to read the log of a standby that has stopped streaming. It has tried again by then."""
+
 SURVEY_EVERY_S, SURVEY_AGAIN_S = 300.0, 45.0
 """Seconds between readiness probes of a node: while all checks pass, and while one fails."""
 
@@ -116,6 +119,8 @@ class PollSchedule:
         self._host_at = self._fresh_at = self._wrote_at = Instant(-math.inf)
         self._was_silent = False
         """Whether the server was not responding when its host was last probed."""
+        self._stalled_polls = 0
+        """For how many polls in a row the standby has not been streaming."""
 
     def attention(
         self,
@@ -135,10 +140,12 @@ class PollSchedule:
         routine_s = self._budget.host_look_every_s
         if calm and _is_working_standby(machine, name):
             routine_s = max(routine_s, STREAMING_STANDBY_EVERY_S)
+        self._stalled_polls = self._stalled_polls + 1 if is_stalled(report.server) else 0
         due = (
             soon - self._host_at >= routine_s
             or name not in machine.memory.calibrations
             or _is_fenced_but_streaming(machine, name)
+            or self._stalled_polls == EXPLAIN_STALL_AFTER_POLLS
             or (self._was_silent and report.heard and not report.host.look.ok)
             or (soon - self._host_at >= DOWN_HOST_EVERY_S and _may_be_down(machine, name))
         )

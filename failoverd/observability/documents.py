@@ -124,6 +124,8 @@ class IncidentSummary(Takeover):
     diagnosis: str
     switch_fired: NotRequired[bool]
     """Whether the diagnosis is `crashed` because the dead-man switch stopped the primary."""
+    lacks_data_directory: NotRequired[bool]
+    """Whether the primary was replaced because its data directory was gone."""
     suspected: str
     began: str
     ended: str

@@ -209,11 +209,19 @@ def cause(incident: IncidentSummary) -> str:
     primary = incident["old_primary"] or "the old primary"
     if incident["diagnosis"] == WELL:
         return f"an operator asked to replace {primary}"
-    switch_fired = incident.get("switch_fired", False)
-    return what_happened_to(primary, incident["diagnosis"], switch_fired=switch_fired)
+    return what_happened_to(
+        primary,
+        incident["diagnosis"],
+        switch_fired=incident.get("switch_fired", False),
+        lacks_data=incident.get("lacks_data_directory", False),
+    )
 
 
-def what_happened_to(primary: str, diagnosis: str, *, switch_fired: bool = False) -> str:
+def what_happened_to(
+    primary: str, diagnosis: str, *, switch_fired: bool = False, lacks_data: bool = False
+) -> str:
+    if lacks_data:
+        return f"{primary} lost its data directory"
     if switch_fired:
         return f"{primary} was stopped by its dead-man switch"
     return f"{primary} {_HAPPENED.get(diagnosis, 'did not respond normally')}"

@@ -142,10 +142,17 @@ def _manual_step(step: StepDone, old: str, new: str, records: Told) -> str:
             )
         case ProcedureStep.REJOIN if missing_data(records):
             return f"Do not start {old} by hand. Once the data is saved: `failoverd rebuild {old}`."
-        case ProcedureStep.REJOIN:
+        case ProcedureStep.REJOIN if any(entry.lacks_data_directory for _, entry in records):
             return (
-                f"Do not start {old} by hand or remove a `standby.signal` from it: it may have"
-                f" commits that {new} lacks. {_boot_warning(records, old)} `failoverd status` shows"
+                f"Mount the data directory of {old}, but do not start it by hand. If the data is"
+                f" lost, run `failoverd rebuild {shell_word(old)}`."
+            )
+        case ProcedureStep.REJOIN:
+            loss = last_loss(records)
+            risk = "" if loss and loss.nothing else f": it may have commits that {new} lacks"
+            return (
+                f"Do not start {old} by hand or remove a `standby.signal` from it{risk}."
+                f" {_boot_warning(records, old)} `failoverd status` shows"
                 " when it will rejoin as a standby; to rejoin it now, run"
                 f" `failoverd rejoin {shell_word(old)}`."
             )
@@ -178,4 +185,4 @@ def _loss_steps(records: Told, old: str) -> list[str]:
         return [f"Inform the owners of the data: {loss.sentence}."]
     if any(entry.of_incident for _, entry in records):
         return [f"The loss remains an estimate, because {old} no longer has its own WAL."]
-    return [f"The loss is an estimate. This report is updated once the disk of {old} is readable."]
+    return [f"The loss is an estimate. This report is updated once the WAL of {old} is readable."]

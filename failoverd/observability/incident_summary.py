@@ -103,6 +103,7 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
         "trigger": str(decided.trigger),
         "diagnosis": decided.diagnosis,
         "switch_fired": decided.switch_fired,
+        "lacks_data_directory": decided.lacks_data_directory,
         "suspected": iso_time(suspected_at),
         "began": iso_time(decided_at),
         "ended": iso_time(ended_at),

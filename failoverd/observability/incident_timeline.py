@@ -65,7 +65,12 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
     elif first or (moved and entry.to_state in _STATES_WITH_REASON):
         yield on_one_line(entry.statement)
     elif moved and entry.from_state is StateName.SUSPECT and entry.to_state is StateName.FENCING:
-        cause = what_happened_to(old, entry.diagnosis, switch_fired=entry.switch_fired)
+        cause = what_happened_to(
+            old,
+            entry.diagnosis,
+            switch_fired=entry.switch_fired,
+            lacks_data=entry.lacks_data_directory,
+        )
         yield f"Failover started: {cause}"
     elif entry.answer in _STEP_TEXTS:
         yield _STEP_TEXTS[entry.answer].format(old=old, new=new)

@@ -39,7 +39,7 @@ from failoverd.core.reporting.advice import (
 from failoverd.core.reporting.recovery import Hold, hold_of, hold_text
 from failoverd.core.reporting.sentences import primary_message, state_sentence
 from failoverd.core.routing.health import is_synchronous
-from failoverd.core.state.jobs import NodeJob
+from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import Blocked, Suspect, Watching, name_of
@@ -369,6 +369,7 @@ def _node(
     upstream = None if follows is None else machine.view.nodes.get(NodeName(follows))
     job, hold = machine.jobs.get(name), hold_of(machine, name)
     may_boot = hold is not None and hold is not Hold.STANDBY_SIGNAL and not report.heard
+    may_boot = may_boot and not (job and job.job is Job.QUARANTINED and job.rejoin_at)
     return {
         "address": f"{policy.nodes[name].host}:{policy.nodes[name].port}",
         "site": policy.nodes[name].site,

@@ -28,6 +28,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.readiness.survey import Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
 from failoverd.core.reconcile.nodes import is_held_back
+from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
 from failoverd.core.reporting.rolling_restart import step_text
 from failoverd.core.reporting.sentences import diagnosis_text, state_sentence
 from failoverd.core.reporting.synchronous import awaited_standbys, why_commits_wait
@@ -149,8 +150,24 @@ def judge(
         problems += _standby_problems(machine, now, policy, ongoing)
         problems += _coverage_problems(machine, now, policy, preview)
         problems += _check_problems(failed_checks, problems)
+    problems = [
+        replace(problem, level=Level.PENDING) if _is_planned(problem, machine) else problem
+        for problem in problems
+    ]
     problems.sort(key=lambda problem: (-problem.level.rank, not problem.needs_operator))
     return ClusterVerdict(tuple(problems))
+
+
+def _is_planned(problem: Problem, machine: Machine) -> bool:
+    """Return whether a step of a rolling restart causes the problem, and has a timeout."""
+    plan = machine.rolling_restart
+    if plan is None or not plan.is_active or plan.step is RollingStep.PROGRAM:
+        return False
+    if problem.kind is Kind.PRIMARY:
+        return is_primary_down_on_purpose(machine) and not problem.needs_operator
+    if problem.kind in (Kind.NODE, Kind.REPLICATION):
+        return problem.subject in plan.remaining[:1] and not problem.needs_operator
+    return problem.kind is Kind.COVERAGE and not problem.subject
 
 
 def _has_working_primary(machine: Machine) -> bool:
@@ -428,6 +445,9 @@ def _standby_problems(
             yield Problem(Kind.NODE, Level.DEGRADED, sentence, node, detail, needs_operator=True)
         elif sentence := _why_node_does_not_work(machine, node, now, policy):
             yield Problem(Kind.NODE, Level.DEGRADED, sentence, node)
+            if node in machine.jobs and machine.jobs[node].failures:
+                sentence = f"An attempt to bring {node} back has failed."
+                yield Problem(Kind.REPLICATION, Level.DEGRADED, sentence, node)
         elif fault := replication_fault(machine, node, policy, ongoing):
             sentence = _REPLICATION[fault].format(node=node)
             yield Problem(Kind.REPLICATION, Level.DEGRADED, sentence, node)
@@ -440,7 +460,9 @@ def _why_node_does_not_work(machine: Machine, node: NodeName, now: Now, policy: 
     if node == machine.memory.primary:
         return ""
     if job is not None and job.job is Job.REJOINING:
-        return f"{node} is rejoining."
+        return f"{node} is {'being copied' if job.is_rebuilding else 'rejoining'}."
+    if report.lacks_data_directory:
+        return f"{node} has no data directory."
     if job is not None and (job.job in RECORDED or job.job is Job.DIVERGED):
         return f"{node} is out of service."
     if not report.heard:

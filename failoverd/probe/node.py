@@ -28,7 +28,7 @@ from failoverd.fast_replace import replace
 from failoverd.probe.server import SqlProbe, SqlRound
 from failoverd.transport.addresses import NodeAddresses
 from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
-from failoverd.transport.host import Host, HostAnswer, HostExit, host_facts
+from failoverd.transport.host import Host, HostAnswer, host_facts
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession
 
 ROUND_TRIP_S = 1.0
@@ -125,9 +125,8 @@ _REACH = {
 def _failed_host_probe(answer: HostAnswer, began: Instant, ended: Instant) -> Look:
     if answer.outcome is Outcome.OK:
         reason = answer.field("reason") or f"exit status {answer.exit_status}"
-        # Without a configured or detected path, nothing was looked for.
-        is_missing = answer.exit_status == HostExit.NO_DATA_DIR and reason.startswith("no data")
-        return Look(Outcome.REJECTED, began, ended, reason, NO_DATA_DIR if is_missing else "")
+        code = NO_DATA_DIR if answer.lacks_data_directory else ""
+        return Look(Outcome.REJECTED, began, ended, reason, code)
     detail = answer.field("reason") if answer.code == HOST_PROGRAM else ""
     return Look(answer.outcome, began, ended, detail or answer.run.output[:200], answer.code)
 

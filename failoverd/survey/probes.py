@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from failoverd.config.certificates import CertificateFile, certificate_ends
-from failoverd.core.facts.cluster import HOST_PROGRAM, Look, Outcome, WallTime
+from failoverd.core.facts.cluster import HOST_PROGRAM, NO_DATA_DIR, Look, Outcome, WallTime
 from failoverd.core.readiness.server_checks import SETTINGS
 from failoverd.core.readiness.survey import (
     DaemonHostReadiness,
@@ -59,7 +59,8 @@ async def look_at_host_readiness(
         rejected = answer.outcome is Outcome.OK
         outcome = Outcome.REJECTED if rejected else answer.outcome
         detail = answer.field("reason") or answer.run.output[:200]
-        return Look(outcome, began, ended, detail, answer.code), None
+        code = NO_DATA_DIR if answer.lacks_data_directory else answer.code
+        return Look(outcome, began, ended, detail, code), None
     try:
         readiness = host_readiness(answer, ended - began, began_at, ended_at)
     except ValueError:

@@ -266,6 +266,12 @@ class HostAnswer:
     For example, HOST_KEY means an unverified SSH host key, and BECOME means that sudo refused.
     """
 
+    @property
+    def lacks_data_directory(self) -> bool:
+        """Return whether the host looked for the data directory, which needs a path, in vain."""
+        is_refused = self.outcome is Outcome.OK and self.exit_status == HostExit.NO_DATA_DIR
+        return is_refused and self.field("reason").startswith("no data")
+
     def field(self, name: str) -> str:
         """Return the value of the reply's first `name=value` line, or "" if there is none."""
         return self.fields.get(name, ("",))[0]

@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 
 from failoverd.core.diagnosis.memory import writable_servers
-from failoverd.core.facts.cluster import NodeName, Outcome, WallTime
+from failoverd.core.diagnosis.stranded import is_stalled
+from failoverd.core.facts.cluster import NO_DATA_DIR, NodeName, Outcome, WallTime
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.failover.preconditions import stops_within_s
 from failoverd.core.policy import Mode
@@ -150,6 +151,7 @@ def fence_rungs(survey: Survey, node: NodeName) -> Check | None:
     if len(trials) < len(survey.means.rungs):
         return not_known("some methods in fencing.ladder have not been tested yet")
     is_stopped = survey.view.server(node) is None and node in survey.found.hosts
+    is_stopped = is_stopped or survey.host_look(node).code == NO_DATA_DIR
     if [trial.rung for trial in failed] == ["stop"] and (len(trials) == 1 or is_stopped):
         return not_known(failed[0].sentence)  # The ssh_login or identity check has the fix.
     if not failed:
@@ -174,7 +176,7 @@ def _try_stop(survey: Survey, node: NodeName) -> list[RungTrial]:
         return []
     host = survey.found.hosts.get(node)
     if host is None:
-        return [RungTrial("stop", False, "the node's host is not responding over SSH")]
+        return [RungTrial("stop", False, "failoverd could not probe the node's host over SSH")]
     works = host.owns_data and node in survey.memory.calibrations
     message = "failoverd can" if works else "failoverd cannot"
     message += " identify the node's PostgreSQL server over SSH"
@@ -260,6 +262,8 @@ def _loss_limit_fixes(survey: Survey) -> tuple[Fix, ...]:
         return (here(f"failover: {{{limits}}}", f"{cost}. {lag}"), _BY_SETUP)
     if policy.max_unseen_writes_s < seconds:
         return (here(f"failover: {{max_unseen_writes: {seconds}s}}", cost),)
+    if any(is_stalled(survey.view.server(node)) for node in survey.standbys):
+        return (here("first fix the failure of the `streaming` check"),)
     needed_mb = 2 * (survey.dead_man_loss_bytes >> 20) + 2
     limit = f"failover: {{max_data_loss: {max(needed_mb, policy.max_data_loss_bytes >> 19)}MB}}"
     return (

@@ -10,6 +10,7 @@ from failoverd.core.facts.cluster import (
     CANNOT_FORK,
     HOST_KEY,
     HOST_PROGRAM,
+    NO_DATA_DIR,
     Look,
     NodeName,
     Outcome,
@@ -554,20 +555,33 @@ def ssh_login(survey: Survey, node: NodeName) -> Check | None:
                 f" {name}",
             ),
         )
+    if look.code == NO_DATA_DIR:
+        return _without_data_directory(survey, node, f"SSH works, but the host has {look.detail}")
     message = _describe_failure("SSH", look)
     if look.outcome is Outcome.OUR_FAULT:
         return fails(message, OURS)
     return fails(message, _login_fix(survey, node, look))
 
 
+def _without_data_directory(survey: Survey, node: NodeName, message: str) -> Check:
+    was_found = survey.view.report(node).lacks_data_directory and node in survey.memory.calibrations
+    is_elsewhere = node in survey.rebuilding or node in survey.memory.moved
+    if is_elsewhere or (was_found and node != survey.primary):
+        return not_known(message)  # The sql or installation check has the fix.
+    if was_found:
+        return fails(message, here("failoverd status", "or mount it, if the data still exists"))
+    return fails(message, _set_paths(node))
+
+
+def _set_paths(node: NodeName) -> Fix:
+    return here(f"set postgres.data_dir and postgres.bin_dir of {node} to the actual paths")
+
+
 def _login_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
     """Choose a fix for a failed SSH probe, based on the host's response, if any."""
     host, login = survey.policy.nodes[node].host, survey.found.logins.get(node)
-    was_found = node in survey.memory.calibrations and node != survey.primary
-    if survey.view.report(node).lacks_data_directory and was_found:
-        return _missing_data_fix(node)
     if look.outcome is Outcome.REJECTED:
-        return here(f"set postgres.data_dir and postgres.bin_dir of {node} to the actual paths")
+        return _set_paths(node)
     if look.outcome is not Outcome.MISCONFIGURED:
         note = f"failoverd must be able to reach sshd on {host}"
         if look.outcome is Outcome.LOST:

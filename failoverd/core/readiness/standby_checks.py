@@ -104,10 +104,16 @@ def _not_streaming(survey: Survey, node: NodeName, server: ServerFacts) -> Check
         return fails(f"{problem}: {why}{quote}", here(f"failoverd rebuild {node}", note))
     if why := why_slot_is_gone(survey.view, node, survey.policy):
         return fails(f"{problem}: {why}{quote}", here(f"failoverd rejoin {node}"))
+    upstream = survey.view.server(survey.policy.node_at(server.upstream_host, server.upstream_port))
+    held = () if upstream is None else [slot.name for slot in upstream.slots if slot.active]
+    if server.receiver is None and server.primary_slot_name in held:
+        wait = here("failoverd check", "wal_sender_timeout ends a connection from before a crash")
+        why = f"another connection holds its replication slot {server.primary_slot_name}"
+        return fails(f"{problem}: {why}{quote}", wait)
     return fails(
         f"{problem}; its primary_conninfo points at {server.upstream_host or 'no host'}"
         f"{quote or '; check its log for the cause'}",
-        here(f"failoverd rejoin {node}", "this sets it up as a standby of the primary again"),
+        here(f"failoverd rejoin {node}", "only if it does not stream once the cause is fixed"),
     )
 
 

@@ -402,8 +402,8 @@ def why_no_proof(machine: Machine, now: Now, policy: Policy) -> str:
         return f"the dead-man switch is not armed{' yet' if why == _ABOUT_TO_ARM else f': {why}'}"
     for report in map(machine.view.report, sorted(arming.standbys)):
         if not report.is_standby or report.host.look.outcome not in (Outcome.OK, Outcome.NOT_TRIED):
-            part = "host" if report.is_standby else "server"
-            return f"the dead-man switch relies on {report.name}, whose {part} does not answer"
+            fault = "host cannot be probed" if report.is_standby else "server does not answer"
+            return f"the dead-man switch relies on {report.name}, whose {fault}"
     return ""
 
 

@@ -198,7 +198,10 @@ def way_back(machine: Machine, node: NodeName, policy: Policy) -> str:
         elif policy.rejoin is not RejoinChoice.AUTO and policy.can_rejoin and not is_held_back(job):
             lines += [f"{commits.sentence}, which a rejoin discards."] if commits else []
             lines.append(f"{node} waits for your command: failoverd rejoin {name}")
-    elif commits and not job.failures:
+    elif job.failures:
+        command = "rebuild" if job.is_stranded else "rejoin"
+        lines.append(f"To try again at once, after fixing the cause: failoverd {command} {name}")
+    elif commits:
         lines.append(
             f"{commits.sentence}. To put off its rewind and inspect that data (docs/recovery.md):"
             f" failoverd maintenance on {name}"

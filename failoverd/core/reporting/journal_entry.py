@@ -230,6 +230,8 @@ class JournalEntry:
     """Whether failoverd was not watching when that outage began or ended."""
     switch_fired: bool = False
     """Whether the dead-man switch stopped the primary, if this entry starts a failover."""
+    lacks_data_directory: bool = False
+    """Whether the primary's data directory is gone, if this entry starts a failover."""
     command: str = ""
     """The operator's command in words, if it was given during an incident."""
     commits_hang: bool = False
@@ -318,6 +320,9 @@ def journal_entry(
         switch_fired=before.incident is None
         and after.incident is not None
         and was_stopped_by_switch(after.primary_report, after.diagnosis),
+        lacks_data_directory=before.incident is None
+        and after.incident is not None
+        and after.primary_report.lacks_data_directory,
         command=event_text(event)
         if number and isinstance(event, events.Command) and is_held
         else "",

@@ -71,6 +71,7 @@ def test_standby_whose_wal_is_gone_is_rebuilt_only_with_the_key(lab):
     site.reconfigure({"rebuild": {"automatic": True}})
     site.wait_until_protected()
     site.wait(lambda: events(site, "started from a new base backup"), "the copy is logged")
+    assert pg2.run(["sh", "-c", f"cat {DATA_DIR}.failoverd/old-*/failoverd.behind"]).stdout
 
 
 def test_primary_whose_data_was_deleted_is_replaced_and_rebuilt_on_command(lab):
@@ -86,6 +87,11 @@ def test_primary_whose_data_was_deleted_is_replaced_and_rebuilt_on_command(lab):
     check = check_output(site)
     assert "failoverd rebuild pg1" in check
     assert "automatically" not in check
+    assert "SSH" not in check
+    assert "pg1 lost its data directory" in status
+    report = site.monitor.failoverd_output("report")
+    assert "does not respond." not in report
+    assert "failoverd rebuild pg1" in report
     refused = site.monitor.failoverd("rejoin", "pg1", "--yes", check=False)
     assert "failoverd rebuild pg1" in refused.stderr
     site.monitor.failoverd("rebuild", "pg1", "--yes", timeout_s=180)
@@ -95,6 +101,7 @@ def test_primary_whose_data_was_deleted_is_replaced_and_rebuilt_on_command(lab):
 def test_standby_returns_after_its_data_directory_was_moved(lab):
     site = FailoverdSite.build(lab)
     monitor, (_, pg2) = site.monitor, site.servers
+    monitor.failoverd("rebuild", "pg2", "--yes", timeout_s=180)  # This writes a password file.
     monitor.failoverd("maintenance", "on", "pg2", timeout_s=120)
     pg2.systemctl("stop", pg2.service)
     pg2.run(["sh", "-ec", f"{MOVE}mv {NEW_PLACE}/standby.signal /data"])
@@ -103,7 +110,8 @@ def test_standby_returns_after_its_data_directory_was_moved(lab):
     pg2.systemctl("start", pg2.service)
 
     wait_for_status(site, "failoverd accept pg2")
-    monitor.failoverd("accept", "pg2", "--yes")
+    pg2.wait_for_sql("select status from pg_stat_wal_receiver", "streaming")
+    assert "failoverd setup" in monitor.failoverd("accept", "pg2", "--yes").stdout
     monitor.failoverd("setup", "--yes", check=False, timeout_s=300)
     monitor.failoverd("maintenance", "off", "pg2", timeout_s=120)
     site.wait_until_protected()

@@ -256,3 +256,16 @@ def test_host_probes_and_surveys_are_rate_limited_only_with_many_nodes(now):
         looks += sum(pace.may_look(now[0]) for _ in range(20))
     assert looks <= BURST + 60 * HOST_LOOKS_A_SECOND
     assert looks >= 60 * HOST_LOOKS_A_SECOND - 1
+
+
+def test_log_of_a_standby_is_read_soon_after_it_has_stopped_streaming():
+    schedule, working = PollSchedule(PollBudget()), watching().machine
+    stalled = watching().sees(healthy(), cut_off(upstream_host="192.0.2.11")).machine
+    explained = [
+        after
+        for after, machine in enumerate([working, *[stalled] * 9])
+        if schedule.attention(
+            PG2, Instant(100.0 + after), machine, PAIR, doubt=False, primary_address=None
+        ).explains_stall
+    ]
+    assert explained == [3]

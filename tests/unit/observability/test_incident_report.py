@@ -9,7 +9,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from failoverd.core.facts.cluster import CommandRun, Evidence, GateState, ProofKind
+from failoverd.core.facts.cluster import CommandRun, Evidence, GateState, ProofKind, WalLoss
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
 from failoverd.core.state.effects import DisarmDeadMan, Fence
@@ -607,3 +607,19 @@ def test_split_brain_entry_leaves_the_disarming_of_the_switch_to_the_log():
     assert teller.daemon.asked(DisarmDeadMan)
     (entry,) = (entry for *_, entry in teller.rows if entry.split)
     assert entry.sentence.startswith("Blocked: ")
+
+
+def test_report_names_a_lost_data_directory_and_the_command_that_works():
+    rows = [(at, replace(entry, lacks_data_directory=True)) for at, entry in entries_of(failover())]
+    assert account(report.summary("main", 1, rows)).startswith("pg1 lost its data directory, ")
+    text = "\n".join(report.document("main", 1, rows)["next"])
+    assert "failoverd rebuild pg1" in text
+    assert "failoverd rejoin" not in text
+
+
+@pytest.mark.parametrize("lost_bytes", [0, 100])
+def test_old_primary_is_said_to_have_more_commits_only_if_it_may(lost_bytes):
+    loss = WalLoss(lost_bytes, True, "measured")
+    rows = [(at, replace(entry, loss=loss)) for at, entry in entries_of(failover())]
+    text = "\n".join(report.document("main", 1, rows)["next"])
+    assert ("may have commits" in text) == bool(lost_bytes)

@@ -10,15 +10,18 @@ import pytest
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import Evidence, Outcome
 from failoverd.core.state.events import Replied
+from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import EffectFailed
 from failoverd.core.state.states import Suspect
 from failoverd.core.wanted_effects import effects_of_state
 from failoverd.observability import log
 from failoverd.observability.status_document import status_document
-from tests.support.builders import PAIR, PG1, says, streaming, watching
+from tests.support.builders import PAIR, PG1, gone, says, streaming, watching
 from tests.support.incident_teller import Teller
+from tests.support.reported import reported
 from tests.support.scripted_failover import PG2, POLICY, Story, dead, failover, well
+from tests.support.unattended import primary
 
 
 def shown(story):
@@ -163,3 +166,15 @@ def test_busy_limit_comes_from_the_policy(limit):
     assert isinstance(daemon.state, Suspect)
     assert daemon.state.overdue
     assert daemon.machine.memory.primary == PG1
+
+
+def test_old_primary_that_is_about_to_rejoin_has_no_warning_about_its_boot():
+    cluster = reported().sees(primary(), gone())
+
+    def warning(job):
+        machine = cluster.machine.with_job(PG2, job)
+        document = status_document("main", machine, cluster.now, cluster.policy)
+        return document["nodes"]["pg2"]["boot_warning"]
+
+    assert "start gate" in warning(NodeJob(Job.QUARANTINED, 1))
+    assert not warning(NodeJob(Job.QUARANTINED, 1, rejoin_at=cluster.at + 60))

@@ -135,6 +135,7 @@ def on_another_network(survey):
 
 
 IMMUTABLE = rehearsed(PG2, write_obstacle=WriteObstacle.IMMUTABLE)
+NO_STREAM = sees(PG2, receiver=None, primary_slot_name="")
 
 BROKEN = [
     ("end_to_end", as_client(targets={"dns": REFUSED}), FAIL, "dns: it reaches no", "endpoint"),
@@ -286,7 +287,7 @@ BROKEN = [
      "pg_terminate_backend(4711)"),
     ("other_failoverd", of_server(PG1, other_daemons=("192.0.2.99",)), FAIL, "192.0.2.99",
      "observe"),
-    ("streaming", sees(PG2, receiver=None), FAIL, "not receiving WAL", "failoverd rejoin pg2"),
+    ("streaming", NO_STREAM, FAIL, "not receiving WAL", "failoverd rejoin pg2"),
     ("streaming", sees(PG2, replay_paused=True), WARN, "paused", "pg_wal_replay_resume"),
     ("streaming", sees(PG2, receiver=None, replay_paused=True), FAIL, "paused", "replay_resume"),
     ("streaming", sees(PG2, receiver=None, is_replaying=True, apply_delay_ms=9), FAIL, "until it",
@@ -360,6 +361,8 @@ BROKEN = [
     ("dead_man", unarmed(max_data_loss_bytes=GB), WARN, "not armed", "{max_unseen_writes: 10s}"),
     ("dead_man", unarmed(max_unseen_writes_s=4.0), WARN, "not armed", "{max_unseen_writes: 10s}"),
     ("dead_man", unarmed(max_unseen_writes_s=10.0), WARN, "not armed", "max_data_loss: 4098MB"),
+    ("dead_man", lambda s: sees(PG2, receiver=None)(unarmed(max_unseen_writes_s=10.0)(s)), WARN,
+     "not armed", "the `streaming` check"),
     ("dead_man", unarmed(max_data_loss_bytes=0), WARN, "not armed", "synchronous: managed"),
     ("dead_man", whole(dead_man=
         "the switch is being armed", dead_man_pending=True), UNKNOWN, "about", ""),
@@ -448,7 +451,7 @@ def test_standby_of_a_dead_primary_gets_no_advice_to_rejoin():
     gone = replace(dead.view.report(PG1), server=None)
     dead = replace(dead, view=replace(dead.view, nodes={**dead.view.nodes, PG1: gone}))
     assert "rejoin" not in " ".join(advice(dead).values())
-    assert "failoverd rejoin pg2" in " ".join(advice(sees(PG2, receiver=None)(healthy())).values())
+    assert "failoverd rejoin pg2" in " ".join(advice(NO_STREAM(healthy())).values())
 
 
 def test_lost_host_fails_only_one_check():
@@ -647,3 +650,21 @@ def test_sites_warns_only_if_the_loss_of_another_site_stops_the_primary(is_survi
     survey = replace(survey, policy=replace(survey.policy, nodes=nodes), site_losses=losses)
     (check,) = checks_of(survey, "sites")
     assert (check.verdict, "If site pg2 were lost" in check.sentence) == (verdict, True)
+
+
+def test_standby_whose_slot_is_still_held_is_told_to_wait():
+    (check,) = checks_of(sees(PG2, receiver=None)(healthy()), "streaming")
+    assert "another connection holds its replication slot pg2" in check.sentence
+    assert "wal_sender_timeout" in check.fix
+
+
+def test_missing_data_directory_is_not_a_failure_of_ssh():
+    survey = no_host(PG2, Outcome.REJECTED, "no data directory at /d", "no_data_dir")(healthy())
+    report = survey.view.report(PG2)
+    host = replace(report.host, look=survey.host_look(PG2), facts=None)
+    nodes = {**survey.view.nodes, PG2: replace(report, server=None, host=host)}
+    survey = no_server(PG2, Outcome.REFUSED)(
+        replace(survey, view=replace(survey.view, nodes=nodes))
+    )
+    problems = [c for c in run_checks(survey) if c.node == PG2 and c.verdict in (FAIL, WARN)]
+    assert [check.name for check in problems] == ["sql"]

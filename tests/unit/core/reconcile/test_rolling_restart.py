@@ -35,6 +35,7 @@ from failoverd.core.state.rolling_restart import (
     RollingStep,
 )
 from failoverd.core.state.states import Fencing, Suspect, Watching
+from failoverd.observability.status_document import status_document
 from tests.support.builders import (
     FAILED,
     HERE,
@@ -276,3 +277,18 @@ def test_clients_are_held_during_the_restart_and_resumed_even_in_a_pause():
     daemon.told(OperatorPause("bob")).restarted().sees(PRIMARY, STANDBY).sees(PRIMARY, STANDBY)
     assert [type(effect) for effect in daemon.asks] == [Redirect]
     assert daemon.answered(Redirect, Redirected(WORDS)).asks == ()
+
+
+def level(daemon):
+    return status_document("main", daemon.machine, daemon.now, daemon.policy)["verdict"]["level"]
+
+
+def test_planned_steps_raise_no_alarm_but_a_failed_one_does():
+    assert level(restarting_standby().sees(PRIMARY, STOPPED)) == "pending"
+    daemon = stopping_primary(cluster()).sees(STOPPED, cut_off())
+    assert level(daemon) == "pending"
+    assert level(daemon.answered(StopAndStart, EffectFailed(NOT_STARTED, WORDS))) == "critical"
+
+
+def test_program_without_a_time_limit_leaves_the_verdict_degraded():
+    assert level(restarting_standby(WITH_PROGRAM, RollingStep.PROGRAM)) == "degraded"

@@ -26,6 +26,7 @@ from failoverd.core.state.effects import Rejoin, Repoint
 from failoverd.core.state.events import OperatorRebuilds, OperatorRejoins
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.results import REBUILD_REFUSED, REJOIN_FAILED, WAL_GONE, EffectFailed
+from failoverd.observability.status_document import status_document
 from tests.support.builders import (
     HERE,
     HOSTS,
@@ -185,3 +186,36 @@ def test_missing_data_directory_needs_a_command(job):
     assert advice.startswith("pg2 has no data directory at /data.")
     assert advice.endswith("failoverd rebuild pg2")
     assert command_refusal(daemon.machine, OperatorRejoins("ann", PG2), AUTO) == advice
+
+
+def test_only_an_automatic_copy_of_a_stranded_standby_counts_as_behind():
+    assert stranded().asked(Rejoin)[0].is_behind
+    assert not stranded().told(OperatorRebuilds("ann", PG2)).asked(Rejoin)[0].is_behind
+    for doubt in ({"forked": {PG2: "is ahead"}}, {"lacking_data": frozenset({PG1})}):
+        daemon = stranded()
+        daemon.machine = replace(daemon.machine, memory=replace(daemon.machine.memory, **doubt))
+        assert not daemon.asked(Rejoin)[0].is_behind
+
+
+def test_lowered_delay_applies_to_a_node_that_is_already_waiting():
+    daemon = watching(AUTO).sees(TRIMMED, BEHIND).answered(Repoint, GONE).sees(TRIMMED, BEHIND)
+    daemon.policy = replace(AUTO, rejoin_delay_s=2.0)
+    assert daemon.sees(TRIMMED, BEHIND).sees(TRIMMED, BEHIND, after=3).asked(Rejoin)
+
+
+def problems(daemon):
+    status = status_document("main", daemon.machine, daemon.now, daemon.policy)
+    return {(p["kind"], p["sentence"]) for p in status["verdict"]["problems"]}
+
+
+def test_failed_attempt_is_a_problem_of_its_own_with_a_command_to_retry():
+    daemon = stranded()
+    assert ("node", "pg2 is being copied.") in problems(daemon)
+    daemon.answered(Rejoin, EffectFailed(REJOIN_FAILED, Evidence("no room")))
+    assert ("replication", "An attempt to bring pg2 back has failed.") in problems(daemon)
+    assert way_back(daemon.machine, PG2, AUTO).endswith("the cause: failoverd rebuild pg2")
+
+
+def test_verdict_names_a_missing_data_directory():
+    daemon = watching(AUTO).sees(healthy(), without_data)
+    assert ("node", "pg2 has no data directory.") in problems(daemon)
