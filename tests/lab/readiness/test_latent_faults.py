@@ -116,7 +116,8 @@ def test_failover_slot_counts_only_if_the_standby_has_it(lab, dbname):
 
     if dbname:
         w.wait(is_synchronized, 90, "pg2 has the slot")
-        w.wait(lambda: "cdc" not in warnings(lab), 30, "check sees the copy")
+        w.wait(lambda: "cdc survives a crash" in warnings(lab), 30, "check sees the copy")
+        assert "drops the logical slot" not in warnings(lab)
     else:
         assert "drops the logical slot cdc" in warnings(lab)
 
