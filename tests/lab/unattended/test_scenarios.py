@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.lab.harness import sites
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.powered import PgdgServer
 from tests.lab.unattended.scenarios import (
@@ -26,23 +27,32 @@ VARIANTS = {
 }
 
 
-def survive_in_turn(lab, scenarios, *, settings=None, **layout) -> None:
-    """Play the scenarios on one cluster, with the shortened delays of the long run."""
-    site = FailoverdSite.build(lab, settings={**SHORTENED_SETTINGS, **(settings or {})}, **layout)
+def build(lab, *, settings=None, **layout) -> FailoverdSite:
+    """Return a cluster with the shortened delays of the long run."""
+    return FailoverdSite.build(lab, settings={**SHORTENED_SETTINGS, **(settings or {})}, **layout)
+
+
+def survive_in_turn(site, scenarios) -> None:
     for scenario in scenarios:
         print(scenario.name, survive_and_repair(scenario, site))  # noqa: T201
     site.assert_never_two_primaries()
 
 
 def test_cluster_survives_isolation_monitor_loss_crashes_and_a_power_cut(lab):
-    survive_in_turn(lab, [SCENARIOS[number - 1] for number in IN_EVERY_RUN])
+    survive_in_turn(build(lab), [SCENARIOS[number - 1] for number in IN_EVERY_RUN])
 
 
 @pytest.mark.campaign
 @pytest.mark.timeout(1500)
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_cluster_survives_every_scenario_in_turn(lab, variant):
-    survive_in_turn(lab, SCENARIOS, **VARIANTS[variant])
+    survive_in_turn(build(lab, **VARIANTS[variant]), SCENARIOS)
+
+
+@pytest.mark.campaign
+@pytest.mark.timeout(1500)
+def test_cluster_in_distant_sites_survives_every_scenario_in_turn(lab):
+    survive_in_turn(sites.recommended(lab, SHORTENED_SETTINGS), SCENARIOS)
 
 
 @pytest.mark.campaign
