@@ -16,6 +16,7 @@ KEEPER = NodeName("the keeper")
 """Stands for the keeper where a node's name is expected. No node can have this name."""
 
 KEEPER_PREFIX = "failoverd_keeper_"
+SMALLEST_SEGMENT_BYTES = 1 << 20
 
 
 def is_keeper(application_name: str) -> bool:
@@ -58,6 +59,10 @@ class KeptWal:
     def continues(self, position: Lsn) -> bool:
         """Return whether this WAL can extend a standby whose WAL ends at `position`."""
         return self.start <= position < self.end
+
+    def reaches_segment_of(self, position: Lsn) -> bool:
+        """Return whether this WAL certainly ends in the segment of `position`, or later."""
+        return self.end.bytes >= position.bytes - position.bytes % SMALLEST_SEGMENT_BYTES
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,12 +41,12 @@ def keeper_order(machine: Machine) -> KeeperOrder | None:
     match machine.state:
         case Confirming(candidate=candidate) | Blocked(returns_to=Confirming(candidate=candidate)):
             node, timeline = candidate, Timeline(timeline + 1)
-            keep_from = machine.requested_position
+            keep_from = machine.kept_across(machine.requested_position)
         case Electing() | Salvaging() | Starting(resuming=True):
             return None
         case _ if machine.promotion_requested and not machine.is_redirecting:
             node, timeline = _promoted_unseen(machine), Timeline(timeline + 1)
-            keep_from = machine.requested_position
+            keep_from = machine.kept_across(machine.requested_position)
         case _ if machine.promoted_by_others:
             node, timeline = machine.only_writer, Timeline(timeline + 1)
         case Starting() if machine.writers != [node]:

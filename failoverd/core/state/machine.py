@@ -366,6 +366,18 @@ class Machine:
         }
         return sorted(observed | self.frozen_by_others)
 
+    def kept_across(self, fork: Lsn | None) -> Lsn | None:
+        """Return from where the keeper holds WAL once a standby is promoted at `fork`.
+
+        It keeps what it has for a standby that is behind, but fetches no earlier segment than the
+        fork's, because the new primary may have removed it.
+        """
+        wal = self.keeper_frozen
+        if fork is None or wal is None or not wal.reaches_segment_of(fork):
+            return fork
+        others = (f.position for n, f in self.frozen.items() if n not in self.promotion_requested)
+        return min([fork, *(position for position in others if position >= wal.start)])
+
     @property
     def other_managers_text(self) -> str:
         """Describe the other failover managers that were detected, or return an empty string."""
@@ -639,7 +651,7 @@ def _after_promotion(
         slots_wait_for={},
         slots_owed=(*machine.memory.slots, *_slot_for_keeper(machine)),
         keep_from=machine.memory.keep_from
-        and (state.confirmed.switch_point or machine.requested_position),
+        and machine.kept_across(state.confirmed.switch_point or machine.requested_position),
         inventory=machine.memory.inventory.without(UnreplicatedKind.LOGICAL_SLOT),
         seen_healthy=True,
     )

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from failoverd.core.facts.cluster import ControlState, Lsn, Outcome, Slot
 from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.core.reconcile.keeper import keeper_order
@@ -12,7 +14,7 @@ from failoverd.core.state.effects import Confirm, Fence, Promote, Salvage
 from failoverd.core.state.events import OperatorPause
 from failoverd.core.state.results import Promoted
 from failoverd.core.state.states import Starting
-from tests.support.builders import HERE, PG1, PG2, WORDS, dead, gone, healthy, says
+from tests.support.builders import HERE, PG1, PG2, PG3, WORDS, dead, gone, healthy, says
 from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.keeper import (
     KEPT,
@@ -110,6 +112,21 @@ def test_new_primary_retains_wal_for_the_lost_one_and_thus_for_the_keeper():
     daemon.answered(Confirm, replace(CONFIRMED, switch_point=Lsn(HERE + 8)))
     assert [slot.name for slot in daemon.machine.memory.slots_owed] == ["pg1"]
     assert keeper_order(daemon.machine).keep_from == Lsn(HERE + 8)
+
+
+@pytest.mark.parametrize(
+    ("wal", "expected"),
+    [(kept(), HERE - 900), (kept(start=HERE - 100), HERE), (kept(HERE - SEGMENT), HERE)],
+)
+def test_promotion_releases_no_wal_that_another_standby_lacks(wal, expected):
+    daemon = with_keeper().powered_off().froze_keeper(kept()).answered(Salvage, NOTHING)
+    behind = replace(daemon.machine.frozen[PG2], node=PG3, position=Lsn(HERE - 900))
+    frozen = {**daemon.machine.frozen, PG3: behind}
+    daemon.machine = replace(daemon.machine, frozen=frozen, keeper_frozen=wal)
+    daemon.answered(Promote, Promoted(WORDS))
+    assert keeper_order(daemon.machine).keep_from == Lsn(expected)
+    daemon.answered(Confirm, replace(CONFIRMED, switch_point=Lsn(HERE)))
+    assert keeper_order(daemon.machine).keep_from == Lsn(expected)
 
 
 def test_wal_that_the_standby_got_during_the_keepers_absence_is_not_required():
