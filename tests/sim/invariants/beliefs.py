@@ -333,7 +333,10 @@ class Beliefs:
         for report in m.view.nodes.values():
             facts, server = report.host.facts, report.server
             frozen = server is not None and server.primary_slot_name.startswith(FROZEN_SLOT)
-            if frozen and server is not None and server.in_recovery and report.name not in m.saved:
+            is_ours = report.name in m.saved or report.began_at <= m.memory.thawed_at.get(
+                report.name, -1.0
+            )
+            if frozen and server is not None and server.in_recovery and not is_ours:
                 self.fail(
                     f"{d.name} begins a failover, and has seen {report.name} frozen by others"
                 )

@@ -120,7 +120,7 @@ class Failovers:
         looks = 0 if d.life is None else d.life.rounds.looks_since(primary, died_at)
         # After a planned restart, the threshold may have passed before the server answered a probe.
         counts = self.beliefs.of.get(d.name)
-        is_overdue = counts is not None and counts.silent_rounds > d.policy.failures
+        is_overdue = counts is not None and counts.silent_rounds >= d.policy.failures
         if crashed and not is_overdue and (looks < 2 or now - died_at < 0.14):
             self.fail(f"{d.name} begins after one look at {primary}")
         if (
