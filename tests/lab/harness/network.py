@@ -7,6 +7,7 @@ are dropped by the receiving host's filter, so the sender sees only a bad networ
 from __future__ import annotations
 
 import contextlib
+import os
 import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -59,6 +60,9 @@ class Network:
         quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
         relay = subprocess.Popen([*enter, *command], stdin=subprocess.PIPE, **quiet)
         self._relays.callback(self._relays.enter_context(relay).kill)
+        with contextlib.suppress(PermissionError):
+            # A relay that waits for a busy CPU would add to the delay.
+            os.sched_setscheduler(relay.pid, os.SCHED_FIFO, os.sched_param(1))
 
     @contextlib.contextmanager
     def site_cut_off(self, site: str) -> Iterator[None]:
