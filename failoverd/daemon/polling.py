@@ -159,6 +159,11 @@ class Polling:
         watch = self._watches.get(name)
         return None if watch is None else watch.probe.held
 
+    def round_trip_s(self, name: NodeName) -> float:
+        """Return how long the quickest poll of a node took, or 0 if none was answered."""
+        watch = self._watches.get(name)
+        return 0.0 if watch is None else watch.probe.round_trip_s
+
     def poll_all_nodes(self) -> None:
         for name in self._watches:
             self._hurry(name, Cause.NEW_PRIMARY)

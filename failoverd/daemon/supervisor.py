@@ -514,5 +514,6 @@ class Supervisor:
             frozen_at=self._frozen_at,
             wal=self._wal,
             held=self._polling.held,
+            round_trip_s=self._polling.round_trip_s,
             keeper=self._keeper,
         )

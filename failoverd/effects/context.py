@@ -104,6 +104,10 @@ ACT_LIFETIME_S = 2.0
 The time is measured on the host's own clock.
 """
 
+LOCAL_ROUND_TRIP_S = 0.005
+LOGIN_ROUND_TRIPS = 12
+"""The round trips of a new SSH connection and its first command. A SQL login needs fewer."""
+
 JUST_NOW_S = 0.5
 """A probe result at most this old can be used for an action without probing again."""
 
@@ -198,6 +202,8 @@ class EffectContext:
     """
     held: Callable[[NodeName], SqlSession | None] = lambda _: None
     """Returns the persistent session used to poll a node, if there is one."""
+    round_trip_s: Callable[[NodeName], float] = lambda _: 0.0
+    """Returns how long the quickest poll of a node took, or 0 if none was answered."""
     may_act: Callable[[], bool] = lambda: True
     """Returns whether this daemon is the leader now. Checked right before every action."""
     arming: Arming | None = None
@@ -214,6 +220,11 @@ class EffectContext:
             return None
         fresh = self.monotonic() - host.facts.seen_at <= JUST_NOW_S
         return host.facts if fresh else None
+
+    def distance_allowance_s(self, node: NodeName) -> float:
+        """Return what is added to each timeout for a node that is not on the local network."""
+        round_trip_s = self.round_trip_s(node)
+        return 0.0 if round_trip_s < LOCAL_ROUND_TRIP_S else LOGIN_ROUND_TRIPS * round_trip_s
 
     def clock_of(self, node: NodeName) -> ClockSeen | None:
         """Return the last reading of a host's clock, or None if older than JUST_NOW_S."""
@@ -324,6 +335,7 @@ class Attempt:
             self.context.monotonic(),
             {**self.context.arguments(self.node), **extra},
         )
+        timeout_s += self.context.distance_allowance_s(self.name)
         answer = await self.context.call(
             self.name, self.node.host, verb, arguments, timeout_s, data
         )
@@ -394,9 +406,10 @@ class Attempt:
         is about to be promoted. If `at_hand` is true, the monitoring session is tried first and
         used if it responds promptly. That saves a login, which takes longer than the query.
         """
-        timeout_s, held = min(limit_s, self.context.poll_timeout_s), self.context.held(self.name)
+        timeout_s, held = self._sql_timeout_s(limit_s), self.context.held(self.name)
         if at_hand and held is not None:
-            answer = await held.borrowed().row(ROLE, timeout_s=min(LAST_LOOK_S, timeout_s))
+            prompt_s = self._sql_timeout_s(min(LAST_LOOK_S, limit_s))
+            answer = await held.borrowed().row(ROLE, timeout_s=prompt_s)
             if answer.ok:
                 yield answer.look, held.borrowed()
                 return
@@ -417,8 +430,11 @@ class Attempt:
         async with self.session(limit_s=limit_s, at_hand=at_hand) as (opened, session):
             if session is None:
                 return SqlAnswer(opened)
-            timeout_s = min(limit_s, self.context.poll_timeout_s)
-            return await session.row(statement, *arguments, timeout_s=timeout_s)
+            return await session.row(statement, *arguments, timeout_s=self._sql_timeout_s(limit_s))
+
+    def _sql_timeout_s(self, limit_s: float) -> float:
+        context = self.context
+        return min(limit_s, context.poll_timeout_s) + context.distance_allowance_s(self.name)
 
     async def answers_as_primary(self) -> bool:
         """Return whether the server responds and is not in recovery.

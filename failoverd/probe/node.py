@@ -235,6 +235,8 @@ class NodeProbe:
         self._last_host = HostReport()
         self._routine_probe: asyncio.Task[HostReport] | None = None
         self._last_write = NOT_TRIED
+        self.round_trip_s = 0.0
+        """How long the quickest status query took, or 0 if none was answered."""
 
     @property
     def held(self) -> SqlSession | None:
@@ -282,6 +284,9 @@ class NodeProbe:
         )
         if result.server is not None:
             self._last_server = result.server
+        if result.held.ok:
+            took_s = result.held.ended_at - result.held.began_at
+            self.round_trip_s = min(self.round_trip_s or took_s, took_s)
         if result.write.outcome is not Outcome.NOT_TRIED:
             self._last_write = result.write
         if host is not None:

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 from dataclasses import replace
+
+import pytest
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.demo import postgres
 from failoverd.effects.context import Attempt
 from failoverd.effects.fence import sign_of_life
+from failoverd.probe.node import Attention, NodeProbe
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 
@@ -38,3 +43,41 @@ async def test_host_not_probed_after_leadership_loss_is_not_assumed_silent(prima
     sign = await sign_of_life(Attempt(context, NodeName("pg1"), "no_proof"), off=True)
     assert sign is not None
     assert "could not be probed" in sign
+
+
+@contextlib.asynccontextmanager
+async def distant(port: int, one_way_s: float):
+    """Yield a port that forwards to `port` with a delay in each direction."""
+
+    async def forward(reader, writer):
+        with contextlib.suppress(OSError), contextlib.closing(writer):
+            while data := await reader.read(1 << 16):
+                await asyncio.sleep(one_way_s)
+                writer.write(data)
+
+    async def serve(reader, writer):
+        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
+        await asyncio.gather(forward(reader, far_writer), forward(far_reader, writer))
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as relay:
+        yield relay.sockets[0].getsockname()[1]
+
+
+@pytest.mark.long
+async def test_distant_primary_is_a_sign_of_life_once_its_round_trip_is_known(primary):
+    name, context = NodeName("pg1"), effect_context(primary)
+    async with distant(primary.port, 0.13) as port:
+        node = context.nodes[name]
+        node = replace(node, address=replace(node.address, port=port))
+        context = replace(context, nodes={name: node})
+        assert not await Attempt(context, name, "no_proof").answers_as_primary()
+
+        probe = NodeProbe(
+            name, node.address, node.host, node.arguments, context.monotonic, lambda: None
+        )
+        attention = Attention(False, False, False, False, False, None, 30.0)
+        for _ in range(2):
+            await probe.round(attention, lambda: None, lambda _: 0.0)
+        await probe.close()
+        context = replace(context, round_trip_s=lambda _: probe.round_trip_s)
+        assert await Attempt(context, name, "no_proof").answers_as_primary()
