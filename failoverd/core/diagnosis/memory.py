@@ -24,6 +24,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import (
+    COPY_CLIENTS,
     HOST_KEY,
     SILENT,
     SPOKE,
@@ -570,7 +571,8 @@ def _application_names(
         names = {
             sender.application_name
             for sender in server.senders
-            if sender.client_address == node.host and not is_keeper(sender.application_name)
+            if sender.client_address == node.host
+            and not (is_keeper(sender.application_name) or sender.application_name in COPY_CLIENTS)
         }
         if len(names) == 1 and hosts.count(node.host) == 1:
             identified[name] = names.pop()

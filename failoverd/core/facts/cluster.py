@@ -673,6 +673,11 @@ class FenceProof:
 
 
 PROOF_LIFETIME_S = 30.0
+COPY_CLIENTS = frozenset(
+    {"failoverd", "pg_basebackup", "pg_receivewal", "pg_rewind", "barman", "pgbackrest"}
+)
+"""The application names of WAL receivers that are not standbys. The first is failoverd's copy."""
+
 FROZEN_SLOT = "failoverd_frozen_"
 """The prefix of the `primary_slot_name` that marks a standby as detached for a failover.
 

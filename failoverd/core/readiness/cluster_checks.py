@@ -6,7 +6,7 @@ import re
 
 from failoverd.core.diagnosis.memory import writable_servers
 from failoverd.core.diagnosis.stranded import is_stalled
-from failoverd.core.facts.cluster import NO_DATA_DIR, NodeName, Outcome, WallTime
+from failoverd.core.facts.cluster import COPY_CLIENTS, NO_DATA_DIR, NodeName, Outcome, WallTime
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.failover.preconditions import stops_within_s
 from failoverd.core.policy import Mode
@@ -34,8 +34,6 @@ from failoverd.core.readiness.survey import (
 from failoverd.text import listed, shell_word, size, span, they
 
 STATE_DIR_FAIL_BYTES, STATE_DIR_WARN_BYTES = 64 << 20, 1 << 30
-
-BACKUPS = frozenset({"pg_basebackup", "pg_receivewal", "pg_rewind", "barman", "pgbackrest"})
 
 
 def one_primary(survey: Survey) -> Check | None:
@@ -115,7 +113,7 @@ def unknown_walsenders(survey: Survey) -> Check | None:
     unknown = sorted(
         (sender.application_name, sender.client_address.partition("/")[0])
         for sender in server.senders
-        if sender.application_name not in known_names | BACKUPS
+        if sender.application_name not in known_names | COPY_CLIENTS
         and not sender.is_logical
         and not (survey.policy.keeper and is_keeper(sender.application_name))
         and sender.client_address.partition("/")[0] not in addresses

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from failoverd.core.diagnosis.memory import has_missed_failover
 from failoverd.core.facts.cluster import NodeName, ServerFacts
 from failoverd.core.facts.keeper import KEEPER, is_keeper
 from failoverd.core.facts.sync_guarantee import (
@@ -156,6 +157,10 @@ def _keeps_up(
         primary.written_lsn is None or flush_lsn >= primary.written_lsn
     )
     advanced = flush_lsn is not None and (previous_lsn is None or flush_lsn > previous_lsn)
+    if has_missed_failover(machine.memory, node):
+        # A standby beyond the fork briefly has a streaming row each time that it reconnects.
+        caught_up = caught_up and flush_lsn == primary.written_lsn
+        advanced = advanced and previous_lsn is not None
     if caught_up or advanced:
         return ManagedStandbys(flush_lsn, primary.seen_at, None)
     since = None if before is None else before.away_since

@@ -76,6 +76,25 @@ def test_names_are_any_k_of_standbys_that_keep_up():
     assert asked(daemon) == ['ANY 2 ("pg2", "pg3")']
 
 
+@pytest.mark.parametrize("flushed", [HERE - 500, HERE + 500])
+def test_standby_beyond_the_fork_is_not_named_when_it_reconnects(flushed):
+    daemon = watching(MANAGED, primary=primary(ONE, member(PG2)))
+    memory = replace(daemon.machine.memory, standby_timelines={PG3: 0})
+    daemon.machine = replace(daemon.machine, memory=memory)
+    for rows in ([sender(PG3, lsn=flushed)], [], [sender(PG3, lsn=flushed)]):
+        daemon.sees(primary(ONE, member(PG2), *rows), streaming(), gone())
+        assert asked(daemon) == []
+    daemon.sees(primary(ONE, member(PG2), sender(PG3, lsn=flushed + 8)), streaming(), gone())
+    assert asked(daemon) == [BOTH]
+
+
+@pytest.mark.parametrize("client", ["failoverd", "pg_basebackup"])
+def test_base_backup_on_the_host_of_a_standby_is_not_taken_for_it(client):
+    daemon = watching(MANAGED, primary=primary(ONE, member(PG2)))
+    daemon.sees(primary(ONE, member(PG2), sender(PG3, name=client)), streaming(), gone())
+    assert asked(daemon) == []
+
+
 def test_equivalent_setting_is_not_rewritten():
     primary_node = primary("any 1 (pg3, pg2)", member(PG2), member(PG3))
     assert asked(watching(MANAGED, primary=primary_node)) == []
