@@ -363,7 +363,8 @@ def _response(coverage: FaultCoverage) -> str:
         case "restart":
             return "it would be restarted"
         case _:
-            return f"no standby would take over: {coverage['why']}"
+            why = coverage["why"].removeprefix("no standby can take over: ")
+            return f"no standby would take over: {why}"
 
 
 def read_routing_notes(status: Status) -> list[str]:

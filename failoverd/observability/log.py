@@ -86,13 +86,13 @@ Processor = Callable[[Any, str, Fields], Fields]
 def without_repeats(monotonic: Callable[[], float]) -> Processor:
     """Return a processor that writes a repeated message once a minute, with a repeat count.
 
-    Messages that differ only in their numbers count as repeats. State changes and operator commands
-    are always written.
+    Messages that differ only in their numbers count as repeats. State changes, operator commands
+    and changes of the synchronous standbys are always written.
     """
     recent: OrderedDict[tuple[Any, ...], tuple[float, int]] = OrderedDict()
 
     def once(_: Any, level: str, fields: Fields) -> Fields:
-        if "from_state" in fields or "act" in fields:
+        if "from_state" in fields or "act" in fields or fields.get("kind") == EntryKind.SYNCHRONOUS:
             return fields
         sentence = _FIGURE.sub("#", str(fields.get("event")))
         key = (level, sentence, fields.get("cluster"), fields.get("incident"))

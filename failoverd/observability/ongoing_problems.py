@@ -120,6 +120,8 @@ class Ongoing:
     free_bytes: dict[NodeName | None, int] = field(default_factory=dict)
     """The primary's free disk space, which not every probe of its host reports."""
     _hang_since: Instant | None = None
+    _down_since: Instant | None = None
+    """When the latest outage began, until a primary is seen whose commits do not hang."""
     _waiting: tuple[int, Instant] | None = None
     """The oldest commit that waits for a synchronous standby, and when it was first seen."""
 
@@ -132,10 +134,15 @@ class Ongoing:
             self.block = self.blocked_since = None
         if isinstance(event, Observed):
             self._observe(after)
+        outage = after.memory.outage
+        if outage is not None and outage.failed_by is not None:
+            self._down_since = outage.failed_by
         if not self.commits_hang(after):
             self._hang_since = None
+            self._down_since = None if after.primary_report.writable else self._down_since
         elif self._hang_since is None:
-            self._hang_since = self._waiting[1] if self._waiting else now.monotonic
+            began_at = self._waiting[1] if self._waiting else now.monotonic
+            self._hang_since = self._down_since or began_at
 
     def _observe(self, machine: Machine) -> None:
         name = machine.memory.primary

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from failoverd.core.commands.operator_commands import ANY_LOSS_BYTES
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
 from failoverd.core.facts.cluster import NodeName, Now
-from failoverd.core.facts.keeper import is_keeper
+from failoverd.core.facts.keeper import KEEPER, is_keeper
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.preconditions import blocking_rules, new_incident, trial_election
@@ -62,11 +62,13 @@ def _with_primary(machine: Machine, site: str, policy: Policy) -> tuple[str, boo
         return f"{primary.name} would be stopped by its dead-man switch", False
     server = primary.server
     required = None if server is None else parse_setting(server.synchronous_standby_names)
-    names = {machine.memory.name_on_primary(node).lower() for node in lost}
+    away = [node for node in policy.nodes if node in lost or _is_away(machine, node)]
+    names = {machine.memory.name_on_primary(node).lower() for node in away}
+    has_keeper = has_daemon and not _is_away(machine, KEEPER)
     left = sum(
         row.sync_state in {*SYNCHRONOUS, "potential"}
         and row.application_name.lower() not in names
-        and (has_daemon or not is_keeper(row.application_name))
+        and (has_keeper or not is_keeper(row.application_name))
         for row in (() if server is None else server.senders)
     )
     acts = has_daemon and machine.paused_by is None and mode_of(machine, policy) is not Mode.OBSERVE
@@ -74,6 +76,15 @@ def _with_primary(machine: Machine, site: str, policy: Policy) -> tuple[str, boo
     if required is not None and left < required.count and not adapts:
         return f"commits on {primary.name} would wait", False
     return f"{primary.name} would continue", True
+
+
+def _is_away(machine: Machine, receiver: NodeName) -> bool:
+    """Return whether a receiver has stopped, which pg_stat_replication shows only much later."""
+    progress = machine.memory.keeping.get(receiver)
+    if progress is None:
+        return receiver != KEEPER and not machine.view.report(receiver).is_standby
+    is_stalled = progress.away_since is not None and progress.away_since < progress.seen_at
+    return is_stalled or (receiver != KEEPER and not machine.view.report(receiver).answers)
 
 
 def _without_primary(machine: Machine, site: str, now: Now, policy: Policy) -> tuple[str, bool]:

@@ -50,12 +50,17 @@ def stale_writers(machine: Machine) -> dict[NodeName, NodeName]:
 
 
 def timeline_of(machine: Machine, node: NodeName) -> Timeline:
-    """Return the node's timeline: the higher of what SQL and its control file report."""
+    """Return the node's timeline: the highest that SQL or its control file has reported.
+
+    A standby's control file lags until its next restartpoint.
+    """
     report = machine.view.report(node)
     facts = report.host.facts
     from_sql = report.server.timeline if report.server is not None else Timeline(0)
     from_control_file = facts.control_timeline if facts is not None else Timeline(0)
-    return Timeline(max(from_sql, from_control_file))
+    is_standby = facts is not None and facts.control_state in _IN_RECOVERY
+    received = machine.memory.standby_timelines.get(node, 0) if is_standby else 0
+    return Timeline(max(from_sql, from_control_file, received))
 
 
 def measure_divergence_effects(machine: Machine) -> Iterator[MeasureDivergence]:

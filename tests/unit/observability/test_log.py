@@ -249,6 +249,7 @@ def test_different_node_level_cluster_or_transition_is_not_a_repeat():
         ("warning", {**line, "cluster": "other"}),
         ("warning", {**line, "from_state": "watching"}),
         ("warning", {**line, "from_state": "watching"}),
+        ("warning", {**line, "kind": "synchronous"}),
     ):
         assert once(None, level, dict(other)) == other
 

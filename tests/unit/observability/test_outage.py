@@ -71,6 +71,7 @@ async def test_outage_lasts_until_commits_no_longer_hang(tmp_path):
     cluster.promotes_pg2(replace(CONFIRMED, sync_blocked=True)).answered(Redirect, NOTHING)
     cluster.sees(dead(), healthy(timeline=2, sync="pg1"), after=5)
     assert await reported_outage("hanging") == "at least 1.0 s"
+    assert cluster.status()["writes_down_s"] == 6
     resumed = healthy(timeline=2, sync="pg1", senders=(sender(PG1, "sync"),))
     cluster.sees(dead(), resumed, after=5)
     assert await reported_outage("resumed") == "11.0 s"

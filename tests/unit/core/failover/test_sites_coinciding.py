@@ -139,6 +139,15 @@ def test_status_says_that_commits_would_wait_after_the_takeover():
     assert east.sentence.endswith("with every synchronous commit, but its commits would wait.")
 
 
+def test_status_does_not_count_on_a_standby_whose_row_has_outlived_it():
+    policy = sites("east", "west", "north", synchronous_managed=True, synchronous_strict=True)
+    daemon = watching(policy, primary=WAITS_FOR_WEST)
+    assert site_losses(daemon.machine, daemon.now, policy)[1].outcome == "pg1 would continue"
+    daemon.sees(WAITS_FOR_WEST, gone(), streaming())
+    north = site_losses(daemon.machine, daemon.now, policy)[1]
+    assert (north.site, north.outcome) == ("north", "commits on pg1 would wait")
+
+
 def test_status_does_not_count_on_a_fallback_while_paused():
     daemon = watching(sites(**OTHER_SITE), primary=SYNCHRONOUS).told(OperatorPause("root"))
     _, west = site_losses(daemon.machine, daemon.now, daemon.policy)

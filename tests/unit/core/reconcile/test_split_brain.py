@@ -7,7 +7,7 @@ import pytest
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import ClusterView, ControlState, Guard, Timeline
 from failoverd.core.policy import Mode, OnSplitBrain
-from failoverd.core.reconcile.split_brain import split_brain_text
+from failoverd.core.reconcile.split_brain import split_brain_text, timeline_of
 from failoverd.core.reporting.journal_entry import incident_of_step
 from failoverd.core.state.effects import Fence, MeasureDivergence, StopMode
 from failoverd.core.state.events import (
@@ -277,3 +277,9 @@ def test_wal_that_a_stopped_standby_received_is_not_counted_as_its_own():
     stopped = dead(ControlState.SHUT_DOWN_IN_RECOVERY, timeline=2)
     assert counts(isolated().sees(stopped, NEW)) == []
     assert counts(isolated().sees(dead(timeline=2), NEW)) != []
+
+
+def test_standby_is_measured_on_the_timeline_that_it_received_despite_its_control_file():
+    machine = watching().sees(healthy(), dead(ControlState.IN_ARCHIVE_RECOVERY)).machine
+    memory = replace(machine.memory, standby_timelines={PG2: Timeline(4)})
+    assert timeline_of(replace(machine, memory=memory), PG2) == 4
