@@ -291,6 +291,11 @@ def test_unit_passes_verify_and_security_analysis(tmp_path, name):
     assert judged.returncode == 0, judged.stdout
 
 
+def test_unit_needs_no_user_namespace():
+    """Hardened RHEL sets user.max_user_namespaces to 0, and such a unit then fails to start."""
+    assert "PrivateUsers=" not in (CHECKOUT / "systemd/failoverd.service").read_text()
+
+
 def test_both_units_have_the_same_sandbox():
     plain, template = (
         {

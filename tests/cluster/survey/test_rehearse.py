@@ -118,6 +118,20 @@ async def test_healthy_standby_rehearses_cleanly_without_a_trace(cluster, tmp_pa
     assert commands == {"IDENTIFY_SYSTEM"}
 
 
+async def test_rehearsal_creates_no_file_in_the_directory_of_a_stopped_standby(cluster):
+    pg2 = cluster["pg2"]
+    nodes = effect_context(cluster.pg1, pg2).nodes
+    postgres.stop(pg2)
+    try:
+        changed_at = pg2.data_dir.stat().st_mtime_ns
+        await rehearse(nodes["pg2"], nodes, servers.monotonic, Instant(servers.monotonic() + 60))
+        assert pg2.data_dir.stat().st_mtime_ns == changed_at
+    finally:
+        postgres.start(pg2)
+    streams = "select status from pg_stat_wal_receiver;"
+    servers.wait_until(lambda: postgres.sql(pg2, streams) == "streaming", "pg2 streams")
+
+
 async def test_password_file_that_names_only_the_primary_fails_for_other_nodes(cluster):
     escaped = PASSWORD.replace("\\", "\\\\").replace(":", "\\:")
     line = f"127.0.0.1:{cluster.pg1.port}:replication:streamer:{escaped}\n"
