@@ -139,7 +139,9 @@ class Ongoing:
             self._down_since = outage.failed_by
         if not self.commits_hang(after):
             self._hang_since = None
-            self._down_since = None if after.primary_report.writable else self._down_since
+            primary = after.memory.primary
+            if primary is not None and after.view.report(primary).writable:
+                self._down_since = None
         elif self._hang_since is None:
             began_at = self._waiting[1] if self._waiting else now.monotonic
             self._hang_since = self._down_since or began_at

@@ -7,12 +7,14 @@ from dataclasses import replace
 from failoverd.core.facts.cluster import GateState, Outcome
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.state.effects import Redirect
-from failoverd.core.state.events import OperatorAcknowledges, OperatorFailover, Trigger
+from failoverd.core.state.events import Observed, OperatorAcknowledges, OperatorFailover, Trigger
+from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase, ServerRestart
 from failoverd.core.state.states import Blocked
 from failoverd.observability.headline import cause, outage_text
 from failoverd.observability.history import Incidents
 from failoverd.observability.incident_summary import summary
+from failoverd.observability.ongoing_problems import Ongoing
 from tests.support.builders import PAIR, PG1, cut_off, dead, healthy, says, sender, streaming
 from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.reported import reported
@@ -156,3 +158,9 @@ def test_primary_that_its_switch_stopped_is_not_said_to_have_crashed():
     assert cause(summary_of(crashed(reported(NO_RESTARTS, GateState.NONE)).promotes_pg2())) == (
         "pg1 crashed"
     )
+
+
+def test_no_outage_is_reported_before_a_primary_is_known():
+    ongoing, machine, now = Ongoing(), Machine(), reported().now
+    ongoing.stepped(Observed(machine.view), machine, now)
+    assert ongoing.writes_down_s(machine, now) is None
