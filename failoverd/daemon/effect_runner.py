@@ -61,7 +61,8 @@ class EffectRunner:
         context = self._context()
         for name, node in context.nodes.items():
             is_primary = name == context.memory.primary
-            node.host.open_ahead(context.limits.fence_s if is_primary else context.limits.freeze_s)
+            limit_s = context.limits.fence_s if is_primary else context.limits.freeze_s
+            node.host.open_ahead(limit_s + context.distance_allowance_s(name))
 
     def _cancel_ahead(self, but: Collection[Effect] = ()) -> None:
         """Cancel actions that were started in advance, so no failover or reload waits for them."""

@@ -107,6 +107,8 @@ The time is measured on the host's own clock.
 LOCAL_ROUND_TRIP_S = 0.005
 LOGIN_ROUND_TRIPS = 12
 """The round trips of a new SSH connection and its first command. A SQL login needs fewer."""
+MAX_ALLOWANCE_S = 0.75
+"""The most that distance adds to a timeout. A final probe must end well within ACT_LIFETIME_S."""
 
 JUST_NOW_S = 0.5
 """A probe result at most this old can be used for an action without probing again."""
@@ -224,7 +226,9 @@ class EffectContext:
     def distance_allowance_s(self, node: NodeName) -> float:
         """Return what is added to each timeout for a node that is not on the local network."""
         round_trip_s = self.round_trip_s(node)
-        return 0.0 if round_trip_s < LOCAL_ROUND_TRIP_S else LOGIN_ROUND_TRIPS * round_trip_s
+        if round_trip_s < LOCAL_ROUND_TRIP_S:
+            return 0.0
+        return min(LOGIN_ROUND_TRIPS * round_trip_s, MAX_ALLOWANCE_S)
 
     def clock_of(self, node: NodeName) -> ClockSeen | None:
         """Return the last reading of a host's clock, or None if older than JUST_NOW_S."""
@@ -406,13 +410,11 @@ class Attempt:
         is about to be promoted. If `at_hand` is true, the monitoring session is tried first and
         used if it responds promptly. That saves a login, which takes longer than the query.
         """
-        timeout_s, held = self._sql_timeout_s(limit_s), self.context.held(self.name)
-        if at_hand and held is not None:
-            prompt_s = self._sql_timeout_s(min(LAST_LOOK_S, limit_s))
-            answer = await held.borrowed().row(ROLE, timeout_s=prompt_s)
-            if answer.ok:
-                yield answer.look, held.borrowed()
-                return
+        held = self.context.held(self.name)
+        if at_hand and held is not None and (answer := await self._ask_held(ROLE, limit_s)):
+            yield answer.look, held.borrowed()
+            return
+        timeout_s = self._sql_timeout_s(limit_s)
         opened, session = await connect(self.node.address, self.context.monotonic, timeout_s)
         if session is None and opened.outcome in LOGIN_REFUSALS:
             held = self.context.held(self.name)
@@ -423,10 +425,23 @@ class Attempt:
             if session is not None:
                 await session.close()
 
+    async def _ask_held(self, statement: str, limit_s: float) -> SqlAnswer | None:
+        """Return the monitoring session's answer, or None unless it comes promptly."""
+        context, held = self.context, self.context.held(self.name)
+        if held is None:
+            return None
+        timeout_s = min(LAST_LOOK_S, limit_s, context.poll_timeout_s)
+        timeout_s += context.distance_allowance_s(self.name) / 3  # It needs no login.
+        answer = await held.borrowed().again(statement, timeout_s=timeout_s)
+        return answer if answer.ok else None
+
     async def select(
         self, statement: str, *arguments: object, limit_s: float = math.inf, at_hand: bool = False
     ) -> SqlAnswer:
         """Run one SQL statement on the node and return its first row."""
+        if at_hand and not arguments and (answer := await self._ask_held(statement, limit_s)):
+            return answer
+        at_hand = at_hand and bool(arguments)  # Otherwise it has just been tried.
         async with self.session(limit_s=limit_s, at_hand=at_hand) as (opened, session):
             if session is None:
                 return SqlAnswer(opened)
@@ -441,7 +456,11 @@ class Attempt:
 
         This works even if applications have used up all connections.
         """
-        answer = await self.select(ROLE, limit_s=LAST_LOOK_S)
+        context = self.context
+        is_distant_standby = context.view.report(self.name).is_standby and bool(
+            context.distance_allowance_s(self.name)
+        )
+        answer = await self.select(ROLE, limit_s=LAST_LOOK_S, at_hand=is_distant_standby)
         result = f"in_recovery={answer.row.get('in_recovery')}"
         self.runs.add_sql(self.name, ROLE, answer.look, result)
         return answer.ok and not answer.row["in_recovery"]

@@ -10,7 +10,7 @@ import pytest
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.demo import postgres
-from failoverd.effects.context import Attempt
+from failoverd.effects.context import ACT_LIFETIME_S, LAST_LOOK_S, Attempt
 from failoverd.effects.fence import sign_of_life
 from failoverd.probe.node import Attention, NodeProbe
 from tests.cluster.harness import servers
@@ -81,3 +81,9 @@ async def test_distant_primary_is_a_sign_of_life_once_its_round_trip_is_known(pr
         await probe.close()
         context = replace(context, round_trip_s=lambda _: probe.round_trip_s)
         assert await Attempt(context, name, "no_proof").answers_as_primary()
+
+
+def test_final_probe_of_a_very_distant_node_ends_before_the_promote_request_expires(primary):
+    context = replace(effect_context(primary), round_trip_s=lambda _: 0.4)
+    allowance_s = context.distance_allowance_s(NodeName("pg1"))
+    assert 2 * LAST_LOOK_S + allowance_s * 4 / 3 < ACT_LIFETIME_S
