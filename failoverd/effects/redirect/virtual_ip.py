@@ -76,7 +76,8 @@ class VirtualIp(RedirectTarget):
                 f"cannot add the virtual IP to {primary}: {_failure_text(answers[primary])}"
             )
         unknown = [node for node, answer in answers.items() if not answer.done]
-        for node in [n for n, answer in answers.items() if n != primary and _has_address(answer)]:
+        holder = primary if self.can_be_on(primary) else None
+        for node in [n for n, answer in answers.items() if n != holder and _has_address(answer)]:
             action = attempt.of_an_act(effect.epoch, answers[node])
             removed = await self._call(node, attempt, mode="remove", ask="no", **action)
             for arguments in removed.fields.get("not_restored", ()):
@@ -89,7 +90,7 @@ class VirtualIp(RedirectTarget):
                 raise RedirectFailed(
                     f"could not remove the virtual IP from {node}: {_failure_text(removed)}"
                 )
-        if not self.can_be_on(primary):
+        if holder is None:
             return ""
         fresh = await self._call(primary, attempt, mode="look") if unknown else answers[primary]
         action, ask = attempt.of_an_act(effect.epoch, fresh), "yes" if unknown else "no"
@@ -112,9 +113,24 @@ class VirtualIp(RedirectTarget):
         return await self._call(node, attempt, mode="look", port=port)
 
     async def _probe_all_hosts(self, attempt: RedirectAttempt) -> Mapping[NodeName, HostAnswer]:
-        nodes = sorted(filter(self.can_be_on, attempt.context.nodes))
+        """Ask the site's hosts, and the primary, which may have had its site changed."""
+        context = attempt.context
+        strays = [] if self._is_shared(attempt) else [context.memory.primary]
+        nodes = sorted(node for node in context.nodes if self.can_be_on(node) or node in strays)
         answers = await asyncio.gather(*(self._call(node, attempt, mode="look") for node in nodes))
-        return dict(zip(nodes, answers, strict=True))
+        return {
+            node: answer
+            for node, answer in zip(nodes, answers, strict=True)
+            if self.can_be_on(node) or _has_address(answer)
+        }
+
+    def _is_shared(self, attempt: RedirectAttempt) -> bool:
+        """Return whether another target has the same address, as separate networks allow."""
+        targets = attempt.context.targets.values()
+        addresses = [
+            t.config.address.partition("/")[0] for t in targets if isinstance(t, VirtualIp)
+        ]
+        return addresses.count(self.config.address.partition("/")[0]) > 1
 
     async def _call(self, node: NodeName, attempt: RedirectAttempt, **extra: str) -> HostAnswer:
         connection = attempt.context.nodes[node]

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from failoverd.config import redirect_section
+from failoverd.core.facts.cluster import TargetName
 from failoverd.core.state.results import EffectFailed, Redirected
 from failoverd.effects.redirect.redirect import look_at
 from failoverd.effects.redirect.virtual_ip import VirtualIp
@@ -50,3 +53,28 @@ async def test_unannounced_address_does_not_count_as_redirected():
     assert not report.leads_to(PG2)
     assert isinstance(await led(VIP, hosts), Redirected)
     assert ("add", "no") in hosts[PG2].asked
+
+
+VIP_OF_PG1 = replace(VIP, limited_to=frozenset({PG1}))
+
+
+async def test_primary_that_was_relabelled_to_another_site_releases_the_address():
+    hosts = {PG1: FakeHost(PG1), PG2: FakeHost(PG2, has=True)}
+    report = await look_at(WAY, world(VIP_OF_PG1, hosts))
+    assert report is not None
+    assert not report.leads_to(PG2)
+    assert isinstance(await led(VIP_OF_PG1, hosts), Redirected)
+    assert not any(host.has for host in hosts.values())
+
+
+async def test_unreachable_primary_in_another_site_does_not_affect_the_address():
+    result = await led(VIP_OF_PG1, {PG1: FakeHost(PG1), PG2: FakeHost(PG2, answers=False)})
+    assert result.evidence.sentence == "way: no change needed: 192.0.2.100/24 is on no host"
+
+
+async def test_primary_keeps_an_address_that_its_own_site_uses_too():
+    hosts = {PG1: FakeHost(PG1), PG2: FakeHost(PG2, has=True)}
+    targets = {WAY: VIP_OF_PG1, TargetName("west"): replace(VIP, limited_to=frozenset({PG2}))}
+    report = await look_at(WAY, replace(world(VIP_OF_PG1, hosts), targets=targets))
+    assert report is not None
+    assert report.leads_to(PG2)
