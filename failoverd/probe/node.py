@@ -235,6 +235,8 @@ class NodeProbe:
         self._last_host = HostReport()
         self._routine_probe: asyncio.Task[HostReport] | None = None
         self._last_write = NOT_TRIED
+        self._is_host_slow = False
+        """Whether a host probe has timed out since the host began to refuse connections."""
         self.round_trip_s = 0.0
         """How long the quickest status query took, or 0 if none was answered."""
 
@@ -291,6 +293,9 @@ class NodeProbe:
             self._last_write = result.write
         if host is not None:
             self._last_host = host
+            has_timed_out = host.look.outcome is Outcome.TIMED_OUT
+            is_refused = result.fresh.outcome is Outcome.REFUSED
+            self._is_host_slow = is_refused and (has_timed_out or self._is_host_slow)
         return NodeReport(
             name=self.name,
             round=self._round,
@@ -477,7 +482,7 @@ class NodeProbe:
             self._host,
             self._arguments,
             self._monotonic,
-            _host_limit_s(attention.timeout_s),
+            _host_limit_s(attention.timeout_s) * (2 if self._is_host_slow else 1),
             socket_s=_socket_limit_s(attention.timeout_s - late_s) if local_socket else None,
         )
 

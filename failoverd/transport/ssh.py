@@ -122,6 +122,9 @@ If a host allows fewer than this, more connections are opened.
 
 CLOSE_GRACE_S = 1.0
 
+NEW_FOR_S = 1.0
+"""How long a completed login shows that a connection works."""
+
 PAUSE_AFTER_S = {asyncssh.PermissionDenied: 10.0, asyncssh.HostKeyNotVerifiable: 2.0}
 """How long to wait before the next SSH login, after two in a row have failed with this error.
 
@@ -316,7 +319,12 @@ class SshHost(Host):
 
     @contextlib.asynccontextmanager
     async def _connected(self) -> AsyncIterator[_Line]:
-        """Yield an open or new connection. After any failure, later calls do not reuse it."""
+        """Yield an open or new connection. After a failure, later calls do not reuse it.
+
+        A call that spent its time on the login leaves the connection to the next one. Otherwise
+        every short probe of a distant host would log in again, and none would finish.
+        """
+        called_at = self._monotonic()
         while (line := self._free_connection()) is None:
             if not (await self._new_connection()).usable:
                 raise asyncssh.ConnectionLost("the connection was closed right after login")
@@ -325,8 +333,10 @@ class SshHost(Host):
             line.connection.set_keepalive(KEEPALIVE_S, KEEPALIVES)
         try:
             yield line
-        except BaseException:
-            line.dropped = True
+        except BaseException as error:
+            is_new = line.opened_at > max(called_at, self._monotonic() - NEW_FOR_S)
+            was_cut_short = is_new and isinstance(error, asyncio.CancelledError)
+            line.dropped = line.dropped or not was_cut_short
             raise
         finally:
             line.calls -= 1

@@ -656,6 +656,35 @@ async def test_slow_login_continues_after_a_call_times_out(keys, connect):
         assert (second.outcome, second.exit_status) == (Outcome.LOST, 0)
 
 
+async def test_call_that_spent_its_time_on_the_login_leaves_the_connection_open(
+    keys, connect, monkeypatch
+):
+    monkeypatch.setattr(ssh, "NEW_FOR_S", 60.0)
+    logins, commands = [], []
+
+    class Server(asyncssh.SSHServer):
+        def begin_auth(self, username):
+            logins.append(username)
+            return False
+
+    async def process(channel):
+        commands.append(channel)
+        await channel.wait_closed()
+
+    host_keys = [str(keys.of_host)]
+    async with await asyncssh.listen(
+        "127.0.0.1", 0, server_host_keys=host_keys, server_factory=Server, process_factory=process
+    ) as listener:
+        host = connect(keys.address(listener.get_port()))
+        for number, expected_logins in enumerate((1, 1, 2), 1):
+            call = asyncio.create_task(host.call("reach", REACH, timeout_s=20))
+            await until(lambda n=number: len(commands) == n, "the command has started")
+            call.cancel()
+            await asyncio.wait([call])
+            assert len(logins) == expected_logins
+        await host.close()
+
+
 async def test_repeated_connection_failures_leak_nothing(keys, connect):
     (port,) = postgres.free_ports(1)
     host = connect(keys.address(port))
