@@ -122,8 +122,8 @@ If a host allows fewer than this, more connections are opened.
 
 CLOSE_GRACE_S = 1.0
 
-NEW_FOR_S = 1.0
-"""How long a completed login shows that a connection works."""
+NEW_FOR_S = 3.0
+"""How long a completed login shows that a connection works. It outlasts any short probe."""
 
 PAUSE_AFTER_S = {asyncssh.PermissionDenied: 10.0, asyncssh.HostKeyNotVerifiable: 2.0}
 """How long to wait before the next SSH login, after two in a row have failed with this error.
