@@ -122,7 +122,8 @@ class ReceiverChecks:
         """Return where the WAL of each node ends to which the keeper's WAL could be appended."""
         d = self.daemons[0]
         jobs = d.machine.jobs if d.alive else {}
-        rebuilt = {name for name, job in jobs.items() if job.rebuild is not None}
+        # A node whose rejoin keeps failing may end up being copied, too.
+        rebuilt = {name for name, job in jobs.items() if job.rebuild is not None or job.failures}
         return [
             len(server.wal)
             for server in self.world.servers()
