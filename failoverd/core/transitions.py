@@ -41,6 +41,7 @@ from failoverd.core.failover.fence_proof import (
     predates_freeze,
     resume_fence,
     resume_incident,
+    standbys_to_await,
     was_started_under_guard,
     while_fence_is_pending,
 )
@@ -305,7 +306,7 @@ def electing(
             state = replace(state, proof=proof, awaits_keeper=False)
         case _:
             pass
-    is_freezing = set(state.standbys) - set(state.frozen) - set(state.failed) or state.awaits_keeper
+    is_freezing = standbys_to_await(state, machine, policy) or state.awaits_keeper
     if is_freezing or logical_slots.awaits_probe(machine):
         return state
     if resumed := logical_slots.interrupted_copy(state, machine):

@@ -72,7 +72,7 @@ def eligible_position(
         return server.received_lsn or "does not report its WAL position"
     detached = frozen.get(report.name)
     if detached is None:
-        return "could not be detached from the old primary"
+        return "was not detached from the old primary"
     if detached.timeline and detached.timeline != memory.timeline:
         return f"is on timeline {detached.timeline}, not {memory.timeline} like the old primary"
     return detached.position

@@ -174,6 +174,36 @@ After that, the failover continues with the standbys that could be detached.
 """
 
 
+def standbys_to_await(state: Electing, machine: Machine, policy: Policy) -> frozenset[NodeName]:
+    """Return the standbys that are still being detached, and could change the election.
+
+    One in another site cannot if a local standby would win with all of the stopped primary's WAL,
+    and both have the same. Its detachment goes on, and is followed by its repointing.
+    """
+    pending = frozenset(state.standbys).difference(state.frozen, state.failed)
+    proof, site = state.proof, policy.site_of(state.proof.node)
+    if proof.kind is not ProofKind.STOPPED or proof.wal_end is None or not pending:
+        return pending
+    for report in map(machine.view.report, pending):
+        is_remote = policy.site_of(report.name) != site and report.name in machine.saved
+        is_idle = report.server is not None and report.server.receiver is None
+        position = eligible_position(report, machine.memory, None)
+        if not (is_remote and is_idle and position == proof.wal_end.end):
+            return pending
+    election = final_election(machine.incident, machine, policy, proof, state.frozen)
+    winner = election.candidate
+    is_complete = election.position == proof.wal_end.end
+    if winner is None or not is_complete or policy.site_of(winner) != site:
+        return pending
+    is_last_resort = winner in machine.memory.lacking_data or _is_delayed(machine, winner)
+    return pending if is_last_resort else frozenset()
+
+
+def _is_delayed(machine: Machine, node: NodeName) -> bool:
+    server = machine.view.report(node).last_server
+    return server is not None and server.apply_delay_ms > 0
+
+
 def more_advanced_standbys(
     state: Electing, election: Election, machine: Machine, policy: Policy
 ) -> frozenset[NodeName]:

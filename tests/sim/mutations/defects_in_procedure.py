@@ -64,7 +64,7 @@ MACHINE = of(
     ),
     (
         "first-frozen-wins",
-        "    is_freezing = set(state.standbys) - set(state.frozen) - set(state.failed) or state.awaits_keeper\n",
+        "    is_freezing = standbys_to_await(state, machine, policy) or state.awaits_keeper\n",
         "    is_freezing = not state.frozen and set(state.standbys) - set(state.failed) or state.awaits_keeper\n",
         "The first standby that is frozen is elected, whatever the others hold.",
     ),

@@ -8,26 +8,34 @@ import pytest
 
 from failoverd.cli.status import status_screen
 from failoverd.core.commands.operator_commands import command_refusal
-from failoverd.core.facts.cluster import Lsn, Outcome, Timeline, WalEnd, WalLoss
+from failoverd.core.facts.cluster import Frozen, Lsn, Outcome, Timeline, WalEnd, WalLoss
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.failover.sync_setting import sync_setting
 from failoverd.core.reporting.advice import command_to_unblock
-from failoverd.core.state.effects import Promote, Rejoin, Salvage
-from failoverd.core.state.events import OperatorRebuilds, OperatorSwitchover, OperatorVouches
+from failoverd.core.state.effects import Fence, Freeze, Promote, ReadSettings, Rejoin, Salvage
+from failoverd.core.state.events import (
+    OperatorRebuilds,
+    OperatorSwitchover,
+    OperatorVouches,
+    Replied,
+)
 from failoverd.core.state.jobs import Job
-from failoverd.core.state.results import NotSalvaged, Salvaged
-from failoverd.core.state.states import Blocked, Reverting
+from failoverd.core.state.results import Fenced, FrozenAt, NotSalvaged, Salvaged, SettingsRead
+from failoverd.core.state.states import Blocked, Electing, Reverting
 from failoverd.observability.status_document import status_document
 from tests.support.builders import (
     HERE,
+    OWN,
     PG1,
     PG2,
     PG3,
     WORDS,
     crashed,
     cut_off,
+    dead,
     gone,
     healthy,
+    proof,
     sender,
     streaming,
     watching,
@@ -59,6 +67,34 @@ def test_local_standby_is_not_promoted_without_the_commits_of_the_remote_one():
         ),
     )
     assert isinstance(daemon.answered(Salvage, NotSalvaged(WORDS)).state, Reverting)
+
+
+@pytest.mark.parametrize(
+    ("remote_site", "remote", "local_at", "is_awaited"),
+    [
+        ("west", cut_off(), HERE, False),
+        ("east", cut_off(), HERE, True),
+        ("west", cut_off(-100), HERE, True),
+        ("west", cut_off(), HERE - 100, True),
+        ("west", gone(), HERE, True),
+    ],
+    ids=["equal", "local", "ahead of the disk", "ahead of the local one", "unknown"],
+)
+def test_election_waits_for_a_remote_standby_only_if_it_could_matter(
+    remote_site, remote, local_at, is_awaited
+):
+    daemon = crashed(sites("east", "east", remote_site))
+    read = next(effect for effect in daemon.asked(ReadSettings) if effect.node == PG3)
+    daemon.happens(Replied(daemon.machine.visit, read, SettingsRead(OWN, WORDS)))
+    daemon.sees(dead(), cut_off(), remote, 0.05)
+    end = WalEnd(Timeline(1), Lsn(HERE - 50), Lsn(HERE))
+    stopped = replace(proof(daemon.at, epoch=daemon.machine.epoch), wal_end=end)
+    daemon.answered(Fence, Fenced(stopped))
+    frozen = FrozenAt(Frozen(PG2, Lsn(local_at), Timeline(0), OWN), WORDS)
+    for effect, result in ((ReadSettings, SettingsRead(OWN, WORDS)), (Freeze, frozen)):
+        asked = next(other for other in daemon.asked(effect) if other.node == PG2)
+        daemon.happens(Replied(daemon.machine.visit, asked, result))
+    assert isinstance(daemon.state, Electing) is is_awaited
 
 
 def test_failover_does_not_leave_the_site_by_itself():
