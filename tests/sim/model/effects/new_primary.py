@@ -102,8 +102,7 @@ def confirm(d: Daemon, effect: Confirm) -> Steps:
             timeline, at = Timeline(server.timeline), lsn(len(server.wal))
             world.happened("wrote", server)
             said = Evidence(f"{node} is the primary on timeline {timeline} and writes")
-            fork = lsn(server.history[-1][1])
-            return Confirmed(timeline, at, hangs, (), "no log here", said, switch_point=fork)
+            return Confirmed(timeline, at, hangs, (), "no log here", said)
         if d.monotonic() >= deadline:
             return failed("unconfirmed", f"{node}: {outcome}")
         yield 0.1
