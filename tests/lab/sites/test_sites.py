@@ -176,4 +176,6 @@ def test_switchover_moves_receivers_and_addresses_to_a_site_and_back(lab, monkey
     cluster.assert_nothing_lost()
 
     cluster.monitor.failoverd("rebuild", "pg3", "--yes", timeout_s=300)
-    assert any("base backup from pg2" in record["event"] for record in cluster.log_records())
+    assert "BACKUP FROM: standby" in cluster.server("pg3").sql(
+        "select pg_read_file('backup_label.old')"
+    )
