@@ -34,7 +34,7 @@ from failoverd.config.policy import (
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import NodeReport
-from failoverd.core.policy import Mode
+from failoverd.core.policy import Mode, Policy
 from failoverd.core.readiness.end_to_end import Reach
 from failoverd.core.readiness.recovery_time import Objective
 from failoverd.core.readiness.survey import Check, DaemonHostReadiness, Verdict
@@ -77,6 +77,7 @@ from failoverd.daemon.notifications import (
 )
 from failoverd.daemon.poll_schedule import SharedResources, sleep_until_beat
 from failoverd.daemon.readiness import ReadinessMonitor
+from failoverd.daemon.reporting_errors import ReportingErrors
 from failoverd.daemon.single_instance import WatchedAlready, WatchedClusters
 from failoverd.daemon.supervisor import LET_GO_WITHIN_S, ClusterSetup, Supervisor
 from failoverd.daemon.verdict_watch import VerdictWatch
@@ -138,6 +139,7 @@ class Clusters:
         self._coordination = LeadershipSetup(configuration.daemon, journal)
         self._last_renewal: dict[str, RenewalResult] = {}
         self._watched = WatchedClusters()
+        self._errors = ReportingErrors()
         self.supervisors: dict[str, Supervisor] = {}
         self.readiness: dict[str, ReadinessMonitor] = {}
         self._recent: dict[str, RecentHours] = {}
@@ -533,29 +535,41 @@ class Clusters:
         arrived = isinstance(before.state, Starting) and not isinstance(after.state, Starting)
         if arrived:
             self._tasks.arrived(cluster)
-        self._metrics.clusters[cluster].stepped(before, event, after, clock.now(), policy)
-        self.readiness[cluster].stepped()
-        log.step_logged(cluster, before, event, after, entry, policy)
-        watch = self._metrics.clusters[cluster].ongoing.keeper
+        with self._errors.contained(cluster):
+            self._metrics.clusters[cluster].stepped(before, event, after, clock.now(), policy)
+            self.readiness[cluster].stepped()
+        with self._errors.contained(cluster):
+            log.step_logged(cluster, before, event, after, entry, policy)
+        with self._errors.contained(cluster):
+            self._notify(cluster, step, policy)
+        with self._errors.contained(cluster):
+            self._update_reports(cluster, step)
+        if isinstance(event, Observed):
+            with self._errors.contained(cluster):
+                self._watch_verdict(cluster)
+
+    def _notify(self, cluster: str, step: StepDone, policy: Policy) -> None:
+        ongoing = self._metrics.clusters[cluster].ongoing
+        watch = ongoing.keeper
         if watch.has_changed or watch.newly_set_aside or watch.has_connected:
             self.readiness[cluster].judge_again()
-        for keeper_notice in keeper_notices(cluster, after, watch, clock.wall(), policy):
+        for keeper_notice in keeper_notices(cluster, step.after, watch, clock.wall(), policy):
             log_keeper_notice(keeper_notice)
             self._notifications.note(keeper_notice)
-        if entry is not None:
-            self.incidents.watch_commits(cluster, entry)
-        if entry is not None and entry.is_news:
-            number, at = incident_of_step(before, event, after), clock.wall()
-            self.live.stepped(cluster, entry, number, at)
-            ongoing = self._metrics.clusters[cluster].ongoing
-            last = self.incidents.latest_known(cluster)
-            notices = self._notices[cluster]
+        if step.entry is not None and step.entry.is_news:
+            notices, last = self._notices[cluster], self.incidents.latest_known(cluster)
             notices.comparisons = self.readiness[cluster].findings().comparisons
             for document in notices.of(step, ongoing, clock.now(), policy, last):
                 self._notifications.note(document)
-            self.incidents.stepped(cluster, before, after, entry, number)
-        if isinstance(event, Observed):
-            self._watch_verdict(cluster)
+
+    def _update_reports(self, cluster: str, step: StepDone) -> None:
+        if step.entry is None:
+            return
+        self.incidents.watch_commits(cluster, step.entry)
+        if step.entry.is_news:
+            number = incident_of_step(step.before, step.event, step.after)
+            self.live.stepped(cluster, step.entry, number, clock.wall())
+            self.incidents.stepped(cluster, step.before, step.after, step.entry, number)
 
     def _watch_verdict(self, cluster: str) -> None:
         """Log and notify a lasting change of the verdict. A failover in progress never waits."""
@@ -586,8 +600,9 @@ class Clusters:
         if is_only_daemon and may_act and report.server is not None:
             self._lock_cluster(cluster, report.server.system_identifier)
         machine = self.supervisors[cluster].machine
-        self._metrics.clusters[cluster].probed(report, machine)
-        self._recent[cluster].probed(report, machine)
+        with self._errors.contained(cluster):
+            self._metrics.clusters[cluster].probed(report, machine)
+            self._recent[cluster].probed(report, machine)
 
     def _lock_cluster(self, cluster: str, system_identifier: str) -> None:
         identifier = self.machine_of(cluster).memory.system_identifier or system_identifier

@@ -1,8 +1,10 @@
+import itertools
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
 
+from failoverd.daemon import reporting_errors
 from tests.lab.harness.claims import assert_claims_are_true
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.replaying import every_decision_comes_out_the_same
@@ -13,6 +15,9 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
     with Lab.start(tmp_path) as running:
         yield running
         assert_claims_are_true(running)
+        logs = tmp_path.glob("*/log/daemon-*.log"), tmp_path.glob("failoverd.log")
+        for log in itertools.chain(*logs):
+            assert reporting_errors.MESSAGE not in log.read_text(errors="replace"), log
     every_decision_comes_out_the_same(tmp_path)
 
 
