@@ -156,6 +156,8 @@ class ReadinessMonitor:
         self.objectives: tuple[Objective, ...] = ()
         self.judged_at: Instant | None = None
         self._judged = Situation()
+        self._had_obstacles = False
+        """Whether no failover was possible when the checks were last evaluated."""
         self._outdated = asyncio.Event()
         self.accepted_differences: Callable[[], Collection[str]] = tuple
         """A callback that returns the `accept_differences` patterns from the configuration.
@@ -172,8 +174,12 @@ class ReadinessMonitor:
     @property
     def is_of_now(self) -> bool:
         """Return whether the latest results of the readiness probes are still up to date."""
-        as_configured = self._watched.nodes is self._nodes
-        return as_configured and self._judged.is_still(self._situation())
+        watched = self._watched
+        if watched.nodes is not self._nodes or not self._judged.is_still(self._situation()):
+            return False
+        return not self._had_obstacles or bool(
+            preview_failover(watched.machine, clock.now(), watched.policy).obstacles
+        )
 
     def findings(self) -> Findings:
         return self._findings
@@ -417,6 +423,9 @@ class ReadinessMonitor:
         self._on_checks(checks, survey.objectives)
         self.checks, self.objectives = checks, survey.objectives
         self.judged_at = clock.monotonic()
+        # A node that misses this one poll must outdate the checks when it returns.
+        self._judged = replace(self._judged, there=self._judged.there & self._situation().there)
+        self._had_obstacles = bool(survey.obstacles)
 
     def survey(self) -> Survey:
         """Return the stored probe results together with the current state of the cluster."""

@@ -170,3 +170,24 @@ async def test_probes_that_end_during_a_failover_are_not_judged():
     readiness.checks, readiness.judge = (passes("earlier"),), lambda: judged.append(True)
     await readiness._probe((), 1.0)
     assert judged == []
+
+
+@pytest.mark.parametrize(
+    "fault", [gone(), streaming(replay_paused=True, timeline=7)], ids=["node", "veto"]
+)
+def test_results_of_one_bad_poll_are_outdated_by_the_next_good_one(fault, monkeypatch):
+    daemon = watching()
+    monkeypatch.setattr("failoverd.clock.now", lambda: daemon.now)
+    watched = SimpleNamespace(
+        machine=daemon.machine,
+        policy=daemon.policy,
+        nodes={},
+        leadership=SimpleNamespace(standing=SimpleNamespace(kind="none", leads=True)),
+    )
+    checks = ReadinessMonitor(watched, FailoverTiming, None, lambda *_: None, None, PollBudget())
+    checks._nodes, checks._judged = watched.nodes, checks._situation()
+    watched.machine = daemon.sees(healthy(), fault).machine
+    checks.judge()
+    assert checks.is_of_now
+    watched.machine = daemon.sees(healthy(), streaming()).machine
+    assert not checks.is_of_now
