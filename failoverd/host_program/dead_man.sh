@@ -40,6 +40,8 @@ verb_dead_man_arm() {
 	write_record not_armed
 	read_gate
 	revoke_permit
+	read_armed || :
+	REPLACED_ID=$ARMED_ID
 	exec 9<&- # unlock the data directory for other actions
 	lock_lease
 	watcher_runs || start_watcher
@@ -77,9 +79,15 @@ find_witnesses() {
 	)
 	printf '%s\n' "$answers"
 	WITNESSES=$(printf '%s\n' "$answers" | sed -n 's/^witness=//p' | tr '\n' ' ')
-	[ -z "$WITNESSES" ] || return 0
-	release_lease || : # An earlier lease would now depend on the daemon alone.
-	not_done not_armed "no standby can vouch for the primary: $(first_line "${answers#refused=}")"
+	[ -n "$WITNESSES" ] || give_up_arming "no standby can vouch for the primary: $(first_line "${answers#refused=}")"
+}
+
+# The earlier lease has lost its markers or its witnesses. It could stop the primary, but prove
+# nothing. A lease that a later request has armed in the meantime must stay.
+give_up_arming() {
+	read_armed || :
+	case $ARMED_ID in - | "$REPLACED_ID") release_lease || : ;; esac
+	not_done not_armed "$1"
 }
 
 # Set LEASE_MODE to what shows another daemon process that the server cannot run unwatched:
@@ -97,12 +105,12 @@ arm_lease() {
 	read_watcher
 	refuse_older_epoch "$WATCHER_EPOCH"
 	read_now
-	[ "$NOW" -lt "$((FD_sent + FD_ttl))" ] || not_done not_armed "the host took too long to arm the dead-man switch"
+	[ "$NOW" -lt "$((FD_sent + FD_ttl))" ] || give_up_arming "the host took too long to arm the dead-man switch"
 	read_armed || :
 	{
 		store "armed.$FD_nonce" "$FD_nonce $FD_epoch $((FD_ttl + RENEWAL_SLACK)) $FD_hold $LEASE_MODE $WITNESSES" &&
 			link "armed.$FD_nonce" "$LEASE/armed"
-	} 2>/dev/null || not_done not_armed "cannot write to $LEASE"
+	} 2>/dev/null || give_up_arming "cannot write to $LEASE"
 	rm -f "$LEASE/armed.$ARMED_ID"
 	send_event load "$FD_sent"
 	wait_for 300 0.02 watches_in_session || {

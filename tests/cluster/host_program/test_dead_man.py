@@ -208,6 +208,14 @@ async def test_arming_again_replaces_the_outdated_marker(gated, standby):
 
 
 @pytest.mark.long
+async def test_arming_that_took_too_long_releases_the_lease_it_has_unmarked(gated, standby):
+    marker = f"failoverd_armed_{(await gated.arm(standby)).field('arming')}"
+    late = await gated.try_to_arm(standby, slots=marker, sent="1")
+    assert "took too long" in late.field("message")
+    assert await gated.switch_state() == "disarmed"
+
+
+@pytest.mark.long
 async def test_frozen_or_promoted_standby_is_refused_as_a_witness(gated, standby):
     assert (await host_client(standby).act("freeze")).done
     frozen = await gated.try_to_arm(standby)
