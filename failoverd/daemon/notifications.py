@@ -32,6 +32,7 @@ from failoverd.core.facts.keeper_text import SET_ASIDE_FIX, keeper_state_text, s
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.comparison.difference import Comparison
 from failoverd.core.readiness.end_to_end import HANDOVER_ANSWERS
+from failoverd.core.reconcile.logical_slots import released_standbys_text
 from failoverd.core.reconcile.rebuilds import finds_new_damage
 from failoverd.core.reporting.advice import advice_to_unblock, command_by_hand
 from failoverd.core.reporting.journal_entry import JournalEntry, incident_of_step, integrity_text
@@ -137,6 +138,8 @@ class NoticeKind(enum.StrEnum):
     RELAXATION_ENDED = "relaxation_ended"
     DAMAGED_PAGE = "damaged_page"
     """Copying a data directory failed because a page on the source has a wrong checksum."""
+    CONSUMERS_RELEASED = "consumers_released"
+    """The consumers of failover slots are about to stop waiting for a standby."""
     END_TO_END_FAILED = "end_to_end_failed"
     """A connection through a redirect target, or the application's login or query, fails."""
     HANDOVER_FAILED = "handover_failed"
@@ -194,6 +197,9 @@ class StepNotices:
         ended = "" if ended_s is None else f"Writes were down for at most {ended_s:.1f} s."
         yield from (_led_by(ended, n) for n in restart_notices(cluster, after, entry, number, at))
         yield from relaxation_notices(cluster, before, after, entry, at)
+        if released := released_standbys_text(before, after):
+            message = _message(NoticeKind.CONSUMERS_RELEASED, released, "")
+            yield message | _context(cluster, after, entry, None, at)
         change = notice(cluster, before, after, entry, number, at, policy)
         if change and change["kind"] == NoticeKind.SUCCEEDED and number and self._records:
             yield change | {"sentence": self._account(number)}

@@ -15,6 +15,7 @@ from failoverd.config.daemon_section import Notify, Webhook
 from failoverd.core.facts.cluster import WalLoss
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.journal_entry import EntryKind
+from failoverd.core.state.events import DeadlinePassed
 from failoverd.core.state.results import StillAlive
 from failoverd.daemon import notifications
 from failoverd.daemon import notifications as spool
@@ -24,7 +25,9 @@ from failoverd.daemon.notifications import NoticeKind, StepNotices, notice, sign
 from failoverd.observability.metrics import Metrics
 from failoverd.observability.ongoing_problems import Ongoing
 from tests.support.api_server import authority
+from tests.support.builders import gone
 from tests.support.certificates import issue, written
+from tests.support.logical_slots import COPY, KEEP, Publishing, follower, publisher
 from tests.support.metrics import served
 from tests.support.notifications import SAID, hook, next_of, telling
 from tests.support.scripted_failover import POLICY, Story, failover
@@ -323,3 +326,13 @@ def test_success_names_the_data_that_the_new_primary_was_known_to_lack():
     *_, succeeded = notices(failover(), known)
     assert ", but it lacks 5 MB of shop.public.t" in succeeded["sentence"]
     assert "no data was lost" not in succeeded["sentence"]
+
+
+def test_release_of_a_dead_standby_is_notified_before_the_setting_changes():
+    daemon = Publishing(KEEP).watches(publisher("pg2"), follower(COPY))
+    before = daemon.watches(publisher("pg2", standbys=()), gone(), polls=30).machine
+    daemon.sees(publisher("pg2", standbys=()), gone())
+    step = StepDone(before, DeadlinePassed(), daemon.machine, daemon.entry)
+    (released,) = StepNotices("main").of(step, Ongoing(), daemon.now, KEEP)
+    assert released["kind"] == "consumers_released"
+    assert "no longer wait for pg2" in released["sentence"]
