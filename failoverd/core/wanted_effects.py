@@ -102,10 +102,10 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
                 received=received_by_source(state, machine, policy),
             )
             return (salvage,)
-        case states.Promoting(proof=proof, candidate=candidate, position=position):
+        case states.Promoting(proof, candidate, position, unsafe_slots=unsafe):
             names = setting_at_promotion(machine, policy, candidate)
-            strict = is_strict(machine, policy)
-            return (effects.Promote(candidate, proof, position, machine.epoch, names, strict),)
+            strict, epoch = is_strict(machine, policy), machine.epoch
+            return (effects.Promote(candidate, proof, position, epoch, names, strict, unsafe),)
         case states.Confirming(candidate=candidate):
             waits = is_strict(machine, policy) and KEEPER not in strict_receivers(policy, candidate)
             return (effects.Confirm(candidate, machine.memory.timeline, waits),)

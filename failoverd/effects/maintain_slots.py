@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from failoverd.config.conninfo import NotUnderstood, parse_conninfo
+from failoverd.core.facts.logical_slots import HOLD_SLOT, SYNCHRONIZES_SINCE
 from failoverd.core.state.effects import MaintainSlots
 from failoverd.core.state.results import SlotsMaintained
 from failoverd.effects.conninfo import write_conninfo
@@ -38,6 +39,18 @@ async def maintain_slots(effect: MaintainSlots, context: EffectContext) -> Slots
         names = ", ".join(effect.awaited or ())
         sentence = f"{effect.node} now has synchronized_standby_slots = '{names}'"
     return SlotsMaintained(attempt.evidence(sentence))
+
+
+async def disable_slots(attempt: Attempt, slots: tuple[str, ...]) -> None:
+    """Keep a standby's slots from serving consumers once it is promoted.
+
+    A synchronized slot cannot be dropped before the promotion, so its consumers are made to wait
+    instead. A failure must not stop the failover, and the slots are dropped afterwards in any case.
+    """
+    context, verb = attempt.context, "drop_logical_slots"
+    if context.memory.version >= SYNCHRONIZES_SINCE:
+        verb, slots = "synchronize_slots", (HOLD_SLOT,)
+    await attempt.act_now(verb, context.limits.freeze_s, slots=" ".join(slots))
 
 
 async def _complete_connection(attempt: Attempt, slot: str) -> None:

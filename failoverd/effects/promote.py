@@ -35,6 +35,7 @@ from failoverd.effects.context import (
     failure_text,
 )
 from failoverd.effects.fence import still_off
+from failoverd.effects.maintain_slots import disable_slots
 from failoverd.effects.own_primary import accepts_our_writes
 from failoverd.effects.prepare_primary import SETTING, alter_system
 from failoverd.text import size, span
@@ -145,6 +146,8 @@ async def promote(effect: Promote, context: EffectContext) -> Promoted:
             " this one"
         )
         raise attempt.not_done(why, "stale_proof")
+    if effect.unsafe_slots:
+        await disable_slots(attempt, effect.unsafe_slots)
     async with attempt.session(at_hand=True) as (opened, session):
         if session is None:
             await _check_proof(effect, attempt)

@@ -1,14 +1,25 @@
 # Maintain logical replication slots.
 
+HOLD_SLOT=failoverd_hold # It reserves no WAL and never advances.
+DROP_HOLD="select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = '$HOLD_SLOT';"
+
 # Turn on slot synchronization, and make failover slots wait for the physical slots in FD_slots.
 verb_synchronize_slots() {
 	may_act
-	write_settings "sync_replication_slots = 'on'
-hot_standby_feedback = 'on'
-synchronized_standby_slots = '$(printf '%s' "$FD_slots" | tr ' ' ,)'" ||
-		not_done not_set "postgresql.auto.conf cannot be written"
-	output=$(reload true) || not_done not_set "$(complaint "$output")"
+	# Early releases of PostgreSQL 17 reject a setting that names a missing slot.
+	[ "$FD_slots" != "$HOLD_SLOT" ] || echo "select pg_create_physical_replication_slot('$HOLD_SLOT')
+		where not exists (select from pg_replication_slots where slot_name = '$HOLD_SLOT')" | sql 2 >/dev/null || :
+	await_slots "$FD_slots" "sync_replication_slots = 'on'
+hot_standby_feedback = 'on'"
 	finish 0 set ""
+}
+
+# await_slots NAMES [SETTINGS]
+await_slots() {
+	write_settings "${2-}
+synchronized_standby_slots = '$(printf '%s' "$1" | tr ' ' ,)'" || not_done not_set "postgresql.auto.conf cannot be written"
+	[ "$1" = "$HOLD_SLOT" ] && afterwards='' || afterwards=$DROP_HOLD
+	output=$(reload echo "$afterwards") || not_done not_set "$(complaint "$output")"
 }
 
 # Let the catalog_xmin of the consumed slots advance, which a standby's temporary copy waits for. While
@@ -22,8 +33,8 @@ verb_advance_slots() {
 	finish 0 advanced ""
 }
 
-# Drop the logical slots in FD_slots. Their consumers are disconnected first. Also remove the files
-# of a copy that was never installed.
+# Drop the logical slots in FD_slots. Their consumers are disconnected first, and the others no
+# longer wait for HOLD_SLOT. Also remove the files of a copy that was never installed.
 verb_drop_logical_slots() {
 	may_act
 	rm -rf "$DATA/pg_wal/failoverd.slots"
@@ -35,5 +46,6 @@ verb_drop_logical_slots() {
 	for name in $FD_slots; do
 		[ ! -e "$DATA/pg_replslot/$name/failoverd.copy" ] || rm -rf "$DATA/pg_replslot/$name"
 	done
+	! read_own_setting synchronized_standby_slots || [ "$OWN_SETTING" != "$HOLD_SLOT" ] || await_slots ''
 	finish 0 dropped ""
 }

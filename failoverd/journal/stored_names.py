@@ -171,7 +171,8 @@ ADDED: Mapping[str, frozenset[str]] = {
             "synchronous_strict",
         }
     ),
-    "Promote": frozenset({"is_strict"}),
+    "Promote": frozenset({"is_strict", "unsafe_slots"}),
+    "Promoting": frozenset({"unsafe_slots"}),
     "PrimaryRecord": frozenset({"restarts"}),
     "Rejoin": frozenset({"compares_data", "failed_comparisons", "is_behind", "rebuild"}),
     "Rejoining": frozenset({"progress"}),

@@ -19,6 +19,8 @@ from failoverd.core.facts.cluster import ClusterView, NodeName, ServerFacts, Slo
 SYNCHRONIZES_SINCE = 170000
 LOST = "lost"
 """The `wal_status` of a slot that was invalidated, for whatever reason."""
+HOLD_SLOT = "failoverd_hold"
+"""A physical slot that never advances. Consumers that wait for it receive nothing."""
 REPLAY_BYTES_S = 40 << 20
 """The speed at which a restarted standby is assumed to replay WAL."""
 

@@ -154,6 +154,8 @@ class Promote:
     """The `synchronous_standby_names` to set before the promotion, or None to leave it alone."""
     is_strict: bool = False
     """Whether the standby must not be promoted unless that setting is in effect."""
+    unsafe_slots: tuple[str, ...] = ()
+    """The standby's logical slots that could skip changes, and must serve no consumer (rule 28)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -433,6 +433,17 @@ class Machine:
 
         return tuple(copied.get(slot.name) or fate(slot) for slot in logical(memory.slots))
 
+    def unsafe_copies_on(self, node: NodeName) -> tuple[str, ...]:
+        """Return the copies of logical slots that could skip changes after this promotion.
+
+        A copy outlives its slot for a while, even one that an earlier failover dropped for its gap.
+        """
+        report = self.view.report(node)
+        server = (report.server or report.last_server) if self.keeps_slots else None
+        copies = {slot.name for slot in (server.slots if server else ()) if slot.synced}
+        kept = {fate.name for fate in self.slot_fates if fate.outcome is not SlotOutcome.LOST}
+        return tuple(sorted(copies.union(self.unsafe_slots.get(node, ())) - kept))
+
     @property
     def left_behind(self) -> Inventory:
         """Return the objects, such as unlogged tables, that lose data in the current promotion."""
@@ -587,13 +598,15 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
             # Only `stop` leaves a guard. After any other fence, the node may write again once it is
             # on.
             is_guarded = asking.proof.kind is ProofKind.STOPPED
-            return replace(
+            machine = replace(
                 machine,
                 promotion_requested=machine.promotion_requested | {candidate},
                 requested_position=position,
                 requested_loss=asking.loss if is_guarded else None,
                 requested_wal_end=asking.end if is_guarded else None,
             )
+            unsafe = machine.unsafe_copies_on(candidate)
+            return replace(machine, state=replace(asking, unsafe_slots=unsafe))
         case Settling(primary=primary) if primary != machine.memory.primary:
             proof = previous.proof if isinstance(previous, Confirming) else None
             promoted = _after_promotion(machine, proof, state, now)
@@ -674,12 +687,9 @@ def _with_slot_fates(machine: Machine, before: Machine, node: NodeName) -> Machi
     """Record a new primary's logical slots, and request that it drop other copies (rule 28)."""
     lost = {fate.name for fate in before.slot_fates if fate.outcome is SlotOutcome.LOST}
     kept = tuple(slot for slot in logical(before.memory.slots) if slot.name not in lost)
-    # A copy outlives its slot for a while, even one that an earlier failover dropped for its gap.
-    server = before.view.server(node)
-    copies = {slot.name for slot in (server.slots if server else ()) if slot.synced}
-    unsafe = {*machine.unsafe_slots.get(node, ()), *(lost | copies if machine.keeps_slots else ())}
+    unsafe = {*before.unsafe_copies_on(node), *(lost if machine.keeps_slots else ())}
     machine = replace(machine, memory=replace(machine.memory, slots=kept))
-    machine = machine.with_unsafe_slots(node, unsafe - {slot.name for slot in kept})
+    machine = machine.with_unsafe_slots(node, unsafe)
     if node not in machine.unsafe_slots:
         return machine
     request = MaintainSlots(node, machine.epoch, machine.unsafe_slots[node])

@@ -225,6 +225,8 @@ class Promoting:
     """
     end: WalEnd | None = None
     """The end of the old primary's WAL, if it was read."""
+    unsafe_slots: tuple[str, ...] = ()
+    """The standby's logical slots that could skip changes. Later polls do not change the list."""
 
 
 @dataclass(frozen=True, slots=True)

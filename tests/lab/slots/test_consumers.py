@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from tests.lab.harness.consumers import LOGICAL_SLOTS, SLOTS, feeding
@@ -38,13 +40,20 @@ def switch_over(f, major):
 
 
 def lose_host(f):
+    confirm_lost_host(f)
+    f.wait_until_replaced(f.w.pg1)
+
+
+def confirm_lost_host(f, *, wait=True):
     f.w.lab.network.link_down(f.w.pg1)
     f.w.pg1.kill9_all()
     f.w.wait(lambda: f.w.status()["state"] == "blocked", 60, "the failover waits for a fence")
     confirm = ("confirm-fenced", "pg1", "--reason", "it is off", "--accept-loss", "10GB", "--yes")
     monitor = f.w.lab.monitor
-    f.w.wait(lambda: not monitor.failoverd(*confirm, check=False).returncode, 60, "confirmed")
-    f.wait_until_replaced(f.w.pg1)
+    if wait:
+        f.w.wait(lambda: not monitor.failoverd(*confirm, check=False).returncode, 60, "confirmed")
+    else:
+        monitor.failoverd(*confirm, check=False)
 
 
 def assert_consumers_fail_visibly(f):
@@ -141,6 +150,35 @@ def test_dead_standby_is_released_and_the_slots_are_then_dropped(lab):
     assert "no longer wait for pg2" in f.w.daemon.log_text
     lose_host(f)
     assert_consumers_fail_visibly(f)
+
+
+@pytest.mark.parametrize("major", [17, 18])
+def test_slot_with_a_gap_serves_nothing_while_the_daemon_is_down(lab, major):
+    f = feeding(lab, major)
+    pg2, decoded = f.w.pg2, "select count(*) from pg_stat_replication where state <> 'startup'"
+    f.wait_until_slots_survive("host_loss")
+    lab.network.part(f.w.pg1, pg2)
+    f.w.pg1.sql("insert into overlap values (-2)")
+    f.reader.wait_for_sql("select count(*) from overlap where id = -2", "1", 60)
+    # The promotion waits for this command, so the daemon is killed before it can drop the slots.
+    pg2.configure({"recovery_end_command": "touch /tmp/promoting; sleep 3"})
+    pg2.reload()
+    with ThreadPoolExecutor() as pool:
+        pool.submit(confirm_lost_host, f, wait=False)
+        is_promoting = ["test", "-e", "/tmp/promoting"]
+        f.w.wait(lambda: not pg2.run(is_promoting, check=False).returncode, 90, "pg2 is promoted")
+        f.w.daemon.kill()
+    pg2.wait_for_sql(decoded, "2", 60)
+    pg2.sql("select pg_switch_wal(); insert into overlap values (-3)")
+    pg2.sql("select pg_switch_wal(); insert into overlap values (-4)")
+    waiting = "select count(*) from pg_stat_activity where wait_event ~ 'StandbyConfirmation'"
+    pg2.wait_for_sql(waiting, "2", 30)
+    assert f.reader.sql("select count(*) from overlap where id < -2") == "0"
+    f.w.restart()
+    f.wait_until_replaced(f.w.pg1)
+    assert_consumers_fail_visibly(f)
+    pg2.wait_for_sql("show synchronized_standby_slots", "")
+    pg2.wait_for_sql("select count(*) from pg_replication_slots where slot_name ~ 'hold'", "0")
 
 
 def test_switchover_and_restart_that_would_lose_a_slot_need_the_option(lab):

@@ -28,6 +28,11 @@ class SlotChecks:
                 self.fail(f"{server.name} is stopped for a slot after it was asked to promote")
             case "asked", (Server(name=name), _, _) if slots and name in slots.restarting:
                 self.fail(f"{name} is asked to promote while a slot is being installed")
+            case "asked", (Server(name=name) as server, _, Daemon() as d) if slots:
+                is_exposed = name in slots.holders - slots.could_not_disable
+                is_exposed = is_exposed and slots.has_gap(server) and not slots.is_held(server)
+                if is_exposed and d.policy.keeps_slots:
+                    self.fail(f"{name} is asked to promote with a usable slot that has a gap")
             case "restarting", (Host(name=name), _) if slots and name in slots.restarting:
                 self.fail(f"{name} is restarted while a slot is being installed")
             case _:

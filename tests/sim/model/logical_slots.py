@@ -13,7 +13,7 @@ from failoverd.core.facts.cluster import (
     Slot,
     SlotSettings,
 )
-from failoverd.core.facts.logical_slots import SYNCHRONIZES_SINCE
+from failoverd.core.facts.logical_slots import HOLD_SLOT, SYNCHRONIZES_SINCE
 from tests.sim.model.host_request import DONE, NOT_DONE, Act, Answer
 from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import NEW_TIMELINE, Host, Server
@@ -37,6 +37,11 @@ class LogicalSlots:
     """For each standby with a salvaged copy, the length of the source's WAL at that time."""
     restarting: set[NodeName] = field(default_factory=set[NodeName])
     """The standbys that the host program is restarting to install a copy."""
+    could_not_disable: set[NodeName] = field(default_factory=set[NodeName])
+    """The nodes on which a fault kept failoverd from disabling a slot before the promotion."""
+
+    def is_held(self, server: Server) -> bool:
+        return HOLD_SLOT in self._settings(server).awaited
 
     def has_gap(self, server: Server) -> bool:
         """Return whether the consumer would skip changes if it read from this server's slot."""
@@ -99,6 +104,8 @@ def maintain(world: World, host: Host, act: Act) -> Steps:
         return Answer(NOT_DONE, "it does not answer")
     if act.verb == "drop_logical_slots":
         world.logical.remove(host.name)
+        if world.logical.is_held(host.server):
+            world.logical.settings[host.name] = SlotSettings(synchronizes=True)
     else:
         world.logical.settings[host.name] = SlotSettings(synchronizes=True, awaited=act.standbys)
     world.log(host.name, f"{act.verb} {act.standbys} by {act.owner}")

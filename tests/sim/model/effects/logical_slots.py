@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from failoverd.core.facts.cluster import Evidence, Outcome
-from failoverd.core.facts.logical_slots import SlotFate, SlotOutcome
-from failoverd.core.state.effects import MaintainSlots, SalvageSlots
+from failoverd.core.facts.logical_slots import HOLD_SLOT, SYNCHRONIZES_SINCE, SlotFate, SlotOutcome
+from failoverd.core.state.effects import MaintainSlots, Promote, SalvageSlots
 from failoverd.core.state.results import SlotsMaintained, SlotsSalvaged
 from tests.sim.model.connections import call, session_outcome
 from tests.sim.model.effects.on_host import LOOK_LIMIT_S, act_now, failed, look_at
@@ -23,6 +23,15 @@ def maintain_slots(d: Daemon, effect: MaintainSlots) -> Steps:
     verb = "drop_logical_slots" if effect.drop else "synchronize_slots"
     heard = yield from act_now(d, effect.node, verb, effect.epoch, standbys=effect.awaited or ())
     return SlotsMaintained(Evidence("done")) if heard.done else failed("not_set", heard.why)
+
+
+def disable_slots(d: Daemon, effect: Promote) -> Steps:
+    slots, node = d.world.logical, effect.candidate
+    assert slots is not None
+    verb = "synchronize_slots" if slots.version >= SYNCHRONIZES_SINCE else "drop_logical_slots"
+    heard = yield from act_now(d, node, verb, effect.epoch, standbys=(HOLD_SLOT,))
+    if not heard.done:
+        slots.could_not_disable.add(node)
 
 
 def salvage_slots(d: Daemon, effect: SalvageSlots) -> Steps:

@@ -30,6 +30,7 @@ from failoverd.core.state.results import (
     SynchronousSet,
 )
 from tests.sim.model.connections import connect_outcome, session_outcome
+from tests.sim.model.effects.logical_slots import disable_slots
 from tests.sim.model.effects.on_host import LAST_LOOK_S, failed, serves
 from tests.sim.model.host_request import Act
 from tests.sim.model.kernel import Steps
@@ -43,6 +44,8 @@ def promote(d: Daemon, effect: Promote) -> Steps:
     world, node = d.world, effect.candidate
     if effect.proof.epoch != effect.epoch:
         return failed("stale_proof", "the proof is of another epoch")
+    if effect.unsafe_slots:
+        yield from disable_slots(d, effect)
     if effect.proof.kind is ProofKind.POWERED_OFF:
         agent = world.hosts[effect.proof.node]
         yield 0.5

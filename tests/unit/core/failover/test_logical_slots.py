@@ -26,6 +26,7 @@ from failoverd.core.state.effects import (
     Fence,
     Freeze,
     MaintainSlots,
+    Promote,
     Redirect,
     Salvage,
     SalvageSlots,
@@ -213,8 +214,9 @@ def test_switchover_is_not_undone_for_a_slot_that_was_dropped_meanwhile(why, sta
 def test_copy_of_a_slot_that_the_primary_no_longer_had_is_dropped(policy, drops):
     """An earlier failover may have dropped that slot because of a gap."""
     daemon = Publishing(policy).watches(publisher(slot=None), follower(COPY)).crashes()
-    with_all_wal(daemon.fenced_at().froze({PG2: HERE})).confirmed()
-    assert [effect.drop for effect in daemon.asked(MaintainSlots)] == drops
+    (promote,) = with_all_wal(daemon.fenced_at().froze({PG2: HERE})).asked(Promote)
+    assert promote.unsafe_slots == sum(drops, ())
+    assert [effect.drop for effect in daemon.confirmed().asked(MaintainSlots)] == drops
 
 
 def test_kept_slot_is_known_before_the_first_poll_of_the_new_primary():
