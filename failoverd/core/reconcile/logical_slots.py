@@ -17,7 +17,7 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.memory import streams_directly
 from failoverd.core.facts.cluster import NodeName, Now, ServerFacts, is_due, next_retry
-from failoverd.core.facts.logical_slots import LOST, is_set_up
+from failoverd.core.facts.logical_slots import HOLD_SLOT, LOST, SYNCHRONIZES_SINCE, is_set_up
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.nodes import streams_on
 from failoverd.core.reconcile.sync_standbys import note_progress
@@ -65,9 +65,11 @@ def _has_failover_slots(machine: Machine) -> bool:
 
 
 def _has_leftover(machine: Machine, node: NodeName, policy: Policy) -> bool:
-    """Return whether a standby still has the `synchronized_standby_slots` of a primary."""
+    """Return whether `synchronized_standby_slots` is left from a promotion or a former role."""
     server = machine.view.server(node) if policy.keeps_slots else None
     settings = None if server is None else server.slot_settings
+    if node == machine.memory.primary:
+        return settings is not None and HOLD_SLOT in settings.awaited
     is_left = settings is not None and settings.synchronizes and bool(settings.awaited)
     return is_left and node not in machine.jobs and streams_on(server, machine.memory)
 
@@ -90,6 +92,11 @@ def _request_changes(machine: Machine, primary: ServerFacts, now: Now, policy: P
     # A slot that is gone from the primary may be created again, and must not be dropped then.
     if not {slot.name for slot in primary.slots} & set(machine.unsafe_slots.get(name, ())):
         machine = machine.with_unsafe_slots(name, ())
+    for node in machine.unsafe_slots.keys() - {name}:
+        # A standby that was not promoted synchronizes its copies again.
+        is_following = streams_on(machine.view.server(node), machine.memory)
+        if is_following and machine.memory.version >= SYNCHRONIZES_SINCE:
+            machine = machine.with_unsafe_slots(node, ())
     if policy.keeps_slots and _has_failover_slots(machine):
         machine = note_progress(machine, primary, policy)
         # Arming the dead-man switch would otherwise overtake a request with the epoch 0.
@@ -115,7 +122,8 @@ def _wanted_change(
     if server is None or machine.kept_out(node):
         return None
     if node in machine.unsafe_slots:
-        return replace(nothing, drop=machine.unsafe_slots[node])
+        may_drop = server is primary or machine.memory.version < SYNCHRONIZES_SINCE
+        return replace(nothing, drop=machine.unsafe_slots[node]) if may_drop else None
     settings = server.slot_settings
     # A standby names no slot, because early releases of PostgreSQL 17 reject one that it lacks.
     reset = replace(nothing, awaited=()) if _has_leftover(machine, node, policy) else None

@@ -606,6 +606,9 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
                 requested_wal_end=asking.end if is_guarded else None,
             )
             unsafe = machine.unsafe_copies_on(candidate)
+            # The standby may end up as the primary by adoption, which records no slots.
+            recorded = (*machine.unsafe_slots.get(candidate, ()), *unsafe)
+            machine = machine.with_unsafe_slots(candidate, recorded)
             return replace(machine, state=replace(asking, unsafe_slots=unsafe))
         case Settling(primary=primary) if primary != machine.memory.primary:
             proof = previous.proof if isinstance(previous, Confirming) else None

@@ -7,8 +7,9 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import SlotSettings
+from failoverd.core.facts.logical_slots import HOLD_SLOT
 from failoverd.core.policy import Mode
-from failoverd.core.state.effects import MaintainSlots, Salvage
+from failoverd.core.state.effects import MaintainSlots, Promote, Salvage
 from failoverd.core.state.events import OperatorPause
 from failoverd.core.state.results import SlotsMaintained
 from tests.support.builders import (
@@ -161,3 +162,36 @@ def test_advancing_a_slot_does_not_delay_a_change_of_the_setting():
     daemon.answered(MaintainSlots, DONE)
     daemon.sees(publisher("pg2", standbys=(PG2, PG3)), TEMPORARY, follower(COPY), after=0.1)
     assert asked(daemon)[PG1].awaited == ("pg2", "pg3")
+
+
+HOLDING = replace(SET_UP, awaited=(HOLD_SLOT,))
+
+
+def promoting_with_a_gap(copy=COPY):
+    daemon = Publishing(KEEP).watches(publisher(), follower(copy)).crashes()
+    return daemon.fenced_at(None).froze({PG2: HERE}).answered(Salvage, NOTHING)
+
+
+def holding(*slots):
+    return healthy(timeline=2, version=170005, slots=slots, slot_settings=HOLDING)
+
+
+def test_held_slot_is_dropped_if_the_promoted_standby_is_adopted():
+    daemon = promoting_with_a_gap().answered(Promote, FAILED)
+    daemon.watches(follower(upstream=HOSTS[PG2], timeline=2), holding(COPY), polls=4)
+    assert daemon.machine.memory.primary == PG2
+    assert asked(daemon)[PG2].drop == ("cdc",)
+
+
+def test_hold_ends_although_the_unsafe_copy_has_vanished():
+    daemon = promoting_with_a_gap(replace(COPY, temporary=True)).confirmed()
+    daemon.answered(MaintainSlots, FAILED).restarted().watches(dead(), holding(), polls=5)
+    assert asked(daemon)[PG2].awaited == ()
+
+
+def test_standby_that_was_not_promoted_keeps_its_copy_and_loses_the_hold():
+    daemon = Publishing(KEEP).watches(publisher("pg2"), follower(COPY))
+    daemon.machine = daemon.machine.with_unsafe_slots(PG2, ["cdc"])
+    daemon.sees(publisher("pg2"), follower(COPY, settings=HOLDING))
+    assert (asked(daemon)[PG2].drop, asked(daemon)[PG2].awaited) == ((), ())
+    assert daemon.machine.unsafe_slots == {}
