@@ -10,9 +10,17 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 
 from failoverd import clock
+from failoverd.config.redirect_section import PgBouncer
 from failoverd.core.facts.cluster import Evidence, Instant
 from failoverd.core.state.effect_traits import Starts, effect_queue, traits_of
-from failoverd.core.state.effects import Effect, Salvage, SalvageSlots, node_of
+from failoverd.core.state.effects import (
+    CloseTarget,
+    Effect,
+    Redirect,
+    Salvage,
+    SalvageSlots,
+    node_of,
+)
 from failoverd.core.state.events import Progressed, Replied
 from failoverd.core.state.results import EffectFailed, Result
 from failoverd.daemon.journaled_machine import EffectsToStart
@@ -22,6 +30,8 @@ from failoverd.effects.rolling_restart import longest_restart_s
 from failoverd.effects.salvage import immediate_result
 
 EFFECT_GRACE_S = 15.0
+REQUESTS_PER_REDIRECT = 3
+"""A redirect probes its target, changes it and probes it again."""
 
 
 class EffectRunner:
@@ -145,4 +155,14 @@ def _longest_s(effect: Effect, context: EffectContext) -> float:
     rungs_s = sum(rung.limit_s for rung in context.nodes[node_of(effect)].rungs)
     starts_s = limits.start_s if starts is Starts.AND_WAITS else 0.0
     steps = (limits.fence_s, limits.salvage_s, limits.promote_s + starts_s)
-    return max(*steps, limits.confirm_s, limits.checkpoint_s) + rungs_s + EFFECT_GRACE_S
+    longest_s = max(*steps, limits.confirm_s, limits.checkpoint_s) + rungs_s
+    return max(longest_s, _target_s(effect, context)) + EFFECT_GRACE_S
+
+
+def _target_s(effect: Effect, context: EffectContext) -> float:
+    """Return the time that the settings of a redirect target allow an action on it."""
+    if not isinstance(effect, (Redirect, CloseTarget)) or effect.target not in context.targets:
+        return 0.0
+    config = context.targets[effect.target].config
+    pause_s = config.pause_timeout if isinstance(config, PgBouncer) else 0.0
+    return REQUESTS_PER_REDIRECT * config.timeout + pause_s
