@@ -114,11 +114,12 @@ select (select system_identifier::text from pg_control_system()) as system_ident
               current_setting('recovery_target_xid'), current_setting('recovery_target_lsn'),
               current_setting('recovery_target_name')) <> '' as recovery_target,
        (select jsonb_build_object(
-                 'host', coalesce(substring(c from '^postgres(?:ql)?://(?:[^@/]*@)?\[?([^]/:?]+)'),
-                                  substring(c from '(?:^|\s)host\s*=\s*''?([^''\s]+)'),
+                 'host', coalesce(substring(c from '(?:^|.*[\s?&])host\s*=\s*''?([^''\s&]+)'),
+                                  substring(c from '^postgres(?:ql)?://(?:[^@/]*@)?\[([^]]+)'),
+                                  substring(c from '^postgres(?:ql)?://(?:[^@/]*@)?([^/:?]+)'),
                                   substring(c from '(?:^|\s)hostaddr\s*=\s*''?([^''\s]+)')),
-                 'port', coalesce(substring(c from '^postgres(?:ql)?://[^/?]*:(\d+)(?:[/?]|$)'),
-                                  substring(c from '(?:^|\s)port\s*=\s*''?(\d+)''?(?:\s|$)')))::text
+                 'port', coalesce(substring(c from '(?:^|.*[\s?&])port\s*=\s*''?(\d+)(?![,\d])'),
+                                  substring(c from '^postgres(?:ql)?://[^/?]*:(\d+)(?:[/?]|$)')))::text
           from (select current_setting('primary_conninfo') as c where r.told) s
        ) as upstream,
        case when r.in_recovery
