@@ -47,6 +47,10 @@ def lose_host(f):
 def confirm_lost_host(f, *, wait=True):
     f.w.lab.network.link_down(f.w.pg1)
     f.w.pg1.kill9_all()
+    confirm_fenced(f, wait=wait)
+
+
+def confirm_fenced(f, *, wait=True):
     f.w.wait(lambda: f.w.status()["state"] == "blocked", 60, "the failover waits for a fence")
     confirm = ("confirm-fenced", "pg1", "--reason", "it is off", "--accept-loss", "10GB", "--yes")
     monitor = f.w.lab.monitor
@@ -175,6 +179,7 @@ def test_slot_with_a_gap_serves_nothing_while_the_daemon_is_down(lab, major):
     pg2.wait_for_sql(waiting, "2", 30)
     assert f.reader.sql("select count(*) from overlap where id < -2") == "0"
     f.w.restart()
+    confirm_fenced(f)  # A restarted daemon proves the fence again.
     f.wait_until_replaced(f.w.pg1)
     assert_consumers_fail_visibly(f)
     pg2.wait_for_sql("show synchronized_standby_slots", "")
