@@ -106,13 +106,18 @@ system-packages: ## install the system packages that the lab needs (Debian; root
 lab: .venv/ready ## run the tests on lab hosts with real sshd and injected faults (root)
 	$(BIN)/pytest $(AT_ONCE_IN_LAB) -m '(lab or systemd) and not campaign' tests
 
-bench: .venv/ready ## measure the write outage per fault against a baseline and Patroni; updates docs/performance.md (root)
-	$(BIN)/python -m bench.failover --trials $(or $(TRIALS),5) --write docs/performance.md
-	$(MAKE) bench-unattended
+PAGE ?= docs/performance.md
+BENCHMARKS := failover sites slots switchover restart salvage keeper add health idle scale storms unattended
 
-.PHONY: bench-unattended unattended long-run
-bench-unattended: .venv/ready ## only the 13 unattended scenarios, against Patroni (root; LABS=6 at once, SCENARIO_TRIALS=1)
-	$(BIN)/python -m bench.unattended --trials $(or $(SCENARIO_TRIALS),1) --labs $(or $(LABS),6) --write docs/performance.md
+bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; 80 minutes on a quiet machine)
+	$(MAKE) --keep-going --jobs 1 $(BENCHMARKS:%=bench-%)
+
+.PHONY: bench-failover bench-unattended unattended long-run
+bench-failover: .venv/ready ## measure the write outage per fault, against Patroni; updates docs/performance.md (root)
+	$(BIN)/python -m bench.failover --trials $(or $(TRIALS),5) --write $(PAGE)
+
+bench-unattended: .venv/ready ## measure the 13 unattended scenarios, against Patroni; updates docs/performance.md (root; LABS=8)
+	$(BIN)/python -m bench.unattended --trials $(or $(TRIALS),5) --labs $(or $(LABS),8) --write $(PAGE)
 
 unattended: .venv/ready ## all unattended scenarios and their variants, on hosts that really boot (root)
 	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m lab tests/lab/unattended
@@ -129,8 +134,8 @@ slots: .venv/ready ## compare a subscriber and pg_recvlogical with the commit le
 sites: .venv/ready ## test failovers within and between sites that are 40 ms apart (root; LABS=2, ONLY=words)
 	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/sites $(if $(ONLY),-k '$(ONLY)')
 
-bench-sites: .venv/ready ## measure what a remote standby adds to a local failover (root)
-	$(BIN)/python -m bench.sites --trials $(or $(TRIALS),7)
+bench-sites: .venv/ready ## measure what a remote standby adds to a local failover; updates docs/performance.md (root)
+	$(BIN)/python -m bench.sites --trials $(or $(TRIALS),7) --write $(PAGE)
 
 .PHONY: safeguards harm
 safeguards: .venv/ready ## check that the start gate and the dead-man switch cause no outage and no second primary (root; LABS=3, ONLY=words)
@@ -146,50 +151,50 @@ long-run: .venv/ready ## FAULTS=200 of those scenarios in random order on one cl
 	  $(if $(MINUTES),--minutes $(MINUTES)) --directory $(or $(DIRECTORY),.cache/long-run)
 
 .PHONY: bench-storms bench-storms-mix
-bench-storms: .venv/ready ## seconds without a write under overlapping faults, against Patroni; resumable; updates docs/performance.md (root; SEEDS=20, FIRST, LABS=4)
-	$(BIN)/python -m bench.storms --seeds $(or $(SEEDS),20) --first $(or $(FIRST),1) --labs $(or $(LABS),4) \
-	  --write docs/performance.md
+bench-storms: .venv/ready ## seconds without a write under overlapping faults, against Patroni; resumable; updates docs/performance.md (root; SEEDS=10, FIRST, LABS=5)
+	$(BIN)/python -m bench.storms --seeds $(or $(SEEDS),10) --first $(or $(FIRST),1) --labs $(or $(LABS),5) \
+	  --write $(PAGE)
 
 bench-storms-mix: .venv/ready ## the same for failoverd alone, on 100 other seeds, also with three nodes and synchronous replication (root)
 	$(BIN)/python -m bench.storms --mix --without-patroni --seeds $(or $(SEEDS),100) --first $(or $(FIRST),101) \
-	  --labs $(or $(LABS),4) --write docs/performance.md
+	  --labs $(or $(LABS),4)
 
 .PHONY: bench-add
 bench-add: .venv/ready ## time `failoverd add` against a plain pg_basebackup; updates docs/performance.md (root)
-	$(BIN)/python -m bench.add --write docs/performance.md
+	$(BIN)/python -m bench.add --trials $(or $(TRIALS),5) --write $(PAGE)
 
 .PHONY: bench-keeper
 bench-keeper: .venv/ready ## compare the keeper with a synchronous standby, pg_receivewal and ssh; updates docs/performance.md (root)
-	$(BIN)/python -m bench.keeper --write docs/performance.md
+	$(BIN)/python -m bench.keeper --rounds $(or $(TRIALS),5) --failovers $(or $(TRIALS),5) --write $(PAGE)
 
 .PHONY: bench-restart
 bench-restart: .venv/ready ## compare the write outage of `failoverd restart` with a switchover's; updates docs/performance.md (root)
-	$(BIN)/python -m bench.restart --trials $(or $(TRIALS),5) --write docs/performance.md
+	$(BIN)/python -m bench.restart --trials $(or $(TRIALS),5) --write $(PAGE)
 
 .PHONY: bench-idle
 bench-idle: .venv/ready ## measure the CPU cost of monitoring a healthy cluster, compared with Patroni; updates docs/performance.md (root)
-	$(BIN)/python -m bench.idle --write docs/performance.md
+	$(BIN)/python -m bench.idle --trials $(or $(TRIALS),5) --write $(PAGE)
 
 .PHONY: bench-health
 bench-health: .venv/ready ## response time and CPU cost of health checks, beside Patroni's; updates docs/performance.md (root)
-	$(BIN)/python -m bench.health_checks --checks $(or $(CHECKS),20) --write docs/performance.md
+	$(BIN)/python -m bench.health_checks --checks $(or $(CHECKS),10) --write $(PAGE)
 
 .PHONY: bench-slots
-bench-slots: .venv/ready ## measure what keeping a logical slot adds to the outage of a crash (root; MAJORS="13 16 18")
-	$(BIN)/python -m bench.slots --trials $(or $(TRIALS),5) $(if $(MAJORS),--majors $(MAJORS))
+bench-slots: .venv/ready ## measure what keeping a logical slot adds to the outage of a crash; updates docs/performance.md (root; MAJORS="16 18")
+	$(BIN)/python -m bench.slots --trials $(or $(TRIALS),5) $(if $(MAJORS),--majors $(MAJORS)) --write $(PAGE)
 
 bench-salvage: .venv/ready ## measure WAL salvage time by standby lag; updates docs/performance.md (root)
-	$(BIN)/python -m bench.salvage --trials $(or $(TRIALS),3) --write docs/performance.md
+	$(BIN)/python -m bench.salvage --trials $(or $(TRIALS),5) --write $(PAGE)
 
 bench-switchover: .venv/ready ## measure the write outage of a switchover; updates docs/performance.md (root)
-	$(BIN)/python -m bench.switchover --trials $(or $(TRIALS),3) --write docs/performance.md
+	$(BIN)/python -m bench.switchover --trials $(or $(TRIALS),5) --write $(PAGE)
 
 .PHONY: bench-scale bench-scale-once
 bench-scale: .venv/ready ## measure the cost of many clusters in one daemon; updates docs/performance.md (LOADS=100@1s/10s,200@1s/10s)
-	$(BIN)/python -m bench.scale $(if $(LOADS),--loads $(LOADS)) $(if $(NOTE),--note "$(NOTE)") --write docs/performance.md
+	$(BIN)/python -m bench.scale $(if $(LOADS),--loads $(LOADS)) --trials $(or $(TRIALS),5) --write $(PAGE)
 
 bench-scale-once: .venv/ready # smoke test of bench-scale with one and ten clusters; writes nothing
-	$(BIN)/python -m bench.scale --loads 1@1s,10@1s --seconds 10 --settle 5 --pairs 1
+	$(BIN)/python -m bench.scale --loads 1@1s,10@1s --trials 1 --settle 5 --pairs 1
 
 bench-once: .venv/ready # smoke test of the failover benchmark with one trial; writes nothing (root)
 	$(BIN)/python -m bench.failover --trials 1 --faults crash --without-patroni

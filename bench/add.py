@@ -4,7 +4,7 @@ Both copy the same primary to the same empty host, in alternating order. `add` i
 start of the command until it exits, when the node streams. pg_basebackup only copies.
 Requires root.
 
-    python -m bench.add [--trials 3] [--megabytes 5120] [--write docs/performance.md]
+    python -m bench.add [--trials 5] [--megabytes 1024] [--write docs/performance.md]
 """
 
 from __future__ import annotations
@@ -132,8 +132,8 @@ def _figures(seconds: list[float]) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--trials", type=int, default=3)
-    parser.add_argument("--megabytes", type=int, default=5120)
+    parser.add_argument("--trials", type=int, default=5)
+    parser.add_argument("--megabytes", type=int, default=1024)
     parser.add_argument("--write", type=Path)
     options = parser.parse_args()
     row, ratio = measure(options.megabytes, options.trials)

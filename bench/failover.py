@@ -206,10 +206,11 @@ def trials(fault: str, count: int, methods: Sequence[Method]) -> Mapping[Method,
     return results
 
 
-def row(fault: str, count: int, *, with_patroni: bool) -> str:
+def row(fault: str, count: int, *, with_patroni: bool, with_baseline: bool) -> str:
     methods: list[Method] = [by_daemon]
     if FAULTS[fault].compared:
-        methods += [by_hand, by_patroni] if with_patroni and patroni.is_installed() else [by_hand]
+        methods += [by_hand] if with_baseline else []
+        methods += [by_patroni] if with_patroni and patroni.is_installed() else []
     results = trials(fault, count, methods)
     ours = results[by_daemon]
     detected = _figures([trial.detected_s for trial in ours])
@@ -266,12 +267,13 @@ def main() -> None:
     parser.add_argument("--trials", type=int, default=5)
     parser.add_argument("--faults", default=",".join(FAULTS))
     parser.add_argument("--without-patroni", action="store_true", help="skip installing Patroni")
-    parser.add_argument("--write", type=Path)
+    parser.add_argument("--write", type=Path, help="this skips the baseline, which the page omits")
     options = parser.parse_args()
     print(HEAD, flush=True)
     rows = []
+    compared = {"with_patroni": not options.without_patroni, "with_baseline": not options.write}
     for fault in options.faults.split(","):
-        rows.append(row(fault, options.trials, with_patroni=not options.without_patroni))
+        rows.append(row(fault, options.trials, **compared))
         print(rows[-1], FAULTS[fault].means, flush=True)
     if options.write is not None:
         update(options.write, rows)

@@ -129,7 +129,7 @@ def main() -> None:
     print(*HEAD, *lines, sep="\n")
     if options.write is not None:
         table = medians([*HEAD, *(line for line in lines if "| all |" in line)], PAGE_COLUMNS)
-        write(options.write, f"{table}\n\nChecks per path: {options.seconds}.", "health")
+        write(options.write, f"{table}\n\nTrials: {options.seconds} for each path.", "health")
 
 
 if __name__ == "__main__":

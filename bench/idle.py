@@ -6,7 +6,7 @@ second, as failoverd does, and one has the default settings, which poll every 10
 
 Every process counts, including systemd, sshd and PostgreSQL. The figures are shares of one core.
 
-    python -m bench.idle [--seconds 300] [--only failoverd] [--write FILE]
+    python -m bench.idle [--trials 5] [--seconds 60] [--only failoverd] [--write FILE]
 
 The table's last column is the CPU time of `failoverd check`, without the command's own process.
 That is an upper bound for the comparison and the rehearsals that the daemon runs hourly. A
@@ -63,6 +63,8 @@ class Consumer(NamedTuple):
 class Measurement:
     shares: Mapping[Consumer, float]
     check_s: float | None
+    totals: Sequence[float]
+    """The total share in each trial. `shares` is their mean, which includes infrequent work."""
 
     @property
     def total(self) -> float:
@@ -138,7 +140,7 @@ def cpu_during(hosts: Sequence[Host], work: Callable[[], object]) -> tuple[Count
     return used_s, time.monotonic() - began
 
 
-def measure(setup: str, seconds: float, build_lock, barrier) -> Measurement:
+def measure(setup: str, trials: int, seconds: float, build_lock, barrier) -> Measurement:
     try:
         with (
             tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
@@ -150,7 +152,12 @@ def measure(setup: str, seconds: float, build_lock, barrier) -> Measurement:
             site.second_client.stop()
             barrier.wait()
             time.sleep(SETTLED_S)
-            used_s, elapsed_s = cpu_during(site.hosts, lambda: time.sleep(seconds))
+            used_s, elapsed_s, totals = Counter(), 0.0, []
+            for _ in range(trials):
+                trial_s, took_s = cpu_during(site.hosts, lambda: time.sleep(seconds))
+                used_s.update(trial_s)
+                elapsed_s += took_s
+                totals.append(trial_s.total() / took_s)
             barrier.wait()
             check_s = None
             if isinstance(site, FailoverdSite):
@@ -159,7 +166,8 @@ def measure(setup: str, seconds: float, build_lock, barrier) -> Measurement:
     except BaseException:
         barrier.abort()
         raise
-    return Measurement({consumer: s / elapsed_s for consumer, s in used_s.items()}, check_s)
+    shares = {consumer: s / elapsed_s for consumer, s in used_s.items()}
+    return Measurement(shares, check_s, totals)
 
 
 def cpu_of_check_s(site: FailoverdSite, idle_share: float) -> float:
@@ -169,11 +177,11 @@ def cpu_of_check_s(site: FailoverdSite, idle_share: float) -> float:
     return (used_s.total() - idle_share * elapsed_s) / CHECKS
 
 
-def measure_together(setups: Sequence[str], seconds: float) -> dict[str, Measurement]:
+def measure_together(setups: Sequence[str], trials: int, seconds: float) -> dict[str, Measurement]:
     context = multiprocessing.get_context("spawn")
     with context.Manager() as manager, ProcessPoolExecutor(len(setups), context) as pool:
         shared = manager.Lock(), manager.Barrier(len(setups))
-        futures = {setup: pool.submit(measure, setup, seconds, *shared) for setup in setups}
+        futures = {setup: pool.submit(measure, setup, trials, seconds, *shared) for setup in setups}
         # Report the pair that failed, rather than one whose wait at the barrier was cut short.
         for future in futures.values():
             if not isinstance(future.exception(), threading.BrokenBarrierError):
@@ -198,8 +206,9 @@ def summary(measurements: Mapping[str, Measurement]) -> str:
             for name in COLUMNS
         ]
         check = "-" if measurement.check_s is None else f"{measurement.check_s:.2f} s"
-        rows.append([setup, *map(_percent, [*shares, measurement.total]), check])
-    return _table(("watched by", *COLUMNS, "total", "one `check`"), rows)
+        spread = f"{_percent(min(measurement.totals))} to {_percent(max(measurement.totals))}"
+        rows.append([setup, *map(_percent, [*shares, measurement.total]), spread, check])
+    return _table(("watched by", *COLUMNS, "total", "range", "one `check`"), rows)
 
 
 def breakdown(measurement: Measurement) -> str:
@@ -218,8 +227,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
+    parser.add_argument("--trials", type=int, default=5, help="consecutive periods")
     parser.add_argument(
-        "--seconds", type=float, default=300, help="a pair has one readiness probe every 150 s"
+        "--seconds", type=float, default=60, help="a pair has one readiness probe every 150 s"
     )
     parser.add_argument("--only", choices=list(SETUPS), action="append", help="measure this row")
     parser.add_argument("--write", type=Path, help="the page whose section on idle cost to update")
@@ -227,14 +237,18 @@ def main() -> None:
     setups = list(dict.fromkeys(options.only or SETUPS))
     if any(PATRONI in setup for setup in setups) and not patroni.is_installed():
         parser.error("Patroni could not be installed. Choose the other rows with --only.")
-    measurements = measure_together(setups, options.seconds)
+    measurements = measure_together(setups, options.trials, options.seconds)
     text = summary(measurements)
     print(text)
     for setup, measurement in measurements.items():
         print(f"\nWatched by {setup}:\n\n{breakdown(measurement)}")
     if options.write is not None:
         table = medians([text], {0: "watched by", 4: "CPU"})
-        write(options.write, f"{table}\n\nOne trial of {options.seconds:g} s.", "idle")
+        write(
+            options.write,
+            f"{table}\n\nTrials: {options.trials} consecutive periods of {options.seconds:g} s.",
+            "idle",
+        )
 
 
 if __name__ == "__main__":

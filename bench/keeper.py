@@ -1,7 +1,7 @@
 """Measure what the keeper costs, each time alternating with what PostgreSQL alone would do.
 
-    python -m bench.keeper [--parts commits,failover] [--rounds 3] [--seconds 5]
-                           [--megabytes 1024] [--failovers 2] [--write docs/performance.md]
+    python -m bench.keeper [--parts commits,failover] [--rounds 5] [--seconds 4]
+                           [--megabytes 256] [--failovers 5] [--write docs/performance.md]
 
 The labs are in TMPDIR, which must be on a real disk. Needs root.
 """
@@ -297,10 +297,10 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--parts", default="commits,failover", help="failover includes the backlog")
-    parser.add_argument("--rounds", type=int, default=3, help="of pgbench and of the backlog")
-    parser.add_argument("--seconds", type=int, default=5, help="of each pgbench run")
-    parser.add_argument("--megabytes", type=int, default=1024, help="of WAL in the backlog")
-    parser.add_argument("--failovers", type=int, default=2)
+    parser.add_argument("--rounds", type=int, default=5, help="of pgbench and of the backlog")
+    parser.add_argument("--seconds", type=int, default=4, help="of each pgbench run")
+    parser.add_argument("--megabytes", type=int, default=256, help="of WAL in the backlog")
+    parser.add_argument("--failovers", type=int, default=5)
     parser.add_argument("--write", type=Path)
     options = parser.parse_args()
     parts = set(options.parts.split(","))
@@ -318,7 +318,7 @@ def main() -> None:
     if options.write is not None:
         shown = [line for line in text.splitlines() if not NOT_ON_PAGE.search(line)]
         brief = medians(shown, {0: "measurement", 1: "keeper", 2: "baseline"})
-        counts = f"Rounds: {options.rounds}. Failovers: {options.failovers}."
+        counts = f"Trials: {min(options.rounds, options.failovers)}."
         write(options.write, f"{brief}\n\n{counts}", "keeper")
 
 

@@ -1,10 +1,11 @@
 """Measure the WAL salvage time and the write outage for different amounts of standby lag.
 
 Each trial stops the standby's walsender, writes WAL and kills the primary, in a fresh lab. For
-comparison, it then sends as many bytes through `ssh a cat | ssh b cat`. A last trial measures the
-daemon's memory in a large salvage, and needs twice that size in free disk space. Requires root.
+comparison, it then sends as many bytes through `ssh a cat | ssh b cat`. An optional last trial
+measures the daemon's memory in a large salvage, and needs twice that size in free disk space.
+Requires root.
 
-    python -m bench.salvage [--trials 3] [--megabytes 0,1,16,64,256,1024] [--large-megabytes 10240]
+    python -m bench.salvage [--trials 5] [--megabytes 16,1024] [--large-megabytes 10240]
                             [--reconnect-ms 20] [--write docs/performance.md]
 """
 
@@ -140,9 +141,9 @@ HEAD = """\
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--trials", type=int, default=3)
-    parser.add_argument("--megabytes", default="0,1,16,64,256,1024")
-    parser.add_argument("--large-megabytes", type=int, default=10240, help="0 skips that trial")
+    parser.add_argument("--trials", type=int, default=5)
+    parser.add_argument("--megabytes", default="16,1024")
+    parser.add_argument("--large-megabytes", type=int, default=0, help="printed, but not written")
     parser.add_argument(
         "--reconnect-ms", type=int, default=RECONNECT_MS,
         help="the application's pause between logins, which compete with the salvage for CPU time",
@@ -156,8 +157,7 @@ def main() -> None:
         print(rows[-1], flush=True)
     if options.large_megabytes:
         large = measure(options.large_megabytes, is_large=True)
-        rows.append(row(options.large_megabytes, [large]))
-        print(rows[-1], flush=True)
+        print(row(options.large_megabytes, [large]), flush=True)
     if options.write is not None:
         columns = {0: "behind", 1: "trials", 3: "salvage", 4: "pipe", 6: "outage"}
         write(options.write, medians([HEAD, *rows], columns), "salvage")

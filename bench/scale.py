@@ -5,7 +5,7 @@ its own addresses in 127.0.0.0/8. The daemon is pinned to one core. As Prometheu
 reads all of /metrics every 15 s. A caching proxy (bench/front.py) reduces the load on the servers
 unless `--direct` is given.
 
-    python -m bench.scale [--loads 1@1s,200@1s/10s] [--seconds 60] [--write docs/performance.md]
+    python -m bench.scale [--loads 1@1s,200@1s/10s] [--trials 5] [--write docs/performance.md]
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import json
 import os
 import shutil
 import signal
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -419,8 +420,9 @@ def measure(bed: Testbed, load: Load, options: argparse.Namespace) -> Cost:
         begun_s = watched_after(d, began, options.patience)
         time.sleep(options.settle)
         with d.scraped() as scrapes:
-            calm = d.over(options.seconds)
-        rss_mb, descriptors = d.rss_mb(), d.descriptors()
+            trials = [(d.over(options.seconds), d.rss_mb()) for _ in range(options.trials)]
+        calm = sorted((period for period, _ in trials), key=lambda s: s.core)[len(trials) // 2]
+        rss_mb, descriptors = statistics.median(mb for _, mb in trials), d.descriptors()
         if load.clusters > 1:
             during_failover = d.over(15, lambda: inject_hang(bed.victim))
             victim = json.loads(d.get("/api/v1/clusters/victim"))
@@ -488,13 +490,13 @@ def imports() -> list[str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--loads", default="1@1s,10@1s,100@1s/10s,200@1s/10s")
-    parser.add_argument("--seconds", type=float, default=60)
+    parser.add_argument("--loads", default="1@1s,200@1s/10s")
+    parser.add_argument("--trials", type=int, default=5, help="consecutive periods")
+    parser.add_argument("--seconds", type=float, default=SCRAPED_EVERY_S, help="of each period")
     parser.add_argument("--settle", type=float, default=15)
     parser.add_argument("--patience", type=float, default=300)
     parser.add_argument("--pairs", type=int, default=2)
     parser.add_argument("--direct", action="store_true", help="do not use the caching proxy")
-    parser.add_argument("--note", default="")
     parser.add_argument("--write", type=Path)
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
@@ -513,7 +515,8 @@ def main() -> None:
             print(rows[-1], flush=True)
             if options.write is not None:
                 table = medians(rows, PAGE_COLUMNS)
-                write(options.write, f"{table}\n\n{options.note}".rstrip(), "scale")
+                trials = f"Trials: {options.trials} consecutive periods of {options.seconds:g} s."
+                write(options.write, f"{table}\n\n{trials}", "scale")
     print(*imports(), flush=True)
 
 

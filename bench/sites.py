@@ -1,6 +1,6 @@
 """Measure what a remote standby adds to a local failover after a crash. Requires root.
 
-python -m bench.sites [--trials 7]
+python -m bench.sites [--trials 7] [--write docs/performance.md]
 
 Fails if the outage is more than 1.5 times as long with a standby that is 40 ms away.
 """
@@ -14,11 +14,13 @@ import tempfile
 import time
 from pathlib import Path
 
+from bench.page import write
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.sites import EAST, WEST, in_sites
 
 LIMIT = 1.5
+HEAD = "| cluster | trials | outage |\n|---|---|---|"
 LAYOUTS = {"two local nodes": (EAST, EAST), "and a remote standby": (EAST, EAST, WEST)}
 
 
@@ -38,7 +40,9 @@ def crash(cluster: FailoverdSite) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--trials", type=int, default=7)
-    trials, medians = parser.parse_args().trials, []
+    parser.add_argument("--write", type=Path)
+    options, medians = parser.parse_args(), []
+    trials = options.trials
     settings = {"failover": {"cooldown": "1ms", "max_per_day": 100}, "rejoin_delay": "1s"}
     for name, sites in LAYOUTS.items():
         with (
@@ -50,6 +54,11 @@ def main() -> None:
         medians.append(statistics.median(outages))
         print(f"{name}: {medians[-1]:.2f} s ({outages[0]:.2f} to {outages[-1]:.2f})", flush=True)
     print(f"ratio of the medians: {medians[1] / medians[0]:.2f}")
+    if options.write is not None:
+        rows = (
+            f"| {name} | {trials} | {s:.2f} |" for name, s in zip(LAYOUTS, medians, strict=True)
+        )
+        write(options.write, "\n".join([HEAD, *rows]), "sites")
     sys.exit(int(medians[1] > LIMIT * medians[0]))
 
 

@@ -1,8 +1,8 @@
 """Measure what keeping a logical slot adds to the write outage of a crash. Requires root.
 
-python -m bench.slots [--trials 5] [--majors 13 16 18]
+python -m bench.slots [--trials 5] [--majors 13 16 18] [--write docs/performance.md]
 
-Prints a table, and fails if one slot whose consumer keeps up adds more than 2 s.
+Fails if one slot whose consumer keeps up adds more than 2 s. The baseline is the first version.
 """
 
 from __future__ import annotations
@@ -13,21 +13,21 @@ import sys
 import tempfile
 from pathlib import Path
 
+from bench.page import write
 from tests.lab.harness.consumers import feeding
 from tests.lab.harness.lab import Lab
 
 LIMIT_S = 2.0
-SETUPS = {"no slot": ("report", 0), "no slot, `keep`": ("keep", 0), "one slot, `keep`": ("keep", 1)}
+HEAD = "| PostgreSQL | slots | trials | outage |\n|---|---|---|---|"
 
 
-def trial(major: int, setup: str) -> float:
+def trial(major: int, slots: int) -> float:
     """Return the longest gap between acknowledged commits, and check that none was lost."""
-    key, slots = SETUPS[setup]
     with (
         tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
         Lab.start(Path(directory)) as lab,
     ):
-        f = feeding(lab, major, logical_slots=key)
+        f = feeding(lab, major)
         f.reader.sql("drop subscription warehouse")
         if slots:
             f.w.wait(lambda: len(f.w.status()["logical_slots"]) == 1, 30, "one slot is left")
@@ -51,20 +51,18 @@ def trial(major: int, setup: str) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--trials", type=int, default=5)
-    parser.add_argument("--majors", type=int, nargs="+", default=[13, 16, 18])
-    options = parser.parse_args()
-    print(f"Median write outage in seconds, of {options.trials} crashes (`make bench-slots`).\n")
-    print(f"| PostgreSQL | {' | '.join(SETUPS)} |\n|{'---|' * (len(SETUPS) + 1)}")
-    added_s = []
-    for major in options.majors:
-        medians = [
-            statistics.median(trial(major, setup) for _ in range(options.trials))
-            for setup in SETUPS
-        ]
-        print(f"| {major} | {' | '.join(f'{median:.2f}' for median in medians)} |", flush=True)
-        added_s.append(medians[-1] - medians[0])
-    if max(added_s) > LIMIT_S:
-        sys.exit(f"A slot adds {max(added_s):.2f} s, more than {LIMIT_S:g} s.")
+    parser.add_argument("--majors", type=int, nargs="+", default=[16, 18])
+    parser.add_argument("--write", type=Path)
+    options, lines, medians = parser.parse_args(), [HEAD], []
+    print(HEAD, flush=True)
+    for major, slots in ((options.majors[0], 0), *((major, 1) for major in options.majors)):
+        medians.append(statistics.median(trial(major, slots) for _ in range(options.trials)))
+        lines.append(f"| {major} | {slots} | {options.trials} | {medians[-1]:.2f} |")
+        print(lines[-1], flush=True)
+    if options.write is not None:
+        write(options.write, "\n".join(lines), "slots")
+    if (added_s := max(medians) - medians[0]) > LIMIT_S:
+        sys.exit(f"A slot adds {added_s:.2f} s, more than {LIMIT_S:g} s.")
 
 
 if __name__ == "__main__":

@@ -263,8 +263,8 @@ def parse_options() -> argparse.Namespace:
     if options.mix and (options.synchronous or options.standbys != 1):
         parser.error("--mix chooses --standbys and --synchronous itself")
     options.keeper |= options.sites
-    if options.keeper and (options.mix or options.write):
-        parser.error("--keeper cannot be combined with --mix or --write")
+    if sum(map(bool, (options.keeper, options.mix, options.write))) > 1:
+        parser.error("--keeper, --mix and --write cannot be combined")
     options.without_patroni |= options.keeper
     options.synchronous |= options.keeper
     if not options.without_patroni and not patroni.is_installed():
@@ -300,8 +300,7 @@ def main() -> int:
         print(f"Storms without a result: {missing}. Repeat the command to play them.")
         return 1
     if options.write is not None:
-        table = medians([text], PAGE_COLUMNS)
-        write(options.write, table, "storms-mix" if options.mix else "storms")
+        write(options.write, medians([text], PAGE_COLUMNS), "storms")
     ours = [storm for storm in storms if storm.cluster.tool == FAILOVERD]
     return int(any(storm.has_failed(outcomes[storm]) for storm in ours))
 

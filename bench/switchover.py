@@ -1,6 +1,6 @@
 """Measure the write outage of a switchover on an idle and on a loaded cluster. Requires root.
 
-python -m bench.switchover [--trials 3] [--write docs/performance.md]
+python -m bench.switchover [--trials 5] [--write docs/performance.md]
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def row(load: str, count: int) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--trials", type=int, default=3)
+    parser.add_argument("--trials", type=int, default=5)
     parser.add_argument("--write", type=Path)
     options = parser.parse_args()
     rows = []

@@ -1,10 +1,12 @@
 """Measures outages and lost commits in the unattended scenarios, for failoverd and Patroni.
 
-    python -m bench.unattended [--trials 1] [--labs 6] [--scenarios 1,4] [--write FILE]
+    python -m bench.unattended [--trials 5] [--labs 8] [--scenarios 1,4] [--write FILE]
     python -m bench.unattended --keeper
 
-Each trial has a lab of its own. Several run at once because they mostly wait, but only one is being
-built at any time, since building takes a whole core. Needs root.
+Several labs run at once because they mostly wait, but only one is being built at any time, since
+building takes a whole core. A cluster is used for another trial if all its nodes stream again once
+its hosts have booted. `failoverd ack` is run in between, so that none inherits a cooldown.
+Needs root.
 
 With --keeper, failoverd runs alone, with the keeper and `synchronous: strict`. A lost commit of
 either client then fails the run.
@@ -13,7 +15,6 @@ either client then fails the run.
 from __future__ import annotations
 
 import argparse
-import fcntl
 import multiprocessing
 import os
 import random
@@ -21,14 +22,14 @@ import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, MutableSequence, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 from bench import patroni
 from bench.page import medians, write
 from bench.patroni_site import PatroniSite
-from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.booted_cluster import FailoverdSite, Site
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.sites import recommended
 from tests.lab.unattended.scenarios import SCENARIOS, Outcome, Scenario, Wait, measure, play
@@ -39,37 +40,77 @@ POLL_PERIOD_S = {FAILOVERD: 1, PATRONI: 10}
 """The manager's polling period. Each fault is injected at a random moment within it."""
 AFTERMATH_S = 5
 """How long the clients keep running after the application can write again."""
+REPAIR_S = 30
 Results = Mapping[tuple[int, str], Sequence[Outcome | None]]
 """The trials by scenario number and manager. None means that the cluster did not recover."""
 
 
-def run_trial(
-    scenario: Scenario, manager: str, build_lock: Path, *, keeper: bool, sites: bool
-) -> Outcome | None:
-    with (
-        tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
-        Lab.start(Path(directory)) as lab,
-    ):
-        with build_lock.open() as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            if sites:
-                site = recommended(lab, SETTINGS)
-            elif manager == FAILOVERD:
-                site = FailoverdSite.build(lab, settings=SETTINGS, keeper=keeper)
-            else:
-                site = PatroniSite.build(lab)
-        time.sleep(2 + random.uniform(0, POLL_PERIOD_S[manager]))
-        try:
-            since = play(scenario, site)
-            site.wait_until_protected() if manager == PATRONI else site.wait_until_recovered()
-            time.sleep(AFTERMATH_S)
-            site.wait_for_writes()
-            outcome = measure(site, since)
-        except AssertionError as error:
-            print(f"{scenario.name}, {manager}: {error}\n{lab.evidence()}", file=sys.stderr)
-            return None
-        print(f"{scenario.name}, {manager}: {outcome}", file=sys.stderr, flush=True)
-        return outcome
+Trial = tuple[Scenario, str]
+"""A scenario and the manager that it is played against."""
+
+
+def build(lab: Lab, manager: str, *, keeper: bool, sites: bool) -> Site:
+    if sites:
+        return recommended(lab, SETTINGS)
+    if manager == FAILOVERD:
+        return FailoverdSite.build(lab, settings=SETTINGS, keeper=keeper)
+    return PatroniSite.build(lab)
+
+
+def run_trial(scenario: Scenario, manager: str, site: Site) -> Outcome | None:
+    time.sleep(2 + random.uniform(0, POLL_PERIOD_S[manager]))
+    try:
+        since = play(scenario, site)
+        site.wait_until_protected() if manager == PATRONI else site.wait_until_recovered()
+        time.sleep(AFTERMATH_S)
+        site.wait_for_writes()
+        outcome = measure(site, since)
+    except AssertionError as error:
+        print(f"{scenario.name}, {manager}: {error}\n{site.lab.evidence()}", file=sys.stderr)
+        return None
+    print(f"{scenario.name}, {manager}: {outcome}", file=sys.stderr, flush=True)
+    return outcome
+
+
+def repair(site: Site) -> bool:
+    """Boot the lost hosts, and return whether the cluster becomes ready for another fault."""
+    try:
+        site.power_on(*site.hosts)
+        site.wait_until_recovered(REPAIR_S)
+        if isinstance(site, FailoverdSite):
+            site.wait(lambda: not site.monitor.failoverd("ack", check=False).returncode, "ack", 10)
+        site.wait_until_protected(REPAIR_S)
+    except AssertionError:
+        return False
+    return True
+
+
+def take_trial(pending: MutableSequence[Trial], lock, manager: str | None) -> Trial | None:
+    """Remove and return the next trial, or the next one for `manager` if that is given."""
+    with lock:
+        indexes = (n for n, (_, each) in enumerate(pending[:]) if manager in (None, each))
+        index = next(indexes, None)
+        return None if index is None else pending.pop(index)
+
+
+def run_lab(
+    pending: MutableSequence[Trial], pending_lock, build_lock, layout: Mapping[str, bool]
+) -> list[tuple[Trial, Outcome | None]]:
+    """Run trials until none is pending."""
+    results = []
+    while trial := take_trial(pending, pending_lock, None):
+        with (
+            tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
+            Lab.start(Path(directory)) as lab,
+        ):
+            with build_lock:
+                site = build(lab, trial[1], **layout)
+            while trial:
+                results.append((trial, outcome := run_trial(*trial, site)))
+                if outcome is None or not pending or not repair(site):
+                    break
+                trial = take_trial(pending, pending_lock, trial[1])
+    return results
 
 
 def run_trials(
@@ -78,19 +119,16 @@ def run_trials(
     def waits_s(scenario: Scenario) -> float:
         return sum(step.seconds for step in scenario.steps if isinstance(step, Wait))
 
-    with (
-        tempfile.NamedTemporaryFile(prefix="failoverd-bench-") as lock,
-        ProcessPoolExecutor(labs, multiprocessing.get_context("spawn")) as pool,
-    ):
-        futures = {
-            (scenario.number, manager): [
-                pool.submit(run_trial, scenario, manager, Path(lock.name), **layout)
-                for _ in range(trials)
-            ]
-            for scenario in sorted(scenarios, key=waits_s, reverse=True)
-            for manager in managers
-        }
-        return {key: [future.result() for future in group] for key, group in futures.items()}
+    longest_first = sorted(scenarios, key=waits_s, reverse=True)
+    pending = [(s, manager) for s in longest_first for _ in range(trials) for manager in managers]
+    results: dict[tuple[int, str], list[Outcome | None]] = {}
+    context = multiprocessing.get_context("spawn")
+    with context.Manager() as sharing, ProcessPoolExecutor(labs, context) as pool:
+        shared = sharing.list(pending), sharing.Lock(), sharing.Lock(), layout
+        for future in [pool.submit(run_lab, *shared) for _ in range(labs)]:
+            for (scenario, manager), outcome in future.result():
+                results.setdefault((scenario.number, manager), []).append(outcome)
+    return results
 
 
 def _median(outcomes: Sequence[Outcome | None], field: str) -> float | None:
@@ -145,8 +183,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--trials", type=int, default=1)
-    parser.add_argument("--labs", type=int, default=6, help="how many trials run at once")
+    parser.add_argument("--trials", type=int, default=5)
+    parser.add_argument("--labs", type=int, default=8, help="how many trials run at once")
     parser.add_argument("--scenarios", help="numbers, separated by commas; default: all")
     parser.add_argument("--without-patroni", action="store_true")
     parser.add_argument("--keeper", action="store_true", help="use `setup --keeper`")

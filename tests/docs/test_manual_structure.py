@@ -57,7 +57,5 @@ def test_benchmark_writes_chosen_columns_without_spreads(tmp_path):
 
 def test_performance_page_has_the_section_of_each_benchmark():
     sections = re.findall(r"<!-- ([\w-]+): begin -->", (DOCS / "performance.md").read_text())
-    assert set(sections) == {
-        "add", "failover", "health", "idle", "keeper", "restart", "salvage", "scale", "storms",
-        "storms-mix", "switchover", "unattended",
-    }  # fmt: skip
+    benchmarks = re.search(r"^BENCHMARKS := (.*)", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    assert sorted(sections) == sorted(benchmarks[1].split())

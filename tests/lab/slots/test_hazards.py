@@ -68,7 +68,7 @@ def test_standby_that_is_out_of_connections_is_promoted_without_a_restart(lab):
         f.reader.run(["setsid", "-f", "sh", "-c", client], env={"PGPASSWORD": REPLICATION_PASSWORD})
     f.w.wait(lambda: "slots are reserved" in pg2.server_log_text, 30, "pg2 refuses clients")
     f.w.pg1.kill9_all()
-    f.wait_until_replaced(f.w.pg1)
+    f.w.wait(lambda: f.w.status()["primary"] == "pg2", 90, "pg2 is the primary, although busy")
     assert "Slot feed is lost: the standby has no free connection" in f.w.daemon.log_text
 
 
