@@ -81,6 +81,8 @@ def node_state(node: NodeStatus) -> str:
     silent = node.get("fresh") not in ("ok", None) or node.get("being_replaced")
     if node["job"] != "ok" and not (silent and node["job"] in _WAITING_JOBS):
         return job_state(node["job"])
+    if node.get("fresh") == "not_tried":
+        return "not probed yet"
     if node.get("fresh") not in ("ok", None):
         return f"no answer ({_outcome_text(node['fresh'])})"
     if node["host"] not in ("ok", "not_tried"):

@@ -169,6 +169,8 @@ def refuse_switchover(machine: Machine, command: OperatorSwitchover, policy: Pol
         return f"{conflict}. To cancel it: failoverd switchover --cancel"
     if command.site and (refusal := no_such_site(command.site, policy)):
         return refusal
+    if command.site and command.site == policy.site_of(primary := machine.memory.primary):
+        return f"the primary {primary} is already in site {command.site}"
     command = replace(command, to=_target(machine, command.to, command.site, policy))
     if command.at is not None:
         unknown = command.to is not None and (

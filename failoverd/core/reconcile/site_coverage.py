@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from failoverd.core.commands.operator_commands import ANY_LOSS_BYTES
+from failoverd.core.commands.operator_commands import ANY_LOSS_BYTES, responding_in
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
 from failoverd.core.facts.cluster import NodeName, Now
 from failoverd.core.facts.keeper import KEEPER, is_keeper
@@ -27,10 +27,14 @@ class SiteLoss:
     """Whether writes would go on without an operator."""
     also_lost: tuple[str, ...]
     """The redirect targets in the site, and failoverd if it runs there."""
+    is_silent: bool = False
+    """Whether nothing in the site responds."""
 
     @property
     def sentence(self) -> str:
         also = f" {they(self.also_lost, 'would', 'would')} be lost too." if self.also_lost else ""
+        if self.is_silent:
+            return f"Site {self.site} does not respond. Without it, {self.outcome}.{also}"
         return f"If site {self.site} were lost, {self.outcome}.{also}"
 
 
@@ -47,7 +51,8 @@ def site_losses(machine: Machine, now: Now, policy: Policy) -> tuple[SiteLoss, .
             outcome, is_survived = _with_primary(machine, site, policy)
         also = [str(name) for name, target in sorted(policy.targets.items()) if target.site == site]
         also += ["failoverd"] if site == policy.own_site else []
-        losses.append(SiteLoss(site, outcome, is_survived, tuple(also)))
+        is_silent = site != policy.own_site and not responding_in(machine, site, policy)
+        losses.append(SiteLoss(site, outcome, is_survived, tuple(also), is_silent))
     return tuple(losses)
 
 

@@ -352,7 +352,7 @@ def entry_parts(
         # A command may only move the next retry forward, which is not a state change.
         moved = moved and (is_poll or is_reply or before.state.why != after.state.why)
     own_kind = EntryKind.REPLY if is_reply else EntryKind.COMMAND
-    parts = [EntryPart(own_kind, event_text(event))]
+    parts = [EntryPart(own_kind, event_text(event, before))]
     if moved:
         advice = as_sentence(advice_to_unblock(after, policy))
         text = with_advice(state_change_text(before, after, election), advice)

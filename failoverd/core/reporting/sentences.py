@@ -47,9 +47,18 @@ def with_advice(statement: str, advice: str) -> str:
 
 
 # Events.
-def event_text(event: events.Event) -> str:
+def event_text(event: events.Event, before: Machine | None = None) -> str:
     """Describe an action's result or an operator's command for the log. Return "" for a poll."""
     match event:
+        case events.Replied(effect=effects.Fence(node) | effects.Quarantine(node)) if (
+            isinstance(event.result, results.EffectFailed)
+            and before is not None
+            and node in before.jobs
+            and before.jobs[node].is_confirmed_off
+        ):
+            # The operator has nothing left to do, and the node may return as a mere standby.
+            why = as_sentence(event.result.evidence.sentence)
+            return f"{node} was confirmed to be off, and was not stopped: {why}"
         case events.Replied():
             return _result_text(event)
         case events.DaemonStops():

@@ -39,25 +39,24 @@ def switch_over(f, major):
     f.w.assert_outage_was_reported()
 
 
+CONFIRM = ("confirm-fenced", "pg1", "--reason", "it is off", "--accept-loss", "10GB", "--yes")
+
+
 def lose_host(f):
+    cut_power(f)
     confirm_lost_host(f)
-    f.wait_until_replaced(f.w.pg1)
 
 
-def confirm_lost_host(f, *, wait=True):
+def cut_power(f):
     f.w.lab.network.link_down(f.w.pg1)
     f.w.pg1.kill9_all()
-    confirm_fenced(f, wait=wait)
-
-
-def confirm_fenced(f, *, wait=True):
     f.w.wait(lambda: f.w.status()["state"] == "blocked", 60, "the failover waits for a fence")
-    confirm = ("confirm-fenced", "pg1", "--reason", "it is off", "--accept-loss", "10GB", "--yes")
+
+
+def confirm_lost_host(f):
     monitor = f.w.lab.monitor
-    if wait:
-        f.w.wait(lambda: not monitor.failoverd(*confirm, check=False).returncode, 60, "confirmed")
-    else:
-        monitor.failoverd(*confirm, check=False)
+    f.w.wait(lambda: not monitor.failoverd(*CONFIRM, check=False).returncode, 60, "confirmed")
+    f.wait_until_replaced(f.w.pg1)
 
 
 def assert_consumers_fail_visibly(f):
@@ -167,8 +166,9 @@ def test_slot_with_a_gap_serves_nothing_while_the_daemon_is_down(lab, major):
     # The promotion waits for this command, so the daemon is killed before it can drop the slots.
     pg2.configure({"recovery_end_command": "touch /tmp/promoting; sleep 3"})
     pg2.reload()
+    cut_power(f)
     with ThreadPoolExecutor() as pool:
-        pool.submit(confirm_lost_host, f, wait=False)
+        pool.submit(lab.monitor.failoverd, *CONFIRM, check=False)
         is_promoting = ["test", "-e", "/tmp/promoting"]
         f.w.wait(lambda: not pg2.run(is_promoting, check=False).returncode, 90, "pg2 is promoted")
         f.w.daemon.kill()
@@ -179,8 +179,7 @@ def test_slot_with_a_gap_serves_nothing_while_the_daemon_is_down(lab, major):
     pg2.wait_for_sql(waiting, "2", 30)
     assert f.reader.sql("select count(*) from overlap where id < -2") == "0"
     f.w.restart()
-    confirm_fenced(f)  # A restarted daemon proves the fence again.
-    f.wait_until_replaced(f.w.pg1)
+    confirm_lost_host(f)
     assert_consumers_fail_visibly(f)
     pg2.wait_for_sql("show synchronized_standby_slots", "")
     pg2.wait_for_sql("select count(*) from pg_replication_slots where slot_name ~ 'hold'", "0")

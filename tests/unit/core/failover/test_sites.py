@@ -11,19 +11,30 @@ from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import Frozen, Lsn, Outcome, Timeline, WalEnd, WalLoss
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.failover.sync_setting import sync_setting
+from failoverd.core.reconcile.site_coverage import site_losses
 from failoverd.core.reporting.advice import command_to_unblock
-from failoverd.core.state.effects import Fence, Freeze, Promote, ReadSettings, Rejoin, Salvage
+from failoverd.core.reporting.sentences import event_text
+from failoverd.core.state.effects import (
+    Fence,
+    Freeze,
+    Promote,
+    Quarantine,
+    ReadSettings,
+    Rejoin,
+    Salvage,
+)
 from failoverd.core.state.events import (
     OperatorRebuilds,
     OperatorSwitchover,
     OperatorVouches,
     Replied,
 )
-from failoverd.core.state.jobs import Job
+from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.results import Fenced, FrozenAt, NotSalvaged, Salvaged, SettingsRead
 from failoverd.core.state.states import Blocked, Electing, Reverting
 from failoverd.observability.status_document import status_document
 from tests.support.builders import (
+    FAILED,
     HERE,
     OWN,
     PG1,
@@ -146,6 +157,26 @@ def test_site_that_responds_or_is_unknown_is_not_confirmed(site, refusal):
 def test_switchover_to_a_site_promotes_a_standby_there():
     daemon = watching(sites(can_rejoin=True)).told(OperatorSwitchover("root", site="west"))
     assert daemon.machine.incident.wanted == PG3
+
+
+def test_switchover_to_the_site_of_the_primary_is_refused():
+    daemon, command = watching(sites(can_rejoin=True)), OperatorSwitchover("root", site="east")
+    assert "already in site east" in command_refusal(daemon.machine, command, daemon.policy)
+
+
+def test_site_that_is_down_is_not_described_as_a_future_loss():
+    daemon = watching(sites()).sees(healthy(), streaming(), gone())
+    losses = site_losses(daemon.machine, daemon.now, daemon.policy)
+    assert losses[-1].sentence.startswith("Site west does not respond. Without it, pg1 would")
+
+
+def test_operator_is_not_told_to_power_off_a_node_that_was_confirmed_off():
+    machine = watching(sites()).machine
+    failed = replace(FAILED, advice="power off its host")
+    reply = Replied(machine.visit, Quarantine(PG2, machine.epoch), failed)
+    assert "power off" in event_text(reply, machine)
+    confirmed = machine.with_job(PG2, NodeJob(Job.OWED_GUARD, machine.epoch, told=True))
+    assert "power off" not in event_text(reply, confirmed)
 
 
 @pytest.mark.parametrize(("names", "source"), [(("east", "west", "west"), PG2), ((), None)])
