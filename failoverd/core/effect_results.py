@@ -307,8 +307,8 @@ def _job_after(reply: Replied, job: NodeJob, now: Now) -> NodeJob | None:
         case effects.Repoint(), (
             Job.REPOINTING | Job.DETACHED
         ), results.EffectFailed() as failed if failed.reason == results.WAL_GONE:
-            said = failed.evidence.sentence
-            return NodeJob(Job.DIVERGED, job.epoch, detail=said, is_stranded=job.is_stranded)
+            detail = failed.evidence.sentence
+            return NodeJob(Job.DIVERGED, job.epoch, detail=detail, is_stranded=job.is_stranded)
         case (
             ((effects.Unguard() | effects.Unfence()), _, results.EffectFailed())
             # If the server was started again, its service must be kept down again too.

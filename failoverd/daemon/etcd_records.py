@@ -232,7 +232,7 @@ class ReportSchedule:
         content = (report.primary, report.heard, report.blind, lease)
         return doubted or content != self._published or now - self._published_at >= REPORT_EVERY_S
 
-    def said(self, report: DaemonReport, lease: int, now: Instant) -> None:
+    def note_published(self, report: DaemonReport, lease: int, now: Instant) -> None:
         self._published, self._published_at = (
             (report.primary, report.heard, report.blind, lease),
             now,

@@ -617,7 +617,7 @@ class EtcdLeadership(Leadership):
             # The leadership poll already reports etcd failures.
             with contextlib.suppress(EtcdFailed):
                 await self._client.put(key, text, lease, LOOK_LIMIT_S)
-                self._report_schedule.said(report, lease, now)
+                self._report_schedule.note_published(report, lease, now)
 
 
 SEEN_WITHIN_S = 3.0

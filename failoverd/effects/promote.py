@@ -57,7 +57,7 @@ select array_agg(a.pid order by a.pid) as pids,
        string_agg(format('%s (%s, %s, for %s s)', a.pid, coalesce(a.usename, a.backend_type),
                          a.application_name,
                          extract(epoch from clock_timestamp() - a.xact_start)::int),
-                  ', ' order by a.pid) as told
+                  ', ' order by a.pid) as sessions
   from pg_stat_activity s
   join pg_stat_activity a
     on a.pid <> pg_backend_pid()
@@ -92,7 +92,10 @@ class ReplayBlockers:
         if not persistent:
             return
         runs.add_sql(
-            attempt.name, "list sessions blocking replay", blockers.look, str(blockers.row["told"])
+            attempt.name,
+            "list sessions blocking replay",
+            blockers.look,
+            str(blockers.row["sessions"]),
         )
         ended = await session.row(TERMINATE, sorted(persistent), timeout_s=context.poll_timeout_s)
         runs.add_sql(attempt.name, f"terminate {sorted(persistent)}", ended.look, "terminated")

@@ -75,7 +75,7 @@ def commits_resumed(probed: TimedEntry) -> TimedEntry:
     return TimedEntry(probed.at, replace(marker, answer=COMMITS_RESUMED))
 
 
-Told = Sequence[tuple[WallTime, JournalEntry]]
+TimedEntries = Sequence[tuple[WallTime, JournalEntry]]
 """The entries of one incident, oldest first."""
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from failoverd.core.readiness.end_to_end import ANSWERS, HANDOVER_ANSWERS, Duty, Reach
 from failoverd.core.reporting.journal_entry import JournalEntry
-from failoverd.journal.records import Told
+from failoverd.journal.records import TimedEntries
 from failoverd.text import listed
 
 _REACH = {answer: reach for reach, answer in ANSWERS.items()}
@@ -16,7 +16,7 @@ def is_result(entry: JournalEntry) -> bool:
     return entry.answer in _REACH or entry.answer in _HANDOVER
 
 
-def _latest(records: Told) -> dict[str, JournalEntry]:
+def _latest(records: TimedEntries) -> dict[str, JournalEntry]:
     """Return the journal entry with the latest connection test through each redirect target.
 
     The test of the application's own login is included under an empty name.
@@ -25,17 +25,17 @@ def _latest(records: Told) -> dict[str, JournalEntry]:
     return dict(sorted(latest.items()))
 
 
-def verdicts(records: Told) -> dict[str, Reach]:
+def verdicts(records: TimedEntries) -> dict[str, Reach]:
     """Return the outcome of the latest connection test through each redirect target, by name."""
     return {name: _REACH[entry.answer] for name, entry in _latest(records).items()}
 
 
-def sentences(records: Told) -> list[str]:
+def sentences(records: TimedEntries) -> list[str]:
     """Return one sentence on the latest connection test of each target and of the application."""
     return [entry.sentence for entry in _latest(records).values()]
 
 
-def next_steps(records: Told) -> list[str]:
+def next_steps(records: TimedEntries) -> list[str]:
     """Return what an operator should do about each verification that has failed."""
     steps = [
         f"{entry.sentence} {_ADVICE[Duty(entry.target)]}"
@@ -56,13 +56,13 @@ _ADVICE = {
 }
 
 
-def _duties(records: Told) -> list[JournalEntry]:
+def _duties(records: TimedEntries) -> list[JournalEntry]:
     """Return the latest result for each duty that the new primary has taken over."""
     latest = {entry.target: entry for _, entry in records if entry.answer in _HANDOVER}
     return [latest[duty] for duty in Duty if duty in latest]
 
 
-def handover(records: Told) -> list[dict[str, str]]:
+def handover(records: TimedEntries) -> list[dict[str, str]]:
     """Return as JSON whether the new primary has the old one's data and slots, and archives."""
     return [
         {"duty": entry.target, "result": _HANDOVER[entry.answer], "sentence": entry.sentence}
@@ -70,16 +70,16 @@ def handover(records: Told) -> list[dict[str, str]]:
     ]
 
 
-def missing_data(records: Told) -> str:
+def missing_data(records: TimedEntries) -> str:
     return listed(filter(None, (entry.target_result for entry in _duties(records))), "")
 
 
-def with_missing_data(exceptions: str, records: Told) -> str:
+def with_missing_data(exceptions: str, records: TimedEntries) -> str:
     """Add the data that the new primary was found to lack to a list of what was not replicated."""
     return listed(filter(None, [missing_data(records), exceptions]), "")
 
 
-def document(records: Told) -> list[dict[str, str | None]]:
+def document(records: TimedEntries) -> list[dict[str, str | None]]:
     """Return an incident's latest connection test results as JSON, one for each redirect target.
 
     The test of the application's own login has None as its `target`.

@@ -15,7 +15,7 @@ from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Settling, Suspect
 from failoverd.journal.reader import JournalReader
-from failoverd.journal.records import Replayed, Told, replay
+from failoverd.journal.records import Replayed, TimedEntries, replay
 from failoverd.journal.schema import JournalError
 from failoverd.journal.store import Journal
 from failoverd.observability import explanation, log
@@ -35,7 +35,7 @@ class IncidentReader:
     def __init__(self, journal: JournalReader) -> None:
         self._reader = journal
 
-    def records_of(self, cluster: str, number: Number) -> Told:
+    def records_of(self, cluster: str, number: Number) -> TimedEntries:
         """Return the records of one incident, or nothing if it does not exist."""
         if isinstance(number, int):
             return self._reader.entries(cluster, number)

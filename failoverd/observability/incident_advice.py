@@ -8,7 +8,7 @@ from failoverd.core.reporting.journal_entry import IncidentOutcome
 from failoverd.core.reporting.recovery import hold_text
 from failoverd.core.state import results
 from failoverd.core.state.states import StateName
-from failoverd.journal.records import COMMITS_RESUMED, Told
+from failoverd.journal.records import COMMITS_RESUMED, TimedEntries
 from failoverd.observability import end_to_end_report as end_to_end
 from failoverd.observability.documents import (
     IncidentSummary,
@@ -45,7 +45,7 @@ ACKNOWLEDGE = (
 )
 
 
-def next_steps(head: IncidentSummary, records: Told) -> list[str]:
+def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
     """Return what the operator should do next about an incident.
 
     `head` is the incident's summary. The report may be read much later, so the steps refer to
@@ -98,7 +98,7 @@ def next_steps(head: IncidentSummary, records: Told) -> list[str]:
             return ["The incident is in progress. Run `failoverd status` for its current state."]
 
 
-def _split_brain_steps(records: Told) -> Iterator[str]:
+def _split_brain_steps(records: TimedEntries) -> Iterator[str]:
     if is_still_split(records):
         yield "Only one node may accept writes. Run `failoverd status` for the command to use."
     else:
@@ -121,13 +121,13 @@ def _split_brain_steps(records: Told) -> Iterator[str]:
             )
 
 
-def _commits_still_hang(records: Told) -> bool:
+def _commits_still_hang(records: TimedEntries) -> bool:
     """Return whether commits hung after the promotion, and were not seen to resume."""
     hung = any(entry.commits_hang for entry in entries_with_result(records, results.Confirmed))
     return hung and all(entry.answer != COMMITS_RESUMED for _, entry in records)
 
 
-def _manual_step(step: StepDone, old: str, new: str, records: Told) -> str:
+def _manual_step(step: StepDone, old: str, new: str, records: TimedEntries) -> str:
     """Return advice to the operator for a failover checklist item that was not done, or ""."""
     match step.step:
         case ProcedureStep.REDIRECT:
@@ -160,7 +160,7 @@ def _manual_step(step: StepDone, old: str, new: str, records: Told) -> str:
             return ""
 
 
-def _boot_warning(records: Told, old: str) -> str:
+def _boot_warning(records: TimedEntries, old: str) -> str:
     """Return a warning about what happens when the old primary's host boots again.
 
     The journal normally records whether the old primary can still start as a primary. Journals from
@@ -177,7 +177,7 @@ def _boot_warning(records: Told, old: str) -> str:
     return f"If failoverd could not reach the host, {risk}: in that case, {remedy}."
 
 
-def _loss_steps(records: Told, old: str) -> list[str]:
+def _loss_steps(records: TimedEntries, old: str) -> list[str]:
     loss = last_loss(records)
     if loss is None or loss.nothing:
         return []

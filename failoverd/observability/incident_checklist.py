@@ -10,7 +10,7 @@ from failoverd.core.readiness.end_to_end import LABELS, Reach
 from failoverd.core.state import results
 from failoverd.core.state.results import ANSWERS, Result
 from failoverd.core.state.states import StateName
-from failoverd.journal.records import Told
+from failoverd.journal.records import TimedEntries
 from failoverd.observability import end_to_end_report as end_to_end
 from failoverd.observability.incident_records import (
     confirmations_of,
@@ -45,7 +45,7 @@ class StepDone(NamedTuple):
     evidence: str
 
 
-def procedure(records: Told) -> Iterator[StepDone]:
+def procedure(records: TimedEntries) -> Iterator[StepDone]:
     """Yield the result of each step of the failover checklist, including steps not done."""
     yield _fenced(records)
     yield _checklist_item(records, ProcedureStep.FREEZE, results.FrozenAt)
@@ -60,7 +60,7 @@ def procedure(records: Told) -> Iterator[StepDone]:
     yield _rejoined(records)
 
 
-def _checklist_item(records: Told, step: ProcedureStep, result: type[Result]) -> StepDone:
+def _checklist_item(records: TimedEntries, step: ProcedureStep, result: type[Result]) -> StepDone:
     """Return one item of the report's failover checklist.
 
     The item is marked as done if the journal has a result of the given type. Its evidence is the
@@ -72,14 +72,14 @@ def _checklist_item(records: Told, step: ProcedureStep, result: type[Result]) ->
     return StepDone(step, bool(evidence), " / ".join(evidence) or "not done")
 
 
-def _fenced(records: Told) -> StepDone:
+def _fenced(records: TimedEntries) -> StepDone:
     confirmations = confirmations_of(records)
     if confirmations:
         return StepDone(ProcedureStep.FENCE, True, on_one_line(confirmations[-1].sentence))
     return _checklist_item(records, ProcedureStep.FENCE, results.Fenced)
 
 
-def _salvaged(records: Told) -> StepDone:
+def _salvaged(records: TimedEntries) -> StepDone:
     """Return the checklist step for copying missing WAL from the old primary.
 
     It says what was copied, or why each attempt failed.
@@ -93,7 +93,9 @@ def _salvaged(records: Told) -> StepDone:
     return _not_configured(records, StateName.SALVAGING, "salvage", done)
 
 
-def _not_configured(records: Told, state: StateName, section: str, otherwise: StepDone) -> StepDone:
+def _not_configured(
+    records: TimedEntries, state: StateName, section: str, otherwise: StepDone
+) -> StepDone:
     """Mark an item of the report's failover checklist as "not configured", if that applies.
 
     `otherwise` is the item, which is returned unchanged unless failoverd skipped the stage `state`
@@ -107,7 +109,7 @@ def _not_configured(records: Told, state: StateName, section: str, otherwise: St
 NOT_CONFIGURED = "{}: not configured"
 
 
-def _redirected(records: Told) -> StepDone:
+def _redirected(records: TimedEntries) -> StepDone:
     """Return the report's checklist item that says whether applications were redirected.
 
     It is based on the latest result for each proxy, virtual IP or DNS name.
@@ -132,7 +134,7 @@ def _redirected(records: Told) -> StepDone:
     return StepDone(step, all(redirected.values()) and not has_failed, " / ".join(outcomes))
 
 
-def _repointed(records: Told) -> StepDone:
+def _repointed(records: TimedEntries) -> StepDone:
     """Return the checklist step for pointing the other standbys at the new primary.
 
     It shows that they were reconfigured, not that they are streaming.
@@ -153,12 +155,12 @@ def _repointed(records: Told) -> StepDone:
     return done
 
 
-def _rejoined(records: Told) -> StepDone:
+def _rejoined(records: TimedEntries) -> StepDone:
     done = _checklist_item(records, ProcedureStep.REJOIN, results.Rejoined)
     return done if done.done else done._replace(evidence="not yet")
 
 
-def server_log(records: Told) -> tuple[list[str], str]:
+def server_log(records: TimedEntries) -> tuple[list[str], str]:
     """Return the new primary's log lines, or the reason why they could not be read."""
     confirmed = entries_with_result(records, results.Confirmed)
     if not confirmed:

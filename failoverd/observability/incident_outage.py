@@ -11,7 +11,7 @@ from failoverd.core.state import results
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.results import ANSWERS
 from failoverd.core.state.states import StateName
-from failoverd.journal.records import COMMITS_RESUMED, Told
+from failoverd.journal.records import COMMITS_RESUMED, TimedEntries
 from failoverd.observability.incident_records import decision_record
 
 
@@ -34,7 +34,7 @@ class _Moment(NamedTuple):
     is_observed: bool
 
 
-def outage(records: Told) -> OutageLength:
+def outage(records: TimedEntries) -> OutageLength:
     """Return the time from the last commit before an incident to the first one after it.
 
     It includes any time in which the failover was blocked, and any time in which commits hung after
@@ -74,7 +74,9 @@ _SILENT = frozenset({Diagnosis.HUNG, Diagnosis.UNREACHABLE, Diagnosis.UNWRITABLE
 _UNSEEN = frozenset({Diagnosis.BLIND, Diagnosis.PARTITIONED})
 
 
-def _start(records: Told, at: float, worked_s_ago: float | None, failed_s_ago: float) -> _Moment:
+def _start(
+    records: TimedEntries, at: float, worked_s_ago: float | None, failed_s_ago: float
+) -> _Moment:
     """Return the start of an outage from the ages that were journaled at the time `at`."""
     failed_at = at - failed_s_ago
     if worked_s_ago is None:
@@ -84,7 +86,7 @@ def _start(records: Told, at: float, worked_s_ago: float | None, failed_s_ago: f
     return _Moment(worked_at if was_silent else failed_at, worked_at, failed_at, is_observed=True)
 
 
-def _start_of_failover(records: Told) -> _Moment:
+def _start_of_failover(records: TimedEntries) -> _Moment:
     decided_at, decided = decision_record(records)
     began, fences = _outage_began(records), _fence_times(records)
     fenced_at = fences[-1] if fences else began
@@ -113,7 +115,7 @@ def _start_of_failover(records: Told) -> _Moment:
     )
 
 
-def _end_of_failover(records: Told) -> _Moment:
+def _end_of_failover(records: TimedEntries) -> _Moment:
     confirmed_at, confirmed = next(r for r in records if r[1].to_state is StateName.SETTLING)
     promotions = [at for at, entry in records if entry.to_state is StateName.PROMOTING]
     # The server may accept writes long before failoverd reads the result of the promotion.
@@ -136,7 +138,7 @@ def _end_of_failover(records: Told) -> _Moment:
     return _Moment(ended, earliest, ended, is_observed)
 
 
-def _outage_began(records: Told) -> WallTime:
+def _outage_began(records: TimedEntries) -> WallTime:
     """Return when the primary was first suspected or, in a switchover, was told to stop."""
     prepared = [
         at
@@ -148,7 +150,7 @@ def _outage_began(records: Told) -> WallTime:
     return prepared[-1] if prepared else records[0][0]
 
 
-def _fence_times(records: Told) -> list[WallTime]:
+def _fence_times(records: TimedEntries) -> list[WallTime]:
     """Return each time at which a fence was proved before a promotion succeeded.
 
     The last check before a promotion may find the old primary running, which is then fenced again.

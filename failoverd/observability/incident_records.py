@@ -12,7 +12,7 @@ from failoverd.core.reporting.journal_entry import JournalEntry
 from failoverd.core.state import results
 from failoverd.core.state.results import ANSWERS, Result
 from failoverd.core.state.states import StateName
-from failoverd.journal.records import Told
+from failoverd.journal.records import TimedEntries
 from failoverd.text import on_one_line
 
 Number = int | str
@@ -22,47 +22,47 @@ An event's ID is `s` followed by the number of its first journal record.
 """
 
 
-def entries_with_result(records: Told, result: type[Result]) -> list[JournalEntry]:
+def entries_with_result(records: TimedEntries, result: type[Result]) -> list[JournalEntry]:
     return [entry for _, entry in records if entry.answer == ANSWERS[result]]
 
 
-def last_election(records: Told) -> Election | None:
+def last_election(records: TimedEntries) -> Election | None:
     return next((entry.election for _, entry in reversed(records) if entry.election), None)
 
 
-def last_loss(records: Told) -> WalLoss | None:
+def last_loss(records: TimedEntries) -> WalLoss | None:
     loss = next((entry.loss for _, entry in reversed(records) if entry.loss), None)
     return loss and with_unflushed(loss, bypasses_of(records))
 
 
-def bypasses_of(records: Told) -> list[SyncBypass]:
+def bypasses_of(records: TimedEntries) -> list[SyncBypass]:
     """Return the roles and databases that may have lost commits, even by a later measurement."""
     is_measured = any(entry.answer == ANSWERS[results.LossMeasured] for _, entry in records)
     bypasses = (bypass for _, entry in records for bypass in entry.bypasses)
     return [bypass for bypass in bypasses if bypass.skips_flush or not is_measured]
 
 
-def left_behind(records: Told) -> Inventory:
+def left_behind(records: TimedEntries) -> Inventory:
     """Return the objects, such as unlogged tables, that were not replicated to the new primary."""
     inventories = (entry.left_behind for _, entry in records if entry.left_behind.objects)
     return next(inventories, Inventory())
 
 
-def slot_fates(records: Told) -> tuple[SlotFate, ...]:
+def slot_fates(records: TimedEntries) -> tuple[SlotFate, ...]:
     return next((entry.slot_fates for _, entry in records if entry.slot_fates), ())
 
 
-def is_split(records: Told) -> bool:
+def is_split(records: TimedEntries) -> bool:
     """Return whether the incident is a split brain rather than a failover."""
     return any(entry.split for _, entry in records)
 
 
-def is_still_split(records: Told) -> bool:
+def is_still_split(records: TimedEntries) -> bool:
     """Return whether the incident is a split brain that has not ended."""
     return is_split(records) and records[-1][1].to_state in (StateName.BLOCKED, StateName.PAUSED)
 
 
-def latest(records: Told) -> list[Divergence]:
+def latest(records: TimedEntries) -> list[Divergence]:
     """Return, for each former primary, the latest measurement of the WAL that only it has."""
     by_node: dict[NodeName, Divergence] = {}
     for _, entry in records:
@@ -72,7 +72,7 @@ def latest(records: Told) -> list[Divergence]:
     return [by_node[name] for name in sorted(by_node)]
 
 
-def rejoin_of(node: NodeName, records: Told) -> str:
+def rejoin_of(node: NodeName, records: TimedEntries) -> str:
     """Return the message about a node's rejoin as a standby, or "" if it has not rejoined.
 
     The message says where the node's old WAL was saved.
@@ -82,7 +82,7 @@ def rejoin_of(node: NodeName, records: Told) -> str:
     return next((on_one_line(entry.statement) for entry in of_node), "")
 
 
-def confirmations_of(records: Told) -> list[JournalEntry]:
+def confirmations_of(records: TimedEntries) -> list[JournalEntry]:
     """Return the journal entries in which an operator confirmed that the old primary is down.
 
     An operator does that when failoverd cannot verify it.
@@ -94,19 +94,19 @@ def confirmations_of(records: Told) -> list[JournalEntry]:
     ]
 
 
-def is_unconfigured(records: Told, state: StateName) -> bool:
+def is_unconfigured(records: TimedEntries, state: StateName) -> bool:
     """Return whether failoverd skipped a failover stage because it was not configured."""
     return any(
         entry.from_state is state for entry in entries_with_result(records, results.NotConfigured)
     )
 
 
-def other_standbys(records: Told, old: str) -> list[str]:
+def other_standbys(records: TimedEntries, old: str) -> list[str]:
     election = last_election(records)
     return sorted(node for node in election.refused if node != old) if election else []
 
 
-def old_primary_of(records: Told) -> str | None:
+def old_primary_of(records: TimedEntries) -> str | None:
     """Return the name of the incident's old primary, or None if the journal does not name it.
 
     Entries that only record a suspected failure are consulted last. In a split brain, the suspected
@@ -119,7 +119,7 @@ def old_primary_of(records: Told) -> str | None:
     return named[0].old_primary if named else None
 
 
-def decision_record(records: Told) -> tuple[WallTime, JournalEntry]:
+def decision_record(records: TimedEntries) -> tuple[WallTime, JournalEntry]:
     """Return the journal record of the incident's main decision.
 
     This is the first record that starts fencing or reports a split brain. If there is none, it is
@@ -132,10 +132,10 @@ def decision_record(records: Told) -> tuple[WallTime, JournalEntry]:
     return next(decided, next(refused, records[0]))
 
 
-def salvaged_bytes(records: Told) -> int:
+def salvaged_bytes(records: TimedEntries) -> int:
     """Return how many bytes of WAL were copied from the old primary before the promotion."""
     return sum(entry.salvaged_bytes for _, entry in records)
 
 
-def keeper_bytes_of(records: Told) -> int:
+def keeper_bytes_of(records: TimedEntries) -> int:
     return sum(entry.keeper_bytes for _, entry in records)

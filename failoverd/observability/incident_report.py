@@ -18,7 +18,7 @@ from failoverd.core.reporting.journal_entry import JournalEntry
 from failoverd.core.state import results
 from failoverd.durable_file import write_file
 from failoverd.journal.codec import encode
-from failoverd.journal.records import Told
+from failoverd.journal.records import TimedEntries
 from failoverd.observability import end_to_end_report as end_to_end
 from failoverd.observability.documents import (
     IncidentSummary,
@@ -79,7 +79,7 @@ def _repairs(inventory: Inventory, primary: str) -> Iterator[str]:
         )
 
 
-def _stale_nodes(records: Told) -> list[str]:
+def _stale_nodes(records: TimedEntries) -> list[str]:
     """Describe the WAL that exists only on a former primary, with commands to inspect it."""
     text: list[str] = []
     for divergence in latest(records):
@@ -117,13 +117,13 @@ _TITLES = {
 }
 
 
-def line(cluster: str, number: Number, records: Told) -> IncidentWithTimeline:
+def line(cluster: str, number: Number, records: TimedEntries) -> IncidentWithTimeline:
     """Return an incident's summary together with its timeline."""
     head = summary(cluster, number, records)
     return {**head, "course": course(records, head["old_primary"], head["new_primary"])}
 
 
-def document(cluster: str, number: Number, records: Told) -> dict[str, Any]:
+def document(cluster: str, number: Number, records: TimedEntries) -> dict[str, Any]:
     """Return the full incident report as a JSON document.
 
     Saved PostgreSQL settings are left out, because they may contain passwords.
@@ -169,7 +169,7 @@ def document(cluster: str, number: Number, records: Told) -> dict[str, Any]:
     }
 
 
-def title(cluster: str, number: Number, records: Told) -> str:
+def title(cluster: str, number: Number, records: TimedEntries) -> str:
     """Return the title of the report."""
     head = summary(cluster, number, records)
     if head["outcome"] in _TITLES:
@@ -179,7 +179,7 @@ def title(cluster: str, number: Number, records: Told) -> str:
     return f"{called} {number} of cluster {cluster}: {result}"
 
 
-def markdown(cluster: str, number: Number, records: Told, *, full: bool = True) -> str:
+def markdown(cluster: str, number: Number, records: TimedEntries, *, full: bool = True) -> str:
     """Return the report in Markdown: what happened, what it cost and what to do next.
 
     `full` adds the probe results, the reasons for each decision, and every command.
@@ -204,7 +204,7 @@ def markdown(cluster: str, number: Number, records: Told, *, full: bool = True) 
     return "\n".join(lines) + "\n"
 
 
-def _figures(head: IncidentSummary, records: Told) -> Iterator[str]:
+def _figures(head: IncidentSummary, records: TimedEntries) -> Iterator[str]:
     began = head["suspected"][:19].replace("T", " ")
     is_over = head["outcome"] != UNDER_WAY and not is_still_split(records)
     took = f"took {head['duration_s']:.1f} s" if is_over else "has not ended"
@@ -216,7 +216,7 @@ def _figures(head: IncidentSummary, records: Told) -> Iterator[str]:
         yield f"- Lost: {lost_text(head)}"
 
 
-def _first_page(head: IncidentSummary, records: Told) -> Iterator[tuple[str, list[str]]]:
+def _first_page(head: IncidentSummary, records: TimedEntries) -> Iterator[tuple[str, list[str]]]:
     yield "What to do next", [f"- {step}" for step in next_steps(head, records)]
     if duties := end_to_end.handover(records):
         yield "The new primary", [f"- {_text(duty['sentence'])}" for duty in duties]
@@ -234,7 +234,7 @@ def _first_page(head: IncidentSummary, records: Told) -> Iterator[tuple[str, lis
     yield "What happened", [f"- +{step['after_s']:.2f} s {_text(step['what'])}" for step in steps]
 
 
-def _evidence(ended: str, records: Told) -> Iterator[tuple[str, list[str]]]:
+def _evidence(ended: str, records: TimedEntries) -> Iterator[tuple[str, list[str]]]:
     if records[0][1].observations != decision_record(records)[1].observations:
         yield "Probe results at the first suspicion", _probe_lines(records[0][1])
     yield "Probe results at the decision", _probe_lines(decision_record(records)[1])
@@ -258,7 +258,7 @@ def _probe_lines(entry: JournalEntry) -> list[str]:
     return lines or ["No probe results were recorded for this step."]
 
 
-def _election(records: Told) -> list[str]:
+def _election(records: TimedEntries) -> list[str]:
     election = last_election(records)
     if election is None:
         return ["No election was held."]
@@ -268,7 +268,7 @@ def _election(records: Told) -> list[str]:
     return [f"- {election.candidate} had the most WAL, up to {election.position}.", *refused]
 
 
-def _loss(records: Told) -> list[str]:
+def _loss(records: TimedEntries) -> list[str]:
     loss = last_loss(records)
     if loss is None:
         return ["No promotion was confirmed, so no loss was recorded."]
@@ -288,7 +288,7 @@ def _loss(records: Told) -> list[str]:
     ]
 
 
-def _log_lines(records: Told) -> list[str]:
+def _log_lines(records: TimedEntries) -> list[str]:
     lines, unreadable = server_log(records)
     return _code_block("\n".join(lines)) if lines else [unreadable or "There is no new primary."]
 
@@ -308,7 +308,7 @@ def _text(text: str) -> str:
     return markdown_text(on_one_line(text))
 
 
-def _commands(records: Told) -> Iterator[str]:
+def _commands(records: TimedEntries) -> Iterator[str]:
     runs: list[CommandRun] = [run for _, entry in records for run in entry.runs]
     if not runs:
         yield "No commands were run."
@@ -332,14 +332,14 @@ def _code_block(text: str) -> list[str]:
     return [fence, *visible(text).splitlines(), fence]
 
 
-def svg(cluster: str, number: Number, records: Told) -> str:
+def svg(cluster: str, number: Number, records: TimedEntries) -> str:
     """Return the timeline as an SVG image."""
     return timeline_svg(
         title(cluster, number, records), records, line(cluster, number, records)["course"]
     )
 
 
-def write(directory: Path, cluster: str, number: Number, records: Told) -> Path:
+def write(directory: Path, cluster: str, number: Number, records: TimedEntries) -> Path:
     """Write the JSON, SVG and Markdown reports, each atomically, and return the Markdown path."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     base = directory / f"{cluster}-{number}"

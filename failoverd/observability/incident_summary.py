@@ -9,7 +9,7 @@ from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.reporting.recovery import RestartResult
 from failoverd.core.state.results import ANSWERS, Fenced
 from failoverd.core.state.states import StateName
-from failoverd.journal.records import Told
+from failoverd.journal.records import TimedEntries
 from failoverd.observability.documents import (
     IncidentSummary,
     Takeover,
@@ -47,7 +47,7 @@ RESTARTED, STANDBY_RESTARTED, RESTART_FAILED = "restarted", "standby_restarted",
 RESTARTS = frozenset({RESTARTED, STANDBY_RESTARTED, RESTART_FAILED})
 
 
-def outcome(records: Told) -> str:
+def outcome(records: TimedEntries) -> str:
     """Return how the incident ended, or `under_way` if it has not.
 
     The result is a value of `IncidentOutcome`, or one of these:
@@ -72,7 +72,7 @@ def outcome(records: Told) -> str:
     return FALSE_ALARM
 
 
-def _restarts(records: Told) -> list[RestartResult]:
+def _restarts(records: TimedEntries) -> list[RestartResult]:
     """Return the result of the primary's last restart in this incident.
 
     If the primary was not restarted, return the results of the last standby restarts.
@@ -82,7 +82,7 @@ def _restarts(records: Told) -> list[RestartResult]:
     return of_primary[-1:] or list(steps[-1] if steps else ())
 
 
-def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
+def summary(cluster: str, number: Number, records: TimedEntries) -> IncidentSummary:
     """Return the incident's row in `failoverd history`. Times are UTC, durations are seconds."""
     decided_at, decided = decision_record(records)
     ended_at, ended = _final_record(records)
@@ -117,7 +117,7 @@ def summary(cluster: str, number: Number, records: Told) -> IncidentSummary:
     }
 
 
-def _split_brain_text(records: Told) -> str:
+def _split_brain_text(records: TimedEntries) -> str:
     """Summarize a split brain, or return "" for any other incident."""
     if not is_split(records):
         return ""
@@ -129,7 +129,7 @@ def _split_brain_text(records: Told) -> str:
     return " ".join(sentences) or decision_record(records)[1].statement
 
 
-def _lasting_block(records: Told) -> JournalEntry | None:
+def _lasting_block(records: TimedEntries) -> JournalEntry | None:
     """Return the journal entry that says why an unfinished failover is blocked, or None.
 
     The result is None if the failover has advanced since. Retrying the blocked step does not count
@@ -146,7 +146,7 @@ def _lasting_block(records: Told) -> JournalEntry | None:
     return block
 
 
-def _takeover(records: Told) -> Takeover:
+def _takeover(records: TimedEntries) -> Takeover:
     """Return the names of the old and new primary, the length of the outage, and the data loss."""
     confirmed = next(((a, e) for a, e in records if e.to_state is StateName.SETTLING), None)
     election, loss, length = last_election(records), last_loss(records), outage(records)
@@ -171,7 +171,7 @@ def _takeover(records: Told) -> Takeover:
     }
 
 
-def _final_record(records: Told) -> tuple[WallTime, JournalEntry]:
+def _final_record(records: TimedEntries) -> tuple[WallTime, JournalEntry]:
     # A split brain ends with the last entry that belongs to it. A rejoin may follow much later.
     ends = (record for record in reversed(records) if record[1].outcome or record[1].split)
     at, entry = next(ends, records[-1])

@@ -10,7 +10,7 @@ from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.state import results
 from failoverd.core.state.results import ANSWERS
 from failoverd.core.state.states import StateName
-from failoverd.journal.records import COMMITS_RESUMED, Told
+from failoverd.journal.records import COMMITS_RESUMED, TimedEntries
 from failoverd.observability.documents import (
     Milestone,
 )
@@ -41,7 +41,7 @@ MOST_STEPS = 24
 """Maximum milestones in a timeline. A longer one keeps its beginning and its end."""
 
 
-def course(records: Told, old: str | None, new: str | None) -> list[Milestone]:
+def course(records: TimedEntries, old: str | None, new: str | None) -> list[Milestone]:
     """Return the timeline: each milestone with its time and its offset from the first entry."""
     steps: dict[str, Milestone] = {}
     for at, entry in records:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from html import escape
 
 from failoverd.core.state.states import StateName
-from failoverd.journal.records import Told
+from failoverd.journal.records import TimedEntries
 from failoverd.observability.documents import Milestone
 from failoverd.text import on_one_line
 
@@ -49,7 +49,7 @@ class _Band:
     width: float
 
 
-def timeline_svg(title: str, records: Told, steps: Sequence[Milestone]) -> str:
+def timeline_svg(title: str, records: TimedEntries, steps: Sequence[Milestone]) -> str:
     """Return the SVG document, from the first suspicion to the end of the failover.
 
     `steps` are the milestones of the incident's timeline.
@@ -81,7 +81,7 @@ def timeline_svg(title: str, records: Told, steps: Sequence[Milestone]) -> str:
     return "\n".join(parts) + "\n"
 
 
-def _until_end_of_failover(records: Told) -> Told:
+def _until_end_of_failover(records: TimedEntries) -> TimedEntries:
     """Return the journal records up to the end of the failover itself.
 
     Later work is left out, because a rejoin that takes hours would dwarf the rest of the picture.
@@ -95,7 +95,7 @@ def _until_end_of_failover(records: Told) -> Told:
     return records[: last + 1]
 
 
-def _bands(records: Told) -> list[_Band]:
+def _bands(records: TimedEntries) -> list[_Band]:
     """Lay out the timeline as bands, one for each period that the cluster spent in one state."""
     spans: list[tuple[StateName, float, float]] = []
     for n, (at, entry) in enumerate(records):
@@ -144,7 +144,7 @@ def _drawn_bands(bands: Sequence[_Band]) -> Iterator[str]:
 
 
 def _drawn_lanes(
-    records: Told, bands: Sequence[_Band], nodes: Sequence[str], top: int
+    records: TimedEntries, bands: Sequence[_Band], nodes: Sequence[str], top: int
 ) -> Iterator[str]:
     """Draw one row per node, with a bar for each command that ran on that node.
 

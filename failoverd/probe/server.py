@@ -42,7 +42,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        floor(extract(epoch from pg_postmaster_start_time()))::bigint::text as started,
        pg_backend_pid() as backend_pid,
        pg_conf_load_time()::text as settings_loaded,
-       case when r.told then current_setting('data_directory') end as data_directory,
+       case when r.reads_settings then current_setting('data_directory') end as data_directory,
        case when r.in_recovery then null else pg_current_wal_lsn() end::text as written_lsn,
        case when r.in_recovery
             then (select received_tli from pg_stat_wal_receiver)
@@ -120,13 +120,13 @@ select (select system_identifier::text from pg_control_system()) as system_ident
                                   substring(c from '(?:^|\s)hostaddr\s*=\s*''?([^''\s]+)')),
                  'port', coalesce(substring(c from '(?:^|.*[\s?&])port\s*=\s*''?(\d+)(?![,\d])'),
                                   substring(c from '^postgres(?:ql)?://[^/?]*:(\d+)(?:[/?]|$)')))::text
-          from (select current_setting('primary_conninfo') as c where r.told) s
+          from (select current_setting('primary_conninfo') as c where r.reads_settings) s
        ) as upstream,
        case when r.in_recovery
             then extract(epoch from clock_timestamp() - pg_last_xact_replay_timestamp())::float8
        end as replay_lag
   from (select pg_is_in_recovery() as in_recovery,
-               pg_has_role('pg_read_all_settings', 'usage') as told) r,
+               pg_has_role('pg_read_all_settings', 'usage') as reads_settings) r,
        (select count(*)::int as sessions, min(backend_xid::text::int8) as xid
           from pg_stat_get_activity(null)
          where wait_event = 'SyncRep' and not pg_is_in_recovery()

@@ -41,7 +41,7 @@ from failoverd.setup.findings import (
 )
 from failoverd.setup.hosts import Logins, SetupError, Shell, in_parallel, logged_in, this_machine
 from failoverd.setup.installed import installed_on, live_daemons
-from failoverd.setup.other_tools import TOOLS, Told, hand_over, host_at, read_other
+from failoverd.setup.other_tools import TOOLS, ImportedNode, hand_over, host_at, read_other
 from failoverd.setup.plan import (
     MONITORING,
     REPLICATION,
@@ -143,7 +143,7 @@ class Draft:
     """The settings that `text` has gained for the keeper."""
     stored: str = ""
     """The text before it gained `keeper_settings` or `keeps_slots`, or "" if it has not."""
-    imported: Sequence[Told] = ()
+    imported: Sequence[ImportedNode] = ()
     """The nodes that the previous failover manager's files describe."""
     drops_mode: bool = False
     """Whether to remove `failover.mode` from an existing file, which makes failovers automatic."""
@@ -395,10 +395,10 @@ class _Inspection:
 def _discover_members(
     wanted: Wanted,
     existing: Existing | None,
-    imported: Sequence[Told],
+    imported: Sequence[ImportedNode],
     logins: Logins,
     record: Record,
-) -> tuple[tuple[Member, ...], list[str], list[Told]]:
+) -> tuple[tuple[Member, ...], list[str], list[ImportedNode]]:
     """Inspect the listed hosts, and offer to add cluster members that were not listed.
 
     Return the servers to set up, and the hosts that `failoverd add` must handle: those without a
@@ -477,7 +477,7 @@ def _ask_for_unlisted_hosts(
 
 
 def _without_witnesses(
-    wanted: Wanted, imported: Sequence[Told], chosen: Sequence[tuple[Found, Server]]
+    wanted: Wanted, imported: Sequence[ImportedNode], chosen: Sequence[tuple[Found, Server]]
 ) -> list[tuple[Found, Server]]:
     """Omit the witnesses among the nodes that were imported from repmgr, and report them."""
     from_repmgr = {node.host for node in imported if node.tool == "repmgr"}
@@ -511,7 +511,9 @@ def _with_configured_names(servers: Sequence[Member], existing: Existing) -> tup
     return tuple(renamed)
 
 
-def _with_imported_names(servers: Sequence[Member], imported: Sequence[Told]) -> tuple[Member, ...]:
+def _with_imported_names(
+    servers: Sequence[Member], imported: Sequence[ImportedNode]
+) -> tuple[Member, ...]:
     """Apply the priorities and the primary's name from a repmgr or Patroni configuration.
 
     Standbys keep the names that were detected.
@@ -531,7 +533,7 @@ def _with_imported_names(servers: Sequence[Member], imported: Sequence[Told]) ->
 def _draft(
     wanted: Wanted,
     existing: Existing | None,
-    imported: Sequence[Told],
+    imported: Sequence[ImportedNode],
     servers: Sequence[Member],
     *,
     grows: bool,

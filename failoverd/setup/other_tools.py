@@ -45,7 +45,7 @@ _SETTING = re.compile(r"^\s*(\w+)\s*=\s*'?((?:[^'#\n]|'')*?)'?\s*(?:#.*)?$", re.
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class ImportedNode:
     """One node, as described by another failover manager's configuration."""
 
     tool: str
@@ -80,7 +80,7 @@ def _is_loopback(address: str) -> bool:
         return False
 
 
-def read_other(text: str, file: str) -> Told:
+def read_other(text: str, file: str) -> ImportedNode:
     """Parse a repmgr.conf or a Patroni YAML file. Raises SetupError for anything else."""
     try:
         document = yaml.safe_load(text)
@@ -94,12 +94,12 @@ def read_other(text: str, file: str) -> Told:
     raise SetupError(f"{file} is neither a repmgr.conf nor a Patroni configuration")
 
 
-def _repmgr(settings: Mapping[str, str], file: str) -> Told:
+def _repmgr(settings: Mapping[str, str], file: str) -> ImportedNode:
     host = re.search(r"(?:^|\s)host(?:addr)?\s*=\s*(\S+)", settings["conninfo"])
     if host is None:
         raise SetupError(f"{file}: conninfo has no host")
     priority = settings.get("priority", "")
-    return Told(
+    return ImportedNode(
         "repmgr",
         settings.get("node_name", ""),
         host[1].strip("'"),
@@ -107,7 +107,7 @@ def _repmgr(settings: Mapping[str, str], file: str) -> Told:
     )
 
 
-def _patroni(document: Mapping[str, Any], file: str) -> Told:
+def _patroni(document: Mapping[str, Any], file: str) -> ImportedNode:
     address = str(document["postgresql"].get("connect_address", ""))
     host = address.rpartition(":")[0].strip("[]")
     if not host:
@@ -124,7 +124,7 @@ def _patroni(document: Mapping[str, Any], file: str) -> Told:
     match = re.fullmatch(r"[\w.:*\[\]-]*:([0-9]{1,5})", listen)
     if listen and not (match and 0 < int(match[1]) < 65536):
         raise SetupError(f"{file}: restapi.listen is not ADDRESS:PORT")
-    return Told(
+    return ImportedNode(
         "patroni", str(document.get("name", "")), host, "never" if never else priority,
         listen, has_tls=bool(api.get("certfile")),
     )  # fmt: skip

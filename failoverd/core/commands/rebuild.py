@@ -151,10 +151,10 @@ def request_rebuild(
     sentence = f"The rebuild of {node} was interrupted by another command"
     interrupted = RebuildResult(False, sentence, None if previous is None else previous.damaged)
     machine = with_result(with_epoch(machine), node, interrupted)
-    said = f"{node} is being copied: preparing"
+    detail = f"{node} is being copied: preparing"
     is_stranded = node in machine.jobs and machine.jobs[node].is_stranded
     job = NodeJob(
-        Job.REJOINING, machine.epoch, detail=said, rebuild=request, is_stranded=is_stranded
+        Job.REJOINING, machine.epoch, detail=detail, rebuild=request, is_stranded=is_stranded
     )
     return machine.with_job(node, job)
 

@@ -161,9 +161,7 @@ def test_switchover_moves_receivers_and_addresses_to_a_site_and_back(lab, monkey
     ]
     cluster.reconfigure({"redirect": targets})
     setup = cluster.monitor.failoverd("setup", "--yes", check=False, timeout_s=300)
-    lab.add_evidence(
-        lambda: f"--- the second setup\n{setup.stdout}{setup.stderr}"
-    )
+    lab.add_evidence(lambda: f"--- the second setup\n{setup.stdout}{setup.stderr}")
     cluster.wait(lambda: holders(cluster) == {EAST: ["pg1"], WEST: []}, "pg1 has its address")
 
     cluster.monitor.failoverd("switchover", "--site", WEST, "--yes", timeout_s=200)

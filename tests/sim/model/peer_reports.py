@@ -185,5 +185,5 @@ class PeerExchange:
                 lambda t=text, age=age_s, n=lease: store.told(d.name, t, n, age, d.world.now)  # type: ignore[misc]
             )
             if done:
-                saying.said(word, lease, now)
+                saying.note_published(word, lease, now)
         self._publishing = False

@@ -174,7 +174,7 @@ DAEMONS_PREFIX = "/c/daemons/"
 
 def after_report(peer_report=CALM, lease=7, at=100.0):
     schedule = ReportSchedule()
-    schedule.said(peer_report, lease, Instant(at))
+    schedule.note_published(peer_report, lease, Instant(at))
     return schedule
 
 

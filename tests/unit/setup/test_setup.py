@@ -18,7 +18,7 @@ from failoverd.daemon.connections import installed_program, nodes_of
 from failoverd.host_program.program import PINNED
 from failoverd.setup.findings import Member, choose_servers, members, not_named
 from failoverd.setup.hosts import TARGET, SetupError, Shell
-from failoverd.setup.other_tools import Told, hand_over, read_other
+from failoverd.setup.other_tools import ImportedNode, hand_over, read_other
 from failoverd.setup.plan import (
     configuration_text,
     refuse,
@@ -189,8 +189,8 @@ tags: {failover_priority: 3}
 
 
 def test_repmgr_and_patroni_nodes_are_imported():
-    assert read_other(REPMGR, "repmgr.conf") == Told("repmgr", "pg1", "192.0.2.11", "never")
-    assert read_other(PATRONI, "patroni.yml") == Told(
+    assert read_other(REPMGR, "repmgr.conf") == ImportedNode("repmgr", "pg1", "192.0.2.11", "never")
+    assert read_other(PATRONI, "patroni.yml") == ImportedNode(
         "patroni", "pg2", "192.0.2.12", 3, "0.0.0.0:8008"
     )
     with pytest.raises(SetupError, match="hosts is neither"):
