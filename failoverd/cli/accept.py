@@ -33,7 +33,7 @@ A daemon with many clusters probes each host less often.
 @yes_option
 @click.pass_obj
 def accept(obj: Context, node: str) -> None:
-    """Accept the new host key, data directory or system identifier of a rebuilt NODE."""
+    """Accept the new host key, data directory or system identifier of a reinstalled NODE."""
     nodes = obj.status()["nodes"]
     if node not in nodes:
         fail(f"refused: unknown node {node!r}; the nodes are {listed(nodes)}")

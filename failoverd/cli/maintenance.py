@@ -44,7 +44,7 @@ longer relies on it.
 def maintenance(
     obj: Context, on_or_off: str, node: str | None, *, duration: str, reason: str, switchover: bool
 ) -> None:
-    """Put NODE into maintenance before working on it: it is not promoted and raises no alerts.
+    """Put NODE into maintenance before working on it: it is not promoted or reported as down.
 
     Without NODE, failovers are suspended for the whole cluster, as with `failoverd pause`.
     """

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from failoverd.core.facts.cluster import WallTime
+from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.facts.loss_statement import unproven_loss_text
 from failoverd.observability.documents import FaultCoverage, IncidentSummary, Status
 from failoverd.observability.progress import progress_bar
@@ -71,9 +72,12 @@ def keeper_line(status: Status) -> str:
     keeper = status.get("keeper")
     if not keeper:
         return ""
+    # A keeper that has just started has not measured its room yet.
+    is_measured = keeper["room_bytes"] or keeper["state"] == KeeperState.FULL
+    room = f", room for {size(keeper['room_bytes'])}" if is_measured else ""
     line = (
         f"{capital(keeper['sentence'])}: {size(keeper['exclusive_bytes'])} ahead of the standbys,"
-        f" {size(keeper['used_bytes'])} used, room for {size(keeper['room_bytes'])}."
+        f" {size(keeper['used_bytes'])} used{room}."
     )
     return f"{line} To fix: {keeper['fix']}" if keeper["fix"] else line
 
