@@ -109,15 +109,15 @@ lab: .venv/ready ## run the tests on lab hosts with real sshd and injected fault
 PAGE ?= docs/performance.md
 BENCHMARKS := failover sites slots switchover restart salvage keeper add health idle scale storms unattended
 
-bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; 80 minutes on a quiet machine)
+bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about two hours on a quiet machine)
 	$(MAKE) --keep-going --jobs 1 $(BENCHMARKS:%=bench-%)
 
 .PHONY: bench-failover bench-unattended unattended long-run
 bench-failover: .venv/ready ## measure the write outage per fault, against Patroni; updates docs/performance.md (root)
 	$(BIN)/python -m bench.failover --trials $(or $(TRIALS),5) --write $(PAGE)
 
-bench-unattended: .venv/ready ## measure the 13 unattended scenarios, against Patroni; updates docs/performance.md (root; LABS=8)
-	$(BIN)/python -m bench.unattended --trials $(or $(TRIALS),5) --labs $(or $(LABS),8) --write $(PAGE)
+bench-unattended: .venv/ready ## measure the 13 unattended scenarios, against Patroni; updates docs/performance.md (root; LABS=4)
+	$(BIN)/python -m bench.unattended --trials $(or $(TRIALS),5) --labs $(or $(LABS),4) --write $(PAGE)
 
 unattended: .venv/ready ## all unattended scenarios and their variants, on hosts that really boot (root)
 	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m lab tests/lab/unattended
@@ -151,8 +151,8 @@ long-run: .venv/ready ## FAULTS=200 of those scenarios in random order on one cl
 	  $(if $(MINUTES),--minutes $(MINUTES)) --directory $(or $(DIRECTORY),.cache/long-run)
 
 .PHONY: bench-storms bench-storms-mix
-bench-storms: .venv/ready ## seconds without a write under overlapping faults, against Patroni; resumable; updates docs/performance.md (root; SEEDS=10, FIRST, LABS=5)
-	$(BIN)/python -m bench.storms --seeds $(or $(SEEDS),10) --first $(or $(FIRST),1) --labs $(or $(LABS),5) \
+bench-storms: .venv/ready ## seconds without a write under overlapping faults, against Patroni; resumable; updates docs/performance.md (root; SEEDS=20, FIRST, LABS=4)
+	$(BIN)/python -m bench.storms --seeds $(or $(SEEDS),20) --first $(or $(FIRST),1) --labs $(or $(LABS),4) \
 	  --write $(PAGE)
 
 bench-storms-mix: .venv/ready ## the same for failoverd alone, on 100 other seeds, also with three nodes and synchronous replication (root)
