@@ -106,6 +106,7 @@ class ReplayBlockers:
 
 LOOK_EVERY_S = 0.005
 REPEAT_REQUEST_S = 0.1
+AFTER_LOST_SESSION_S = 1.0
 INSUFFICIENT_PRIVILEGE = "42501"
 """The SQLSTATE for a missing privilege. Source: "PostgreSQL Error Codes"."""
 
@@ -224,6 +225,8 @@ async def _ask_until_promoted(effect: Promote, attempt: Attempt, session: SqlSes
             accepted = True  # a later refusal may just mean that it has left recovery
         elif not answer.ok and answer.sqlstate != RECOVERY_IS_OVER:
             runs.add_sql(node.name, "pg_promote", answer.look)
+            if look := await _promoted_after_session_ended(attempt, answer.look):
+                return _promoted(node, runs, began, look)
             why = (
                 f"the standby did not respond ({answer.look.outcome.words}), and its promotion may"
                 " still take effect"
@@ -342,6 +345,20 @@ async def _left_recovery(context: EffectContext, session: SqlSession) -> bool:
             return False
         await asyncio.sleep(LOOK_EVERY_S)
     return False
+
+
+async def _promoted_after_session_ended(attempt: Attempt, failure: Look) -> Look | None:
+    """Return a probe that shows the promotion, if one does soon. The request is not repeated.
+
+    A recovery conflict can end this daemon's own session just after it has made the request.
+    """
+    until = attempt.context.monotonic() + AFTER_LOST_SESSION_S
+    while failure.outcome is not Outcome.TIMED_OUT and attempt.context.monotonic() < until:
+        answer = await attempt.select(ROLE, limit_s=AFTER_LOST_SESSION_S)
+        if not answer.ok or not answer.row["in_recovery"]:
+            return answer.look if answer.ok else None
+        await asyncio.sleep(4 * LOOK_EVERY_S)
+    return None
 
 
 async def _promote_by_host(effect: Promote, attempt: Attempt, *, first: bool) -> None:

@@ -134,6 +134,21 @@ async def test_promotion_ends_a_replay_pause_without_losing_rows(blocked_standby
     assert postgres.sql(cluster[PAUSED], "select count(*) from while_paused;") == "1000"
 
 
+@pytest.mark.long
+async def test_promotion_is_noticed_although_it_ended_the_requesting_session(installations):
+    with servers.cluster(installations(servers.binaries_by_major()[0]), "pg2") as cluster:
+        pg1, pg2 = cluster.pg1, cluster["pg2"]
+        postgres.sql(pg1, "create role watcher login; grant pg_monitor to watcher;")
+        postgres.sql(pg1, "grant execute on function pg_promote(boolean, integer) to watcher;")
+        wait_for_lsn(pg2, flushed(pg1), "replay")
+        psql = f"{pg2.binaries.directory}/psql -X -h 127.0.0.1 -p {pg2.port} -U postgres"
+        end = "select pg_terminate_backend(pid) from pg_stat_activity where usename = ''watcher''"
+        postgres.sql(pg2, f"""alter system set recovery_end_command = '{psql} -c "{end}"';""")
+        postgres.kill(pg1)
+        result = await promote(cluster, "pg2")
+    assert sum("pg_promote" in run.command for run in result.evidence.runs) == 2
+
+
 LOGICAL = {"wal_level": "logical", "hot_standby_feedback": "on"}
 WAITS_FOR_PRIMARY = (
     "select count(*) from pg_stat_activity"
