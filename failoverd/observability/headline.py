@@ -34,7 +34,7 @@ def headline(status: Status, now: WallTime) -> tuple[tuple[str, str], list[str]]
         fits = not left_over and len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
         (first if fits else left_over).append(sentence)
     details = [problem["detail"] for problem in verdict["problems"]]
-    last = "" if status["split_brain"] else _last_failover(status.get("last_incident"), now)
+    last = "" if status["split_brain"] else _last_failover(status, now)
     lines = filter(None, (*details, " ".join(left_over), last))
     return (" ".join(first), _forecast(status)), list(lines)
 
@@ -136,8 +136,9 @@ _RESTART_NOTES = {
 }
 
 
-def _last_failover(incident: IncidentSummary | None, now: WallTime) -> str:
+def _last_failover(status: Status, now: WallTime) -> str:
     """Describe the last incident, or return "" if it is old or changed nothing."""
+    incident = status.get("last_incident")
     if incident is None:
         return ""
     ago_s = now - datetime.fromisoformat(incident["ended"]).timestamp()
@@ -152,6 +153,8 @@ def _last_failover(incident: IncidentSummary | None, now: WallTime) -> str:
         return f"{span(began_s)} ago a {kind} from {old} was rolled back: see `failoverd report`."
     if incident["outcome"] != "succeeded" or not incident["new_primary"]:
         return ""
+    if status["primary"] not in (None, incident["new_primary"]):
+        return ""  # Another node has been promoted by hand since.
     done = "Switched over" if incident["trigger"] == "switchover" else "Failed over"
     return f"{done} {span(max(0.0, ago_s))} ago: {account(incident)}"
 

@@ -105,14 +105,16 @@ def _is_arming_pending(machine: Machine, now: Now, policy: Policy) -> bool:
 def _is_held_down(machine: Machine, node: NodeName) -> bool:
     """Return whether failoverd is deliberately keeping the node out of service.
 
-    That applies to a fenced node. It also applies to the primary during a failover, if its host is
-    reachable.
+    That applies to a fenced node, and to a stopped primary that was replaced by hand. It also
+    applies to the primary during a failover, if its host is reachable.
     """
     report = machine.view.report(node)
     begun = machine.in_procedure and node == machine.memory.primary and report.host.look.ok
     # The host of a standby that has just rejoined may not have been probed since.
     is_guarded = report.has_our_guard and (node in machine.jobs or not report.is_standby)
-    return machine.kept_out(node) or is_guarded or begun
+    job = machine.jobs.get(node)
+    was_replaced = job is not None and job.job is Job.SUPERSEDED and report.server is None
+    return machine.kept_out(node) or is_guarded or begun or was_replaced
 
 
 def objectives_now(

@@ -245,7 +245,7 @@ def _track_start(
     if facts is not None and down_cause(machine, node, facts) is not None:
         logged = f": {restart.last_error}" if restart.last_error else ""
         return _after_failed_start(
-            restart, node, f"the server stopped again right after starting{logged}", now
+            restart, node, f"the server is not running after the attempt to start it{logged}", now
         )
     is_stable = report.server is not None and report.began_at - restart.since >= STABLE_AFTER_S
     if is_stable or facts is not None:  # It is up, or was stopped deliberately.

@@ -34,7 +34,7 @@ from failoverd.core.state import events
 from failoverd.core.state.jobs import RECORDED, Job
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Suspect
-from failoverd.text import as_sentence, shell_word, span
+from failoverd.text import as_sentence, listed, shell_word, span
 
 
 def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> str:
@@ -159,7 +159,13 @@ def effect_of_unblocking(machine: Machine, policy: Policy) -> str:
 
     Return "" if it is not a failoverd command.
     """
-    return _COMMAND_EFFECTS.get(type(_accepted_command(machine, policy)), "")
+    command = _accepted_command(machine, policy)
+    effect = _COMMAND_EFFECTS.get(type(command), "")
+    if not isinstance(command, events.OperatorUnfences):
+        return effect
+    unseen = [n for n in sorted(policy.nodes) if not machine.view.report(n).is_standby]
+    unseen = [node for node in unseen if node != command.node and not machine.kept_out(node)]
+    return f"{effect}; first make sure that nobody promoted {listed(unseen)}" if unseen else effect
 
 
 def next_step(machine: Machine, policy: Policy) -> str:

@@ -22,7 +22,12 @@ from failoverd.core.state.effects import (
     Salvage,
     Unguard,
 )
-from failoverd.core.state.events import OperatorMaintains, OperatorPause, OperatorSwitchover
+from failoverd.core.state.events import (
+    OperatorMaintains,
+    OperatorPause,
+    OperatorResume,
+    OperatorSwitchover,
+)
 from failoverd.core.state.results import (
     EffectFailed,
     NotConfigured,
@@ -193,7 +198,25 @@ def a_burst_of_wal():
     return daemon
 
 
+def promoted_by_hand():
+    stopped = dead(control=ControlState.SHUT_DOWN)
+    daemon = watching().told(OperatorPause("ann")).sees(stopped, NEW_PRIMARY)
+    daemon.told(OperatorResume("ann"))
+    for _ in range(4):
+        daemon.sees(stopped, NEW_PRIMARY)
+    return daemon
+
+
+def only_the_primary_booted():
+    daemon = watching()
+    for _ in range(4):
+        daemon.sees(dead(), gone())
+    return daemon
+
+
 QUESTIONS = [
+    (promoted_by_hand, "may I start pg1?", "check", "never start this node manually"),
+    (only_the_primary_booted, "is unfence safe?", "status", "make sure that nobody promoted pg2"),
     (all_is_well, "who is the primary?", "status", "All is well: pg1 is the primary."),
     (all_is_well, "is it safe now?", "status", "If pg1 crashed, pg2 would take over."),
     (failed_over, "what happened?", "status", "pg1 crashed, pg2 took over in 1.0 s"),
