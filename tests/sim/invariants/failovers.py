@@ -158,7 +158,7 @@ class Failovers:
         if server.recovery or not (server.may_commit() or just_now):
             self.fail(f"{candidate} is confirmed, and takes no commits")
         self.losses.promises_kept(d, before, server)
-        self.losses.note_published(d, before, after)
+        self.losses.said(d, before, after)
         old = before.primary_report.name
         seen_at = max(at for (_, node), at in self.visibility.ok_at.items() if node == old)
         self.losses.check_unseen_writes(d, before, seen_at)
