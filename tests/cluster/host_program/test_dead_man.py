@@ -211,7 +211,7 @@ async def test_arming_again_replaces_the_outdated_marker(gated, standby):
 async def test_arming_that_took_too_long_releases_the_lease_it_has_unmarked(gated, standby):
     marker = f"failoverd_armed_{(await gated.arm(standby)).field('arming')}"
     late = await gated.try_to_arm(standby, slots=marker, sent="1")
-    assert "took too long" in late.field("message")
+    assert "took too long" in late.field("reason")
     assert await gated.switch_state() == "disarmed"
 
 

@@ -126,7 +126,8 @@ async def test_switch_without_a_closed_gate_leaves_a_guard(gated, standby):
     assert (await gated.arm(standby)).field("marked") == ""
     await freeze(standby)
     gated.wait_until_down()
-    wait_until((gated.server.data_dir / "standby.signal").exists, "the guard is written")
+    marker = gated.server.data_dir / "failoverd.guard"
+    wait_until(lambda: marker.exists() and "laid_by" in marker.read_text(), "the guard is written")
     gated.end_watcher()
     servers.start(gated.server)
     assert servers.in_recovery(gated.server)

@@ -230,7 +230,7 @@ def test_blocking_failure_appears_once():
 
 
 def test_revert_entry_omits_event_text_regardless_of_wording(monkeypatch):
-    monkeypatch.setattr(journal_entry, "event_text", lambda _: "it runs after all")
+    monkeypatch.setattr(journal_entry, "event_text", lambda *_: "it runs after all")
     story = Story().all_well().primary_dies().answers(StillAlive)
     reverting = next(entry for entry in story.entries if entry.to_state is StateName.REVERTING)
     assert "it runs after all" not in reverting.sentence
