@@ -180,3 +180,16 @@ def test_switchover_moves_receivers_and_addresses_to_a_site_and_back(lab, monkey
     assert "BACKUP FROM: standby" in cluster.server("pg3").sql(
         "select pg_read_file('backup_label.old')"
     )
+
+
+def test_added_node_is_copied_within_its_site(lab):
+    cluster = in_sites(lab, (EAST, WEST, WEST), NORTH, AUTOMATIC)
+    pg3 = cluster.server("pg3")
+    data_dir = pg3.sql("show data_directory")
+    cluster.monitor.failoverd("remove", "pg3", "--yes", timeout_s=120)
+    pg3.systemctl("stop", pg3.service)
+    pg3.run(["find", data_dir, "-mindepth", "1", "-delete"])
+    cluster.monitor.failoverd("add", "pg3", "--site", WEST, "--yes", timeout_s=180)
+    assert "BACKUP FROM: standby" in pg3.sql("select pg_read_file('backup_label.old')")
+    cluster.wait_until_recovered()
+    assert cluster.status()["nodes"]["pg3"]["site"] == WEST
