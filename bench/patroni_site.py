@@ -34,6 +34,7 @@ Restart=on-failure
 [Install]
 WantedBy=multi-user.target
 """
+RECEIVED_TIMELINE = "select received_tli from pg_stat_wal_receiver"
 
 
 class PatroniServer(PgdgServer):
@@ -73,6 +74,14 @@ class PatroniSite(Site):
         if synchronous:
             site.primary.wait_for_sql(HAS_SYNCHRONOUS_STANDBY, "t", RECOVERY_S)
         return site
+
+    def _is_recovered(self) -> bool:
+        """Also compare the timelines, because a diverged standby streams for a moment every 5 s."""
+        if not super()._is_recovered():
+            return False
+        timeline = str(self.primary.timeline)
+        standbys = [server for server in self.standbys if server in self.surviving]
+        return all(server.sql(RECEIVED_TIMELINE) == timeline for server in standbys)
 
     def wait_until_protected(self, timeout_s: float = RECOVERY_S) -> None:
         """Wait for writes only. By default Patroni does not rewind an old primary that diverged."""
