@@ -25,7 +25,7 @@ from failoverd.cli.rebuild import rebuild
 from failoverd.cli.rolling_restart import restart
 from failoverd.cli.set import set_settings
 from failoverd.cli.setup import setup, start_gate
-from failoverd.observability.headline import clock_time
+from failoverd.observability.headline import clock_time, pause_warning
 
 SECTIONS = {
     "Every day": ("status", "check", "report", "maintenance", "restart", "switchover"),
@@ -202,6 +202,8 @@ def pause(obj: Context, duration: str | None) -> None:
         click.echo("Failovers are paused. To resume: failoverd resume")
     else:
         click.echo(f"Failovers are paused until {clock_time(now['paused_until'])}.")
+    if warning := pause_warning(now):
+        click.echo(warning, err=True)
 
 
 @cli.command()

@@ -16,7 +16,7 @@ from failoverd.cli.following import (
 )
 from failoverd.cli.operator_commands import switch_over, warn_of_unreplicated_data
 from failoverd.observability.documents import Status
-from failoverd.observability.headline import clock_time
+from failoverd.observability.headline import clock_time, pause_warning
 from failoverd.text import listed
 
 READY_S = 30.0
@@ -101,6 +101,8 @@ def _print_pause(status: Status) -> None:
     until = clock_time(status["paused_until"])
     click.echo(f"Failovers of cluster {status['cluster']} are suspended until {until}.")
     click.echo("To end the maintenance sooner: failoverd maintenance off")
+    if warning := pause_warning(status):
+        click.echo(warning, err=True)
 
 
 def _wait_until_it_may_stop(obj: Context, node: str) -> None:

@@ -11,6 +11,7 @@ from datetime import datetime
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.facts.loss_statement import unproven_loss_text
+from failoverd.core.facts.sync_guarantee import clear_setting_command
 from failoverd.observability.documents import FaultCoverage, IncidentSummary, Status
 from failoverd.observability.progress import progress_bar
 from failoverd.text import as_sentence, capital, listed, size, span
@@ -99,6 +100,30 @@ def command_for_hanging_commits(status: Status) -> str:
 
 
 ALLOW_ASYNCHRONOUS = "Or allow asynchronous commits, which a failover can lose"
+
+
+def pause_warning(status: Status) -> str:
+    """Say when commits will wait during a pause, or return "" if a pause makes no difference.
+
+    A paused daemon leaves `synchronous_standby_names` alone, and operators often stop it next.
+    """
+    if "synchronous" not in status or status["primary"] is None:
+        return ""
+    synchronous = status["synchronous"]
+    is_strict = synchronous["mode"] == "strict" and synchronous["relaxed_by"] is None
+    if not is_strict and not (synchronous["mode"] == "managed" and synchronous["in_force"]):
+        return ""
+    if status["keeper"] is None:
+        warning = "During the pause, commits wait if too few synchronous standbys are streaming."
+    elif any(node["synchronous"] and node["sync_state"] for node in status["nodes"].values()):
+        warning = "The keeper stops with failoverd. Commits then wait unless a standby streams."
+    else:
+        warning = (
+            "No synchronous standby is seen streaming. If you stop failoverd, the keeper stops too,"
+            " and commits wait."
+        )
+    command = clear_setting_command(status["primary"])
+    return f"{warning}\nTo allow asynchronous commits, which a failover can lose: {command}"
 
 
 def node_notes(status: Status) -> Iterator[str]:

@@ -48,6 +48,14 @@ def parse_setting(setting: str) -> Requirement | None:
     return Requirement(count, tuple(name.lower() for name in names))
 
 
+def clear_setting_command(primary: str) -> str:
+    """Return the command that allows asynchronous commits without failoverd's help."""
+    return (
+        "psql -c \"alter system set synchronous_standby_names = ''\" -c 'select pg_reload_conf()'"
+        f"   # on {primary} as postgres"
+    )
+
+
 SYNCHRONOUS = frozenset({"sync", "quorum"})
 
 

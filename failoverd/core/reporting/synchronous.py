@@ -5,7 +5,7 @@ from __future__ import annotations
 from failoverd.core.facts.cluster import NodeName, ServerFacts
 from failoverd.core.facts.keeper import KEEPER, KeeperReport, KeeperState, is_keeper
 from failoverd.core.facts.keeper_text import keeper_state_text
-from failoverd.core.facts.sync_guarantee import parse_setting
+from failoverd.core.facts.sync_guarantee import clear_setting_command, parse_setting
 from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.salvage import ATTEMPTS
 from failoverd.core.failover.sync_setting import is_strict
@@ -19,10 +19,6 @@ from failoverd.core.state.results import Salvaged
 from failoverd.text import shell_word
 
 NOT_STARTED = KeeperReport(KeeperState.CONNECTING, detail="its process is starting")
-
-_CLEAR_SETTING = (
-    "psql -c \"alter system set synchronous_standby_names = ''\" -c 'select pg_reload_conf()'"
-)
 
 
 def keeper_report(machine: Machine, policy: Policy) -> KeeperReport | None:
@@ -116,7 +112,7 @@ def way_to_release_commits(machine: Machine, policy: Policy) -> str:
     if primary is None or not policy.synchronous_strict:
         return ""
     if machine.paused_by is not None or mode_of(machine, policy) is Mode.OBSERVE:
-        return f"{_CLEAR_SETTING}   # on {primary} as postgres"
+        return clear_setting_command(primary)
     return "failoverd relax --for 1h" if is_strict(machine, policy) else ""
 
 

@@ -18,6 +18,7 @@ from tests.lab.harness.keeper import (
     wait_for_receivers,
 )
 from tests.lab.harness.rolling import gaps
+from tests.lab.harness.server import SOCKET_DIR
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
 NAMES = "show synchronous_standby_names"
@@ -108,3 +109,17 @@ def test_keeper_that_returns_after_the_standby_has_left_releases_the_commits(lab
     w.pg2.start()
     destroy_primary(w)
     assert_failover_loses_nothing(w)
+
+
+@pytest.mark.campaign
+def test_command_that_pause_prints_releases_the_commits_of_a_stopped_keeper(lab):
+    w = kept(lab, failover={"restart": False})
+    w.pg2.pg_ctl_stop("fast")
+    w.wait(lambda: not w.status()["nodes"]["pg2"]["up"], 30, "pg2 is seen to be down")
+    warning, advice = lab.monitor.failoverd("pause").stderr.splitlines()
+    assert "the keeper stops too, and commits wait" in warning
+    w.daemon.stop()
+    assert_commits_wait(w, w.pg1, 2)
+    command = advice.partition(": ")[2]
+    w.pg1.run(["sh", "-c", command], user="postgres", env={"PGHOST": SOCKET_DIR})
+    w.ledger.wait_for(20, 30)

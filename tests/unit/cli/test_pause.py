@@ -1,0 +1,59 @@
+"""Commands that pause a cluster say when commits will wait."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from click.testing import CliRunner
+
+from failoverd import clock
+from failoverd.cli import context
+from failoverd.cli.main import cli
+from failoverd.core.facts.cluster import WallTime
+from failoverd.core.state.events import OperatorRelaxes
+from tests.support.builders import PAIR
+from tests.support.strict_pair import STRICT, StrictPair
+from tests.support.unblocking import Cluster
+
+MANAGED = replace(PAIR, synchronous_managed=True)
+EACH_COMMAND = pytest.mark.parametrize("command", [["pause"], ["maintenance", "on"]])
+
+
+def warning_of(command, pair):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(context, "ask", Cluster(pair, None, None).asked)
+        patch.setattr(clock, "wall", lambda: pair.now.wall)
+        result = CliRunner().invoke(cli, command)
+    assert (result.exit_code, pair.status["state"]) == (0, "paused")
+    return result.stderr
+
+
+@EACH_COMMAND
+@pytest.mark.parametrize("policy", [STRICT, replace(STRICT, synchronous_strict=False)])
+@pytest.mark.parametrize(
+    ("has_standby", "expected"),
+    [(True, "unless a standby streams"), (False, "the keeper stops too, and commits wait")],
+)
+def test_pause_warns_that_the_keeper_stops_with_the_daemon(command, policy, has_standby, expected):
+    warning = warning_of(command, StrictPair(policy).runs().runs(2, has_standby=has_standby))
+    assert expected in warning
+    assert "alter system set synchronous_standby_names = ''" in warning
+
+
+@EACH_COMMAND
+def test_pause_warns_that_a_managed_standby_is_not_removed(command):
+    pair = StrictPair(MANAGED).runs(sync='ANY 1 ("pg2")')
+    assert "During the pause, commits wait" in warning_of(command, pair)
+
+
+@EACH_COMMAND
+@pytest.mark.parametrize("policy", [PAIR, MANAGED])
+def test_pause_does_not_warn_while_commits_are_asynchronous(command, policy):
+    assert warning_of(command, StrictPair(policy).runs(sync="", has_standby=False)) == ""
+
+
+def test_pause_does_not_warn_after_relax():
+    pair = StrictPair().runs()
+    pair.told(OperatorRelaxes("ann", WallTime(pair.now.wall + 3600)))
+    assert warning_of(["pause"], pair.runs(sync="", has_standby=False)) == ""
