@@ -349,7 +349,7 @@ ROWS: tuple[Row, ...] = (
     Row(Diagnosis.RECOVERING, recovering, FailsOver.AFTER_RECOVERY_LIMIT,
         "is starting up or recovering from a crash"),
     Row(Diagnosis.PARTITIONED, partitioned, FailsOver.NEVER,
-        "is alive", "other clients can reach it, but failoverd cannot connect"),
+        "is alive", "it answered locally or to another host, but not to failoverd"),
     Row(Diagnosis.CRASHED, crashed, FailsOver.AFTER_TWO_LOOKS,
         "has crashed", "its PostgreSQL processes are gone, and it was not shut down"),
     Row(Diagnosis.STOPPED, stopped, FailsOver.BY_CLEAN_STOP_POLICY,

@@ -60,6 +60,11 @@ class Divergence:
         if self.complete and not self.commits and not self.wal_bytes:
             has = "so far has" if self.running else "has"
             return f"{self.node} {has} no transaction that {self.against} lacks{running}"
+        if not self.commits and not self.wal_bytes:
+            return (
+                f"{self.node} may have transactions that {self.against} lacks (its WAL after"
+                f" {self.fork} was not read in full){running}"
+            )
         when = f" (the last at {self.last_commit})" if self.last_commit and not self.running else ""
         noun = "transaction" if self.commits == 1 else "transactions"
         return (

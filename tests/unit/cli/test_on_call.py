@@ -271,7 +271,7 @@ QUESTIONS = [
     (standby_is_rebooted, "why is pg2 away?", "status", "maintenance until"),
     (standby_is_rebooted, "may I reboot pg1?", "status", "host were lost, no standby"),
     (only_we_are_cut_off, "is the database down?", "status",
-        "pg1 is alive: other clients can reach it"),
+        "pg1 is alive: it answered locally or to another host"),
     (only_we_are_cut_off, "what must I do?", "check", "ping 192.0.2.11"),
     (a_burst_of_wal, "why is it off?", "status", "not armed: at the recent peak WAL rate of pg1"),
     (a_burst_of_wal, "and when is it on?", "status", "armed again after 4 min"),

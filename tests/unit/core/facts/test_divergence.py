@@ -54,3 +54,9 @@ def test_count_of_a_node_that_still_writes_is_a_lower_bound_without_a_last_commi
     sentence = divergence(running=True, last_commit="09:53:43").sentence
     assert "at least 7 transactions and" in sentence
     assert "09:53:43" not in sentence
+
+
+def test_incomplete_count_of_nothing_claims_neither_loss_nor_safety():
+    assert divergence(complete=False, commits=0, wal_bytes=0).sentence == (
+        "pg1 may have transactions that pg2 lacks (its WAL after 0/64 was not read in full)"
+    )
