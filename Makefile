@@ -109,7 +109,7 @@ lab: .venv/ready ## run the tests on lab hosts with real sshd and injected fault
 PAGE ?= docs/performance.md
 BENCHMARKS := failover sites slots switchover restart salvage keeper add health idle scale storms unattended
 
-bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about two hours on a quiet machine)
+bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about 100 minutes on a quiet machine)
 	$(MAKE) --keep-going --jobs 1 $(BENCHMARKS:%=bench-%)
 
 .PHONY: bench-failover bench-unattended unattended long-run

@@ -36,7 +36,7 @@ ROWS_PER_MEGABYTE = 128
 HEAD = """\
 | data | trials | `pg_basebackup` | `failoverd add` | of that, before the copy | ratio |
 |---|---|---|---|---|---|"""
-PAGE_COLUMNS = {0: "data", 1: "trials", 3: "`add`", 2: "`pg_basebackup`"}
+PAGE_COLUMNS = {0: "data", 1: "trials", 3: "`add`", 4: "of that, preparation", 2: "`pg_basebackup`"}
 
 
 @dataclass(frozen=True, slots=True)

@@ -59,3 +59,39 @@ def test_performance_page_has_the_section_of_each_benchmark():
     sections = re.findall(r"<!-- ([\w-]+): begin -->", (DOCS / "performance.md").read_text())
     benchmarks = re.search(r"^BENCHMARKS := (.*)", (ROOT / "Makefile").read_text(), re.MULTILINE)
     assert sorted(sections) == sorted(benchmarks[1].split())
+
+
+def trial_counts(section):
+    """Return the numbers of trials in a section's table, or in the sentence below it."""
+    header, _, *rows = (
+        [cell.strip() for cell in line.split("|")]
+        for line in section.splitlines()
+        if line.startswith("|")
+    )
+    columns = [index for index, title in enumerate(header) if title in ("trials", "storms")]
+    in_table = [row[index] for row in rows for index in columns]
+    return list(map(int, in_table or re.findall(r"^Trials: (\d+)", section, re.MULTILINE)))
+
+
+def test_every_figure_has_at_least_five_trials():
+    page = (DOCS / "performance.md").read_text()
+    sections = re.findall(r"<!-- ([\w-]+): begin -->(.*?)<!-- \1: end -->", page, re.DOTALL)
+    assert [name for name, text in sections if min(trial_counts(text), default=0) < 5] == []
+
+
+def test_readme_repeats_the_measured_outages():
+    page, readme = (DOCS / "performance.md").read_text(), README.read_text()
+
+    def figures(row):
+        cells = re.search(rf"^\| {re.escape(row)} \|(.*)\|$", page, re.MULTILINE)[1].split("|")
+        return [float(cell) for cell in cells]
+
+    crash, hang = figures("crash")[1], figures("hang")[1]
+    lost_host, with_patroni = figures("1. the primary's host is lost")
+    headline = re.search(r"\*\*It is fast.\*\*(.*?)\n- ", readme, re.DOTALL)[1]
+    assert re.findall(r"([\d.]+) s\b", headline) == [
+        f"{crash:.1f}", f"{lost_host:.0f}", f"{with_patroni:.0f}",
+    ]  # fmt: skip
+    assert re.findall(r"\| ([\d.]+) s \|", readme) == [
+        f"{crash:.1f}", f"{hang:.1f}", f"{lost_host:.0f}",
+    ]  # fmt: skip
