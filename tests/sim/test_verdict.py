@@ -41,6 +41,7 @@ class Reporting(Simulation):
         pytest.param(PLANS, id="all", marks=[pytest.mark.campaign, pytest.mark.timeout(3000)]),
     ],
 )
+@pytest.mark.long
 def test_first_line_of_status_has_at_most_25_words(plans):
     lines = set()
     for plan in plans:

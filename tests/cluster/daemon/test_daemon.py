@@ -168,6 +168,7 @@ def test_reload_rejects_an_invalid_configuration_and_keeps_watching(running):
     assert running.daemon.status()["state"] == "watching"
 
 
+@pytest.mark.long
 def test_check_warns_about_configuration_changes_until_they_are_reloaded(running):
     text = running.config.read_text()
     document = yaml.safe_load(text)

@@ -20,6 +20,7 @@ from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 from tests.lab.harness.majors import programs_of_conda
 
+pytestmark = pytest.mark.long
 PAGE = 8192
 TABLE = "create table {} with (autovacuum_enabled = off) as select generate_series(1, 5000) as n;"
 MAJORS = [None, *(pytest.param(major, marks=pytest.mark.campaign) for major in (13, 15, 17))]

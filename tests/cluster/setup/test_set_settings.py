@@ -27,6 +27,8 @@ from tests.cluster.harness.demo_pair import demo_daemon
 from tests.support.waiting import wait_until
 from tests.support.written import ROOT, block
 
+pytestmark = pytest.mark.long
+
 
 @dataclass(frozen=True)
 class Site:
