@@ -49,23 +49,27 @@ is_gate_attached() {
 	find_unit
 	GATE_PROBLEM="the running server was started in a way that bypasses the start gate"
 	if [ -z "$FD_start_command" ] && [ -n "$UNIT" ]; then
-		! unit_calls_gate || return 0
+		! { unit_calls_gate && unit_files_call_gate; } || return 0
 		GATE_PROBLEM="$UNIT does not run the start gate for this data directory"
 	fi
 	script_called_gate
 }
 
 # Succeed if the unit's ExecStartPre runs the start gate for this data directory. To verify that,
-# run the command in a mode in which the gate only prints its state directory.
+# run the command in a mode in which the gate only prints its state directory. Return 1 if the unit
+# has no such command, 2 if the command does not work, and 3 on a timeout.
 unit_calls_gate() {
-	gate_line=$(timeout -k 1 3 systemctl show -p ExecStartPre "$UNIT" 2>/dev/null </dev/null 9<&- |
-		grep -m 1 'path=[^;]*/failoverd-start-gate ;.* ignore_errors=no') || return 1
+	LOADED_UNIT=$(timeout -k 1 3 systemctl show -p ExecStartPre -p LoadState "$UNIT" 2>/dev/null </dev/null 9<&-) || return 3
+	gate_line=$(printf '%s\n' "$LOADED_UNIT" | grep -m 1 'path=[^;]*/failoverd-start-gate ;.* ignore_errors=no') || return 1
+	GATE_SCRIPT=${gate_line#*path=}
+	GATE_SCRIPT=${GATE_SCRIPT%% ;*}
 	gate_line=${gate_line#*argv\[\]=}
 	gate_line=${gate_line%% ; ignore_errors=*}
 	# systemd prints the arguments unquoted. The data directory comes last and may contain spaces.
 	case $gate_line in *" $DATA") gate_data=$DATA ;; *) gate_data=${gate_line##* } ;; esac
 	# shellcheck disable=SC2086 # split the command into words
-	[ "$(FAILOVERD_GATE_LOCATE=yes timeout -k 1 3 ${gate_line%" $gate_data"} "$gate_data" 2>/dev/null </dev/null 9<&-)" = "$GATE" ]
+	located=$(FAILOVERD_GATE_LOCATE=yes timeout -k 1 3 ${gate_line%" $gate_data"} "$gate_data" 2>/dev/null </dev/null 9<&-)
+	case $?:$located in 124:* | 137:*) return 3 ;; 0:"$GATE") ;; 0:/*/gate/* | 1:*) return 1 ;; *) return 2 ;; esac
 }
 
 # Succeed if the running server passed the gate shortly before it started. That is the only evidence
@@ -77,6 +81,11 @@ script_called_gate() {
 	is_number "$passed" && [ "$STARTED" -ge "$((passed - 100))" ] && [ "$((STARTED - passed))" -le "$PASSED_WITHIN_CS" ]
 }
 
+# Succeed if the watcher runs in a unit that would start it again. Call find_lease first.
+is_watcher_supervised() {
+	watcher_runs && [ "$WATCHER_UNIT" = yes ] && name_unit && name_watcher_unit && watcher_unit_restarts
+}
+
 # Report whether the gate is installed and on the start path. Changes nothing.
 verb_gate_status() {
 	find_data_dir
@@ -85,7 +94,7 @@ verb_gate_status() {
 	read_gate
 	if is_gate_attached; then
 		find_lease
-		watcher_runs || WATCHER_UNIT=no
+		is_watcher_supervised || WATCHER_UNIT=no
 		say start_gate "$GATE_STATE" attached yes current "$(! gate_knows_lease || echo yes)" \
 			lacks_watcher "$([ -z "$UNIT" ] || [ -n "$FD_start_command" ] || [ "$WATCHER_UNIT" = yes ] || echo yes)"
 		finish 0 seen ""

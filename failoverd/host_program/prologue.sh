@@ -23,7 +23,7 @@ unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSWORD PGPASSFILE PGSERVICE
 : "${FD_immediate_seconds=2}" "${FD_start_seconds=60}"
 : "${FD_timeline=}" "${FD_start=}" "${FD_until=}"
 : "${FD_slots=}" "${FD_segments=}" "${FD_pids=}" "${FD_names_b64=}"
-: "${FD_count=}" "${FD_inline=}" "${FD_packer=}" "${FD_free_space=}" "${FD_explain_stall=}"
+: "${FD_count=}" "${FD_inline=}" "${FD_packer=}" "${FD_free_space=}" "${FD_explain_stall=}" "${FD_safeguards=}"
 # An older daemon sends FD_standbys. It is named here so that an installed program accepts it.
 : "${FD_arming=}" "${FD_sent=}" "${FD_ttl=}" "${FD_hold=}" "${FD_program=}"
 : "${FD_peers=}" "${FD_witnesses=}" "${FD_role=}" "${FD_restarts=}"
