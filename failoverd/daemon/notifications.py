@@ -41,7 +41,7 @@ from failoverd.core.state.events import Trigger
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, name_of
 from failoverd.daemon.journaled_machine import StepDone
-from failoverd.durable_file import write_file
+from failoverd.durable_file import create_directory, write_file
 from failoverd.journal.records import TimedEntry
 from failoverd.observability import log
 from failoverd.observability.documents import IncidentSummary, Status
@@ -76,7 +76,7 @@ class Spool:
     def add(self, target: str, number: int, noted_at: float, document: dict[str, Any]) -> int:
         """Write a notification to the queue, and return how many old ones were dropped for room."""
         directory = self._directory / target
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        create_directory(directory)
         text = json.dumps({"noted_at": noted_at, "document": document})
         write_file(directory / f"{number:020d}.json", text)
         waiting = self._files(target)

@@ -98,12 +98,26 @@ def source_for(verb: str) -> str:
     comments on lines of their own.
     """
     pieces, words_in = _pieces()
-    needed: set[str] = {""}
-    reachable = {f"verb_{verb}", "made_of", *words_in[""]} & words_in.keys()
-    while reachable - needed:
-        needed |= reachable
-        reachable = {word for name in reachable for word in words_in[name]} & words_in.keys()
+    needed = {"", *_reachable({f"verb_{verb}", "made_of", *words_in[""]}, words_in)}
     return "".join(text for name, text in pieces if name in needed)
+
+
+def utilities_for(script: str) -> str:
+    """Return the functions of utilities.sh that a script outside the host program needs."""
+    text = _COMMENT.sub("", (Path(__file__).parent / "utilities.sh").read_text())
+    functions = {function[1]: function[0] for function in _FUNCTION.finditer(text)}
+    words_in = {name: frozenset(_WORD.findall(body)) for name, body in functions.items()}
+    needed = _reachable(set(_WORD.findall(_COMMENT.sub("", script))), words_in)
+    return "".join(body for name, body in functions.items() if name in needed)
+
+
+def _reachable(words: set[str], words_in: Mapping[str, frozenset[str]]) -> set[str]:
+    """Return the functions that these words name, and all functions that those can call."""
+    needed: set[str] = set()
+    while added := (words & words_in.keys()) - needed:
+        needed |= added
+        words = {word for name in added for word in words_in[name]}
+    return needed
 
 
 @functools.cache

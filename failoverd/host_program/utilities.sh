@@ -1,14 +1,67 @@
-# Make `sync` and reading from a pipe behave as in GNU coreutils on every host. The prologue does
-# the same for `timeout` and `flock`.
+# Change files so that a power cut leaves each one whole, and make `sync` and reading from a pipe
+# behave as in GNU coreutils on every host. The steps of `failoverd setup` use these functions too.
+
+# replace_file FILE [MODE [OWNER]]: replace the file with standard input, atomically and durably.
+# Without MODE, an existing file keeps its owner and mode, and a new one is private. A pipe hides
+# the failure of the command that feeds it, so compute the text first.
+replace_file() {
+	write_draft "$@" && put_in_place "$1.new" "$1"
+}
+
+# write_draft FILE [MODE [OWNER]]: write FILE.new, for a caller that checks it before put_in_place.
+write_draft() {
+	# shellcheck disable=SC2016 # for the inner shell
+	${AS_WRITER-} sh -c 'umask 077 && rm -f "$1.new" && mode=$2 &&
+		if [ -z "$mode" ] && [ -e "$1" ]; then mode=$(stat -L -c %a "$1") && cp -p "$1" "$1.new" && chmod u+w "$1.new"; fi &&
+		cat >"$1.new" && { [ -z "$3" ] || chown "$3" "$1.new"; } && chmod "${mode:-600}" "$1.new" ||
+		{ rm -f "$1.new"; exit 1; }' sh "$1" "${2-}" "${3-}"
+}
+
+# put_in_place DRAFT FILE [DIRECTORY]: rename a complete file durably. DIRECTORY is synced as well.
+put_in_place() {
+	sync "$1" && ${AS_WRITER-} mv -f "$1" "$2" && sync "${2%/*}/" ${3:+"$3"}
+}
+
+# remove_files FILE...: remove files durably. They need not exist.
+remove_files() {
+	${AS_WRITER-} rm -f "$@" && sync_parents "$@"
+}
+
+sync_parents() {
+	for synced_child; do ${AS_WRITER-} test ! -d "${synced_child%/*}/" || sync "${synced_child%/*}/" || return 1; done
+}
+
+# create_directory PATH: create a directory and its missing parents durably.
+create_directory() {
+	[ -d "$1/" ] || { create_directory "$(dirname "$1")" && ${AS_WRITER-} mkdir -p "$1" && sync "$1" "${1%/*}/"; }
+}
+
+# Make the links durable that `systemctl enable`, `disable`, `mask` or `unmask` has changed.
+sync_unit_links() {
+	(
+		set +f
+		set -- /etc/systemd/system/*.wants
+		[ -d "$1" ] || shift
+		sync /etc/systemd/system "$@"
+	)
+}
+
+# write_as PREFIX FUNCTION ARGUMENT...: run one of these functions as the user that PREFIX switches
+# to. Root must not write where another user could have put a symbolic link.
+# shellcheck disable=SC2030 # only for that function
+write_as() { (AS_WRITER=$1 && shift && "$@"); }
 
 # sync FILE...: write these files and directories to disk, and fail if that is not possible.
+# shellcheck disable=SC2016,SC2031 # for the inner shell; write_as calls this in its subshell
 sync() {
 	[ -n "${SYNC-}" ] || choose_sync
-	if [ "$SYNC" != dd ]; then
+	if [ "$SYNC" = dd ]; then
+		${AS_WRITER-} sh -c 'for file; do dd if=/dev/null conv=fsync 2>/dev/null 1<"$file" || exit 1; done' sh "$@"
+	elif [ -n "${AS_WRITER-}" ]; then
+		$AS_WRITER sh -c "$SYNC"' "$@"' sh "$@"
+	else
 		$SYNC "$@"
-		return
 	fi
-	for synced_file; do dd if=/dev/null conv=fsync 2>/dev/null 1<"$synced_file" || return 1; done
 }
 
 # Set SYNC to the command that syncs single files. Given a file name, the `sync` of uutils and of

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from failoverd import clock
+from failoverd.durable_file import create_directory, put_in_place, sync_path
 
 SET_ASIDE, NEW_SEGMENT = "set-aside-", "segment.new"
 SEGMENT_NAME = re.compile("[0-9A-F]{24}")
@@ -36,9 +37,7 @@ class WalDirectory:
         """The size of each segment file. Changes by others show only after `scan`."""
         self.set_aside: list[Path] = []
         self._set_aside_bytes = 0
-        if not path.is_dir():
-            path.mkdir(0o700, parents=True)
-            sync_path(path.parent)
+        create_directory(path)
         self._descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         with contextlib.ExitStack() as on_error:
             on_error.callback(self.close)
@@ -99,9 +98,8 @@ class WalDirectory:
         self.segments[name] = size_bytes
 
     def rename(self, old: str, new: str) -> None:
-        (self.path / old).rename(self.path / new)
+        put_in_place(self.path / old, self.path / new)
         self.segments[new] = self.segments.pop(old)
-        self.sync()
 
     def link(self, old: str, new: str) -> None:
         self.remove([new])
@@ -126,14 +124,6 @@ class WalDirectory:
         sync_path(target)
         self.sync()
         self.scan()
-
-
-def sync_path(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _sizes_in(directory: Path) -> dict[str, int]:

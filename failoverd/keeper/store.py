@@ -23,8 +23,8 @@ from pathlib import Path
 from failoverd import clock
 from failoverd.core.facts.cluster import Lsn, SystemIdentifier, Timeline
 from failoverd.core.facts.keeper import KEEPER_PREFIX, KeptWal
-from failoverd.durable_file import write_file
-from failoverd.keeper.directory import NEW_SEGMENT, ZEROS, StoreError, WalDirectory, sync_path
+from failoverd.durable_file import sync_path, write_file
+from failoverd.keeper.directory import NEW_SEGMENT, ZEROS, StoreError, WalDirectory
 from failoverd.keeper.wal_format import WalLayout, WalTail, find_tail
 from failoverd.text import size
 
@@ -245,7 +245,6 @@ class Store:
         assert self.layout is not None
         fields = {"name": self.name} | asdict(self.layout)
         write_file(self.directory.path / IDENTITY, json.dumps(fields | {"crc": _crc_of(fields)}))
-        self.directory.sync()
         self._identity = self.name, self.layout
 
     def _note_position(self, *, is_durable: bool = False) -> None:

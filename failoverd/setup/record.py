@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from pydantic import TypeAdapter
 
+from failoverd.host_program.program import utilities_for
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.setup.record_scope import Scope
 from failoverd.setup.steps import Step, checksum, new_file
@@ -47,7 +48,8 @@ def _private_file(path: str, title: str, data: object) -> Step:
 
 def _write_or_delete(local: Shell, step: Step, *, is_empty: bool) -> None:
     path = step.arguments["path"]
-    result = local.run(f"rm -f {shlex.quote(path)}" if is_empty else step.act)
+    removal = f"remove_files {shlex.quote(path)}"
+    result = local.run(utilities_for(removal) + removal if is_empty else step.act)
     if result.status != 0:
         raise SetupError(f"{path} could not be written: {result.complaint}")
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from failoverd.config.grants import OF_PG_REWIND, grants, quoted, replication_grants
 from failoverd.core.readiness.server_checks import MANAGED, PRIVILEGES, grant_statements
 from failoverd.effects.conninfo import passfile_line, write_conninfo
+from failoverd.host_program.program import utilities_for
 from failoverd.setup.findings import Member
 from failoverd.text import hba_rule, sql_literal
 
@@ -90,8 +91,8 @@ class Step:
         parts = [f"{name}={shlex.quote(value)}\n" for name, value in variables.items()]
         files = ["server"] if "owner" in self.arguments else []
         files += _HELPERS.get(self.program, ())
-        parts += [(_FOLDER / f"{name}.sh").read_text() for name in (*files, self.program)]
-        return "cd /\n" + "".join(parts)
+        code = "".join((_FOLDER / f"{name}.sh").read_text() for name in (*files, self.program))
+        return "".join(("cd /\n", *parts, utilities_for(code), code))
 
     @property
     def look(self) -> str:

@@ -17,34 +17,29 @@ is_done() {
 # A line with both an error and a type is valid, such as hostssl while ssl is off.
 mistakes() { sql -c "select format('line %s: %s', line_number, error) from pg_hba_file_rules where error is not null and type is null"; }
 
-# Install the new file and validate it before reloading, because PostgreSQL rejects the whole file
-# if one line is invalid.
+# put TEXT: install the new file and validate it before reloading, because PostgreSQL rejects the
+# whole file if one line is invalid.
 put() {
-	chown "$(stat -c %u:%g "$file")" "$file.new"
-	chmod "$(stat -c %a "$file")" "$file.new"
-	if [ -z "$is_up" ]; then
-		mv "$file.new" "$file"
-		return
-	fi
-	cp -p "$file" "$file.old"
-	mv "$file.new" "$file"
+	[ -z "$is_up" ] || cp -p "$file" "$file.old"
+	printf '%s' "${1%.}" | replace_file "$file"
+	[ -n "$is_up" ] || return 0
 	if wrong=$(mistakes) && [ -z "$wrong" ]; then
-		rm "$file.old"
+		remove_files "$file.old"
 		sql -c 'select pg_reload_conf()' >/dev/null
 	else
-		mv "$file.old" "$file"
+		put_in_place "$file.old" "$file"
 		echo "$file was left unchanged, because the new version has an error: ${wrong:-it could not be checked}" >&2
 		exit 1
 	fi
 }
 
+# Print the lines outside the block. The final dot, which `put` removes, protects their line ends.
+other_lines() { sed "/^$begin\$/,/^$end\$/d" "$file" && echo .; }
+
 act() {
 	find_file
-	{
-		printf '%s\n' "$begin" "$rules" "$end"
-		sed "/^$begin\$/,/^$end\$/d" "$file"
-	} >"$file.new"
-	put
+	others=$(other_lines)
+	put "$(printf '%s\n' "$begin" "$rules" "$end" && printf '%s' "$others")"
 }
 
 # Remove the rules for failoverd's roles from the block, except those with which nodes log in as
@@ -54,9 +49,9 @@ take_back() {
 	grep -qsxF "$begin" "$file" || return 0
 	roles=$(printf '%s\n' "$rules" | cut -d ' ' -f 3 | grep -vxF "\"${keep_role-}\"" | sed 's/.*/ & /') || :
 	keeper=$(printf '%s\n' "$rules" | grep '^host replication "') || :
-	{
+	others=$(other_lines)
+	put "$(
 		sed -n "/^$begin\$/,/^$end\$/p" "$file" | grep -vF -e "$begin" -e "$end" -e "${roles:-$end}" -e "${keeper:-$end}" || :
-		sed "/^$begin\$/,/^$end\$/d" "$file"
-	} >"$file.new"
-	put
+		printf '%s' "$others"
+	)"
 }

@@ -36,15 +36,11 @@ is_managed_by_root() {
 # directory's owner, so that a symlink created by that user cannot redirect a write by root.
 write() {
 	if is_managed_by_root; then
-		(
-			umask 022 # sshd reads the file as the user who logs in
-			mkdir -p "${file%/*}"
-			[ ! -e "$file" ] || cp -p "$file" "$file.new"
-			cat >"$file.new" && mv "$file.new" "$file"
-		)
+		(umask 022 && create_directory "${file%/*}") # sshd reads the file as the user who logs in
+		if [ -e "$file" ]; then replace_file "$file"; else replace_file "$file" 644; fi
 	else
-		# shellcheck disable=SC2016 # for the inner shell
-		as_owner sh -c 'umask 077; mkdir -p "${1%/*}"; cat >"$1.new" && mv "$1.new" "$1"' sh "$file"
+		(umask 077 && write_as as_owner create_directory "${file%/*}")
+		write_as as_owner replace_file "$file" 600
 	fi
 	! command -v restorecon >/dev/null || restorecon -R "${file%/*}"
 }

@@ -3,12 +3,7 @@ has_sum() { echo "$1  $path" | sha256sum -c >/dev/null 2>&1; }
 
 is_done() { has_sum "$sum"; }
 
-write() {
-	file=$(readlink -f "$path")
-	cp -p "$file" "$file.new"
-	printf '%s' "$1" >"$file.new"
-	mv "$file.new" "$file"
-}
+write() { printf '%s' "$1" | replace_file "$(readlink -f "$path")"; }
 
 act() {
 	if ! has_sum "$old_sum"; then

@@ -3,15 +3,13 @@ is_done() { echo "$sum  $path" | sha256sum -c >/dev/null 2>&1 && { [ -z "${owner
 
 act() {
 	# Other users must be able to enter a new directory, even if root has a strict umask.
-	(umask 022 && mkdir -p "${path%/*}")
-	(umask 077 && printf '%s' "$content" >"$path.new")
-	[ -z "$owned_by" ] || chown "$owned_by" "$path.new"
-	chmod "$mode" "$path.new"
+	(umask 022 && create_directory "${path%/*}")
+	printf '%s' "$content" | write_draft "$path" "$mode" "$owned_by"
 	# shellcheck disable=SC2086 # words
 	[ -z "$check" ] || $check "$path.new"
-	mv "$path.new" "$path"
+	put_in_place "$path.new" "$path"
 }
 
-take_back() { rm "$path"; }
+take_back() { remove_files "$path"; }
 
 is_gone() { [ ! -e "$path" ]; }

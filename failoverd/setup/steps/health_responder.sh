@@ -13,11 +13,13 @@ link=${host_state-}/lease${data_dir-}/responder
 
 share_role() {
 	install -d -o "$server_owner" -m 755 "${standby_file%/*}"
-	(umask 077 && as_server_owner mkdir -p "${link%/*}")
+	(umask 077 && write_as as_server_owner create_directory "${link%/*}")
 	as_server_owner ln -sfn "${standby_file%/*}" "$link"
 	for closed in "$host_state"/gate/*"$data_dir/closed"; do
 		[ ! -e "$closed" ] || [ ! -e "$data_dir/standby.signal" ] || as_server_owner touch "$standby_file"
 	done
+	sync "${standby_file%/*}" "${standby_file%/*}/.."
+	write_as as_server_owner sync "${link%/*}"
 }
 
 # systemd before 235 cannot keep a runtime directory, and before 229 cannot limit a service's
@@ -35,12 +37,10 @@ is_done() {
 		{ [ -z "$starts" ] || { systemctl is-enabled --quiet "$socket" && systemctl is-active --quiet "$socket"; }; }
 }
 
-# install_file PATH MODE OWNER: write standard input to the file atomically.
+# install_file PATH MODE OWNER: write standard input to the file, atomically and durably.
 install_file() {
-	(umask 022 && mkdir -p "${1%/*}" && umask 077 && cat >"$1.new")
-	chown "$3" "$1.new"
-	chmod "$2" "$1.new"
-	mv "$1.new" "$1"
+	(umask 022 && create_directory "${1%/*}")
+	replace_file "$@"
 	! command -v restorecon >/dev/null || restorecon "$1"
 }
 
@@ -70,6 +70,7 @@ install_all() {
 	systemctl daemon-reload
 	[ -n "$starts" ] || return 0
 	systemctl enable --quiet "$socket"
+	sync_unit_links
 	systemctl restart "$socket" 2>/dev/null ||
 		give_up "cannot listen on $address. Is the port in use? See: journalctl -u $socket"
 }
@@ -79,16 +80,19 @@ act() {
 	[ -e "$path" ] || trap take_back EXIT
 	id "$account" >/dev/null 2>&1 ||
 		useradd --system --no-create-home --home-dir / --shell /sbin/nologin --comment "$account_comment" "$account"
+	sync /etc
 	install_all
 	trap - EXIT
 }
 
 take_back() {
 	[ ! -e "$units/$socket" ] || systemctl disable --quiet --now "$socket"
+	sync_unit_links
 	systemctl stop 'failoverd-health@*.service'
-	rm -f "$units/$socket" "$units/failoverd-health@.service" "$path" "$passfile" "$drain_file" "$cache_file" "$cache_file.lag"
-	rm -f ${standby_file:+"$standby_file" "$link"}
+	remove_files "$units/$socket" "$units/failoverd-health@.service" "$path" "$passfile" "$drain_file" "$cache_file" "$cache_file.lag"
+	remove_files ${standby_file:+"$standby_file" "$link"}
 	rmdir "${passfile%/*}" "${cache_file%/*}" ${standby_file:+"${standby_file%/*}"} 2>/dev/null || :
 	systemctl daemon-reload
 	[ "$(getent passwd "$account" | cut -d : -f 5)" != "$account_comment" ] || userdel "$account"
+	sync /etc
 }

@@ -7,14 +7,16 @@ missing() {
 }
 
 act() {
-	mkdir -p "${path%/*}"
-	added=$(missing)
-	printf '%s\n' "$added" >>"$path"
-	chmod 644 "$path"
+	create_directory "${path%/*}"
+	file=$(readlink -f "$path")
+	old=$([ ! -e "$file" ] || cat "$file")
+	printf '%s\n' ${old:+"$old"} "$(missing)" | write_draft "$file"
+	chmod 644 "$file.new"
+	put_in_place "$file.new" "$file"
 }
 
 take_back() {
 	[ -e "$path" ] || return 0
-	kept=$(grep -vxF -e "$text" "$path") || kept=
-	if [ -n "$kept" ]; then printf '%s\n' "$kept" >"$path"; else rm "$path"; fi
+	kept=$(grep -vxF -e "$text" "$path") || [ $? = 1 ]
+	if [ -n "$kept" ]; then printf '%s\n' "$kept" | replace_file "$(readlink -f "$path")"; else remove_files "$path"; fi
 }

@@ -12,4 +12,5 @@ act() {
 	aside=$directory.default
 	while [ -e "$aside" ]; do aside=$aside.1; done
 	mv "$directory" "$aside"
+	sync_parents "$aside"
 }

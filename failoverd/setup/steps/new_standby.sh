@@ -9,19 +9,24 @@ make_directory() {
 	[ -d "${1%/*}/" ] || make_directory "${1%/*}" 755
 	mkdir -m "$2" "$1"
 	chown "$owner:" "$1"
+	sync "$1" "${1%/*}/"
 }
 
 # install_file MODE OWNER BASE64 PATH: a file that differs is kept with the suffix .before-failoverd.
 install_file() {
-	(umask 022 && mkdir -p "${4%/*}")
-	(umask 077 && printf '%s' "$3" | base64 -d >"$4.new")
-	[ "$(id -u)" != 0 ] || chown "$2" "$4.new"
-	chmod "$1" "$4.new"
+	(umask 022 && create_directory "${4%/*}")
+	printf '%s' "$3" | base64 -d >/dev/null # The pipe below would hide an error.
+	printf '%s' "$3" | base64 -d | write_draft "$4" "$1" "$([ "$(id -u)" != 0 ] || echo "$2")"
 	case $4 in
 	"$data_dir"/*) ;;
-	*) [ ! -e "$4" ] || [ -e "$4.before-failoverd" ] || cmp -s "$4" "$4.new" || cp -p "$4" "$4.before-failoverd" ;;
+	*)
+		if [ -e "$4" ] && [ ! -e "$4.before-failoverd" ] && ! cmp -s "$4" "$4.new"; then
+			cp -p "$4" "$4.before-failoverd.new"
+			put_in_place "$4.before-failoverd.new" "$4.before-failoverd"
+		fi
+		;;
 	esac
-	mv "$4.new" "$4"
+	put_in_place "$4.new" "$4"
 	! command -v restorecon >/dev/null || restorecon "$4"
 }
 
@@ -31,6 +36,7 @@ act() {
 		make_directory "$directory" 700
 		chown "$owner:" "$directory"
 		chmod 700 "$directory"
+		sync "$directory"
 		! command -v restorecon >/dev/null || restorecon "$directory"
 	done
 	printf '%s\n' "$shared" | while IFS= read -r directory; do
@@ -43,4 +49,5 @@ act() {
 	[ "$(systemctl is-enabled "$unit" 2>/dev/null)" != masked ] || systemctl unmask --quiet "$unit"
 	# Debian's generator starts the cluster at boot, as its start.conf says.
 	if [ -n "$debian_cluster" ]; then systemctl daemon-reload; else systemctl enable --quiet "$unit"; fi
+	sync_unit_links
 }

@@ -98,9 +98,9 @@ can_lines() {
 	if [ -e "$path" ]; then
 		{ [ -f "$path" ] && [ -w "$path" ]; } || refuse "$(id -un) cannot append to $path. Check it: ls -ld $path" || return
 		[ "$(stat -L -c %u "$path")" = "$(id -u)" ] || needs_root
-	else
-		can_replace "$path"
+		path=$(readlink -f "$path")
 	fi
+	can_replace "$path"
 }
 
 can_service() {

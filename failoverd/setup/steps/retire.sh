@@ -5,14 +5,12 @@ is_done() { false; }
 act() {
 	start_conf=/etc/postgresql/$debian_cluster/start.conf
 	if [ -n "$debian_cluster" ] && [ -f "$start_conf" ]; then
-		as_owner sed -i 's/^auto\b/manual/' "$start_conf"
+		edit_file "$start_conf" 's/^auto\b/manual/'
 	elif [ -n "$unit" ] && [ "$(systemctl is-enabled "$unit" 2>/dev/null)" = enabled ]; then
 		control_unit disable 2>&1
+		sync_unit_links
 	fi
 	stop_server
 	[ -n "$detaches" ] && [ -e "$data_dir/standby.signal" ] || return 0
-	# shellcheck disable=SC2016 # for the inner shell
-	as_owner sh -c 'umask 077
-		{ grep -v "^primary_conninfo *=\|^primary_slot_name *=" "$1"; echo "$2"; } >"$1.new" && mv "$1.new" "$1"' \
-		sh "$data_dir/postgresql.auto.conf" "primary_conninfo = ''"
+	edit_file "$data_dir/postgresql.auto.conf" '/^primary_conninfo *=/d; /^primary_slot_name *=/d' "primary_conninfo = ''"
 }

@@ -12,6 +12,12 @@ as_owner() {
 	fi
 }
 
+# edit_file FILE SCRIPT [LINE]: as that owner, replace a file with the output of sed, and add LINE.
+edit_file() {
+	edited=$(as_owner sed "$2" "$1") &&
+		printf '%s\n' "$edited" ${3:+"$3"} | write_as as_owner replace_file "$1"
+}
+
 # Restrict search_path, so that functions and operators of ordinary users never run as superuser.
 sql() { PGOPTIONS='-c search_path=pg_catalog,pg_temp -c client_min_messages=error' run_sql "$@"; }
 

@@ -6,9 +6,7 @@ is_done() {
 }
 
 act() {
-	# shellcheck disable=SC2016 # for the inner shell
-	[ -z "${passfile-}" ] || printf '%s\n' "$secret" |
-		as_owner sh -c 'umask 077; cat >"$1.new" && sync "$1.new" && mv "$1.new" "$1"' sh "$passfile"
+	[ -z "${passfile-}" ] || printf '%s\n' "$secret" | write_as as_owner replace_file "$passfile" 600
 	printf '%s\n' "$statements" | run_sql
 }
 
@@ -23,5 +21,5 @@ is_gone() {
 		exit 1
 	fi
 	file=$data_dir/postgresql.auto.conf
-	[ ! -e "$file" ] || as_owner sed -i "/^$auto_conf_line\$/d" "$file" || exit 1
+	[ ! -e "$file" ] || edit_file "$file" "/^$auto_conf_line\$/d" || exit 1
 }

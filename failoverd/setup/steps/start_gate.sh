@@ -24,30 +24,32 @@ is_done() {
 	is_our_script && [ -e "$(gate_directory)/knows_lease" ] || return 1
 	[ -n "$unit" ] || return 0
 	[ "$(cat "$drop_in" 2>/dev/null)" = "$(wanted_drop_in)" ] && [ ! -s "$older_drop_in" ] && is_loaded &&
-		[ "$(cat "$watcher_file" 2>/dev/null)" = "$watcher_text" ] && systemctl is-active --quiet "$watcher"
+		[ "$(cat "$watcher_file" 2>/dev/null)" = "$watcher_text" ] && systemctl is-active --quiet "$watcher" &&
+		systemctl is-enabled --quiet "$watcher"
 }
 
 # install_file PATH MODE: write standard input to the file, atomically and durably.
 install_file() {
-	(umask 022 && mkdir -p "${1%/*}" && cat >"$1.new")
-	chmod "$2" "$1.new"
-	sync "$1.new"
-	mv "$1.new" "$1"
-	sync "${1%/*}" "${1%/*}/.."
+	(umask 022 && create_directory "${1%/*}")
+	replace_file "$1" "$2"
 	! command -v restorecon >/dev/null || restorecon "$1"
 }
 
 act() {
 	printf '%s' "$content" | install_file "$path" 755
 	# A new standby has no data yet. Its first start registers it.
-	[ ! -e "$data_dir/global/pg_control" ] || gate --register
+	if [ -e "$data_dir/global/pg_control" ]; then
+		gate --register
+		write_as as_owner sync "$(gate_directory)/knows_lease" "$(gate_directory)"
+	fi
 	[ -n "$unit" ] || return 0
 	printf '%s\n' "$watcher_text" | install_file "$watcher_file" 644
 	wanted_drop_in | install_file "$drop_in" 644
-	[ ! -e "$older_drop_in" ] || : >"$older_drop_in" # an older responder checks that it exists
+	[ ! -e "$older_drop_in" ] || replace_file "$older_drop_in" </dev/null # an older responder checks that it exists
 	systemctl daemon-reload
 	is_loaded || keep "$unit does not run the start gate, because a drop-in that sorts after $drop_in resets ExecStartPre. Rename that drop-in; see: systemctl cat $unit"
 	systemctl enable --quiet "$watcher"
+	sync_unit_links
 	systemctl restart "$watcher"
 }
 
@@ -68,12 +70,14 @@ release_server() {
 		gate --release || keep "the dead-man switch could not be disarmed, so the start gate was kept"
 	fi
 	[ -z "$watcher" ] || [ ! -e "$watcher_file" ] || systemctl disable --quiet --now "$watcher"
+	[ -z "$watcher" ] || sync_unit_links
 	case $directory in */gate/*"$data_dir") ;; *) return 0 ;; esac
 	state=${directory%%/gate/*} identifier=${directory#*/gate/} uid=$(id -u "$owner")
 	for arming in "/dev/shm/failoverd-dead-man.$uid/${identifier%%/*}".*/arming; do
 		[ ! -e "$arming" ] || as_owner touch "${arming%/*}/claim.$(sed -n 's/^arming=//p' "$arming")"
 	done
 	as_owner rm -rf "$directory" "$state/lease$data_dir" "$state/run$data_dir" "/dev/shm/failoverd-lease.$uid$data_dir"
+	write_as as_owner sync_parents "$directory" "$state/lease$data_dir"
 	for parent in "gate/$(dirname "$identifier")" "lease$(dirname "$data_dir")" "run$(dirname "$data_dir")"; do
 		(cd "$state" && as_owner rmdir -p "$parent") 2>/dev/null || :
 	done
@@ -90,7 +94,7 @@ take_back() {
 	for file in "$drop_in" "$older_drop_in"; do
 		[ -e "$file" ] || continue
 		is_plain_drop_in "$file" || keep "$file has changed since setup created it, so it was kept. The start gate script was kept too, because that file may run it"
-		rm -f "$file" "$watcher_file"
+		remove_files ${watcher_file:+"$watcher_file"} "$file"
 		rmdir "${file%/*}" 2>/dev/null || :
 		systemctl daemon-reload
 	done
@@ -98,5 +102,5 @@ take_back() {
 	case $last_start in *,) keep "a start script calls $path: remove that line, then try again" ;; esac
 	! caller=$(grep -rlsF "$path" /etc/systemd/system) || keep "the start gate script is still used by $caller"
 	is_our_script || keep "the start gate script has changed since setup created it"
-	rm "$path"
+	remove_files "$path"
 }

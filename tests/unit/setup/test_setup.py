@@ -15,7 +15,7 @@ from failoverd.config.load import load
 from failoverd.config.models import Cluster
 from failoverd.core.facts.cluster import NodeName
 from failoverd.daemon.connections import installed_program, nodes_of
-from failoverd.host_program.program import PINNED
+from failoverd.host_program.program import PINNED, utilities_for
 from failoverd.setup.findings import Member, choose_servers, members, not_named
 from failoverd.setup.hosts import TARGET, SetupError, Shell
 from failoverd.setup.other_tools import ImportedNode, hand_over, read_other
@@ -209,6 +209,7 @@ def test_authorized_key_is_added_once_and_keeps_other_entries(tmp_path):
     file.parent.mkdir()
     folder = Path(setup.__file__).parent / "steps"
     program = (folder / "sshd.sh").read_text() + (folder / "authorized_key.sh").read_text()
+    program += utilities_for(program)
     other = 'restrict,from="192.0.2.9",command="/x" ssh-ed25519 OURS failoverd\n'
     file.write_text(f"ssh-rsa SOMEBODY\nssh-ed25519 OURS failoverd\n{other}")
     variables = "from=192.0.2.1 command=/x key='ssh-ed25519 OURS failoverd' owner=nobody\n"
