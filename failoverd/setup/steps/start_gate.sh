@@ -25,7 +25,7 @@ is_done() {
 	[ -n "$unit" ] || return 0
 	[ "$(cat "$drop_in" 2>/dev/null)" = "$(wanted_drop_in)" ] && [ ! -s "$older_drop_in" ] && is_loaded &&
 		[ "$(cat "$watcher_file" 2>/dev/null)" = "$watcher_text" ] && systemctl is-active --quiet "$watcher" &&
-		systemctl is-enabled --quiet "$watcher"
+		[ "$(systemctl is-enabled "$watcher" 2>/dev/null)" = enabled ]
 }
 
 # install_file PATH MODE: write standard input to the file, atomically and durably.
@@ -43,9 +43,11 @@ act() {
 		write_as as_owner sync "$(gate_directory)/knows_lease" "$(gate_directory)"
 	fi
 	[ -n "$unit" ] || return 0
+	systemctl unmask --quiet "$watcher" 2>/dev/null || :
+	systemctl unmask --quiet --runtime "$watcher" 2>/dev/null || :
 	printf '%s\n' "$watcher_text" | install_file "$watcher_file" 644
 	wanted_drop_in | install_file "$drop_in" 644
-	[ ! -e "$older_drop_in" ] || replace_file "$older_drop_in" </dev/null # an older responder checks that it exists
+	[ ! -e "$older_drop_in" ] || replace_file "$older_drop_in" 644 </dev/null # an older responder checks that it exists
 	systemctl daemon-reload
 	is_loaded || keep "$unit does not run the start gate, because a drop-in that sorts after $drop_in resets ExecStartPre. Rename that drop-in; see: systemctl cat $unit"
 	systemctl enable --quiet "$watcher"
