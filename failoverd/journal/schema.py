@@ -27,7 +27,7 @@ from failoverd.core.reporting.journal_entry import EntryKind, IncidentOutcome, J
 from failoverd.core.state.events import Event
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import StateName
-from failoverd.durable_file import write_file
+from failoverd.durable_file import create_directory, put_in_place, write_file
 from failoverd.journal.codec import VERSION, RecordError, dumps, loads
 from failoverd.journal.records import (
     Basis,
@@ -158,7 +158,7 @@ def require_supported_sqlite() -> None:
 def lock_state_directory(directory: Path) -> int:
     """Lock the state directory, write our PID to the lock file, and return its descriptor."""
     try:
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        create_directory(directory)
         descriptor = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
         raise JournalFailed(f"the state directory cannot be used: {error}") from error
@@ -395,12 +395,7 @@ def replace_file(
     places = (path.with_name(f"{path.stem}-{why}-{n}{path.suffix}") for n in itertools.count(1))
     aside = next(place for place in places if not place.exists())
     os.link(path, aside)
-    new.replace(path)
-    directory = os.open(path.parent, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    put_in_place(new, path)
     return aside
 
 

@@ -16,7 +16,7 @@ from failoverd.core.facts.unreplicated_text import LIST_UNLOGGED, qualified, rep
 from failoverd.core.reporting.bypassed_commits import with_unflushed
 from failoverd.core.reporting.journal_entry import JournalEntry
 from failoverd.core.state import results
-from failoverd.durable_file import write_file
+from failoverd.durable_file import create_directory, write_file
 from failoverd.journal.codec import encode
 from failoverd.journal.records import TimedEntries
 from failoverd.observability import end_to_end_report as end_to_end
@@ -341,7 +341,7 @@ def svg(cluster: str, number: Number, records: TimedEntries) -> str:
 
 def write(directory: Path, cluster: str, number: Number, records: TimedEntries) -> Path:
     """Write the JSON, SVG and Markdown reports, each atomically, and return the Markdown path."""
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    create_directory(directory)
     base = directory / f"{cluster}-{number}"
     written = base.with_name(f"{base.name}.md")
     text = json.dumps(document(cluster, number, records), indent=1)
