@@ -19,6 +19,8 @@ BEFORE = "466497b76a74e91a7f8e4931b05e7f10841e9358"
 """The commit of version 0.1.0. Update it with each release."""
 BEFORE_LEASE = "c6c250d950635a71e288970909f04aa2d5689eba"
 """The last commit whose `setup` installed a dead-man switch without the primary's lease."""
+BEFORE_SCHEMA_7 = "440f49884ea6656a03e65bdd873b5fe12bd6e7f5"
+"""The last commit that wrote journals of schema 6 with only the fields of that schema."""
 
 
 def package_before(commit: str = BEFORE) -> Path:

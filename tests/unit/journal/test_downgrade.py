@@ -13,7 +13,7 @@ import pytest
 from failoverd.journal.store import Journal
 from tests.support.journal_files import KEPT
 from tests.support.journal_records import keep
-from tests.support.releases import BEFORE, BEFORE_LEASE, package_before
+from tests.support.releases import BEFORE, BEFORE_LEASE, BEFORE_SCHEMA_7, package_before
 from tests.support.scripted_failover import failover
 
 READ_JOURNAL = """
@@ -37,7 +37,11 @@ def read_with_previous_release(directory, commit):
     )  # fmt: skip
 
 
-@pytest.mark.parametrize(("schema", "commit"), [(3, BEFORE), (5, BEFORE_LEASE)], ids=["3", "5"])
+@pytest.mark.parametrize(
+    ("schema", "commit"),
+    [(3, BEFORE), (5, BEFORE_LEASE), (6, BEFORE_SCHEMA_7)],
+    ids=["3", "5", "6"],
+)
 def test_previous_release_refuses_the_new_journal_and_starts_from_its_copy(
     tmp_path, schema, commit
 ):
