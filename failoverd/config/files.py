@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import ssl
 import stat
+import struct
 from pathlib import Path
 
 from failoverd.config.certificates import RenewedContext
@@ -24,11 +25,35 @@ def file_problem(file: Path, *, private: bool) -> str | None:
             pass
     except OSError as error:
         return f"{file} cannot be read: {error.strerror}; write the path of a readable file"
-    if private and status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
+    if private and _is_shared(file, status.st_mode):
         return f"{file} is accessible to other users; run: chmod 600 {file}"
     if private and status.st_size == 0:
         return f"{file} is empty; write the secret into it"
     return None
+
+
+_ACL_ENTRY = struct.Struct("<HHI")
+"""A tag, permissions and a user or group ID. Source: Linux, uapi/linux/posix_acl_xattr.h."""
+_ACL_OWNER, _ACL_USER, _ACL_MASK = 0x01, 0x02, 0x10
+
+
+def _is_shared(file: Path, mode: int) -> bool:
+    """Return whether anyone but the file's owner and this process's user has access to it.
+
+    With an ACL, the mode's group bits show its mask instead of the group's permissions. systemd 254
+    and later pass a credential as a file of root's, with an ACL entry for the service's user.
+    """
+    if not mode & (stat.S_IRWXG | stat.S_IRWXO):
+        return False
+    try:
+        acl = os.getxattr(file, "system.posix_acl_access")
+    except OSError:
+        return True
+    return any(
+        permissions
+        for tag, permissions, id_ in _ACL_ENTRY.iter_unpack(acl[4:])  # after the version
+        if tag not in (_ACL_OWNER, _ACL_MASK) and (tag, id_) != (_ACL_USER, os.geteuid())
+    )
 
 
 class SecretMissing(Exception):  # noqa: N818  # named after the condition

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import struct
 import tempfile
 from pathlib import Path
 
@@ -340,6 +341,28 @@ def test_secret_accessible_to_others_is_rejected_with_chmod_hint(tmp_path, name,
     (tmp_path / name).chmod(mode)
     (error,) = told(file)
     assert f"run: chmod 600 {tmp_path}/{name}" in error
+
+
+def let_read(file, *, user, group=0, other=0):
+    """Give the file an ACL, as `setfacl -m u:USER:r` does."""
+    entries = [(0x01, 4, 0), (0x02, 4, user), (0x04, group, 0), (0x10, 4, 0), (0x20, other, 0)]
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHI", *entry) for entry in entries)
+    os.setxattr(file, "system.posix_acl_access", acl)
+    assert file.stat().st_mode & 0o770 == 0o440
+
+
+def test_secret_with_acl_for_this_user_only_loads(tmp_path):
+    file = with_files(tmp_path)
+    let_read(tmp_path / "password", user=os.geteuid())
+    assert set(load(file).clusters) == {"main"}
+
+
+@pytest.mark.parametrize("grant", [{"user": 54321}, {"group": 4}, {"other": 4}], ids=str)
+def test_secret_with_acl_for_others_is_rejected(tmp_path, grant):
+    file = with_files(tmp_path)
+    let_read(tmp_path / "password", **{"user": os.geteuid(), **grant})
+    (error,) = told(file)
+    assert f"run: chmod 600 {tmp_path}/password" in error
 
 
 def test_missing_empty_and_irregular_files_are_reported_together(tmp_path):
