@@ -18,10 +18,11 @@ from failoverd.core.state.jobs import TargetReport
 from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectTarget
 from failoverd.transport.haproxy import ask
 
-CLOSED = 0x01 | 0x02 | 0x08 | 0x10 | 0x20 | 0x40
+CLOSED = 0x01 | 0x02 | 0x08 | 0x10 | 0x20
 """The bits of HAProxy's `srv_admin_state` that mean that a server gets no traffic.
 
-The bit 0x04 is left out, because it only records that the server was configured as disabled.
+The others only record that the server was configured as disabled (0x04), or that its DNS name was
+changed (0x40). Source: HAProxy, include/haproxy/server-t.h.
 """
 
 RUNNING = (1, 2)

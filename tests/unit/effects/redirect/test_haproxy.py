@@ -156,7 +156,18 @@ async def test_configuration_mismatch_is_reported(runtime_api, more, why):
     assert why in report.sentence
 
 
-def test_draining_or_maintenance_server_is_not_admitted():
-    text = "\n".join([COLUMNS, *(RuntimeApiServer({"s": bits}).row("s") for bits in (8, 32, 64))])
+@pytest.mark.parametrize("bits", [1, 2, 8, 16, 32, 64 + 1])
+def test_draining_or_maintenance_server_is_not_admitted(bits):
+    text = "\n".join([COLUMNS, RuntimeApiServer({"s": bits}).row("s")])
     assert not parse_servers(text)["s"].admitted
+
+
+async def test_servers_whose_dns_names_were_changed_are_redirected(runtime_api):
+    fake, api = runtime_api
+    fake.states = {"pg1": 64, "pg2": 64 + 1}
+    assert (await look_at(WAY, world(haproxy(api)))).points_at == {PG1}
+    assert isinstance(await led(haproxy(api)), Redirected)
+
+
+def test_malformed_lines_are_skipped():
     assert parse_servers("nonsense\n" + COLUMNS) == {}
