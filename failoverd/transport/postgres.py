@@ -52,6 +52,8 @@ SETTINGS = {
 `default_transaction_read_only` is left alone because the probe reports it.
 """
 
+FIRST_WITH_TRANSACTION_TIMEOUT = 17
+
 LONGEST_ERROR = 1 << 20
 
 LONGEST_MESSAGE = 16 << 20
@@ -455,13 +457,16 @@ async def _open_connection(
         )
 
     try:
-        return await attempt(SETTINGS)
+        connection, statements = await attempt(SETTINGS), ""
     except asyncpg.ProtocolViolationError:  # PgBouncer: "unsupported startup parameter"
         connection = await attempt({})
+        statements = "".join(f"set {name} = {_value_for_set(name)};" for name in SETTINGS)
+    # This cannot be a startup parameter, because an older server would refuse the connection.
+    if connection.get_server_version().major >= FIRST_WITH_TRANSACTION_TIMEOUT:
+        statements = f"set transaction_timeout = 0;{statements}"
     try:
-        await connection.execute(
-            "".join(f"set {name} = {_value_for_set(name)};" for name in SETTINGS)
-        )
+        if statements:
+            await connection.execute(statements)
     except BaseException:
         connection.terminate()
         raise

@@ -17,7 +17,6 @@ import asyncio
 import contextlib
 import math
 import shlex
-import shutil
 import socket
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
@@ -30,6 +29,7 @@ import asyncssh
 from failoverd.config.section import Ssh
 from failoverd.core.facts.cluster import Instant, NodeName
 from failoverd.core.readiness.survey import Login
+from failoverd.durable_file import write_file
 from failoverd.transport.error_outcomes import Failure, ssh_outcome
 from failoverd.transport.host import (
     Exchange,
@@ -348,6 +348,9 @@ class SshHost(Host):
                     self._pool.remove(self)
             self._used_at = self._monotonic()
 
+    def log_in_again(self) -> None:
+        self._drop_old_connections(Instant(math.inf))
+
     def _drop_old_connections(self, now: Instant) -> None:
         for line in self._open:
             if now - line.opened_at > RENEWED_AFTER_S:
@@ -382,7 +385,10 @@ class SshHost(Host):
         The attempt continues when a caller gives up, until the connect timeout. Otherwise a host
         with slow logins would never be reached, because each short probe would start over.
         """
-        return await asyncio.shield(self._begin_attempt())
+        attempt = self._begin_attempt()
+        # With asyncio.shield, Python 3.14 would log the error of an attempt that a caller has left.
+        await asyncio.wait({attempt})
+        return attempt.result()
 
     def _begin_attempt(self) -> asyncio.Task[_Line]:
         self._was_hung_up = False
@@ -526,12 +532,7 @@ def replace_host_key(file: Path, host: str, port: int, key: asyncssh.SSHKey) -> 
     lines = file.read_text(errors="surrogateescape").splitlines()
     kept = [rest for line in lines if (rest := _remove_host_from_line(line, named)) is not None]
     kept.append(f"{named} {key.export_public_key().decode().strip()}")
-    new = file.with_name(f"{file.name}.new")
-    new.write_text("\n".join(kept) + "\n", errors="surrogateescape")
-    before = file.stat()
-    new.chmod(before.st_mode)
-    shutil.chown(new, before.st_uid, before.st_gid)
-    new.replace(file)
+    write_file(file, ("\n".join(kept) + "\n").encode(errors="surrogateescape"), like=file.stat())
 
 
 def _remove_host_from_line(line: str, host: str) -> str | None:

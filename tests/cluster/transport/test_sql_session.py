@@ -71,6 +71,14 @@ async def test_server_wide_settings_do_not_break_the_status_query(primary, stand
         assert answer.ok, answer.look
 
 
+async def test_transaction_timeout_does_not_end_a_session(primary):
+    if not postgres.sql(primary, "select current_setting('transaction_timeout', true)").strip():
+        pytest.skip("transaction_timeout needs PostgreSQL 17")
+    postgres.sql(primary, "create role timed login; alter role timed set transaction_timeout = 300")
+    answer = await query_once(primary.port, "timed", "select pg_sleep(0.4)")
+    assert answer.ok, answer.look
+
+
 async def test_missing_connect_privilege_is_reported_as_misconfiguration(primary):
     postgres.sql(
         primary, "create role stranger login; revoke connect on database postgres from public;"

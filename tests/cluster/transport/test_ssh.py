@@ -625,6 +625,18 @@ async def test_port_that_accepts_but_never_responds_times_out(keys, connect):
         assert answer.run.duration_s < 30
 
 
+async def test_login_that_fails_after_its_call_gave_up_logs_nothing(keys, connect, caplog):
+    with socket.socket() as silent:
+        silent.bind(("127.0.0.1", 0))
+        silent.listen()
+        host = connect(with_other(keys.address(silent.getsockname()[1]), connect_timeout=0.3))
+        for timeout_s in (0.05, 60):  # The second call ends together with the login.
+            assert (
+                await host.call("reach", REACH, timeout_s=timeout_s)
+            ).outcome is Outcome.TIMED_OUT
+    assert [record.message for record in caplog.records if record.name == "asyncio"] == []
+
+
 async def test_slow_login_continues_after_a_call_times_out(keys, connect):
     """The login goes on in the background, so the next call can use the connection."""
     release = asyncio.Event()
