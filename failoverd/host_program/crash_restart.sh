@@ -50,8 +50,10 @@ check_not_held_down() {
 	find_work
 	{ ! rejoin_runs && [ ! -e "$WORK/spoiled" ]; } || refuse_restart "pg_rewind or a base backup has not finished"
 	find_unit
-	[ -z "$UNIT" ] || [ "$(timeout -k 1 3 systemctl is-enabled "$UNIT" 2>/dev/null </dev/null 9<&-)" != masked ] ||
-		refuse_restart "$UNIT is masked"
+	[ -n "$UNIT" ] || return 0
+	case $(timeout -k 1 3 systemctl is-enabled "$UNIT" 2>/dev/null </dev/null 9<&-) in
+	masked | masked-runtime) refuse_restart "$UNIT is masked" ;;
+	esac
 }
 
 # FD_mode is the role: primary or standby.

@@ -33,11 +33,17 @@ name_unit() {
 	[ -d /run/systemd/system ] && command -v systemctl >/dev/null 2>&1 || UNIT=
 }
 
-# Set UNIT_CRASHED. A crashed standby without postmaster.pid looks as if it was stopped in immediate
-# mode, and Debian's unit removes that file after a crash. Only the exit status tells them apart.
+# Set UNIT_CRASHED for the crashes that look deliberate on disk. Unless a unit has OOMPolicy=continue,
+# systemd shuts it down cleanly when the kernel kills one backend for lack of memory. Debian's unit
+# removes postmaster.pid after a crash, so that a standby seems to have been stopped in immediate mode.
 read_unit_crashed() {
 	UNIT_CRASHED=no
-	[ -n "$PROCESSES$PID_FILE_PID" ] || [ "$GUARD" != foreign ] || ! has_unit_crashed || UNIT_CRASHED=yes
+	[ -z "$PROCESSES$PID_FILE_PID" ] || return 0
+	case $CONTROL_STATE in
+	'shut down'*) has_unit_crashed && case $unit_exit in *Result=oom-kill*) ;; *) false ;; esac ;;
+	*) [ "$GUARD" = foreign ] && has_unit_crashed ;;
+	esac || return 0
+	UNIT_CRASHED=yes
 }
 
 has_unit_crashed() {
@@ -45,6 +51,7 @@ has_unit_crashed() {
 	[ -n "$UNIT" ] || return 1
 	unit_exit=$(timeout -k 1 3 systemctl show -p ActiveState -p Result -p ExecMainStatus "$UNIT" 2>/dev/null </dev/null 9<&-)
 	case $unit_exit in
+	*Result=oom-kill*) ;;
 	*Result=protocol*) ;; # the last start failed before it wrote a PID file
 	*ExecMainStatus=0* | *Result=timeout*) return 1 ;; # after a timeout, systemd kills a server that it was told to stop
 	*ActiveState=failed*) ;;
@@ -112,6 +119,7 @@ verb_status() {
 	facts
 	say_dead_man
 	[ -z "$FD_free_space" ] || say_free_space
+	[ -z "$FD_safeguards" ] || say_safeguards
 	if [ -n "$FD_explain_stall" ] && [ -n "$PROCESSES" ]; then
 		say_oldest_wal
 		[ "$GUARD" = none ] || say last_error "$(recent_error)"
