@@ -42,7 +42,7 @@ def test_full_disk_is_critical_before_and_after_the_failover(lab):
     def output(command):
         return site.monitor.failoverd(command, check=False, timeout_s=60).stdout
 
-    run(["mount", "-o", "remount,size=300M", primary.home])
+    primary.data_disk.fill()
     primary.run(["sh", "-c", "cat /dev/zero >/var/lib/postgresql/dump"], check=False)
     site.wait(lambda: "has 0 bytes free" in output("status"), "the disk is named", 15)
     assert site.monitor.status()["verdict"]["level"] == "critical"

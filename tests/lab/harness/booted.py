@@ -5,19 +5,22 @@ It boots into a dedicated target, so that the other services of that root are no
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
+import signal
 import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import ClassVar
 
+from tests.lab.harness.control_group import ControlGroup, NoControllerError
 from tests.lab.harness.host import Host
 from tests.lab.harness.machine import ENVIRONMENT, run
 from tests.lab.harness.network import Network
 from tests.support.waiting import wait_until
 
-CGROUPS = ("/sys/fs/cgroup/systemd", "/sys/fs/cgroup/unified")
+CLEAN_UP = Path(__file__).with_name("clean_up.sh")
 TARGET = """\
 [Unit]
 Requires=basic.target
@@ -39,21 +42,39 @@ class BootedHost(Host):
 
     def _boot(self, _: Sequence[Path], writable: Mapping[str, Path]) -> int:
         assert shutil.which("systemd-nspawn"), "systemd-nspawn is missing: make system-packages"
+        self._container = f"lab-{os.getpid()}-{self.name}"
+        self._group = ControlGroup(self._container)
+        self._cleaner = subprocess.Popen(
+            [CLEAN_UP, self.directory, *self._group.folders], stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env=dict(ENVIRONMENT), cwd="/",
+            start_new_session=True,
+        )  # fmt: skip
         self._place = self.directory / "overlay"
-        self._place.mkdir()
-        run(["mount", "-t", "tmpfs", "tmpfs", self._place])  # overlays cannot be stacked
-        upper, work, root = (self._place / name for name in ("upper", "work", "root"))
-        for directory in (upper, work, root):
-            directory.mkdir()
-        options = f"lowerdir={self.lower},upperdir={upper},workdir={work}"
-        run(["mount", "-t", "overlay", "overlay", "-o", options, root])
-        self._root = root
-        self._install_target()
-        self._install()
+        self._root = self._place / "root"
         self._binds = [f"--bind={source}:{target}" for target, source in writable.items()]
         self._binds += [f"--bind-ro={source}:{target}" for target, source in self.shown.items()]
-        self._container = f"lab-{os.getpid()}-{self.name}"
-        return self._power_on()
+        try:
+            self._place.mkdir()
+            run(["mount", "-t", "tmpfs", "tmpfs", self._place])  # overlays cannot be stacked
+            self._root.mkdir()
+            self._create_file_systems(writable)
+            self._install_target()
+            self._install()
+            return self._power_on()
+        except BaseException:
+            self._cleaner.communicate()
+            raise
+
+    def _create_file_systems(self, _: Mapping[str, Path]) -> None:
+        self._mount_overlay("", self._place)
+
+    def _mount_overlay(self, inside: str, changes: Path) -> None:
+        """Mount a directory of `lower` in the root directory, and keep its changes in `changes`."""
+        upper, work = changes / "upper", changes / "work"
+        for directory in (upper, work):
+            directory.mkdir(exist_ok=True)
+        options = f"lowerdir={Path(self.lower, inside)},upperdir={upper},workdir={work},index=off"
+        run(["mount", "-t", "overlay", "overlay", "-o", options, self._root / inside])
 
     def _install_target(self) -> None:
         (self._root / "etc/systemd/system/lab.target").write_text(TARGET.format(wants=self.wants))
@@ -67,10 +88,8 @@ class BootedHost(Host):
 
     def _start_container(self, *options: str, wrapper: Sequence[str] = ()) -> None:
         """Start the container in its own cgroup, since two in one cgroup would kill each other."""
-        self._groups = [Path(group, self._container) for group in CGROUPS if Path(group).is_dir()]
-        for group in self._groups:
-            group.mkdir(exist_ok=True)
-        enter = "".join(f"echo $$ >{group}/cgroup.procs; " for group in self._groups)
+        self._group.create()
+        enter = "".join(f"echo $$ >{folder}/cgroup.procs; " for folder in self._group.folders)
         command = [
             "sh", "-c", f'{enter}exec "$@"', "sh", *wrapper,
             "systemd-nspawn", "--register=no", "--keep-unit", "--settings=no", "-D", self._root,
@@ -135,29 +154,40 @@ class BootedHost(Host):
         self._enter_as(self._power_on())
         network.connect(self)
 
-    def _kill_container(self) -> None:
+    def limit_cpu(self, cores: float | None) -> None:
+        """Give the host that share of one core, such as 0.25, or with None as much as it wants.
+
+        Limits end with the boot. They do not bind `run` and `spawn`, only what the host starts.
+        """
+        self._group.limit_cpu(cores)
+
+    def limit_memory(self, spare_mb: int | None) -> None:
+        """Leave that much for the page cache and for growth. The kernel kills what needs more."""
+        self._group.limit_memory(None if spare_mb is None else spare_mb * 2**20)
+
+    def _kill_init(self) -> None:
         if self._init.poll() is None:
-            subprocess.run(["kill", "-9", str(self.init_pid)], check=False, capture_output=True)
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.init_pid, signal.SIGKILL)
+
+    def _kill_container(self) -> None:
+        self._kill_init()
+        if self._init.poll() is None:
+            with contextlib.suppress(NoControllerError):
+                self.limit_cpu(None)  # A process needs CPU time to exit.
             try:
                 self._init.wait(15)
             except subprocess.TimeoutExpired:
                 self._init.kill()
                 self._init.wait()
-        _remove(Path("/run/systemd/nspawn/propagate", self._container))
-        for group in self._groups:
-            for folder in sorted(group.rglob("*"), reverse=True):
-                if folder.is_dir():
-                    _remove(folder)
-            _remove(group)
+        with contextlib.suppress(OSError):
+            Path("/run/systemd/nspawn/propagate", self._container).rmdir()
+        self._group.remove()
 
     def stop(self) -> None:
         self._kill_container()
-        for mounted in (self._root, self._place):
-            subprocess.run(["umount", "-q", "-l", str(mounted)], check=False)
-
-
-def _remove(group: Path) -> None:
-    subprocess.run(["rmdir", str(group)], check=False, capture_output=True)
+        if self._cleaner.returncode is None:
+            self._cleaner.communicate()
 
 
 def _is_systemd(pid: int) -> bool:

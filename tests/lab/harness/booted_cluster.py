@@ -172,6 +172,12 @@ class Site:
             standby.clone_from(primary)
         for server in self.servers if with_standbys else [primary]:
             server.finish_installation()
+        self.sync()
+
+    def sync(self) -> None:
+        """Make all writes so far durable. Never use this to help failoverd's own writes."""
+        for host in self.hosts:
+            host.sync()
 
     @staticmethod
     def _outside(server: PoweredServer, setting: str) -> Path:
@@ -186,8 +192,8 @@ class Site:
 
     # Faults
 
-    def power_off(self, *hosts: PoweredHost) -> None:
-        cut_power(self.lab.network, *hosts)
+    def power_off(self, *hosts: PoweredHost, keep_metadata: bool = False) -> None:
+        cut_power(self.lab.network, *hosts, keep_metadata=keep_metadata)
         self._record_power()
 
     def power_on(self, *hosts: PoweredHost) -> None:
@@ -411,11 +417,12 @@ class FailoverdSite(Site):
         return site
 
     def prepare_login(self) -> None:
-        """Leave the monitor with root's own SSH login, and nothing of failoverd's."""
+        """Leave the monitor with root's own SSH login, and nothing of failoverd's. Then sync."""
         _compile_failoverd()
         self.monitor.give_login_to_root(self.servers)
         for file in self.monitor.etc.iterdir():
             file.unlink()
+        self.sync()
 
     def run_setup(self, *options: str) -> None:
         """Run `failoverd setup` as root on a monitor that has only root's own SSH login."""
@@ -443,6 +450,7 @@ class FailoverdSite(Site):
         file = self.monitor.etc / "config.yaml"
         document = merged(yaml.safe_load(file.read_text()), {"clusters": {CLUSTER: settings}})
         file.write_text(yaml.safe_dump(document, sort_keys=False))
+        run(["sync", file])
         self.monitor.systemctl("reload", "failoverd")
 
     def status(self) -> dict[str, Any]:

@@ -2,8 +2,11 @@
 
 A power loss removes the cable and then kills every process, so no peer receives a FIN or a reset.
 Each boot has a new boot id, clocks that start near zero, a new network stack and empty /run,
-/dev/shm and /tmp, and it starts the units that are enabled. The hosts' files are in the machine's
-memory, so writes that were never synced are not lost.
+/dev/shm and /tmp, and it starts the units that are enabled.
+
+A host has a system disk and a data disk, because on a single one every commit would also sync other
+files' metadata. Both lose what was not synced. Only /var/log is on neither: the harness reads its
+evidence there, so it survives a power cut and the restore of an image.
 """
 
 from __future__ import annotations
@@ -13,17 +16,19 @@ import shutil
 import subprocess
 import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Mapping
 from pathlib import Path
-from typing import ClassVar
+from typing import ClassVar, Self
 
 from tests.lab.harness.booted import TARGET, BootedHost
+from tests.lab.harness.control_group import NoControllerError
 from tests.lab.harness.debian import DebianHost
+from tests.lab.harness.disk import Disk, require_loop_devices, unmount
 from tests.lab.harness.host import start_init, stop_init
 from tests.lab.harness.machine import BIN_DIR, run
 from tests.lab.harness.network import Network
 from tests.lab.harness.newcomer import FreshHost
-from tests.lab.harness.server import DATA_DIR, give_to_postgres
+from tests.lab.harness.server import DATA_DIR, HOME
 from tests.lab.harness.service_monitor import ServiceMonitor
 from tests.lab.harness.systemd_host import SystemdHost
 from tests.support.waiting import wait_until
@@ -59,7 +64,47 @@ class PoweredHost(BootedHost):
 
     is_on = False
     container_options: tuple[str, ...] = ()
+    file_system = ""
+    """Either xfs or ext4. By default, pg2 has ext4 and the others XFS, which loses more."""
     _network: Network | None = None
+
+    @classmethod
+    def on(cls, file_system: str) -> type[Self]:
+        """Return this kind of host with both disks on that file system."""
+        return type(cls.__name__, (cls,), {"file_system": file_system})
+
+    def _create_file_systems(self, writable: Mapping[str, Path]) -> None:
+        require_loop_devices()
+        file_system = self.file_system or ("ext4" if self.name == "pg2" else "xfs")
+        self.system_disk = Disk(self._place / "system", file_system)
+        self.data_disk = Disk(self._place / "data", file_system)
+        self.disks = (self.system_disk, self.data_disk)
+        self._on_disk: dict[Path, Path] = {}
+        for inside, outside in writable.items():
+            disk = self.data_disk if inside == HOME else self.system_disk
+            self._on_disk[outside] = disk.place / outside.name
+            run(["cp", "-a", outside, disk.place])
+            run(["find", outside, "-mindepth", "1", "-delete"])
+        run(["cp", "-a", "--attributes-only", Path(self.lower, "var/log"), self._place / "log"])
+        self._mount_directories()
+
+    def _mount_directories(self) -> None:
+        self._mount_overlay("", self.system_disk.place)
+        run(["mount", "--bind", self._place / "log", self.path("/var/log")])
+        for outside, on_disk in self._on_disk.items():
+            run(["mount", "--bind", on_disk, outside])
+
+    def _remount(self, images: Path | None = None) -> None:
+        for place in (self._root, *self._on_disk):
+            unmount(place)
+        for disk in self.disks:
+            disk.remount(images and images / disk.place.name)
+        self._mount_directories()
+
+    def sync(self) -> None:
+        """Make everything durable that has been written so far, as if long ago."""
+        for disk in self.disks:
+            disk.sync()
 
     def _install_target(self) -> None:
         units = self.path("/etc/systemd/system")
@@ -84,6 +129,7 @@ class PoweredHost(BootedHost):
         return self._booted()
 
     def _start_booting(self) -> None:
+        self.sync()  # The harness has written these files, while the host was off.
         # The network namespace exists first, so that the host has its address when units start.
         self._network_stack = start_init({"root": None}, ["--net"])
         self.init_pid = self._network_stack.pid
@@ -122,35 +168,56 @@ class PoweredHost(BootedHost):
         stop_init(self._network_stack)
         self.is_on = False
 
-    def _disks(self) -> dict[str, Path]:
-        mounted = (self.directory / name for name in ("home", "ssh", "etc"))
-        return {"root": self._place / "upper", **{p.name: p for p in mounted if p.exists()}}
+    def stop(self) -> None:
+        for disk in self.disks:
+            disk.thaw()
+        super().stop()
+
+    def limit_disks(self, writes_per_s: int | None) -> None:
+        """Slow down each disk to that many write requests per second, until None or a power cut."""
+        self._group.limit_writes([disk.device for disk in self.disks], writes_per_s)
+
+    def _cut_power(self, *, keep_metadata: bool) -> None:
+        if self.has_halted:
+            self.sync()  # In a container, systemd leaves this last step of a shutdown out.
+        self._kill_init()
+        for disk in self.disks:
+            disk.cut_power(keep_metadata=keep_metadata)
+        if not self.has_halted:
+            with contextlib.suppress(NoControllerError):
+                self.limit_disks(None)
 
     def save_disks(self, target: Path) -> None:
-        """Copy the files of this host, which must be off, into `target`."""
-        assert not self.is_on
+        """Save an image of the disks in `target`.
+
+        A running host's disks are frozen meanwhile, as a hypervisor's guest agent does it. The
+        image is then that of a crash at one moment, with every write up to it and without memory.
+        """
         target.mkdir(parents=True)
-        for name, disk in self._disks().items():
-            run(["cp", "-a", disk, target / name], timeout_s=600)
+        with self.system_disk.frozen(), self.data_disk.frozen():
+            for disk in self.disks:
+                disk.save(target / disk.place.name)
 
     def restore_disks(self, source: Path) -> None:
-        """Replace the files of this host, which must be off, with those from `save_disks`."""
+        """Replace the disks of this host, which must be off, with an image from `save_disks`."""
         assert not self.is_on
-        run(["umount", self._root])
-        for name, disk in self._disks().items():
-            run(["find", disk, "-mindepth", "1", "-delete"])
-            run(["cp", "-aT", source / name, disk], timeout_s=600)
-        options = f"lowerdir={self.lower},upperdir={self._place}/upper,workdir={self._place}/work"
-        run(["mount", "-t", "overlay", "overlay", "-o", options, self._root])
+        self._remount(source)
 
 
-def cut_power(network: Network, *hosts: PoweredHost) -> None:
-    """Cut the power of all these hosts at once: none of them notices that another has gone."""
+def cut_power(network: Network, *hosts: PoweredHost, keep_metadata: bool = False) -> None:
+    """Cut the power of all these hosts at once: none of them notices that another has gone.
+
+    With `keep_metadata`, the file systems have just committed their journals, as they do every few
+    seconds. An unsynced rename then survives, and on XFS it leaves an empty file.
+    """
     running = [host for host in hosts if host.is_on]
     if running:
         network.disconnect(*running)
     for host in running:
+        host._cut_power(keep_metadata=keep_metadata)
+    for host in running:
         host._kill_container()
+        host._remount()
 
 
 class PoweredServer(PoweredHost, FreshHost, SystemdHost):
@@ -166,20 +233,13 @@ class PoweredServer(PoweredHost, FreshHost, SystemdHost):
 
     def _install(self) -> None:
         super()._install()
-        # In memory, so that other users of the machine's disk do not delay crash recovery.
-        run(["mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", self.home])
-        give_to_postgres(self.home)
-        self.path(SERVER_LOG).unlink(missing_ok=True)
+        self.path(self.server_log).unlink(missing_ok=True)
         shutil.rmtree(self.path("/etc/postgresql/15"), ignore_errors=True)
 
     @property
     def server_log_text(self) -> str:
-        log = self.path(SERVER_LOG)
+        log = self.path(self.server_log)
         return log.read_text(errors="replace") if log.exists() else ""
-
-    def stop(self) -> None:
-        super().stop()
-        run(["umount", "-q", "-l", self.home], check=False)
 
     def finish_installation(self) -> None:
         """Finish the installation with the steps that must follow the cloning of the standbys."""
@@ -211,42 +271,6 @@ class DebianServer(PoweredServer, DebianHost):
         )
 
 
-class Ext4Server(DebianServer):
-    """Has /var/lib/postgresql on an ext4 file system, which can stall or turn read-only."""
-
-    def _install(self) -> None:
-        super()._install()
-        image = self.home / "disk.img"
-        run(["truncate", "-s", "400M", image])
-        run(["mkfs.ext4", "-q", "-F", image])
-        run(["mount", "-o", "loop,errors=remount-ro", image, self.home])
-        self.home.chmod(0o755)
-        give_to_postgres(self.home)
-
-    def stop(self) -> None:
-        super().stop()
-        run(["umount", "-q", "-l", self.home], check=False)
-
-    def _loop_device(self) -> str:
-        """Return the disk's name. Fail if it is not mounted, to spare the machine's own disk."""
-        source = run(["findmnt", "-no", "SOURCE", "--mountpoint", self.home]).stdout.split()[-1]
-        assert source.startswith("/dev/loop"), source
-        return Path(source).name
-
-    def cause_disk_error(self) -> None:
-        trigger = Path("/sys/fs/ext4", self._loop_device(), "trigger_fs_error")
-        trigger.write_text("the lab's error\n")
-
-    @contextlib.contextmanager
-    def disk_stalled(self) -> Iterator[None]:
-        self._loop_device()
-        run(["fsfreeze", "--freeze", self.home])
-        try:
-            yield
-        finally:
-            run(["fsfreeze", "--unfreeze", self.home])
-
-
 class PgdgServer(PoweredServer):
     """Runs a unit like that of the PGDG packages for Red Hat, which runs as postgres."""
 
@@ -256,6 +280,10 @@ class PgdgServer(PoweredServer):
 
 class PoweredMonitor(PoweredHost, ServiceMonitor):
     """Runs failoverd under the shipped unit, with its log redirected to a file."""
+
+    def _mount_directories(self) -> None:
+        super()._mount_directories()
+        self._mount_overlay("var/lib", self.data_disk.place)
 
     def _install(self) -> None:
         super()._install()

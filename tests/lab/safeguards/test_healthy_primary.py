@@ -7,7 +7,6 @@ import time
 import pytest
 
 from tests.lab.harness.booted_cluster import FailoverdSite
-from tests.lab.harness.powered import Ext4Server
 from tests.lab.harness.safeguards import (
     load_table,
     primary_unharmed,
@@ -81,8 +80,8 @@ def test_primary_survives_a_stall_of_its_whole_host(lab, stall_s):
 @pytest.mark.campaign
 @pytest.mark.parametrize("node", ["pg1", "pg2"], ids=["primary", "standby"])
 def test_primary_survives_a_stalled_disk(lab, node):
-    site = FailoverdSite.build(lab, kind=Ext4Server)
-    with primary_unharmed(site, then_s=10), site.server(node).disk_stalled():
+    site = FailoverdSite.build(lab)
+    with primary_unharmed(site, then_s=10), site.server(node).data_disk.frozen():
         time.sleep(15)
     site.wait_until_protected()
 

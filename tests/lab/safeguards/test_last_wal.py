@@ -8,7 +8,7 @@ import pytest
 
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.machine import run
-from tests.lab.harness.powered import Ext4Server
+from tests.lab.harness.powered import DebianServer
 from tests.lab.harness.safeguards import has_loaded_table, load_table
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(500)]
@@ -34,14 +34,14 @@ def test_shutdown_of_the_host_sends_all_wal_to_a_lagging_standby(lab):
 
 @pytest.mark.parametrize("has_lag", [True, False], ids=["lag", "no_lag"])
 def test_no_commit_is_lost_when_the_primarys_disk_turns_read_only(lab, has_lag):
-    site = FailoverdSite.build(lab, kind=Ext4Server)
+    site = FailoverdSite.build(lab, kind=DebianServer.on("ext4"))
     primary, (standby,) = site.primary, site.standbys
     if has_lag:
         lab.network.limit_rate(primary, standby, "8mbit")
     load_table(primary, megabytes=10)
     time.sleep(3)
 
-    primary.cause_disk_error()
+    primary.data_disk.cause_error()
     site.wait(lambda: primary.postmaster is None, "PostgreSQL panics and exits", 60)
     site.wait_for_writes(75)
     site.assert_never_two_primaries()
@@ -57,7 +57,7 @@ def test_full_disk_during_the_cooldown_causes_a_timely_failover(lab, record_byte
     site.wait_until_protected()
     primary = site.primary
 
-    run(["mount", "-o", "remount,size=300M", primary.home])
+    primary.data_disk.fill()
     primary.run(["sh", "-c", "cat /dev/zero >/var/lib/postgresql/dump"], check=False)
     write_wal = (
         f"select count(pg_logical_emit_message(true, 'x', repeat('x', {record_bytes})))"
