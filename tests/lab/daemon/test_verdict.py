@@ -6,7 +6,6 @@ import pytest
 
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.checks import results
-from tests.lab.harness.machine import run
 from tests.lab.harness.notices import NOTIFY, notified
 from tests.lab.harness.planned import planned
 

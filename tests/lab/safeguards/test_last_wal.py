@@ -7,7 +7,6 @@ import time
 import pytest
 
 from tests.lab.harness.booted_cluster import FailoverdSite
-from tests.lab.harness.machine import run
 from tests.lab.harness.powered import DebianServer
 from tests.lab.harness.safeguards import has_loaded_table, load_table
 
