@@ -239,6 +239,7 @@ class Clusters:
                 for work in (
                     self._report_lag(),
                     self._maintain_journal(),
+                    self._shared.journal_disk.watch(self._journal.directory),
                     self._notifications.run(),
                     self._coordination.run(),
                 )

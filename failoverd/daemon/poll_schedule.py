@@ -12,7 +12,7 @@ import itertools
 import math
 import resource
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from failoverd import clock
 from failoverd.clock import monotonic
@@ -25,14 +25,16 @@ from failoverd.core.state.jobs import RECORDED
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Fencing, Paused, Preparation, State, Suspect, Watching
 from failoverd.core.transitions import TWO_LOOKS_APART_S
+from failoverd.daemon.disk_space import DiskSpace
 from failoverd.probe.node import Attention
 from failoverd.transport.ssh import SshConnectionPool
 
 HOST_LOOK_EVERY_S = 10.0
-STREAMING_STANDBY_EVERY_S = 30.0
+STREAMING_STANDBY_EVERY_S = 25.0
 """Seconds between the costly probes of a standby that works: of its host, and of a new session.
 
-Any doubt about the cluster ends this, so a failover does not depend on it.
+Any doubt about the cluster ends this, so a failover does not depend on it. A missing safeguard must
+be reported within 30 s.
 """
 
 EXPLAIN_STALL_AFTER_POLLS = 3
@@ -194,7 +196,8 @@ DOWN_HOST_EVERY_S = 2.0
 def _is_working_standby(machine: Machine, name: NodeName) -> bool:
     report = machine.view.report(name)
     server, facts = machine.view.server(name), report.host.facts
-    if server is None or facts is None or name in machine.jobs:
+    gate = machine.gates.get(name)
+    if server is None or facts is None or name in machine.jobs or (gate and gate.missing):
         return False
     streams = server.receiver is not None and server.receiver.streams
     return streams and report.fresh.ok and report.host.look.ok and bool(facts.processes)
@@ -325,6 +328,7 @@ class SharedResources:
     lag: LoopLag
     pace: PollBudget
     lines: SshConnectionPool
+    journal_disk: DiskSpace = field(default_factory=DiskSpace)
 
     @classmethod
     def of(cls, configuration: Configuration) -> SharedResources:

@@ -150,6 +150,7 @@ class Supervisor:
         self._application = setup.application
         self.end_to_end = EndToEnd(self, self._effect_context, self._queue.put_nowait)
         self.handover = Handover(self, self._effect_context, self._queue.put_nowait)
+        self._journal_disk = shared.journal_disk
         self._polling = Polling(self, shared, self._on_report, self._on_poll, observer.began_late)
         self._effects = EffectRunner(
             lambda: replace(self._effect_context(), may_act=leadership.may_act),
@@ -476,6 +477,7 @@ class Supervisor:
             self._journaled.journal_failing,
             self.leadership.others,
             self._current_login_stamp(),
+            is_journal_disk_full=self._journal_disk.is_full,
         )
         view = with_slot_obstacles(view, self.findings(), self.machine.memory)
         inventory = self.surveyed_inventory()

@@ -122,7 +122,7 @@ verb_gate() {
 	*) cannot "unknown state for the start gate: $FD_mode" ;;
 	esac
 	if [ "$FD_mode" = open ]; then
-		rm -f "$GATE/closed" "$LEASE/responder/standby" && sync "$GATE"
+		rm -f "$LEASE/responder/standby" && remove_files "$GATE/closed"
 	else
 		close_gate && true >>"$GATE/open.$BOOT_ID"
 	fi 2>/dev/null || not_done not_opened "cannot write to $GATE"

@@ -263,7 +263,7 @@ read_server_started() {
 		SERVER_STARTED=$query_output
 		{
 			mkdir -p "$HOST_STATE" && { echo "$query_output $life $OWN_ADDRESSES" && print_start_variables; } >"$MEMORY.new" &&
-				mv -f "$MEMORY.new" "$MEMORY"
+				put_in_place "$MEMORY.new" "$MEMORY"
 		} 2>/dev/null || :
 	fi
 }

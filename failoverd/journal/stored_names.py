@@ -43,7 +43,7 @@ ADDED: Mapping[str, frozenset[str]] = {
         {"gated", "inherited_at", "lease", "marker", "refused", "since", "supervised"}
     ),
     "Checkpointed": frozenset({"inventory"}),
-    "ClusterView": frozenset({"login_stamp", "slot_obstacles"}),
+    "ClusterView": frozenset({"is_journal_disk_full", "login_stamp", "slot_obstacles"}),
     "Confirm": frozenset({"commits_wait"}),
     "DeadManArmed": frozenset({"marked", "supervised", "witnesses"}),
     "Doubt": frozenset({"stopped_at"}),
@@ -53,11 +53,12 @@ ADDED: Mapping[str, frozenset[str]] = {
     "FenceProof": frozenset({"lacks_wal", "off_since"}),
     "Fencing": frozenset({"confirmed", "earlier"}),
     "Frozen": frozenset({"at", "received"}),
-    "Gate": frozenset({"this_boot"}),
+    "Gate": frozenset({"missing", "this_boot"}),
     "HostFacts": frozenset(
         {
             "free_bytes",
             "last_error",
+            "missing_safeguards",
             "oldest_wal",
             "postmaster_status",
             "recorded_timeline",
@@ -185,10 +186,13 @@ ADDED: Mapping[str, frozenset[str]] = {
     "ServerFacts": frozenset(
         {
             "collations",
+            "flushed_lsn",
             "is_replaying",
             "markers",
+            "may_skip_wait",
             "pending_restart",
             "read_only_databases",
+            "session_since",
             "settings_loaded",
             "slot_settings",
             "sync_bypasses",
@@ -204,7 +208,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     "TargetPolicy": frozenset({"site", "stays_in_site"}),
     "TargetReport": frozenset({"limited_to"}),
     "Unreplicated": frozenset({"two_phase"}),
-    "WalLoss": frozenset({"synchronous_only"}),
+    "WalLoss": frozenset({"synchronous_only", "unverified"}),
     "WriteRecord": frozenset({"restarts"}),
 }
 """Fields added since the first release, as `"ClassInCode": {"name_in_code"}`.

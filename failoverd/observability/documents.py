@@ -229,7 +229,7 @@ class FaultCoverage(TypedDict):
     """How failoverd would respond to one kind of fault."""
 
     action: str
-    """What failoverd would do: `failover`, `restart`, or `wait` if writes would stay down."""
+    """What failoverd would do: `failover`, `restart`, or `wait` if writes might stay down."""
     node: str | None
     why: str
     configured: bool

@@ -394,6 +394,8 @@ def _response(coverage: FaultCoverage) -> str:
             return f"{coverage['node']} would take over"
         case "restart":
             return "it would be restarted"
+        case _ if coverage["node"]:
+            return f"writes might not resume on {coverage['node']}: {coverage['why']}"
         case _:
             why = coverage["why"].removeprefix("no standby can take over: ")
             return f"no standby would take over: {why}"

@@ -17,6 +17,7 @@ from failoverd.core.facts.cluster import (
     TargetName,
 )
 from failoverd.core.facts.dead_man import FIRED, Phase
+from failoverd.core.facts.safeguards import GATE_PARTS
 from failoverd.core.failover.crash_restart_safety import down_facts, why_not_restart
 from failoverd.core.failover.preconditions import cooldown_remaining_s, preview_failover
 from failoverd.core.failover.resuming import resume_warning
@@ -479,6 +480,8 @@ def _start_gate(node: NodeName, machine: Machine) -> str | None:
     permission.
     """
     gate, facts = machine.gates.get(node), machine.view.report(node).host.facts
+    if gate is not None and not gate.missing.isdisjoint(GATE_PARTS):
+        return str(GateState.NONE)
     if gate is not None and gate.confirmed:
         return str(GateState.CLOSED if gate.closed else GateState.OPEN)
     return None if facts is None else str(facts.start_gate or GateState.NONE)

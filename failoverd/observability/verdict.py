@@ -18,8 +18,10 @@ from failoverd.core.diagnosis.diagnosis import (
     fault_text,
     how_it_stopped,
 )
-from failoverd.core.facts.cluster import NodeName, Now
+from failoverd.core.facts.cluster import BECOME, HOST_KEY, NodeName, Now, Outcome
+from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import LOST
+from failoverd.core.facts.safeguards import REINSTALL, Safeguard, missing_text
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.preconditions import FailoverPreview
 from failoverd.core.failover.resuming import resume_warning
@@ -97,6 +99,7 @@ class Kind(enum.StrEnum):
     KEEPER = "keeper"
     NODE = "node"
     REPLICATION = "replication"
+    SAFEGUARD = "safeguard"
     COVERAGE = "coverage"
     CHECK = "check"
 
@@ -143,11 +146,13 @@ def judge(
     problems = [
         *_state_problems(machine, now, policy, ongoing),
         *_write_problems(machine, policy, ongoing),
+        *_journal_problems(machine),
         *_restart_problems(machine),
     ]
     if _has_working_primary(machine):
         problems += _guarantee_problems(machine, policy, ongoing)
         problems += _standby_problems(machine, now, policy, ongoing)
+        problems += _safeguard_problems(machine, policy)
         problems += _coverage_problems(machine, now, policy, preview)
         problems += _check_problems(failed_checks, problems)
     problems = [
@@ -312,6 +317,12 @@ def _write_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> Itera
         yield Problem(Kind.DISK_FULL, Level.CRITICAL, sentence, primary)
 
 
+def _journal_problems(machine: Machine) -> Iterator[Problem]:
+    if machine.view.is_journal_disk_full:
+        sentence, detail = "The disk of failoverd's journal is full.", "Free space in state_dir."
+        yield Problem(Kind.DISK_FULL, Level.CRITICAL, sentence, detail=detail)
+
+
 def _restart_problems(machine: Machine) -> Iterator[Problem]:
     for node, restart in sorted(machine.restarts.items()):
         if restart.phase is RestartPhase.GAVE_UP:
@@ -331,6 +342,9 @@ def _guarantee_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> I
     keeper = keeper_status(machine, policy, ongoing)
     if keeper and keeper["stopped"]:
         yield Problem(Kind.KEEPER, Level.DEGRADED, "The keeper is not streaming.")
+    elif keeper and machine.keeper_seen is not None and machine.keeper_seen.lacks_room:
+        detail = "Free space on the keeper's disk, or raise keeper.max_size."
+        yield Problem(Kind.DISK_FULL, Level.DEGRADED, "The keeper has no space.", KEEPER, detail)
     if keeper and keeper["set_aside"]:
         sentence = "The keeper has WAL that the primary lacks: see `failoverd check`."
         yield Problem(Kind.KEEPER, Level.DEGRADED, sentence, "set_aside")
@@ -405,6 +419,8 @@ class Symptoms:
     """The settings of roles and databases that prevent or weaken commits."""
     slots: tuple[object, ...] = ()
     """The state of each server's logical slots."""
+    installation: tuple[object, ...] = ()
+    """The missing safeguards, the hosts that refuse failoverd, and a full journal disk."""
 
 
 def symptoms(machine: Machine, ongoing: Ongoing) -> Symptoms:
@@ -426,7 +442,17 @@ def symptoms(machine: Machine, ongoing: Ongoing) -> Symptoms:
         for slot in facts.slots
         if slot.logical and (slot.synced or not slot.temporary)
     )
-    return Symptoms(frozenset(silent), free_bytes < MIN_FREE_BYTES, defaults, tuple(slots))
+    installation = (
+        *((node, gate.missing) for node, gate in sorted(machine.gates.items()) if gate.missing),
+        *(
+            n
+            for n, seen in machine.view.nodes.items()
+            if seen.host.look.outcome is Outcome.MISCONFIGURED
+        ),
+        *(["journal"] if machine.view.is_journal_disk_full else []),
+    )
+    is_disk_full = free_bytes < MIN_FREE_BYTES
+    return Symptoms(frozenset(silent), is_disk_full, defaults, tuple(slots), installation)
 
 
 def _standby_problems(
@@ -473,6 +499,25 @@ def _why_node_does_not_work(machine: Machine, node: NodeName, now: Now, policy: 
 
 
 # Readiness.
+def _safeguard_problems(machine: Machine, policy: Policy) -> list[Problem]:
+    """Return a problem for each part of the installation that has gone missing on a host."""
+    found: list[tuple[NodeName, str]] = []
+    for node in sorted(policy.nodes):
+        look, gate = machine.view.report(node).host.look, machine.gates.get(node)
+        if look.outcome is Outcome.MISCONFIGURED and look.code not in (HOST_KEY, BECOME):
+            found.append((node, f"failoverd's SSH key or host program does not work on {node}."))
+        elif gate is not None:
+            found += [
+                (node, missing_text(part, node)) for part in Safeguard if part in gate.missing
+            ]
+    command = REINSTALL if machine.gates else "failoverd setup"
+    fix = f"To reinstall what is missing: {command}"
+    return [
+        Problem(Kind.SAFEGUARD, Level.DEGRADED, sentence, node, "" if index else fix, True)
+        for index, (node, sentence) in enumerate(found)
+    ]
+
+
 def _coverage_problems(
     machine: Machine, now: Now, policy: Policy, preview: FailoverPreview
 ) -> Iterator[Problem]:
@@ -484,7 +529,7 @@ def _coverage_problems(
         yield Problem(Kind.COVERAGE, Level.DEGRADED, "No automatic failover is possible.")
     elif (
         is_configured(policy)["host_loss"]
-        and not coverage(machine, now, policy, preview).host_loss.is_covered
+        and coverage(machine, now, policy, preview).host_loss.node is None
     ):
         yield Problem(Kind.COVERAGE, Level.DEGRADED, "No failover would follow a host loss.")
 
@@ -508,7 +553,8 @@ def _check_problems(failed: FailedChecks | None, known: Sequence[Problem]) -> li
     if failed is None:
         return [running]
     kinds = {problem.kind for problem in known}
-    broken = {p.subject for p in known if p.kind in (Kind.NODE, Kind.REPLICATION, Kind.DISK_FULL)}
+    of_node = (Kind.NODE, Kind.REPLICATION, Kind.DISK_FULL, Kind.SAFEGUARD)
+    broken = {p.subject for p in known if p.kind in of_node and p.subject}
     measured = {problem.subject for problem in known if problem.kind is Kind.DISK_FULL}
     full = {node for name, node, _ in failed if name == "disk_space" and node}
     names = {

@@ -76,7 +76,10 @@ async def _status(
 ) -> HostReport:
     began = monotonic()
     answer = await host.call("status", arguments, timeout_s=timeout_s)
-    ended = monotonic()
+    return _host_report_of(answer, began, monotonic())
+
+
+def _host_report_of(answer: HostAnswer, began: Instant, ended: Instant) -> HostReport:
     if not answer.done:
         return HostReport(_failed_host_probe(answer, began, ended))
     facts = host_facts(answer, began)
@@ -234,6 +237,8 @@ class NodeProbe:
         self._last_server: ServerFacts | None = None
         self._last_host = HostReport()
         self._routine_probe: asyncio.Task[HostReport] | None = None
+        self._safeguards_stamp = "0"
+        """What the host needs to tell whether its safeguards have changed. It is opaque here."""
         self._last_write = NOT_TRIED
         self._is_host_slow = False
         """Whether a host probe has timed out since the host began to refuse connections."""
@@ -451,15 +456,30 @@ class NodeProbe:
         if attention.host and attention.in_doubt and is_silent:
             return await self._host_report(attention, local_socket=False)
         if attention.host and self._routine_probe is None:
-            arguments = {
-                **self._arguments,
-                **({"free_space": "yes"} if attention.is_primary else {}),
-                **({"explain_stall": "yes"} if attention.explains_stall else {}),
-            }
-            look = look_at_host(self._host, arguments, self._monotonic, BUSY_HOST_S, socket_s=None)
-            self._routine_probe = asyncio.create_task(look)
+            self._routine_probe = asyncio.create_task(self._inspect_host(attention))
             await asyncio.wait({self._routine_probe}, timeout=_host_limit_s(attention.timeout_s))
         return None
+
+    async def _inspect_host(self, attention: Attention) -> HostReport:
+        """Run the routine probe of the host, which has time to verify its safeguards too.
+
+        If the authorized keys have changed, the probe is repeated with a new login.
+        """
+        arguments = {
+            **self._arguments,
+            **({"free_space": "yes"} if attention.is_primary else {}),
+            **({"explain_stall": "yes"} if attention.explains_stall else {}),
+        }
+        for _ in range(2):
+            if not attention.in_doubt:
+                arguments["safeguards"] = self._safeguards_stamp
+            began = self._monotonic()
+            answer = await self._host.call("status", arguments, timeout_s=BUSY_HOST_S)
+            self._safeguards_stamp = answer.field("safeguards") or self._safeguards_stamp
+            if not answer.field("keys_changed"):
+                break
+            self._host.log_in_again()
+        return _host_report_of(answer, began, self._monotonic())
 
     def _latest_host_report(self, host: HostReport | None) -> HostReport | None:
         """Return the host's probe result from this poll, or from a finished background probe."""

@@ -57,7 +57,7 @@ def survey_of(
         dead_man_loss_bytes=lost_until_it_ends(machine, policy),
         dead_man_pending=is_arming,
         host_loss_gap=host_loss.why
-        if is_predictable and not preview.obstacles and not is_arming
+        if is_predictable and not (preview.obstacles or is_arming or host_loss.node)
         else "",
         site_losses=site_losses(machine, now, policy),
         keeper=keeper_report(machine, policy),

@@ -38,6 +38,7 @@ from failoverd.core.facts.cluster import (
     SystemIdentifier,
     Timeline,
 )
+from failoverd.core.facts.safeguards import Safeguard
 from failoverd.host_program.program import program
 from failoverd.transport.bounded_reader import BoundedReader
 from failoverd.transport.error_outcomes import Failure
@@ -350,6 +351,9 @@ class Host(abc.ABC):
     def open_ahead(self, timeout_s: float) -> None:  # noqa: B027  # optional for subclasses
         """Open a shell in advance for the next call with this timeout, if that saves time."""
 
+    def log_in_again(self) -> None:  # noqa: B027  # optional for subclasses
+        """Make the next call use a new login. Calls in progress continue."""
+
     def set_priority(self, priority: Priority) -> None:  # noqa: B027  # optional for subclasses
         """State how important it is that the next call does not have to log in first."""
 
@@ -510,9 +514,16 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             recorded_timeline=Timeline(int(recorded)) if recorded else None,
             free_bytes=min(map(int, answer.fields.get("free_bytes", ())), default=None),
             oldest_wal=Lsn.parse(oldest_wal) if oldest_wal else None,
+            missing_safeguards=_missing_safeguards(answer),
         )
     except (ValueError, LookupError):
         return None
+
+
+def _missing_safeguards(answer: HostAnswer) -> frozenset[Safeguard] | None:
+    if "missing" not in answer.fields:
+        return None
+    return frozenset(part for part in Safeguard if part in answer.field("missing").split())
 
 
 def _required_field(answer: HostAnswer, name: str) -> str:

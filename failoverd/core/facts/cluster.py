@@ -13,6 +13,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NewType
 
+from failoverd.core.facts.safeguards import Safeguard
+
 
 @dataclass(frozen=True, slots=True)
 class Maintenance:
@@ -320,6 +322,12 @@ class ServerFacts:
     slot_settings: SlotSettings | None = None
     is_replaying: bool = False
     """Whether a standby needs no WAL receiver yet, because it has WAL on disk or in an archive."""
+    flushed_lsn: Lsn | None = None
+    """On a primary, how much of the WAL up to `written_lsn` is on its disk."""
+    session_since: Instant = Instant(0.0)
+    """When the monitoring session was opened. It does not survive a restore of either host."""
+    may_skip_wait: bool = False
+    """Whether a primary has `synchronous_standby_names`, but no commit was seen to wait yet."""
 
 
 class ControlState(enum.StrEnum):
@@ -400,7 +408,7 @@ class HostFacts:
     Only attempts since the host's last boot count.
     """
     unit_crashed: bool = False
-    """Whether a standby is down and systemd saw its postmaster being killed or failing."""
+    """Whether the server is down after an out-of-memory kill, or is a standby whose unit failed."""
     last_error: str = ""
     """The last FATAL or PANIC in the log of a server that is down or does not stream."""
     recorded_timeline: Timeline | None = None
@@ -412,6 +420,8 @@ class HostFacts:
     """The least free space for the data, the WAL or a tablespace, if it was asked for."""
     oldest_wal: Lsn | None = None
     """Where the WAL in pg_wal begins. It is read only while some standby does not stream."""
+    missing_safeguards: frozenset[Safeguard] | None = None
+    """The safeguards that are not in place, or None if this probe did not verify them."""
 
     @property
     def log_quote(self) -> str:
@@ -581,6 +591,8 @@ class ClusterView:
         default_factory=dict[NodeName, Mapping[str, str]]
     )
     """By standby and logical slot, the name of an `Obstacle` that the readiness checks found."""
+    is_journal_disk_full: bool = False
+    """Whether the journal is down to the space that it has reserved. No decision uses this."""
 
     def report(self, name: NodeName) -> NodeReport:
         return self.nodes.get(name) or NodeReport(name)
@@ -751,6 +763,8 @@ class WalLoss:
 
     Other commits may be lost, because the old primary's WAL could not be read.
     """
+    unverified: str = ""
+    """Why the figure may be too low although it was read from a disk or guaranteed (rule 23)."""
 
     @property
     def nothing(self) -> bool:

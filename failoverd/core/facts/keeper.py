@@ -17,6 +17,7 @@ KEEPER = NodeName("the keeper")
 
 KEEPER_PREFIX = "failoverd_keeper_"
 SMALLEST_SEGMENT_BYTES = 1 << 20
+DEFAULT_SEGMENT_BYTES = 16 << 20
 
 
 def is_keeper(application_name: str) -> bool:
@@ -84,6 +85,14 @@ class KeeperReport:
     @property
     def name(self) -> str:
         return "" if self.wal is None else self.wal.name
+
+    @property
+    def lacks_room(self) -> bool:
+        """Return whether the keeper is full, or will be at the end of its current segment."""
+        is_last_segment = self.room_bytes < DEFAULT_SEGMENT_BYTES and self.used_bytes > 0
+        return self.state is KeeperState.FULL or (
+            self.state is KeeperState.STREAMING and is_last_segment
+        )
 
     @property
     def is_starting(self) -> bool:

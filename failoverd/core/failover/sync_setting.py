@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from failoverd.core.facts.cluster import NodeName
-from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.facts.keeper import KEEPER, KeeperState
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.kept_wal import keeper_name
 from failoverd.core.policy import Policy
@@ -73,8 +73,15 @@ def would_wait_without(
 ) -> bool:
     """Return whether `strict` would let commits on a new primary wait for the `absent` nodes."""
     others = strict_receivers(policy, successor).difference(absent)
-    count = sum(node == KEEPER or machine.view.report(node).is_standby for node in others)
+    count = sum(_could_acknowledge(machine, receiver) for receiver in others)
     return is_strict(machine, policy) and count < policy.synchronous_count
+
+
+def _could_acknowledge(machine: Machine, receiver: NodeName) -> bool:
+    if receiver != KEEPER:
+        return machine.view.report(receiver).is_standby
+    keeper = machine.keeper_seen
+    return keeper is None or not (keeper.lacks_room or keeper.state is KeeperState.FAILING)
 
 
 def has_fallen_back(machine: Machine, policy: Policy, setting: str) -> bool:

@@ -34,7 +34,7 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
     if gate is None:
         return not_known("the node's host did not report the state of the start gate")
     if gate.is_attached and (gate.lacks_watcher or not gate.is_current):
-        problem = "the watcher's unit is not running"
+        problem = "the watcher's unit is not running, or would not be started again"
         if not gate.is_current:
             problem = "the start gate or the host program is from an older release"
         return warns(

@@ -6,6 +6,7 @@ import enum
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import NodeName, Now
+from failoverd.core.facts.safeguards import Safeguard
 from failoverd.core.failover.crash_restart_safety import why_not_restart_if_down
 from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import (
@@ -14,6 +15,7 @@ from failoverd.core.failover.preconditions import (
     trial_election,
     why_restart_instead,
 )
+from failoverd.core.failover.sync_setting import would_wait_without
 from failoverd.core.policy import Mode, OnCrash, Policy
 from failoverd.core.reconcile.dead_man import why_no_proof
 from failoverd.core.state.machine import Machine
@@ -25,14 +27,17 @@ class Action(enum.StrEnum):
     FAILOVER = "failover"
     RESTART = "restart"
     WAIT = "wait"
-    """failoverd would do nothing, so writes stay down until the primary or an operator fixes it."""
+    """Writes may stay down until the primary returns or an operator acts."""
 
 
 @dataclass(frozen=True, slots=True)
 class Response:
     action: Action
     node: NodeName | None = None
-    """The node that would be the primary once failoverd has responded to the failure."""
+    """The node that would be the primary once failoverd has responded to the failure.
+
+    With the action WAIT, it is a node that may become the primary without restoring writes.
+    """
     why: str = ""
     """Why failoverd would not fail over, or "" if it would."""
 
@@ -72,12 +77,38 @@ def coverage(
     if primary is None:
         return Coverage(failover, failover)
     host_loss = _on_host_loss(machine, now, policy) if failover.is_covered else failover
-    if machine.in_procedure or why_not_restart_if_down(machine, primary, policy):
-        return Coverage(failover, host_loss)
-    why = why_restart_instead(machine, now, policy)
-    if policy.on_crash is OnCrash.RESTART:
-        why = "failover.on_crash is restart"
-    return Coverage(Response(Action.RESTART, primary, why) if why else failover, host_loss)
+    crash = failover
+    if not (machine.in_procedure or why_not_restart_if_down(machine, primary, policy)):
+        why = why_restart_instead(machine, now, policy)
+        if policy.on_crash is OnCrash.RESTART:
+            why = "failover.on_crash is restart"
+        crash = Response(Action.RESTART, primary, why) if why else failover
+    return Coverage(_if_it_works(crash, machine, policy), _if_it_works(host_loss, machine, policy))
+
+
+def _if_it_works(response: Response, machine: Machine, policy: Policy) -> Response:
+    """Return the response, unless something that it needs to restore writes is lacking."""
+    if response.node is None:
+        return response
+    why = why_journal_is_unreliable(machine)
+    if not why and response.action is Action.RESTART:
+        gate = machine.gates.get(response.node)
+        if gate is not None and not gate.missing.isdisjoint(_NEEDED_TO_START):
+            why = "failoverd may be unable to start it"
+    elif not why and (keeper := machine.keeper_seen) is not None and keeper.lacks_room:
+        waits = would_wait_without(machine, policy, response.node, [machine.primary_report.name])
+        why = "commits would wait, because the keeper has no space" if waits else ""
+    return Response(Action.WAIT, response.node, why) if why else response
+
+
+_NEEDED_TO_START = frozenset({Safeguard.SCRIPT, Safeguard.SUDO_RULE})
+
+
+def why_journal_is_unreliable(machine: Machine) -> str:
+    """Return why failoverd may be unable to journal a failover, and so to begin it, or ""."""
+    if machine.view.journal_failing:
+        return "failoverd cannot write its journal"
+    return "the disk of failoverd's journal is full" if machine.view.is_journal_disk_full else ""
 
 
 def _on_host_loss(machine: Machine, now: Now, policy: Policy) -> Response:

@@ -13,6 +13,7 @@ from failoverd.core.failover.election import Election
 from failoverd.core.failover.preconditions import blocking_rules, new_incident, trial_election
 from failoverd.core.failover.sync_setting import is_strict, would_wait_without
 from failoverd.core.policy import Mode, Policy
+from failoverd.core.reconcile.coverage import why_journal_is_unreliable
 from failoverd.core.reconcile.dead_man import why_no_proof
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.machine import Machine, mode_of
@@ -69,7 +70,8 @@ def _with_primary(machine: Machine, site: str, policy: Policy) -> tuple[str, boo
     required = None if server is None else parse_setting(server.synchronous_standby_names)
     away = [node for node in policy.nodes if node in lost or _is_away(machine, node)]
     names = {machine.memory.name_on_primary(node).lower() for node in away}
-    has_keeper = has_daemon and not _is_away(machine, KEEPER)
+    is_full = machine.keeper_seen is not None and machine.keeper_seen.lacks_room
+    has_keeper = has_daemon and not (is_full or _is_away(machine, KEEPER))
     left = sum(
         row.sync_state in {*SYNCHRONOUS, "potential"}
         and row.application_name.lower() not in names
@@ -95,6 +97,8 @@ def _is_away(machine: Machine, receiver: NodeName) -> bool:
 def _without_primary(machine: Machine, site: str, now: Now, policy: Policy) -> tuple[str, bool]:
     if site == policy.own_site:
         return "no standby would take over", False
+    if why := why_journal_is_unreliable(machine):
+        return f"a takeover might fail, because {why}", False
     lost = policy.nodes_in(site)
     # A fence agent does not count, because it is lost with its site.
     has_proof = not why_no_proof(machine, now, policy) and _witnesses(machine).isdisjoint(lost)

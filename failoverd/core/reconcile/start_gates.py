@@ -7,16 +7,21 @@ Normally every gate is closed, so that a standby's gate is already closed when i
 are opened only where failoverd will not replace the server: on the primary during a pause, and in
 observe mode. A primary that was replaced always keeps its gate closed. In observe mode, a daemon
 opens only the gates that it closed itself.
+
+A gate counts only while its parts are seen in place (rule 30). If one goes missing, the gate is not
+forgotten, because a node without a gate may be replaced without one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import GateState, NodeName, Now, next_retry
+from failoverd.core.facts.safeguards import GATE_PARTS, Safeguard
 from failoverd.core.failover.crash_restart_safety import unseen_nodes
 from failoverd.core.policy import Mode, Policy
+from failoverd.core.reconcile.dead_man import disarm_dead_man, lose_dead_man
 from failoverd.core.state import effects, results
 from failoverd.core.state.events import Replied
 from failoverd.core.state.jobs import RECORDED
@@ -32,8 +37,36 @@ def update_gates(machine: Machine, now: Now, policy: Policy) -> Machine:
     if machine.in_procedure or machine.memory.primary is None:
         return machine
     updated = ((node, _next_gate(machine, node, now, policy)) for node in policy.nodes)
-    gates = {node: gate for node, gate in updated if gate is not None}
-    return machine if gates == machine.gates else replace(with_epoch(machine), gates=gates)
+    gates = {node: _inspected(machine, node, gate) for node, gate in updated if gate is not None}
+    if gates == machine.gates:
+        return machine
+    return _without_false_proof(replace(with_epoch(machine), gates=gates), machine.gates, now)
+
+
+def _inspected(machine: Machine, node: NodeName, gate: Gate) -> Gate:
+    """Return the gate with the missing safeguards that the latest probe of its host reported."""
+    old, facts = machine.gates.get(node), machine.view.report(node).host.facts
+    missing = gate.missing if old is None else old.missing
+    if facts is not None and facts.start_gate is GateState.NONE:
+        missing = frozenset({Safeguard.STATE}) if facts.seen_at > gate.since else missing
+    elif facts is not None:
+        seen = facts.missing_safeguards
+        missing = missing - {Safeguard.STATE} if seen is None else seen
+        gate = gate if gate.since else replace(gate, since=facts.seen_at)
+    return gate if missing == gate.missing else replace(gate, missing=missing)
+
+
+def _without_false_proof(machine: Machine, before: Mapping[NodeName, Gate], now: Now) -> Machine:
+    """Stop relying on a dead-man switch that was armed with other safeguards than are in place."""
+    arming = machine.dead_man
+    gate = None if arming is None else machine.gates.get(arming.node)
+    if arming is None or gate is None:
+        return machine
+    if not gate.missing.isdisjoint(GATE_PARTS):
+        return disarm_dead_man(machine, f"the start gate of {arming.node} is not in place")
+    if Safeguard.WATCHER in gate.missing ^ before.get(arming.node, gate).missing:
+        return lose_dead_man(machine, arming.node, "its watcher's unit has changed", now)
+    return machine
 
 
 def gate_effects(machine: Machine) -> Iterator[effects.SetGate]:
@@ -41,7 +74,7 @@ def gate_effects(machine: Machine) -> Iterator[effects.SetGate]:
     if machine.in_procedure or machine.is_redirecting:
         return
     for node, gate in sorted(machine.gates.items()):
-        is_due = not gate.confirmed and gate.retry_at is None
+        is_due = not (gate.confirmed or Safeguard.STATE in gate.missing) and gate.retry_at is None
         if is_due and machine.view.report(node).host.look.ok:
             yield effects.SetGate(node, machine.epoch, gate.closed, gate.attempt, gate.this_boot)
 
@@ -64,6 +97,9 @@ def _next_gate(machine: Machine, node: NodeName, now: Now, policy: Policy) -> Ga
     gate, facts = machine.gates.get(node), machine.view.report(node).host.facts
     is_news = facts is not None and (gate is None or facts.seen_at > gate.since)
     seen = facts.start_gate if facts is not None and is_news else None
+    is_same_cluster = facts and facts.system_identifier == machine.memory.system_identifier
+    if seen is GateState.NONE and gate is not None and gate.since and is_same_cluster:
+        return gate  # To remove a gate deliberately, the operator stops failoverd first.
     if seen in (GateState.NONE, GateState.UNSUPPORTED) or (seen is None and gate is None):
         return None
     is_open = gate is not None and not gate.closed and seen is not GateState.CLOSED

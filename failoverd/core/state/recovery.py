@@ -6,6 +6,7 @@ import enum
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import Instant, NodeName, Timeline, WallTime
+from failoverd.core.facts.safeguards import GATE_PARTS, Safeguard
 from failoverd.core.state.effects import MaintainSlots, Restart
 
 MAX_FAILED_STARTS = 3
@@ -82,11 +83,13 @@ class Gate:
     retry_at: Instant | None = None
     this_boot: bool = False
     """Whether the gate is open only until its host reboots."""
+    missing: frozenset[Safeguard] = frozenset()
+    """The safeguards that were not in place when the host was last inspected."""
 
     @property
     def holds(self) -> bool:
-        """Return whether the node's start gate is known to be closed."""
-        return self.closed and self.confirmed
+        """Return whether the node's start gate is known to be closed and in place."""
+        return self.closed and self.confirmed and self.missing.isdisjoint(GATE_PARTS)
 
 
 @dataclass(frozen=True, slots=True)

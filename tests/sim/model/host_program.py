@@ -19,6 +19,7 @@ from failoverd.core.facts.cluster import (
     SystemIdentifier,
     Timeline,
 )
+from failoverd.core.facts.safeguards import Safeguard
 from failoverd.core.leadership import frozen_slot, split_owner
 from failoverd.core.state.effects import StopMode
 from tests.sim.model import logical_slots, restart_verbs
@@ -93,6 +94,7 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         start_requested=host.start_requested,
         recorded_timeline=_recorded_timeline(host),
         oldest_wal=lsn(server.oldest),
+        missing_safeguards=frozenset([Safeguard.DROP_IN] if host.gate_removed else []),
     )
 
 

@@ -230,6 +230,8 @@ class Host:
     gate_closes_at_boot: bool = False
     gate_attached: bool = False
     """Whether the server's unit runs the start gate."""
+    gate_removed: bool = False
+    """Whether the unit ran the start gate until its drop-in was removed."""
     gate_excused: bool = False
     """Whether the node was fenced without failoverd being able to close its gate first."""
     permit_until: float | None = None
@@ -252,7 +254,7 @@ class Host:
     @property
     def is_protected(self) -> bool:
         """Whether the start gate must keep this node from starting once it has been replaced."""
-        return self.gate_attached and not self.gate_excused
+        return (self.gate_attached or self.gate_removed) and not self.gate_excused
 
     @property
     def runs(self) -> bool:

@@ -78,6 +78,25 @@ def unattended_scenarios(plan: Planned, every: int) -> Iterator[tuple[str, Plan]
     yield from _inherited_proofs(as_set_up, every)
     yield from _restarts(as_set_up)
     yield from _power_offs(as_set_up)
+    yield from _removed_gates(as_set_up)
+
+
+def _removed_gates(plan: Planned) -> Iterator[tuple[str, Plan]]:
+    removed = Fault(AT, "gate removed", "writer", 40.0)
+    # The monitor is off during the boot, so that only the gate could stop a second primary.
+    outage = (_off("writer", 16.0, AT + 12.0), _monitor_off(6.0, AT + 26.0))
+    yield (
+        "unattended: the gate is removed, then its host is off",
+        plan(removed, *outage, trouble_ends=52.0),
+    )
+    yield (
+        "unattended: the gate is removed, then the primary crashes",
+        plan(removed, replace(CRASH, at=AT + 12.0), failovers=1),
+    )
+    yield (
+        "unattended: the gate is reinstalled, then its host is off",
+        plan(replace(removed, lasts=5.0), replace(LOST, at=AT + 15.0), failovers=1),
+    )
 
 
 def _power_cuts(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:

@@ -91,7 +91,7 @@ def test_unreachable_host_is_probed_once_more_when_its_server_responds_again():
 
 
 @pytest.mark.parametrize(
-    ("node", "expected"), [(streaming(), [0, 30]), (cut_off(), [0, 10, 20, 30])]
+    ("node", "expected"), [(streaming(), [0, 25]), (cut_off(), [0, 10, 20, 30])]
 )
 def test_host_of_a_standby_is_probed_less_often_while_it_streams(node, expected):
     machine, schedule = watching().sees(healthy(), node).machine, PollSchedule(PollBudget())
@@ -107,7 +107,7 @@ def test_host_of_a_standby_is_probed_less_often_while_it_streams(node, expected)
 
 def test_new_connection_is_tried_every_second_on_primary_and_rarely_on_standby():
     daemon = watching()
-    for node, expected in ((PG1, list(range(31))), (PG2, [0, 30])):
+    for node, expected in ((PG1, list(range(31))), (PG2, [0, 25])):
         schedule = PollSchedule(PollBudget())
         tried = [
             after

@@ -144,7 +144,7 @@ def test_set_aside_wal_is_notified_once_and_is_not_well():
 def test_changing_figures_cause_no_journal_entry_and_no_line_in_watch():
     pair = StrictPair().runs(5)
     count, before = len(pair.entries), _at_rest(pair.status)
-    pair.runs(1, keeper(used_bytes=48 * MB, room_bytes=MB, flush_s=0.1))
+    pair.runs(1, keeper(used_bytes=48 * MB, room_bytes=64 * MB, flush_s=0.1))
     assert (len(pair.entries), _at_rest(pair.status)) == (count, before)
 
 
