@@ -99,11 +99,11 @@ def _gate_overridden(s: Stage, f: Fault, host: Host) -> None:
 
 
 def _gate_removed(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
-    """Remove the drop-in that runs the start gate, until setup installs it again."""
-    host.gate_attached, host.gate_removed = False, True
+    """Remove the gate's drop-in and the watcher's unit, until setup installs them again."""
+    host.gate_attached, host.has_units, host.gate_removed = False, False, True
 
     def reinstall() -> None:
-        host.gate_attached, host.gate_removed = True, False
+        host.gate_attached, host.has_units, host.gate_removed = True, True, False
 
     return reinstall
 
