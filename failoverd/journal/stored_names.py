@@ -128,6 +128,7 @@ ADDED: Mapping[str, frozenset[str]] = {
             "keep_from",
             "lacking_data",
             "maintenance",
+            "overload",
             "moved",
             "outage",
             "slots_wait_for",

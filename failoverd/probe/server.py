@@ -33,7 +33,8 @@ from failoverd.core.facts.cluster import (
     Timeline,
 )
 from failoverd.fast_replace import replace
-from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
+from failoverd.probe.new_session import open_session
+from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession
 
 STATUS = r"""
 select (select system_identifier::text from pg_control_system()) as system_identifier,
@@ -392,7 +393,7 @@ class SqlProbe:
         """
         if self._connecting is None and self._ends_at is not None:
             left_s = max(min_timeout_s, self._ends_at - self._monotonic())
-            connecting = connect(self._address, self._monotonic, left_s, like=self.held)
+            connecting = open_session(self._address, self._monotonic, left_s, like=self.held)
             self._connecting = asyncio.create_task(connecting)
 
     async def again(self, result: SqlRound, timeout_s: float) -> SqlRound:

@@ -23,6 +23,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from failoverd.core.diagnosis.overload import Overload, update_overload
 from failoverd.core.facts.cluster import (
     COPY_CLIENTS,
     HOST_KEY,
@@ -331,6 +332,7 @@ class Memory:
         default_factory=dict[NodeName, ManagedStandbys]
     )
     doubt: Doubt | None = None
+    overload: Overload = field(default_factory=Overload)
     outage: Outage | None = None
     writable_since: Mapping[NodeName, Instant] = field(default_factory=dict[NodeName, Instant])
     """For each writable node, since when every probe has seen it writable."""
@@ -606,6 +608,7 @@ def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy:
         shutting_down_since=down_since,
         failed_rounds=rounds,
         doubt=doubt,
+        overload=update_overload(memory.overload, primary, heard_at),
     )
 
 
@@ -742,6 +745,7 @@ OF_ONE_PROCESS = (
     "replay_stands",
     "keeping",
     "doubt",
+    "overload",
     "outage",
     "shutting_down_since",
     "blinded",

@@ -1,0 +1,50 @@
+"""Tell an overloaded primary from a hung one.
+
+Neither answers in time, although its host accepts the TCP connection. Only the overloaded one gives
+a sign of life afterwards, for example by sending WAL. It may then be silent for far longer than the
+threshold, because each of its processes waits for its turn. A primary that hangs without such a
+history, or whose host is lost, gets no extra time.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from failoverd.core.facts.cluster import Instant, Look, NodeReport, Outcome
+
+UNANSWERED = "unanswered"
+"""Failure code of a timeout: the host accepted the connection, but the server was silent."""
+
+OVERLOADED_SILENCE_S = 30.0
+"""How long an overloaded primary may be silent before it counts as hung."""
+
+
+@dataclass(frozen=True, slots=True)
+class Overload:
+    """The evidence that the primary is slow rather than hung."""
+
+    unanswered_at: Instant | None = None
+    """When a connection first went unanswered, unless one has succeeded since."""
+    late_at: Instant | None = None
+    """The last sign of life after that, while connections were still unanswered."""
+
+
+def _is_unanswered(look: Look) -> bool:
+    return look.outcome is Outcome.TIMED_OUT and look.code == UNANSWERED
+
+
+def update_overload(overload: Overload, primary: NodeReport, alive_at: Instant) -> Overload:
+    """Add a round of probes. `alive_at` is the primary's last sign of life."""
+    if not _is_unanswered(primary.fresh):
+        return overload if overload.unanswered_at is None else Overload(None, overload.late_at)
+    if overload.unanswered_at is None:
+        return Overload(primary.fresh.ended_at, overload.late_at)
+    is_late = alive_at > overload.unanswered_at
+    return Overload(overload.unanswered_at, alive_at) if is_late else overload
+
+
+def is_overloaded(overload: Overload, primary: NodeReport) -> bool:
+    """Return whether the primary's present silence is explained by its load."""
+    if overload.late_at is None or not _is_unanswered(primary.fresh):
+        return False
+    return primary.began_at - overload.late_at < OVERLOADED_SILENCE_S
