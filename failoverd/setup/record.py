@@ -197,6 +197,12 @@ class Record:
     def _write(self) -> None:
         _write_or_delete(self.local, self.step, is_empty=not self.made)
 
+    def restore(self, entries: list[Entry]) -> None:
+        """Go back to an earlier list of changes, because a step that was recorded has failed."""
+        if entries != self.made:
+            self.made = entries
+            self._write()
+
     def forget(self, *entries: Mapping[str, str]) -> None:
         """Remove changes that were undone from the record, and delete its file once it is empty."""
         self.made = [entry for entry in self.made if entry not in entries]

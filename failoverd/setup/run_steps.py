@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import secrets
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
@@ -17,6 +18,8 @@ from failoverd.setup.preconditions import refuse_impossible, run_each
 from failoverd.setup.record import Record, read_file
 from failoverd.setup.steps import DONE, TO_DO, Step
 
+_CONNECTION_LOST = 255
+"""The exit status of ssh after which a step may or may not have been applied."""
 _INSPECTION_SCRIPTS = [
     Path(__file__).parent / name for name in ("steps/server.sh", "steps/sshd.sh", "inspect_host.sh")
 ]
@@ -84,17 +87,21 @@ def what_is_left(plan: Sequence[Step], shells: Mapping[str, Shell]) -> list[Step
 
 
 def carry_out(plan: Sequence[Step], shells: Mapping[str, Shell], record: Record) -> Iterator[Step]:
-    """Run the setup steps in order, recording and yielding each when it is done.
+    """Run the setup steps in order, and yield each when it is done.
 
-    The preconditions of all steps are checked before the first one runs. Raises SetupError on a
-    failure.
+    The preconditions of all steps are checked before the first one runs. Each step is recorded
+    before it runs, so that a power cut leaves no change that cannot be undone. Raises SetupError on
+    a failure.
     """
     refuse_impossible([*plan, record.step], shells)
     for step in plan:
+        earlier = copy.deepcopy(record.made)
+        record.add(step, shells[step.node].called)
         result = shells[step.node].run(step.act)
         if result.status != 0:
+            if result.status != _CONNECTION_LOST:
+                record.restore(earlier)
             raise _failure(step, result)
-        record.add(step, shells[step.node].called)
         yield step
 
 
