@@ -13,6 +13,7 @@ from failoverd.clock import iso_time
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.state import events
 from failoverd.core.state.events import Command
+from failoverd.durable_file import put_in_place
 from failoverd.journal.codec import TAG, encode
 from failoverd.observability import log
 
@@ -102,7 +103,7 @@ class Audit:
             finally:
                 os.close(descriptor)
             if full:
-                self._file.replace(self._file.with_name("audit.log.1"))
+                put_in_place(self._file, self._file.with_name("audit.log.1"))
         except OSError as error:
             log.logger().error(f"the audit log cannot be written: {error}")
 

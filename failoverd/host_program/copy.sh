@@ -24,8 +24,7 @@ record_stage() {
 	COPY_STAGE=$1
 	{
 		printf 'stage=%s\nrequest=%s\nmethod=%s\nfrom=%s\nold=%s\nadopts=%s\n' "$COPY_STAGE" "$COPY_REQUEST" \
-			"$COPY_METHOD" "$COPY_FROM" "$COPY_OLD" "$COPY_ADOPTS" >"$WORK/copy.new" &&
-			sync "$WORK/copy.new" && mv -f "$WORK/copy.new" "$WORK/copy" && sync "$WORK"
+			"$COPY_METHOD" "$COPY_FROM" "$COPY_OLD" "$COPY_ADOPTS" | replace_file "$WORK/copy" 600
 	} || rejoin_failed "cannot write to $WORK"
 }
 
@@ -131,7 +130,7 @@ delete_old_data() {
 	fi
 	enter deleting
 	bar_data_directory
-	: >"$WORK/emptied"
+	: >>"$WORK/emptied"
 	record_stage none
 	exec 9<&-
 	each_volume empty_volume || rejoin_failed "the old data in $VOLUME_PATH could not be deleted"
@@ -264,8 +263,9 @@ finish_staging() {
 	{
 		rm -rf "$STAGED/log" "$STAGED/pg_log" "$STAGED/recovery.signal" "$STAGED/failoverd.guard" "$STAGED/postmaster.pid" \
 			"$STAGED/postmaster.opts" "$STAGED/failoverd-start.log" "$STAGED/lost+found" "$STAGED/tablespace_map" &&
-			: >"$STAGED/standby.signal" && owned "$STAGED/standby.signal" &&
-			if [ -n "$COPY_ADOPTS" ]; then write_settings recovery_min_apply_delay "$STAGED"; else each_own_file "$STAGED" rm -rf; fi
+			: >>"$STAGED/standby.signal" && owned "$STAGED/standby.signal" &&
+			if [ -n "$COPY_ADOPTS" ]; then write_settings recovery_min_apply_delay "$STAGED"; else each_own_file "$STAGED" rm -rf; fi &&
+			sync "$STAGED/standby.signal" "$STAGED"
 	} || rejoin_failed "cannot write to $STAGED"
 	# pg_basebackup has synced its files, but a restore command may not have.
 	[ "$COPY_METHOD" != restore ] || each_volume sync_staging ! -type l || rejoin_failed "$VOLUME_AREA/new cannot be written to disk"
@@ -280,7 +280,7 @@ refresh_configuration() {
 		# shellcheck disable=SC2086 # split the command prefix into words
 		encoded=$(timeout -k 1 20 $FD_become "$FD_bin_dir/psql" -X -A -t -w -d "$(source_conninfo)" \
 			-c "select pg_catalog.encode(pg_catalog.pg_read_binary_file('$name'), 'base64')" 2>/dev/null) || continue
-		printf '%s\n' "$encoded" | base64 -d >"$STAGED/$name" || rejoin_failed "cannot write to $STAGED"
+		printf '%s\n' "$encoded" | base64 -d | replace_file "$STAGED/$name" || rejoin_failed "cannot write to $STAGED"
 	done
 }
 
@@ -331,10 +331,9 @@ configure_copy() {
 			set_to restore_command "$OWN_SETTING"
 		else
 			echo restore_command
-		fi >"$WORK/own_wal_command"
+		fi | replace_file "$WORK/own_wal_command" 600 || rejoin_failed "cannot write to $WORK"
 	fi
-	{ sync "$WORK/own_wal_command" && write_settings "$(cat "$WORK/wal_command")"; } ||
-		rejoin_failed "postgresql.auto.conf cannot be written"
+	write_settings "$(cat "$WORK/wal_command")" || rejoin_failed "postgresql.auto.conf cannot be written"
 }
 
 restore_own_wal_command() {

@@ -226,8 +226,7 @@ find_wal_problem() {
 	wal_command=
 	if [ -r "$STAGED/postgresql.auto.conf" ] && read_own_setting restore_command; then
 		wal_command=$OWN_SETTING
-		set_to restore_command "$(replace_text "$wal_command" "$STAGED" "$PLACE")" >"$WORK/wal_command"
-		sync "$WORK/wal_command"
+		set_to restore_command "$(replace_text "$wal_command" "$STAGED" "$PLACE")" | replace_file "$WORK/wal_command" 600
 	else
 		DATA=$PLACE
 		find_configuration

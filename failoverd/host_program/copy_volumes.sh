@@ -61,7 +61,7 @@ plan_volumes() {
 	unset IFS
 	[ "$described" = "$FD_tablespaces" ] ||
 		rejoin_failed "the host of $FD_source did not report where its tablespaces are. To update the host program there: failoverd setup"
-	{ printf '%s\n' "$VOLUMES" >"$WORK/volumes" && sync "$WORK/volumes" && load_volumes; } || rejoin_failed "cannot write to $WORK"
+	{ printf '%s\n' "$VOLUMES" | replace_file "$WORK/volumes" 600 && load_volumes; } || rejoin_failed "cannot write to $WORK"
 }
 
 # add_tablespace OID PATH_ON_THE_SOURCE
@@ -156,8 +156,10 @@ remove_volume_staging() {
 }
 
 # sync_staging TEST...: sync the files of the current volume's copy that pass these tests of `find`.
-sync_staging() {
-	find "$VOLUME_AREA/new" "$@" | {
+sync_staging() { sync_found "$VOLUME_AREA/new" "$@"; }
+
+sync_found() {
+	find "$@" | {
 		set --
 		while IFS= read -r unsynced; do
 			set -- "$@" "$unsynced"
@@ -211,9 +213,9 @@ move_entry_out() { ! is_replaced "$1" || mv "$1" "$old/"; }
 # Make the old data directory usable for inspection, but only as a standby.
 keep_old_settings() {
 	for name in postgresql.conf postgresql.auto.conf pg_hba.conf pg_ident.conf; do
-		cp -p "$PLACE/$name" "$old/" 2>/dev/null || :
+		{ cp -p "$PLACE/$name" "$old/$name.new" && put_in_place "$old/$name.new" "$old/$name"; } 2>/dev/null || :
 	done
-	: >"$old/standby.signal" && owned "$old/standby.signal"
+	: >>"$old/standby.signal" && owned "$old/standby.signal"
 }
 
 # link_into DATA_DIRECTORY TARGET: point a data directory's link for the current volume at TARGET.

@@ -9,7 +9,7 @@ kept_down_file() { KEPT_DOWN=$HOST_STATE/$SYSTEM_IDENTIFIER.kept_down; }
 
 note_kept_down() {
 	kept_down_file
-	{ printf '%s\n' "$*" >"$KEPT_DOWN" && sync "$KEPT_DOWN"; } 2>/dev/null
+	{ printf '%s\n' "$*" | replace_file "$KEPT_DOWN" 600; } 2>/dev/null
 }
 
 # Disable the service. Set BY to the method that worked, or LACK to the reason why none did. Source:
@@ -18,7 +18,7 @@ keep_service_down() {
 	BY='' LACK=''
 	find_unit
 	START_CONF=/etc/postgresql/$FD_debian_cluster/start.conf
-	if [ -n "$FD_debian_cluster" ] && [ -w "$START_CONF" ]; then
+	if [ -n "$FD_debian_cluster" ] && START_CONF=$(readlink -f "$START_CONF") && [ -w "$START_CONF" ] && [ -w "${START_CONF%/*}" ]; then
 		keep_cluster_down
 	elif [ -n "$UNIT" ]; then
 		keep_unit_down
@@ -37,7 +37,7 @@ keep_cluster_down() {
 }
 
 write_start_conf() {
-	{ printf '%s\n' "# failoverd keeps an old primary down; it was: $word" "$1" >"$START_CONF" && sync "$START_CONF"; } 2>/dev/null
+	{ printf '%s\n' "# failoverd keeps an old primary down; it was: $word" "$1" | replace_file "$START_CONF"; } 2>/dev/null
 }
 
 # Mask the unit. A unit file in /etc/systemd/system cannot be masked, so fall back to disabling it,
@@ -46,18 +46,20 @@ keep_unit_down() {
 	enabled=$(systemctl is-enabled "$UNIT" 2>/dev/null </dev/null 9<&-)
 	if [ "$enabled" = masked ] || { note_kept_down unmask && LACK=$(unit mask 10); }; then
 		BY="$UNIT is masked"
-	elif [ "$enabled" != enabled ]; then
+	elif [ "$enabled" != enabled ] && [ "$enabled" != masked-runtime ]; then
 		BY="$UNIT is not enabled"
-		rm -f "$KEPT_DOWN"
-	elif note_kept_down enable && LACK=$(unit disable 10); then
+		remove_files "$KEPT_DOWN"
+	elif [ "$enabled" = enabled ] && note_kept_down enable && LACK=$(unit disable 10); then
 		BY="$UNIT is disabled"
 	else
-		rm -f "$KEPT_DOWN"
+		remove_files "$KEPT_DOWN"
 		LACK="systemctl mask $UNIT: $(first_line "${LACK:-$KEPT_DOWN cannot be written}")"
 	fi
+	sync_unit_links 2>/dev/null || :
 }
 
-# Undo the change recorded in KEPT_DOWN. Leave changes made by others alone.
+# Undo the change recorded in KEPT_DOWN. Leave changes made by others alone. The note goes last,
+# so that a power cut cannot leave the service disabled without it.
 release_service() {
 	kept_down_file
 	[ -r "$KEPT_DOWN" ] || return 0
@@ -68,17 +70,18 @@ release_service() {
 			MESSAGE="systemctl $how $UNIT: $(first_line "$output")"
 			return 1
 		}
+		sync_unit_links 2>/dev/null || :
 		;;
 	start_conf)
 		START_CONF=/etc/postgresql/$FD_debian_cluster/start.conf
 		! grep -q '^disabled' "$START_CONF" 2>/dev/null ||
-			{ printf '%s\n' "$word" >"$START_CONF"; } 2>/dev/null || {
+			{ printf '%s\n' "$word" | replace_file "$(readlink -f "$START_CONF")"; } 2>/dev/null || {
 			MESSAGE="$START_CONF is set to disabled and cannot be written"
 			return 1
 		}
 		;;
 	esac
-	rm -f "$KEPT_DOWN"
+	remove_files "$KEPT_DOWN"
 }
 
 is_guarded_standby() {

@@ -93,8 +93,8 @@ take_epoch() {
 		return 0
 	fi
 	{
-		{ [ -d "$HOST_STATE" ] || mkdir -p "$HOST_STATE"; } && printf '%s %s\n' "$FD_epoch" "$FD_owner" >"$EPOCH_FILE.new" && sync "$EPOCH_FILE.new" &&
-			mv -f "$EPOCH_FILE.new" "$EPOCH_FILE" && sync "$HOST_STATE" "$HOST_STATE/.."
+		{ [ -d "$HOST_STATE" ] || mkdir -p "$HOST_STATE"; } && printf '%s %s\n' "$FD_epoch" "$FD_owner" >"$EPOCH_FILE.new" &&
+			put_in_place "$EPOCH_FILE.new" "$EPOCH_FILE" "$HOST_STATE/.."
 	} 2>/dev/null &
 	keeps=$!
 	"$@"
@@ -122,4 +122,5 @@ may_act() {
 	take_lock
 	check_expiry
 	take_epoch "$@"
+	return_configuration
 }

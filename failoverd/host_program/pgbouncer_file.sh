@@ -23,10 +23,7 @@ verb_databases() {
 	SYSTEM_IDENTIFIER=$FD_system_identifier
 	check_expiry
 	take_epoch
-	new=$FD_file.failoverd
-	output=$({
-		printf '%s' "$FD_lines" >"$new" && chmod 644 "$new" && sync "$new" &&
-			mv -f "$new" "$FD_file" && sync "${FD_file%/*}"
-	} 2>&1) || not_done not_written "$FD_file cannot be written as $(id -un): $(first_line "$output")"
+	output=$({ printf '%s' "$FD_lines" | replace_file "$FD_file" 644; } 2>&1) ||
+		not_done not_written "$FD_file cannot be written as $(id -un): $(first_line "$output")"
 	finish 0 written ""
 }

@@ -143,5 +143,8 @@ start_recovery() {
 # Remove what start_recovery has left, including its options, which `pg_ctl restart` would repeat.
 clean_up_recovery() {
 	rm -rf "$ROOM"
-	sed -i 's/ "-c" "listen_addresses=" "-c" "unix_socket_directories=.*//' "$DATA/postmaster.opts" 2>/dev/null || :
+	{
+		usual_start=$(sed 's/ "-c" "listen_addresses=" "-c" "unix_socket_directories=.*//' "$DATA/postmaster.opts") &&
+			printf '%s\n' "$usual_start" | replace_file "$DATA/postmaster.opts"
+	} 2>/dev/null || :
 }

@@ -48,8 +48,7 @@ enter() {
 		total "$REJOIN_TOTAL" kept "$KEPT" request "$REJOIN_REQUEST" cause "$REJOIN_CAUSE" damaged "$REJOIN_DAMAGED" \
 		note "$REJOIN_NOTE" tries "$REJOIN_TRIES" untouched "$REJOIN_UNTOUCHED" resumed "$REJOIN_RESUMED" \
 		from "$COPY_FROM")
-	printf '%s\n' "$state_text" >"$WORK/state.new" && sync "$WORK/state.new" &&
-		mv -f "$WORK/state.new" "$WORK/state" && sync "$WORK" && return 0
+	printf '%s\n' "$state_text" >"$WORK/state.new" && put_in_place "$WORK/state.new" "$WORK/state" && return 0
 	# A full disk has no room for a new file. Overwrite the old one's block, and blank out its end.
 	rm -f "$WORK/state.new"
 	[ -s "$WORK/state" ] && printf "%-$(stat -c %s "$WORK/state")s" "$state_text$LINE_END" 1<>"$WORK/state" && sync "$WORK/state"
@@ -205,7 +204,7 @@ finish_swap() {
 }
 
 make_work() {
-	mkdir -p "$WORK" 2>/dev/null || return 1 # the umask restricts it to its owner
+	create_directory "$WORK" 2>/dev/null || return 1 # the umask restricts it to its owner
 	[ ! -L "$WORK" ] || return 1
 	[ "$ME" != 0 ] || chown "$OWNER:$GROUP" "$WORK"
 	{ : >>"$WORK/lock"; } 2>/dev/null
@@ -237,19 +236,20 @@ verb_rejoin_finish() {
 	read_rejoin
 	[ -e "$DATA/standby.signal" ] || not_done not_finished "there is no standby.signal in $DATA"
 	[ "$(echo 'select pg_is_in_recovery()' | sql)" = t ] || not_done not_finished "the server is not in recovery"
-	{ rm -f "$DATA/failoverd.guard" && sync "$DATA"; } || not_done not_finished "failoverd's marker file $DATA/failoverd.guard could not be removed"
+	remove_files "$DATA/failoverd.guard" || not_done not_finished "failoverd's marker file $DATA/failoverd.guard could not be removed"
 	restore_own_wal_command || not_done not_finished "the node's original restore_command could not be restored after the rejoin"
 	# A repeated call, after a lost reply, finds no state file. The kept data is still there to list.
 	[ -n "$PHASE" ] || each_entry "$WORK" list_if_kept
 	say method "$METHOD" kept "$KEPT" copied_from "$COPY_FROM" note "$REJOIN_NOTE"
 	! load_volumes || remove_staging
 	# Remove files by name, because the directory may also hold data that an earlier rejoin has kept.
-	for name in copy volumes emptied wal_command own_wal_command rewound spoiled passfile progress progress.new replay \
+	for name in copy volumes emptied wal_command own_wal_command rewound spoiled passfile progress replay \
 		stopped cancel log recovery.log state lock; do
-		rm -f "$WORK/$name"
+		rm -f "$WORK/$name" "$WORK/$name.new"
 	done
-	rm -rf "$WORK/new"
+	rm -rf "$WORK/new" "$WORK/saved/pgsql_tmp.moving"
 	rmdir "$WORK/saved" "$WORK" 2>/dev/null
+	sync_parents "$WORK/rewound" "$WORK" # If that file came back, the next rejoin would skip its rewind.
 	finish 0 finished ""
 }
 

@@ -158,17 +158,26 @@ each_own_file() {
 	unset IFS
 }
 
-# move_into DIRECTORY FILE: move FILE. A rename works for any file, even another user's, as long as
-# we own the directories.
+# move_into DIRECTORY FILE: move FILE durably. A rename works for any file, even another user's, as
+# long as we own the directories. Across mounts, the name always holds a whole file in at least one
+# place, and a partial one in neither.
 move_into() {
-	rm -rf "${1:?}/${2##*/}"
-	mv "$2" "$1/" 2>/dev/null
+	arrival=${1:?}/${2##*/} incoming=$1/pgsql_tmp.moving outgoing=${2%/*}/pgsql_tmp.moving
+	if is_same_mount "${2%/*}" "$1"; then
+		rm -rf "$arrival"
+		mv "$2" "$1/" && sync "$1" "${2%/*}"
+	else
+		{ [ "$ME" = 0 ] || [ -z "$(find "$2" -type d ! -user "$ME")" ]; } && rm -rf "$incoming" "$outgoing" &&
+			cp -a "$2" "$incoming" && sync_found "$incoming" -type f -o -type d &&
+			rm -rf "$arrival" && mv "$incoming" "$arrival" && sync "$1" &&
+			mv "$2" "$outgoing" && sync "${2%/*}" && rm -rf "$outgoing"
+	fi 2>/dev/null
 }
 
 # Move the node's own files to saved/. If one cannot be moved, such as another user's directory,
 # move them all back and fail. Logs can be large, so they are not moved across file systems.
 put_aside() {
-	mkdir -p "$WORK/saved" && each_own_file "$DATA" put_one_aside && return 0
+	create_directory "$WORK/saved" && each_own_file "$DATA" put_one_aside && return 0
 	put_back "$DATA"
 	return 1
 }
@@ -339,15 +348,15 @@ rewind() {
 	keep_its_wal cp -p || rejoin_failed "the WAL that only this node has could not be saved in $WORK"
 	lock_and_check
 	enter rewinding
-	{ : >"$WORK/spoiled" && sync "$WORK/spoiled" "$WORK" && chmod o+x "$DATA" && sync "$DATA"; } ||
+	{ replace_file "$WORK/spoiled" 600 </dev/null && chmod o+x "$DATA" && sync "$DATA"; } ||
 		rejoin_failed "cannot write to $WORK"
 	exec 9<&-
 	run_rewind || rejoin_failed "pg_rewind failed partway through: $(complaint_of_log)"
-	{ : >"$DATA/standby.signal" && owned "$DATA/standby.signal" && sync "$DATA/standby.signal" "$DATA"; } ||
+	{ : >>"$DATA/standby.signal" && owned "$DATA/standby.signal" && sync "$DATA/standby.signal" "$DATA"; } ||
 		rejoin_failed "standby.signal could not be written in $DATA"
 	each_own_file "$DATA" rm -rf # these came from the source
 	rm -rf "$DATA/pgsql_tmp.failoverd" # so did this, because a node that keeps data there is not rewound
-	{ : >"$WORK/rewound" && sync "$WORK/rewound" && rm -f "$WORK/spoiled" && sync "$WORK"; } || rejoin_failed "cannot write to $WORK"
+	{ sync "$DATA" && replace_file "$WORK/rewound" 600 </dev/null && remove_files "$WORK/spoiled"; } || rejoin_failed "cannot write to $WORK"
 }
 
 complaint_of_log() {
@@ -359,8 +368,7 @@ complaint_of_log() {
 # receiver runs in the data directory, so a relative path still works after that has been moved.
 move_password_to_file() {
 	case $FD_secret_settings in *' password='*) ;; *) return 0 ;; esac
-	file=$DATA/replication.pgpass
-	(umask 077 && rm -f "$file" && printf '%s\n' "$FD_secret_passfile" >"$file") && owned "$file" && sync "$file" || return 1
+	printf '%s\n' "$FD_secret_passfile" | replace_owned "$DATA/replication.pgpass" || return 1
 	FD_secret_settings="${FD_secret_settings%%" password="*} passfile=replication.pgpass'$LINE_END${FD_secret_settings##*"$LINE_END"}"
 }
 
@@ -384,8 +392,8 @@ recovery_target_inclusive
 recovery_target_action" "$1" && hold_at_target "$1"
 	} || rejoin_failed "postgresql.auto.conf cannot be written"
 	if [ ! -e "$1/failoverd.guard" ]; then
-		printf 'epoch=%s\nincident=%s\nboot_id=%s\nlaid_at=%s\n' "$FD_epoch" "$FD_epoch" "$BOOT_ID" "$(date +%s)" \
-			>"$1/failoverd.guard" && owned "$1/failoverd.guard"
+		printf 'epoch=%s\nincident=%s\nboot_id=%s\nlaid_at=%s\n' "$FD_epoch" "$FD_epoch" "$BOOT_ID" "$(date +%s)" |
+			replace_owned "$1/failoverd.guard"
 	fi
 	{ sync "$1/failoverd.guard" "$1" && chmod o-x "$1" && sync "$1"; } || rejoin_failed "$1 cannot be prepared for startup"
 }

@@ -70,6 +70,9 @@ write_settings() {
 
 owned() { [ "$ME" != 0 ] || chown "$OWNER:$GROUP" "$@"; }
 
+# replace_owned FILE: replace a private file of the data directory's owner with standard input.
+replace_owned() { write_draft "$1" 600 && owned "$1.new" && put_in_place "$1.new" "$1"; }
+
 # Find an error in the configuration files that blocks every reload, even just an obsolete name.
 FIND_MISTAKE="select count(error) > 0 and count(*) filter (where applied) = 0 as is_mistaken,
 	coalesce((array_agg(error order by seqno) filter (where error is not null))[1], '') as mistake,
@@ -99,6 +102,7 @@ reload() {
 		query_output=$({ printf '%s\n' "$RELOAD" && "$@"; } | sql)
 		ended=$?
 		wait "$RETURNS"
+		return_configuration
 		;;
 	esac
 	[ -z "$query_output" ] || printf '%s\n' "$query_output"
@@ -107,7 +111,7 @@ reload() {
 
 # Replace the configuration file with one that holds the active settings, and keep the original next
 # to it. Set RETURNS to the PID of a detached process that restores the original, even if this one
-# dies.
+# dies. After a power cut, the next action restores it.
 lend_configuration() {
 	in_force=$(printf '%s\n' "show config_file;
 		select name || ' = ''' || replace(replace(setting, '\\', '\\\\'), '''', '''''') || '''' from pg_settings
@@ -115,15 +119,31 @@ lend_configuration() {
 	lent=$(first_line "$in_force")
 	{
 		printf '%s\n' "$in_force" | sed '1s/.*/# A temporary copy of the active settings, written by failoverd. The original has the suffix .failoverd./' >"$lent.new" &&
-			owned "$lent.new" && ln -f "$lent" "$lent.failoverd"
+			owned "$lent.new" && ln -f "$lent" "$lent.failoverd" && sync "$lent.new" "${lent%/*}"
 	} 2>/dev/null || {
 		rm -f "$lent.new" 2>/dev/null
 		return 1
 	}
+	{ printf '%s\n' "$lent" | replace_file "$HOST_STATE/$SYSTEM_IDENTIFIER.lent" 600; } 2>/dev/null || :
 	# shellcheck disable=SC2016 # the inner shell expands $1
 	setsid sh -c 'sleep 1.5; exec mv -f "$1.failoverd" "$1"' sh "$lent" </dev/null >/dev/null 2>&1 9<&- &
 	RETURNS=$!
 	mv -f "$lent.new" "$lent"
+}
+
+# Finish what lend_configuration began. A substitute that someone has edited since then stays.
+# shellcheck disable=SC3013 # every supported shell has -nt and -ef
+return_configuration() {
+	lent_note=$HOST_STATE/$SYSTEM_IDENTIFIER.lent
+	[ -e "$lent_note" ] || return 0
+	{
+		IFS= read -r lent <"$lent_note" &&
+			if [ "$lent.failoverd" -ef "$lent" ]; then
+				remove_files "$lent.failoverd"
+			elif [ -e "$lent.failoverd" ] && [ ! "$lent" -nt "$lent_note" ]; then
+				put_in_place "$lent.failoverd" "$lent"
+			fi && remove_files "$lent.new" "$lent_note"
+	} 2>/dev/null || :
 }
 
 verb_settings() {
