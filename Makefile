@@ -160,6 +160,11 @@ bench-storms-mix: .venv/ready ## the same for failoverd alone, on 100 other seed
 	$(BIN)/python -m bench.storms --mix --without-patroni --seeds $(or $(SEEDS),100) --first $(or $(FIRST),101) \
 	  --labs $(or $(LABS),4)
 
+.PHONY: harsh-storms
+harsh-storms: .venv/ready ## storms with starved hosts, frozen disks, image restores and removed safeguards; resumable (root; SEEDS=60, FIRST, LABS=3)
+	$(BIN)/python -m bench.storms --harsh --seeds $(or $(SEEDS),60) --first $(or $(FIRST),1) --labs $(or $(LABS),3) \
+	  $(if $(DIRECTORY),--directory $(DIRECTORY))
+
 .PHONY: bench-add
 bench-add: .venv/ready ## time `failoverd add` against a plain pg_basebackup; updates docs/performance.md (root)
 	$(BIN)/python -m bench.add --trials $(or $(TRIALS),5) --write $(PAGE)

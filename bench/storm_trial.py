@@ -53,9 +53,15 @@ class Outcome:
     """The most by which a fault started or ended later than scheduled."""
     false_figures: Sequence[str] = ()
     """The statements in failoverd's reports that the clients' records contradict."""
+    violations: Sequence[str] = ()
+    """The other promises that a harsh storm found broken."""
+    commands: Sequence[str] = ()
+    """The commands from `failoverd status` that were run after a harsh storm."""
 
 
 class Trial:
+    length_s = STORM_S
+
     def __init__(self, site: Site, faults: Sequence[Fault]) -> None:
         self._site, self._faults = site, faults
         self._standbys = len(site.standbys)
@@ -73,17 +79,15 @@ class Trial:
         self._began = began = time.time()
         late_s = self._play()
         lost = lost_by_second_client = streaming_after_s = None
-        if _succeeds(site.wait_for_writes, WRITES_WITHIN_S):
-            is_ours = isinstance(site, FailoverdSite)
-            timeout_s = STREAMS_WITHIN_S if is_ours else PATRONI_STREAMS_WITHIN_S
-            if _succeeds(site.wait_until_recovered, timeout_s):
-                streaming_after_s = time.time() - began - STORM_S
+        if self._recovers():
+            streaming_after_s = time.time() - began - self.length_s
+        if streaming_after_s is not None or succeeds(site.wait_for_writes, AFTERMATH_S):
             time.sleep(AFTERMATH_S)
             lost = len(site.lost_commits(site.application, began))
             lost_by_second_client = len(site.lost_commits(site.second_client, began))
         commit_times_s = [commit.at - began for commit in site.application.commits_since(began)]
         return Outcome(
-            seconds_without_write=storms.seconds_without_write(commit_times_s),
+            seconds_without_write=storms.seconds_without_write(commit_times_s, self.length_s),
             streaming_after_s=streaming_after_s,
             stale=len(site.stale_commits(began)),
             lost=lost,
@@ -92,6 +96,15 @@ class Trial:
             late_s=late_s,
             false_figures=[] if streaming_after_s is None else self._false_figures(),
         )
+
+    def _recovers(self) -> bool:
+        """Return whether all nodes stream from one primary in time."""
+        site = self._site
+        timeout_s = (
+            STREAMS_WITHIN_S if isinstance(site, FailoverdSite) else PATRONI_STREAMS_WITHIN_S
+        )
+        writes = succeeds(site.wait_for_writes, WRITES_WITHIN_S)
+        return writes and succeeds(site.wait_until_recovered, timeout_s)
 
     def _false_figures(self) -> list[str]:
         site = self._site
@@ -108,22 +121,28 @@ class Trial:
     def _play(self) -> float:
         """Inject and repair the faults, and return the longest delay in doing so."""
         before, late_s = Damage(), 0.0
-        for at_s in storms.moments(self._faults):
+        for at_s in storms.moments(self._faults, self.length_s):
             time.sleep(max(0.0, self._began + at_s - time.time()))
             late_s = max(late_s, time.time() - self._began - at_s)
             for fault in self._faults:
                 if at_s in (fault.start_s, fault.end_s):
                     self._record(fault, "BEGIN" if at_s == fault.start_s else "END")
-                if fault.kind is Kind.POSTMASTER_KILL and at_s == fault.start_s:
-                    _kill_postmaster(self._hosts[fault.hosts[0]])
+                if at_s == fault.start_s:
+                    self._begin(fault)
             damage = storms.damage_at(self._faults, at_s, self._standbys)
             self._apply(before, damage)
             before = damage
         return late_s
 
+    def _begin(self, fault: Fault) -> None:
+        """Do the part of a fault that is an event rather than lasting damage."""
+        if fault.kind is Kind.POSTMASTER_KILL:
+            _kill_postmaster(self._hosts[fault.hosts[0]])
+
     def _record(self, fault: Fault, edge: str) -> None:
         names = " - ".join(self._hosts[role].name for role in fault.hosts)
-        self._events.append((time.time(), "FAULT", f"{edge} {fault.kind}: {names}"))
+        variant = "" if fault.variant is None else f" ({fault.variant})"
+        self._events.append((time.time(), "FAULT", f"{edge} {fault.kind}{variant}: {names}"))
 
     def _apply(self, before: Damage, damage: Damage) -> None:
         site = self._site
@@ -208,7 +227,7 @@ def _time_of(record) -> float:
     return datetime.fromisoformat(record["timestamp"]).timestamp()
 
 
-def _succeeds(wait, timeout_s: float) -> bool:
+def succeeds(wait, timeout_s: float) -> bool:
     try:
         wait(timeout_s)
     except AssertionError as error:

@@ -4,6 +4,7 @@
     python -m bench.storms --seeds 100 --first 101 --mix --without-patroni
     python -m bench.storms --seeds 50 --keeper
     python -m bench.storms --sites
+    python -m bench.storms --harsh --seeds 60
 
 tests/lab/unattended/storms.py defines a storm. Needs root. After each storm, the figures and node
 names in failoverd's reports are compared with the clients' records.
@@ -15,6 +16,8 @@ directory is named after failoverd's source code, so a change to the code starts
 No setting is shortened. A cluster is reused for another storm if all its nodes stream again.
 `failoverd ack` is run between two storms, so that none inherits a cooldown or a used-up
 max_per_day. After a failover that lost commits, the verdict takes the 60 s of rejoin_delay.
+
+bench/harsh_trial.py describes --harsh. It sets rejoin_delay to 0 and keeps only a failure's logs.
 """
 
 from __future__ import annotations
@@ -30,21 +33,25 @@ import sys
 import tempfile
 import time
 import traceback
+from collections import Counter
 from collections.abc import Mapping, MutableSequence, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from bench import patroni
+from bench.harsh_trial import HarshTrial
 from bench.page import medians, write
 from bench.patroni_site import PatroniSite
 from bench.storm_trial import Outcome, Trial
 from bench.unattended import FAILOVERD, PATRONI, POLL_PERIOD_S
 from tests.lab.harness import sites
 from tests.lab.harness.booted_cluster import FailoverdSite, Site
+from tests.lab.harness.disk import NoLoopDevicesError, require_loop_devices
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.python_tree import CHECKOUT
-from tests.lab.unattended.storms import STORM_S, schedule
+from tests.lab.unattended.scenarios import SHORTENED_SETTINGS
+from tests.lab.unattended.storms import STORM_S, harsh_schedule, schedule
 
 MIX = ((1, False), (2, False), (1, True), (2, True))
 """The number of standbys and whether replication is synchronous, indexed by the seed modulo 4."""
@@ -59,6 +66,7 @@ class Cluster:
     is_synchronous: bool
     has_keeper: bool = False
     has_sites: bool = False
+    is_harsh: bool = False
 
     @property
     def layout(self) -> str:
@@ -73,10 +81,18 @@ class Cluster:
         if self.has_sites:
             settings = {**sites.AUTOMATIC, "synchronous_from": "other_site"}
             return sites.in_sites(lab, sites.TWO_AND_TWO, sites.NORTH, settings, keeper=True)
-        if self.has_keeper:
-            return FailoverdSite.build(lab, standbys=self.standbys, keeper=True)
-        settings = {"synchronous": "managed"} if self.is_synchronous else None
-        return FailoverdSite.build(lab, standbys=self.standbys, settings=settings)
+        settings = dict(SHORTENED_SETTINGS) if self.is_harsh else {}
+        if self.is_synchronous and not self.has_keeper:
+            settings["synchronous"] = "managed"
+        return FailoverdSite.build(
+            lab, standbys=self.standbys, settings=settings, keeper=self.has_keeper
+        )
+
+
+def harsh_cluster(seed: int) -> Cluster:
+    """Return the cluster for a harsh storm. Odd seeds have the keeper."""
+    standbys, has_keeper = 1 + seed // 2 % 2, seed % 2 == 1
+    return Cluster(FAILOVERD, standbys, has_keeper, has_keeper, is_harsh=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +104,7 @@ class Storm:
     @property
     def directory(self) -> Path:
         name = f"{self.seed:03}-{self.cluster.tool.lower()}-{self.cluster.layout}"
-        return self.run_directory / name
+        return self.run_directory / (f"harsh-{name}" if self.cluster.is_harsh else name)
 
     def saved_outcome(self) -> Outcome | None:
         file = self.directory / "result.json"
@@ -97,11 +113,13 @@ class Storm:
     def play(self, site: Site) -> Outcome:
         self.directory.mkdir(parents=True, exist_ok=True)
         time.sleep(2 + random.uniform(0, POLL_PERIOD_S[self.cluster.tool]))
-        trial = Trial(site, schedule(self.seed, self.cluster.standbys))
+        kind, draw = (HarshTrial, harsh_schedule) if self.cluster.is_harsh else (Trial, schedule)
+        trial, outcome = kind(site, draw(self.seed, self.cluster.standbys)), None
         try:
             outcome = trial.run()
         finally:
-            trial.save_evidence(self.directory)
+            if outcome is None or not self.cluster.is_harsh or self.has_failed(outcome):
+                trial.save_evidence(self.directory)
         unfinished = self.directory / "result.new"
         unfinished.write_text(json.dumps(asdict(outcome)) + "\n")
         unfinished.rename(self.directory / "result.json")
@@ -119,6 +137,8 @@ class Storm:
             f"promotions {outcome.promotions}",
             f"faults up to {outcome.late_s:.1f} s late",
             *(f"FALSE FIGURE in {error}" for error in outcome.false_figures),
+            *(f"VIOLATION: {violation}" for violation in outcome.violations),
+            *(f"ran `{command}`" for command in outcome.commands),
         ]
         return f"seed {self.seed:3} {self.cluster.tool:9} {self.cluster.layout}: {', '.join(facts)}"
 
@@ -128,13 +148,14 @@ class Storm:
             outcome.streaming_after_s is None
             or outcome.stale > 0
             or bool(outcome.false_figures)
-            or (self.cluster.is_synchronous and has_loss)
+            or bool(outcome.violations)
+            or (self.cluster.is_synchronous and has_loss and not self.cluster.is_harsh)
         )
 
 
 def is_reusable(site: Site, outcome: Outcome) -> bool:
     """Return whether the cluster is as good as new, and wait until it is ready for a fault."""
-    if outcome.streaming_after_s is None or outcome.stale:
+    if outcome.streaming_after_s is None or outcome.stale or outcome.violations:
         return False
     if isinstance(site, FailoverdSite) and site.monitor.failoverd("ack", check=False).returncode:
         return False
@@ -230,6 +251,31 @@ def summary(outcomes: Mapping[Storm, Outcome], tools: Sequence[str], labs: int) 
     return "\n".join(lines)
 
 
+def harsh_summary(outcomes: Mapping[Storm, Outcome]) -> str:
+    """Return the counts of the faults and of their results, and where each failure's logs are."""
+    results = outcomes.values()
+    failed = [storm for storm, outcome in outcomes.items() if storm.has_failed(outcome)]
+    streaming = [outcome for outcome in results if outcome.streaming_after_s is not None]
+    schedules = (harsh_schedule(storm.seed, storm.cluster.standbys) for storm in outcomes)
+    faults = Counter(fault.kind for faults in schedules for fault in faults)
+    counts = {
+        "storms": len(outcomes),
+        "with the keeper": sum(storm.cluster.has_keeper for storm in outcomes),
+        "passed": len(outcomes) - len(failed),
+        "faults": ", ".join(f"{kind} {count}" for kind, count in sorted(faults.items())),
+        "promotions": sum(outcome.promotions for outcome in results),
+        "recovered by themselves": sum(not outcome.commands for outcome in streaming),
+        "recovered by commands from status": sum(bool(outcome.commands) for outcome in streaming),
+        "did not recover": len(outcomes) - len(streaming),
+        "with two primaries": sum(outcome.stale > 0 for outcome in results),
+        "with lost commits": sum(bool(o.lost or o.lost_by_second_client) for o in results),
+        "with a false statement about loss": sum(bool(o.false_figures) for o in results),
+        "with another violation": sum(bool(outcome.violations) for outcome in results),
+    }
+    lines = [f"{name}: {count}" for name, count in counts.items()]
+    return "\n".join([*lines, *(f"FAILED: {storm.directory}" for storm in failed)])
+
+
 def default_directory() -> Path:
     digest = hashlib.sha256()
     for file in sorted((CHECKOUT / "failoverd").rglob("*")):
@@ -255,17 +301,24 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--sites", action="store_true", help="like --keeper, with three sites that fail as a whole"
     )
+    parser.add_argument(
+        "--harsh", action="store_true", help="failoverd alone, in harsh storms on varying clusters"
+    )
     parser.add_argument("--directory", type=Path, help="where to keep results and logs")
     parser.add_argument("--write", type=Path, help="the page whose section on storms to update")
     options = parser.parse_args()
     if min(options.seeds, options.labs) < 1:
         parser.error("--seeds and --labs must be at least 1")
-    if options.mix and (options.synchronous or options.standbys != 1):
-        parser.error("--mix chooses --standbys and --synchronous itself")
+    if (options.mix or options.harsh) and (options.synchronous or options.standbys != 1):
+        parser.error("--mix and --harsh choose --standbys and --synchronous themselves")
+    try:
+        require_loop_devices()
+    except NoLoopDevicesError as error:
+        parser.error(str(error))
     options.keeper |= options.sites
-    if sum(map(bool, (options.keeper, options.mix, options.write))) > 1:
-        parser.error("--keeper, --mix and --write cannot be combined")
-    options.without_patroni |= options.keeper
+    if sum(map(bool, (options.keeper, options.mix, options.harsh, options.write))) > 1:
+        parser.error("--keeper, --mix, --harsh and --write cannot be combined")
+    options.without_patroni |= options.keeper or options.harsh
     options.synchronous |= options.keeper
     if not options.without_patroni and not patroni.is_installed():
         parser.error("Patroni could not be installed. Pass --without-patroni to go on without it.")
@@ -281,7 +334,9 @@ def main() -> int:
     storms = [
         Storm(
             seed,
-            Cluster(tool, *layouts[seed % len(layouts)], options.keeper, options.sites),
+            harsh_cluster(seed)
+            if options.harsh
+            else Cluster(tool, *layouts[seed % len(layouts)], options.keeper, options.sites),
             directory,
         )
         for seed in range(options.first, options.first + options.seeds)
@@ -294,7 +349,7 @@ def main() -> int:
     with contextlib.suppress(KeyboardInterrupt):
         run_storms([storm for storm in storms if not storm.saved_outcome()], options.labs)
     outcomes = {storm: outcome for storm in storms if (outcome := storm.saved_outcome())}
-    text = summary(outcomes, tools, options.labs)
+    text = harsh_summary(outcomes) if options.harsh else summary(outcomes, tools, options.labs)
     print(text)
     if missing := len(storms) - len(outcomes):
         print(f"Storms without a result: {missing}. Repeat the command to play them.")

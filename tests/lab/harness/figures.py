@@ -42,16 +42,30 @@ def false_figures(reports: Sequence[Report], records: ClientRecords) -> Iterator
 
     Every node must have rejoined, so that no loss is an estimate any more.
     """
-    promoted_at = [_time(report["ended"]) for report in reports if report["new_primary"]]
     for report in reports:
         errors = [*_false_outage(report, reports, records)]
         if report["new_primary"]:
-            ended = _time(report["ended"])
-            since = max((at for at in promoted_at if at < ended), default=0.0)
-            until = min((at for at in promoted_at if at > ended), default=float("inf"))
-            errors += _false_names(report, records, since, until)
-            errors += _false_loss(report, [c for c in records.lost if since < c.at < ended])
+            errors += _false_names(report, records, *_other_promotions(report, reports))
+            errors += [] if report["loss_proven"] else ["the loss is still an estimate"]
         yield from (f"report {report['id']}: {error}" for error in errors)
+    yield from false_losses(reports, records.lost)
+
+
+def false_losses(reports: Sequence[Report], lost: Sequence[Commit]) -> Iterator[str]:
+    """Yield each statement about loss that is false. An estimate makes no statement."""
+    for report in reports:
+        if report["new_primary"]:
+            since, ended = _other_promotions(report, reports)[0], _time(report["ended"])
+            errors = _false_loss(report, [commit for commit in lost if since < commit.at < ended])
+            yield from (f"report {report['id']}: {error}" for error in errors)
+
+
+def _other_promotions(report: Report, reports: Sequence[Report]) -> tuple[float, float]:
+    """Return when the previous failover and the next one ended."""
+    ended = _time(report["ended"])
+    promoted_at = [_time(other["ended"]) for other in reports if other["new_primary"]]
+    since = max((at for at in promoted_at if at < ended), default=0.0)
+    return since, min((at for at in promoted_at if at > ended), default=float("inf"))
 
 
 def _time(text: str) -> float:
@@ -110,9 +124,8 @@ def _false_names(
 
 def _false_loss(report: Report, lost: Sequence[Commit]) -> Iterator[str]:
     count = sum(commit.node == report["old_primary"] for commit in lost)
-    if not report["loss_proven"]:
-        yield "the loss is still an estimate"
-    elif count and not report["lost_bytes"]:
+    denies_loss = not report["lost_bytes"] or report.get("synchronous_only")
+    if count and report["loss_proven"] and denies_loss:
         yield f"nothing is lost, but the clients lost {count} commits"
     for side in report["divergences"]:
         if side["node"] == report["new_primary"]:

@@ -33,6 +33,7 @@ def test_true_report_is_accepted():
         ({"old_primary": "pg3"}, "the clients wrote to pg1"),
         ({"new_primary": "pg3"}, "the clients wrote to pg2"),
         ({"lost_bytes": 0}, "the clients lost 3 commits"),
+        ({"synchronous_only": True}, "the clients lost 3 commits"),
         ({"loss_proven": False}, "still an estimate"),
         ({"divergences": [SIDE | {"commits": 70}]}, "the clients lost 3 commits"),
         ({"divergences": [SIDE | {"node": "pg2"}]}, "the new primary are counted"),

@@ -1,7 +1,7 @@
 """Storms: a minute of faults at random times, which may overlap. A seed determines the storm.
 
 Hosts are named after their role when the storm begins, so a seed means the same on every cluster
-of that size, whichever tool manages it.
+of that size, whichever tool manages it. A harsh storm is half as long and has more kinds of fault.
 """
 
 from __future__ import annotations
@@ -27,9 +27,44 @@ class Kind(enum.StrEnum):
     """This takes no time, and does nothing if no postmaster runs."""
     DAEMON_RESTART = "daemon restart"
     """failoverd, or Patroni's etcd, is stopped in an orderly way and started at the end."""
+    CPU_SHORTAGE = "CPU shortage"
+    MEMORY_SHORTAGE = "memory shortage"
+    SLOW_DISK = "slow disk"
+    FROZEN_DISK = "frozen disk"
+    SNAPSHOT = "snapshot"
+    """An image of the host's disks is saved. This takes no time."""
+    IMAGE_RESTORE = "image restore"
+    """The host loses power, and boots from that image at the end."""
+    REMOVED_SAFEGUARD = "removed safeguard"
+    """This precedes the storm, because failoverd may take 30 s to notice. It is never undone."""
 
 
-WEIGHTS = dict.fromkeys(Kind, 1) | {Kind.POWER_LOSS: 2}
+WEIGHTS = {
+    Kind.POWER_LOSS: 2, Kind.ISOLATION: 1, Kind.LINK_CUT: 1, Kind.POSTMASTER_KILL: 1,
+    Kind.DAEMON_RESTART: 1,
+}  # fmt: skip
+SHORTAGES = (Kind.CPU_SHORTAGE, Kind.MEMORY_SHORTAGE, Kind.SLOW_DISK, Kind.FROZEN_DISK)
+HARSH_WEIGHTS = WEIGHTS | dict.fromkeys(SHORTAGES, 1) | {Kind.POWER_LOSS: 3}
+HARSH_STORM_S = 30
+HARSH_FAULTS_PER_STORM = 5
+"""An image restore and a removed safeguard come on top of these."""
+UNITS = "/etc/systemd/system"
+REMOVALS = {
+    "all units": f"find {UNITS} -name '*failoverd*' ! -type d -delete",
+    "drop-in": f"rm {UNITS}/postgresql*.service.d/*failoverd-start-gate.conf",
+    "gate's script": "rm /usr/local/libexec/failoverd-start-gate",
+    "watcher": f"systemctl disable --now $(basename {UNITS}/failoverd-watcher-*.service)",
+    "sudo rule": "rm /etc/sudoers.d/failoverd_setup",
+    "SSH key": "sed -i /failoverd-host/d ~postgres/.ssh/authorized_keys",
+}
+KEEPS_METADATA = "keeps metadata"
+VARIANTS: Mapping[Kind, Sequence[float | str | None]] = {
+    Kind.POWER_LOSS: (None, KEEPS_METADATA),
+    Kind.CPU_SHORTAGE: (0.03, 0.06, 0.12),  # cores
+    Kind.MEMORY_SHORTAGE: (4, 16),  # spare megabytes
+    Kind.SLOW_DISK: (2, 10),  # writes per second
+    Kind.REMOVED_SAFEGUARD: tuple(REMOVALS),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +73,8 @@ class Fault:
     hosts: tuple[str, ...]
     start_s: float
     end_s: float
+    variant: float | str | None = None
+    """One of the kind's `VARIANTS`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +84,12 @@ class Damage:
     without_power: frozenset[str] = frozenset()
     cut_links: frozenset[frozenset[str]] = frozenset()
     is_daemon_stopped: bool = False
+    shortages: frozenset[Fault] = frozenset()
+
+    def shortage(self, kind: Kind, host: str) -> Fault | None:
+        """Return the most severe shortage of that kind on the host."""
+        faults = [f for f in self.shortages if f.kind is kind and f.hosts == (host,)]
+        return min(faults, key=lambda fault: (fault.variant or 0, fault.start_s), default=None)
 
     def unreachable_from(self, host: str) -> set[str]:
         return {other for link in self.cut_links if host in link for other in link} - {host}
@@ -58,21 +101,44 @@ def host_roles(standbys: int) -> list[str]:
 
 def schedule(seed: int, standbys: int) -> list[Fault]:
     """Return the storm's faults in the order of their start. All of them end with the storm."""
+    return _draw(random.Random(seed), standbys, WEIGHTS, FAULTS_PER_STORM, STORM_S)
+
+
+def harsh_schedule(seed: int, standbys: int) -> list[Fault]:
+    """Return a harsh storm's faults. Half restore a host, and a third remove a safeguard."""
     generator = random.Random(seed)
+    faults = _draw(generator, standbys, HARSH_WEIGHTS, HARSH_FAULTS_PER_STORM, HARSH_STORM_S)
+    hosts = host_roles(standbys)
+    if generator.random() < 1 / 2:
+        # Nothing could hold back a replaced primary that boots from an image without a gate.
+        restored = (hosts.pop(generator.randrange(len(hosts))),)
+        saved_s, start_s = sorted(generator.sample(range(HARSH_STORM_S - 5), 2))
+        end_s = min(start_s + generator.choice(DURATIONS_S), HARSH_STORM_S)
+        faults.append(Fault(Kind.SNAPSHOT, restored, saved_s, saved_s))
+        faults.append(Fault(Kind.IMAGE_RESTORE, restored, start_s, end_s))
+    if generator.random() < 1 / 3:
+        server = generator.choice([host for host in hosts if host != MONITOR])
+        faults.append(Fault(Kind.REMOVED_SAFEGUARD, (server,), 0, 0))
+    faults = [replace(f, variant=generator.choice(VARIANTS.get(f.kind, [None]))) for f in faults]
+    return sorted(faults, key=lambda fault: fault.start_s)
+
+
+def _draw(
+    generator: random.Random, standbys: int, weights: Mapping[Kind, int], count: int, length_s: int
+) -> list[Fault]:
     hosts = host_roles(standbys)
     single_hosts = [(host,) for host in hosts]
     targets = {
-        Kind.POWER_LOSS: single_hosts,
-        Kind.ISOLATION: single_hosts,
+        **dict.fromkeys((Kind.POWER_LOSS, Kind.ISOLATION, *SHORTAGES), single_hosts),
         Kind.LINK_CUT: list(itertools.combinations(hosts, 2)),
         Kind.POSTMASTER_KILL: [(host,) for host in hosts if host != MONITOR],
         Kind.DAEMON_RESTART: [(MONITOR,)],
     }
     faults = []
-    for kind in generator.choices(list(WEIGHTS), list(WEIGHTS.values()), k=FAULTS_PER_STORM):
-        start_s = generator.randrange(STORM_S * 10) / 10
+    for kind in generator.choices(list(weights), list(weights.values()), k=count):
+        start_s = generator.randrange(length_s * 10) / 10
         duration_s = 0 if kind is Kind.POSTMASTER_KILL else generator.choice(DURATIONS_S)
-        end_s = min(round(start_s + duration_s, 1), STORM_S)
+        end_s = min(round(start_s + duration_s, 1), length_s)
         faults.append(Fault(kind, generator.choice(targets[kind]), start_s, end_s))
     return sorted(faults, key=lambda fault: fault.start_s)
 
@@ -97,28 +163,31 @@ def by_site(faults: Sequence[Fault], sites: Mapping[str, str]) -> list[Fault]:
     return extended
 
 
-def moments(faults: Sequence[Fault]) -> list[float]:
+def moments(faults: Sequence[Fault], length_s: int = STORM_S) -> list[float]:
     """Return the times at which a fault starts or ends, and the end of the storm."""
-    return sorted({STORM_S, *(at_s for fault in faults for at_s in (fault.start_s, fault.end_s))})
+    return sorted({length_s, *(at_s for fault in faults for at_s in (fault.start_s, fault.end_s))})
 
 
 def damage_at(faults: Sequence[Fault], at_s: float, standbys: int) -> Damage:
     """Return the damage at that time. It lasts until the last fault that causes it has ended."""
 
-    def targets(kind: Kind) -> list[tuple[str, ...]]:
-        return [f.hosts for f in faults if f.kind is kind and f.start_s <= at_s < f.end_s]
+    active = [fault for fault in faults if fault.start_s <= at_s < fault.end_s]
+
+    def targets(*kinds: Kind) -> list[tuple[str, ...]]:
+        return [fault.hosts for fault in active if fault.kind in kinds]
 
     links = targets(Kind.LINK_CUT)
     for (host,) in targets(Kind.ISOLATION):
         links += [(host, other) for other in (*host_roles(standbys), APPLICATION) if other != host]
     return Damage(
-        without_power=frozenset(host for (host,) in targets(Kind.POWER_LOSS)),
+        without_power=frozenset(host for (host,) in targets(Kind.POWER_LOSS, Kind.IMAGE_RESTORE)),
         cut_links=frozenset(map(frozenset, links)),
         is_daemon_stopped=bool(targets(Kind.DAEMON_RESTART)),
+        shortages=frozenset(fault for fault in active if fault.kind in SHORTAGES),
     )
 
 
-def seconds_without_write(commit_times_s: Iterable[float]) -> list[int]:
+def seconds_without_write(commit_times_s: Iterable[float], length_s: int = STORM_S) -> list[int]:
     """Return the storm's seconds, numbered from 0, in which no commit was acknowledged."""
     with_write = {int(at_s) for at_s in commit_times_s if at_s >= 0}
-    return [second for second in range(STORM_S) if second not in with_write]
+    return [second for second in range(length_s) if second not in with_write]

@@ -8,11 +8,13 @@ import pytest
 
 from tests.lab.unattended.storms import (
     DURATIONS_S,
+    HARSH_STORM_S,
     STORM_S,
     Damage,
     Fault,
     Kind,
     damage_at,
+    harsh_schedule,
     host_roles,
     moments,
     schedule,
@@ -41,6 +43,24 @@ def test_power_loss_is_twice_as_likely_and_hits_every_host():
     for kind, count in Counter(fault.kind for fault in faults).items():
         assert count == pytest.approx(2000 if kind is Kind.POWER_LOSS else 1000, rel=0.1)
     assert {f.hosts[0] for f in faults if f.kind is Kind.POWER_LOSS} == set(host_roles(2))
+
+
+@pytest.mark.parametrize("standbys", [1, 2])
+def test_harsh_storm_ends_repaired_and_restores_an_earlier_image_of_a_guarded_host(standbys):
+    for seed in range(200):
+        faults = harsh_schedule(seed, standbys)
+        assert moments(faults, HARSH_STORM_S)[-1] == HARSH_STORM_S
+        assert damage_at(faults, HARSH_STORM_S, standbys) == Damage()
+        by_kind = {fault.kind: fault for fault in faults}
+        if restore := by_kind.get(Kind.IMAGE_RESTORE):
+            assert by_kind[Kind.SNAPSHOT].hosts == restore.hosts
+            assert by_kind[Kind.SNAPSHOT].start_s < restore.start_s
+            removal = by_kind.get(Kind.REMOVED_SAFEGUARD)
+            assert removal is None or removal.hosts != restore.hosts
+
+
+def test_sixty_harsh_storms_have_every_kind_of_fault():
+    assert {fault.kind for seed in range(60) for fault in harsh_schedule(seed, 1)} == set(Kind)
 
 
 def test_overlapping_faults_last_until_the_last_one_ends():
