@@ -35,7 +35,7 @@ async def _databases(console: Console, attempt: RedirectAttempt) -> dict[str, di
     marks every row as paused.
     """
     rows = (await _run(console, "SHOW DATABASES", attempt)).rows
-    state = await console.run("SHOW STATE")  # an error before PgBouncer 1.22
+    state = await console.run("SHOW STATE")  # an error before PgBouncer 1.19
     paused = any(
         row.get("key") in ("paused", "suspended") and row.get("value") == "yes"
         for row in state.rows
@@ -59,10 +59,10 @@ async def _pause_database(
     console: Console, name: str, attempt: RedirectAttempt, limit_s: float, *, kill: bool
 ) -> bool:
     """Pause one database. Return False if a transaction is still running at the timeout."""
-    command, ignored = f'PAUSE "{name}"', ("no such database", ALL_PAUSED)
+    command, ignored = f'PAUSE "{name}"', ("no such database", *ALL_PAUSED)
     try:
         answer = await _run(console, command, attempt, limit_s, ignored)
-        if ALL_PAUSED in answer.error and kill:
+        if kill and any(text in answer.error for text in ALL_PAUSED):
             await _run(console, "RESUME", attempt, ignore=("not paused",))
             await _run(console, command, attempt, limit_s, ignored)
     except TimeoutError:
@@ -70,8 +70,17 @@ async def _pause_database(
     return True
 
 
-ALL_PAUSED = "already suspended/paused"
-"""PgBouncer's error when it is paused as a whole. Single databases cannot be resumed then."""
+ALL_PAUSED = ("already suspended/paused", "already paused")
+"""PgBouncer's error when it is paused as a whole, before and since version 1.26.
+
+Single databases cannot be resumed then.
+"""
+
+RELOAD_FAILED = "RELOAD failed"
+"""The error of PgBouncer 1.25 and later if any part of a reload fails, such as that of TLS.
+
+The databases may have been loaded nevertheless, so only SHOW DATABASES decides.
+"""
 
 
 async def _run(
@@ -248,7 +257,7 @@ class PgBouncer(RedirectTarget):
             async with self._processes(attempt, len(self.databases) + 1) as processes:
                 await self._pause(attempt, processes, kill=True)
                 for *_, console in processes:
-                    await _run(console, "RELOAD", attempt)
+                    await _run(console, "RELOAD", attempt, ignore=(RELOAD_FAILED,))
         except OSError as error:
             raise RedirectFailed(_unreachable(error)) from None
         finally:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from contextlib import closing
 from pathlib import Path
 
@@ -10,7 +11,7 @@ import pytest
 from failoverd.config import redirect_section as section
 from failoverd.core.facts.cluster import Epoch, NodeName, Outcome
 from failoverd.core.state.effects import CloseTarget
-from failoverd.core.state.results import Redirected, TargetClosed
+from failoverd.core.state.results import EffectFailed, Redirected, TargetClosed
 from failoverd.effects.redirect.pgbouncer import MARK, PgBouncer
 from failoverd.effects.redirect.redirect import close_target, look_at
 from failoverd.transport.local import LocalHost
@@ -34,9 +35,10 @@ def pooled(work_dir, primary, standby, monkeypatch):
     file.chmod(0o644)
     running = []
 
-    def start(processes: int = 1) -> PgBouncer:
+    def start(*settings: str, processes: int = 1) -> PgBouncer:
         include = f"%include {file}"
-        pooler = pgbouncer(work_dir, include, "pool_mode = transaction", processes=processes)
+        settings = ("pool_mode = transaction", *settings)
+        pooler = pgbouncer(work_dir, include, *settings, processes=processes)
         running.append(pooler)
         config = section.PgBouncer(
             host="127.0.0.1", port=pooler.__enter__(), user="admin", sslmode="disable",
@@ -70,6 +72,24 @@ async def test_every_process_sharing_the_port_is_redirected(pooled):
         with closing(await connect_console(target.admin, 5)) as session:
             (row,) = [r for r in (await session.run("SHOW DATABASES")).rows if r["name"] == "app"]
             assert (row["port"], row["paused"]) == (str(target.addresses[PG2][1]), "0")
+
+
+async def test_redirect_succeeds_if_only_the_tls_part_of_the_reload_fails(pooled, work_dir):
+    """PgBouncer 1.25 and later report that as a failure of the whole reload."""
+    key, certificate = work_dir / "pooler.key", work_dir / "pooler.crt"
+    request = ["openssl", "req", "-x509", "-nodes", "-newkey", "ed25519", "-subj", "/CN=pooler"]
+    subprocess.run([*request, "-keyout", key, "-out", certificate], check=True, capture_output=True)
+    key.chmod(0o644)
+    files = (f"client_tls_key_file = {key}", f"client_tls_cert_file = {certificate}")
+    target = pooled("client_tls_sslmode = allow", *files, processes=2)
+    certificate.unlink()
+    assert isinstance(await led(target), Redirected)
+
+
+async def test_redirect_fails_if_the_databases_are_not_reloaded(pooled, work_dir):
+    target = pooled()
+    (work_dir / "pooler-0/ini").unlink()
+    assert isinstance(await led(target), EffectFailed)
 
 
 async def test_redirect_resumes_a_globally_paused_pgbouncer(pooled):
