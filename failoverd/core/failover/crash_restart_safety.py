@@ -89,13 +89,13 @@ def down_cause(machine: Machine, node: NodeName, facts: HostFacts) -> DownCause 
         return DownCause.EXPIRED
     if calibration is not None and calibration.boot_id != facts.boot_id:
         return DownCause.REBOOTED
-    if has_failed:
+    if has_failed or facts.unit_crashed:
         return DownCause.CRASHED
     if facts.control_state in SHUT_DOWN:
         return None
     # An immediate shutdown removes postmaster.pid. For a primary it counts as a crash anyway.
     just_started = restart is not None and restart.phase is RestartPhase.STARTED
-    crashed = is_primary or just_started or facts.postmaster_pid is not None or facts.unit_crashed
+    crashed = is_primary or just_started or facts.postmaster_pid is not None
     return DownCause.CRASHED if crashed else None
 
 

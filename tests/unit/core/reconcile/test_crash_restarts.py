@@ -144,6 +144,22 @@ def test_standby_is_restarted_after_its_unit_has_removed_the_stale_pid_file():
     assert restarted_nodes(healthy_cluster(PAIR).sees(primary(), crashed)) == [(PG2, False)]
 
 
+def test_standby_that_systemd_shut_down_for_lack_of_memory_is_restarted():
+    stopped = down_standby(
+        control=ControlState.SHUT_DOWN_IN_RECOVERY, postmaster_pid=None, unit_crashed=True
+    )
+    assert restarted_nodes(healthy_cluster(PAIR).sees(primary(), stopped)) == [(PG2, False)]
+
+
+@pytest.mark.parametrize("unit_crashed", [True, False])
+def test_cleanly_stopped_primary_without_a_candidate_is_restarted_if_its_unit_crashed(unit_crashed):
+    cluster = healthy_cluster(replace(PAIR, restart_without_standbys=True)).sees(primary(), gone())
+    stopped = down_primary(
+        control=ControlState.SHUT_DOWN, postmaster_pid=None, unit_crashed=unit_crashed
+    )
+    assert restarted_nodes(crash(cluster, gone(), stopped)) == [(PG1, True)] * unit_crashed
+
+
 def test_primary_waits_for_a_standby_that_vanished_together_with_it():
     assert restarted_nodes(crash(healthy_cluster(WITHOUT_SWITCH), gone())) == []
 
