@@ -625,6 +625,21 @@ async def test_port_that_accepts_but_never_responds_times_out(keys, connect):
         assert answer.run.duration_s < 30
 
 
+@needs_sshd
+async def test_login_dropped_by_max_startups_is_no_sign_of_a_dead_host(keys, connect):
+    with contextlib.ExitStack() as stack:
+        sshd = start_sshd(keys, "MaxStartups 1")
+        stack.callback(stop_sshd, sshd)
+
+        def takes_the_only_place() -> bool:
+            pending = stack.enter_context(socket.create_connection(("127.0.0.1", sshd.port), 10))
+            return pending.recv(4) == b"SSH-"
+
+        servers.wait_until(takes_the_only_place, "a login is pending")
+        answer = await connect(keys.address(sshd.port)).call("reach", REACH, timeout_s=20)
+        assert answer.outcome is Outcome.LOST
+
+
 async def test_login_that_fails_after_its_call_gave_up_logs_nothing(keys, connect, caplog):
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
