@@ -74,12 +74,17 @@ async def test_every_process_sharing_the_port_is_redirected(pooled):
             assert (row["port"], row["paused"]) == (str(target.addresses[PG2][1]), "0")
 
 
-async def test_redirect_succeeds_if_only_the_tls_part_of_the_reload_fails(pooled, work_dir):
-    """PgBouncer 1.25 and later report that as a failure of the whole reload."""
-    key, certificate = work_dir / "pooler.key", work_dir / "pooler.crt"
+def create_certificate(directory: Path) -> tuple[Path, Path]:
+    key, certificate = directory / "pooler.key", directory / "pooler.crt"
     request = ["openssl", "req", "-x509", "-nodes", "-newkey", "ed25519", "-subj", "/CN=pooler"]
     subprocess.run([*request, "-keyout", key, "-out", certificate], check=True, capture_output=True)
     key.chmod(0o644)
+    return key, certificate
+
+
+async def test_redirect_succeeds_if_only_the_tls_part_of_the_reload_fails(pooled, work_dir):
+    """PgBouncer 1.25 and later report that as a failure of the whole reload."""
+    key, certificate = create_certificate(work_dir)
     files = (f"client_tls_key_file = {key}", f"client_tls_cert_file = {certificate}")
     target = pooled("client_tls_sslmode = allow", *files, processes=2)
     certificate.unlink()
