@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import subprocess
 import sys
 from pathlib import Path
+from typing import Self
 
 from tests.lab.harness.booted_cluster import FailoverdSite
-from tests.lab.harness.powered import PoweredMonitor
+from tests.lab.harness.debian_13 import Debian13Server, OnDebian13
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.machine import own_directory
+from tests.lab.harness.powered import DebianServer, PoweredMonitor
 from tests.lab.harness.python_tree import CHECKOUT
+
+INSTALLED_FROM = "/root/failoverd.deb"
 
 
 class EmptyMonitor(PoweredMonitor):
@@ -21,8 +28,36 @@ class EmptyMonitor(PoweredMonitor):
         """Leave that to the package."""
 
 
+class EmptyDebian13Monitor(OnDebian13, EmptyMonitor):
+    pass
+
+
 class PackagedSite(FailoverdSite):
     monitor_kind = EmptyMonitor
+    server_kind = DebianServer
+
+    @classmethod
+    def before_setup(cls, lab: Lab) -> Self:
+        """Return a running pg1, a pg2 without a cluster, and a monitor with the package."""
+        site = cls(lab, 1, cls.server_kind)
+        site.create_cluster(with_standbys=False)
+        site.prepare_login()
+        site.monitor.path(INSTALLED_FROM).write_bytes(debian_package().read_bytes())
+        site.monitor.run(["dpkg", "--install", INSTALLED_FROM], timeout_s=180)
+        return site
+
+
+class PackagedDebian13Site(PackagedSite):
+    monitor_kind = EmptyDebian13Monitor
+    server_kind = Debian13Server
+
+
+@functools.cache
+def debian_package() -> Path:
+    """Return the Debian package, which is built once for all tests of this process."""
+    directory = own_directory("package") / "dist"
+    (name,) = (name for name in build(directory) if name.endswith(".deb"))
+    return directory / name
 
 
 def build(to: Path) -> dict[str, bytes]:

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 
-from tests.lab.harness.package import PackagedSite, build
-from tests.lab.harness.powered import DebianServer
+from tests.lab.harness.figures import ClientRecords, false_figures, reports_since
+from tests.lab.harness.package import INSTALLED_FROM, PackagedDebian13Site, PackagedSite
 from tests.lab.harness.safeguards import postmaster_pid
 from tests.lab.harness.server import APPLICATION_ROLE
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
 
 DIRECT, YES = "1", "y"
+MOST_LOST_S = 10
+"""The limit that setup states when it offers automatic recovery."""
 IS_BALANCED = """
 select (select sum(abalance) from pgbench_accounts) = (select sum(delta) from pgbench_history)
 """
@@ -40,13 +44,8 @@ def wait_for_pgbench(site):
     site.wait(lambda: count() > before + 300, "pgbench commits")
 
 
-def first_cluster(lab, tmp_path):
-    (package,) = (name for name in build(tmp_path) if name.endswith(".deb"))
-    site = PackagedSite(lab, 1, DebianServer)
-    site.create_cluster(with_standbys=False)
-    site.prepare_login()
-    site.monitor.path("/root/failoverd.deb").write_bytes((tmp_path / package).read_bytes())
-    site.monitor.run(["dpkg", "--install", "/root/failoverd.deb"], timeout_s=180)
+def first_cluster(lab, kind=PackagedSite):
+    site = kind.before_setup(lab)
     site.monitor.run(
         ["script", "-qefc", "failoverd setup pg1 pg2", "/dev/null"],
         input=f"{DIRECT}\n{YES}\n{YES}\n{YES}\n",
@@ -62,13 +61,29 @@ def wait_until_a_lost_host_is_covered(site):
     site.wait(lambda: promise in site.monitor.failoverd_output("status"), "a lost host is covered")
 
 
-def test_first_cluster_survives_a_lost_host_under_pgbench(lab, tmp_path):
-    site = first_cluster(lab, tmp_path)
+def assert_report_agrees_with_the_clients(site, cut_at):
+    """Replication is asynchronous, so the last commits may be lost, but not silently."""
+    site.wait(lambda: reports_since(site, cut_at)[0]["loss_proven"], "the loss is measured")
+    (report,) = reports_since(site, cut_at)
+    clients = (site.application, site.second_client)
+    lost = [commit for client in clients for commit in site.lost_commits(client)]
+    assert [commit for commit in lost if commit.at < cut_at - MOST_LOST_S] == []
+    records = ClientRecords([client.commits for client in clients], lost)
+    # The count of diverged commits includes those of pgbench, which keeps no record.
+    assert list(false_figures([{**report, "divergences": []}], records)) == []
+
+
+@pytest.mark.parametrize(
+    "kind", [PackagedSite, PackagedDebian13Site], ids=["debian-12", "debian-13"]
+)
+def test_first_cluster_survives_a_power_cut_under_pgbench(lab, kind):
+    site = first_cluster(lab, kind)
     pg1, pg2 = site.servers
     start_pgbench(site)
     wait_for_pgbench(site)
     wait_until_a_lost_host_is_covered(site)
 
+    cut_at = time.time()
     site.power_off(pg1)
     site.wait_until_recovered()
     assert site.primary is pg2
@@ -79,10 +94,12 @@ def test_first_cluster_survives_a_lost_host_under_pgbench(lab, tmp_path):
     site.wait_until_protected(240)
     assert site.primary is pg2
     site.assert_never_two_primaries()
+    assert pg1.sql(IS_BALANCED) == "t"
+    assert_report_agrees_with_the_clients(site, cut_at)
 
 
-def test_without_the_package_a_replaced_primary_stays_fenced_and_a_primary_restarts(lab, tmp_path):
-    site = first_cluster(lab, tmp_path)
+def test_without_the_package_a_replaced_primary_stays_fenced_and_a_primary_restarts(lab):
+    site = first_cluster(lab)
     pg1, pg2 = site.servers
     wait_until_a_lost_host_is_covered(site)
     site.power_off(pg1)
@@ -101,7 +118,7 @@ def test_without_the_package_a_replaced_primary_stays_fenced_and_a_primary_resta
     site.wait_for_writes()
 
     # A primary starts without failoverd only if its peers are standbys, so let pg1 rejoin first.
-    site.monitor.run(["dpkg", "--install", "/root/failoverd.deb"], timeout_s=180)
+    site.monitor.run(["dpkg", "--install", INSTALLED_FROM], timeout_s=180)
     site.monitor.systemctl("start", "failoverd")
     site.wait_until_protected(240)
     site.monitor.run(["dpkg", "--remove", "failoverd"], timeout_s=180)

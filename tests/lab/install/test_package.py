@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from failoverd import __version__
-from tests.lab.harness.clean_root import clean_root
+from tests.lab.harness.clean_root import DEBIAN_12, DEBIAN_13, clean_root
 from tests.lab.harness.cluster import watched
 from tests.lab.harness.package import build
 from tests.lab.harness.python_tree import CHECKOUT
@@ -33,10 +33,11 @@ def built(tmp_path_factory):
 
 class PackagedMonitor(ServiceMonitor):
     shown = {}  # noqa: RUF012 - mount nothing from this machine
+    suite = DEBIAN_12
 
     @property
     def lower(self):
-        return str(clean_root())
+        return str(clean_root(self.suite))
 
     def _install_failoverd(self):
         """Leave that to the package."""
@@ -49,6 +50,10 @@ class PackagedMonitor(ServiceMonitor):
         inside.parent.mkdir(exist_ok=True)
         inside.write_bytes(package.read_bytes())
         return f"/root/dist/{package.name}"
+
+
+class Debian13Monitor(PackagedMonitor):
+    suite = DEBIAN_13
 
 
 def newer(package, to):
@@ -65,9 +70,11 @@ def newer(package, to):
     return to / "newer.deb"
 
 
-def test_debian_package_installs_fails_over_upgrades_and_purges(lab, built, tmp_path):
+@pytest.mark.parametrize("kind", [PackagedMonitor, Debian13Monitor], ids=["debian-12", "debian-13"])
+def test_debian_package_installs_fails_over_upgrades_and_purges(lab, built, tmp_path, kind):
+    """Only root can read the secrets here, so the daemon depends on the unit's credentials."""
     (package,) = built.glob("*.deb")
-    monitor = lab.watched_from(PackagedMonitor)
+    monitor = lab.watched_from(kind)
     monitor.bring(package)
     # The lab has no route to a mirror, from which apt would fetch the recommended packages.
     monitor.run(["tee", "/etc/apt/apt.conf.d/lab"], input='APT::Install-Recommends "false";\n')
@@ -79,6 +86,7 @@ def test_debian_package_installs_fails_over_upgrades_and_purges(lab, built, tmp_
     w = watched(lab)
     exposure = monitor.run(["systemd-analyze", "security", "--threshold=20", "failoverd"])
     assert "OK" in exposure.stdout
+    monitor.systemctl("reload", "failoverd")
 
     monitor.stall()
     w.pg1.kill9_all()
