@@ -80,7 +80,8 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
     server, it offers to create a standby. On a new failoverd host, it offers to replace a lost one.
     """
     from failoverd.setup.command import Wanted, set_up
-    from failoverd.setup.hosts import SetupError
+    from failoverd.setup.hosts import SetupError, Shell
+    from failoverd.setup.service import reporting_daemon_failure
     from failoverd.setup.undo import PartialUndoError, UndoRequest, undo_setup
 
     if isinstance(obj.daemon, Remote):
@@ -99,7 +100,9 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
             _refuse_options_that_undo_ignores()
             request = UndoRequest(file, wanted.hosts, wanted.cluster, wanted.to_print)
             sys.exit(undo_setup(request, agreed, functools.partial(_end_daemon, obj)))
-        sys.exit(set_up(wanted, agreed, functools.partial(add_host, Link(obj))))
+        with reporting_daemon_failure(Shell("")):
+            status = set_up(wanted, agreed, functools.partial(add_host, Link(obj)))
+        sys.exit(status)
     except PartialUndoError as error:
         fail(str(error), EXIT_USAGE)
     except SetupError as error:
@@ -126,6 +129,13 @@ def start_gate() -> None:
     click.echo(program.start_gate(), nl=False)
 
 
+def _disable_unit(here: Shell, unit: str) -> None:
+    from failoverd.host_program.program import utilities_for
+
+    script = f"systemctl disable --now {shell_word(unit)}; sync_unit_links"
+    here.run(utilities_for(script) + script)
+
+
 def _end_daemon(obj: Context, here: Shell, state_dir: Path | None) -> None:
     """Stop the daemon before the setup is undone.
 
@@ -142,7 +152,7 @@ def _end_daemon(obj: Context, here: Shell, state_dir: Path | None) -> None:
         is_idle = state_dir is None and isinstance(error, Unreachable)
         if is_idle or (state_dir and here.run(f"test -e {journal}").status != 0):
             if Path(obj.config).absolute() == _CONFIG_OF_SERVICE:
-                here.run("systemctl disable --now failoverd")
+                _disable_unit(here, "failoverd")
             return
         raise SetupError(
             f"{error}\nThe daemon must be running, so that setup can check for unfinished failover"
@@ -162,8 +172,8 @@ def _end_daemon(obj: Context, here: Shell, state_dir: Path | None) -> None:
         process, _ = peer_of(connection)
     # Stop the systemd unit first, if there is one, or it would restart the daemon.
     instance = here.run(f"grep -o 'failoverd@[^/]*[.]service$' /proc/{process}/cgroup").output
-    unit = shell_word(next(iter(instance.split()), "failoverd"))
-    here.run(f"systemctl disable --now {unit} 2>/dev/null; kill {process} 2>/dev/null")
+    _disable_unit(here, next(iter(instance.split()), "failoverd"))
+    here.run(f"kill {process}")
     for _ in range(END_S * 10):
         if here.run(f"kill -0 {process}").status != 0:
             return

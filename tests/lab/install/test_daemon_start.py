@@ -1,0 +1,59 @@
+"""`failoverd setup` shows the daemon's own error if the service fails."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.powered import DebianServer
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(600)]
+
+DROP_IN = "/etc/systemd/system/failoverd.service.d/lab.conf"
+SECOND_DAEMON = """
+cp /etc/failoverd/config.yaml /root/second.yaml
+echo 'daemon: {state_dir: /root/second, control_socket: /root/second.sock}' >>/root/second.yaml
+systemd-run --unit=second --service-type=notify failoverd run --config /root/second.yaml
+"""
+
+
+def set_up(site, *unit_settings):
+    """Run setup with these settings in the daemon's unit, which then logs to the journal."""
+    site.monitor.path(DROP_IN).write_text("\n".join(["[Service]", *unit_settings, ""]))
+    words = ["setup", "--yes", "--applications", "direct", "pg1", "pg2"]
+    return site.monitor.failoverd(*words, check=False, timeout_s=300)
+
+
+def assert_shows(result, error):
+    assert result.returncode == 1, result.stdout + result.stderr
+    assert result.stderr.partition("failoverd.service has failed:\n")[2].count(error) == 1, (
+        result.stderr
+    )
+
+
+def test_setup_shows_why_the_daemon_failed_and_succeeds_once_that_is_fixed(lab):
+    site = FailoverdSite(lab, 1, DebianServer)
+    site.create_cluster()
+    site.prepare_login()
+
+    # The daemon exits for good before it is ready.
+    result = set_up(site, "InaccessiblePaths=/etc/failoverd/known_hosts")
+    assert_shows(result, "/etc/failoverd/known_hosts cannot be read: Permission denied")
+
+    # It exits after it is ready, at its first probe.
+    site.monitor.run(["sh", "-ec", SECOND_DAEMON])
+    status = ["failoverd", "-c", "/root/second.yaml", "status"]
+    site.wait(lambda: "streaming" in site.monitor.run(status, check=False).stdout, "it has probed")
+    assert_shows(set_up(site), "another failoverd on this host already manages main")
+    site.monitor.systemctl("stop", "second")
+
+    # systemd keeps restarting it.
+    journal = site.monitor.path("/var/lib/failoverd/journal.sqlite3")
+    journal.write_bytes(b"x" * journal.stat().st_size)
+    assert_shows(set_up(site), "journal.sqlite3 is corrupt")
+    for file in journal.parent.glob("journal.sqlite3*"):
+        file.unlink()
+
+    result = set_up(site)
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert site.monitor.show("ActiveState") == "active"
