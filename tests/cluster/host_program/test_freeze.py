@@ -1,7 +1,10 @@
 """Freezing, thawing and promoting a real standby through the host program."""
 
 import asyncio
+import contextlib
 import os
+import signal
+from pathlib import Path
 
 import pytest
 
@@ -274,6 +277,30 @@ async def test_original_configuration_is_restored_if_the_freeze_is_killed(primar
     freezing.cancel()
     await until(lambda: not aside.exists(), "its own is back")
     assert file.read_bytes() == original
+
+
+@pytest.mark.long
+async def test_next_action_restores_the_configuration_if_no_process_survives(primary, standby):
+    """A power cut also ends the detached process that would have restored the original."""
+    with_invalid_line("wal_keep_segments = 5")(primary, standby)
+    file, client = standby.data_dir / "postgresql.conf", host_client(standby)
+    original = file.read_bytes()
+    freezing = asyncio.create_task(client.act("freeze"))
+    await until(lambda: file.read_bytes() != original, "another one is in its place")
+    restorers = []
+    for command_line in Path("/proc").glob("[0-9]*/cmdline"):  # noqa: ASYNC240
+        with contextlib.suppress(OSError):
+            if command_line.read_bytes().endswith(b"\0sh\0" + bytes(file) + b"\0"):
+                restorers.append(int(command_line.parent.name))
+                os.kill(restorers[-1], signal.SIGSTOP)
+    freezing.cancel()
+    await asyncio.wait([freezing])
+    for pid in restorers:
+        os.kill(pid, signal.SIGKILL)
+    assert file.read_bytes() != original
+    assert (await client.act("drop_slots", slots="none")).done
+    assert file.read_bytes() == original
+    assert list(standby.data_dir.glob("postgresql.conf.*")) == []
 
 
 @pytest.mark.long
