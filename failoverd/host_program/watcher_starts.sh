@@ -155,8 +155,16 @@ has_wal_pages() {
 		[ "$(od -A n -j "$((page % WAL_SEGMENT + 8))" -N 8 -t u8 "$DATA/pg_wal/$SEGMENT" | tr -d ' ')" = "$page" ]
 }
 
+# Give up the unit's priority, so that a server does not inherit it. The kernel could otherwise
+# never kill a backend for lack of memory.
+drop_priority() {
+	echo 0 >/proc/self/oom_score_adj
+	read -r pid _ </proc/self/stat && renice 0 -p "$pid"
+}
+
 # permit_start EXPIRY: let a waiting start pass the gate, or else start the server.
 permit_start() {
+	[ "$IN_UNIT" = no ] || drop_priority
 	IN_UNIT=no # report to syslog, because a background job has no standard error
 	trap - HUP INT QUIT PIPE ALRM USR1 USR2 # the server must not inherit ignored signals
 	find_data_dir

@@ -37,13 +37,27 @@ SyslogIdentifier=failoverd-watcher
 Restart=always
 RestartSec=200ms
 StartLimitInterval=0
+# The watcher must act on time on an overloaded host. A server that it starts gets the defaults.
 OOMScoreAdjust=-1000
-# A server that the watcher has started with postgres.start_command must outlive it.
+Nice=-20
+{shares}# A server that the watcher has started with postgres.start_command must outlive it.
 KillMode=process
+OOMPolicy=continue
 TimeoutStopSec=40
 
 [Install]
 WantedBy=multi-user.target"""
+
+WATCHER_SHARES = """\
+Slice=-.slice
+CPUWeight=10000
+MemoryMin=32M
+"""
+"""The priority of the watcher's control group.
+
+Memory protection is limited by that of the parent slice, unless that is the root. A server that
+`postgres.start_command` starts would stay in this group, so these lines are then left out.
+"""
 
 COST = (
     "With the start gate, a starting primary waits until failoverd or every other node confirms\n"
@@ -118,7 +132,11 @@ class StartGate:
 
     @property
     def drop_in_text(self) -> str:
-        """Return the drop-in. The prefix + runs the gate outside the unit's sandbox."""
+        """Return the drop-in. The prefix + runs the gate outside the unit's sandbox.
+
+        PostgreSQL recovers by itself when the kernel kills a backend for lack of memory, but by
+        default systemd would then stop the whole unit.
+        """
         data_dir = self.member.server.data_dir
         words = [*map(_command_word, self._command), "--unit %n", _command_word(data_dir)]
         command = " ".join(words)
@@ -126,7 +144,7 @@ class StartGate:
         return (
             f"[Unit]\nRequiresMountsFor={_unit_word(self.state_dir)}\n"
             f"Wants={self.watcher_unit}\nAfter={self.watcher_unit}\n\n"
-            f"[Service]\nExecStartPre={command}"
+            f"[Service]\nOOMPolicy=continue\nExecStartPre={command}"
         )
 
     @property
@@ -138,6 +156,7 @@ class StartGate:
             unit=self.unit,
             mounts=f"{_unit_word(self.state_dir)} {_unit_word(server.data_dir)}",
             owner=server.owner,
+            shares="" if self.postgres.start_command else WATCHER_SHARES,
             command=" ".join(map(_command_word, words)),
         )
 
@@ -159,10 +178,8 @@ class StartGate:
             older = shlex.quote(self.drop_in.replace("/zz-", "/"))
             to_paste[-1] += " &&"
             to_paste += [
-                f"printf '%s\\n' {shlex.quote(self.drop_in_text)} |",
-                f"install -D -m 644 /dev/stdin {shlex.quote(self.drop_in)} &&",
-                f"printf '%s\\n' {shlex.quote(self.watcher_text)} |",
-                f"install -m 644 /dev/stdin {shlex.quote(f'{UNITS}/{self.watcher_unit}')} &&",
+                _install_text(self.drop_in_text, self.drop_in),
+                _install_text(self.watcher_text, f"{UNITS}/{self.watcher_unit}"),
                 f"{{ [ ! -e {older} ] || : >{older}; }} && systemctl daemon-reload &&",
                 f"systemctl enable {self.watcher_unit} && systemctl restart {self.watcher_unit}",
             ]
@@ -173,6 +190,17 @@ class StartGate:
             undoes_partly=True, summary="the start gate" + " and its watcher" * bool(self.unit),
             details=f"the unit {self.watcher_unit}, which runs its watcher" * bool(self.unit),
         )  # fmt: skip
+
+
+def _install_text(text: str, path: str) -> str:
+    """Return the commands that write a file, to be followed by another command.
+
+    The `install` of Rust coreutils cannot replace a file with the contents of a pipe.
+    """
+    return (
+        f"file=$(mktemp) && printf '%s\\n' {shlex.quote(text)} >\"$file\" &&\n"
+        f'install -D -m 644 "$file" {shlex.quote(path)} && rm "$file" &&'
+    )
 
 
 def _unit_word(text: str) -> str:
