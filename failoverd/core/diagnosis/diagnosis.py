@@ -28,6 +28,7 @@ from failoverd.core.diagnosis.memory import (
     writable_servers,
 )
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
+from failoverd.core.diagnosis.overload import is_overloaded
 from failoverd.core.facts.cluster import (
     CANNOT_FORK,
     SILENT,
@@ -244,7 +245,9 @@ def hung(view: PrimaryView) -> bool:
     if facts is None or not facts.processes or not sql_is_silent(view) or somebody_hears(view):
         return False
     orphans = not facts.listener and facts.postmaster_pid not in dict(facts.processes)
-    return connections_hang(view) or orphans
+    is_suspended = {state for _, state in facts.processes} == {"T"}
+    is_slow = is_overloaded(view.memory.overload, view.primary) and not is_suspended
+    return (connections_hang(view) and not is_slow) or orphans
 
 
 def unreachable(view: PrimaryView) -> bool:
@@ -257,6 +260,8 @@ def unreachable(view: PrimaryView) -> bool:
     if not sql_is_silent(view) or not host_failed or not view.primary.host_of_now:
         return False
     if not any(r.server is not None for r in view.standbys) or somebody_hears(view):
+        return False
+    if is_overloaded(view.memory.overload, view.primary):
         return False
     if awaits_other_daemons(view.view, view.primary.name, view.doubted_since):
         return False

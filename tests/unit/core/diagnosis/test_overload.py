@@ -1,0 +1,69 @@
+"""An overloaded primary gets more time than a hung one, unless its host is lost."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import time
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.diagnosis.overload import OVERLOADED_SILENCE_S, UNANSWERED
+from failoverd.core.facts.cluster import Outcome
+from failoverd.core.state.states import Suspect
+from failoverd.probe.new_session import open_session
+from failoverd.transport.postgres import SqlAddress
+from tests.support.builders import gone, hung, streaming, watching
+
+
+def accepting(node):
+    """Describe the same silent node, on a host that accepts TCP connections."""
+
+    def accepts(name, at):
+        report = node(name, at)
+        return replace(report, fresh=replace(report.fresh, code=UNANSWERED))
+
+    return accepts
+
+
+def rounds_until_failover(first, then, late_rounds):
+    """Let the standby receive WAL in the first rounds, and count the silent rounds after them."""
+    daemon = watching()
+    for _ in range(late_rounds):
+        daemon.sees(first, streaming(reach=Outcome.TIMED_OUT))
+    for rounds in range(1, 60):
+        daemon.sees(then, streaming(age=rounds + 0.1, reach=Outcome.TIMED_OUT))
+        if not isinstance(daemon.state, Suspect):
+            return rounds
+    raise AssertionError("no failover began")
+
+
+@pytest.mark.parametrize("node", [hung(), gone()], ids=["host answers", "host is too slow"])
+def test_primary_that_sent_wal_late_may_be_silent_for_longer(node):
+    rounds = rounds_until_failover(accepting(node), accepting(node), late_rounds=3)
+    assert rounds == pytest.approx(OVERLOADED_SILENCE_S, abs=1)
+
+
+@pytest.mark.parametrize(
+    ("first", "then", "late_rounds"),
+    [
+        pytest.param(accepting(hung()), accepting(hung()), 1, id="hang"),
+        pytest.param(accepting(gone()), gone(), 3, id="overloaded host is lost"),
+        pytest.param(gone(), accepting(gone()), 3, id="hang after a cut link"),
+    ],
+)
+def test_other_failures_get_no_extra_time(first, then, late_rounds):
+    assert rounds_until_failover(first, then, late_rounds) <= 3
+
+
+@pytest.mark.parametrize(("is_full", "code"), [(False, UNANSWERED), (True, "")])
+async def test_timeout_is_unanswered_only_if_the_host_accepts_the_connection(is_full, code):
+    """The kernel ignores connections to a full backlog, like a host that is lost."""
+    with socket.create_server(("127.0.0.1", 0), backlog=0 if is_full else 8) as listener:
+        host, port = listener.getsockname()
+        _, filler = await asyncio.open_connection(host, port)
+        address = SqlAddress(host, port, "failoverd", "postgres", lambda: None, "disable")
+        look, _ = await open_session(address, time.monotonic, 0.6)
+        filler.close()
+    assert (look.outcome, look.code) == (Outcome.TIMED_OUT, code)
