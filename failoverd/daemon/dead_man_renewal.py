@@ -3,6 +3,9 @@
 A renewal makes no decision, so it does not wait for a poll and is not journaled. It travels over
 SQL, and over SSH whenever that is not acknowledged. An older host program is renewed only over SSH.
 
+While no renewal is acknowledged, the daemon asks the watcher through the witnesses to keep the
+lease. Otherwise the watcher would take a cut link for a dead daemon, and release it.
+
 Each renewal carries a time that the host has just reported, and counts from then. Once the host's
 replies stop, nothing that the daemon sends can therefore postpone the expiry.
 """
@@ -46,6 +49,9 @@ RENEW_LIMIT_S = 2.0
 RESUME_WITHIN_S = 0.1
 """How soon renewals resume when a failover is abandoned. The lease may be about to expire."""
 
+HOLD_EVERY_S = 5.0
+"""How often a request to keep the lease is left on the witnesses. The watcher looks every 10 s."""
+
 FRESH_S = 1.5
 """How old an acknowledgment over SQL, or a reading of the host's clock, may be to be used."""
 
@@ -76,6 +82,8 @@ class DeadManRenewal:
         self._clock: tuple[Node, HostClockReading] | None = None
         self._failed_at: Instant | None = None
         """When the first renewal since the last acknowledgment went unanswered."""
+        self._held_at = Instant(0.0)
+        """When the host last acknowledged a renewal, or the witnesses were asked instead."""
         self._names: frozenset[str] = frozenset()
         """The ID of the switch that `renewals.unwatched_since` is about."""
 
@@ -85,6 +93,7 @@ class DeadManRenewal:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._repeat(self._renew_over_sql))
                 group.create_task(self._repeat(self._renew_over_ssh))
+                group.create_task(self._repeat(self._hold_through_witnesses))
         finally:
             self._close_session()
 
@@ -177,17 +186,32 @@ class DeadManRenewal:
             if report.writable and report.began_at > self._failed_at:
                 self._note_unwatched(arming, clock.boottime())
 
+    async def _hold_through_witnesses(self, arming: Arming, _: Node) -> None:
+        is_needed = arming.lease and arming.can_prove and bool(arming.marker)
+        if not is_needed:
+            self._held_at = clock.boottime()
+        if clock.boottime() - self._held_at < HOLD_EVERY_S:
+            return
+        self._held_at, nodes = clock.boottime(), self._watched.nodes
+        arguments = {"arming": arming.marker}
+        async with asyncio.TaskGroup() as group:
+            for name in sorted(arming.standbys & nodes.keys()):
+                group.create_task(self._ask(nodes[name], "dead_man_hold", arguments))
+
     def _reading(self, node: Node) -> HostClockReading | None:
         if self._clock is None or self._clock[0] is not node:
             return None
         reading = self._clock[1]
         return reading if clock.boottime() - reading.answered_at < FRESH_S else None
 
-    async def _call(self, node: Node, verb: str, arguments: dict[str, str]) -> HostAnswer:
+    async def _ask(self, node: Node, verb: str, arguments: dict[str, str]) -> HostAnswer:
         identifier = self._watched.machine.memory.system_identifier or ""
         arguments = {**node.arguments, "system_identifier": identifier, **arguments}
+        return await node.host.call(verb, arguments, timeout_s=RENEW_LIMIT_S)
+
+    async def _call(self, node: Node, verb: str, arguments: dict[str, str]) -> HostAnswer:
         asked_at = clock.boottime()
-        answer = await node.host.call(verb, arguments, timeout_s=RENEW_LIMIT_S)
+        answer = await self._ask(node, verb, arguments)
         reading = host_clock_reading(answer, asked_at, clock.boottime()) if answer.done else None
         self._clock = None if reading is None else (node, reading)
         return answer
@@ -206,7 +230,7 @@ class DeadManRenewal:
 
     def _note_acknowledged(self, arming: Arming, at: Instant) -> None:
         self.renewals = after_acknowledgment(self.renewals, min(arming.names), at)
-        self._failed_at = None
+        self._failed_at, self._held_at = None, clock.boottime()
         self._report(arming, RenewalResult.ACKNOWLEDGED, "")
 
     def _note_unwatched(self, arming: Arming, at: Instant) -> None:

@@ -98,7 +98,7 @@ choose_lease_mode() {
 	LEASE_MODE=bare
 	[ "$GATE_STATE" = closed ] && is_gate_attached || return 0
 	LEASE_MODE=gated
-	[ "$WATCHER_UNIT" != yes ] || ! gate_knows_lease || LEASE_MODE=supervised
+	! is_watcher_supervised || ! gate_knows_lease || LEASE_MODE=supervised
 }
 
 arm_lease() {
@@ -143,6 +143,20 @@ verb_dead_man_renew() {
 	[ "$WATCHER_SESSION" != alone ] || not_done not_watching "no standby answers the primary's host"
 	say_lease
 	finish 0 renewed ""
+}
+
+# On a witness of the lease FD_arming: ask the primary's watcher not to release it (take_hold in
+# watcher.sh). This grants no time, so it needs no epoch and no deadline.
+verb_dead_man_hold() {
+	check_arming
+	query not_held "select pg_create_physical_replication_slot('$MARKER$FD_arming$HOLD_SUFFIX') from pg_replication_slots
+		where starts_with(slot_name, '$MARKER$FD_arming') having array_agg(slot_name) = '{$MARKER$FD_arming}'"
+	finish 0 held ""
+}
+
+check_arming() {
+	case $FD_arming in '' | *[!0-9A-Za-z]*) cannot "internal error: the daemon's request has no valid ID of an armed dead-man switch" ;; esac
+	check_identity
 }
 
 # Disarm the switch. Exit status 0 guarantees that it will not stop the server from now on.
@@ -193,8 +207,7 @@ count_markers() { printf "select count(*) from pg_class where relname = '%s%s'\n
 # FD_arming, and whether it has replayed all its WAL. The startup process waits for
 # RecoveryRetrieveRetryInterval only when it has found no more WAL. Changes nothing.
 verb_dead_man_marker() {
-	case $FD_arming in '' | *[!0-9A-Za-z]*) cannot "internal error: the daemon's request has no valid ID of an armed dead-man switch" ;; esac
-	check_identity
+	check_arming
 	query not_read "select 'replayed=' || (pg_is_in_recovery() and exists (select from pg_stat_activity
 		where backend_type = 'startup' and wait_event = 'RecoveryRetrieveRetryInterval'));
 		select 'marked=' || ($(count_markers "$FD_arming"));"

@@ -11,6 +11,9 @@ stands_still() {
 	for pause in "$@"; do
 		printf '%s\n' '\if :waiting' "select pg_sleep($pause);" "select $waiting as waiting \\gset" '\endif'
 	done
+	# A watcher's open session must not go on vouching if the postmaster is slow to signal it.
+	echo "select count(pg_terminate_backend(pid)) as ended from pg_stat_get_activity(null)
+		where backend_type = 'walsender' and application_name = 'failoverd rehearsal' \\gset"
 	echo "select 'position=' || greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())
 		where not :'waiting'::bool;"
 }

@@ -85,9 +85,7 @@ in_quotes() { printf "'%s'" "$(printf '%s' "$1" | sed "s/'/'\\\\''/g")"; }
 # store NAME TEXT: replace a file in LEASE durably. An unchanged file needs no free space.
 store() {
 	[ ! -e "$LEASE/$1" ] || [ "$(cat "$LEASE/$1" 2>/dev/null)" != "$2" ] || return 0
-	# shellcheck disable=SC2016,SC2086 # the inner shell expands the script; split the prefix
-	printf '%s\n' "$2" | $AS_WATCHER sh -c 'umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" && sync "$1.new" &&
-		mv -f "$1.new" "$1" && sync "${1%/*}"' sh "$LEASE/$1" 2>/dev/null
+	{ write_as "$AS_WATCHER" create_directory "$LEASE" && printf '%s\n' "$2" | write_as "$AS_WATCHER" replace_file "$LEASE/$1" 600; } 2>/dev/null
 }
 
 record_text() {
@@ -125,7 +123,7 @@ verb_record() {
 	if [ "$FD_restarts" = yes ]; then
 		store restarts yes || : # On a full disk, the record matters more.
 	elif [ -e "$LEASE/restarts" ]; then
-		{ rm -f "$LEASE/restarts" && sync "$LEASE"; } || not_done not_recorded "cannot write to $LEASE"
+		remove_files "$LEASE/restarts" || not_done not_recorded "cannot write to $LEASE"
 	fi
 	write_record not_recorded
 	exec 9<&-
@@ -140,7 +138,7 @@ release_lease() {
 		send_event releases "$WATCHER_EPOCH" "$WATCHER_ID"
 		wait_for 150 0.01 is_released
 	else
-		! read_armed || rm -f "$LEASE/armed.$ARMED_ID" 2>/dev/null || [ "$ARMED_ID $WATCHER_PHASE" = "$WATCHER_ID released" ]
+		! read_armed || remove_files "$LEASE/armed.$ARMED_ID" 2>/dev/null || [ "$ARMED_ID $WATCHER_PHASE" = "$WATCHER_ID released" ]
 	fi
 }
 
@@ -150,7 +148,7 @@ is_released() { read_watcher && ! is_armed_phase "$WATCHER_PHASE"; }
 forget_lease() {
 	find_lease
 	[ -e "$LEASE/record" ] || return 0
-	rm -f "$LEASE/record" "$LEASE/armed" "$LEASE/restarts"
+	remove_files "$LEASE/record" "$LEASE/armed" "$LEASE/restarts"
 	release_lease || :
 	! watcher_runs || send_event load 0
 }

@@ -3,20 +3,23 @@
 # The marker is a physical replication slot that reserves no WAL. It is not replicated and survives
 # a restart, so a frozen standby that has it shows that the lease was not released.
 
-MARKER=failoverd_armed_
+MARKER=failoverd_armed_ HOLD_SUFFIX=_held
 ASK_SECONDS=2.5 ASK_OPTIONS=''
 
 # on_peer NAME ARGUMENT...: run psql on a replication connection to that peer. It uses a WAL sender,
 # so it works even if all ordinary connections are taken.
-on_peer() {
-	conninfo=$LINE_END$FD_peers
-	case $conninfo in *"$LINE_END$1 "*) conninfo=${conninfo#*"$LINE_END$1 "} ;; *) return 2 ;; esac
-	shift
+on_peer() { peer_psql "timeout -k 1 $ASK_SECONDS" "$@" </dev/null; }
+
+# peer_psql PREFIX NAME ARGUMENT...: PREFIX is a wrapper command such as `timeout`.
+peer_psql() {
+	words=$1 conninfo=$LINE_END$FD_peers
+	case $conninfo in *"$LINE_END$2 "*) conninfo=${conninfo#*"$LINE_END$2 "} ;; *) return 2 ;; esac
+	shift 2
 	passfile=PGAPPNAME=failoverd
 	! read -r password_line <"$LEASE/pgpass" || [ -z "$password_line" ] || passfile=PGPASSFILE=$LEASE/pgpass
 	# shellcheck disable=SC2086 # split the command prefix into words
-	timeout -k 1 "$ASK_SECONDS" $AS_WATCHER env "$passfile" PGGSSENCMODE=disable "$FD_bin_dir/psql" -X -w -q -A -t -v VERBOSITY=sqlstate \
-		-d "${conninfo%%"$LINE_END"*} replication=true $ASK_OPTIONS options='-c default_transaction_read_only=off'" "$@" </dev/null
+	$words $AS_WATCHER env "$passfile" PGGSSENCMODE=disable "$FD_bin_dir/psql" -X -w -q -A -t -v VERBOSITY=sqlstate \
+		-d "${conninfo%%"$LINE_END"*} replication=true $ASK_OPTIONS options='-c default_transaction_read_only=off'" "$@"
 }
 
 # vouches NAME [ARGUMENT...]: succeed if that peer is a standby of this cluster that is neither frozen
@@ -31,16 +34,23 @@ vouches() {
 	# shellcheck disable=SC2086 # split into columns
 	set -- $identity_row
 	unset IFS
-	if [ "$1" != "$FD_system_identifier" ]; then
-		PEER_PROBLEM="$peer belongs to another cluster"
-	elif [ "${reply##*"$LINE_END"}" != on ]; then
-		PEER_PROBLEM="$peer is a primary"
-	elif [ "$2" -gt "$FD_timeline" ]; then
-		PEER_PROBLEM="$peer is on the later timeline $2"
+	case $reply in *"$LINE_END"failoverd_frozen_*) peer_slot=failoverd_frozen_ ;; *) peer_slot= ;; esac
+	judge_peer "$peer" "$1" "$2" "$3" "${reply##*"$LINE_END"}" "$peer_slot"
+}
+
+# judge_peer NAME SYSTEM_IDENTIFIER TIMELINE POSITION READ_ONLY [SLOT]: decide `vouches` from an answer.
+judge_peer() {
+	PEER_BYTES=0
+	if [ "$2" != "$FD_system_identifier" ]; then
+		PEER_PROBLEM="$1 belongs to another cluster"
+	elif [ "${5-}" != on ]; then
+		PEER_PROBLEM="$1 is a primary"
+	elif [ "$3" -gt "$FD_timeline" ]; then
+		PEER_PROBLEM="$1 is on the later timeline $3"
 	else
-		case $reply in *"$LINE_END"failoverd_frozen_*) PEER_PROBLEM="$peer is frozen for a failover" && return 1 ;; esac
-		read_position "$3"
-		[ "$2" != "$FD_timeline" ] || PEER_BYTES=$BYTES
+		case ${6-} in failoverd_frozen_*) PEER_PROBLEM="$1 is frozen for a failover" && return 1 ;; esac
+		read_position "$4"
+		[ "$3" != "$FD_timeline" ] || PEER_BYTES=$BYTES
 		return 0
 	fi
 	return 1

@@ -13,7 +13,7 @@ ASK_EVERY=50
 REHEARSE_EVERY=3000 # how often the witnesses are asked while the daemon renews
 WITNESS_GRANT=300
 OVERSLEPT_GRACE=180 # less than the 2 s that the daemon adds to every grant
-BEHIND_LIMIT=200   # how long a commit may be missing on every witness while no daemon sees it
+WITHDRAW_EVERY=300
 
 # FD_mode is empty to watch. The start gate uses the modes `disarm` and `forget`.
 verb_dead_man_watch() {
@@ -23,7 +23,7 @@ verb_dead_man_watch() {
 	case $FD_mode in
 	disarm) disarm_by_hand ;;
 	forget) forget_lease ;;
-	*) watch ;;
+	*) run_main_loop ;;
 	esac
 	exit
 }
@@ -36,21 +36,22 @@ report() {
 # in_background COMMAND...: run a job that this shell need not wait for. It inherits only the FIFO.
 in_background() {
 	(
-		exec </dev/null >/dev/null 2>&1 7<&- 8>&-
+		exec </dev/null >/dev/null 2>&1 4>&- 7<&- 8>&-
 		"$@" &
 	)
 }
 
 emit() { printf '%s\n' "$*" >&6; }
 
-watch() {
+run_main_loop() {
 	trap '' HUP INT QUIT PIPE ALRM USR1 USR2
 	trap 'STOPPING=yes' TERM
 	# shellcheck disable=SC2317 # there is no caller to report to, so continue after a scan error
 	cannot() { SCAN_FAILED=yes && return 1; }
 	IN_UNIT=${FAILOVERD_WATCHER_UNIT:-no} STOPPING=no TIMER='' TIMER_DUE=0 PSQL='' OPENED=0 SENT=0 SAMPLED=0
-	IS_SERVING=no NOT_SERVING=0 WHY_RELEASE='' WITNESSES='' SPARED=no GUARDED=0 CHECKS=0
-	ASKED=0 PASSED=0 LEFTOVER='' LEFTOVER_ON='' CLEANED=0 RELEASED=0 BASE_LSN=0 LAST_LSN=0 PENDING_LSN=''
+	WHY_RELEASE='' WITNESSES='' SPARED=no GUARDED=0 CHECKS=0
+	ASKED=0 PASSED=0 LEFTOVER='' LEFTOVER_ON='' CLEANED=0 RELEASED=0 BASE_LSN=0 LAST_LSN=0 SAMPLES='' COVERED=0
+	WITNESS_PSQL='' SESSION_WITNESS='' BEST_WITNESS='' QUESTION=0 WITHDRAWN=0 HELD=0 HOLD_CHECKED=0 UNPROTECTED=''
 	SERVER='' SEARCHED=0 GONE=0 EXITED=no CRASH_STARTS=0 CRASH_STARTED=0
 	read_started "$$" && BEGAN=$STARTED && become_only_watcher && open_run || exit 1
 	resume
@@ -74,6 +75,7 @@ watch() {
 leave() {
 	trap - EXIT
 	close_session
+	close_witness_session
 	exit 0
 }
 
@@ -110,7 +112,7 @@ write_state() {
 # Continue where the previous watcher of this boot ended.
 resume() {
 	read_now
-	ID=$WATCHER_ID EPOCH=$WATCHER_EPOCH PHASE=$WATCHER_PHASE KILLED=$WATCHER_KILLED RENEWED=0 DEADLINE=0 HANDLED=$NOW VOUCHED=$NOW
+	ID=$WATCHER_ID EPOCH=$WATCHER_EPOCH PHASE=$WATCHER_PHASE KILLED=$WATCHER_KILLED RENEWED=0 DEADLINE=0 HANDLED=$NOW VOUCHED=$NOW COVERED=$NOW
 	[ "$PHASE" = none ] || RENEWED=$WATCHER_RENEWED DEADLINE=$WATCHER_DEADLINE SPARED=$WATCHER_SPARED
 	load 0
 	scan
@@ -120,17 +122,20 @@ resume() {
 
 # load SENT: read the record and the lease. SENT is the time of a new lease's first renewal, or 0.
 load() {
-	HAS_RECORD=no RESTARTS=no NEEDED=$NOW
+	HAS_RECORD=no RESTARTS=no NEEDED=$NOW known_peers=$FD_peers
 	# shellcheck disable=SC1091 # written by write_record
 	[ ! -r "$LEASE/record" ] || { . "$LEASE/record" && is_same_cluster && HAS_RECORD=yes; }
+	[ "$FD_peers" = "$known_peers" ] || close_witness_session
 	[ ! -e "$LEASE/restarts" ] || RESTARTS=$HAS_RECORD
 	if [ "$HAS_RECORD" = no ] || ! read_armed; then
 		! is_armed_phase "$PHASE" || release "it is no longer armed on disk"
 		return 0
 	fi
 	GRANT=$ARMED_GRANT HOLD=$ARMED_HOLD MODE=$ARMED_MODE WITNESSES=$ARMED_WITNESSES
+	case " $WITNESSES " in *" $BEST_WITNESS "*) ;; *) BEST_WITNESS='' && close_witness_session ;; esac
+	case " $WITNESSES " in *" $SESSION_WITNESS "*) ;; *) close_witness_session ;; esac
 	if [ "$ARMED_ID" != "$ID" ]; then
-		ID=$ARMED_ID EPOCH=$ARMED_EPOCH PHASE=armed RENEWED=0 DEADLINE=0 LEFTOVER_ON='' ASKED=$NOW VOUCHED=$NOW
+		ID=$ARMED_ID EPOCH=$ARMED_EPOCH PHASE=armed RENEWED=0 DEADLINE=0 LEFTOVER_ON='' ASKED=$NOW VOUCHED=$NOW COVERED=$NOW
 		scan
 		[ -z "$PROCESSES" ] || KILLED=0 DEADLINE=$((NOW + WITNESS_GRANT))
 		close_session
@@ -147,8 +152,11 @@ handle_event() {
 	load) load "$first" ;;
 	renews) renew "$first" "$second" ;;
 	releases) [ "$second" != "$ID" ] || [ "$first" -lt "$EPOCH" ] || ! is_armed_phase "$PHASE" || release "on request" ;;
-	sample) note_sample "$first" "$second" ;;
+	sample) note_sample "$first" "$second" "$third" ;;
 	vouched) [ "$first $PHASE" != "$ID armed" ] || note_witness "$second" "$third" "$fourth" ;;
+	answered) [ "$first $PHASE" != "$QUESTION armed" ] || note_answer "$second" "$third" "$fourth" ;;
+	unprotected) UNPROTECTED=$first ;;
+	held) [ "$first" != "$ID" ] || HELD=$NOW ;;
 	unmarked) [ "$first $PHASE" != "$ID armed" ] || [ "$NOW" -ge "$DEADLINE" ] || release "$WHY_RELEASE" ;;
 	dropped)
 		case $first:$LEFTOVER_ON in
@@ -171,7 +179,8 @@ extend() {
 # renew EPOCH TIME: the daemon was still vouching at that time.
 renew() {
 	is_armed_phase "$PHASE" && [ "$1" -ge "$EPOCH" ] && [ "$2" -gt "$RENEWED" ] && [ "$2" -le "$NOW" ] || return 0
-	RENEWED=$2 BASE_LSN=$LAST_LSN PENDING_LSN=''
+	RENEWED=$2 BASE_LSN=$LAST_LSN SAMPLES=''
+	[ "$2" -le "$COVERED" ] || COVERED=$2
 	extend "$(($2 + GRANT))"
 }
 
@@ -204,13 +213,30 @@ keep_lease() {
 # Succeed if the witnesses have stopped answering, so that the loss of the daemon would stop the server.
 is_alone() { [ "$((ASKED - VOUCHED))" -gt "$((REHEARSE_EVERY * 3 / 2))" ] && [ "$((NOW - ASKED))" -gt 300 ]; }
 
+# While renewals are missing, one witness is asked in a session that stays open, because an
+# overloaded host cannot log in twice a second. Logins ask all witnesses if that is not enough.
 ask_witnesses() {
 	ASKED=$NOW
+	if ! has_session && ! is_serving; then
+		VOUCHED=$NOW
+		[ -n "$PROCESSES" ] || is_starting || [ "$MODE" = bare ] || return 0
+	fi
+	already_asked=
+	if ! is_missed; then
+		close_witness_session
+	elif ask_in_session && [ "$((DEADLINE - NOW))" -gt "$OVERSLEPT_GRACE" ]; then
+		[ "$((NOW - COVERED))" -gt 200 ] || return 0
+		already_asked=$SESSION_WITNESS # Another witness may have more WAL.
+	fi
+	for witness in $WITNESSES; do [ "$witness" = "$already_asked" ] || in_background ask_witness "$witness"; done
+}
+
+# Succeed if the server can commit. One that is starting, shutting down or suspended cannot.
+is_serving() {
 	scan
-	IS_SERVING=no
-	if has_walwriter && ! some_are_stopped; then IS_SERVING=yes; else NOT_SERVING=$NOW VOUCHED=$NOW; fi
-	[ -n "$PROCESSES" ] || is_starting || [ "$MODE" = bare ] || return 0
-	for witness in $WITNESSES; do in_background ask_witness "$witness"; done
+	has_walwriter && ! some_are_stopped && return 0
+	COVERED=$NOW
+	return 1
 }
 
 # The grant counts from the end of the login, which takes most of the round trips. On a link that
@@ -229,34 +255,73 @@ ask_witness() {
 note_witness() {
 	VOUCHED=$NOW
 	extend "$(($1 + WITNESS_GRANT))"
-	[ -z "$PENDING_LSN" ] || [ "$3" -lt "$PENDING_LSN" ] || BASE_LSN=$PENDING_LSN PENDING_LSN=''
-	! is_missed || ! should_release || in_background withdraw_marker "$2"
+	[ -n "$BEST_WITNESS" ] && [ "$3" -le "$BASE_LSN" ] && [ "$QUESTION" = 0 ] || BEST_WITNESS=$2
+	[ "$3" -le "$BASE_LSN" ] || BASE_LSN=$3
+	cover_samples
+	is_missed || return 0
+	if [ "$((NOW - RENEWED))" -ge "$((HOLD / 3))" ] && [ "$((NOW - HOLD_CHECKED))" -ge "$((HOLD / 6))" ]; then
+		HOLD_CHECKED=$NOW
+		in_background take_hold "$2"
+		[ "$MODE" = bare ] || in_background check_safeguards
+	fi
+	[ "$((NOW - WITHDRAWN))" -ge "$WITHDRAW_EVERY" ] && should_release || return 0
+	WITHDRAWN=$NOW
+	report "withdrawing the dead-man switch's marker from $2: $WHY_RELEASE."
+	in_background withdraw_marker "$2"
 }
 
-# note_sample SENT BYTES: remember the oldest WAL position that no daemon and no witness has seen.
+# note_sample SENT BYTES BACKEND: remember how far the acknowledged commits reached at that time.
 note_sample() {
-	SAMPLED=$1 LAST_LSN=$2
-	[ -n "$PENDING_LSN" ] || [ "$2" -le "$BASE_LSN" ] || PENDING_LSN=$2 PENDING_SINCE=$1
+	SAMPLED=$1 LAST_LSN=$2 BACKEND=$3 SAMPLES="$SAMPLES $1:$2"
+	cover_samples
+}
+
+# Advance COVERED, the time before which every commit has reached a witness or was seen by a daemon.
+# Both have seen the WAL up to BASE_LSN.
+cover_samples() {
+	for sample in $SAMPLES; do
+		[ "${sample#*:}" -le "$BASE_LSN" ] || break
+		[ "${sample%:*}" -le "$COVERED" ] || COVERED=${sample%:*}
+		SAMPLES=${SAMPLES#" $sample"}
+	done
 }
 
 # ---- release
 
-# Succeed if a failover must no longer rely on this lease, and set WHY_RELEASE. A server that is
-# starting, shutting down or suspended commits nothing, so its lease stays armed.
+# A daemon that reaches only the witnesses leaves a slot there, to show that it still needs the
+# lease. That grants no time. The slot is dropped, so that each one counts once.
+take_hold() { on_peer "$1" -c "DROP_REPLICATION_SLOT $MARKER$ID$HOLD_SUFFIX" && emit held "$ID"; }
+
+# The daemon releases the lease if it sees the gate or the watcher's unit removed. Do that for it.
+check_safeguards() {
+	# shellcheck disable=SC2317 # called by the checks below
+	cannot() { exit; }
+	find_data_dir
+	scan
+	read_gate
+	check_start_path || return
+	case "$GATE_STATE $MODE $MISSING" in none* | *drop_in* | *script* | *supervised*watcher*) emit unprotected "$ID" ;; esac
+}
+
+# Succeed if a failover must no longer rely on this lease, and set WHY_RELEASE. A server that
+# commits nothing keeps its lease.
+#
+# The daemon assumes that a failover loses at most the commits of the TTL plus 3 s. The lease
+# outlasts COVERED by the limit below, one ASK_EVERY and one WITNESS_GRANT, which add up to that.
 should_release() {
 	if [ "$STOPPING" = yes ]; then
 		# When the host shuts down, an answer may arrive after the server has exited.
 		WHY_RELEASE="the watcher is being stopped"
 		! scan || [ -n "$PROCESSES" ]
-	elif [ "$((NOW - RENEWED))" -ge "$HOLD" ] && [ "$IS_SERVING $MODE" != 'no supervised' ]; then
+	elif [ "$UNPROTECTED" = "$ID" ]; then
+		WHY_RELEASE="the start gate or the watcher's unit is not in place"
+	elif [ "$((NOW - RENEWED))" -ge "$HOLD" ] && [ "$((NOW - HELD))" -ge "$((HOLD / 2))" ]; then
 		WHY_RELEASE="failoverd has not renewed it for $(((NOW - RENEWED) / 100)) s"
-	elif [ "$IS_SERVING" = no ]; then
-		return 1
-	elif [ -n "$PENDING_LSN" ] && [ "$((NOW - PENDING_SINCE))" -gt "$BEHIND_LIMIT" ]; then
-		WHY_RELEASE="failoverd is away and every standby lags, so a failover could lose too much"
+		[ "$MODE" != supervised ] || is_serving
 	else
 		WHY_RELEASE="failoverd is away and the replication lag cannot be measured"
-		[ "$((NOW - SAMPLED))" -gt 300 ] && [ "$((NOW - NOT_SERVING))" -gt 300 ]
+		[ -z "$SAMPLES" ] || WHY_RELEASE="failoverd is away and every standby lags, so a failover could lose too much"
+		[ "$((NOW - COVERED))" -gt "$((GRANT - 250))" ] && is_serving
 	fi
 }
 
@@ -265,12 +330,11 @@ should_release() {
 withdraw_marker() { drop_marker "$1" "$MARKER$ID" && vouches "$1" && emit unmarked "$ID"; }
 
 release() {
+	close_witness_session
 	PHASE=released RELEASED=$NOW LEFTOVER=$ID LEFTOVER_ON=" $WITNESSES " CLEANED=0 SENT=$SAMPLED
-	in_background remove_armed
+	in_background remove_files "$LEASE/armed.$ID"
 	report "disarmed the dead-man switch: $1."
 }
-
-remove_armed() { rm -f "$LEASE/armed.$ID" && sync "$LEASE"; }
 
 # Drop the markers of a released lease, so that a daemon with an outdated journal finds none.
 keep_cleaning() {
@@ -319,7 +383,10 @@ set_timer() {
 	[ -z "$SERVER" ] && ! is_starting || period=100
 	[ "$WANTS_START $GONE" = 'no 0' ] && [ -z "$PSQL" ] || period=50
 	case $PHASE in
-	armed) if is_missed; then period=10; else period=100; fi ;;
+	armed)
+		period=100
+		! is_missed || period=$(((DEADLINE < ASKED + ASK_EVERY ? DEADLINE : ASKED + ASK_EVERY) - NOW))
+		;;
 	expired) if is_starting || [ "$((NOW - KILLED))" -lt 100 ]; then period=2; elif [ ! -e "$DATA/standby.signal" ]; then period=20; else period=50; fi ;;
 	esac
 	[ "$TIMER_DUE" = 0 ] || [ "$TIMER_DUE" -gt "$((NOW + period))" ] || return 0
@@ -328,7 +395,7 @@ set_timer() {
 		wait "$TIMER" # dash keeps every job in memory until it is waited for
 	} 2>/dev/null
 	(
-		exec 7<&- 8>&-
+		exec 4>&- 7<&- 8>&-
 		trap 'emit tick' EXIT
 		sleep "$((period / 100)).$((period / 10 % 10))$((period % 10))"
 	) &

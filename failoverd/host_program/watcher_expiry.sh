@@ -10,25 +10,37 @@ titles_match() {
 
 has_walwriter() { titles_match -q '^postgres: (.*: )?walwriter'; }
 
-# Only a primary has a WAL writer, so it is first killed without reading the disk, which may be hung.
+# On an overloaded host, the scan would delay the kill. A live backend of the watcher's own session
+# shows without it that a primary runs. Only a primary has a WAL writer, so it is next killed without
+# reading the disk, which may be hung.
 keep_down() {
+	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
+	if has_session && [ "/proc/$BACKEND/cwd" -ef "$DATA" ]; then
+		kill_without_forking
+		note_kill
+	fi
 	close_session
+	close_witness_session
 	SCAN_FAILED=no
 	scan
 	[ "$SCAN_FAILED" = no ] || scan_without_forking
 	if [ -n "$PROCESSES" ] && { { [ "$KILLED" = 0 ] && [ "$((NOW - DEADLINE))" -le 200 ] && has_walwriter; } || may_accept_writes; }; then
 		each_process kill_one KILL
-		hint=" To override that, start the server and follow the start gate's message."
-		[ -z "${OVERRIDE_COMMAND-}" ] || hint=" If you are sure that no other node was promoted, run: $OVERRIDE_COMMAND"
-		[ "$MODE" != bare ] || hint=
-		[ "$((NOW - KILLED))" -lt 100 ] || report "stopped PostgreSQL, because neither failoverd nor a standby vouches for this primary.$hint"
-		KILLED=$NOW
-		want_start
+		note_kill
 	fi
 	# Without a start gate, only a guard keeps the server from starting again as a primary.
 	[ "$MODE" = bare ] && [ "$DEADLINE" != 0 ] && [ "$((NOW - GUARDED))" -ge 100 ] || return 0
 	GUARDED=$NOW
 	in_background guard_without_gate
+}
+
+note_kill() {
+	hint=" To override that, start the server and follow the start gate's message."
+	[ -z "${OVERRIDE_COMMAND-}" ] || hint=" If you are sure that no other node was promoted, run: $OVERRIDE_COMMAND"
+	[ "$MODE" != bare ] || hint=
+	[ "$((NOW - KILLED))" -lt 100 ] || report "stopped PostgreSQL, because neither failoverd nor a standby vouches for this primary.$hint"
+	KILLED=$NOW
+	want_start
 }
 
 may_accept_writes() {
@@ -58,16 +70,22 @@ guard_without_gate() {
 	[ -L "$DATA/failoverd.guard" ] || { echo laid_by=dead_man >>"$DATA/failoverd.guard" && sync "$DATA/failoverd.guard"; }
 }
 
-scan_without_forking() {
-	PROCESSES=''
+# each_process_without_forking COMMAND: call COMMAND with the directory of each server process.
+each_process_without_forking() {
 	set +f
 	for process in /proc/[0-9]*; do
 		# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
 		{ [ "$process/cwd" -ef "$DATA" ] && read -r name <"$process/comm"; } 2>/dev/null || continue
-		case $name in postgres | postmaster) ! read_stat "$process" || add_process "$process" ;; esac
+		case $name in postgres | postmaster) "$1" "$process" ;; esac
 	done
 	set -f
 }
+
+add_if_alive() { ! read_stat "$1" || add_process "$1"; }
+scan_without_forking() { PROCESSES='' && each_process_without_forking add_if_alive; }
+
+kill_process() { kill_one KILL "${1#/proc/}"; }
+kill_without_forking() { each_process_without_forking kill_process; }
 
 # The shell exits if it cannot fork, and its successor may not be able to start. So hold the lease
 # with builtins until it ends, or until a renewal shows that the daemon is there to notice the loss.
@@ -76,7 +94,7 @@ last_resort() {
 	failed_at=$NOW
 	while [ "$PHASE" = armed ] && [ "$NOW" -lt "$DEADLINE" ]; do
 		[ "$RENEWED" -le "$failed_at" ] || return 0
-		has_ended || [ "$((NOW - SENT))" -lt 45 ] || send_heartbeat
+		has_ended "$PSQL" queries || [ "$((NOW - SENT))" -lt 45 ] || send_heartbeat
 		emit drained
 		while read -r event first second _ <&6 && [ "$event" != drained ]; do
 			read_now
@@ -85,6 +103,5 @@ last_resort() {
 		read_now
 	done
 	is_armed_phase "$PHASE" && [ ! -e "$DATA/standby.signal" ] || return 0
-	scan_without_forking
-	each_process kill_one KILL
+	kill_without_forking
 }

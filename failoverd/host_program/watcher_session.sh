@@ -1,14 +1,22 @@
-# The watcher's session with the local server, which carries the daemon's renewals.
+# The watcher's sessions: one with the local server, which carries the daemon's renewals, and one
+# with a witness while those are missing.
 #
 # The watcher shows its lease and its clock in the session's application_name. The daemon reads them
 # and answers in the application_name of its own session (effects/lease_session.py). That needs no
 # SSH, no free disk space and no WAL. The name starts with failoverd_waiting while a renewal or
 # every witness is missing, and with failoverd_watcher otherwise.
 
-# Each row of this statement is an event for the watcher.
+# Each row of this statement is an event for the watcher. A sample is the WAL position up to which
+# commits may have been acknowledged. If they wait for receivers, that is as far as those have
+# flushed. The keeper does not count, because a failover gets its WAL.
 # shellcheck disable=SC2016 # these are SQL parameters
 HEARTBEAT="prepare heartbeat(text, text) as
-select 'sample ' || \$1 || ' ' || (pg_current_wal_flush_lsn() - '0/0')
+select 'sample ' || \$1 || ' ' || (case
+  when current_setting('synchronous_standby_names') = '' or current_setting('synchronous_commit') in ('off', 'local')
+  then pg_current_wal_flush_lsn()
+  else (select coalesce(max(flush_lsn), '0/0') from pg_stat_get_wal_senders() as sender, pg_stat_get_activity(sender.pid)
+         where sync_priority > 0 and not starts_with(application_name, 'failoverd_keeper_')) end - '0/0')
+  || ' ' || pg_backend_pid()
  where set_config('application_name', 'failoverd_' || \$2 || ' ' || \$1, false) <> '' and not pg_is_in_recovery()
 union all
 select substr(application_name, 11) from pg_stat_get_activity(null)
@@ -17,17 +25,19 @@ select substr(application_name, 11) from pg_stat_get_activity(null)
 
 # Query the server once a second, or twice while a renewal is missing.
 keep_session() {
-	if has_ended; then
+	if has_ended "$PSQL" queries; then
 		[ "$OPENED" = 0 ] || [ "$((NOW - OPENED))" -ge 100 ] || return 0
 		open_session
 	elif [ "$SENT" != "$SAMPLED" ]; then
-		[ "$((NOW - SENT))" -lt 300 ] || close_session
+		[ "$((NOW - SENT))" -lt 1000 ] || close_session
 		return 0
 	elif [ "$((NOW - SENT))" -lt 45 ] && [ "$SENT" -ge "$RELEASED" ]; then
 		return 0
 	fi
 	send_heartbeat
 }
+
+has_session() { ! has_ended "$PSQL" queries && [ "$SAMPLED" -ge "$OPENED" ]; }
 
 send_heartbeat() {
 	if [ "$PHASE" != armed ]; then shown='watcher released'; elif is_missed || is_alone; then shown="waiting $ID"; else shown="watcher $ID"; fi
@@ -41,10 +51,10 @@ open_session() {
 	OPENED=$NOW
 	rm -f "$RUN/queries" && mkfifo "$RUN/queries" || return 0
 	exec 8<>"$RUN/queries"
-	run_psql exec 0 -v role="$FD_role" <"$RUN/queries" >&6 2>/dev/null 7<&- 8>&- &
+	run_psql exec 0 -v role="$FD_role" <"$RUN/queries" >&6 2>/dev/null 4>&- 7<&- 8>&- &
 	PSQL=$!
 	{
-		printf 'set %s;\n' 'synchronous_commit = local' 'log_statement = none' 'log_min_duration_statement = -1' 'log_duration = off'
+		printf 'set %s;\n' 'log_statement = none' 'log_min_duration_statement = -1' 'log_duration = off'
 		printf '%s\n' "$SET_SESSION" "$HEARTBEAT"
 		[ "$MODE" != gated ] || hold_view
 	} >&8
@@ -54,23 +64,73 @@ open_session() {
 # replicated, and PostgreSQL drops it when the session ends. A crash leaves older views behind.
 hold_view() {
 	echo 'set session_replication_role = replica;' # so that no event trigger runs
+	echo 'set synchronous_commit = local;'
 	printf "select format('drop view %%s', oid::regclass) from pg_class where relpersistence = 't' and relkind = 'v'
 		and starts_with(relname, '%s') \\\\gexec\n" "$MARKER"
 	printf 'create temporary view "%s" as select;\n' "$MARKER$ID"
 }
 
-# Succeed if psql has exited, even if its PID has been reused. Its standard input usually settles
-# that without read_stat, which costs a system call per byte.
+# has_ended PID FIFO: succeed if the psql that reads that FIFO has exited, even if its PID has been
+# reused. Its standard input usually settles that without read_stat, which costs a system call per byte.
 has_ended() {
-	[ -n "$PSQL" ] || return 0
+	[ -n "$1" ] || return 0
 	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
-	! { [ "/proc/$PSQL/fd/0" -ef "$RUN/queries" ] || { read_stat "/proc/$PSQL" && [ "$PARENT" = "$$" ]; }; }
+	! { [ "/proc/$1/fd/0" -ef "$RUN/$2" ] || { read_stat "/proc/$1" && [ "$PARENT" = "$$" ]; }; }
+}
+
+# end_psql PID FIFO
+end_psql() {
+	has_ended "$1" "$2" || kill -KILL "$1" 2>/dev/null
+	wait "$1" 2>/dev/null
 }
 
 close_session() {
 	[ -n "$PSQL" ] || return 0
 	exec 8>&-
-	has_ended || kill -KILL "$PSQL" 2>/dev/null
-	wait "$PSQL" 2>/dev/null
+	end_psql "$PSQL" queries
 	PSQL=''
+}
+
+# ---- the session with a witness
+
+# Ask the witness, unless QUESTION, the time of the last question, is still unanswered. Fail if the
+# session cannot be relied on. After an outage, a new login succeeds sooner than TCP retransmits.
+ask_in_session() {
+	if [ -n "$WITNESS_PSQL" ] && { has_ended "$WITNESS_PSQL" questions || [ "$((QUESTION == 0 ? 0 : NOW - QUESTION))" -ge 600 ]; }; then
+		close_witness_session
+		return 1
+	fi
+	if [ "$QUESTION" != 0 ]; then
+		[ "$((NOW - QUESTION))" -lt 90 ]
+		return
+	fi
+	[ -n "$WITNESS_PSQL" ] || open_witness_session || return 1
+	QUESTION=$NOW
+	printf '%s \\gset\n' IDENTIFY_SYSTEM 'SHOW primary_slot_name' 'SHOW transaction_read_only' >&4
+	printf '\\echo answered %s :systemid :timeline :xlogpos :transaction_read_only :primary_slot_name\n' "$NOW" >&4
+}
+
+# An error ends psql, so that it never repeats the values of an earlier answer.
+open_witness_session() {
+	SESSION_WITNESS=${BEST_WITNESS:-${WITNESSES%% *}}
+	rm -f "$RUN/questions" && mkfifo "$RUN/questions" || return 1
+	exec 4<>"$RUN/questions"
+	ASK_OPTIONS=connect_timeout=5 peer_psql exec "$SESSION_WITNESS" -v ON_ERROR_STOP=1 <"$RUN/questions" >&6 2>/dev/null 4>&- 7<&- 8>&- &
+	WITNESS_PSQL=$!
+}
+
+# note_answer SYSTEM_IDENTIFIER TIMELINE 'POSITION READ_ONLY SLOT'. After a refusal the question
+# stays open, so that the other witnesses are asked.
+note_answer() {
+	# shellcheck disable=SC2086 # split into columns
+	judge_peer "$SESSION_WITNESS" "$1" "$2" $3 || return 0
+	asked_at=$QUESTION QUESTION=0
+	note_witness "$asked_at" "$SESSION_WITNESS" "$PEER_BYTES"
+}
+
+close_witness_session() {
+	[ -n "$WITNESS_PSQL" ] || return 0
+	exec 4>&-
+	end_psql "$WITNESS_PSQL" questions
+	WITNESS_PSQL='' QUESTION=0
 }

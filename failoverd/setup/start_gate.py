@@ -183,6 +183,7 @@ class StartGate:
                 f"{{ [ ! -e {older} ] || : >{older}; }} && systemctl daemon-reload &&",
                 f"systemctl enable {self.watcher_unit} && systemctl restart {self.watcher_unit}",
             ]
+        to_paste[-1] += " && sync"
         caller = f"a drop-in for {self.unit}" if self.unit else "a line in your start script"
         return Step(
             self.member.name, f"{self.path}: the start gate, run by {caller}", "start_gate",

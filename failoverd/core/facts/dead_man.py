@@ -32,7 +32,8 @@ TTL_S = 5.0
 HOLD_S = 60.0
 """How long after its last renewal the dead-man switch disarms itself.
 
-This keeps a daemon that has died from causing an outage later.
+This keeps a daemon that has died from causing an outage later. One that is only cut off postpones
+that through the witnesses (daemon/dead_man_renewal.py).
 """
 
 HOLD_MARGIN_S = 10.0

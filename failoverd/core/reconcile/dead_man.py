@@ -305,10 +305,7 @@ def wanted_standbys(
         return rule
     gate = machine.gates.get(machine.primary_report.name)
     if gate is not None and not gate.holds:
-        return (
-            "the start gate (failoverd's check before the PostgreSQL service starts) does not yet"
-            f" keep {machine.memory.primary} from starting as a primary after a reboot"
-        )
+        return f"the start gate of {machine.memory.primary} is not closed or not in place"
     election = trial_election(None, machine, policy)
     if election.candidate is None:
         return election.sentence

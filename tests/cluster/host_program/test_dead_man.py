@@ -148,6 +148,25 @@ async def test_witness_vouches_although_its_login_takes_longer_than_a_grant(gate
 
 
 @pytest.mark.long
+async def test_witness_vouches_in_an_open_session_until_it_is_frozen(gated, standby):
+    gated.restart_through_gate()
+    postmaster = postgres.postmaster_pid(gated.server)
+    await gated.arm(standby)
+    gated.wait_for_beat(gated.watcher().renewed + GRANT_CS)
+    os.kill(postgres.postmaster_pid(standby), signal.SIGSTOP)  # No login can succeed.
+    try:
+        gated.wait_for_beat(uptime_cs() + 500)
+    finally:
+        os.kill(postgres.postmaster_pid(standby), signal.SIGCONT)
+    assert (gated.watcher().phase, postgres.postmaster_pid(gated.server)) == ("armed", postmaster)
+    postgres.sql(
+        standby,
+        "alter system set primary_slot_name = 'failoverd_frozen_1'; select pg_reload_conf();",
+    )
+    gated.wait_until_down()
+
+
+@pytest.mark.long
 async def test_primary_that_the_switch_stopped_starts_when_its_peer_returns(gated, standby):
     gated.restart_through_gate()
     await gated.arm(standby)
@@ -197,6 +216,32 @@ async def test_lease_is_released_if_its_witness_lags_while_the_daemon_is_away(ga
     postgres.sql(gated.server, "create table unseen as select 1;")
     gated.wait_for_phase("released")
     assert (postgres.postmaster_pid(gated.server), markers(standby)) == (postmaster, [])
+
+
+@pytest.mark.long
+async def test_lease_is_kept_if_its_witness_lacks_only_commits_that_still_wait(gated, standby):
+    waits = "alter system set synchronous_standby_names = '*'; select pg_reload_conf();"
+    postgres.sql(gated.server, waits)
+    await gated.arm(standby)
+    os.kill(int(postgres.sql(standby, "select pid from pg_stat_wal_receiver;")), signal.SIGSTOP)
+    postgres.sql(gated.server, "select pg_logical_emit_message(false, '', ''), pg_switch_wal();")
+    gated.wait_for_beat(uptime_cs() + GRANT_CS + 100)
+    assert gated.watcher().phase == "armed"
+    postgres.sql(gated.server, waits.replace("*", ""))
+    gated.wait_for_phase("released")
+
+
+@pytest.mark.long
+async def test_lease_is_kept_while_the_daemon_asks_for_that_through_the_witness(gated, standby):
+    name, host = (await gated.arm(standby, hold="600")).field("arming"), host_client(standby)
+    identity = {"system_identifier": (await host.facts()).system_identifier}
+    while gated.watcher().beat < gated.watcher().renewed + 900:
+        assert (await host.call("dead_man_hold", arming=name, **identity)).done
+        assert gated.watcher().phase == "armed"
+        gated.wait_for_beat(uptime_cs())
+    gated.wait_for_phase("released")
+    assert (await host.call("dead_man_hold", arming=name, **identity)).done
+    assert markers(standby) == []
 
 
 @pytest.mark.long

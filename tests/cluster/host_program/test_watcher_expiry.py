@@ -5,6 +5,7 @@ import os
 import shlex
 import signal
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -80,6 +81,37 @@ async def test_watcher_logs_the_override_when_it_stops_the_server(gated, standby
         watcher.communicate(timeout=30)
     assert f"run: sudo {gated.gate.command[0]} " in message
     assert message.endswith(f" --unit pg.service --override {gated.server.data_dir}\n")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can raise a priority")
+async def test_server_that_the_watcher_starts_does_not_inherit_its_priority(
+    gated, standby, monkeypatch
+):
+    gated.restart_through_gate()
+    gated.end_watcher()
+    monkeypatch.setenv("FAILOVERD_WATCHER_UNIT", "yes")
+    began = uptime_cs()
+    watcher = gated.gate.spawn("--watch", new_session=True)
+    try:
+        gated.wait_for_beat(began)
+        os.setpriority(os.PRIO_PROCESS, gated.watcher().pid, -20)
+        # A container may not lower this value. Any other one is inherited in the same way.
+        oom_score_adj(gated.watcher().pid).write_text("500")
+        await gated.arm(standby)
+        postgres.stop(standby)
+        gated.wait_until_down()
+        servers.start(standby)
+        gated.wait_until_writable()
+        pid = postgres.postmaster_pid(gated.server)
+        assert (os.getpriority(os.PRIO_PROCESS, pid), oom_score_adj(pid).read_text()) == (0, "0\n")
+    finally:
+        gated.end_watcher()
+        postgres.kill(gated.server)
+        watcher.communicate(timeout=30)
+
+
+def oom_score_adj(pid):
+    return Path(f"/proc/{pid}/oom_score_adj")
 
 
 async def test_watcher_that_cannot_fork_still_stops_the_server(gated, standby):

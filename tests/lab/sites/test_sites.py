@@ -130,6 +130,38 @@ def test_recommended_layout_survives_the_loss_of_any_site(lab, site):
     cluster.assert_never_two_primaries()
 
 
+def test_site_that_is_lost_after_its_link_flapped_is_replaced(lab):
+    cluster = recommended(lab)
+    pg1, pg2 = cluster.servers
+    cluster.wait(lambda: all(s["survived"] for s in cluster.status()["sites"].values()), "covered")
+    for _ in range(8):
+        lab.network.isolate(pg1, [pg2, cluster.monitor])
+        time.sleep(3)
+        cluster.heal()
+        time.sleep(3)
+        # Choose the worst flap to be the last one.
+        if cluster.primary is pg2 or not cluster.status()["dead_man"]["armed"]:
+            break
+    assert_survives_loss_of(cluster, pg1, 45)
+
+
+def test_site_that_is_lost_a_minute_after_its_link_to_failoverd_is_replaced(lab):
+    cluster = recommended(lab)
+    pg1 = cluster.servers[0]
+    lab.network.part(pg1, cluster.monitor)
+    time.sleep(65)
+    cluster.wait_for_writes()
+    assert_survives_loss_of(cluster, pg1, 30)
+
+
+def assert_survives_loss_of(cluster, server, within_s):
+    cluster.power_off(server)
+    lost_at = time.time() + 1
+    cluster.wait(lambda: cluster.application.commits_since(lost_at), "commits resume", within_s)
+    cluster.assert_nothing_lost()
+    cluster.assert_never_two_primaries()
+
+
 def test_isolated_site_stops_and_is_replaced(lab):
     cluster = recommended(lab)
     pg1, pg2 = cluster.servers

@@ -11,7 +11,7 @@ from tests.sim.model import older_switch
 from tests.sim.model.host_request import DONE, EXPIRED, NOT_DONE, STALE_EPOCH, Act, Answer
 from tests.sim.model.kernel import Join, Steps
 from tests.sim.model.postgres import Host, Lease, Record
-from tests.sim.model.watcher import Watcher, ask
+from tests.sim.model.watcher import HOLD_SUFFIX, Watcher, ask
 from tests.sim.model.world import World
 
 
@@ -122,6 +122,16 @@ def _disarm(world: World, host: Host, act: Act) -> Answer:
     return Answer(DONE)
 
 
+def _hold(world: World, host: Host, act: Act) -> Answer:
+    """On a witness, leave a request to keep the lease."""
+    server = host.server
+    if host.watcher is None or not server.lets_in(world.now) or host.disk_full:
+        return Answer(NOT_DONE, "the slot cannot be created")
+    if act.arming in server.marker_slots:
+        server.marker_slots |= {act.arming + HOLD_SUFFIX}
+    return Answer(DONE)
+
+
 def switch_status(host: Host) -> str:
     """Return the state of the switch, as the verb `status` reports it."""
     if host.watcher is not None:
@@ -136,6 +146,7 @@ def switch_status(host: Host) -> str:
 DEAD_MAN: dict[str, Callable[[World, Host, Act], Answer]] = {
     "dead_man_renew": _renew,
     "dead_man_disarm": _disarm,
+    "dead_man_hold": _hold,
     "dead_man_status": lambda world, host, act: Answer(DONE),
 }
 """The verbs that do not touch the data directory, and so take neither the epoch nor the lock."""

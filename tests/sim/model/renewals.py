@@ -78,7 +78,7 @@ class _Node:
         return None, session if outcome is Outcome.OK else None
 
     async def call(self, verb: str, arguments: Mapping[str, Any], timeout_s: float) -> HostAnswer:
-        act = Act(verb)
+        act = Act(verb, arming=arguments.get("arming", ""))
         if "sent" in arguments:
             act = Act(
                 verb, owner=arguments["owner"], epoch=int(arguments["epoch"]),

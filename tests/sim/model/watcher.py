@@ -20,7 +20,7 @@ ASK_EVERY_S = 0.5
 ASK_LIMIT_S = 2.5
 WITNESS_GRANT_S = 3.0
 OVERSLEPT_GRACE_S = 1.8
-BEHIND_LIMIT_S = 2.0
+HOLD_SUFFIX = "_held"
 CLEAN_EVERY_S = 5.0
 CRASH_WAIT_S = 3.0
 ARMED_CRASH_WAIT_S = 5.0
@@ -84,12 +84,14 @@ class Watcher:
     _has_exited: bool = False
     _crash_starts: int = 0
     _is_spared: bool = False
-    _serving_since: float = 0.0
-    _sampled: float = -math.inf
+    _held: float = -math.inf
+    _hold_checked: float = -math.inf
     _last_position: int = 0
     _seen_position: int = 0
-    _unseen: tuple[int, float] | None = None
-    """The oldest WAL position that no daemon and no witness has seen, and when it was sampled."""
+    _samples: list[tuple[float, int]] = field(default_factory=list[tuple[float, int]])
+    """When each WAL position was sampled that no daemon and no witness has seen."""
+    _covered: float = -math.inf
+    """The time before which every commit has reached a witness, or was seen by a daemon."""
 
     @property
     def is_running(self) -> bool:
@@ -120,7 +122,7 @@ class Watcher:
         """Start the process unless it runs, and continue where the previous one ended."""
         if self.is_running or self.host.watcher is not self:
             return
-        self._handled = self.world.now
+        self._handled = self._covered = self.world.now
         self.process, self._has_exited, self._crash_starts = Owner(), False, 0
         self._loop = self.world.kernel.spawn(self._watch(), self.process)
         self.load()
@@ -168,7 +170,7 @@ class Watcher:
         if lease != self.lease:
             self.lease, self.phase, self.shown = lease, "armed", None
             self.renewed = self.deadline = -math.inf
-            self._handled = self.world.now
+            self._handled = self._covered = self.world.now
             if self.host.server.processes:
                 self.has_killed, self.deadline = False, self.world.now + WITNESS_GRANT_S
         self.renew(lease.epoch, sent)
@@ -178,7 +180,8 @@ class Watcher:
         if self.lease is None or not self.is_armed or epoch < self.epoch:
             return
         if self.renewed < at <= self.world.now:
-            self.renewed, self._seen_position, self._unseen = at, self._last_position, None
+            self.renewed, self._seen_position, self._samples = at, self._last_position, []
+            self._covered = max(self._covered, at)
             self._extend(at + self.lease.grant_s)
 
     def _extend(self, until: float) -> None:
@@ -224,20 +227,35 @@ class Watcher:
         if self.lease is not None and self.lease.mode == "gated" and world.can_commit(self.host):
             world.set_views(server, frozenset({self.name}))
         if not server.recovery:
-            self._sampled, self._last_position = world.now, len(server.wal)
-            if self._unseen is None and self._last_position > self._seen_position:
-                self._unseen = (self._last_position, world.now)
+            self._last_position = self._acknowledged_position()
+            self._samples.append((world.now, self._last_position))
+            self._cover_samples()
         if self.renewal is not None and self.renewal[2] == server.life:
             self.renew(*self.renewal[:2])
 
-    def _ask_witnesses(self) -> None:
-        server, self._asked = self.host.server, self.world.now
+    def _acknowledged_position(self) -> int:
+        """Return how far the acknowledged commits reach, apart from those that the keeper has."""
+        world, server = self.world, self.host.server
+        if server.sync is None or (self.lease is not None and self.lease.mode == "gated"):
+            return len(server.wal)
+        standbys = (n for n in server.sync.names if n in world.hosts and world.connected(server, n))
+        return max((server.flushed[name] for name in standbys), default=0)
+
+    def _cover_samples(self) -> None:
+        while self._samples and self._samples[0][1] <= self._seen_position:
+            self._covered = max(self._covered, self._samples.pop(0)[0])
+
+    @property
+    def _is_serving(self) -> bool:
+        server = self.host.server
         is_suspended = server.stopped and server.stopped_as == "T"
         is_down = not server.postmaster or server.shutting_down or self.world.now < server.ready_at
-        if is_suspended or is_down:
-            self._serving_since = math.inf
-        else:
-            self._serving_since = min(self._serving_since, self.world.now)
+        return not (is_suspended or is_down)
+
+    def _ask_witnesses(self) -> None:
+        server, self._asked = self.host.server, self.world.now
+        if not self._is_serving:
+            self._covered = self.world.now
         if self.lease is not None and (server.processes or self.host.is_starting):
             for name in self.lease.witnesses:
                 self._spawn(self._ask_witness(self.lease, name))
@@ -248,9 +266,13 @@ class Watcher:
         if position is None or (self.lease, self.phase) != (lease, "armed"):
             return
         self._extend(asked_at + WITNESS_GRANT_S)
-        if self._unseen is not None and position >= self._unseen[0]:
-            self._seen_position, self._unseen = self._unseen[0], None
-        why = self._why_release() if self._is_missed else ""
+        self._seen_position = max(self._seen_position, position)
+        self._cover_samples()
+        now = self.world.now
+        if now - self.renewed >= HOLD_S / 3 and now - self._hold_checked >= HOLD_S / 6:
+            self._hold_checked = now
+            self._spawn(self._take_hold(lease, name))
+        why = self._why_release(lease) if self._is_missed else ""
         if not why or not (yield from self._drop_marker(lease, name)):
             return
         is_attached = (yield from ask(self.world, self.host, name)) is not None
@@ -260,16 +282,21 @@ class Watcher:
 
     # Release.
 
-    def _why_release(self) -> str:
+    def _why_release(self, lease: Lease) -> str:
         now = self.world.now
-        if self._serving_since > now:
+        if not self._is_serving:
             return ""
-        if now - self.renewed >= HOLD_S:
+        if now - self.renewed >= HOLD_S and now - self._held >= HOLD_S / 2:
             return "no daemon renews it"
-        if self._unseen is not None and now - self._unseen[1] > BEHIND_LIMIT_S:
-            return "every witness lags"
-        is_unknown = now - max(self._sampled, self._serving_since) > 3.0
-        return "the lag cannot be measured" if is_unknown else ""
+        is_behind = now - self._covered > lease.grant_s - 2.5
+        return "every witness lags, or the lag cannot be measured" if is_behind else ""
+
+    def _take_hold(self, lease: Lease, name: NodeName) -> Steps:
+        yield self.world.delay(self.host.name, name)
+        server, slot = self.world.server(name), lease.name + HOLD_SUFFIX
+        if _answers(self.world, self.host, name) and slot in server.marker_slots:
+            server.marker_slots -= {slot}
+            self._held = self.world.now
 
     def _drop_marker(self, lease: Lease, name: NodeName) -> Steps:
         yield self.world.delay(self.host.name, name)

@@ -40,7 +40,7 @@ def primary_lease_scenarios(plan: Planned, every: int) -> Scenarios:
     for group in (
         _harmless, _late_grants, _lost_freezes, _releases, _three_nodes, _stalled_starts,
         _starts_during_fences, _deaths, _lag, _restores, _new_nodes, _promotions_by_hand,
-        _starts, _salvage, _older_hosts, _no_successor, _unattended_crashes,
+        _starts, _salvage, _older_hosts, _no_successor, _unattended_crashes, _cuts,
     ):  # fmt: skip
         for name, scenario in group(set_up, every):
             yield f"lease: {name}", scenario
@@ -66,6 +66,22 @@ def _harmless(plan: Planned, every: int) -> Scenarios:
         "no SQL and no witness",
         plan(*no_sql, _no_peers(15.0), policy=UNLIMITED, is_harmless=True),
     )
+
+
+def _cuts(plan: Planned, every: int) -> Scenarios:
+    """The primary is lost after its links have flapped, or after a long cut from the daemon."""
+    long_cut, lost = replace(NO_DAEMON, lasts=100.0), Fault(AT + 80.0, "host lost", FIRST)
+    yield "lost after a long cut from the daemon", plan(
+        long_cut, lost, trouble_ends=110.0, failovers=1, by=AT + 95.0
+    )  # fmt: skip
+    dies = _monitor_off(80.0, AT + 25.0)
+    yield "the daemon dies during a long cut, and later the witness", plan(
+        long_cut, dies, _no_peers(15.0, AT + 75.0), trouble_ends=115.0, is_harmless=True
+    )  # fmt: skip
+    for n in range(0, 6, every):
+        flaps = [replace(ISOLATED, at=AT + 6.0 * k, lasts=2.5 + n / 10) for k in range(2)]
+        lost = Fault(AT + 12.0, "host lost", FIRST)
+        yield f"lost after two flaps {n}", plan(*flaps, lost, seed=n, failovers=1, by=AT + 26.0)
 
 
 def _no_successor(plan: Planned, every: int) -> Scenarios:
