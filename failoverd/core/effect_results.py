@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from failoverd.core.diagnosis.diagnosis import stopped_long_enough_at
+from failoverd.core.diagnosis.restores import highest_flushed, saw_primary_fail
 from failoverd.core.facts.cluster import (
     Instant,
     Lsn,
@@ -167,10 +168,17 @@ def _note_loss_to_measure(machine: Machine, reply: Replied, *_: object) -> Machi
         case results.Confirmed(switch_point=at), states.Confirming(loss=loss, end=end) if (
             reply.visit == machine.visit
         ):
-            old = machine.memory.primary
-            if old is None or at is None or end is not None or loss.proven:
+            memory, is_proven = machine.memory, loss.proven and not loss.unverified
+            if memory.primary is None or at is None or end is not None or is_proven:
                 return machine
-            pending = LossToMeasure(old, machine.epoch, machine.memory.timeline, at)
+            pending = LossToMeasure(
+                memory.primary,
+                machine.epoch,
+                memory.timeline,
+                at,
+                flushed=highest_flushed(memory),
+                boot_id=None if saw_primary_fail(memory, machine.view) else memory.primary_boot_id,
+            )
             return machine.with_losses_to_measure((*machine.losses_to_measure, pending))
         case _:
             return machine

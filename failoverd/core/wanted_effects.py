@@ -180,7 +180,13 @@ def upkeep_effects(machine: Machine, policy: Policy) -> Iterator[effects.Effect]
     for loss in machine.losses_to_measure:
         if loss.retry_at is None and machine.view.report(loss.node).host.look.ok:
             yield effects.MeasureLoss(
-                loss.node, loss.incident, loss.timeline, loss.switch_point, loss.attempt
+                loss.node,
+                loss.incident,
+                loss.timeline,
+                loss.switch_point,
+                loss.attempt,
+                loss.flushed,
+                loss.boot_id,
             )
     yield from rejoin_effects(machine, policy)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 
+from failoverd.core.diagnosis.restores import restored_text
 from failoverd.core.facts.cluster import HostFacts, Lsn, NodeName, Timeline, WalLoss
 from failoverd.core.facts.divergence import (
     Branch,
@@ -13,6 +14,7 @@ from failoverd.core.facts.divergence import (
     fork_point,
     lineage,
 )
+from failoverd.core.facts.loss_statement import as_unverified, without_unverified_claims
 from failoverd.core.failover.salvage import GONE, exact_loss
 from failoverd.core.reconcile.split_brain import may_write
 from failoverd.core.state.effects import MeasureDivergence, MeasureLoss
@@ -106,7 +108,10 @@ ANOTHER_TIMELINE = "gone"
 
 
 async def measure(effect: MeasureLoss, context: EffectContext) -> LossMeasured:
-    """Read the old primary's end of WAL and compute exactly how much was lost."""
+    """Read the old primary's end of WAL and compute how much was lost.
+
+    The figure is exact unless the disk may have been restored from an image (rule 23).
+    """
     attempt = Attempt(context, effect.node, "unread")
     answer = await attempt.ask(
         "wal_end",
@@ -118,11 +123,19 @@ async def measure(effect: MeasureLoss, context: EffectContext) -> LossMeasured:
     wal = wal_on_disk(answer, effect.incident)
     has_moved_on = answer.field("verdict") == ANOTHER_TIMELINE
     if wal is not None:
-        loss = exact_loss(_NO_LOSS, wal.end, effect.switch_point)
+        end = wal.end.end
     elif has_moved_on and await _ends_at_switch_point(attempt, effect):
-        loss = _NO_LOSS
+        end = effect.switch_point
     else:
         raise attempt.not_done(failure_text(answer), GONE if answer.done or has_moved_on else "")
+    loss = _NO_LOSS if wal is None else exact_loss(_NO_LOSS, wal.end, effect.switch_point)
+    if effect.flushed is not None and end < effect.flushed:
+        why = f"the WAL of {effect.node} had reached {effect.flushed}, but now ends at {end}"
+        least = WalLoss(max(0, effect.flushed - effect.switch_point), True, "")
+        loss = as_unverified(least, why)
+    elif effect.boot_id is not None and (await attempt.look()).boot_id != effect.boot_id:
+        loss = as_unverified(loss, restored_text(effect.node))
+    loss = without_unverified_claims(loss)
     lost = "no WAL is lost" if loss.nothing else loss.sentence
     return LossMeasured(loss, attempt.evidence(f"Read the WAL on {effect.node}'s disk: {lost}"))
 

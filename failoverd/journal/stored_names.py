@@ -101,6 +101,7 @@ ADDED: Mapping[str, frozenset[str]] = {
     ),
     "Look": frozenset({"code"}),
     "MaintainSlots": frozenset({"advances"}),
+    "LossToMeasure": frozenset({"boot_id", "flushed"}),
     "Machine": frozenset(
         {
             "earlier_unmeasured",
@@ -119,9 +120,11 @@ ADDED: Mapping[str, frozenset[str]] = {
             "unsafe_slots",
         }
     ),
+    "MeasureLoss": frozenset({"boot_id", "flushed"}),
     "Memory": frozenset(
         {
             "custom_slots",
+            "flushed",
             "forked",
             "installations",
             "inventory",
@@ -131,6 +134,8 @@ ADDED: Mapping[str, frozenset[str]] = {
             "overload",
             "moved",
             "outage",
+            "primary_boot_id",
+            "sessions",
             "slots_wait_for",
         }
     ),

@@ -181,6 +181,11 @@ def _loss_steps(records: TimedEntries, old: str) -> list[str]:
     loss = last_loss(records)
     if loss is None or loss.nothing:
         return []
+    if loss.unverified:
+        return [
+            "Find out whether a host was restored from an image. If so, inform the owners of the"
+            " data that recent commits may be lost."
+        ]
     if loss.proven or bypasses_of(records):
         return [f"Inform the owners of the data: {loss.sentence}."]
     if any(entry.of_incident for _, entry in records):

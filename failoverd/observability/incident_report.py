@@ -272,7 +272,7 @@ def _loss(records: TimedEntries) -> list[str]:
     loss = last_loss(records)
     if loss is None:
         return ["No promotion was confirmed, so no loss was recorded."]
-    kind = "Proven" if loss.proven else "Estimated"
+    kind = "Proven" if loss.proven else "Not verified" if loss.unverified else "Estimated"
     sentence = loss.sentence
     if entries_with_result(
         records, results.LossMeasured

@@ -161,7 +161,7 @@ def _takeover(records: TimedEntries) -> Takeover:
         "outage_max_s": length.max_s,
         "outage_observed": length.is_observed,
         "lost_bytes": None if loss is None else loss.lost_bytes,
-        "lost_commits": next(counts, None),
+        "lost_commits": None if loss is not None and loss.unverified else next(counts, None),
         "loss_proven": loss is not None and loss.proven,
         "synchronous_only": loss is not None and loss.synchronous_only,
         "bypasses": list(map(str, bypasses_of(records))),

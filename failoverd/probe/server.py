@@ -32,9 +32,11 @@ from failoverd.core.facts.cluster import (
     SystemIdentifier,
     Timeline,
 )
+from failoverd.core.facts.sync_guarantee import SYNCHRONOUS
 from failoverd.fast_replace import replace
+from failoverd.probe.commit_wait import sees_commit_wait
 from failoverd.probe.new_session import open_session
-from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession
+from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
 
 STATUS = r"""
 select (select system_identifier::text from pg_control_system()) as system_identifier,
@@ -45,6 +47,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        pg_conf_load_time()::text as settings_loaded,
        case when r.reads_settings then current_setting('data_directory') end as data_directory,
        case when r.in_recovery then null else pg_current_wal_lsn() end::text as written_lsn,
+       case when not r.in_recovery then pg_current_wal_flush_lsn() end::text as flushed_lsn,
        case when r.in_recovery
             then (select received_tli from pg_stat_wal_receiver)
             else ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int
@@ -189,6 +192,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
     upstream_host, upstream_port = _upstream(row["upstream"])
     readable = receiver is None or receiver["status"] is not None
     slots = _slots(row["slots"])
+    written, flushed = _lsn(row["written_lsn"]), _lsn(row.get("flushed_lsn"))
     return ServerFacts(
         seen_at=seen_at,
         system_identifier=SystemIdentifier(row["system_identifier"]),
@@ -198,7 +202,8 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         postmaster_started=row["started"],
         backend_pid=row["backend_pid"],
         data_directory=row["data_directory"] or "",
-        written_lsn=_lsn(row["written_lsn"]),
+        written_lsn=written,
+        flushed_lsn=written and flushed and min(written, flushed),
         received_lsn=_lsn(row["received_lsn"]),
         replayed_lsn=_lsn(row["replayed_lsn"]),
         replay_paused=row["replay_paused"],
@@ -312,6 +317,10 @@ class SqlRound:
     server: ServerFacts | None
 
 
+QUICK_TRIALS = 5
+"""In how many rounds in a row commits are tried. Later trials follow the connection tests."""
+
+
 class SqlProbe:
     """Probes one node by SQL and owns the persistent session with it."""
 
@@ -322,6 +331,10 @@ class SqlProbe:
         self._monotonic = monotonic
         self._on_death = on_death
         self._held: SqlSession | None = None
+        self._held_since = Instant(0.0)
+        self._commits_wait_in: tuple[Instant, str] | None = None
+        """The session and the configuration load time with which a commit was seen to wait."""
+        self._failed_trials = 0
         self._last_fresh = NOT_TRIED
         self._collations = ""
         self._settings_loaded = ""
@@ -336,7 +349,9 @@ class SqlProbe:
         """The persistent session, if it is still open."""
         return self._held if self._held is not None and self._held.usable else None
 
-    async def round(self, timeout_s: float, *, write_check: bool, fresh_due: bool) -> SqlRound:
+    async def round(
+        self, timeout_s: float, *, write_check: bool, fresh_due: bool, is_primary: bool = True
+    ) -> SqlRound:
         """Query the persistent session and test a new connection, each within `timeout_s`.
 
         A new connection is not tested in every round. In between, the previous test's result is
@@ -368,7 +383,53 @@ class SqlProbe:
         write = await self._write(server, timeout_s) if write_check else NOT_TRIED
         if server is not None and server.settings_loaded != self._settings_loaded:
             server = await self._with_settings(server, timeout_s)
+        is_trial_due = is_primary and (fresh_due or self._failed_trials < QUICK_TRIALS)
+        is_working = self._last_fresh.ok and (write.ok or write is NOT_TRIED)
+        if server is not None and server.may_skip_wait and is_trial_due and is_working:
+            server = await self._after_trial_commits(server, timeout_s)
         return SqlRound(held, self._last_fresh, write, server)
+
+    async def _after_trial_commits(self, server: ServerFacts, timeout_s: float) -> ServerFacts:
+        """Try whether commits wait, if a receiver could release them. Return the facts after that.
+
+        The WAL position is read after the wait was seen, to cover every commit that skipped it.
+        """
+        held = self.held
+        if held is None or not any(sender.sync_state in SYNCHRONOUS for sender in server.senders):
+            return server
+        self._failed_trials += 1
+        _, writer = await connect(self._address, self._monotonic, timeout_s, like=held)
+        if writer is None:
+            return server
+        try:
+            if not await sees_commit_wait(held, writer, timeout_s):
+                return server
+        finally:
+            writer.terminate()
+        self._note_waiting_commit(server)
+        _, later = await self._query_held(timeout_s)
+        return later or server
+
+    def _note_waiting_commit(self, server: ServerFacts) -> None:
+        self._commits_wait_in = (self._held_since, server.settings_loaded)
+        self._failed_trials = 0
+
+    def _with_session(self, server: ServerFacts) -> ServerFacts:
+        """Add what is known from the persistent session's earlier queries."""
+        if server.sync_waiters:
+            self._note_waiting_commit(server)
+        is_synchronous = bool(server.synchronous_standby_names) and not server.in_recovery
+        if not is_synchronous:
+            self._failed_trials = 0
+        was_seen_waiting = self._commits_wait_in == (self._held_since, server.settings_loaded)
+        return replace(
+            server,
+            session_since=self._held_since,
+            may_skip_wait=is_synchronous and not was_seen_waiting,
+            collations=self._collations,
+            pending_restart=self._pending_restart,
+            slot_settings=self._slot_settings,
+        )
 
     async def _with_settings(self, server: ServerFacts, timeout_s: float) -> ServerFacts:
         """Add the results of the query `SETTINGS` to the server's facts.
@@ -409,13 +470,13 @@ class SqlProbe:
     ) -> tuple[Look, ServerFacts | None]:
         """Query a new session and, if it responds, keep it as the persistent session."""
         look, server = await _query_status(session, self._monotonic, timeout_s)
-        if look.ok:
-            self._hold(session)
-            collations = await session.row(COLLATIONS, timeout_s=timeout_s)
-            self._collations = collations.row.get("versions") or ""
-        else:
+        if server is None:
             await session.close()
-        return look, server
+            return look, None
+        self._hold(session, server.seen_at)
+        collations = await session.row(COLLATIONS, timeout_s=timeout_s)
+        self._collations = collations.row.get("versions") or ""
+        return look, self._with_session(server)
 
     async def _query_held(self, timeout_s: float) -> tuple[Look, ServerFacts | None]:
         held = self._held
@@ -425,12 +486,7 @@ class SqlProbe:
             moment = self._monotonic()
             return Look(Outcome.LOST, moment, moment, "the monitoring session was closed"), None
         look, server = await _query_status(held, self._monotonic, timeout_s)
-        return look, server and replace(
-            server,
-            collations=self._collations,
-            pending_restart=self._pending_restart,
-            slot_settings=self._slot_settings,
-        )
+        return look, server and self._with_session(server)
 
     async def _write(self, server: ServerFacts | None, timeout_s: float) -> Look:
         if server is None or server.in_recovery or self._held is None:
@@ -440,10 +496,10 @@ class SqlProbe:
             await self._held.run("rollback", timeout_s=timeout_s)
         return answer.look
 
-    def _hold(self, session: SqlSession) -> None:
+    def _hold(self, session: SqlSession, since: Instant) -> None:
         if self._held is not None:
             self._held.terminate()
-        self._held, self._settings_loaded = session, ""
+        self._held, self._held_since, self._settings_loaded = session, since, ""
         session.on_death(self._on_death)
 
     async def close(self) -> None:

@@ -255,6 +255,15 @@ class Outage:
     """Since when commits have been hanging, if the primary has not failed yet."""
 
 
+@dataclass(frozen=True, slots=True)
+class Session:
+    """A monitoring session on a standby, which was open while the primary was seen running."""
+
+    since: Instant
+    primary_lsn: Lsn
+    """The primary's WAL position at its first probe after the session was opened."""
+
+
 @dataclass(frozen=True)
 class Memory:
     primary: NodeName | None = None
@@ -316,6 +325,14 @@ class Memory:
     It changes with every poll, so it is stored only along with other changes. An older value just
     makes the keeper hold more.
     """
+    flushed: Mapping[NodeName, Lsn] = field(default_factory=dict[NodeName, Lsn])
+    """How much of the primary's timeline each node, and the keeper, was seen to have on disk.
+
+    Like `keep_from`, it is stored only along with other changes. An older value exposes fewer
+    restores (restores.py).
+    """
+    primary_boot_id: str = ""
+    """The boot of the primary's host in which its server was last seen running."""
     # The remaining fields are runtime observations; see `OF_ONE_PROCESS`.
     primary_since: Instant = Instant(0.0)
     """When the current primary became the primary. Probes that began earlier are ignored."""
@@ -348,6 +365,7 @@ class Memory:
     """
     thawed_at: Mapping[NodeName, Instant] = field(default_factory=dict[NodeName, Instant])
     """When each detached standby was reattached. Older probes may still show it as detached."""
+    sessions: Mapping[NodeName, Session] = field(default_factory=dict[NodeName, Session])
 
     def name_on_primary(self, node: NodeName) -> str:
         """Return the application_name under which a standby appears on the primary."""
@@ -500,8 +518,9 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
     if server.written_lsn is not None:
         rate = _peak_wal_rate(memory, server, server.written_lsn, policy)
         lsn, lsn_at = server.written_lsn, server.seen_at
+    waits_from = None if server.may_skip_wait else server.written_lsn
     guarantee = update_guarantee(
-        memory.promise, server.synchronous_standby_names, server.senders, server.written_lsn
+        memory.promise, server.synchronous_standby_names, server.senders, waits_from
     )
     return replace(
         memory,
@@ -752,6 +771,7 @@ OF_ONE_PROCESS = (
     "seen_since",
     "writable_since",
     "thawed_at",
+    "sessions",
 )
 """The fields of `Memory` that are valid only for one daemon process and one primary.
 

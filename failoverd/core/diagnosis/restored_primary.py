@@ -21,13 +21,15 @@ UNFLUSHED_BYTES = 16 << 20
 def rewound_bytes(before: Memory, after: Memory) -> int:
     """Return how many bytes the primary's WAL position moved backwards, as after a restore.
 
-    Return 0 if the distance is small enough to be unflushed WAL that was lost in a crash.
+    Return 0 if the distance may be unflushed WAL that was lost in a crash.
     """
     if before.primary_lsn is None or after.primary_lsn is None:
         return 0
     distance = before.primary_lsn - after.primary_lsn
     is_same = (before.primary, before.timeline) == (after.primary, after.timeline)
-    return distance if is_same and distance > UNFLUSHED_BYTES else 0
+    flushed = before.primary and before.flushed.get(before.primary)
+    was_flushed = bool(flushed and after.primary_lsn < flushed)
+    return distance if is_same and (was_flushed or distance > UNFLUSHED_BYTES) else 0
 
 
 def detect_forks(

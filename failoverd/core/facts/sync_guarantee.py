@@ -1,6 +1,6 @@
 """What `synchronous_standby_names` guarantees about acknowledged commits.
 
-The guarantee holds once the setting is in effect *and* enough of the named standbys have flushed
+The guarantee holds once a commit was seen to wait *and* enough of the named standbys have flushed
 past the primary's position at that time. Only then do they also have the commits that were
 acknowledged earlier. Source: PostgreSQL documentation, "Multiple Synchronous Standbys",
 "pg_stat_replication".
@@ -97,7 +97,7 @@ class SyncGuarantee:
     did, it has an earlier guarantee in turn.
     """
     since: Lsn | None = None
-    """The primary's WAL position when this value of `synchronous_standby_names` was first seen."""
+    """The primary's WAL position when commits were first known to wait under this value."""
     pending: str = ""
     """A new value of `synchronous_standby_names` that failoverd is setting.
 
@@ -142,7 +142,8 @@ def update_guarantee(
 ) -> SyncGuarantee | None:
     """Update what synchronous replication guarantees from the primary's latest report.
 
-    Return None if it guarantees nothing.
+    `written` is the primary's WAL position, or None if its commits may not wait yet. Return None if
+    the setting guarantees nothing.
     """
     requirement = parse_setting(names)
     if requirement is None:
@@ -162,22 +163,19 @@ def update_guarantee(
         # If no standby is synchronous now, keep the old set: it has the acknowledged commits.
         changed = synchronous and synchronous != guarantee.synchronous
         return replace(guarantee, synchronous=synchronous) if changed else guarantee
-    if _count_flushed(requirement, senders, guarantee.since) < requirement.count:
-        return guarantee
-    return SyncGuarantee(names, synchronous, in_force=True, since=guarantee.since)
+    since = written and (guarantee.since or written)
+    if since is None or _count_flushed(requirement, senders, since) < requirement.count:
+        return guarantee if since == guarantee.since else replace(guarantee, since=since)
+    return SyncGuarantee(names, synchronous, in_force=True, since=since)
 
 
-def _count_flushed(requirement: Requirement, senders: tuple[Sender, ...], since: Lsn | None) -> int:
-    """Count the synchronous standbys that have flushed WAL up to the position `since`.
-
-    That position is where the primary's WAL ended when the current `synchronous_standby_names` was
-    first seen.
-    """
+def _count_flushed(requirement: Requirement, senders: tuple[Sender, ...], since: Lsn) -> int:
+    """Count the synchronous standbys that have flushed WAL up to the position `since`."""
     return sum(
         sender.sync_state in SYNCHRONOUS
         and requirement.covers(sender.application_name)
         and sender.flush_lsn is not None
-        and (since is None or sender.flush_lsn >= since)
+        and sender.flush_lsn >= since
         for sender in senders
     )
 

@@ -20,6 +20,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.diagnosis.restores import (
+    has_rebooted,
+    highest_flushed,
+    is_intact,
+    restored_text,
+    shrunken_wal,
+)
 from failoverd.core.facts.cluster import (
     ClusterView,
     ControlState,
@@ -37,7 +44,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import ASKS_BYTES_S
 from failoverd.core.facts.keeper import KEEPER, KeptWal, is_keeper
 from failoverd.core.facts.logical_slots import logical, obstacle_to
-from failoverd.core.facts.loss_statement import NOT_KNOWN, unproven_loss_text
+from failoverd.core.facts.loss_statement import NOT_KNOWN, as_unverified, unproven_loss_text
 from failoverd.core.facts.sync_guarantee import SyncGuarantee, parse_setting
 from failoverd.core.policy import Policy
 from failoverd.text import listed, size, span
@@ -383,11 +390,11 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
             prefix = "is in maintenance, and " if report.name in memory.maintenance else ""
             refused[report.name] = f"{prefix}{position}"
     confirmed = _confirmed_positions(positions, terms.frozen or {})
-    holders = [
-        _guarantee_holders(guarantee, view, memory, confirmed, terms.keeper)
+    guarantees = [
+        holders
         for guarantee in _guarantees_to_honor(memory)
+        if (holders := _guarantee_holders(guarantee, view, memory, confirmed, terms.keeper))
     ]
-    guarantees = [guarantee for guarantee in holders if guarantee is not None]
     promised = frozenset(name for guarantee in guarantees for name in guarantee.promised)
     ranked: list[CandidateRank] = []
     servers = {n: view.report(n).server or view.report(n).last_server for n in positions}
@@ -397,18 +404,20 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
             refused[name] = exclusion
             continue
         rank = rank_candidate(name, position, servers, memory, policy, promised, view)
-        rank = replace(rank, had_slot_copy=name == terms.slots_copied_to)
-        ranked.append(replace(rank, reach=_reach(rank, positions, terms)))
+        reach = _reach(rank, positions, terms)
+        ranked.append(replace(rank, reach=reach, had_slot_copy=name == terms.slots_copied_to))
     ranked.sort(key=lambda rank: rank.key)
+    former = _former_positions(confirmed, memory, view, terms)
     for first in ranked:
-        loss, reason = _judge_loss(first.reach, memory, terms, guarantees)
+        loss, reason = _judge_loss(first.reach, memory, terms, guarantees, former)
         if reason is None or curable:
+            if guarantees and (loss.synchronous_only or (loss.proven and loss.lost_bytes)):
+                loss = as_unverified(loss, _why_unverified(first, terms, guarantees, memory, view))
             outranked = {
                 other.name: why_ranked_lower(other, first)
                 for other in ranked
-                if other.name not in refused
+                if other.name not in refused and other is not first
             }
-            outranked.pop(first.name, None)
             return Election(first.name, first.position, loss, {**refused, **outranked})
         refused[first.name] = reason
     return Election(None, None, None, refused)
@@ -432,8 +441,44 @@ def _confirmed_positions(
     return {name: max(usable, damaged.get(name, usable)) for name, usable in positions.items()}
 
 
+def _former_positions(
+    positions: Mapping[NodeName, Lsn], memory: Memory, view: ClusterView, terms: ElectionTerms
+) -> Mapping[NodeName, Lsn]:
+    """Return each node whose WAL went back, with the position that it had reached (rule 23)."""
+    kept = {} if terms.keeper is None else {KEEPER: terms.keeper.end}
+    former = dict(shrunken_wal({**positions, **kept}, memory, view))
+    proof, flushed = terms.proof, highest_flushed(memory)
+    # Under a guarantee, WAL that only the primary had holds no acknowledged commit.
+    is_guaranteed = bool(_guarantees_to_honor(memory) and memory.promise and memory.promise.kept)
+    if proof and proof.lacks_wal and flushed and not is_guaranteed and has_rebooted(memory, view):
+        former[proof.node] = flushed
+    return former
+
+
+def _why_unverified(
+    candidate: CandidateRank,
+    terms: ElectionTerms,
+    guarantees: list[_GuaranteeHolders],
+    memory: Memory,
+    view: ClusterView,
+) -> str:
+    """Return why the receivers may lack commits that they acknowledged, or "" (rule 23)."""
+    reach = None if terms.frozen is None else candidate.reach
+    holders = {candidate.name, *(node for guarantee in guarantees for node in guarantee.available)}
+    doubtful = {node for node in holders - {KEEPER} if not is_intact(node, reach, memory, view)}
+    # A standby's session also vouches for failoverd's host, with its journal and the keeper.
+    if doubtful >= holders - {KEEPER}:
+        return restored_text(f"{' or '.join(sorted(doubtful))} or failoverd's host")
+    is_enough = all(len(each.available.keys() - doubtful) >= each.needed for each in guarantees)
+    return "" if is_enough else restored_text(" or ".join(sorted(doubtful)))
+
+
 def _judge_loss(
-    position: Lsn, memory: Memory, terms: ElectionTerms, guarantees: list[_GuaranteeHolders]
+    position: Lsn,
+    memory: Memory,
+    terms: ElectionTerms,
+    guarantees: list[_GuaranteeHolders],
+    former: Mapping[NodeName, Lsn],
 ) -> tuple[WalLoss, str | None]:
     """Return the WAL lost by promoting a standby at `position`, and why that is unacceptable.
 
@@ -447,6 +492,15 @@ def _judge_loss(
     refusals = [
         guarantee.refusal(position, is_final=terms.frozen is not None) for guarantee in guarantees
     ]
+    shrunken = [
+        f"lacks WAL up to {flushed}, which {node} once had, as after a restore from an image"
+        for node, flushed in sorted(former.items())
+        if position < flushed
+    ]
+    if guarantees:
+        refusals += shrunken
+    elif shrunken and not terms.loss_accepted:
+        reason = shrunken[0]
     refusal = next((refusal for refusal in refusals if refusal is not None), None)
     promise = memory.promise
     if refusal is not None and terms.synchronous_overruled:

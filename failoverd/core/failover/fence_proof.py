@@ -18,8 +18,10 @@ from failoverd.core.diagnosis.diagnosis import (
     diagnose,
 )
 from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.diagnosis.restores import highest_flushed
 from failoverd.core.facts.cluster import (
     PROOF_LIFETIME_S,
+    ControlState,
     FenceProof,
     Instant,
     Lsn,
@@ -99,16 +101,25 @@ died. A larger gap means that WAL files are missing.
 """
 
 
+LONGEST_CHECKPOINT_BYTES = 256
+"""An upper bound for a checkpoint record, including a page header within it."""
+
+
 def with_wal_end(proof: FenceProof, end: WalEnd | None, memory: Memory) -> FenceProof:
     """Add the end position of the old primary's WAL to the evidence that it is fenced.
 
-    The position is discarded if the node is known to have written past it. That happens if WAL
-    files were deleted to free space, because PostgreSQL and its tools treat the first missing file
-    as the end of the WAL.
+    The position is discarded if the node is known to have written past it. That happens if its
+    disk was restored from an image, or if WAL files were deleted to free space, because PostgreSQL
+    and its tools treat the first missing file as the end of the WAL.
     """
+    flushed, checkpoint = highest_flushed(memory) or Lsn(0), proof.shutdown_checkpoint
+    is_shut_down = proof.control_state is ControlState.SHUT_DOWN
+    if is_shut_down and checkpoint and flushed - checkpoint > LONGEST_CHECKPOINT_BYTES:
+        proof = replace(proof, control_state=ControlState.UNKNOWN, shutdown_checkpoint=None)
+        return replace(proof, wal_end=None, lacks_wal=True)
     if end is None or end.timeline != memory.timeline or memory.primary_lsn is None:
         return replace(proof, wal_end=end)
-    lacks = memory.primary_lsn - end.end > WAL_END_TOLERANCE_BYTES
+    lacks = end.end < flushed or memory.primary_lsn - end.end > WAL_END_TOLERANCE_BYTES
     return replace(proof, wal_end=None if lacks else end, lacks_wal=lacks)
 
 

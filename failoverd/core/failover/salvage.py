@@ -12,6 +12,7 @@ from dataclasses import replace
 
 from failoverd.core.facts.cluster import FenceProof, Lsn, NodeName, WalEnd, WalLoss
 from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.facts.loss_statement import as_unverified
 from failoverd.core.failover.election import Election, elect, remote_sources, wal_loss
 from failoverd.core.failover.fence_proof import fence_after_expiry, go_back, with_wal_end
 from failoverd.core.failover.kept_wal import checked_against_keeper, frozen_keeper
@@ -92,8 +93,8 @@ def after_salvage(
         case Salvaged(loss=loss, end=end) if state.source in (None, state.proof.node):
             state = replace(state, proof=_proof_with_wal_end(state, end, machine))
             if state.proof.lacks_wal and end is not None:
-                kept = frozen_keeper(machine)
-                if kept is not None and kept.continues(end.end) and KEEPER not in state.tried:
+                kept, reach = frozen_keeper(machine), max(end.end, state.position)
+                if kept is not None and kept.continues(reach) and KEEPER not in state.tried:
                     tried, attempt = (*state.tried, state.proof.node), state.attempt + ATTEMPTS
                     return replace(state, source=KEEPER, tried=tried, attempt=attempt)
                 return promote_or_revert(state, end.end, machine, policy)
@@ -209,9 +210,10 @@ def exact_loss(loss: WalLoss, end: WalEnd | None, switch_point: Lsn | None) -> W
         everything = (
             f"no data is lost: the new primary has all of the old primary's WAL ({end.end})"
         )
-        return WalLoss(0, True, everything if switch_point == end.end else loss.sentence)
+        sentence = everything if switch_point == end.end else loss.sentence
+        return as_unverified(WalLoss(0, True, sentence), loss.unverified)
     sentence = (
         f"{size(lost)} of WAL are lost: the old primary's WAL ended at {end.end}, and the new"
         f" primary continued from {switch_point}"
     )
-    return WalLoss(lost, True, sentence)
+    return as_unverified(WalLoss(lost, True, sentence), loss.unverified)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from failoverd.core.facts.cluster import ControlState, SyncBypass, WalLoss
+from failoverd.core.facts.loss_statement import without_unverified_claims
 from failoverd.core.state import states
 from failoverd.core.state.machine import Machine
 from failoverd.text import listed
@@ -41,4 +42,5 @@ def with_unflushed(loss: WalLoss, bypasses: Sequence[SyncBypass]) -> WalLoss:
 
 def stated_loss(machine: Machine, loss: WalLoss) -> WalLoss:
     """Return the loss of the current failover as it may be reported."""
+    loss = without_unverified_claims(loss)
     return with_unflushed(loss, bypasses_at_risk(machine, loss))

@@ -503,7 +503,9 @@ def _synchronous_text(before: Machine, after: Machine, policy: Policy) -> str:
         return (
             f"If {now.standby} is promoted, its commits will wait for {now.names or 'no standby'}."
         )
-    change = f"Commits now wait for {now.names}" if now.names else "Commits now wait for no standby"
+    change = f"Commits now wait for {now.names or 'no standby'}"
+    if now.names and not (now.lowers or (before.memory.promise and before.memory.promise.kept)):
+        change = f"Commits will wait for {now.names} once the server has applied that setting"
     if has_fallen_back(after, policy, now.names):
         return f"{change}. If the primary's site is lost, acknowledged commits may be lost."
     if not now.lowers:
@@ -573,8 +575,10 @@ _durable_machine_fields = operator.attrgetter(
     *(f.name for f in fields(Machine) if f.name not in _NOT_COMPARED)
 )
 
+_STORED_WITH_OTHER_CHANGES = ("peak_wal_rate", "keep_from", "flushed", "primary_boot_id")
+
 _DURABLE_MEMORY = tuple(
-    f.name for f in fields(Memory) if f.name not in (*OF_ONE_PROCESS, "peak_wal_rate", "keep_from")
+    f.name for f in fields(Memory) if f.name not in (*OF_ONE_PROCESS, *_STORED_WITH_OTHER_CHANGES)
 )
 
 _durable_memory_fields = operator.attrgetter(*_DURABLE_MEMORY)

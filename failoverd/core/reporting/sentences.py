@@ -433,6 +433,8 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "moved": "that a server's data directory has changed",
     "slots_owed": "which replication slots the new primary lacks",
     "keep_from": "which WAL the keeper must hold",
+    "flushed": "how much WAL each node has",
+    "primary_boot_id": "the boot of the primary's host",
     "peak_wal_rate": "how fast the primary writes WAL",
 }
 

@@ -178,10 +178,12 @@ def _is_streaming(machine: Machine, server: ServerFacts | None) -> bool:
 
 
 def is_synchronous(machine: Machine, node: NodeName) -> bool:
-    """Return whether the primary reports the standby as synchronous or as part of a quorum."""
-    primary = machine.view.server(machine.memory.primary)
+    """Return whether commits wait, and the standby is synchronous or part of a quorum."""
+    primary, guarantee = machine.view.server(machine.memory.primary), machine.memory.promise
+    if primary is None or (primary.may_skip_wait and not (guarantee and guarantee.kept)):
+        return False
     name = machine.memory.name_on_primary(node)
-    return primary is not None and any(
+    return any(
         sender.sync_state in ("sync", "quorum") and sender.application_name == name
         for sender in primary.senders
     )

@@ -109,6 +109,9 @@ def take_over_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
             primary_lsn_at=own.memory.primary_lsn_at,
             peak_wal_rate=max(memory.peak_wal_rate, own.memory.peak_wal_rate),
         )
+    if (own.memory.primary, own.memory.timeline) == (memory.primary, memory.timeline):
+        # The leader's positions may be newer than our probes, which would look like a restore.
+        memory = replace(memory, flushed=own.memory.flushed, sessions=own.memory.sessions)
     return replace(resumed, memory=memory)
 
 

@@ -137,6 +137,8 @@ class MeasureLoss:
     timeline: Timeline
     switch_point: Lsn
     attempt: int = 0
+    flushed: Lsn | None = None
+    boot_id: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -240,3 +240,7 @@ class LossToMeasure:
     switch_point: Lsn
     attempt: int = 0
     retry_at: Instant | None = None
+    flushed: Lsn | None = None
+    """How much WAL the old primary was seen to have. A disk with less is from an image."""
+    boot_id: str | None = None
+    """The only boot in which its disk gives an exact figure, or None if `flushed` suffices."""

@@ -19,6 +19,12 @@ from failoverd.core.diagnosis.memory import (
 )
 from failoverd.core.diagnosis.outage import track_outage
 from failoverd.core.diagnosis.restored_primary import detect_forks, forks_after_adopting
+from failoverd.core.diagnosis.restores import (
+    has_rebooted,
+    restored_text,
+    saw_primary_fail,
+    track_wal,
+)
 from failoverd.core.facts.cluster import (
     FROZEN_SLOT,
     ClusterView,
@@ -53,6 +59,7 @@ from failoverd.core.facts.logical_slots import (
     logical,
     obstacle_to,
 )
+from failoverd.core.facts.loss_statement import as_unverified
 from failoverd.core.facts.sync_guarantee import Relaxation, SyncChange
 from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.policy import Mode, Policy
@@ -220,6 +227,7 @@ class Machine:
         view = seen_since(event.view, self.memory.primary_since)
         memory = detect_impostor(observe(self.memory, view, policy), self.view, view, policy)
         memory = detect_forks(memory, view, policy, self.jobs)
+        memory = track_wal(memory, view, event.keeper, self.jobs)
         if event.inventory is not None and self.incident is None:
             memory = replace(memory, inventory=event.inventory)
         if event.lacking_data is not None and self.incident is None:
@@ -399,9 +407,12 @@ class Machine:
     def _promotes_with_all_wal(self) -> bool:
         # With synchronous replication, `loss.nothing` alone covers only acknowledged commits.
         state = self._promotion
-        return (state is not None and state.loss.nothing and state.end is not None) or (
-            self.incident is not None and self.incident.trigger is Trigger.SWITCHOVER
-        )
+        return (
+            state is not None
+            and state.loss.nothing
+            and not state.loss.unverified
+            and state.end is not None
+        ) or (self.incident is not None and self.incident.trigger is Trigger.SWITCHOVER)
 
     def has_other_copy_failed(self, node: NodeName) -> bool:
         """Return whether another standby could not be frozen again after a copy of the slots."""
@@ -598,6 +609,7 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
             # Only `stop` leaves a guard. After any other fence, the node may write again once it is
             # on.
             is_guarded = asking.proof.kind is ProofKind.STOPPED
+            asking = replace(asking, loss=_with_doubt_about_disk(asking, machine))
             machine = replace(
                 machine,
                 promotion_requested=machine.promotion_requested | {candidate},
@@ -628,6 +640,15 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
             return incident_over(_explain_stopped_candidates(machine))
         case _:
             return machine
+
+
+def _with_doubt_about_disk(state: Promoting, machine: Machine) -> WalLoss:
+    """Mark a loss that was read from the old primary's disk, if that disk may be from an image."""
+    memory, view = machine.memory, machine.view
+    is_from_disk = state.end is not None or (state.loss.proven and not state.loss.synchronous_only)
+    if is_from_disk and has_rebooted(memory, view) and not saw_primary_fail(memory, view):
+        return as_unverified(state.loss, restored_text(state.proof.node))
+    return state.loss
 
 
 def _after_promotion(
@@ -663,6 +684,8 @@ def _after_promotion(
         primary_since=now.monotonic,
         timeline=state.confirmed.timeline,
         promise=None,
+        flushed={},
+        primary_boot_id="",
         slots=(),
         slots_wait_for={},
         slots_owed=(*machine.memory.slots, *_slot_for_keeper(machine)),
@@ -799,6 +822,8 @@ def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
         seen_healthy=False,
         forked=forks_after_adopting(previous, name, machine.view.nodes),
         promise=None,
+        flushed={},
+        primary_boot_id="",
         slots_wait_for={},
     )
     others = {*machine.writers, machine.memory.primary} - {name, None}

@@ -15,6 +15,7 @@ from tests.sim.faults.daemons import DAEMONS
 from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.faults.followers import FOLLOWERS
 from tests.sim.faults.hosts import SERVERS, STORAGE
+from tests.sim.faults.images import IMAGES
 from tests.sim.faults.keepers import KEEPERS, LOST_WAL
 from tests.sim.faults.leases import LEASES
 from tests.sim.faults.links import LINKS
@@ -29,7 +30,7 @@ HANDLERS: dict[str, Injector] = {
     **SERVERS, **LINKS, **DAEMONS, **MANUAL_CHANGES, **OTHERS, **SCRIPTED_ONLY, **TARGETS,
     **LEASES, **FOLLOWERS,
     **STORAGE, **BOOTS, **SCRIPTED_BOOTS, **WATCHERS, **RESTORES, **KEEPERS, **LOST_WAL,
-    **SITES,
+    **SITES, **IMAGES,
 }  # fmt: skip
 TROUBLE_BEGINS, TROUBLE_ENDS = 4.0, 40.0
 DEADLY = (

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from failoverd.core.facts.cluster import NodeName, WallTime
+from failoverd.core.state.machine import Machine
 from tests.sim.model.daemon import Daemon
-from tests.sim.model.postgres import Host
+from tests.sim.model.keeper import Directory
+from tests.sim.model.postgres import Host, Server
 from tests.sim.model.world import World
 
 
@@ -31,3 +34,5 @@ Injector = Callable[["Stage", Fault, Host], Callable[[], None] | None]
 class Stage:
     world: World
     daemons: list[Daemon]
+    images: dict[NodeName, Server] = field(default_factory=dict[NodeName, Server])
+    monitor_image: tuple[str | None, Machine | None, WallTime, Directory | None] | None = None

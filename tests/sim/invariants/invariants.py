@@ -394,7 +394,13 @@ class Invariants:
         """Return the state that a restart would restore, without values that each probe changes."""
         of_now = restore_machine(replace(m, view=ClusterView({})), Instant(0.0))
         memory = replace(
-            of_now.memory, primary_lsn=None, primary_lsn_at=None, peak_wal_rate=0.0, keep_from=None
+            of_now.memory,
+            primary_lsn=None,
+            primary_lsn_at=None,
+            peak_wal_rate=0.0,
+            keep_from=None,
+            flushed={},
+            primary_boot_id="",
         )
         return replace(of_now, memory=memory)
 

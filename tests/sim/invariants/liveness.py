@@ -128,6 +128,9 @@ class Liveness:
 
         Only the unattended scenarios require a failover in that case, and they state so themselves.
         """
+        is_restored = d.machine.memory.primary in self.world.restored_in_life
+        if is_restored and isinstance(d.machine.state, Blocked):
+            return True  # Its disk is lost, and the image is not started without an operator.
         needed = {d.machine.memory.primary, *d.machine.promotion_requested}
         return any(host.lost for name, host in self.world.hosts.items() if name in needed)
 

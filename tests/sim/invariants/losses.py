@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
-from failoverd.core.facts.cluster import NodeName, ProofKind
+from failoverd.core.facts.cluster import NodeName, ProofKind, WalLoss
 from failoverd.core.facts.loss_statement import NOT_KNOWN
 from failoverd.core.failover.election import ACKNOWLEDGED_ARE_SAFE
 from failoverd.core.reporting.journal_entry import loss_of
@@ -12,7 +13,7 @@ from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Confirming
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.postgres import RECORD_BYTES, Server
-from tests.sim.model.world import World
+from tests.sim.model.world import Acknowledged, World
 
 SIDE_BY_SIDE = 2
 """The number of multi-host applications. Each redirect target adds one more."""
@@ -30,10 +31,30 @@ class Losses:
         self.lost: dict[NodeName, tuple[int, list[int]]] = {}
         """For each candidate, the bytes and the acknowledged commits that its promotion lost."""
         self.unreadable_at: dict[NodeName, float] = {}
+        self.missing: dict[NodeName, list[Acknowledged]] = {}
+        """For each candidate, what it lacks by the clients' records, which no restore affects."""
+        self.stated: list[WalLoss] = []
 
     def promoted(self, left: Server, server: Server) -> None:
         self.lost[server.name] = self._lost(left, server)
         self.whole[server.name] = left.wal == server.wal[: len(left.wal)]
+        held = set(server.wal)
+        if not left.recovery and left.life > self.world.restored_in_life.get(left.name, left.life):
+            held |= self.world.erased  # It ran on after its restore, which is what lost them.
+        self.missing[server.name] = [
+            commit
+            for commit in self.world.acknowledged
+            if commit.node == left.name and commit.at >= left.promoted_at
+            if commit.number not in held
+        ]
+
+    def _check_proof(self, candidate: NodeName, loss: WalLoss) -> None:
+        """Check that a loss which is stated as proven covers every acknowledged commit."""
+        missing = [
+            c.number for c in self.missing[candidate] if not (loss.synchronous_only and c.is_local)
+        ]
+        if loss.proven and loss.lost_bytes < len(missing) * RECORD_BYTES:
+            self.fail(f"{candidate}: '{loss.sentence}' is proven, and commits {missing} are lost")
 
     def _lost(self, old: Server, new: Server) -> tuple[int, list[int]]:
         same = 0
@@ -53,8 +74,16 @@ class Losses:
         if loss is None or candidate not in self.lost:
             return
         lost, acknowledged = self.lost[candidate]
+        self.stated.append(loss)
+        self._check_proof(candidate, loss)
         self._check_salvaged(d, before, lost)
-        if loss.sentence.startswith((NOT_KNOWN, ACKNOWLEDGED_ARE_SAFE)):
+        if loss.unverified and self.world.erased:
+            return
+        if loss.unverified:
+            loss = replace(loss, proven=True)  # Without a restore, its figure must be right.
+        if before.state.loss.synchronous_only or loss.sentence.startswith(
+            (NOT_KNOWN, ACKNOWLEDGED_ARE_SAFE)
+        ):
             return
         if loss.nothing and not self.whole[candidate]:
             self.fail(f"{candidate}: nothing is said to be missing, and the last record is")
@@ -121,7 +150,7 @@ class Losses:
         if promise is None or promise.void or (m.incident and m.incident.overrule_synchronous):
             return
         names = {promise.standby_names, "" if promise.kept is None else promise.kept.standby_names}
-        held = set(server.wal)
+        held = {*server.wal, *self.world.erased}
         for commit in self.world.acknowledged:
             seen = commit.setting in names and commit.at - commit.promised_since > 3.0
             if commit.synchronous and seen and commit.number not in held:

@@ -99,7 +99,7 @@ class ReceiverChecks:
             self.fail(f"{server.name} is asked to promote, and its commits would not wait")
         if incident is not None and incident.overrule_synchronous:
             self.guaranteed.intersection_update(server.wal)
-        if lost := sorted(self.guaranteed.difference(server.wal)):
+        if lost := sorted(self.guaranteed.difference(server.wal, self.world.erased)):
             self.fail(f"{server.name} is asked to promote without the acknowledged commits {lost}")
         if isinstance(state, Promoting) and state.loss.nothing and keeper and keeper.directory:
             directory = keeper.directory
@@ -112,7 +112,7 @@ class ReceiverChecks:
     def released(self, keeper: Keeper) -> None:
         """Check that the keeper lacks only WAL that a standby has, or that none could use."""
         directory = keeper.directory
-        if self._is_excused or directory is None or keeper.order is None:
+        if self._is_excused or self.world.erased or directory is None or keeper.order is None:
             return
         positions = self._standby_positions(self.world.server(keeper.order.node))
         if positions and max(positions) < directory.start:

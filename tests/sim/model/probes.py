@@ -42,6 +42,7 @@ class ProbeState:
 
     round: int = 0
     session: Session | None = None
+    session_since: float = 0.0
     last_server: ServerFacts | None = None
     last_host: HostReport = field(default_factory=HostReport)
     last_write: Look = NOT_TRIED
@@ -119,16 +120,16 @@ def look_by_sql(
 
     held = seen(held_outcome(world, place, name, probe.session))
     if not (attention.fresh or attention.in_doubt) and probe.last_fresh.ok and held.ok:
-        return held, probe.last_fresh, _server(world, name, began)
+        return held, probe.last_fresh, _server(world, name, began, probe)
     fresh = seen(connect_outcome(world, place, name))
     if fresh.ok and not held.ok:
-        probe.session = Session(world.server(name).life)
+        probe.session, probe.session_since = Session(world.server(name).life), began
         held = fresh
     probe.last_fresh = fresh
-    return held, fresh, _server(world, name, began) if held.ok or fresh.ok else None
+    return held, fresh, _server(world, name, began, probe) if held.ok or fresh.ok else None
 
 
-def _server(world: World, name: NodeName, began: float) -> ServerFacts:
+def _server(world: World, name: NodeName, began: float, probe: ProbeState) -> ServerFacts:
     server = world.server(name)
     receiver = None
     if server.recovery and server.stream is not None:
@@ -148,6 +149,9 @@ def _server(world: World, name: NodeName, began: float) -> ServerFacts:
         backend_pid=server.life * 10 + 1,
         data_directory="/data",
         written_lsn=None if server.recovery else lsn(position),
+        flushed_lsn=None if server.recovery else lsn(position),
+        session_since=Instant(probe.session_since),
+        may_skip_wait=server.sync is not None and world.skips_wait(server),
         received_lsn=lsn(server.received) if server.recovery else None,
         replayed_lsn=lsn(server.received) if server.recovery else None,
         replay_paused=server.recovery and server.replay_paused,

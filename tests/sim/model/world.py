@@ -68,6 +68,14 @@ class World:
     promotes_in: float | None = None
     view_changes: dict[int, frozenset[str]] = field(default_factory=dict[int, frozenset[str]])
     """For each commit that creates or drops a watcher's view, the views that exist after it."""
+    erased: set[int] = field(default_factory=set[int])
+    """The commits of which a restore from an image has destroyed a copy, or all knowledge."""
+    restored_in_life: dict[str, int] = field(default_factory=dict[str, int])
+    """For each restored host, the last run of its server or daemon before that."""
+    unaware_checkpointers: set[tuple[NodeName, int]] = field(
+        default_factory=set[tuple[NodeName, int]]
+    )
+    """The runs of servers whose checkpointer still has an empty `synchronous_standby_names`."""
     _names: int = 0
     _servers: tuple[Server, ...] = ()
 
@@ -457,13 +465,17 @@ class World:
         if not server.processes or server.stopped or not self.hosts[server.name].runs:
             return
         left: list[Waiting] = []
+        sync = None if self.skips_wait(server) else server.sync
         for one in server.waiting:
             local = one.client.endswith("local")
-            if local or self.held(server, server.sync, one.position):
-                self._acknowledge(server, one, synchronous=not local and server.sync is not None)
+            if local or self.held(server, sync, one.position):
+                self._acknowledge(server, one, synchronous=not local and sync is not None)
             else:
                 left.append(one)
         server.waiting = left
+
+    def skips_wait(self, server: Server) -> bool:
+        return (server.name, server.life) in self.unaware_checkpointers
 
     def held(self, server: Server, sync: SyncNames | None, position: int) -> bool:
         if sync is None:

@@ -1,5 +1,5 @@
 # ruff: noqa: E501 - quoted source text cannot be wrapped
-"""Planted defects in `synchronous: strict` and in the decisions about the keeper (rules 5 and 27).
+"""Planted defects in `synchronous: strict` and in the decisions about the keeper (rules 5, 23, 27).
 
 The simulator has a model of the keeper's process, so defects in failoverd/keeper are not here.
 """
@@ -71,4 +71,25 @@ RECEIVERS = of(
     ("weakened-without-a-record",
         "    if promise is not None and lowers:\n", "    if False:\n",
      "Commits become asynchronous before the journal records the weaker guarantee."),
+    ("setting-believed-before-commits-wait",
+        "    waits_from = None if server.may_skip_wait else server.written_lsn\n", "    waits_from = server.written_lsn\n",
+     "The guarantee counts although the checkpointer has not made commits wait yet."),
+    ("restored-receiver-ignored",
+        "    former = dict(shrunken_wal({**positions, **kept}, memory, view))\n", "    former = {}\n",
+     "A standby is promoted although it has less WAL than it was seen to have."),
+    ("restored-primary-ignored",
+        "        former[proof.node] = flushed\n", "        pass\n",
+     "A standby is promoted without WAL that the restored primary was seen to have."),
+    ("restored-disk-believed",
+        "    lacks = end.end < flushed or memory", "    lacks = memory",
+     "A primary's disk proves that nothing is lost, although it lacks WAL that it had flushed."),
+    ("unwatched-disk-believed",
+        "    if is_from_disk and has_rebooted(memory, view) and not saw_primary_fail(memory, view):\n", "    if False:\n",
+     "The disk of a primary that rebooted in the daemon's absence proves that nothing is lost."),
+    ("unwatched-receiver-believed",
+        "    return session is not None and (reach is None or reach >= session.primary_lsn)\n", "    return True\n",
+     "A receiver that may have been restored proves that no synchronous commit is lost."),
+    ("new-session-taken-for-the-old",
+        "if session and server and session.since == server.session_since else None", "if server else None",
+     "A standby counts as watched although its monitoring session has ended."),
 )  # fmt: skip

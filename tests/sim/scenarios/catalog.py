@@ -15,6 +15,7 @@ from tests.sim.model.plan import NAMES, Plan
 from tests.sim.model.postgres import SyncNames
 from tests.sim.scenarios.dead_man_and_targets import dead_man_and_target_scenarios
 from tests.sim.scenarios.followers import follower_scenarios
+from tests.sim.scenarios.images import image_scenarios
 from tests.sim.scenarios.keeper import keeper_scenarios
 from tests.sim.scenarios.leases import lease_scenarios
 from tests.sim.scenarios.logical_slots import slot_scenarios
@@ -82,6 +83,7 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from unattended_scenarios(plan, every)
     yield from primary_lease_scenarios(plan, every)
     yield from keeper_scenarios(plan, every)
+    yield from image_scenarios(plan, every)
     yield from rebuild_scenarios(plan, 3 * every)
     yield from ladder_scenarios(plan, 3 * every)
     yield from rolling_restart_scenarios(plan, 3 * every)

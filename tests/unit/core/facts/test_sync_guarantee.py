@@ -9,6 +9,7 @@ import pytest
 from failoverd.core.facts.sync_guarantee import Requirement, parse_setting
 from failoverd.core.state.states import Blocked, Fencing
 from tests.support.builders import (
+    HERE,
     PG2,
     PG3,
     TRIO,
@@ -95,3 +96,17 @@ def test_names_match_case_insensitively_and_star_matches_any():
     anyone = parse_setting("*")
     assert anyone is not None
     assert anyone.covers("whoever")
+
+
+def test_guarantee_covers_the_commits_that_were_made_before_commits_waited():
+    def primary(lsn: int, flushed: int, **more):
+        return healthy(lsn, sync="pg2", senders=(sender(PG2, "sync", flushed),), **more)
+
+    daemon = Daemon()
+    for _ in range(3):
+        daemon.sees(primary(HERE, HERE, may_skip_wait=True), streaming())
+    assert not daemon.machine.memory.promise.in_force
+    daemon.sees(primary(HERE + MEGABYTE, HERE), streaming())
+    assert not daemon.machine.memory.promise.in_force
+    daemon.sees(primary(HERE + 2 * MEGABYTE, HERE + MEGABYTE), streaming(-MEGABYTE))
+    assert daemon.machine.memory.promise.in_force

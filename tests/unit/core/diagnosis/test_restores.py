@@ -1,0 +1,143 @@
+"""A restore from an image blocks a failover if it is evident, and else voids proofs (rule 23)."""
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.diagnosis.restored_primary import rewound_bytes
+from failoverd.core.facts.cluster import ControlState, Instant, Lsn, Timeline, WalEnd
+from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.failover.election import ElectionTerms, elect
+from failoverd.core.failover.fence_proof import with_wal_end
+from failoverd.core.state.daemon_restart import take_over_machine
+from tests.support.builders import (
+    HERE,
+    PAIR,
+    PG1,
+    PG2,
+    PG3,
+    TRIO,
+    Daemon,
+    cut_off,
+    gone,
+    healthy,
+    proof,
+    sender,
+    streaming,
+    watching,
+)
+from tests.support.strict_pair import StrictPair, keeper
+
+AHEAD = 5000
+END = HERE + AHEAD
+"""The end of a record. `HERE` is the end of a page."""
+
+
+def primary(lsn=END, names="pg2", standbys=(PG2,), **more):
+    senders = tuple(sender(node, "quorum", lsn) for node in standbys)
+    return healthy(lsn, sync=names, senders=senders, flushed_lsn=Lsn(lsn), **more)
+
+
+def synchronous_pair() -> Daemon:
+    return watching(primary=primary(HERE)).sees(primary(), streaming(-AHEAD))
+
+
+def election(daemon: Daemon, **terms):
+    machine = daemon.machine
+    return elect(machine.view, machine.memory, daemon.policy, ElectionTerms(1 << 20, **terms))
+
+
+def reopened(daemon: Daemon, lag: int, **more):
+    """Describe a standby that answers in a new session."""
+    return cut_off(lag, session_since=Instant(daemon.at + 0.5), **more)
+
+
+def test_synchronous_standby_whose_wal_went_back_needs_the_guarantee_overruled():
+    daemon = synchronous_pair()
+    daemon.sees(gone(), reopened(daemon, 0))
+    assert "which pg2 once had" in election(daemon, loss_accepted=True).refused[PG2]
+    overruled = election(daemon, synchronous_overruled=True)
+    assert (overruled.candidate, overruled.loss.proven) == (PG2, False)
+
+
+def test_asynchronous_standby_whose_wal_went_back_needs_the_loss_accepted():
+    daemon = watching().sees(healthy(END), streaming(-AHEAD)).sees(gone(), cut_off())
+    assert election(daemon).candidate is None
+    assert election(daemon, loss_accepted=True).candidate == PG2
+
+
+def test_position_of_an_unreachable_standby_is_taken_from_the_primary():
+    daemon = watching(primary=primary(HERE)).sees(primary(), gone()).sees(gone(), cut_off())
+    assert election(daemon).candidate is None
+
+
+def test_flushed_positions_survive_a_restart_of_the_daemon():
+    daemon = synchronous_pair().restarted().sees(gone(), cut_off())
+    assert election(daemon).candidate is None
+
+
+def test_record_that_was_incomplete_at_a_power_cut_is_no_sign_of_a_restore():
+    daemon = synchronous_pair().sees(primary(HERE + 8192), streaming(-8192))
+    assert election(daemon.sees(gone(), cut_off(-AHEAD))).candidate == PG2
+
+
+def test_restarted_delayed_standby_is_not_taken_for_restored():
+    delayed = cut_off(position_unknown=True, apply_delay_ms=60_000)
+    assert election(synchronous_pair().sees(gone(), delayed)).candidate == PG2
+
+
+def test_keeper_whose_wal_went_back_under_its_old_name_blocks_the_failover():
+    pair = StrictPair().runs().runs(report=keeper(end=END), has_standby=False)
+    assert pair.machine.memory.flushed[KEEPER] == Lsn(END)
+    pair.sees(gone(), cut_off())
+    restored = election(pair, keeper=keeper().wal, from_keeper=True)
+    assert "which the keeper once had" in restored.refused[PG2]
+
+
+def test_guarantee_is_verified_only_while_the_session_with_the_standby_lasts():
+    daemon = synchronous_pair().sees(gone(), cut_off(-AHEAD))
+    assert election(daemon).loss.unverified == ""
+    daemon.sees(gone(), reopened(daemon, -AHEAD))
+    assert "the loss is not verified" in election(daemon).loss.sentence
+
+
+def test_guarantee_is_verified_again_once_a_restarted_daemon_has_seen_the_primary():
+    daemon = synchronous_pair().restarted().sees(gone(), cut_off(-AHEAD))
+    assert election(daemon).loss.unverified
+    daemon.sees(primary(), streaming(-AHEAD)).sees(gone(), cut_off(-AHEAD))
+    assert election(daemon).loss.unverified == ""
+
+
+def test_new_leader_keeps_its_own_sessions():
+    follower = synchronous_pair()
+    follower.machine = take_over_machine(follower.machine, follower.machine, follower.now.monotonic)
+    assert election(follower.sees(gone(), cut_off(-AHEAD))).loss.unverified == ""
+
+
+@pytest.mark.parametrize(("count", "is_verified"), [(1, False), (2, True)])
+def test_only_as_many_sessions_are_needed_as_standbys_must_respond(count, is_verified):
+    both = primary(HERE, f"ANY {count} (pg2, pg3)", (PG2, PG3))
+    daemon = watching(TRIO, primary=both)
+    daemon.sees(gone(), cut_off(), reopened(daemon, 0))
+    assert (election(daemon).loss.unverified == "") == is_verified
+
+
+def test_disk_that_lacks_flushed_wal_proves_nothing():
+    memory, fence = synchronous_pair().machine.memory, proof(100.0)
+    assert with_wal_end(fence, WalEnd(Timeline(1), Lsn(END - 48), Lsn(END)), memory).wal_end
+    assert with_wal_end(fence, WalEnd(Timeline(1), Lsn(HERE), Lsn(END - 48)), memory).lacks_wal
+
+
+@pytest.mark.parametrize(("checkpoint", "is_image"), [(END - 120, False), (HERE, True)])
+def test_clean_shutdown_in_an_image_proves_nothing(checkpoint, is_image):
+    fence = proof(100.0, control=ControlState.SHUT_DOWN, checkpoint=checkpoint)
+    checked = with_wal_end(fence, None, synchronous_pair().machine.memory)
+    assert (checked.shutdown_checkpoint is None, checked.lacks_wal) == (is_image, is_image)
+
+
+def test_primary_that_runs_on_without_flushed_wal_is_reported_once():
+    daemon = watching(PAIR, primary=healthy(END, flushed_lsn=Lsn(END)))
+    before = daemon.machine.memory
+    after = daemon.sees(healthy(END - 96, flushed_lsn=Lsn(END - 96)), streaming()).machine.memory
+    assert (rewound_bytes(before, after), after.flushed) == (96, {PG1: Lsn(END - 96)})
+    assert rewound_bytes(replace(before, flushed={}), after) == 0
