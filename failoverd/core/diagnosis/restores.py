@@ -125,8 +125,11 @@ def is_intact(node: NodeName, reach: Lsn | None, memory: Memory, view: ClusterVi
 
 
 def highest_flushed(memory: Memory) -> Lsn | None:
-    """Return how much WAL the primary is known to have flushed. It sends no other WAL."""
-    return max(memory.flushed.values(), default=None)
+    """Return how much WAL the primary is known to have flushed. It sends no other WAL.
+
+    The keeper is left out, because its WAL is compared with the primary's disk directly.
+    """
+    return max((lsn for node, lsn in memory.flushed.items() if node != KEEPER), default=None)
 
 
 def has_rebooted(memory: Memory, view: ClusterView) -> bool:

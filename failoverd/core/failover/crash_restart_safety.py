@@ -10,6 +10,7 @@ import enum
 
 from failoverd.core.diagnosis.diagnosis import SHUT_DOWN
 from failoverd.core.diagnosis.restored_primary import UNFLUSHED_BYTES
+from failoverd.core.diagnosis.restores import highest_flushed
 from failoverd.core.facts.cluster import (
     GateState,
     Guard,
@@ -221,7 +222,7 @@ def required_position(machine: Machine) -> Lsn | None:
     kept = observed_keeper(machine)
     if kept is not None and kept.last_record < kept.end:  # Otherwise it may end inside a record.
         positions.append(kept.end)
-    return max(positions, default=None)
+    return max(filter(None, [*positions, highest_flushed(memory)]), default=None)
 
 
 def _current_facts(report: NodeReport) -> HostFacts | None:

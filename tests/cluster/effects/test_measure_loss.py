@@ -1,5 +1,7 @@
 """The loss of a failover is measured on an old primary that already follows the new one."""
 
+from pathlib import Path
+
 import pytest
 
 from failoverd.core.facts.cluster import Epoch, Lsn, NodeName, Timeline
@@ -12,6 +14,7 @@ from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 
 TIMELINE = "select received_tli from pg_stat_wal_receiver;"
+BOOT_ID = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 REWIND_LABEL = "START WAL LOCATION: 0/3000028 (file 000000010000000000000003)\n"
 
 
@@ -31,16 +34,28 @@ def swapped(installation, work_dir, running):
     return old, new
 
 
-async def measured(old, new):
-    switch_point = Lsn.parse((new.data_dir / "pg_wal/00000002.history").read_text().split()[1])
-    effect = MeasureLoss(NodeName(old.name), Epoch(1), Timeline(1), switch_point)
+def switch_point(new) -> Lsn:
+    return Lsn.parse((new.data_dir / "pg_wal/00000002.history").read_text().split()[1])
+
+
+async def measured(old, new, **seen):
+    effect = MeasureLoss(NodeName(old.name), Epoch(1), Timeline(1), switch_point(new), **seen)
     return await perform(effect, effect_context(new, old))
 
 
 async def test_nothing_is_lost_if_its_own_wal_ends_at_the_switch_point(swapped):
-    result = await measured(*swapped)
+    result = await measured(*swapped, flushed=switch_point(swapped[1]), boot_id=BOOT_ID)
     assert isinstance(result, LossMeasured), result
     assert result.loss.nothing
+
+
+@pytest.mark.long
+async def test_disk_that_may_be_from_an_image_gives_only_a_lower_bound(swapped):
+    shrunken = await measured(*swapped, flushed=Lsn(switch_point(swapped[1]).bytes + 500))
+    assert (shrunken.loss.lost_bytes, shrunken.loss.proven) == (500, False)
+    rebooted = await measured(*swapped, boot_id="an earlier boot")
+    assert (rebooted.loss.lost_bytes, rebooted.loss.proven) == (0, False)
+    assert "not verified" in rebooted.evidence.sentence
 
 
 async def test_wal_of_a_rewound_node_proves_nothing(swapped):

@@ -83,8 +83,8 @@ DIAGNOSIS = of(
     ),
     (
         "disk-counts-as-stopped",
-        '{state for _, state in facts.processes} == {"T"}',
-        '{state for _, state in facts.processes} <= {"T", "D"}',
+        'and {state for _, state in facts.processes} == {"T"}',
+        'and {state for _, state in facts.processes} <= {"T", "D"}',
         "Processes that wait for their disk count as stopped.",
     ),
     (

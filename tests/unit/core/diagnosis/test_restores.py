@@ -7,6 +7,7 @@ import pytest
 from failoverd.core.diagnosis.restored_primary import rewound_bytes
 from failoverd.core.facts.cluster import ControlState, Instant, Lsn, Timeline, WalEnd
 from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.failover.crash_restart_safety import required_position
 from failoverd.core.failover.election import ElectionTerms, elect
 from failoverd.core.failover.fence_proof import with_wal_end
 from failoverd.core.state.daemon_restart import take_over_machine
@@ -120,6 +121,11 @@ def test_only_as_many_sessions_are_needed_as_standbys_must_respond(count, is_ver
     daemon = watching(TRIO, primary=both)
     daemon.sees(gone(), cut_off(), reopened(daemon, 0))
     assert (election(daemon).loss.unverified == "") == is_verified
+
+
+def test_primary_is_restarted_only_with_the_wal_that_it_had_flushed():
+    daemon = watching(primary=healthy(END, flushed_lsn=Lsn(END - 48))).sees(gone(), cut_off())
+    assert required_position(daemon.machine) == Lsn(END - 48)
 
 
 def test_disk_that_lacks_flushed_wal_proves_nothing():
