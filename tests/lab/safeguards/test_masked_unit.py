@@ -1,0 +1,20 @@
+"""failoverd does not restart a server whose unit an operator has masked."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.safeguards import postmaster_pid
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(600)]
+
+
+def test_crashed_standby_stays_down_while_its_unit_is_masked_until_the_next_boot(lab):
+    """Without a start gate, failoverd would bypass the unit with pg_ctlcluster."""
+    site = FailoverdSite.build(lab, setup_options=["--no-start-gate"])
+    _, pg2 = site.servers
+    pg2.systemctl("mask", "--runtime", pg2.service)
+    site.kill_postmasters(pg2)
+    site.wait(lambda: f"{pg2.service} is masked" in site.monitor.log_text, "it is refused", 30)
+    assert postmaster_pid(pg2) is None
