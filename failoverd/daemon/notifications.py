@@ -275,8 +275,8 @@ def _loss_notice(
     loss, diverged = entry.loss, entry.divergence
     if diverged is not None and diverged.commits and not diverged.running:
         what = diverged.sentence
-    elif entry.of_incident is not None and loss is not None and loss.proven and loss.lost_bytes:
-        what = loss.sentence
+    elif entry.of_incident and loss and loss.lost_bytes and (loss.proven or loss.unverified):
+        what = loss.sentence  # A measurement that is not verified is still a lower bound.
     else:
         return None
     number = entry.of_incident or incident

@@ -63,6 +63,8 @@ class ReceiverChecks:
         """Check that a commit under `strict` is on another host when it is acknowledged."""
         if commit.is_local or self._is_excused or server.powered_off:
             return
+        if server.name in self.world.restored_in_life and not server.promoted_by:
+            return  # A restored primary writes a second history at the receivers' positions.
         if not commit.synchronous:
             self._check_weakening_was_journaled(server)
         if not self.is_strict:

@@ -86,6 +86,7 @@ def test_cancelled_failover_notifies_cancellation():
     ("loss", "count"),
     [
         (WalLoss(8, True, "8 bytes of WAL are lost"), 1),
+        (WalLoss(8, False, "8 bytes of WAL are lost", unverified="it was restored"), 1),
         (WalLoss(8, False, "8 bytes of WAL may be lost"), 0),
         (WalLoss(0, True, "no data is lost"), 0),
     ],
