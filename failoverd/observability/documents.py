@@ -90,6 +90,8 @@ class Takeover(TypedDict):
     lost_commits: NotRequired[int | None]
     """The transactions that only the old primary has, or None unless all were counted."""
     loss_proven: bool
+    loss_unverified: NotRequired[str]
+    """Why a restore from an image may have lost more than `lost_bytes`, or ""."""
     synchronous_only: bool
     """Whether the loss is proven only for commits that waited for a synchronous standby."""
     bypasses: NotRequired[list[str]]

@@ -279,6 +279,8 @@ def _loss_clause(incident: IncidentSummary) -> str:
         return "and no synchronous commit was lost"
     if commits := incident.get("lost_commits"):
         return f"and {_commits(commits)} {'was' if commits == 1 else 'were'} lost"
+    if incident.get("loss_unverified") and not lost:
+        return "and no commit is known to be lost, but that is not verified"
     if proven:
         return f"and {size(lost)} of WAL were lost" if lost else "and no data was lost"
     return f"and {unproven_loss_text(lost)}"
@@ -357,7 +359,8 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
         return _commits(commits)
     if proven:
         return size(lost) if lost else "nothing"
-    return f"{size(lost)} (estimate)" if lost else "unknown"
+    unknown = "not verified" if incident.get("loss_unverified") else "unknown"
+    return f"{size(lost)} (estimate)" if lost else unknown
 
 
 def _diverged_text(incident: IncidentSummary) -> str:

@@ -163,6 +163,7 @@ def _takeover(records: TimedEntries) -> Takeover:
         "lost_bytes": None if loss is None else loss.lost_bytes,
         "lost_commits": None if loss is not None and loss.unverified else next(counts, None),
         "loss_proven": loss is not None and loss.proven,
+        "loss_unverified": "" if loss is None else loss.unverified,
         "synchronous_only": loss is not None and loss.synchronous_only,
         "bypasses": list(map(str, bypasses_of(records))),
         "keeper_bytes": keeper_bytes_of(records),

@@ -429,6 +429,7 @@ class NodeProbe:
             attention.timeout_s,
             write_check=attention.write_check,
             fresh_due=attention.fresh or attention.in_doubt,
+            is_primary=attention.is_primary,
         )
 
     async def _probe_host(
