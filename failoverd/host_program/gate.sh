@@ -49,7 +49,7 @@ is_gate_attached() {
 	find_unit
 	GATE_PROBLEM="the running server was started in a way that bypasses the start gate"
 	if [ -z "$FD_start_command" ] && [ -n "$UNIT" ]; then
-		! { unit_calls_gate && unit_files_call_gate; } || return 0
+		! { unit_calls_gate && (name_real_unit && unit_files_call_gate); } || return 0
 		GATE_PROBLEM="$UNIT does not run the start gate for this data directory"
 	fi
 	script_called_gate
@@ -83,7 +83,7 @@ script_called_gate() {
 
 # Succeed if the watcher runs in a unit that would start it again. Call find_lease first.
 is_watcher_supervised() {
-	watcher_runs && [ "$WATCHER_UNIT" = yes ] && name_unit && name_watcher_unit && watcher_unit_restarts
+	watcher_runs && [ "$WATCHER_UNIT" = yes ] && (name_real_unit && name_watcher_unit && watcher_unit_restarts)
 }
 
 # Report whether the gate is installed and on the start path. Changes nothing.

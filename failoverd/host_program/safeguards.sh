@@ -10,7 +10,7 @@ UNIT_PATH='/etc/systemd/system /usr/local/lib/systemd/system /usr/lib/systemd/sy
 # that cannot be determined now. UNITS_SUM and GATE_SCRIPT carry the stamp. Call scan and read_gate first.
 check_start_path() {
 	MISSING=''
-	name_unit
+	name_real_unit
 	# A start script cannot be inspected, and fails if the gate's script is missing.
 	[ "$GATE_STATE" != none ] && [ -n "$UNIT" ] && [ -z "$FD_start_command" ] || return 0
 	find_lease
@@ -20,8 +20,24 @@ check_start_path() {
 	sum_unit_files
 	[ "$SUM" != "${UNITS_SUM-}" ] || return 0
 	units_sum=$SUM UNITS_SUM=0
-	check_gate_unit && check_watcher_unit || return 1
+	{ check_gate_unit && check_watcher_unit; } || [ -n "$MISSING" ] || return 1
 	[ -n "$MISSING" ] || UNITS_SUM=$units_sum
+}
+
+# Set UNIT to the unit that has the drop-in. The configured one may be an alias or Debian's umbrella.
+name_real_unit() {
+	name_unit
+	CONFIGURED_UNIT=$UNIT
+	[ -n "$UNIT" ] || return 0
+	if [ "${UNIT%.service}" = postgresql ] && [ -n "$FD_debian_cluster" ]; then
+		UNIT=postgresql@${FD_debian_cluster%%/*}-${FD_debian_cluster#*/}
+	fi
+	for place in $UNIT_PATH; do
+		[ -L "$place/${UNIT%.service}.service" ] || continue
+		name=$(readlink -f "$place/${UNIT%.service}.service")
+		case $name in *[!@].service) UNIT=${name##*/} ;; esac
+		break
+	done
 }
 
 # sum_files FILE...: set SUM to a number that changes whenever one of the files does.
@@ -105,9 +121,9 @@ watcher_unit_restarts() {
 }
 
 # Add the sudo rule to MISSING if failoverd could not start the unit. SUDO_SUM and HAS_SUDO carry the
-# stamp. sudo logs each question, so even a refusal is not asked about again.
+# stamp. sudo logs each question, so it is not repeated after a refusal or a timeout.
 check_sudo_rule() {
-	[ "$GATE_STATE" != none ] && [ -n "$UNIT" ] && [ -z "$FD_start_command" ] && [ "$ME" != 0 ] &&
+	[ "$GATE_STATE" != none ] && [ -n "$UNIT" ] && [ "$UNIT" = "$CONFIGURED_UNIT" ] && [ -z "$FD_start_command" ] && [ "$ME" != 0 ] &&
 		command -v sudo >/dev/null 2>&1 || return 0
 	set +f
 	sum_files /etc/sudoers /etc/sudoers.d /etc/sudoers.d/* /etc/group
@@ -116,7 +132,7 @@ check_sudo_rule() {
 	SUM=$((SUM + ${UPTIME%.*} / 300))
 	if [ "$SUM" != "$SUDO_SUM" ]; then
 		timeout -k 1 3 sudo -n -l systemctl start "$UNIT" >/dev/null 2>&1 </dev/null 9<&-
-		case $? in 0) HAS_SUDO=yes ;; 1) HAS_SUDO=no ;; *) return 1 ;; esac
+		case $? in 0) HAS_SUDO=yes ;; 1) HAS_SUDO=no ;; esac
 		SUDO_SUM=$SUM
 	fi
 	[ "$HAS_SUDO" = yes ] || MISSING="$MISSING sudo_rule"
@@ -137,6 +153,9 @@ say_safeguards() {
 $FD_safeguards
 END
 	check_keys
-	! { check_start_path && check_sudo_rule; } || say missing "$MISSING"
+	if check_start_path; then
+		check_sudo_rule
+		say missing "$MISSING"
+	fi
 	say safeguards "${UNITS_SUM:-0} ${SUDO_SUM:-0} ${HAS_SUDO:-yes} $KEYS_SUM $GATE_SCRIPT"
 }

@@ -471,15 +471,15 @@ class NodeProbe:
             **({"free_space": "yes"} if attention.is_primary else {}),
             **({"explain_stall": "yes"} if attention.explains_stall else {}),
         }
-        for _ in range(2):
-            if not attention.in_doubt:
-                arguments["safeguards"] = self._safeguards_stamp
+        if not attention.in_doubt:
+            arguments["safeguards"] = self._safeguards_stamp
+        began = self._monotonic()
+        answer = await self._host.call("status", arguments, timeout_s=BUSY_HOST_S)
+        self._safeguards_stamp = answer.field("safeguards") or self._safeguards_stamp
+        if answer.field("keys_changed"):
+            self._host.log_in_again()
             began = self._monotonic()
             answer = await self._host.call("status", arguments, timeout_s=BUSY_HOST_S)
-            self._safeguards_stamp = answer.field("safeguards") or self._safeguards_stamp
-            if not answer.field("keys_changed"):
-                break
-            self._host.log_in_again()
         return _host_report_of(answer, began, self._monotonic())
 
     def _latest_host_report(self, host: HostReport | None) -> HostReport | None:

@@ -98,7 +98,8 @@ def _next_gate(machine: Machine, node: NodeName, now: Now, policy: Policy) -> Ga
     is_news = facts is not None and (gate is None or facts.seen_at > gate.since)
     seen = facts.start_gate if facts is not None and is_news else None
     is_same_cluster = facts and facts.system_identifier == machine.memory.system_identifier
-    if seen is GateState.NONE and gate is not None and gate.since and is_same_cluster:
+    was_watched = gate is not None and (gate.since > 0 or Safeguard.STATE in gate.missing)
+    if seen is GateState.NONE and was_watched and is_same_cluster:
         return gate  # To remove a gate deliberately, the operator stops failoverd first.
     if seen in (GateState.NONE, GateState.UNSUPPORTED) or (seen is None and gate is None):
         return None

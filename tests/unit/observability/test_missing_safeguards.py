@@ -50,11 +50,17 @@ def test_switch_is_armed_again_without_the_watchers_unit():
     assert cluster.sees(primary(), standby()).sees(primary(), standby()).asked(ArmDeadMan)
 
 
-def test_gate_whose_state_is_deleted_is_forgotten_only_after_a_restart_of_the_daemon():
+def test_gate_whose_state_is_deleted_stays_missing_across_a_restart_of_the_daemon():
     cluster = healthy_cluster().sees(primary(GateState.NONE), standby()).disarmed()
     cluster.sees(primary(GateState.NONE), standby())
     assert cluster.machine.gates[PG1].missing == {Safeguard.STATE}
     assert not cluster.asked(ArmDeadMan)
+    cluster.machine = restore_machine(cluster.machine, Instant(cluster.now.monotonic), 0.0)
+    assert not cluster.sees(primary(GateState.NONE), standby()).machine.gates[PG1].holds
+
+
+def test_gate_that_is_removed_while_the_daemon_is_stopped_is_forgotten():
+    cluster = healthy_cluster(PAIR)
     cluster.machine = restore_machine(cluster.machine, Instant(cluster.now.monotonic), 0.0)
     assert PG1 not in cluster.sees(primary(GateState.NONE), standby()).machine.gates
 
