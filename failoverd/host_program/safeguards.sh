@@ -135,7 +135,7 @@ check_sudo_rule() {
 		case $? in 0) HAS_SUDO=yes ;; 1) HAS_SUDO=no ;; esac
 		SUDO_SUM=$SUM
 	fi
-	[ "$HAS_SUDO" = yes ] || MISSING="$MISSING sudo_rule"
+	[ "$HAS_SUDO" != no ] || MISSING="$MISSING sudo_rule"
 }
 
 # An open SSH connection outlives its key, so tell the daemon when to prove that it can still log in.
