@@ -19,8 +19,8 @@ RECOVERY = of(
         "    return True\n",
      "A pause opens a stopped primary's gate although an unreachable node may have been promoted."),
     ("powered-off-with-open-gate",
-        '    if gate is not None and not gate.holds:\n        return f"the start gate of',
-        '    if False:\n        return f"the start gate of',
+        '    if gate is not None and not gate.holds:\n        return f"the start gate of {primary} is open',
+        '    if False:\n        return f"the start gate of {primary} is open',
      "A host whose gate is open is powered off and replaced."),
     ("deliberate-stop-undone",
         "    if facts.control_state in SHUT_DOWN:\n"
