@@ -158,7 +158,13 @@ def healthy(view: PrimaryView) -> bool:
 
 
 def busy(view: PrimaryView) -> bool:
-    return view.primary.held.outcome in REFUSALS or view.primary.fresh.outcome in REFUSALS
+    if view.primary.held.outcome in REFUSALS or view.primary.fresh.outcome in REFUSALS:
+        return True
+    doubt = view.memory.doubt
+    is_suspended = doubt is not None and doubt.stopped_at is not None
+    if is_suspended or not is_overloaded(view.memory.overload, view.primary):
+        return False
+    return not partitioned(view) and ((hung(view) and connections_hang(view)) or unreachable(view))
 
 
 def recovering(view: PrimaryView) -> bool:
@@ -245,9 +251,7 @@ def hung(view: PrimaryView) -> bool:
     if facts is None or not facts.processes or not sql_is_silent(view) or somebody_hears(view):
         return False
     orphans = not facts.listener and facts.postmaster_pid not in dict(facts.processes)
-    is_suspended = {state for _, state in facts.processes} == {"T"}
-    is_slow = is_overloaded(view.memory.overload, view.primary) and not is_suspended
-    return (connections_hang(view) and not is_slow) or orphans
+    return connections_hang(view) or orphans
 
 
 def unreachable(view: PrimaryView) -> bool:
@@ -260,8 +264,6 @@ def unreachable(view: PrimaryView) -> bool:
     if not sql_is_silent(view) or not host_failed or not view.primary.host_of_now:
         return False
     if not any(r.server is not None for r in view.standbys) or somebody_hears(view):
-        return False
-    if is_overloaded(view.memory.overload, view.primary):
         return False
     if awaits_other_daemons(view.view, view.primary.name, view.doubted_since):
         return False

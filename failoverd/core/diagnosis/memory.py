@@ -627,7 +627,7 @@ def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy:
         shutting_down_since=down_since,
         failed_rounds=rounds,
         doubt=doubt,
-        overload=update_overload(memory.overload, primary, heard_at),
+        overload=update_overload(memory.overload, primary, view, heard_at),
     )
 
 

@@ -1,16 +1,16 @@
 """Tell an overloaded primary from a hung one.
 
-Neither answers in time, although its host accepts the TCP connection. Only the overloaded one gives
-a sign of life afterwards, for example by sending WAL. It may then be silent for far longer than the
-threshold, because each of its processes waits for its turn. A primary that hangs without such a
-history, or whose host is lost, gets no extra time.
+Neither answers in time, although its host accepts the TCP connection. Only the overloaded one still
+sends new WAL or answers a query afterwards. A keepalive does not count, because it needs no disk.
+The primary may then be silent for far longer than the threshold, since each of its processes waits
+for its turn. One that hangs without such a history, or whose host is lost, gets no extra time.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from failoverd.core.facts.cluster import Instant, Look, NodeReport, Outcome
+from failoverd.core.facts.cluster import ClusterView, Instant, Look, Lsn, NodeReport, Outcome
 
 UNANSWERED = "unanswered"
 """Failure code of a timeout: the host accepted the connection, but the server was silent."""
@@ -26,21 +26,29 @@ class Overload:
     unanswered_at: Instant | None = None
     """When a connection first went unanswered, unless one has succeeded since."""
     late_at: Instant | None = None
-    """The last sign of life after that, while connections were still unanswered."""
+    """The last progress after that, while connections were still unanswered."""
+    received: Lsn | None = None
+    """The furthest position of the standbys in the previous round of that period."""
 
 
 def _is_unanswered(look: Look) -> bool:
     return look.outcome is Outcome.TIMED_OUT and look.code == UNANSWERED
 
 
-def update_overload(overload: Overload, primary: NodeReport, alive_at: Instant) -> Overload:
+def update_overload(
+    overload: Overload, primary: NodeReport, view: ClusterView, alive_at: Instant
+) -> Overload:
     """Add a round of probes. `alive_at` is the primary's last sign of life."""
     if not _is_unanswered(primary.fresh):
         return overload if overload.unanswered_at is None else Overload(None, overload.late_at)
+    servers = (report.server for report in view.others(primary.name))
+    positions = [server.received_lsn for server in servers if server and server.received_lsn]
+    before = overload.received
+    received = max([*positions, before] if before else positions, default=None)
     if overload.unanswered_at is None:
-        return Overload(primary.fresh.ended_at, overload.late_at)
-    is_late = alive_at > overload.unanswered_at
-    return Overload(overload.unanswered_at, alive_at) if is_late else overload
+        return Overload(primary.fresh.ended_at, overload.late_at, received)
+    is_late = alive_at > overload.unanswered_at and (primary.held.ok or received != before)
+    return Overload(overload.unanswered_at, alive_at if is_late else overload.late_at, received)
 
 
 def is_overloaded(overload: Overload, primary: NodeReport) -> bool:

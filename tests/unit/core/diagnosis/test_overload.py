@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.diagnosis.diagnosis import OVERRIDABLE
 from failoverd.core.diagnosis.overload import OVERLOADED_SILENCE_S, UNANSWERED
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.state.states import Suspect
@@ -27,16 +28,22 @@ def accepting(node):
     return accepts
 
 
-def rounds_until_failover(first, then, late_rounds):
+def rounds_until_failover(first, then, late_rounds, wal_bytes=100):
     """Let the standby receive WAL in the first rounds, and count the silent rounds after them."""
-    daemon = watching()
+    daemon, lag = watching(), 0
     for _ in range(late_rounds):
-        daemon.sees(first, streaming(reach=Outcome.TIMED_OUT))
+        lag -= wal_bytes
+        daemon.sees(first, streaming(lag, reach=Outcome.TIMED_OUT))
     for rounds in range(1, 60):
-        daemon.sees(then, streaming(age=rounds + 0.1, reach=Outcome.TIMED_OUT))
+        daemon.sees(then, streaming(lag, age=rounds + 0.1, reach=Outcome.TIMED_OUT))
         if not isinstance(daemon.state, Suspect):
             return rounds
+        assert rounds < 3 or daemon.machine.diagnosis in OVERRIDABLE
     raise AssertionError("no failover began")
+
+
+def test_keepalives_of_a_hung_primary_give_it_no_extra_time():
+    assert rounds_until_failover(accepting(hung()), accepting(hung()), 3, wal_bytes=0) <= 3
 
 
 @pytest.mark.parametrize("node", [hung(), gone()], ids=["host answers", "host is too slow"])
