@@ -775,7 +775,8 @@ async def test_crash_recovery_needs_nothing_outside_the_data_directory(
 async def test_exclusive_backup_is_cancelled_if_it_was_interrupted_here_and_else_copied_over(
     installations, work_dir, running, case
 ):
-    pair = Pair(installations(Binaries(programs_of_conda(13) / "bin", "13.0")), work_dir, running)
+    programs = await asyncio.to_thread(programs_of_conda, 13)  # A download runs its own loop.
+    pair = Pair(installations(Binaries(programs / "bin", "13.0")), work_dir, running)
     label = pair.old.data_dir / "backup_label"
     postgres.sql(pair.old, "select pg_start_backup('nightly', true, true);")
     pair.wait_until_received()
