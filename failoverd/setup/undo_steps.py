@@ -49,8 +49,9 @@ def undo_script(entry: Entry, keep_role: str = "") -> str:
     That is normally the script that was recorded with the change. For pg_hba.conf and known_hosts,
     whose lines change as nodes are added and removed, this release's script is used instead,
     because an earlier release's may not allow for that. The same goes for roles, whose verifiers
-    an earlier script could log, and for edits, which it would not write durably. pg_hba.conf rules
-    for the role `keep_role` are kept.
+    an earlier script could log, for edits, which it would not write durably, and for the start
+    gate, whose files may be newer than the record. pg_hba.conf rules for the role `keep_role` are
+    kept.
     """
     arguments = arguments_of(entry)
     if "rules" in arguments:
@@ -59,6 +60,8 @@ def undo_script(entry: Entry, keep_role: str = "") -> str:
         return Step("", "", "access_rules", arguments, undoes_partly=True).take_back
     if arguments.keys() == {"path", "text"}:
         return Step("", "", "lines", arguments, undoes_partly=True).take_back
+    if "drop_in" in arguments:
+        return Step("", "", "start_gate", arguments, undoes_partly=True).take_back
     if "old_content" in arguments:
         return Step("", "", "edit", arguments).take_back
     if entry["on"] == "primary" and "opposite" in arguments:

@@ -62,7 +62,7 @@ keep() {
 
 # Succeed if the file has only the kinds of lines that setup writes into the gate's drop-in.
 is_plain_drop_in() {
-	! grep -qvE '^(\[(Unit|Service)\]|RequiresMountsFor=.*|(Wants|After)=failoverd-watcher-.*|ExecStartPre="?[+]?/.*/failoverd-start-gate"? .*|)$' "$1"
+	! grep -qvE '^(\[(Unit|Service)\]|RequiresMountsFor=.*|OOMPolicy=continue|(Wants|After)=failoverd-watcher-.*|ExecStartPre="?[+]?/.*/failoverd-start-gate"? .*|)$' "$1"
 }
 
 # Disarm the dead-man switch, open the gate and remove their state. The script of an earlier release
