@@ -13,50 +13,57 @@ import asyncio
 
 from failoverd.transport.postgres import SqlSession
 
-WRITER_WAIT_S = 0.2
-"""How long a round of probes waits for the trial's commits. They end by themselves later."""
+MOST_COMMITS = 20
+LAST_COMMIT_S = 0.1
+"""How long the trial's last commit may take after the sampling, before its wait is canceled."""
 
-TRIAL_COMMITS = """
-do $$ begin
-  for i in 1..20 loop
-    perform pg_sleep(0.001);
-    exit when clock_timestamp() > statement_timestamp() + interval '100 ms';
-    set local synchronous_commit = on;
-    perform pg_logical_emit_message(true, 'failoverd', 'write check');
-    commit;
-  end loop;
-end $$
-"""
-
-TRIAL_LIMIT = "set statement_timeout = '1s'"
-"""Ends the trial on the server if its receivers disappear, even if the daemon has died.
-
-The timeout does not interrupt the wait of an ordinary commit, but does inside a DO block.
+TRIAL_COMMIT = """
+begin;
+set local synchronous_commit = on;
+select pg_logical_emit_message(true, 'failoverd', 'write check');
+commit
 """
 
 AWAIT_WAITER = """
-with recursive samples(is_waiting, at) as (
-  select false, clock_timestamp()
+with recursive samples(is_waiting, elapsed_s) as (
+  select false, 0::float8
   union all
-  select exists (select from pg_stat_get_activity(nullif(samples.is_waiting::int, 0))
-                  where wait_event = 'SyncRep'), clock_timestamp()
+  select exists (select from pg_sleep(case when elapsed_s < 0.1 then 0 else 0.001 end),
+                             pg_stat_get_activity($1 + is_waiting::int)
+                  where wait_event = 'SyncRep'),
+         extract(epoch from clock_timestamp() - statement_timestamp())::float8
     from samples
-   where not is_waiting and at < statement_timestamp() + interval '100 ms')
+   where not is_waiting and elapsed_s < $2)
 select bool_or(is_waiting) as is_waiting from samples
 """
-"""Samples the wait events until a commit waits, because a wait may last only microseconds.
+"""Samples the wait event of the backend $1 until its commit waits, for at most $2 seconds.
 
-The argument is always null, which means all sessions. It refers to the previous sample only so that
-the function is called again each time.
+A wait may last only microseconds, so there is at first no pause between samples. The function's
+argument refers to the previous sample only so that the function is called again each time.
 """
 
 
-async def sees_commit_wait(observer: SqlSession, writer: SqlSession, timeout_s: float) -> bool:
-    """Commit a few WAL messages in `writer`, and return whether any commit was seen to wait."""
-    if not (await writer.run(TRIAL_LIMIT, timeout_s=timeout_s)).ok:
+async def sees_commit_wait(
+    observer: SqlSession, writer: SqlSession, sample_s: float, timeout_s: float
+) -> bool:
+    """Commit WAL messages in `writer` for up to `sample_s`, and return whether one waited.
+
+    If the daemon dies meanwhile, at most one commit is left waiting.
+    """
+    pid = (await writer.row("select pg_backend_pid() as pid", timeout_s=timeout_s)).row.get("pid")
+    if pid is None:
         return False
-    seen, _ = await asyncio.gather(
-        observer.row(AWAIT_WAITER, timeout_s=timeout_s),
-        writer.run(TRIAL_COMMITS, timeout_s=min(timeout_s, WRITER_WAIT_S)),
-    )
-    return bool(seen.row.get("is_waiting"))
+    async with asyncio.TaskGroup() as group:
+        sampling = group.create_task(observer.row(AWAIT_WAITER, pid, sample_s, timeout_s=timeout_s))
+        ends_at = asyncio.get_running_loop().time() + sample_s + LAST_COMMIT_S
+        is_committed = True
+        for _ in range(MOST_COMMITS):
+            await asyncio.wait({sampling}, timeout=sample_s / MOST_COMMITS)
+            if sampling.done() or not is_committed:
+                break
+            left_s = max(LAST_COMMIT_S, ends_at - asyncio.get_running_loop().time())
+            is_committed = (await writer.run(TRIAL_COMMIT, timeout_s=left_s)).ok
+    is_seen = bool(sampling.result().row.get("is_waiting"))
+    if is_seen and not is_committed:
+        await observer.row("select pg_cancel_backend($1)", pid, timeout_s=timeout_s)
+    return is_seen

@@ -317,6 +317,7 @@ class SqlRound:
     server: ServerFacts | None
 
 
+QUICK_TRIAL_S = 0.1
 QUICK_TRIALS = 5
 """In how many rounds in a row commits are tried. Later trials follow the connection tests."""
 
@@ -397,12 +398,14 @@ class SqlProbe:
         held = self.held
         if held is None or not any(sender.sync_state in SYNCHRONOUS for sender in server.senders):
             return server
+        # The longer trial is for a disk so slow that no commit gets as far as its wait.
+        sample_s = QUICK_TRIAL_S if self._failed_trials < QUICK_TRIALS else timeout_s / 2
         self._failed_trials += 1
         _, writer = await connect(self._address, self._monotonic, timeout_s, like=held)
         if writer is None:
             return server
         try:
-            if not await sees_commit_wait(held, writer, timeout_s):
+            if not await sees_commit_wait(held, writer, sample_s, timeout_s):
                 return server
         finally:
             writer.terminate()

@@ -44,6 +44,7 @@ async def test_commits_are_not_reported_to_wait_until_the_checkpointer_reloads(
     installations, binaries
 ):
     with servers.cluster(installations(binaries), "pg2") as cluster:
+        postgres.sql(cluster.pg1, "drop extension plpgsql;")  # As on a hardened server.
         probe = SqlProbe(address_of(cluster.pg1), monotonic, lambda: None)
         checkpointer = int(postgres.sql(cluster.pg1, CHECKPOINTER))
         os.kill(checkpointer, signal.SIGSTOP)
@@ -62,14 +63,14 @@ async def test_commits_are_not_reported_to_wait_until_the_checkpointer_reloads(
 
 @pytest.mark.long
 @pytest.mark.parametrize("binaries", servers.each_major())
-async def test_trial_that_no_standby_acknowledges_ends_by_itself(installations, binaries):
+async def test_trial_that_no_standby_acknowledges_leaves_no_commit_waiting(installations, binaries):
     with servers.cluster(installations(binaries), synchronous_standby_names="absent") as cluster:
         _, observer = await connect(address_of(cluster.pg1), monotonic, TIMEOUT_S)
         async with asyncio.timeout(30):
             is_seen = False
             while not is_seen:
                 _, writer = await connect(address_of(cluster.pg1), monotonic, TIMEOUT_S)
-                is_seen = await sees_commit_wait(observer, writer, TIMEOUT_S)
+                is_seen = await sees_commit_wait(observer, writer, 1.0, TIMEOUT_S)
                 writer.terminate()
         await observer.close()
         servers.wait_until(lambda: postgres.sql(cluster.pg1, WAITERS) == "0", "the wait has ended")
