@@ -46,8 +46,9 @@ WEIGHTS = {
 SHORTAGES = (Kind.CPU_SHORTAGE, Kind.MEMORY_SHORTAGE, Kind.SLOW_DISK, Kind.FROZEN_DISK)
 HARSH_WEIGHTS = WEIGHTS | dict.fromkeys(SHORTAGES, 1) | {Kind.POWER_LOSS: 3}
 HARSH_STORM_S = 30
-HARSH_FAULTS_PER_STORM = 5
-"""An image restore and a removed safeguard come on top of these."""
+HARSH_FAULTS_PER_STORM = 4
+"""The primary's failure, an image restore and a removed safeguard come on top of these."""
+PRIMARY_FAILURES = (Kind.POWER_LOSS, Kind.POWER_LOSS, Kind.ISOLATION, Kind.POSTMASTER_KILL)
 UNITS = "/etc/systemd/system"
 REMOVALS = {
     "all units": f"find {UNITS} -name '*failoverd*' ! -type d -delete",
@@ -105,14 +106,21 @@ def schedule(seed: int, standbys: int) -> list[Fault]:
 
 
 def harsh_schedule(seed: int, standbys: int) -> list[Fault]:
-    """Return a harsh storm's faults. Half restore a host, and a third remove a safeguard."""
+    """Return a harsh storm's faults. Half restore a host, and a third remove a safeguard.
+
+    Few random faults last long enough for a failover, so one failure of the primary always does.
+    """
     generator = random.Random(seed)
     faults = _draw(generator, standbys, HARSH_WEIGHTS, HARSH_FAULTS_PER_STORM, HARSH_STORM_S)
     hosts = host_roles(standbys)
+    kind, failed_s = generator.choice(PRIMARY_FAILURES), generator.randrange(5, 12)
+    end_s = failed_s if kind is Kind.POSTMASTER_KILL else failed_s + generator.randrange(12, 20)
+    faults.append(Fault(kind, (PRIMARY,), failed_s, end_s))
     if generator.random() < 1 / 2:
         # Nothing could hold back a replaced primary that boots from an image without a gate.
         restored = (hosts.pop(generator.randrange(len(hosts))),)
-        saved_s, start_s = sorted(generator.sample(range(HARSH_STORM_S - 5), 2))
+        start_s = failed_s + generator.choice((-1, 0, 2, 8, 16))
+        saved_s = generator.randrange(start_s)
         end_s = min(start_s + generator.choice(DURATIONS_S), HARSH_STORM_S)
         faults.append(Fault(Kind.SNAPSHOT, restored, saved_s, saved_s))
         faults.append(Fault(Kind.IMAGE_RESTORE, restored, start_s, end_s))

@@ -1,0 +1,33 @@
+"""A sample of `make harsh-storms`, and how its operator reads `failoverd status`."""
+
+from __future__ import annotations
+
+import pytest
+
+from bench.harsh_trial import commands_in
+from bench.storms import Storm, harsh_cluster
+
+
+@pytest.mark.lab
+@pytest.mark.systemd
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("seed", [1])
+def test_cluster_keeps_its_promises_in_a_harsh_storm(lab, seed):
+    storm = Storm(seed, harsh_cluster(seed), lab.directory)
+    outcome = storm.play(storm.cluster.build(lab))
+    assert not outcome.stale, f"two primaries: see {storm.directory}"
+    assert not storm.has_failed(outcome), f"{storm.describe(outcome)}: see {storm.directory}"
+
+
+@pytest.mark.parametrize(
+    ("text", "commands"),
+    [
+        ("To reinstall what is missing: failoverd setup --start-gate", ["setup --start-gate"]),
+        ("To do: failoverd failover --to pg2   # loses 1 kB", ["failover --to pg2"]),
+        ("To keep pg2, run `failoverd adopt pg2`.", ["adopt pg2"]),
+        ("To bring it back: failoverd rejoin pg1. It is off.", ["rejoin pg1"]),
+        ("pg1 also accepted writes: see `failoverd report`.", []),
+    ],
+)
+def test_operator_finds_only_the_commands_that_repair(text, commands):
+    assert commands_in(text) == commands
