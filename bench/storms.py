@@ -185,7 +185,8 @@ def run_lab(pending: MutableSequence[Storm], pending_lock, build_lock) -> None:
                 tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
                 Lab.start(Path(directory)) as lab,
             ):
-                with build_lock:  # Building takes a whole core.
+                # Building takes a whole core, which would distort the other labs' figures.
+                with contextlib.nullcontext() if storm.cluster.is_harsh else build_lock:
                     site = storm.cluster.build(lab)
                 while storm:
                     outcome = storm.play(site)

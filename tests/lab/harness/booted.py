@@ -99,7 +99,7 @@ class BootedHost(Host):
         with (self.directory / "boot.log").open("wb") as output:
             self._init = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT,
-                env=dict(ENVIRONMENT),
+                env=dict(ENVIRONMENT), start_new_session=True,
             )  # fmt: skip
 
     def _enter_systemd(self) -> int:

@@ -93,7 +93,10 @@ class Client:
         command = ["nsenter", "--target", str(self.host.init_pid), "--net", "--"]
         command += [str(python_tree.PYTHON), "-I", str(CLIENT), str(self._log), str(first_id)]
         command += [f"{server.name}={server.address}" for server in servers]
-        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, env=dict(ENVIRONMENT))
+        # In a session of its own, it outlives a Ctrl-C, after which the evidence is still saved.
+        self._process = subprocess.Popen(
+            command, stdin=subprocess.PIPE, env=dict(ENVIRONMENT), start_new_session=True
+        )
         lab.keep(self)
 
     @property
