@@ -46,7 +46,8 @@ def false_figures(reports: Sequence[Report], records: ClientRecords) -> Iterator
         errors = [*_false_outage(report, reports, records)]
         if report["new_primary"]:
             errors += _false_names(report, records, *_other_promotions(report, reports))
-            errors += [] if report["loss_proven"] else ["the loss is still an estimate"]
+            is_final = report["loss_proven"] or report.get("loss_unverified")
+            errors += [] if is_final else ["the loss is still an estimate"]
         yield from (f"report {report['id']}: {error}" for error in errors)
     yield from false_losses(reports, records.lost)
 
