@@ -8,6 +8,7 @@ from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.checks import results
 from tests.lab.harness.notices import NOTIFY, notified
 from tests.lab.harness.planned import planned
+from tests.lab.harness.powered import DebianServer
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
@@ -35,7 +36,8 @@ def test_cut_off_synchronous_standby_is_notified_and_so_is_its_return(lab):
 
 @pytest.mark.systemd
 def test_full_disk_is_critical_before_and_after_the_failover(lab):
-    site = FailoverdSite.build(lab, settings={"rejoin_delay": "0s"})
+    """XFS would refuse writes while a few kilobytes are still free."""
+    site = FailoverdSite.build(lab, kind=DebianServer.on("ext4"), settings={"rejoin_delay": "0s"})
     primary = site.primary
 
     def output(command):
