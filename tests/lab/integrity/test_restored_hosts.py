@@ -51,7 +51,8 @@ def assert_loss_is_not_verified(site, standby) -> None:
     report = report_of_takeover(site, standby)
     assert site.lost_commits(site.application)
     assert (report["loss_proven"], report["synchronous_only"]) == (False, False)
-    assert "the loss is not verified" in site.monitor.failoverd_output("report")
+    assert "not verified" in site.monitor.failoverd_output("report")
+    assert "restored from an image" in report["loss_unverified"]
     assert 'failoverd_wal_lost_exact{cluster="main"} 0' in site.monitor.fetch("/metrics")[1]
 
 
@@ -93,6 +94,7 @@ def test_standby_that_was_restored_while_the_daemon_was_stopped_proves_nothing(l
     standby.restore_disks(tmp_path / "image")
     site.power_on(standby)
     site.monitor.systemctl("start", "failoverd")
+    assert "confirm-fenced" in follow_advice(site)  # The daemon's stop disarmed the switch.
     assert_loss_is_not_verified(site, standby)
 
 
