@@ -43,6 +43,7 @@ REPAIRS = "accept|ack|adopt|confirm-fenced|failover|fence|rebuild|rejoin|setup|u
 COMMAND = re.compile(
     rf"(?:: |`)failoverd ((?:{REPAIRS})\b.*?)(?:`|;|\. |\.?$| +#| &&)", re.MULTILINE
 )
+SQL_COMMAND = re.compile(r": (psql .*?) +# on (\w+), as the owner", re.MULTILINE)
 
 
 def commands_in(status_text: str) -> list[str]:
@@ -146,6 +147,8 @@ class HarshTrial(Trial):
             self._transcript.append(f"[{time.time() - self._began:.1f} s] $ status\n{text}")
             if commands := commands_in(text):
                 self._run(min(commands, key=self._commands.count))
+            elif match := SQL_COMMAND.search(text):
+                self._run_sql(*match.groups())
         return True
 
     def _wait_until_streaming(self, timeout_s: float) -> None:
@@ -179,6 +182,12 @@ class HarshTrial(Trial):
         result = site.monitor.failoverd(*words, check=False, timeout_s=STREAMS_WITHIN_S)
         self._transcript.append(f"$ {command}\n{result.stdout}{result.stderr}")
         site.power_on(*off)
+
+    def _run_sql(self, command: str, node: str) -> None:
+        self._commands.append(command)
+        self._events.append((time.time(), "OPERATOR", f"{command} on {node}"))
+        result = self._site.server(node).run(shlex.split(command), user="postgres", check=False)
+        self._transcript.append(f"{node}$ {command}\n{result.stdout}{result.stderr}")
 
     # The verdict
 
@@ -216,7 +225,7 @@ class HarshTrial(Trial):
             for report in self._reports
         )
         # An operator who chooses a history or accepts a loss has been told about it.
-        is_accepted = any(not c.startswith(("setup", "ack")) for c in self._commands)
+        is_accepted = any(not c.startswith(("setup", "ack", "psql")) for c in self._commands)
         if site.is_synchronous and self._restored is None:
             self._violations.append(f"{count} despite synchronous replication")
         elif not (is_reported or is_accepted):

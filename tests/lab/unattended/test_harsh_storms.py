@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench.harsh_trial import commands_in
+from bench.harsh_trial import SQL_COMMAND, commands_in
 from bench.storms import Storm, harsh_cluster
 
 
@@ -31,3 +31,8 @@ def test_cluster_keeps_its_promises_in_a_harsh_storm(lab, seed):
 )
 def test_operator_finds_only_the_commands_that_repair(text, commands):
     assert commands_in(text) == commands
+
+
+def test_operator_finds_an_sql_command_and_its_node():
+    text = "To do: stop it, then: psql -c 'select 1'   # on pg2, as the owner of the data directory"
+    assert SQL_COMMAND.search(text).groups() == ("psql -c 'select 1'", "pg2")
