@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import math
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
@@ -82,7 +83,7 @@ class DeadManRenewal:
         self._clock: tuple[Node, HostClockReading] | None = None
         self._failed_at: Instant | None = None
         """When the first renewal since the last acknowledgment went unanswered."""
-        self._held_at = Instant(0.0)
+        self._held_at = Instant(math.inf)
         """When the host last acknowledged a renewal, or the witnesses were asked instead."""
         self._names: frozenset[str] = frozenset()
         """The ID of the switch that `renewals.unwatched_since` is about."""
@@ -188,7 +189,9 @@ class DeadManRenewal:
 
     async def _hold_through_witnesses(self, arming: Arming, _: Node) -> None:
         is_needed = arming.lease and arming.can_prove and bool(arming.marker)
-        if not is_needed:
+        # A witness in maintenance may be stopped, and the lease would then stop the primary.
+        is_needed &= arming.standbys.isdisjoint(self._watched.machine.memory.maintenance)
+        if not is_needed or self._held_at == math.inf:
             self._held_at = clock.boottime()
         if clock.boottime() - self._held_at < HOLD_EVERY_S:
             return

@@ -4,11 +4,11 @@
 # a restart, so a frozen standby that has it shows that the lease was not released.
 
 MARKER=failoverd_armed_ HOLD_SUFFIX=_held
-ASK_SECONDS=2.5 ASK_OPTIONS=''
+ASK_SECONDS=2.5 ASK_OPTIONS='' ASK_PREFIX=''
 
 # on_peer NAME ARGUMENT...: run psql on a replication connection to that peer. It uses a WAL sender,
 # so it works even if all ordinary connections are taken.
-on_peer() { peer_psql "timeout -k 1 $ASK_SECONDS" "$@" </dev/null; }
+on_peer() { peer_psql "$ASK_PREFIX timeout -k 1 $ASK_SECONDS" "$@" </dev/null; }
 
 # peer_psql PREFIX NAME ARGUMENT...: PREFIX is a wrapper command such as `timeout`.
 peer_psql() {

@@ -14,6 +14,7 @@ REHEARSE_EVERY=3000 # how often the witnesses are asked while the daemon renews
 WITNESS_GRANT=300
 OVERSLEPT_GRACE=180 # less than the 2 s that the daemon adds to every grant
 WITHDRAW_EVERY=300
+CHECK_EVERY=2000 # how often the start gate and the watcher's unit are verified
 
 # FD_mode is empty to watch. The start gate uses the modes `disarm` and `forget`.
 verb_dead_man_watch() {
@@ -37,6 +38,8 @@ report() {
 in_background() {
 	(
 		exec </dev/null >/dev/null 2>&1 4>&- 7<&- 8>&-
+		# shellcheck disable=SC2030 # only for this job
+		[ "$IN_UNIT" = no ] || ! is_starved || ASK_PREFIX='nice -n 10' # below the main loop
 		"$@" &
 	)
 }
@@ -51,9 +54,12 @@ run_main_loop() {
 	IN_UNIT=${FAILOVERD_WATCHER_UNIT:-no} STOPPING=no TIMER='' TIMER_DUE=0 PSQL='' OPENED=0 SENT=0 SAMPLED=0
 	WHY_RELEASE='' WITNESSES='' SPARED=no GUARDED=0 CHECKS=0
 	ASKED=0 PASSED=0 LEFTOVER='' LEFTOVER_ON='' CLEANED=0 RELEASED=0 BASE_LSN=0 LAST_LSN=0 SAMPLES='' COVERED=0
-	WITNESS_PSQL='' SESSION_WITNESS='' BEST_WITNESS='' QUESTION=0 WITHDRAWN=0 HELD=0 HOLD_CHECKED=0 UNPROTECTED=''
+	WITNESS_PSQL='' CLOSED_PSQL='' SESSION_WITNESS='' BEST_WITNESS='' QUESTION=0 WITHDRAWN=0 WITHDRAWS=no HELD=0 HOLD_CHECKED=0
+	LOGGED_IN=0 LATE_TICK=0 VERIFIED=0 UNITS_SUM=0
 	SERVER='' SEARCHED=0 GONE=0 EXITED=no CRASH_STARTS=0 CRASH_STARTED=0
 	read_started "$$" && BEGAN=$STARTED && become_only_watcher && open_run || exit 1
+	# Where the kernel schedules each session as a group, the unit's Nice counts only within it.
+	[ "$IN_UNIT" = no ] || { echo -20 >/proc/self/autogroup; } 2>/dev/null
 	resume
 	trap last_resort EXIT
 	while :; do
@@ -136,6 +142,7 @@ load() {
 	case " $WITNESSES " in *" $SESSION_WITNESS "*) ;; *) close_witness_session ;; esac
 	if [ "$ARMED_ID" != "$ID" ]; then
 		ID=$ARMED_ID EPOCH=$ARMED_EPOCH PHASE=armed RENEWED=0 DEADLINE=0 LEFTOVER_ON='' ASKED=$NOW VOUCHED=$NOW COVERED=$NOW
+		VERIFIED=$NOW WITHDRAWS=no
 		scan
 		[ -z "$PROCESSES" ] || KILLED=0 DEADLINE=$((NOW + WITNESS_GRANT))
 		close_session
@@ -148,14 +155,22 @@ is_same_cluster() { [ "$(od -A n -N 8 -t u8 "$DATA/global/pg_control" 2>/dev/nul
 
 handle_event() {
 	case $event in
-	tick) TIMER_DUE=0 ;;
+	tick)
+		[ "$TIMER_DUE" = 0 ] || [ "$((NOW - TIMER_DUE))" -lt 15 ] || LATE_TICK=$NOW
+		TIMER_DUE=0
+		;;
 	load) load "$first" ;;
 	renews) renew "$first" "$second" ;;
 	releases) [ "$second" != "$ID" ] || [ "$first" -lt "$EPOCH" ] || ! is_armed_phase "$PHASE" || release "on request" ;;
 	sample) note_sample "$first" "$second" "$third" ;;
 	vouched) [ "$first $PHASE" != "$ID armed" ] || note_witness "$second" "$third" "$fourth" ;;
 	answered) [ "$first $PHASE" != "$QUESTION armed" ] || note_answer "$second" "$third" "$fourth" ;;
-	unprotected) UNPROTECTED=$first ;;
+	withdrew) case $first:$second in "$QUESTION:00000" | "$QUESTION:42704") [ "$WITHDRAWS" != sent ] || WITHDRAWS=dropped ;; esac ;;
+	protected) UNITS_SUM=$first GATE_SCRIPT="$second${third:+ $third}${fourth:+ $fourth}" ;;
+	unprotected)
+		WHY_RELEASE="the start gate or the watcher's unit is not in place"
+		[ "$first $PHASE" != "$ID armed" ] || for witness in $WITNESSES; do withdraw "$witness"; done
+		;;
 	held) [ "$first" != "$ID" ] || HELD=$NOW ;;
 	unmarked) [ "$first $PHASE" != "$ID armed" ] || [ "$NOW" -ge "$DEADLINE" ] || release "$WHY_RELEASE" ;;
 	dropped)
@@ -203,6 +218,10 @@ keep_lease() {
 		keep_session
 		if is_missed; then interval=$ASK_EVERY; else interval=$REHEARSE_EVERY; fi
 		[ "$((NOW - ASKED))" -lt "$interval" ] || ask_witnesses
+		if [ "$((NOW - VERIFIED))" -ge "$CHECK_EVERY" ] && [ "$MODE" != bare ] && ! is_starved; then
+			VERIFIED=$NOW
+			in_background check_safeguards
+		fi
 		;;
 	expired) keep_down ;;
 	# The daemon may be waiting to see the release in the session's application_name.
@@ -213,11 +232,14 @@ keep_lease() {
 # Succeed if the witnesses have stopped answering, so that the loss of the daemon would stop the server.
 is_alone() { [ "$((ASKED - VOUCHED))" -gt "$((REHEARSE_EVERY * 3 / 2))" ] && [ "$((NOW - ASKED))" -gt 300 ]; }
 
+# Succeed if a tick was late in the last 10 s. Every new process then delays the lease's own work.
+is_starved() { [ "$LATE_TICK" != 0 ] && [ "$((NOW - LATE_TICK))" -lt 1000 ]; }
+
 # While renewals are missing, one witness is asked in a session that stays open, because an
 # overloaded host cannot log in twice a second. Logins ask all witnesses if that is not enough.
 ask_witnesses() {
 	ASKED=$NOW
-	if ! has_session && ! is_serving; then
+	if ! is_serving; then
 		VOUCHED=$NOW
 		[ -n "$PROCESSES" ] || is_starting || [ "$MODE" = bare ] || return 0
 	fi
@@ -228,11 +250,14 @@ ask_witnesses() {
 		[ "$((NOW - COVERED))" -gt 200 ] || return 0
 		already_asked=$SESSION_WITNESS # Another witness may have more WAL.
 	fi
+	! is_starved || [ "$((NOW - LOGGED_IN))" -ge 250 ] || return 0
+	! is_missed || LOGGED_IN=$NOW
 	for witness in $WITNESSES; do [ "$witness" = "$already_asked" ] || in_background ask_witness "$witness"; done
 }
 
 # Succeed if the server can commit. One that is starting, shutting down or suspended cannot.
 is_serving() {
+	read_backend && is_not_stopped "$BACKEND" "$STATE" && return 0
 	scan
 	has_walwriter && ! some_are_stopped && return 0
 	COVERED=$NOW
@@ -256,18 +281,16 @@ note_witness() {
 	VOUCHED=$NOW
 	extend "$(($1 + WITNESS_GRANT))"
 	[ -n "$BEST_WITNESS" ] && [ "$3" -le "$BASE_LSN" ] && [ "$QUESTION" = 0 ] || BEST_WITNESS=$2
+	[ "$2" = "$SESSION_WITNESS" ] || [ "$((QUESTION == 0 ? 0 : NOW - QUESTION))" -lt 90 ] || close_witness_session
 	[ "$3" -le "$BASE_LSN" ] || BASE_LSN=$3
 	cover_samples
 	is_missed || return 0
 	if [ "$((NOW - RENEWED))" -ge "$((HOLD / 3))" ] && [ "$((NOW - HOLD_CHECKED))" -ge "$((HOLD / 6))" ]; then
 		HOLD_CHECKED=$NOW
 		in_background take_hold "$2"
-		[ "$MODE" = bare ] || in_background check_safeguards
 	fi
 	[ "$((NOW - WITHDRAWN))" -ge "$WITHDRAW_EVERY" ] && should_release || return 0
-	WITHDRAWN=$NOW
-	report "withdrawing the dead-man switch's marker from $2: $WHY_RELEASE."
-	in_background withdraw_marker "$2"
+	withdraw "$2"
 }
 
 # note_sample SENT BYTES BACKEND: remember how far the acknowledged commits reached at that time.
@@ -292,15 +315,26 @@ cover_samples() {
 # lease. That grants no time. The slot is dropped, so that each one counts once.
 take_hold() { on_peer "$1" -c "DROP_REPLICATION_SLOT $MARKER$ID$HOLD_SUFFIX" && emit held "$ID"; }
 
-# The daemon releases the lease if it sees the gate or the watcher's unit removed. Do that for it.
+# The daemon may have no SSH access to see that the gate or the watcher's unit was removed.
 check_safeguards() {
+	if [ -e "$HOST_STATE/gate/$FD_system_identifier$DATA/closed" ]; then
+		name_unit
+		[ -n "$UNIT" ] && [ -z "$FD_start_command" ] || return
+		WATCHER=$$ WATCHER_UNIT=$IN_UNIT
+		name_watcher_unit
+		sum_unit_files
+		[ "$SUM" != "$UNITS_SUM" ] || return
+	fi
 	# shellcheck disable=SC2317 # called by the checks below
 	cannot() { exit; }
 	find_data_dir
 	scan
 	read_gate
 	check_start_path || return
-	case "$GATE_STATE $MODE $MISSING" in none* | *drop_in* | *script* | *supervised*watcher*) emit unprotected "$ID" ;; esac
+	case "$GATE_STATE $MODE $MISSING" in
+	none* | *drop_in* | *script* | *supervised*watcher*) emit unprotected "$ID" ;;
+	*) emit protected "$UNITS_SUM" "${GATE_SCRIPT-}" ;;
+	esac
 }
 
 # Succeed if a failover must no longer rely on this lease, and set WHY_RELEASE. A server that
@@ -313,8 +347,6 @@ should_release() {
 		# When the host shuts down, an answer may arrive after the server has exited.
 		WHY_RELEASE="the watcher is being stopped"
 		! scan || [ -n "$PROCESSES" ]
-	elif [ "$UNPROTECTED" = "$ID" ]; then
-		WHY_RELEASE="the start gate or the watcher's unit is not in place"
 	elif [ "$((NOW - RENEWED))" -ge "$HOLD" ] && [ "$((NOW - HELD))" -ge "$((HOLD / 2))" ]; then
 		WHY_RELEASE="failoverd has not renewed it for $(((NOW - RENEWED) / 100)) s"
 		[ "$MODE" != supervised ] || is_serving
@@ -322,6 +354,16 @@ should_release() {
 		WHY_RELEASE="failoverd is away and the replication lag cannot be measured"
 		[ -z "$SAMPLES" ] || WHY_RELEASE="failoverd is away and every standby lags, so a failover could lose too much"
 		[ "$((NOW - COVERED))" -gt "$((GRANT - 250))" ] && is_serving
+	fi
+}
+
+withdraw() {
+	WITHDRAWN=$NOW
+	report "withdrawing the dead-man switch's marker from $1: $WHY_RELEASE."
+	if is_missed && [ -n "$WITNESS_PSQL" ] && [ "$1 $QUESTION" = "$SESSION_WITNESS 0" ]; then
+		ask_in_session withdraw_in_session
+	else
+		in_background withdraw_marker "$1"
 	fi
 }
 

@@ -10,15 +10,9 @@ titles_match() {
 
 has_walwriter() { titles_match -q '^postgres: (.*: )?walwriter'; }
 
-# On an overloaded host, the scan would delay the kill. A live backend of the watcher's own session
-# shows without it that a primary runs. Only a primary has a WAL writer, so it is next killed without
-# reading the disk, which may be hung.
+# Only a primary has a WAL writer, so it is killed without reading the disk, which may be hung.
 keep_down() {
-	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
-	if has_session && [ "/proc/$BACKEND/cwd" -ef "$DATA" ]; then
-		kill_without_forking
-		note_kill
-	fi
+	! kill_known_primary || note_kill
 	close_session
 	close_witness_session
 	SCAN_FAILED=no
@@ -32,6 +26,18 @@ keep_down() {
 	[ "$MODE" = bare ] && [ "$DEADLINE" != 0 ] && [ "$((NOW - GUARDED))" -ge 100 ] || return 0
 	GUARDED=$NOW
 	in_background guard_without_gate
+}
+
+# Kill the server of the watcher's own session, because on an overloaded host a scan takes seconds.
+# Fail if there is none, or if the kernel does not list children.
+kill_known_primary() {
+	read_backend || return 1
+	children=''
+	{ read -r children <"/proc/$PARENT/task/$PARENT/children"; } 2>/dev/null
+	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
+	[ -n "$children" ] && [ "/proc/$PARENT/cwd" -ef "$DATA" ] || return 1
+	# shellcheck disable=SC2086 # one word per process
+	kill -KILL "$PARENT" $children 2>/dev/null || :
 }
 
 note_kill() {
@@ -70,22 +76,16 @@ guard_without_gate() {
 	[ -L "$DATA/failoverd.guard" ] || { echo laid_by=dead_man >>"$DATA/failoverd.guard" && sync "$DATA/failoverd.guard"; }
 }
 
-# each_process_without_forking COMMAND: call COMMAND with the directory of each server process.
-each_process_without_forking() {
+scan_without_forking() {
+	PROCESSES=''
 	set +f
 	for process in /proc/[0-9]*; do
 		# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
 		{ [ "$process/cwd" -ef "$DATA" ] && read -r name <"$process/comm"; } 2>/dev/null || continue
-		case $name in postgres | postmaster) "$1" "$process" ;; esac
+		case $name in postgres | postmaster) ! read_stat "$process" || add_process "$process" ;; esac
 	done
 	set -f
 }
-
-add_if_alive() { ! read_stat "$1" || add_process "$1"; }
-scan_without_forking() { PROCESSES='' && each_process_without_forking add_if_alive; }
-
-kill_process() { kill_one KILL "${1#/proc/}"; }
-kill_without_forking() { each_process_without_forking kill_process; }
 
 # The shell exits if it cannot fork, and its successor may not be able to start. So hold the lease
 # with builtins until it ends, or until a renewal shows that the daemon is there to notice the loss.
@@ -103,5 +103,6 @@ last_resort() {
 		read_now
 	done
 	is_armed_phase "$PHASE" && [ ! -e "$DATA/standby.signal" ] || return 0
-	kill_without_forking
+	scan_without_forking
+	each_process kill_one KILL
 }

@@ -29,7 +29,7 @@ keep_session() {
 		[ "$OPENED" = 0 ] || [ "$((NOW - OPENED))" -ge 100 ] || return 0
 		open_session
 	elif [ "$SENT" != "$SAMPLED" ]; then
-		[ "$((NOW - SENT))" -lt 1000 ] || close_session
+		[ "$((NOW - SENT))" -lt 3000 ] || close_session
 		return 0
 	elif [ "$((NOW - SENT))" -lt 45 ] && [ "$SENT" -ge "$RELEASED" ]; then
 		return 0
@@ -37,7 +37,12 @@ keep_session() {
 	send_heartbeat
 }
 
-has_session() { ! has_ended "$PSQL" queries && [ "$SAMPLED" -ge "$OPENED" ]; }
+# Succeed if the session's backend exists, which shows that a primary runs. Set STATE and PARENT.
+read_backend() {
+	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
+	! has_ended "$PSQL" queries && [ "$SAMPLED" -ge "$OPENED" ] && [ "/proc/$BACKEND/cwd" -ef "$DATA" ] &&
+		read_stat "/proc/$BACKEND"
+}
 
 send_heartbeat() {
 	if [ "$PHASE" != armed ]; then shown='watcher released'; elif is_missed || is_alone; then shown="waiting $ID"; else shown="watcher $ID"; fi
@@ -78,36 +83,39 @@ has_ended() {
 	! { [ "/proc/$1/fd/0" -ef "$RUN/$2" ] || { read_stat "/proc/$1" && [ "$PARENT" = "$$" ]; }; }
 }
 
-# end_psql PID FIFO
-end_psql() {
-	has_ended "$1" "$2" || kill -KILL "$1" 2>/dev/null
-	wait "$1" 2>/dev/null
-}
-
 close_session() {
 	[ -n "$PSQL" ] || return 0
 	exec 8>&-
-	end_psql "$PSQL" queries
+	has_ended "$PSQL" queries || kill -KILL "$PSQL" 2>/dev/null
+	wait "$PSQL" 2>/dev/null
 	PSQL=''
 }
 
 # ---- the session with a witness
 
-# Ask the witness, unless QUESTION, the time of the last question, is still unanswered. Fail if the
-# session cannot be relied on. After an outage, a new login succeeds sooner than TCP retransmits.
+# ask_in_session [COMMAND]: send what COMMAND writes and ask the witness, unless QUESTION, the time of
+# the last question, is still unanswered. Fail if the session cannot be relied on. After an outage, a
+# new login succeeds sooner than TCP retransmits.
 ask_in_session() {
 	if [ -n "$WITNESS_PSQL" ] && { has_ended "$WITNESS_PSQL" questions || [ "$((QUESTION == 0 ? 0 : NOW - QUESTION))" -ge 600 ]; }; then
 		close_witness_session
 		return 1
 	fi
 	if [ "$QUESTION" != 0 ]; then
-		[ "$((NOW - QUESTION))" -lt 90 ]
+		[ "$((NOW - QUESTION))" -lt 90 ] || { is_starved && [ "$((NOW - QUESTION))" -lt 150 ]; }
 		return
 	fi
 	[ -n "$WITNESS_PSQL" ] || open_witness_session || return 1
 	QUESTION=$NOW
+	[ "$#" = 0 ] || "$@"
 	printf '%s \\gset\n' IDENTIFY_SYSTEM 'SHOW primary_slot_name' 'SHOW transaction_read_only' >&4
 	printf '\\echo answered %s :systemid :timeline :xlogpos :transaction_read_only :primary_slot_name\n' "$NOW" >&4
+}
+
+# Drop the marker before the question, as withdraw_marker does. 42704 is undefined_object.
+withdraw_in_session() {
+	WITHDRAWS=sent
+	printf '%s\n' '\set ON_ERROR_STOP off' "DROP_REPLICATION_SLOT $MARKER$ID;" "\\echo withdrew $NOW :SQLSTATE" '\set ON_ERROR_STOP on' >&4
 }
 
 # An error ends psql, so that it never repeats the values of an earlier answer.
@@ -124,13 +132,19 @@ open_witness_session() {
 note_answer() {
 	# shellcheck disable=SC2086 # split into columns
 	judge_peer "$SESSION_WITNESS" "$1" "$2" $3 || return 0
-	asked_at=$QUESTION QUESTION=0
+	asked_at=$QUESTION QUESTION=0 withdrawal=$WITHDRAWS WITHDRAWS=no
+	if [ "$withdrawal" = dropped ] && [ "$NOW" -lt "$DEADLINE" ]; then
+		release "$WHY_RELEASE"
+		return
+	fi
 	note_witness "$asked_at" "$SESSION_WITNESS" "$PEER_BYTES"
 }
 
+# psql may be stuck on a hung disk, so it is waited for only the next time, and only if it has exited.
 close_witness_session() {
 	[ -n "$WITNESS_PSQL" ] || return 0
 	exec 4>&-
-	end_psql "$WITNESS_PSQL" questions
-	WITNESS_PSQL='' QUESTION=0
+	has_ended "$WITNESS_PSQL" questions || kill -KILL "$WITNESS_PSQL" 2>/dev/null
+	[ -z "$CLOSED_PSQL" ] || read_stat "/proc/$CLOSED_PSQL" || wait "$CLOSED_PSQL" 2>/dev/null
+	CLOSED_PSQL=$WITNESS_PSQL WITNESS_PSQL='' QUESTION=0 WITHDRAWS=no
 }

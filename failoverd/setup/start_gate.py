@@ -37,27 +37,20 @@ SyslogIdentifier=failoverd-watcher
 Restart=always
 RestartSec=200ms
 StartLimitInterval=0
-# The watcher must act on time on an overloaded host. A server that it starts gets the defaults.
+# The watcher must act on time on an overloaded host. It starts servers without this priority.
 OOMScoreAdjust=-1000
 Nice=-20
-{shares}# A server that the watcher has started with postgres.start_command must outlive it.
+LimitNICE=40
+# Only in the root slice is this protection not limited by that of the parent.
+Slice=-.slice
+MemoryMin=32M
+# A server that the watcher has started with postgres.start_command must outlive it.
 KillMode=process
 OOMPolicy=continue
 TimeoutStopSec=40
 
 [Install]
 WantedBy=multi-user.target"""
-
-WATCHER_SHARES = """\
-Slice=-.slice
-CPUWeight=10000
-MemoryMin=32M
-"""
-"""The priority of the watcher's control group.
-
-Memory protection is limited by that of the parent slice, unless that is the root. A server that
-`postgres.start_command` starts would stay in this group, so these lines are then left out.
-"""
 
 COST = (
     "With the start gate, a starting primary waits until failoverd or every other node confirms\n"
@@ -156,7 +149,6 @@ class StartGate:
             unit=self.unit,
             mounts=f"{_unit_word(self.state_dir)} {_unit_word(server.data_dir)}",
             owner=server.owner,
-            shares="" if self.postgres.start_command else WATCHER_SHARES,
             command=" ".join(map(_command_word, words)),
         )
 

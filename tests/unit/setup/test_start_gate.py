@@ -41,11 +41,6 @@ def test_unit_gets_a_drop_in_and_only_a_start_script_needs_an_added_line():
     assert gate_of(start_command=["/bin/start"]).line_for_start_script.endswith("/data || exit")
 
 
-def test_watcher_has_no_priority_of_its_group_if_it_could_start_the_server_in_it():
-    assert "CPUWeight" in gate_of().watcher_text
-    assert "CPUWeight" not in gate_of(start_command=["/bin/start"]).watcher_text
-
-
 def test_drop_in_escapes_what_systemd_would_expand():
     gate = gate_of(replace(SERVER, data_dir="/my $5%"), host_state_dir="/state")
     assert gate.drop_in_text.endswith('--state-dir /state --unit %n "/my $$5%%"')
