@@ -352,7 +352,7 @@ ROWS: tuple[Row, ...] = (
     Row(Diagnosis.UNWRITABLE, unwritable, FailsOver.BY_UNWRITABLE_POLICY,
         "answers queries, but a test write failed"),
     Row(Diagnosis.BUSY, busy, FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER,
-        "is running, but refuses new sessions"),
+        "is running, but does not accept new sessions"),
     Row(Diagnosis.RECOVERING, recovering, FailsOver.AFTER_RECOVERY_LIMIT,
         "is starting up or recovering from a crash"),
     Row(Diagnosis.PARTITIONED, partitioned, FailsOver.NEVER,

@@ -1,7 +1,7 @@
 """Tell an overloaded primary from a hung one.
 
 Neither answers in time, although its host accepts the TCP connection. Only the overloaded one still
-sends new WAL or answers a query afterwards. A keepalive does not count, because it needs no disk.
+sends new WAL afterwards. Keepalives and answers to queries do not count, because they need no disk.
 The primary may then be silent for far longer than the threshold, since each of its processes waits
 for its turn. One that hangs without such a history, or whose host is lost, gets no extra time.
 """
@@ -47,7 +47,7 @@ def update_overload(
     received = max([*positions, before] if before else positions, default=None)
     if overload.unanswered_at is None:
         return Overload(primary.fresh.ended_at, overload.late_at, received)
-    is_late = alive_at > overload.unanswered_at and (primary.held.ok or received != before)
+    is_late = alive_at > overload.unanswered_at and received != before
     return Overload(overload.unanswered_at, alive_at if is_late else overload.late_at, received)
 
 

@@ -148,7 +148,7 @@ def test_primary_busy_beyond_busy_limit_logs_one_error(capfd):
     lines = [json.loads(line) for line in capfd.readouterr().out.splitlines()]
     errors = [line["event"] for line in lines if line["level"] == "error"]
     assert len(errors) == 1
-    assert "pg1 is running, but refuses new sessions" in errors[0]
+    assert "pg1 is running, but does not accept new sessions" in errors[0]
     assert "longer than detection.busy_limit" in errors[0]
     assert isinstance(daemon.state, Suspect)
     assert daemon.machine.diagnosis is Diagnosis.BUSY
