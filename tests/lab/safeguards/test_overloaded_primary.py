@@ -1,0 +1,138 @@
+"""An overloaded primary keeps running while it commits and replicates, and stops if isolated."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.safeguards import (
+    assert_one_primary_for,
+    postmaster_pid,
+    remove_daemon,
+)
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(400)]
+
+BUSY = "do $$ begin loop perform count(*) from generate_series(1, 20000); commit; end loop; end $$"
+TABLE = """
+create table big (g int, i int, t text); create index on big (g);
+alter table big owner to application
+"""
+BULK = """
+delete from big where g = :client_id;
+insert into big select :client_id, i, md5(i::text) from generate_series(1, 5000) i;
+vacuum (skip_locked) big;
+"""
+CLIENTS = (
+    'cat >/tmp/load.sql; "$0/pgbench" -n -c "$2" -T 300 -f /tmp/load.sql "$1" >/dev/null 2>&1 &'
+)
+TAKE_EVERY_CONNECTION = """
+for n in $(seq 100); do psql -X -d postgres -c 'select pg_sleep(300)' >/dev/null 2>&1 & done
+"""
+BEATS = """
+: >/tmp/beats
+(while echo 'insert into beat values (1) returning n;'; do sleep 0.2; done | "$0/psql" -XqAt "$1" |
+    while read -r _; do date +%s.%N; done >>/tmp/beats) >/dev/null 2>&1 &
+"""
+
+
+def conninfo(site):
+    return f"host={site.primary.address} user=application dbname=postgres"
+
+
+def start_sessions(site, count, script):
+    primary = site.primary
+    command = ["sh", "-c", CLIENTS, primary.bin_dir, conninfo(site), str(count)]
+    site.application.host.run(command, input=script)
+    site.wait(
+        lambda: sum(" application postgres " in p.command for p in primary.processes()) >= count,
+        "the sessions are open",
+    )
+
+
+def start_bulk_writes(site, count):
+    site.primary.sql(TABLE)
+    start_sessions(site, count, BULK)
+
+
+def acknowledged_since(site, since):
+    """Return when the patient client's commits were acknowledged."""
+    lines = site.second_client.host.run(["cat", "/tmp/beats"]).stdout.split()
+    return [at for at in map(float, lines) if at > since]
+
+
+def keeps_committing(site, seconds):
+    """Fail if the primary is stopped within that time, or if it acknowledges no commit."""
+    primary, since = site.servers[0], time.time()
+    pid = postmaster_pid(primary)
+    site.assert_holds(lambda: postmaster_pid(primary) == pid, seconds, "the postmaster runs")
+    site.wait(lambda: acknowledged_since(site, since + seconds / 2), "it commits", 30)
+    assert not [record for record in site.log_records() if record.get("state") == "fencing"]
+
+
+def assert_nothing_acknowledged_after_promotion(site):
+    assert_one_primary_for(site, 10)
+    assert not [at for at, _ in site.promotions() if acknowledged_since(site, at)]
+
+
+@pytest.fixture
+def site(lab):
+    """Provide a cluster with a client that keeps its session however slow the primary is."""
+    site = FailoverdSite.build(lab)
+    site.primary.sql("create table beat (n int); alter table beat owner to application")
+    site.second_client.host.run(["sh", "-c", BEATS, site.primary.bin_dir, conninfo(site)])
+    site.wait(lambda: acknowledged_since(site, 0), "the patient client commits")
+    return site
+
+
+@pytest.mark.campaign
+def test_primary_with_70_busy_sessions_survives_on_a_fraction_of_a_core(site):
+    site.primary.limit_cpu(0.5)
+    start_sessions(site, 70, BUSY)
+    for cores in (0.5, 0.25, 0.12, 0.06):
+        site.primary.limit_cpu(cores)
+        keeps_committing(site, 15)
+    # The watcher may have released the lease by now, which blocks the failover.
+    site.isolate(site.primary)
+    site.wait(lambda: site.promotions() or site.status()["state"] == "blocked", "it is decided")
+    assert_nothing_acknowledged_after_promotion(site)
+
+
+@pytest.mark.campaign
+def test_primary_survives_bulk_writes_on_a_tenth_of_a_core(site):
+    site.primary.limit_cpu(0.4)
+    start_bulk_writes(site, 85)
+    keeps_committing(site, 20)
+    site.primary.limit_cpu(0.1)
+    keeps_committing(site, 60)
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("absence", [None, "monitor_off"], ids=["with daemon", "without daemon"])
+def test_primary_survives_a_lack_of_memory_disk_speed_and_connections(site, absence):
+    primary = site.primary
+    start_bulk_writes(site, 20)
+    if absence:
+        remove_daemon(site, absence)
+    primary.limit_disks(20)
+    keeps_committing(site, 20)
+    primary.limit_disks(None)
+    primary.limit_memory(24)
+    keeps_committing(site, 20)
+    primary.limit_memory(None)
+    primary.run(["sh", "-c", TAKE_EVERY_CONNECTION], user="postgres")
+    site.wait(lambda: "too many clients" in primary.server_log_text, "every connection is taken")
+    keeps_committing(site, 15)
+
+
+@pytest.mark.campaign
+def test_starved_primary_that_is_isolated_is_stopped_before_the_promotion(site):
+    primary = site.primary
+    primary.limit_cpu(0.5)
+    start_sessions(site, 70, BUSY)
+    site.isolate(primary)
+    primary.limit_cpu(0.06)
+    site.wait(site.promotions, "the standby is promoted")
+    assert_nothing_acknowledged_after_promotion(site)
