@@ -27,7 +27,7 @@ def rewound_bytes(before: Memory, after: Memory) -> int:
         return 0
     distance = before.primary_lsn - after.primary_lsn
     is_same = (before.primary, before.timeline) == (after.primary, after.timeline)
-    flushed = before.primary and before.flushed.get(before.primary)
+    flushed = None if before.primary is None else before.flushed.get(before.primary)
     was_flushed = bool(flushed and after.primary_lsn < flushed)
     return distance if is_same and (was_flushed or distance > UNFLUSHED_BYTES) else 0
 
