@@ -30,7 +30,7 @@ from failoverd.core.facts.dead_man import (
     is_watcher_missing,
     sent_by_host_clock,
 )
-from failoverd.core.reconcile.dead_man import arming_to_renew
+from failoverd.core.reconcile.dead_man import arming_to_renew, is_worth_holding
 from failoverd.core.state.events import DeadManLost
 from failoverd.daemon.poll_schedule import sleep_until_beat
 from failoverd.daemon.polling import WatchedCluster
@@ -188,14 +188,14 @@ class DeadManRenewal:
                 self._note_unwatched(arming, clock.boottime())
 
     async def _hold_through_witnesses(self, arming: Arming, _: Node) -> None:
-        is_needed = arming.lease and arming.can_prove and bool(arming.marker)
-        # A witness in maintenance may be stopped, and the lease would then stop the primary.
-        is_needed &= arming.standbys.isdisjoint(self._watched.machine.memory.maintenance)
-        if not is_needed or self._held_at == math.inf:
+        if self._held_at == math.inf:
             self._held_at = clock.boottime()
         if clock.boottime() - self._held_at < HOLD_EVERY_S:
             return
-        self._held_at, nodes = clock.boottime(), self._watched.nodes
+        watched = self._watched
+        self._held_at, nodes = clock.boottime(), watched.nodes
+        if not is_worth_holding(arming, watched.machine, clock.now(), watched.policy):
+            return
         arguments = {"arming": arming.marker}
         async with asyncio.TaskGroup() as group:
             for name in sorted(arming.standbys & nodes.keys()):

@@ -385,7 +385,9 @@ keep_cleaning() {
 	for witness in $LEFTOVER_ON; do in_background drop_leftover "$witness"; done
 }
 
-drop_leftover() { drop_marker "$1" "$MARKER$LEFTOVER" && emit dropped "$LEFTOVER" "$1"; }
+drop_leftover() {
+	drop_marker "$1" "$MARKER$LEFTOVER" && drop_marker "$1" "$MARKER$LEFTOVER$HOLD_SUFFIX" && emit dropped "$LEFTOVER" "$1"
+}
 
 # A watcher that is told to stop must first release the lease of a running server. Outside its unit,
 # it is started on demand and exits when it has been idle for a while.

@@ -201,6 +201,21 @@ def arming_to_renew(machine: Machine) -> Arming | None:
             return None if machine.in_procedure else arming
 
 
+def is_worth_holding(arming: Arming, machine: Machine, now: Now, policy: Policy) -> bool:
+    """Return whether a daemon that is cut off from the primary should keep its lease armed.
+
+    The lease stops the primary if its witnesses go away. That only does harm if one is about to be
+    stopped, or if no failover would follow.
+    """
+    return (
+        arming.lease
+        and arming.can_prove
+        and bool(arming.marker)
+        and arming.standbys.isdisjoint(machine.memory.maintenance)
+        and not any(blocking_rules(machine, now, policy))
+    )
+
+
 def standbys_counted_on(state: Fencing, machine: Machine) -> frozenset[NodeName]:
     """Return the standbys to detach from the primary so that its dead-man switch will fire.
 

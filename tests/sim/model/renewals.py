@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from failoverd.core.facts.cluster import NodeName, Outcome
+from failoverd.core.policy import Policy
 from failoverd.core.state.machine import Machine
 from failoverd.daemon import dead_man_renewal
 from failoverd.effects.lease_session import WatcherReport, parse_report
@@ -36,7 +37,7 @@ def start_renewals(d: Daemon) -> dead_man_renewal.DeadManRenewal:
     module = instance_of(
         dead_man_renewal,
         asyncio=simulated_asyncio(d),
-        clock=SimpleNamespace(monotonic=d.monotonic, boottime=d.monotonic),
+        clock=SimpleNamespace(monotonic=d.monotonic, boottime=d.monotonic, now=d.now),
         sleep_until_beat=sleep_until_beat,
         connect=lambda address, _clock, timeout_s: address.connect(timeout_s),
         lease_session=LeaseSession,
@@ -55,6 +56,10 @@ class _WatchedCluster:
     @property
     def machine(self) -> Machine:
         return self._d.machine
+
+    @property
+    def policy(self) -> Policy:
+        return self._d.policy
 
     @property
     def owner(self) -> str:

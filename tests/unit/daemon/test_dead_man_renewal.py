@@ -112,7 +112,7 @@ class Renewer:
 
     def run(self, cluster, seconds=6.5, **changes):
         """Renew the cluster's switch for that long, and return the record of the renewals."""
-        machine = cluster.machine
+        machine, self.watched.policy = cluster.machine, cluster.policy
         self.watched.machine = replace(machine, dead_man=replace(machine.dead_man, **changes))
         renewal = DeadManRenewal(
             self.watched, self.lost.append, lambda result, _: self.results.add(result)

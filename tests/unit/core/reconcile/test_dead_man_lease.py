@@ -13,11 +13,12 @@ from failoverd.core.facts.cluster import (
     WallTime,
 )
 from failoverd.core.facts.dead_man import Phase
-from failoverd.core.policy import DeadManPolicy
+from failoverd.core.policy import CooldownMode, DeadManPolicy
 from failoverd.core.reconcile.dead_man import (
     ASK_REFUSED_AGAIN_S,
     MAX_DISARM_ATTEMPTS,
     arming_to_renew,
+    is_worth_holding,
     stays_armed_on_stop,
     why_no_proof,
     why_not_armed,
@@ -229,3 +230,20 @@ def test_lease_is_not_renewed_after_a_freeze_or_a_promotion_request():
     machine = leased_cluster().machine
     assert arming_to_renew(replace(machine, promotion_requested=frozenset({PG2}))) is None
     assert arming_to_renew(replace(machine, memory=replace(machine.memory, primary=PG2))) is None
+
+
+def test_lease_is_held_through_the_witnesses_only_while_a_failover_would_follow():
+    cluster = leased_cluster(replace(UNATTENDED, cooldown_mode=CooldownMode.STRICT))
+
+    def is_held(machine):
+        return is_worth_holding(cluster.machine.dead_man, machine, cluster.now, cluster.policy)
+
+    assert is_held(cluster.machine)
+    assert not is_held(replace(cluster.machine, last_confirmed=cluster.now.wall))
+
+
+def test_lease_is_not_held_through_a_witness_in_maintenance():
+    cluster = leased_cluster(UNATTENDED_TRIO)
+    arming = cluster.machine.dead_man
+    cluster.told(OperatorMaintains("dba", PG3, WallTime(2e9)))
+    assert not is_worth_holding(arming, cluster.machine, cluster.now, cluster.policy)
