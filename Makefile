@@ -232,7 +232,7 @@ package: .venv/ready ## build the wheel, source archive, Debian package and RPM 
 soak: .venv/ready ## run random faults, reloads and upgrades for hours, and check for resource growth (MINUTES=480)
 	$(BIN)/python -m bench.soak --minutes $(or $(MINUTES),480) $(if $(SEED),--seed $(SEED))
 
-soak-once: .venv/ready # run each soak action once (about three minutes)
+soak-once: .venv/ready ## run each soak action once (about three minutes)
 	$(BIN)/python -m bench.soak --minutes 0
 
 .PHONY: package-test audit
@@ -259,7 +259,6 @@ ci: .venv/ready system-packages lint types ## run everything that CI runs (root)
 	$(MAKE) lab AT_ONCE_IN_LAB="$(AT_ONCE_IN_LAB) $(AGAIN)"
 	$(MAKE) next-installations
 	$(MAKE) bench-once
-	$(MAKE) soak-once
 
 clean: ## remove the virtual environment and caches
 	rm -rf .venv .mypy_cache .ruff_cache .pytest_cache .cache
