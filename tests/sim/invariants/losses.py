@@ -105,8 +105,9 @@ class Losses:
         # The limit does not apply under the guarantee, which an unverified loss does not mention.
         guarantee = before.memory.promise
         if loss.unverified and guarantee is not None and guarantee.kept is not None:
-            commits = (c for c in self.world.acknowledged if c.number in acknowledged)
-            is_limited = is_limited and any(commit.synchronous for commit in commits)
+            commits = [c for c in self.world.acknowledged if c.number in acknowledged]
+            acknowledged = [commit.number for commit in commits if commit.synchronous]
+            is_limited = is_limited and bool(acknowledged)
         if loss.lost_bytes > d.policy.max_data_loss_bytes and is_limited:
             self.fail(f"{candidate}: {loss.sentence}; that is more than max_data_loss")
         well = incident is not None and incident.diagnosis in WELL and not accepted
