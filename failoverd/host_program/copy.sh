@@ -130,7 +130,7 @@ delete_old_data() {
 	fi
 	enter deleting
 	bar_data_directory
-	: >>"$WORK/emptied"
+	true >>"$WORK/emptied" || rejoin_failed "cannot write to $WORK"
 	record_stage none
 	exec 9<&-
 	each_volume empty_volume || rejoin_failed "the old data in $VOLUME_PATH could not be deleted"
@@ -263,7 +263,7 @@ finish_staging() {
 	{
 		rm -rf "$STAGED/log" "$STAGED/pg_log" "$STAGED/recovery.signal" "$STAGED/failoverd.guard" "$STAGED/postmaster.pid" \
 			"$STAGED/postmaster.opts" "$STAGED/failoverd-start.log" "$STAGED/lost+found" "$STAGED/tablespace_map" &&
-			: >>"$STAGED/standby.signal" && owned "$STAGED/standby.signal" &&
+			true >>"$STAGED/standby.signal" && owned "$STAGED/standby.signal" &&
 			if [ -n "$COPY_ADOPTS" ]; then write_settings recovery_min_apply_delay "$STAGED"; else each_own_file "$STAGED" rm -rf; fi &&
 			sync "$STAGED/standby.signal" "$STAGED"
 	} || rejoin_failed "cannot write to $STAGED"

@@ -215,7 +215,7 @@ keep_old_settings() {
 	for name in postgresql.conf postgresql.auto.conf pg_hba.conf pg_ident.conf; do
 		{ cp -p "$PLACE/$name" "$old/$name.new" && put_in_place "$old/$name.new" "$old/$name"; } 2>/dev/null || :
 	done
-	: >>"$old/standby.signal" && owned "$old/standby.signal"
+	true >>"$old/standby.signal" && owned "$old/standby.signal"
 }
 
 # link_into DATA_DIRECTORY TARGET: point a data directory's link for the current volume at TARGET.

@@ -58,7 +58,7 @@ verb_dead_man_arm() {
 
 # Serialize arming. The watcher's own lock is on the directory.
 lock_lease() {
-	exec 8<"$LEASE/pgpass"
+	{ command exec 8<>"$LEASE/pgpass"; } 2>/dev/null || not_done not_armed "cannot write to $LEASE"
 	lock_within 4 8 || not_done busy "another request is arming the dead-man switch"
 }
 

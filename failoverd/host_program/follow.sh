@@ -92,6 +92,8 @@ verb_synchronous() {
 verb_checkpoint() {
 	need setsid
 	may_act
-	printf '%s\ncheckpoint;\n' "$SET_SESSION" | run_psql setsid 0 -f - >/dev/null 2>&1 9<&- &
+	exec 9<&-
+	# While a function runs, dash keeps copies of what it has redirected, so no shell may stay behind.
+	printf '%s\ncheckpoint;\n' "$SET_SESSION" | run_psql 'exec setsid' 0 -f - >/dev/null 2>&1 &
 	finish 0 asked ""
 }

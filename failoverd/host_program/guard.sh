@@ -30,7 +30,7 @@ lay_guard() {
 # removed, because a primary ignores it. Source: PostgreSQL documentation, "Recovery Target".
 hold_at_target() {
 	[ "$(configured recovery_target_action "$1")" != pause ] || return 0
-	[ -e "$1/postgresql.auto.conf" ] || : >"$1/postgresql.auto.conf" || return 1
+	[ -e "$1/postgresql.auto.conf" ] || true >"$1/postgresql.auto.conf" || return 1
 	[ "$ME" != 0 ] || chown "$OWNER:$GROUP" "$1/postgresql.auto.conf" || return 1
 	[ -w "$1/postgresql.auto.conf" ] || {
 		(write_settings "recovery_target_action = 'pause'" "$1")

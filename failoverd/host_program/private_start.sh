@@ -120,7 +120,7 @@ has_begun_to_serve() { case $PID_FILE_STATUS in ready | standby) ;; *) return 1 
 # needs outside its data directory is in ROOM, which only its owner can enter. Preloaded libraries
 # stay, because they may be needed to read the WAL.
 start_recovery() {
-	{ echo 'local all all trust' >"$ROOM/hba" && : >"$ROOM/ident" && owned "$ROOM/hba" "$ROOM/ident"; } || return 1
+	{ echo 'local all all trust' >"$ROOM/hba" && true >"$ROOM/ident" && owned "$ROOM/hba" "$ROOM/ident"; } || return 1
 	# shellcheck disable=SC2046 # split into options
 	set -- "$1" $(print_isolation "$ROOM") -c data_directory="$DATA" -c port="$FD_port" -c hba_file="$ROOM/hba" \
 		-c ident_file="$ROOM/ident" -c external_pid_file="$ROOM/pid" -c ssl=off -c huge_pages=try -c hot_standby=on \

@@ -9,7 +9,7 @@ run_watched() {
 	measure=$1
 	shift
 	rm -f "$WORK/stopped" "$WORK/progress"
-	: >"$WORK/log"
+	true >"$WORK/log" || rejoin_failed "cannot write to $WORK"
 	owned "$WORK/log"
 	read_now
 	watch_began=$NOW

@@ -132,7 +132,8 @@ wait_for() {
 }
 
 # lock_within SECONDS DESCRIPTOR: lock an open file, or fail on timeout. BusyBox's flock cannot wait
-# for a limited time, so it is retried instead.
+# for a limited time, so it is retried instead. On NFS, a regular file must be open for writing.
+# Source: flock(2).
 lock_within() {
 	flock -w "$1" "$2" 2>/dev/null && return
 	flock --help 2>&1 | grep -q BusyBox && (wait_for "${1}00" 0.02 flock -n "$2")

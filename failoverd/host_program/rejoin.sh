@@ -62,10 +62,11 @@ full_disk_note() {
 	done
 }
 
-# Succeed if the background process, or a child that outlived it, is running.
+# Succeed if the background process, or a child that outlived it, is running. The lock is shared,
+# so that two callers do not take each other for that process.
 rejoin_runs() {
 	[ -e "$WORK/lock" ] || return 1
-	(exec 8<"$WORK/lock" && ! flock -n 8)
+	(exec 8<"$WORK/lock" && ! flock -s -n 8)
 }
 
 say_progress() {
@@ -207,7 +208,7 @@ make_work() {
 	create_directory "$WORK" 2>/dev/null || return 1 # the umask restricts it to its owner
 	[ ! -L "$WORK" ] || return 1
 	[ "$ME" != 0 ] || chown "$OWNER:$GROUP" "$WORK"
-	{ : >>"$WORK/lock"; } 2>/dev/null
+	{ true >>"$WORK/lock"; } 2>/dev/null
 }
 
 # Start the process detached from this session and its streams, like the dead-man switch's watcher.

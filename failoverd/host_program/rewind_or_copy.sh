@@ -10,7 +10,7 @@ verb_rejoin_run() {
 	trap '' HUP PIPE
 	find_work
 	# shellcheck disable=SC2153 # assigned in rejoin.sh
-	exec 8<"$WORK/lock"
+	exec 8<>"$WORK/lock"
 	lock_within 5 8 || exit 1
 	read_rejoin
 	# shellcheck disable=SC2317 # there is no caller, so errors go to the state file
@@ -352,7 +352,7 @@ rewind() {
 		rejoin_failed "cannot write to $WORK"
 	exec 9<&-
 	run_rewind || rejoin_failed "pg_rewind failed partway through: $(complaint_of_log)"
-	{ : >>"$DATA/standby.signal" && owned "$DATA/standby.signal" && sync "$DATA/standby.signal" "$DATA"; } ||
+	{ true >>"$DATA/standby.signal" && owned "$DATA/standby.signal" && sync "$DATA/standby.signal" "$DATA"; } ||
 		rejoin_failed "standby.signal could not be written in $DATA"
 	each_own_file "$DATA" rm -rf # these came from the source
 	rm -rf "$DATA/pgsql_tmp.failoverd" # so did this, because a node that keeps data there is not rewound

@@ -51,7 +51,7 @@ write_settings() {
 	done
 	unset IFS
 	case $written in *.*) written=$(printf '%s' "$written" | sed 's/\./\\./g') ;; esac
-	[ -e "$file" ] || { : >"$file" && owned "$file"; } || return 1
+	[ -e "$file" ] || { true >"$file" && owned "$file"; } || return 1
 	for _ in 1 2 3; do
 		was=$(stat -c '%i %s %Y' "$file")
 		{

@@ -13,7 +13,7 @@ is_empty() {
 stop_fast() {
 	read_now
 	fast_until=$((NOW + FD_fast_seconds * 100))
-	[ -z "$FD_consumers" ] || limit_consumers 9<&- &
+	[ -z "$FD_consumers" ] || { exec 9<&- && limit_consumers; } &
 	service_stops || :
 	scan
 	! find_postmaster || kill -INT "$POSTMASTER" 2>/dev/null

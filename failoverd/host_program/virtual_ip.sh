@@ -177,7 +177,7 @@ verb_virtual_ip() {
 	add)
 		if ! is_here; then
 			[ "$FD_ask" = no ] || ! somebody_answers || not_done taken "another host on this network is using ${FD_address%/*}"
-			{ : >"$not_announced"; } 2>/dev/null
+			{ true >"$not_announced"; } 2>/dev/null
 			output=$(as_root ip addr add "$FD_address" dev "$FD_interface")
 		fi
 		is_here || not_done not_added "$FD_address could not be added: $(last_line "$output")"

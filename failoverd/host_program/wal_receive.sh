@@ -46,7 +46,7 @@ patch() {
 	elif [ "$arrived" = "$WAL_SEGMENT" ] && [ "$RECEIVED" = "$begins" ]; then
 		into=$ASIDE # exactly one full segment, which `put` has prepared
 	else
-		: >"$ASIDE.segment" && truncate -s "$WAL_SEGMENT" "$ASIDE.segment" || return 1
+		true >"$ASIDE.segment" && truncate -s "$WAL_SEGMENT" "$ASIDE.segment" || return 1
 	fi
 	[ "$into" = "$ASIDE" ] ||
 		dd if="$ASIDE" of="$into" bs="$WAL_BLOCK" skip="$((($2 - RECEIVED) / WAL_BLOCK))" \
@@ -62,7 +62,7 @@ patch() {
 # Mark a full segment as archived, like the WAL receiver does, because archiving it was the
 # primary's job. If it is already in the archive and cannot be overwritten, retrying it would block
 # all archiving on the new primary.
-mark_archived() { { : >"$DATA/pg_wal/archive_status/$1.done" && owned "$DATA/pg_wal/archive_status/$1.done"; } 2>/dev/null; }
+mark_archived() { { true >"$DATA/pg_wal/archive_status/$1.done" && owned "$DATA/pg_wal/archive_status/$1.done"; } 2>/dev/null; }
 
 # take FROM COUNT: read COUNT bytes from standard input, followed by their checksum, into a temporary
 # file. Add the piece to BATCH as FROM:COUNT:CHECKSUM.

@@ -140,7 +140,7 @@ reload_if_running() {
 verb_write_settings() {
 	trap '' HUP INT PIPE TERM
 	find_data_dir
-	exec 8<"$DATA/PG_VERSION"
+	exec 8<"$DATA/global"
 	lock_within 1 8 || not_done refused "another failoverd set is in progress"
 	prepare_change
 	if write_locked 5 "$AFTER"; then

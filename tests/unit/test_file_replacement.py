@@ -60,7 +60,7 @@ _TOOL = re.compile(
     r" [^;&|]*"
 )
 _REDIRECTION = re.compile(r"""(?<![-=>\\])>[>|]? ?("[^"]+"|[$/~][^\s;)]*|[\w-]+\.\w+\b)""")
-_CREATION = re.compile(r"(?:true|:) >>\S+")
+_CREATION = re.compile(r"(?:true|:) >>\S+|exec 8<>\S+")  # The second form opens a lock.
 _UNIT_CHANGE = re.compile(r"\b(?:systemctl|unit|control_unit) (?:enable|disable|mask|unmask)\b")
 _NOT_SHELL = re.compile(r"</?\w+[ >]|\$x>|<\$x|\b(SELECT|WHERE)\b|^[A-Z].*\binstall \$x")
 _WRITING_CALL = re.compile(

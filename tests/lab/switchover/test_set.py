@@ -57,7 +57,7 @@ def test_killed_command_is_undone_by_the_hosts(lab):
     lock.communicate(timeout=30)
     process.communicate(timeout=90)
     for server in site.servers:
-        server.run(["flock", "-w", "15", f"{DATA_DIR}/PG_VERSION", "true"])
+        server.run(["flock", "-w", "15", f"{DATA_DIR}/global", "true"])
     assert not any(map(has_value, site.servers))
     assert values(site.servers, "work_mem") == {"4MB"}
 

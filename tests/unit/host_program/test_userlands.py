@@ -145,3 +145,42 @@ def test_bash_keeps_here_documents_off_the_disk(tmp_path):
     )
     assert reply.stdout.endswith(b"nonce=n\n")
     assert temporary.stat().st_mtime == 0
+
+
+def source(name):
+    return (Path(host_program.__file__).parent / f"{name}.sh").read_text()
+
+
+@pytest.mark.parametrize("shell", ["sh", "bash --posix"])
+def test_checkpoint_in_progress_holds_neither_the_lock_nor_the_reply(tmp_path, shell):
+    replaced(tmp_path, psql=f"flock -w 10 {tmp_path}/running true; touch {tmp_path}/ended")
+    script = f"""{source("follow")}
+        may_act() {{ exec 9<{tmp_path} && flock 9; }}
+        FD_bin_dir={tmp_path}
+        verb_checkpoint"""
+    with (tmp_path / "running").open("w") as running:
+        fcntl.flock(running, fcntl.LOCK_EX)
+        assert "verdict=asked" in run(script, shell).stdout
+        assert run(f"flock -n {tmp_path} true").returncode == 0
+        assert not (tmp_path / "ended").exists()
+
+
+def test_no_file_is_created_with_a_special_builtin():
+    """A failed redirection of `:` ends the shell, without a reply and whatever follows `||`."""
+    scripts = Path(host_program.__file__).parents[1].rglob("*.sh")
+    assert [file.name for file in scripts if re.search(r"\s: *>", file.read_text())] == []
+
+
+def test_locks_work_if_exclusive_ones_need_a_writable_file_as_on_nfs(tmp_path):
+    flock = f"""for fd; do :; done
+        [ "$1" = -s ] || [ -d /proc/$$/fd/$fd ] || grep -q '^flags.*[12]$' /proc/$$/fdinfo/$fd &&
+        exec {FLOCK} "$@" """
+    script = f"""{source("rejoin")}{source("rewind_or_copy")}{source("dead_man")}
+        {replaced(tmp_path, flock=flock)} WORK={tmp_path} LEASE={tmp_path}
+        touch $WORK/lock $LEASE/pgpass
+        find_work() {{ :; }}
+        read_rejoin() {{ rejoin_runs && echo running; exit; }}
+        rejoin_runs || echo idle
+        (verb_rejoin_run)
+        lock_lease && echo arming"""
+    assert run(script).stdout.split()[1:] == ["idle", "running", "arming"]
