@@ -36,7 +36,7 @@ from tests.support.waiting import wait_until
 
 NOTICED_WITHIN_S = 30
 PATIENCE_S = 15
-"""How long the operator waits before each command, in case the cluster recovers by itself."""
+"""How long `status` must offer a command other than `setup`, in case the cluster recovers alone."""
 MOST_COMMANDS = 5
 BOOT_S = 5
 REPAIRS = "accept|ack|adopt|confirm-fenced|failover|fence|rebuild|rejoin|setup|unfence"
@@ -140,15 +140,18 @@ class HarshTrial(Trial):
 
     def _recovers(self) -> bool:
         deadline = time.monotonic() + STREAMS_WITHIN_S
+        earlier = ""
         while not succeeds(self._wait_until_streaming, PATIENCE_S) or self._awaits_command():
             if time.monotonic() > deadline or len(self._commands) == MOST_COMMANDS:
                 return False
             text = self._site.monitor.failoverd_output("status")
             self._transcript.append(f"[{time.time() - self._began:.1f} s] $ status\n{text}")
-            if commands := commands_in(text):
+            lasting = {"setup", *(command.split()[0] for command in commands_in(earlier))}
+            if commands := [c for c in commands_in(text) if c.split()[0] in lasting]:
                 self._run(min(commands, key=self._commands.count))
-            elif match := SQL_COMMAND.search(text):
+            elif (match := SQL_COMMAND.search(text)) and match[0] in earlier:
                 self._run_sql(*match.groups())
+            earlier = text
         return True
 
     def _wait_until_streaming(self, timeout_s: float) -> None:

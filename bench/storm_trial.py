@@ -215,7 +215,8 @@ class Trial:
 
     def _journal_events(self, host) -> Iterator[Event]:
         command = ["journalctl", "--directory", host.path("/var/log/journal"), "--output=json"]
-        for line in run([*command, "--all"], check=False).stdout.splitlines():
+        command += ["--all", f"--since=@{int(self._began)}"]
+        for line in run(command, check=False).stdout.splitlines():
             entry = json.loads(line)
             source = f"{host.name} {entry.get('SYSLOG_IDENTIFIER')}"
             if "failoverd" in entry.get("_SYSTEMD_UNIT", ""):

@@ -17,7 +17,8 @@ No setting is shortened. A cluster is reused for another storm if all its nodes 
 `failoverd ack` is run between two storms, so that none inherits a cooldown or a used-up
 max_per_day. After a failover that lost commits, the verdict takes the 60 s of rejoin_delay.
 
-bench/harsh_trial.py describes --harsh. It sets rejoin_delay to 0 and keeps only a failure's logs.
+bench/harsh_trial.py describes --harsh. It sets rejoin_delay to 0, and keeps the logs only of a
+storm that failed, recovered slowly or needed a command other than `setup`.
 """
 
 from __future__ import annotations
@@ -55,6 +56,7 @@ from tests.lab.unattended.storms import STORM_S, harsh_schedule, schedule
 
 MIX = ((1, False), (2, False), (1, True), (2, True))
 """The number of standbys and whether replication is synchronous, indexed by the seed modulo 4."""
+SLOW_RECOVERY_S = 60
 LOOKAHEAD = 8
 """How far a lab looks ahead for a storm that fits its cluster. Both tools thus advance together."""
 
@@ -118,7 +120,7 @@ class Storm:
         try:
             outcome = trial.run()
         finally:
-            if outcome is None or not self.cluster.is_harsh or self.has_failed(outcome):
+            if outcome is None or not self.cluster.is_harsh or self.is_notable(outcome):
                 trial.save_evidence(self.directory)
         unfinished = self.directory / "result.new"
         unfinished.write_text(json.dumps(asdict(outcome)) + "\n")
@@ -141,6 +143,13 @@ class Storm:
             *(f"ran `{command}`" for command in outcome.commands),
         ]
         return f"seed {self.seed:3} {self.cluster.tool:9} {self.cluster.layout}: {', '.join(facts)}"
+
+    def is_notable(self, outcome: Outcome) -> bool:
+        return (
+            self.has_failed(outcome)
+            or (outcome.streaming_after_s or 0) > SLOW_RECOVERY_S
+            or any(not command.startswith("setup") for command in outcome.commands)
+        )
 
     def has_failed(self, outcome: Outcome) -> bool:
         has_loss = bool(outcome.lost or outcome.lost_by_second_client)
