@@ -58,6 +58,7 @@ from failoverd.setup.plan import (
 from failoverd.setup.plan_text import hosts_of
 from failoverd.setup.record import Record, Unfinished
 from failoverd.setup.record_scope import scope_of
+from failoverd.setup.reinstall import reinstall_safeguards
 from failoverd.setup.replacement import (
     Replacement,
     other_monitors,
@@ -188,7 +189,9 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
     managers: list[str] = []
     asks_for_keeper_later = False
     with logged_in() as logins:
-        servers, to_add, imported = _discover_members(wanted, existing, imported, logins, record)
+        servers, to_add, imported = _discover_members(
+            wanted, existing, imported, logins, record, confirm
+        )
         if to_add and existing is None:
             wanted.say(
                 f"{they(to_add, 'runs', 'run')} no PostgreSQL server that belongs to this cluster."
@@ -398,6 +401,7 @@ def _discover_members(
     imported: Sequence[ImportedNode],
     logins: Logins,
     record: Record,
+    confirm: Callable[[str], None],
 ) -> tuple[tuple[Member, ...], list[str], list[ImportedNode]]:
     """Inspect the listed hosts, and offer to add cluster members that were not listed.
 
@@ -423,7 +427,7 @@ def _discover_members(
         inspected = inspection.add(hosts)
         to_add = _hosts_to_add(inspected, existing, record) if not imported else []
         known = [host for host in inspected if host not in to_add]
-        if not known:
+        if not known or (existing and _reinstalled(wanted, existing[1], known, record, confirm)):
             return (), [host.target for host in to_add], imported
         chosen = choose_servers(known, wanted.data_dir, wanted.port)
         servers = with_measured_addresses(members(_without_witnesses(wanted, imported, chosen)))
@@ -443,6 +447,24 @@ def _discover_members(
         else:
             seen = listed(f"{member.name} (standby)" for member in servers)
             raise SetupError(f"name the host of the primary too; setup found only {seen}")
+
+
+def _reinstalled(
+    wanted: Wanted,
+    cluster: Cluster,
+    hosts: Sequence[Found],
+    record: Record,
+    confirm: Callable[[str], None],
+) -> bool:
+    """Reinstall only the safeguards if a server is down, and return whether any was missing."""
+    down = [host.target for host in hosts if not any(server.sql for server in host.servers)]
+    if not (down and wanted.start_gate) or wanted.to_print or wanted.before:
+        return False
+    by_node = {_configured_name(host, cluster): host for host in hosts}
+    if done := reinstall_safeguards(cluster, by_node, record, confirm):
+        wanted.say(f"\nChanged {hosts_of(done)}.")
+        wanted.say(f"Everything else was skipped, because no server responds on {listed(down)}.")
+    return bool(done)
 
 
 def _hosts_to_add(hosts: Sequence[Found], existing: Existing | None, record: Record) -> list[Found]:

@@ -171,15 +171,9 @@ def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> I
     primary = members[0]
     yield from _role_steps(cluster, primary, secrets)
     for member in members:
-        settings = node_settings(cluster, member.name)
-        if settings.ssh.user == member.server.owner:
-            yield steps.host_program(member, installed_program(cluster, member.name))
-            yield steps.authorized_key(member, secrets.public_key)
+        yield from login_steps(cluster, member, secrets.public_key)
         yield steps.access_rules(member, _hba_rules(cluster, member, members))
-        # A configured unit may not run the server yet, as during a move from Patroni.
-        unit = member.server.unit or (settings.postgres.service if member.host.has_systemd else "")
-        if unit and not member.host.lacks_sudo:
-            yield steps.sudo_rules(member, unit)
+        yield from sudo_steps(cluster, member)
     standbys = [member for member in members if not member.is_primary]
     if any(
         not (member.server.sql["slot"] or member.server.sql["keeps_wal"]) for member in standbys
@@ -190,6 +184,20 @@ def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> I
         )
     for member in members:
         yield from _conninfo_steps(cluster, primary, member, secrets.replication_password)
+
+
+def login_steps(cluster: Cluster, member: Member, public_key: str) -> Iterator[Step]:
+    if node_settings(cluster, member.name).ssh.user == member.server.owner:
+        yield steps.host_program(member, installed_program(cluster, member.name))
+        yield steps.authorized_key(member, public_key)
+
+
+def sudo_steps(cluster: Cluster, member: Member) -> Iterator[Step]:
+    # A configured unit may not run the server yet, as during a move from Patroni.
+    configured = node_settings(cluster, member.name).postgres.service
+    unit = member.server.unit or (configured if member.host.has_systemd else "")
+    if unit and not member.host.lacks_sudo:
+        yield steps.sudo_rules(member, unit)
 
 
 def gets_application_name(primary: Member, member: Member) -> bool:

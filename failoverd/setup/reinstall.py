@@ -1,0 +1,51 @@
+"""Reinstalls missing safeguards while a server is stopped, so that setup cannot inspect it.
+
+Such a server may be unable to start until then: it needs the start gate's script, and failoverd
+needs its SSH key and sudo rule.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Mapping, Sequence
+
+from failoverd.config.models import Cluster
+from failoverd.setup.confirmed_plan import ConfirmedPlan
+from failoverd.setup.findings import Found, Member, Server
+from failoverd.setup.plan import login_steps, start_gates, sudo_steps, with_found
+from failoverd.setup.record import Record, arguments_of
+from failoverd.setup.run_steps import what_is_left
+from failoverd.setup.steps import Step
+
+_RECORDED = ("data_dir", "bin_dir", "socket_dir", "owner", "superuser", "unit", "debian_cluster")
+
+
+def reinstall_safeguards(
+    cluster: Cluster, hosts: Mapping[str, Found], record: Record, confirm: Callable[[str], None]
+) -> Sequence[Step]:
+    """Reinstall what setup once made on these nodes' hosts, and return the steps that were run."""
+    steps = [s for node, host in hosts.items() for s in _steps(cluster, node, host, record)]
+    shells = {"": record.local, **{node: host.machine for node, host in hosts.items()}}
+    pending = what_is_left(steps, shells) if steps else []
+    return list(ConfirmedPlan(confirm, record).carry_out(pending, shells)) if pending else []
+
+
+def _steps(cluster: Cluster, node: str, host: Found, record: Record) -> list[Step]:
+    """Return the host's steps, or none if the record does not describe its server."""
+    entries = record.on_host_of(node)
+    recorded = next((a for a in map(arguments_of, reversed(entries)) if "key" in a), {})
+    if not {*_RECORDED, "port"} <= recorded.keys() or host.machine.user != "root":
+        return []
+    data_dir, owner = shlex.quote(recorded["data_dir"]), shlex.quote(recorded["owner"])
+    script = f"[ -d {data_dir} ] && getent passwd {owner} | cut -d : -f 6"
+    if not (home := host.machine.run(script).output.strip()):
+        return []
+    texts = {name: recorded[name] for name in _RECORDED}
+    member = Member(node, host, Server(**texts, port=int(recorded["port"]), home=home, sql={}))
+    cluster = with_found(cluster, [member])
+    steps = [
+        *login_steps(cluster, member, recorded["key"]),
+        *sudo_steps(cluster, member),
+        *(gate.step() for gate in start_gates(cluster, [member])),
+    ]
+    return [step for step in steps if any(entry["title"] == step.title for entry in entries)]

@@ -1,0 +1,29 @@
+"""Setup reinstalls a stopped server's safeguards from its record."""
+
+from __future__ import annotations
+
+import getpass
+
+import pytest
+
+from failoverd.config.models import Cluster
+from failoverd.setup import steps
+from failoverd.setup.findings import Found, Member, Server
+from failoverd.setup.hosts import Shell
+from failoverd.setup.plan import start_gates
+from failoverd.setup.record import Record
+from failoverd.setup.reinstall import _steps
+
+CLUSTER = Cluster.model_validate({"nodes": {"pg1": {"host": "192.0.2.1"}}})
+
+
+@pytest.mark.parametrize("directory", ["", "moved"])
+def test_only_recorded_steps_for_an_existing_data_directory_are_planned(tmp_path, directory):
+    host = Found(Shell("", user="root"), "pg1", (), "/opt/failoverd-host", has_systemd=True)
+    server = Server(str(tmp_path / directory), "/bin", 5432, owner=getpass.getuser(), unit="pg")
+    member, record = Member("pg1", host, server), Record(Shell(""), str(tmp_path))
+    (gate,) = start_gates(CLUSTER, [member])
+    record.add_all([(steps.authorized_key(member, "key"), "pg1"), (gate.step(), "pg1")])
+    titles = {step.title for step in _steps(CLUSTER, "pg1", host, record)}
+    assert (gate.step().title in titles) == (not directory)
+    assert steps.sudo_rules(member, "pg").title not in titles
