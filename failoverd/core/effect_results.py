@@ -60,6 +60,7 @@ START_STREAMING_S = 12.0
 This is twice the default `wal_retrieve_retry_interval`, plus 2 s.
 """
 
+LONGEST_THAW_RETRY_S = 60.0
 LONGEST_LOSS_RETRY_S = 600.0
 LONGEST_DIVERGENCE_RETRY_S = 300.0
 
@@ -347,6 +348,10 @@ def _record_thaw(machine: Machine, reply: Replied, effect: effects.Thaw, now: No
             machine = _mark_attached(machine, node, now)
             done = job is not None and job.job in (Job.DETACHED, Job.OWED_THAW)
             return machine.without_job(node) if done else machine
+        case results.EffectFailed(evidence=evidence) if job and node in machine.forgotten_freezes:
+            at = next_retry(now, job.attempt, RETRY_S, LONGEST_THAW_RETRY_S)
+            job = replace(job, attempt=job.attempt + 1, retry_at=at, detail=evidence.sentence)
+            return machine.with_job(node, job)
         case results.EffectFailed() if node in machine.saved and not isinstance(
             machine.state, states.Reverting
         ):

@@ -18,6 +18,7 @@ from failoverd.core.failover.switchover import note_switchover, update_schedule
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.crash_restarts import update_restarts
 from failoverd.core.reconcile.dead_man import after_late_thaw, update_dead_man
+from failoverd.core.reconcile.forgotten_freezes import update_forgotten_freezes
 from failoverd.core.reconcile.keeper import update_keep_from
 from failoverd.core.reconcile.logical_slots import update_logical_slots
 from failoverd.core.reconcile.membership import forget_removed_nodes
@@ -73,6 +74,7 @@ def update_duties(machine: Machine, event: events.Event, now: Now, policy: Polic
         if not machine.in_procedure:
             machine = forget_removed_nodes(machine, policy)
             machine = update_split_brain(machine, policy)
+            machine = update_forgotten_freezes(machine, policy)
             machine = update_node_jobs(machine, policy)
             machine = update_keep_from(update_sync_standbys(machine, policy), policy)
             machine = update_logical_slots(machine, now, policy)

@@ -87,16 +87,50 @@ restored() {
 	fi
 }
 
+check_own_freeze() {
+	is_frozen || finish 0 not_frozen ""
+	grep -q -x -F "$FROZEN_BY${FD_owner%%.*}" "$DATA/postgresql.auto.conf" ||
+		not_done not_thawed "the standby may have been detached by another failoverd (docs/recovery.md)"
+}
+
+# Make sure that no promotion has been or can still be requested under the current freeze (rule 10).
+# A request needs the freeze's slot name. It is first a statement, then a file, and then a flag that
+# makes the replay control functions fail. Source: src/backend/access/transam/xlogfuncs.c.
+rule_out_promotion() {
+	FROZEN_SLOT=failoverd_frozen_0
+	write_settings "primary_slot_name = '$FROZEN_SLOT'" || not_done not_thawed "postgresql.auto.conf cannot be written"
+	output=$(reload stands_still 0.02 0.1 0.4 1) || not_done not_thawed "$(complaint "$output")"
+	[ -n "$output" ] || not_done not_thawed "the standby did not reload its configuration"
+	query not_thawed "select count(*) from pg_stat_activity where state = 'active' and query ~ 'pg_promote[(]'"
+	{ [ "$output" = 0 ] && [ ! -e "$DATA/promote" ]; } || not_done not_thawed "the standby was asked to promote"
+	query not_thawed 'select case when pg_is_wal_replay_paused() then pg_wal_replay_pause() else pg_wal_replay_resume() end'
+}
+
+# Print the lines that restore the settings which the freeze kept as comments.
+settings_before_freeze() {
+	printf '%s\n' "$FROZEN_SETTINGS" | tr '|' '\n'
+	sed -n -E "s/^${BEFORE_FREEZE}[[:space:]]*($FROZEN_SETTINGS)[[:space:]]*=?[[:space:]]*/\1 = /p" "$DATA/postgresql.auto.conf"
+}
+
 # Thaw the standby, even if an older epoch froze it. A newer epoch's freeze cannot be undone,
 # because this host refuses older epochs.
 verb_thaw() {
 	need base64
-	may_act
-	is_frozen || finish 0 not_frozen ""
-	lines=$(
-		restored primary_conninfo && restored max_standby_archive_delay && restored max_standby_streaming_delay &&
-			restored primary_slot_name
-	) || cannot "internal error: the daemon's request lacks some of the replication settings to restore"
+	if [ "${FD_forgotten-}" = yes ]; then
+		check_identity
+		check_own_freeze # Taking the epoch would disrupt another daemon's failover.
+		may_act
+		check_own_freeze
+		rule_out_promotion
+		lines=$(settings_before_freeze) || not_done not_thawed "postgresql.auto.conf cannot be read"
+	else
+		may_act
+		is_frozen || finish 0 not_frozen ""
+		lines=$(
+			restored primary_conninfo && restored max_standby_archive_delay && restored max_standby_streaming_delay &&
+				restored primary_slot_name
+		) || cannot "internal error: the daemon's request lacks some of the replication settings to restore"
+	fi
 	write_settings "$lines" || not_done not_thawed "postgresql.auto.conf cannot be written"
 	output=$(reload true) || not_done not_thawed "$(complaint "$output")"
 	finish 0 thawed ""

@@ -51,6 +51,7 @@ NEWER_ARGUMENTS = frozenset(
         "copy_conninfo",
         "copy_from",
         "explain_stall",
+        "forgotten",
         "free_space",
         "in_place",
         "locations",

@@ -2,6 +2,10 @@
 # reliable for this. An error in another file hides them from pg_file_settings, and ALTER SYSTEM may
 # be disabled, can be logged, and rejects text that is invalid in the database's encoding.
 FROZEN_SETTINGS="primary_slot_name|primary_conninfo|max_standby_archive_delay|max_standby_streaming_delay"
+# A freeze keeps the lines that it replaces as comments, and names its daemon's group. The comments
+# go when primary_slot_name is set to anything else, or when ALTER SYSTEM rewrites the file.
+BEFORE_FREEZE='# before failover: '
+FROZEN_BY='# detached by failoverd '
 
 # own_settings NAMES: print a "NAME VALUE" line for each matching entry, in file order. If a name
 # repeats, the last entry applies. Source: src/backend/utils/misc/guc-file.l, GUC_scanstr.
@@ -51,13 +55,26 @@ write_settings() {
 	done
 	unset IFS
 	case $written in *.*) written=$(printf '%s' "$written" | sed 's/\./\\./g') ;; esac
+	is_replaced="/^[[:space:]]*(${written#|})[[:space:]=]/"
+	edits="${is_replaced}d" drop_comments="/^($BEFORE_FREEZE|$FROZEN_BY)/d"
+	case $LINE_END$1 in
+	*"${LINE_END}primary_slot_name = 'failoverd_frozen_"*)
+		if is_frozen 2>/dev/null; then
+			edits="/^$FROZEN_BY${FD_owner%%.*}\$/!{/^$FROZEN_BY/d;}; $edits" # It is no longer another group's.
+		else
+			edits="$drop_comments; ${is_replaced}s/^/$BEFORE_FREEZE/"
+			values=$FROZEN_BY${FD_owner%%.*}$LINE_END$values
+		fi
+		;;
+	*"${LINE_END}primary_slot_name"*) edits="$drop_comments; $edits" ;;
+	esac
 	[ -e "$file" ] || { true >"$file" && owned "$file"; } || return 1
 	for _ in 1 2 3; do
 		was=$(stat -c '%i %s %Y' "$file")
 		{
 			protected=no
 			cp -p -f "$file" "$file.failoverd" && { [ -w "$file.failoverd" ] || { protected=yes && chmod u+w "$file.failoverd"; }; } && {
-				sed -E "/^[[:space:]]*(${written#|})[[:space:]=]/d; /^[[:space:]]*\$/d" "$file" && printf '\n%s' "$values"
+				sed -E "$edits; /^[[:space:]]*\$/d" "$file" && printf '\n%s' "$values"
 			} >"$file.failoverd" && { [ "$protected" = no ] || chmod u-w "$file.failoverd"; } && sync "$file.failoverd"
 		} || break
 		[ "$(stat -c '%i %s %Y' "$file")" = "$was" ] || continue

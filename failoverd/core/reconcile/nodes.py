@@ -118,6 +118,9 @@ def thaw_effects(machine: Machine) -> Iterator[effects.Thaw]:
         job = machine.jobs.get(node)
         if job is None or job.retry_at is None:
             yield effects.Thaw(node, machine.epoch, saved, 0 if job is None else job.attempt)
+    for node in machine.forgotten_freezes:
+        if machine.jobs[node].retry_at is None and machine.view.report(node).is_standby:
+            yield effects.Thaw(node, machine.epoch, None, machine.jobs[node].attempt)
 
 
 def pending_thaws(machine: Machine) -> dict[NodeName, SavedSettings]:
@@ -161,8 +164,8 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
         return machine
     for node, job in machine.jobs.items():
         report = machine.view.report(node)
-        if job.job is Job.OWED_GUARD and policy.site_of(node) and _has_own_signal(report):
-            # A standby of a lost site is back. It is rewound if it cannot follow the primary.
+        if job.job is Job.OWED_GUARD and _is_back_as_standby(report, policy):
+            # It was confirmed to be off. It is rewound if it cannot follow the primary.
             machine = machine.with_job(node, NodeJob(Job.REPOINTING, machine.epoch))
             continue
         done = streams_on(report.server, machine.memory)
@@ -180,9 +183,12 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
     return machine
 
 
-def _has_own_signal(report: NodeReport) -> bool:
+def _is_back_as_standby(report: NodeReport, policy: Policy) -> bool:
     facts = report.host.facts if report.host.look.ok and report.host_of_now else None
-    return facts is not None and facts.guard is Guard.FOREIGN
+    if facts is None or facts.guard is not Guard.FOREIGN:
+        return False
+    in_recovery = (ControlState.IN_ARCHIVE_RECOVERY, ControlState.SHUT_DOWN_IN_RECOVERY)
+    return facts.control_state in in_recovery or bool(policy.site_of(report.name))
 
 
 def _repoint_job(machine: Machine, node: NodeName, policy: Policy) -> NodeJob | None:
@@ -194,13 +200,13 @@ def _repoint_job(machine: Machine, node: NodeName, policy: Policy) -> NodeJob | 
         return None
     if node in machine.memory.maintenance or report.has_our_guard:
         return None
-    if not _is_calm(machine) or mode_of(machine, policy) is Mode.OBSERVE:
+    if not is_calm(machine) or mode_of(machine, policy) is Mode.OBSERVE:
         return None
     # Only a retry checks the WAL first. A new slot would retain WAL in vain if the old is gone.
     return NodeJob(Job.REPOINTING, machine.epoch, attempt=1, is_stranded=True)
 
 
-def _is_calm(machine: Machine) -> bool:
+def is_calm(machine: Machine) -> bool:
     return isinstance(machine.state, Watching) and machine.diagnosis in FINE
 
 
@@ -412,7 +418,7 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
             message = f"{node} was started as a primary while it was rejoining"
             fenced = NodeJob(Job.QUARANTINED, job.epoch, detail=message)
             machine = machine.with_job(node, after_failed_rejoin(fenced, job.failures + 1))
-    if not machine.jobs or not _is_calm(machine):
+    if not machine.jobs or not is_calm(machine):
         return machine
     for node, job in machine.jobs.items():
         report = machine.view.report(node)

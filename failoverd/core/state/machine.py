@@ -240,7 +240,7 @@ class Machine:
                 outage = replace(outage, incident=self.incident.epoch)
             memory = memory if outage is memory.outage else replace(memory, outage=outage)
         writable = report is not None and report.writable
-        return replace(
+        after = replace(
             without_known_loss(self) if writable else self,
             view=view,
             memory=memory,
@@ -248,6 +248,8 @@ class Machine:
             keeper_seen=event.keeper,
             diagnosis=diagnosis,
         )
+        is_news = memory.highest_epoch > self.memory.highest_epoch and self.incident is None
+        return _with_hosts_epoch(after) if is_news and _has_new_host(self.view, view) else after
 
     @property
     def primary_report(self) -> NodeReport:
@@ -372,7 +374,13 @@ class Machine:
             and report.name not in self.saved
             and report.began_at > self.memory.thawed_at.get(report.name, Instant(-1.0))
         }
-        return sorted(observed | self.frozen_by_others)
+        return sorted(observed.union(self.frozen_by_others, self.forgotten_freezes))
+
+    @property
+    def forgotten_freezes(self) -> list[NodeName]:
+        """Return the standbys that are to be thawed although the journal lacks their settings."""
+        owed = (node for node, job in self.jobs.items() if job.job is Job.OWED_THAW)
+        return sorted(node for node in owed if node not in self.saved)
 
     def kept_across(self, fork: Lsn | None) -> Lsn | None:
         """Return from where the keeper holds WAL once a standby is promoted at `fork`.
@@ -864,10 +872,15 @@ def with_epoch(machine: Machine) -> Machine:
 def _with_hosts_epoch(machine: Machine) -> Machine:
     """Catch up with the hosts' epoch after a start, because the journal may be an older copy.
 
-    This is not repeated later, or two daemons would keep taking the cluster from each other.
+    This is repeated only for a host's first answer, or two daemons would keep taking the cluster
+    from each other.
     """
     is_behind = 0 < machine.epoch < machine.memory.highest_epoch
     return replace(machine, epoch=machine.next_epoch) if is_behind else machine
+
+
+def _has_new_host(before: ClusterView, after: ClusterView) -> bool:
+    return any(r.host.facts and not before.report(n).host.facts for n, r in after.nodes.items())
 
 
 def mode_of(machine: Machine, policy: Policy) -> Mode:

@@ -141,6 +141,44 @@ async def test_thaw_undoes_an_interrupted_freeze(standby):
     assert auto_conf(standby) == before
 
 
+async def test_forgotten_freeze_is_thawed_only_by_its_own_daemon(pair):
+    primary, standby = pair
+    postgres.sql(standby, "alter system set max_standby_streaming_delay = '17s';")
+    before, client = auto_conf(standby), host_client(standby)
+    assert (await client.act("freeze", owner="ours")).done
+    assert (await client.act("freeze", owner="ours.2")).done
+    refused = await client.act("thaw", forgotten="yes", owner="theirs")
+    assert "detached by another failoverd" in refused.field("reason")
+    thawed = await client.act("thaw", forgotten="yes", owner="ours.3")
+    assert thawed.field("verdict") == "thawed", thawed.run.output
+    assert auto_conf(standby) == before
+    assert "failoverd " not in (standby.data_dir / "postgresql.auto.conf").read_text()
+    postgres.wait_until_streaming(primary, standby)
+
+
+@pytest.mark.parametrize("is_noticed", [False, True])
+async def test_forgotten_freeze_is_not_thawed_during_a_promotion(pair, is_noticed):
+    _, standby = pair
+    hold = standby.data_dir / "hold"
+    hold.touch()
+    command = "while [ -e hold ]; do sleep 0.1; done"
+    postgres.sql(standby, f"alter system set recovery_end_command = '{command}';")
+    client = host_client(standby)
+    assert (await client.act("freeze")).done
+    request = standby.data_dir / "promote"
+    try:
+        if is_noticed:
+            postgres.sql(standby, "select pg_promote(false);")
+            await until(lambda: not request.exists(), "the server notices the request")
+        else:
+            request.touch()
+        refused = await client.act("thaw", forgotten="yes")
+    finally:
+        hold.unlink()
+    assert "promot" in refused.field("reason"), refused.run.output
+    assert auto_conf(standby)["primary_conninfo"] == "''"
+
+
 async def test_thaw_of_an_unfrozen_standby_changes_nothing(standby):
     before = auto_conf(standby)
     unset = {f"restore_{name}_unset": "yes" for name in SETTINGS}

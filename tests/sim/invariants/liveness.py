@@ -70,7 +70,7 @@ class Liveness:
                 and not self._frozen_by_who_forgot(host)
             ):
                 return f"{host.name} is frozen, and {d.name} owes it {job}"
-            if job is Job.OWED_THAW and host.name not in m.saved:
+            if job is Job.OWED_THAW and host.name not in m.saved and not frozen:
                 return f"{d.name} owes {host.name} a thaw, and has not frozen it"
             reached = host.runs and self.world.both_ways(d.name, host.name)
             owed = job is Job.OWED_GUARD and d.policy.mode is Mode.AUTOMATIC

@@ -143,6 +143,11 @@ def _act(world: World, host: Host, act: Act) -> Steps:
         waited += 0.1
         if waited > 2.0:
             return Answer(NOT_DONE, BUSY)
+    if act.verb == "thaw" and act.saved is None:
+        if not host.server.slot.startswith("failoverd_frozen_"):
+            return Answer(DONE)
+        if host.server.frozen_by != split_owner(act.owner)[0]:
+            return Answer(NOT_DONE, "another daemon froze it")
     refused = _may_act(world, host, act)
     if refused is not None:
         return refused
@@ -285,6 +290,11 @@ def _freeze(world: World, host: Host, act: Act) -> Steps:
     if not server.recovery:
         return Answer(NOT_DONE, "it is not in recovery")
     world.happened("freezing", (server, act))
+    group, _ = split_owner(act.owner)
+    if not server.slot.startswith("failoverd_frozen_"):
+        server.frozen_by, server.conninfo_before_freeze = group, server.conninfo
+    elif server.frozen_by != group:
+        server.frozen_by = ""
     server.slot = frozen_slot(Epoch(act.epoch), act.owner)
     world.detach(server)
     yield world.random.uniform(0.01, 0.2)
@@ -302,8 +312,10 @@ def _thaw(world: World, host: Host, act: Act) -> Steps:
         return Answer(NOT_DONE, "it does not answer")
     if not server.slot.startswith("failoverd_frozen_"):
         return Answer(DONE)
-    assert act.saved is not None
-    values = dict(act.saved.values)
+    if act.saved is None and (server.promote_at is not None or not server.recovery):
+        return Answer(NOT_DONE, "it was asked to promote")
+    kept = {"primary_conninfo": server.conninfo_before_freeze}
+    values = kept if act.saved is None else dict(act.saved.values)
     server.slot = values.get("primary_slot_name") or ""
     upstream = values.get("primary_conninfo")
     world.attach(server, next((n for n in world.hosts if n == upstream), None))

@@ -134,6 +134,8 @@ class Server:
     receiver_stalled: bool = False
     has_received: bool = False
     """Whether the standby has connected to its upstream server since it started."""
+    frozen_by: str = ""
+    conninfo_before_freeze: str | None = None
     promote_at: float | None = None
     stream: Stream | None = None
     flushed: dict[NodeName, int] = field(default_factory=dict[NodeName, int])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from dataclasses import replace
 
@@ -33,6 +34,11 @@ def image_plan(plan: Planned, mode: str, *faults: Fault, **changes: object) -> P
 def image_scenarios(plan: Planned, every: int) -> Scenarios:
     for name, (mode, faults, failovers) in _stories().items():
         yield f"images: {name}", image_plan(plan, mode, *faults, failovers=failovers)
+    outage = Fault(AT, "power loss", "writer", 20.0)
+    for nodes, after_s in itertools.product((2, 3), range(5, 12, max(2, every))):
+        faults = IMAGES, outage, Fault(AT + after_s, "monitor restored", "writer", 15.0)
+        name = f"images: the monitor of {nodes} nodes is restored {after_s} s into a failover"
+        yield name, image_plan(plan, "keeper", *faults, nodes=nodes, unattended=True)
     for seed in range(0, 40, every):
         yield f"images: random restores {seed}", random_restores(plan, seed)
 

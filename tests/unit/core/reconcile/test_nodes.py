@@ -7,9 +7,11 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import (
+    ControlState,
     Epoch,
     Evidence,
     Frozen,
+    Guard,
     Lsn,
     Receiver,
     Slot,
@@ -99,6 +101,16 @@ def test_failover_thaws_new_primary_and_repoints_other_standbys():
     assert (daemon.asks, set(daemon.machine.jobs)) == ((), {PG1, PG3})
 
 
+def test_standby_that_was_confirmed_off_is_repointed_when_it_returns():
+    def returned(name, at):
+        report = cut_off()(name, at)
+        state = ControlState.IN_ARCHIVE_RECOVERY
+        return replace(report, host=dead(guard=Guard.FOREIGN, control=state)(name, at).host)
+
+    daemon = with_job(Job.OWED_GUARD, PG2).sees(healthy(), returned)
+    assert daemon.machine.jobs[PG2].job is Job.REPOINTING
+
+
 def repointed():
     """Return a daemon that has repointed pg3 but has not seen it stream yet."""
     daemon = three_failed_over().answered(Thaw, Thawed(WORDS))
@@ -185,7 +197,7 @@ def test_standby_with_other_upstream_or_owner_is_not_repointed(left_alone):
     daemon = three_failed_over().answered(Thaw, Thawed(WORDS))
     daemon.machine = replace(daemon.machine, jobs={PG1: daemon.machine.jobs[PG1]}, saved={})
     daemon.sees(gone(), NEW_PRIMARY, cut_off(**left_alone))
-    assert daemon.asks == ()
+    assert daemon.asked(Repoint) == []
 
 
 def test_cascading_standby_keeps_upstream_then_falls_back_to_primary():
@@ -308,7 +320,7 @@ def test_guarded_primary_is_restarted_even_after_reverting_ends():
 
 def test_guarded_primary_is_not_restarted_if_another_daemon_froze_standby():
     daemon = with_job(Job.OWED_UNGUARD).sees(held_down, frozen_elsewhere)
-    assert [type(e) for e in daemon.asks] == [Unguard]
+    assert [type(e) for e in daemon.asks] == [Unguard, Thaw]
 
 
 def test_probe_from_before_own_thaw_is_not_taken_for_foreign_freeze():

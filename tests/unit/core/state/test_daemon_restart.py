@@ -164,6 +164,13 @@ def test_epoch_catches_up_with_the_hosts_only_when_the_daemon_starts(is_restarte
     assert (daemon.state, daemon.machine.epoch) == (Watching(), epoch)
 
 
+def test_epoch_catches_up_with_a_host_that_first_answers_after_the_start():
+    daemon = watching()
+    daemon.machine = replace(daemon.machine, epoch=Epoch(1))
+    daemon.restarted().sees(gone(), streaming()).sees(healthy(epoch=3), streaming())
+    assert daemon.machine.epoch == 4
+
+
 def test_node_superseded_in_backup_but_primary_again_is_not_fenced():
     daemon = superseded().restarted()
     for _ in range(4):
