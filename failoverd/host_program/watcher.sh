@@ -6,7 +6,8 @@
 # nothing delays an expiry. The clock is /proc/uptime, in centiseconds, which keeps counting while
 # the host is suspended. Every grant counts from a time before its answer was given.
 #
-# PHASE is none, armed, expired or released. While it is expired, no primary may run.
+# PHASE is none, armed, expired or released. While it is expired, a primary is killed, or for a short
+# time suspended (watcher_overload.sh).
 
 MISSED_AFTER=250   # without a renewal for this long, the witnesses are asked
 ASK_EVERY=50
@@ -39,9 +40,23 @@ in_background() {
 	(
 		exec </dev/null >/dev/null 2>&1 4>&- 7<&- 8>&-
 		# shellcheck disable=SC2030 # only for this job
-		[ "$IN_UNIT" = no ] || ! is_starved || ASK_PREFIX='nice -n 10' # below the main loop
+		[ "$IN_UNIT" = no ] || ! is_starved || is_suspended || ASK_PREFIX='nice -n 10' # below the main loop
 		"$@" &
 	)
+}
+
+# end_job PID: kill a child without waiting for its exit, which a hung disk or a starved host delays.
+end_job() {
+	kill -KILL "$1" 2>/dev/null
+	forget_job "$1"
+}
+
+# dash keeps every job in memory until it is waited for, so wait for those that are gone by now.
+forget_job() {
+	ended_jobs=$ENDED_JOBS ENDED_JOBS=$1
+	for job in $ended_jobs; do
+		if [ -e "/proc/$job" ]; then ENDED_JOBS="$ENDED_JOBS $job"; else wait "$job" 2>/dev/null; fi
+	done
 }
 
 emit() { printf '%s\n' "$*" >&6; }
@@ -54,8 +69,9 @@ run_main_loop() {
 	IN_UNIT=${FAILOVERD_WATCHER_UNIT:-no} STOPPING=no TIMER='' TIMER_DUE=0 PSQL='' OPENED=0 SENT=0 SAMPLED=0
 	WHY_RELEASE='' WITNESSES='' SPARED=no GUARDED=0 CHECKS=0
 	ASKED=0 PASSED=0 LEFTOVER='' LEFTOVER_ON='' CLEANED=0 RELEASED=0 BASE_LSN=0 LAST_LSN=0 SAMPLES='' COVERED=0
-	WITNESS_PSQL='' CLOSED_PSQL='' SESSION_WITNESS='' BEST_WITNESS='' QUESTION=0 WITHDRAWN=0 WITHDRAWS=no HELD=0 HOLD_CHECKED=0
-	LOGGED_IN=0 LATE_TICK=0 VERIFIED=0 UNITS_SUM=0
+	WITNESS_PSQL='' SESSION_WITNESS='' BEST_WITNESS='' QUESTION=0 WITHDRAWN=0 WITHDRAWS=no HELD=0 HOLD_CHECKED=0
+	LOGGED_IN=0 VERIFIED=0 UNITS_SUM=0 ENDED_JOBS='' TICKER='' TICKER_STARTED=0 BEAT_DUE=0
+	LATE_TICK=0 STALLED=0 LAST_REFUSED=0 SUSPENDED_PIDS='' BACKEND='' RENEWER=''
 	SERVER='' SEARCHED=0 GONE=0 EXITED=no CRASH_STARTS=0 CRASH_STARTED=0
 	read_started "$$" && BEGAN=$STARTED && become_only_watcher && open_run || exit 1
 	# Where the kernel schedules each session as a group, the unit's Nice counts only within it.
@@ -69,10 +85,12 @@ run_main_loop() {
 		keep_cleaning
 		write_state
 		must_stay || break
+		keep_ticker
 		set_timer
 		event=
 		read -r event first second third fourth <&6 || :
 		read_now
+		note_lateness "$TIMER_DUE"
 		handle_event
 	done
 	leave
@@ -122,6 +140,7 @@ resume() {
 	[ "$PHASE" = none ] || RENEWED=$WATCHER_RENEWED DEADLINE=$WATCHER_DEADLINE SPARED=$WATCHER_SPARED
 	load 0
 	scan
+	inherit_suspension
 	[ -z "$PROCESSES" ] || spare
 	want_start
 }
@@ -155,12 +174,11 @@ is_same_cluster() { [ "$(od -A n -N 8 -t u8 "$DATA/global/pg_control" 2>/dev/nul
 
 handle_event() {
 	case $event in
-	tick)
-		[ "$TIMER_DUE" = 0 ] || [ "$((NOW - TIMER_DUE))" -lt 15 ] || LATE_TICK=$NOW
-		TIMER_DUE=0
-		;;
+	tick) TIMER_DUE=0 ;;
+	beat) [ -z "$TICKER" ] || { note_lateness "$BEAT_DUE" && BEAT_DUE=$((NOW + 100)); } ;;
 	load) load "$first" ;;
-	renews) renew "$first" "$second" ;;
+	renews) RENEWER=${third:-$RENEWER} && renew "$first" "$second" ;;
+	unanimous) [ "$first $PHASE" != "$ID expired" ] || ! is_suspended || extend "$((second + WITNESS_GRANT))" ;;
 	releases) [ "$second" != "$ID" ] || [ "$first" -lt "$EPOCH" ] || ! is_armed_phase "$PHASE" || release "on request" ;;
 	sample) note_sample "$first" "$second" "$third" ;;
 	vouched) [ "$first $PHASE" != "$ID armed" ] || note_witness "$second" "$third" "$fourth" ;;
@@ -199,20 +217,26 @@ renew() {
 	extend "$(($2 + GRANT))"
 }
 
-is_missed() { [ "$((NOW - RENEWED))" -ge "$MISSED_AFTER" ] || [ "$STOPPING" = yes ]; }
+is_missed() { [ "$((NOW - RENEWED))" -ge "$MISSED_AFTER" ] || [ "$STOPPING" = yes ] || is_suspended; }
 
 # Nobody was asked while this process was stalled or being restarted, so allow one round of questions.
-# That stays within the daemon's margin, unless the server has already run unwatched beyond it.
+# That stays within the daemon's margin, unless the server has already run unwatched beyond it and
+# cannot be suspended.
 spare() {
 	[ "$PHASE $SPARED" = 'armed no' ] && [ "$DEADLINE" -lt "$((NOW + OVERSLEPT_GRACE))" ] || return 0
-	[ "$NOW" -lt "$((DEADLINE + OVERSLEPT_GRACE))" ] || DEADLINE=$NOW
+	[ "$NOW" -lt "$((DEADLINE + OVERSLEPT_GRACE))" ] || is_suspended || DEADLINE=$NOW
 	SPARED=yes DEADLINE=$((DEADLINE + OVERSLEPT_GRACE))
 }
 
 keep_lease() {
-	[ "$((NOW - HANDLED))" -lt 200 ] || spare
+	suspend_if_overloaded
+	if [ "$((NOW - HANDLED))" -ge 200 ] || is_suspended; then spare; fi
 	HANDLED=$NOW
 	[ "$PHASE" != armed ] || [ "$NOW" -lt "$DEADLINE" ] || PHASE=expired
+	if is_suspended && ! keep_suspended; then
+		[ "$PHASE" != expired ] || keep_down
+		continue_server
+	fi
 	case $PHASE in
 	armed)
 		keep_session
@@ -223,7 +247,7 @@ keep_lease() {
 			in_background check_safeguards
 		fi
 		;;
-	expired) keep_down ;;
+	expired) if is_suspended; then ask_to_continue; else keep_down; fi ;;
 	# The daemon may be waiting to see the release in the session's application_name.
 	*) if [ -n "$PSQL" ] && [ "$((NOW - RELEASED))" -lt 200 ]; then keep_session; else close_session; fi ;;
 	esac
@@ -231,9 +255,6 @@ keep_lease() {
 
 # Succeed if the witnesses have stopped answering, so that the loss of the daemon would stop the server.
 is_alone() { [ "$((ASKED - VOUCHED))" -gt "$((REHEARSE_EVERY * 3 / 2))" ] && [ "$((NOW - ASKED))" -gt 300 ]; }
-
-# Succeed if a tick was late in the last 10 s. Every new process then delays the lease's own work.
-is_starved() { [ "$LATE_TICK" != 0 ] && [ "$((NOW - LATE_TICK))" -lt 1000 ]; }
 
 # While renewals are missing, one witness is asked in a session that stays open, because an
 # overloaded host cannot log in twice a second. Logins ask all witnesses if that is not enough.
@@ -347,6 +368,8 @@ should_release() {
 		# When the host shuts down, an answer may arrive after the server has exited.
 		WHY_RELEASE="the watcher is being stopped"
 		! scan || [ -n "$PROCESSES" ]
+	elif is_suspended; then
+		WHY_RELEASE="this host is too slow to enforce it"
 	elif [ "$((NOW - RENEWED))" -ge "$HOLD" ] && [ "$((NOW - HELD))" -ge "$((HOLD / 2))" ]; then
 		WHY_RELEASE="failoverd has not renewed it for $(((NOW - RENEWED) / 100)) s"
 		[ "$MODE" != supervised ] || is_serving
@@ -392,6 +415,7 @@ drop_leftover() {
 # A watcher that is told to stop must first release the lease of a running server. Outside its unit,
 # it is started on demand and exits when it has been idle for a while.
 must_stay() {
+	! is_suspended || return 0
 	if [ "$STOPPING" = yes ]; then
 		[ "$PHASE" = armed ] && scan && [ -n "$PROCESSES" ]
 		return
@@ -414,34 +438,4 @@ disarm_by_hand() {
 		drop_marker "$witness" "$armed_slot" ||
 			echo "$witness is unreachable, so failoverd may still promote it. Keep failoverd stopped until it can reach this host." >&2
 	done
-}
-
-# ---- the timer
-
-# Succeed if a start has passed the gate so recently that its postmaster may not exist yet.
-is_starting() { [ "$PASSED" != 0 ] && [ "$((NOW - PASSED))" -lt 3000 ]; }
-
-# Make sure that a tick arrives in time. The trap also delivers it if `sleep` cannot be started.
-set_timer() {
-	period=500
-	[ -z "$SERVER" ] && ! is_starting || period=100
-	[ "$WANTS_START $GONE" = 'no 0' ] && [ -z "$PSQL" ] || period=50
-	case $PHASE in
-	armed)
-		period=100
-		! is_missed || period=$(((DEADLINE < ASKED + ASK_EVERY ? DEADLINE : ASKED + ASK_EVERY) - NOW))
-		;;
-	expired) if is_starting || [ "$((NOW - KILLED))" -lt 100 ]; then period=2; elif [ ! -e "$DATA/standby.signal" ]; then period=20; else period=50; fi ;;
-	esac
-	[ "$TIMER_DUE" = 0 ] || [ "$TIMER_DUE" -gt "$((NOW + period))" ] || return 0
-	[ -z "$TIMER" ] || {
-		kill -KILL "$TIMER"
-		wait "$TIMER" # dash keeps every job in memory until it is waited for
-	} 2>/dev/null
-	(
-		exec 4>&- 7<&- 8>&-
-		trap 'emit tick' EXIT
-		sleep "$((period / 100)).$((period / 10 % 10))$((period % 10))"
-	) &
-	TIMER=$! TIMER_DUE=$((NOW + period))
 }

@@ -31,14 +31,20 @@ keep_down() {
 # Kill the server of the watcher's own session, because on an overloaded host a scan takes seconds.
 # Fail if there is none, or if the kernel does not list children.
 kill_known_primary() {
-	read_backend || return 1
-	children=''
-	{ read -r children <"/proc/$PARENT/task/$PARENT/children"; } 2>/dev/null
-	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
-	[ -n "$children" ] && [ "/proc/$PARENT/cwd" -ef "$DATA" ] || return 1
+	read_backend && read_children "$PARENT" && signal_postmaster KILL "$PARENT" || return 1
 	# shellcheck disable=SC2086 # one word per process
-	kill -KILL "$PARENT" $children 2>/dev/null || :
+	kill -KILL $CHILDREN 2>/dev/null || :
 }
+
+read_children() {
+	CHILDREN=''
+	{ read -r CHILDREN <"/proc/$1/task/$1/children"; } 2>/dev/null
+	[ -n "$CHILDREN" ]
+}
+
+# signal_postmaster SIGNAL PID: fail if that process does not belong to this server.
+# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
+signal_postmaster() { [ "/proc/$2/cwd" -ef "$DATA" ] && kill -"$1" "$2" 2>/dev/null; }
 
 note_kill() {
 	hint=" To override that, start the server and follow the start gate's message."
@@ -92,6 +98,7 @@ scan_without_forking() {
 last_resort() {
 	read_now
 	failed_at=$NOW
+	! is_suspended || [ "$PHASE" = expired ] || continue_server
 	while [ "$PHASE" = armed ] && [ "$NOW" -lt "$DEADLINE" ]; do
 		[ "$RENEWED" -le "$failed_at" ] || return 0
 		has_ended "$PSQL" queries || [ "$((NOW - SENT))" -lt 45 ] || send_heartbeat

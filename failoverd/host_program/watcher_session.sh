@@ -19,7 +19,7 @@ select 'sample ' || \$1 || ' ' || (case
   || ' ' || pg_backend_pid()
  where set_config('application_name', 'failoverd_' || \$2 || ' ' || \$1, false) <> '' and not pg_is_in_recovery()
 union all
-select substr(application_name, 11) from pg_stat_get_activity(null)
+select substr(application_name, 11) || ' ' || pid from pg_stat_get_activity(null)
  where starts_with(application_name, 'failoverd_re') and pg_get_userbyid(usesysid) = :'role'
    and application_name ~ '^failoverd_(renews [0-9]{1,15} [0-9]{1,15}|releases [0-9]{1,15} [0-9a-z]{1,32})\$';"
 
@@ -86,8 +86,7 @@ has_ended() {
 close_session() {
 	[ -n "$PSQL" ] || return 0
 	exec 8>&-
-	has_ended "$PSQL" queries || kill -KILL "$PSQL" 2>/dev/null
-	wait "$PSQL" 2>/dev/null
+	if has_ended "$PSQL" queries; then forget_job "$PSQL"; else end_job "$PSQL"; fi
 	PSQL=''
 }
 
@@ -131,7 +130,7 @@ open_witness_session() {
 # stays open, so that the other witnesses are asked.
 note_answer() {
 	# shellcheck disable=SC2086 # split into columns
-	judge_peer "$SESSION_WITNESS" "$1" "$2" $3 || return 0
+	judge_peer "$SESSION_WITNESS" "$1" "$2" $3 || { note_refusal && return; }
 	asked_at=$QUESTION QUESTION=0 withdrawal=$WITHDRAWS WITHDRAWS=no
 	if [ "$withdrawal" = dropped ] && [ "$NOW" -lt "$DEADLINE" ]; then
 		release "$WHY_RELEASE"
@@ -140,11 +139,9 @@ note_answer() {
 	note_witness "$asked_at" "$SESSION_WITNESS" "$PEER_BYTES"
 }
 
-# psql may be stuck on a hung disk, so it is waited for only the next time, and only if it has exited.
 close_witness_session() {
 	[ -n "$WITNESS_PSQL" ] || return 0
 	exec 4>&-
-	has_ended "$WITNESS_PSQL" questions || kill -KILL "$WITNESS_PSQL" 2>/dev/null
-	[ -z "$CLOSED_PSQL" ] || read_stat "/proc/$CLOSED_PSQL" || wait "$CLOSED_PSQL" 2>/dev/null
-	CLOSED_PSQL=$WITNESS_PSQL WITNESS_PSQL='' QUESTION=0 WITHDRAWS=no
+	if has_ended "$WITNESS_PSQL" questions; then forget_job "$WITNESS_PSQL"; else end_job "$WITNESS_PSQL"; fi
+	WITNESS_PSQL='' QUESTION=0 WITHDRAWS=no
 }

@@ -47,6 +47,7 @@ keep_starting() {
 	[ "$WANTS_START" = yes ] || return 0
 	[ "$CHECKED" = 0 ] || [ "$((NOW - CHECKED))" -ge "$((NOW - WANTED_SINCE < 6000 ? ASK_EVERY : 200))" ] || return 0
 	[ "$CHECKS" -lt 5 ] || return 0 # They may be stuck on a hung disk.
+	! is_starved || [ "$((NOW - CHECKED))" -ge 200 ] || return 0
 	CHECKED=$NOW CHECKS=$((CHECKS + 1))
 	in_background check_start
 }
@@ -83,6 +84,8 @@ handle_start_event() {
 
 check_start() {
 	trap 'emit checked' EXIT
+	[ "$IN_UNIT" = no ] || drop_priority # sshd must get the CPU too, or the daemon cannot salvage WAL
+	ASK_PREFIX=''
 	# shellcheck disable=SC2317 # called by the checks below
 	finish() {
 		emit refused "$3"

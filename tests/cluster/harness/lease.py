@@ -11,6 +11,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
+
 from failoverd.core.facts.cluster import MARKER_SLOT
 from failoverd.demo import postgres
 from failoverd.demo.postgres import Server
@@ -55,6 +57,25 @@ class GatedPrimary:
         times = {"sent": "1", "ttl": "1", "hold": "1"}
         await self.host.act("dead_man_arm", **_record(()), **times, witnesses="nobody")
         self.wait_for_beat(0)
+
+    @contextlib.contextmanager
+    def watcher_as_unit(self) -> Iterator[None]:
+        """Replace the watcher with one that behaves as under systemd. The server ends with it."""
+        with pytest.MonkeyPatch.context() as environment:
+            environment.setenv("FAILOVERD_WATCHER_UNIT", "yes")
+            watcher = self.gate.spawn("--watch", new_session=True)
+        try:
+            wait_until(lambda: self._is_watched_by(watcher), LIMIT_S, "the unit's watcher runs")
+            yield
+        finally:
+            self.end_watcher()
+            postgres.kill(self.server)
+            print(watcher.communicate(timeout=30)[1])  # noqa: T201 - a failed test shows its log
+
+    def _is_watched_by(self, process: subprocess.Popen[str]) -> bool:
+        with contextlib.suppress(ProcessLookupError):
+            return os.getsid(self.watcher().pid) == process.pid
+        return False
 
     async def try_to_arm(self, *peers: Server, **more: str) -> HostAnswer:
         """Ask the host to arm the switch, with every peer as a witness."""

@@ -84,16 +84,9 @@ async def test_watcher_logs_the_override_when_it_stops_the_server(gated, standby
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can raise a priority")
-async def test_server_that_the_watcher_starts_does_not_inherit_its_priority(
-    gated, standby, monkeypatch
-):
+async def test_server_that_the_watcher_starts_does_not_inherit_its_priority(gated, standby):
     gated.restart_through_gate()
-    gated.end_watcher()
-    monkeypatch.setenv("FAILOVERD_WATCHER_UNIT", "yes")
-    began = uptime_cs()
-    watcher = gated.gate.spawn("--watch", new_session=True)
-    try:
-        gated.wait_for_beat(began)
+    with gated.watcher_as_unit():
         os.setpriority(os.PRIO_PROCESS, gated.watcher().pid, -20)
         # A container may not lower this value. Any other one is inherited in the same way.
         oom_score_adj(gated.watcher().pid).write_text("500")
@@ -104,10 +97,6 @@ async def test_server_that_the_watcher_starts_does_not_inherit_its_priority(
         gated.wait_until_writable()
         pid = postgres.postmaster_pid(gated.server)
         assert (os.getpriority(os.PRIO_PROCESS, pid), oom_score_adj(pid).read_text()) == (0, "0\n")
-    finally:
-        gated.end_watcher()
-        postgres.kill(gated.server)
-        watcher.communicate(timeout=30)
 
 
 def oom_score_adj(pid):

@@ -122,6 +122,8 @@ class Server:
     stopped: bool = False
     """Whether all processes are suspended, by SIGSTOP or by unresponsive storage."""
     stopped_as: str = "T"
+    is_held_by_watcher: bool = False
+    """Whether its watcher has suspended it, and continues it only with a lease or a release."""
     """Their state in /proc while suspended: T for a signal, D for a disk wait."""
     postmaster_stopped: bool = False
     started_at: float = 0.0
@@ -171,7 +173,8 @@ class Server:
 
     def may_commit(self) -> bool:
         """Return whether the server can commit now, or could as soon as it resumes."""
-        return self.processes and not self.recovery
+        is_held = self.is_held_by_watcher and self.stopped
+        return self.processes and not self.recovery and not is_held
 
     @property
     def received(self) -> int:

@@ -1,4 +1,4 @@
-"""The simulated watcher: host_program/watcher.sh, watcher_session.sh and watcher_starts.sh.
+"""The simulated watcher: host_program/watcher.sh and watcher_*.sh.
 
 Its times are those of the simulation, which differ from the host's uptime by a constant. Instead of
 polling while it has nothing to do, it is woken by the events that the real one would notice.
@@ -20,6 +20,8 @@ ASK_EVERY_S = 0.5
 ASK_LIMIT_S = 2.5
 WITNESS_GRANT_S = 3.0
 OVERSLEPT_GRACE_S = 1.8
+RELEASE_WITHIN_S = 2.0
+SUSPEND_LIMIT_S = 6.0
 HOLD_SUFFIX = "_held"
 CLEAN_EVERY_S = 5.0
 CRASH_WAIT_S = 3.0
@@ -84,6 +86,8 @@ class Watcher:
     _has_exited: bool = False
     _crash_starts: int = 0
     _is_spared: bool = False
+    _suspended: float = -math.inf
+    _refused: float = -math.inf
     _held: float = -math.inf
     _hold_checked: float = -math.inf
     _last_position: int = 0
@@ -154,6 +158,8 @@ class Watcher:
 
     def _period_s(self) -> float:
         now = self.world.now
+        if self._is_suspended:
+            return ASK_EVERY_S
         if self.phase == "armed":
             period_s = ASK_EVERY_S if self._is_missed else 1.0
             return max(0.001, min(period_s, self.deadline - now))
@@ -193,23 +199,27 @@ class Watcher:
 
     @property
     def _is_missed(self) -> bool:
-        return self.world.now - self.renewed >= MISSED_AFTER_S
+        return self.world.now - self.renewed >= MISSED_AFTER_S or self._is_suspended
 
     def _spare(self) -> None:
         """Allow one round of questions after a time in which nobody was asked."""
         now = self.world.now
         is_ending = self.phase == "armed" and self.deadline < now + OVERSLEPT_GRACE_S
         if is_ending and not self._is_spared:
-            since = self.deadline if now < self.deadline + OVERSLEPT_GRACE_S else now
+            is_in_margin = now < self.deadline + OVERSLEPT_GRACE_S
+            since = self.deadline if is_in_margin or self._is_suspended else now
             self._is_spared, self.deadline = True, since + OVERSLEPT_GRACE_S
 
     def _keep_lease(self) -> None:
         now = self.world.now
         if now - self._handled >= 2.0:
+            self._suspend()
+        if now - self._handled >= 2.0 or self._is_suspended:
             self._spare()
         if self.phase == "armed" and now >= self.deadline:
             self.phase, self.shown = "expired", None
         self._handled = now
+        self._keep_suspended()
         if self.phase == "armed":
             self._keep_session()
             if self._is_missed and now - self._asked >= ASK_EVERY_S - 0.01:
@@ -263,6 +273,8 @@ class Watcher:
     def _ask_witness(self, lease: Lease, name: NodeName) -> Steps:
         asked_at = self.world.now
         position = yield from ask(self.world, self.host, name)
+        if position is None and _answers(self.world, self.host, name):
+            self._note_refusal()
         if position is None or (self.lease, self.phase) != (lease, "armed"):
             return
         self._extend(asked_at + WITNESS_GRANT_S)
@@ -280,10 +292,60 @@ class Watcher:
         if is_attached and is_current and self.world.now < self.deadline:
             self.release(why)
 
+    # Suspension after a stall.
+
+    @property
+    def _is_suspended(self) -> bool:
+        return self.host.server.is_held_by_watcher
+
+    def _suspend(self) -> None:
+        server = self.host.server
+        has_session = self.shown is not None and self.shown[2] == server.life
+        if self.host.has_units and has_session and self._is_missed and self._is_serving:
+            self.world.log(self.host.name, "is suspended by its watcher")
+            server.is_held_by_watcher, server.stopped, server.stopped_as = True, True, "T"
+            self._suspended = self.world.now
+
+    def _keep_suspended(self) -> None:
+        if not self._is_suspended:
+            return
+        now = self.world.now
+        is_renewed = now - self.renewed < MISSED_AFTER_S
+        if now - self._suspended >= (RELEASE_WITHIN_S if is_renewed else SUSPEND_LIMIT_S):
+            self._continue()
+            return
+        self.host.server.stopped = True
+        if self.phase == "expired" and self.host.record is not None:
+            self._spawn(self._ask_to_continue(self.host.record.peers))
+
+    def _continue(self) -> None:
+        if self._is_suspended:
+            self.host.server.is_held_by_watcher = self.host.server.stopped = False
+
+    def _note_refusal(self) -> None:
+        now = self.world.now
+        if self._is_suspended and self.deadline - now > 1.0 and now - self._refused >= 10.0:
+            self._refused = now
+            self._continue()
+
+    def _ask_to_continue(self, peers: tuple[NodeName, ...]) -> Steps:
+        lease, began = self.lease, self.world.now
+        positions = yield from self._ask_all(peers)
+        if None not in positions and self._is_suspended and lease == self.lease:
+            self._extend(began + WITNESS_GRANT_S)
+
+    def _ask_all(self, peers: tuple[NodeName, ...]) -> Steps:
+        questions = [self._spawn(ask(self.world, self.host, name)) for name in peers]
+        for question in questions:
+            yield Join(question, math.inf)
+        return [question.value for question in questions]
+
     # Release.
 
     def _why_release(self, lease: Lease) -> str:
         now = self.world.now
+        if self._is_suspended:
+            return "its host is too slow"
         if not self._is_serving:
             return ""
         if now - self.renewed >= HOLD_S and now - self._held >= HOLD_S / 2:
@@ -310,6 +372,7 @@ class Watcher:
         if self.lease is None or not self.is_armed:
             return
         self.phase, self.shown = "released", None
+        self._continue()
         if self.host.lease == self.lease:
             self.host.lease = None
         self.world.log(self.host.name, f"its lease is released: {why}")
@@ -377,10 +440,8 @@ class Watcher:
 
     def _check_start(self, peers: tuple[NodeName, ...], timeline: int) -> Steps:
         world, host, lease, began = self.world, self.host, self.lease, self.world.now
-        questions = [self._spawn(ask(world, host, name)) for name in peers]
-        for question in questions:
-            yield Join(question, math.inf)
-        positions, server = [question.value for question in questions], host.server
+        positions = yield from self._ask_all(peers)
+        server = host.server
         if None in positions or max(positions) > len(server.wal) or server.timeline > timeline:
             return
         is_current = self.wanted_since is not None and self.wanted_since <= began

@@ -129,6 +129,7 @@ class World:
         host.start_requested, host.stopped_on_purpose_at = False, None
         server.life += 1
         server.postmaster, server.stopped, server.postmaster_stopped = True, False, False
+        server.is_held_by_watcher = False
         server.shutting_down = server.has_received = False
         server.started_at = self.now
         server.recovery = server.standby_signal
@@ -224,6 +225,7 @@ class World:
             return
         server.orphan = orphan and not server.recovery
         server.postmaster = server.stopped = server.postmaster_stopped = False
+        server.is_held_by_watcher = False
         server.shutting_down = False
         server.promote_at, server.stream = None, None
         if not server.orphan:
@@ -283,6 +285,7 @@ class World:
         host.permit_until, host.start_waits_until, host.stopped_on_purpose_at = None, 0.0, None
         server = host.server
         server.postmaster = server.orphan = server.stopped = server.postmaster_stopped = False
+        server.is_held_by_watcher = False
         server.shutting_down = False
         server.promote_at, server.stream, server.waiting = None, None, []
 

@@ -40,7 +40,7 @@ def primary_lease_scenarios(plan: Planned, every: int) -> Scenarios:
     for group in (
         _harmless, _late_grants, _lost_freezes, _releases, _three_nodes, _stalled_starts,
         _starts_during_fences, _deaths, _lag, _restores, _new_nodes, _promotions_by_hand,
-        _starts, _salvage, _older_hosts, _no_successor, _unattended_crashes, _cuts,
+        _starts, _salvage, _older_hosts, _no_successor, _unattended_crashes, _cuts, _stalls,
     ):  # fmt: skip
         for name, scenario in group(set_up, every):
             yield f"lease: {name}", scenario
@@ -66,6 +66,19 @@ def _harmless(plan: Planned, every: int) -> Scenarios:
         "no SQL and no witness",
         plan(*no_sql, _no_peers(15.0), policy=UNLIMITED, is_harmless=True),
     )
+
+
+def _stalls(plan: Planned, every: int) -> Scenarios:
+    """The primary's host stands still, so that its watcher suspends the server afterwards."""
+    for lasts in (3.0, 5.0, 7.0, 8.5, 10.0, 14.0)[::every]:
+        stall = Fault(AT, "machine paused", FIRST, lasts)
+        yield f"a stall of {lasts} s", plan(stall, nodes=3)
+        yield f"a stall of {lasts} s, isolated", plan(stall, ISOLATED, failovers=1)
+        yield f"a stall of {lasts} s, no daemon", plan(
+            stall, _monitor_off(22.0), nodes=3, is_harmless=True, failovers=0
+        )  # fmt: skip
+    stall = Fault(AT, "machine paused", FIRST, 2.5)
+    yield "a stall and no witness", plan(stall, _no_peers(15.0), is_harmless=True, failovers=0)
 
 
 def _cuts(plan: Planned, every: int) -> Scenarios:

@@ -1,0 +1,90 @@
+# What the watcher does on a host that is too overloaded to keep the lease.
+#
+# Under a CPU quota the kernel may ignore priorities, so that each process waits seconds for its turn.
+# The watcher can then neither get an answer nor kill the server on time. It therefore suspends the
+# server with SIGSTOP, which prevents commits and frees the CPU, and uses that to release the lease.
+# The server continues only with a valid or a released lease, and is killed otherwise.
+#
+# Only the unit's watcher does this, because its successor must be able to continue the server.
+
+RELEASE_WITHIN=200 # after this, a renewal ends the suspension too
+SUSPEND_LIMIT=600
+
+is_suspended() { [ -n "$SUSPENDED_PIDS" ]; }
+
+# After a stall, this may be the watcher's last turn before the deadline, so it cannot wait for that.
+suspend_if_overloaded() {
+	[ "$IN_UNIT $PHASE" = 'yes armed' ] && ! is_suspended && is_missed || return 0
+	is_starved || return 0
+	is_recent "$STALLED" || is_recent "$LAST_REFUSED" || [ "$NOW" -ge "$DEADLINE" ] || return 0
+	read_backend && is_not_stopped "$BACKEND" "$STATE" && { true >"$RUN/suspended"; } 2>/dev/null || return 0
+	SUSPENDED_POSTMASTER=$PARENT
+	suspend_server || { continue_server && return; }
+	SUSPENDED=$NOW ASKED=0 LOGGED_IN=$NOW WITHDRAWN=0
+	report "suspended PostgreSQL, because this host is too slow to keep the dead-man switch's lease."
+}
+
+# The two sessions that carry renewals keep running. The postmaster is first, so that it adds no child.
+suspend_server() {
+	signal_postmaster STOP "$SUSPENDED_POSTMASTER" || return 1
+	SUSPENDED_PIDS=$SUSPENDED_POSTMASTER
+	read_children "$SUSPENDED_POSTMASTER" || return 1
+	for child in $CHILDREN; do
+		case $child in "$BACKEND" | "$RENEWER") ;; *) SUSPENDED_PIDS="$SUSPENDED_PIDS $child" ;; esac
+	done
+	# shellcheck disable=SC2086 # one word per process
+	kill -STOP $SUSPENDED_PIDS 2>/dev/null || :
+}
+
+# Succeed while the server is to stay suspended. The signal is repeated if somebody has undone it,
+# as systemd does when it stops a unit.
+keep_suspended() {
+	is_suspended && is_armed_phase "$PHASE" || return 1
+	[ "$((NOW - RENEWED))" -ge "$MISSED_AFTER" ] || [ "$((NOW - SUSPENDED))" -lt "$RELEASE_WITHIN" ] || return 1
+	# If the lease is extended but cannot be released, the server must not stay suspended for good.
+	[ "$((NOW - SUSPENDED))" -lt "$SUSPEND_LIMIT" ] || { [ "$PHASE" = armed ] && [ "$VOUCHED" -le "$SUSPENDED" ]; } || return 1
+	read_stat "/proc/$SUSPENDED_POSTMASTER" && { [ "$STATE" = T ] || suspend_server; }
+}
+
+continue_server() {
+	# shellcheck disable=SC2086 # one word per process
+	kill -CONT $SUSPENDED_PIDS 2>/dev/null
+	SUSPENDED_PIDS='' STALLED=0
+	echo continued 2>/dev/null >"$RUN/suspended" || rm -f "$RUN/suspended"
+}
+
+# Take over from a watcher that died while the server was suspended.
+inherit_suspension() {
+	[ -e "$RUN/suspended" ] && [ ! -s "$RUN/suspended" ] || return 0
+	each_process note_postmaster
+	each_process note_suspended
+	SUSPENDED_POSTMASTER=$SERVER SUSPENDED=$NOW
+	is_suspended || continue_server
+}
+
+note_suspended() { SUSPENDED_PIDS="$SUSPENDED_PIDS $1"; }
+
+# A frozen witness means that a failover has begun. If the whole host has merely stood still for a
+# moment, the daemon reverts it as soon as the server answers. If another tick is late, the server
+# is suspended again and stays so.
+note_refusal() {
+	is_suspended && [ "$((DEADLINE - NOW))" -gt "$STALLED_AFTER" ] && ! is_recent "$LAST_REFUSED" || return 0
+	LAST_REFUSED=$NOW LATE_TICK=0
+	continue_server
+}
+
+# An expired lease is revived on the same evidence as would permit a start (rule 19).
+ask_to_continue() {
+	keep_session
+	[ "$((NOW - ASKED))" -ge 200 ] || return 0
+	ASKED=$NOW
+	in_background ask_peers_to_continue
+}
+
+ask_peers_to_continue() {
+	# shellcheck disable=SC2317 # called when a peer refuses
+	finish() { exit; }
+	ASK_PREFIX=''
+	ask_all_peers
+	emit unanimous "$ID" "$ASKED"
+}
