@@ -140,6 +140,22 @@ note_recovery() {
 	[ ! -e "$GATE/closed" ] || [ ! -e "$DATA/standby.signal" ] || { true >>"$LEASE/responder/standby"; } 2>/dev/null || :
 }
 
+# PostgreSQL does not start while a stale postmaster.pid names any process of the same user, or on
+# Debian one with "postgres" in its title. After a power cut, that can be the watcher or the daemon's
+# SSH session, both of which stay.
+# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
+remove_misleading_pid_file() {
+	read -r pid <"$DATA/postmaster.pid" && read -r name <"/proc/$pid/comm" || return 0
+	case $name in *postgres* | *postmaster*) return 0 ;; esac
+	set +f
+	set -- /proc/[0-9]*
+	set -f
+	for process in "$@"; do
+		[ ! "$process/cwd" -ef "$DATA" ] || return 0 # The file also guards against orphaned backends.
+	done
+	rm -f "$DATA/postmaster.pid"
+}
+
 override() {
 	[ ! -e "$DATA/standby.signal" ] || hold "$DATA contains standby.signal, so it would start read-only. If no other node was\
  promoted, stop the server, remove standby.signal and failoverd.guard from that directory, and run this command again."
@@ -220,6 +236,7 @@ run_gate() {
 		register 2>/dev/null || :
 		may_start || wait_for_permit
 		rm -f "$GATE/request"
+		remove_misleading_pid_file 2>/dev/null
 		write_link "$BOOT_ID,$NOW,${UNIT:+unit}" passed 2>/dev/null || :
 		if is_recovering; then note_recovery; else tell_watcher passed; fi
 		return 0

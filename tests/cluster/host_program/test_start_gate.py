@@ -64,6 +64,18 @@ async def test_closed_gate_lets_a_standby_pass(standby):
     assert not is_held(await closed_gate(standby))
 
 
+def test_pid_file_that_names_another_program_is_removed_only_if_the_server_is_down(primary):
+    gate, file = install_gate(primary), primary.data_dir / "postmaster.pid"
+    text = file.read_text()
+    misleading = text.replace(text.split()[0], str(os.getpid()), 1)
+    file.write_text(misleading)
+    assert (gate.run(), file.exists()) == (0, True)
+    file.write_text(text)
+    postgres.stop(primary)
+    file.write_text(misleading)
+    wait_until(lambda: gate.run() == 0 and not file.exists(), "the gate removes the file")
+
+
 async def test_logged_override_command_allows_exactly_one_start(primary):
     gate = await closed_gate(primary)
     with gate.spawn() as start:
