@@ -58,6 +58,8 @@ class BootedHost(Host):
             run(["mount", "-t", "tmpfs", "tmpfs", self._place])  # overlays cannot be stacked
             self._root.mkdir()
             self._create_file_systems(writable)
+            # The machine's own file may be slow, or leave a lock behind in a power cut.
+            (self._root / "root/.bashrc").unlink(missing_ok=True)
             self._install_target()
             self._install()
             return self._power_on()
