@@ -24,7 +24,12 @@ def give_own_disk(site, directory):
     site.wait(lambda: site.status()["verdict"]["level"] == "well", "all is well")
 
 
+def resize(site, directory, megabytes):
+    site.monitor.run(["mount", "-o", f"remount,size={megabytes}m", directory])
+
+
 def fill(site, directory):
+    resize(site, directory, 128)  # Filling the whole disk can take half a minute.
     site.monitor.run(["dd", "if=/dev/zero", f"of={directory}/filling", "bs=1M"], check=False)
 
 
@@ -37,6 +42,7 @@ def test_full_disk_of_the_journal_is_reported_until_space_is_freed(lab):
     assert "journal is full" in screen
     assert "would take over" not in screen
     site.monitor.run(["rm", f"{STATE}/filling"])
+    resize(site, STATE, 1500)
     site.wait(lambda: site.status()["verdict"]["level"] == "well", "all is well")
 
 
