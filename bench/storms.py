@@ -169,7 +169,7 @@ def is_reusable(site: Site, outcome: Outcome) -> bool:
     if isinstance(site, FailoverdSite) and site.monitor.failoverd("ack", check=False).returncode:
         return False
     try:
-        site.wait_until_protected(30)
+        site.wait_until_protected(120)  # On a busy machine, a new cluster takes longer still.
     except AssertionError:
         return False
     return True
