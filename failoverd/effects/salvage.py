@@ -158,9 +158,15 @@ class _WalCopy:
         return self._success(end)
 
     async def _read_source(self) -> WalOnDisk:
-        return self._cached_source_wal() or await self._read(
-            self._source, self._position, self._left_s
-        )
+        if cached := self._cached_source_wal():
+            return cached
+        last_probe = self._context.view.report(self._source.name).host.look
+        if last_probe.outcome is Outcome.TIMED_OUT and self._effect.known_end is None:
+            # A hung host must not hold up the failover for the whole time limit of the copy.
+            answer, facts = await self._source.status()
+            if facts is None:
+                raise _CopyFailed(f"{self._source.name}'s WAL was not read: {failure_text(answer)}")
+        return await self._read(self._source, self._position, self._left_s)
 
     def _timed_out(self, end: WalEnd | None) -> NotSalvaged:
         return NotSalvaged(self._runs.evidence(self._limit_text()), end, timed_out=True)

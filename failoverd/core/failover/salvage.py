@@ -10,7 +10,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import FenceProof, Lsn, NodeName, WalEnd, WalLoss
+from failoverd.core.facts.cluster import (
+    FenceProof,
+    Lsn,
+    NodeName,
+    Outcome,
+    ProofKind,
+    WalEnd,
+    WalLoss,
+)
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.loss_statement import as_unverified
 from failoverd.core.failover.election import Election, elect, remote_sources, wal_loss
@@ -53,7 +61,8 @@ def source_of(state: Salvaging, machine: Machine, policy: Policy) -> NodeName | 
     """
     if not policy.salvage:
         return None
-    if is_disk_readable(state.proof, machine) and state.proof.node not in state.tried:
+    may_answer = is_disk_readable(state.proof, machine) or _is_host_only_slow(state, machine)
+    if may_answer and state.proof.node not in state.tried:
         return state.proof.node
     ahead = [
         (frozen.position, node)
@@ -66,6 +75,17 @@ def source_of(state: Salvaging, machine: Machine, policy: Policy) -> NodeName | 
     if kept is not None and kept.continues(state.position) and KEEPER not in state.tried:
         ahead.append((kept.end, KEEPER))
     return max(ahead)[1] if ahead else None
+
+
+def _is_host_only_slow(state: Salvaging, machine: Machine) -> bool:
+    """Return whether commits are at stake on a host that is up, but has missed its last probe."""
+    report = machine.view.report(state.proof.node)
+    return (
+        state.proof.kind is ProofKind.DEAD_MAN_EXPIRED
+        and (not state.loss.nothing or bool(state.loss.unverified))
+        and report.fresh.outcome is Outcome.REFUSED
+        and report.host.look.outcome is Outcome.TIMED_OUT
+    )
 
 
 def known_end(state: Salvaging, machine: Machine) -> WalEnd | None:

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import Frozen, Lsn, ProofKind, Timeline, WalEnd, WalLoss
+from failoverd.core.facts.cluster import Frozen, Lsn, Outcome, ProofKind, Timeline, WalEnd, WalLoss
 from failoverd.core.failover.fence_proof import fence_again
-from failoverd.core.failover.salvage import ATTEMPTS
+from failoverd.core.failover.salvage import ATTEMPTS, source_of
 from failoverd.core.state.effects import Fence, Freeze, Salvage, Thaw, Unfence
 from failoverd.core.state.events import OperatorUnfences
 from failoverd.core.state.results import (
@@ -400,3 +400,15 @@ def test_intact_standby_is_preferred_to_one_with_damaged_wal():
 def test_synchronous_standby_is_not_promoted_at_damage_that_cannot_be_repaired():
     daemon = elected_under_guarantee(PAIR).answered(Salvage, DAMAGED)
     assert isinstance(daemon.answered(Salvage, UNREADABLE).state, Reverting)
+
+
+@pytest.mark.parametrize(("port", "source"), [(Outcome.REFUSED, PG1), (Outcome.TIMED_OUT, None)])
+def test_host_that_missed_a_probe_is_salvaged_if_its_kernel_answers(port, source):
+    def primary(name, at):
+        report = gone()(name, at)
+        return replace(report, fresh=replace(report.fresh, outcome=port))
+
+    daemon = watching().sees(primary, cut_off())
+    expired = proof(daemon.at, kind=ProofKind.DEAD_MAN_EXPIRED)
+    state = Salvaging(expired, PG2, Lsn(HERE), WalLoss(1, False, ""))
+    assert source_of(state, daemon.machine, PAIR) == source
