@@ -34,7 +34,7 @@ from failoverd.probe.node import Attention, NodeProbe, find_server
 from failoverd.survey.application import application_of
 from failoverd.survey.assemble import survey_of
 from failoverd.survey.comparison import compare_nodes
-from failoverd.survey.findings import ReadinessFindings
+from failoverd.survey.findings import ReadinessFindings, Scope
 from failoverd.survey.probes import daemon_host_readiness
 
 NODES_S = 3.0
@@ -57,24 +57,16 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
     try:
         async with asyncio.TaskGroup() as group:
             probes = [group.create_task(_probe_node(key, node)) for key, node in nodes.items()]
-            described = {
-                key: group.create_task(findings.look(node, cluster=nodes, describing=True))
-                for key, node in nodes.items()
-            }
-            for node in nodes.values():
-                group.create_task(findings.try_rungs(node))
-                group.create_task(findings.try_keeper(node, policy))
+            group.create_task(findings.try_rungs(nodes.values()))
             own = configuration.daemon
-            files = certificate_files(own, cluster)
-            own_host_task = group.create_task(
-                daemon_host_readiness(own.state_dir, files, in_daemon=False)
-            )
             shared = group.create_task(seen_in_etcd(own, name))
-        findings.own = own_host_task.result()
+            files = certificate_files(own, cluster)
+            own_host = daemon_host_readiness(own.state_dir, files, in_daemon=False)
+            scope = Scope(probed=nodes, rehearsed=nodes)
+            descriptions = await findings.collect(nodes, policy, own_host, scope)
         machine = _machine_after_probes(
             {look.result().name: look.result() for look in probes}, policy, memory
         )
-        descriptions = {key: task.result() for key, task in described.items()}
         findings.comparisons = await compare_nodes(descriptions, nodes, findings, machine)
         context = EffectContext(
             nodes=nodes, memory=machine.memory, view=machine.view, limits=policy.limits,

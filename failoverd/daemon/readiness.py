@@ -21,7 +21,6 @@ from failoverd.core.failover.preconditions import (
 from failoverd.core.policy import Policy
 from failoverd.core.readiness import rehearsal_checks
 from failoverd.core.readiness.checks import run_checks
-from failoverd.core.readiness.comparison.description import Description
 from failoverd.core.readiness.difference_checks import NOT_IN_ELECTION
 from failoverd.core.readiness.end_to_end import EndToEndFindings
 from failoverd.core.readiness.recovery_time import FailoverTiming, Objective
@@ -46,6 +45,7 @@ from failoverd.survey.findings import (
     BACKGROUND_TIMEOUT_S,
     HOST_S,
     ReadinessFindings,
+    Scope,
     probe_until,
 )
 from failoverd.survey.probes import look_at_host_readiness
@@ -342,18 +342,15 @@ class ReadinessMonitor:
         """
         findings, probed, situation = self._findings, asyncio.Event(), self._situation()
         comparisons, began_at = self._comparisons, clock.monotonic()
-        probes: dict[NodeName, asyncio.Task[Description | None]] = {}
+        names = [node.name for node in nodes]
+        scope = Scope(names, set(filter(self._take_rehearsal_turn, names)), within_s, describing)
+        # A reload may have replaced the nodes while this round was waiting for its turn.
+        cluster = {**self._nodes, **{node.name: node for node in nodes}}
         async with asyncio.TaskGroup() as background:
             background.create_task(self._wait_until_stable(probed))
-            async with asyncio.TaskGroup() as group:
-                for node in nodes:
-                    cluster = self._nodes if self._take_rehearsal_turn(node.name) else None
-                    probes[node.name] = group.create_task(
-                        findings.look(node, within_s, cluster, describing=describing)
-                    )
-                    group.create_task(findings.try_keeper(node, self._watched.policy))
-                own = group.create_task(self._probe_own_host())
-            findings.own = own.result()
+            descriptions = await findings.collect(
+                cluster, self._watched.policy, self._probe_own_host(), scope
+            )
             probed.set()
         if self.checks and self._must_wait() and not describing:
             return  # The checks would take the steps of the failover for faults.
@@ -361,7 +358,6 @@ class ReadinessMonitor:
             await self._probe(nodes, within_s)
             return
         if describing:
-            descriptions = {name: task.result() for name, task in probes.items()}
             await comparisons.update(descriptions, self._watched.machine, began_at)
         elif not self._must_wait():
             is_failing = any(c.failed and c.name in NOT_IN_ELECTION for c in self.checks)
@@ -397,9 +393,7 @@ class ReadinessMonitor:
         Pass `then_judge=False` to skip the evaluation while other probes are still running.
         """
         self._rungs_at = clock.monotonic()
-        async with asyncio.TaskGroup() as group:
-            for node in self._nodes.values():
-                group.create_task(self._findings.try_rungs(node, within_s))
+        await self._findings.try_rungs(self._nodes.values(), within_s)
         if then_judge and not self._must_wait():
             self.judge()
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass
 from typing import TypeVar
 
 from failoverd import clock
@@ -13,6 +14,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.readiness.comparison.description import Description
 from failoverd.core.readiness.host_checks import SLOW_LOGIN_S
 from failoverd.core.readiness.survey import (
+    DaemonHostReadiness,
     Findings,
     HostReadiness,
     RungTrial,
@@ -42,32 +44,50 @@ SILENCE = frozenset({Outcome.TIMED_OUT, Outcome.OUR_FAULT, Outcome.LOST, Outcome
 AnyReadiness = TypeVar("AnyReadiness", ServerReadiness, HostReadiness)
 
 
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """What one round of readiness probes covers."""
+
+    probed: Collection[NodeName]
+    rehearsed: Collection[NodeName]
+    """The nodes whose hosts also test the steps of a failover, without performing them."""
+    within_s: float = ASKED_S
+    describes: bool = True
+    """Whether each node's settings are read, for a comparison with the other nodes."""
+
+
 class ReadinessFindings(Findings):
     """Probes servers, hosts and fencing methods, and stores the results for readiness checks."""
 
-    async def look(
+    async def collect(
         self,
-        node: Node,
-        within_s: float = ASKED_S,
-        cluster: Mapping[NodeName, Node] | None = None,
-        *,
-        describing: bool = False,
-    ) -> Description | None:
-        """Run the readiness probes on a node's server and host concurrently.
+        nodes: Mapping[NodeName, Node],
+        policy: Policy,
+        own_host: Awaitable[DaemonHostReadiness],
+        scope: Scope,
+    ) -> dict[NodeName, Description | None]:
+        """Probe the nodes and this host concurrently, and return the nodes' descriptions."""
+        async with asyncio.TaskGroup() as group:
+            probes = {n: group.create_task(self._node(n, nodes, scope)) for n in scope.probed}
+            for name in scope.probed:
+                group.create_task(self._keeper(nodes[name], policy))
+            own = await own_host
+        self.own = own
+        return {name: probe.result() for name, probe in probes.items()}
 
-        If `cluster` (all nodes) is given, the host also tests the steps of a failover without
-        performing them. If `describing` is true, return the node's settings for a comparison with
-        other nodes.
-        """
+    async def _node(
+        self, name: NodeName, cluster: Mapping[NodeName, Node], scope: Scope
+    ) -> Description | None:
+        node, is_rehearsed = cluster[name], name in scope.rehearsed
         self.run_by[node.name] = node.arguments
-        until = Instant(clock.monotonic() + within_s)
+        until = Instant(clock.monotonic() + scope.within_s)
         async with asyncio.TaskGroup() as group:
             server = group.create_task(self._server(node, until))
-            await self._host(node, until, self.hosts.get(node.name) if cluster is None else None)
-            if cluster is not None:
+            await self._host(node, until, None if is_rehearsed else self.hosts.get(name))
+            if is_rehearsed:
                 group.create_task(self._rehearse(node, cluster, until))
             await server
-            return await describe(node, self, until) if describing else None
+            return await describe(node, self, until) if scope.describes else None
 
     async def _rehearse(self, node: Node, cluster: Mapping[NodeName, Node], until: Instant) -> None:
         host, rehearsal = self.hosts.get(node.name), None
@@ -108,7 +128,7 @@ class ReadinessFindings(Findings):
         else:
             self.hosts[node.name] = result
 
-    async def try_keeper(self, node: Node, policy: Policy) -> None:
+    async def _keeper(self, node: Node, policy: Policy) -> None:
         """Test the keeper's login, if the node may ever be the primary."""
         is_wanted = (
             policy.keeper and node.name in policy.nodes and not policy.nodes[node.name].never
@@ -119,8 +139,13 @@ class ReadinessFindings(Findings):
         else:
             self.keeper_logins[node.name] = refusal
 
-    async def try_rungs(self, node: Node, within_s: float = ASKED_S) -> None:
+    async def try_rungs(self, nodes: Iterable[Node], within_s: float = ASKED_S) -> None:
         """Test each configured fencing method, without actually fencing a node."""
+        async with asyncio.TaskGroup() as group:
+            for node in nodes:
+                group.create_task(self._rungs(node, within_s))
+
+    async def _rungs(self, node: Node, within_s: float) -> None:
         rungs = [rung for rung in node.rungs if not isinstance(rung, Stop)]
         trials = await asyncio.gather(*(_trial(node, rung, within_s) for rung in rungs))
         self.rungs[node.name] = tuple(trials)

@@ -13,8 +13,12 @@ from tests.lab.harness import python_tree
 from tests.lab.harness.cluster import watched
 from tests.lab.harness.monitor import CLUSTER
 from tests.lab.harness.server import HOME, DatabaseHost
+from tests.support.waiting import NotYetError, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
+
+NOT_COMPARED = {"reload", "login_shell"}
+"""Only a daemon has the first check, and the second measures a time."""
 
 
 class Checks:
@@ -35,6 +39,24 @@ class Checks:
             lambda: self.verdict(check, node, *words) == verdict, 60, f"{check} is {verdict}"
         )
         return self.results(*words)[check, node]
+
+
+@pytest.mark.campaign
+def test_check_has_the_same_results_with_and_without_the_daemon(lab):
+    w = watched(lab, synchronous=False, rate=20)
+    w.pg2.run(["install", "-d", "-o", "root", "-m", "755", f"{HOME}/.failoverd"])
+
+    def verdicts(*options):
+        results = Checks(lab).results(*options).items()
+        return {(*key, result["verdict"]) for key, result in results if key[0] not in NOT_COMPARED}
+
+    def agree():
+        direct = verdicts("--direct")
+        if differences := direct ^ verdicts():
+            raise NotYetError(str(sorted(differences, key=str)))
+        return direct
+
+    assert ("epoch_kept", "pg2", "fail") in wait_until(agree, 60, "the results agree")
 
 
 @pytest.mark.campaign
