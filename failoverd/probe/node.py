@@ -172,6 +172,9 @@ FIND_S = 3.0
 BUSY_HOST_S = 10.0
 """Timeout for a routine host probe. Polling rounds continue while it is pending."""
 
+PRIMARY_OVERDUE_S, STANDBY_OVERDUE_S = 12.0, 26.0
+"""How long after its last inspection a host is inspected even though the primary is in doubt."""
+
 
 class _SlowResponseTimer:
     """Runs a callback once if a probe is still unanswered after HESITATION_S seconds.
@@ -237,6 +240,8 @@ class NodeProbe:
         self._last_server: ServerFacts | None = None
         self._last_host = HostReport()
         self._routine_probe: asyncio.Task[HostReport] | None = None
+        self._overdue_probe: asyncio.Task[HostReport] | None = None
+        self._inspected_at, self._is_inspection_due = monotonic(), False
         self._safeguards_stamp = "0"
         """What the host needs to tell whether its safeguards have changed. It is opaque here."""
         self._last_write = NOT_TRIED
@@ -270,6 +275,7 @@ class NodeProbe:
         """
         began = self._monotonic()
         self._round += 1
+        self._is_inspection_due |= attention.host
         reached = NOT_TRIED
 
         def doubt() -> None:
@@ -284,7 +290,9 @@ class NodeProbe:
         no_evidence = _responded(result) or _event_loop_lagged(attention, lag_since(began))
         if host is not None and host.look.outcome is Outcome.TIMED_OUT and no_evidence:
             host = None  # either the host or this daemon is just busy
-        host = self._latest_host_report(host)
+        host = self._with_overdue_report(self._latest_host_report(host))
+        if result.server is not None:
+            self._inspect_if_overdue(attention)
         result = self._with_host_facts(result, None if host is None else host.facts)
         installation, host = await self._detect_installation(
             result.server, host, attention.timeout_s
@@ -476,11 +484,37 @@ class NodeProbe:
         began = self._monotonic()
         answer = await self._host.call("status", arguments, timeout_s=BUSY_HOST_S)
         self._safeguards_stamp = answer.field("safeguards") or self._safeguards_stamp
+        if not attention.in_doubt:
+            self._inspected_at, self._is_inspection_due = began, False
         if answer.field("keys_changed"):
             self._host.log_in_again()
             began = self._monotonic()
             answer = await self._host.call("status", arguments, timeout_s=BUSY_HOST_S)
         return _host_report_of(answer, began, self._monotonic())
+
+    def _inspect_if_overdue(self, attention: Attention) -> None:
+        """Verify the safeguards in the background if quick probes keep displacing the routine one.
+
+        That happens while a busy or distant primary answers most polls late (rule 30).
+        """
+        limit_s = PRIMARY_OVERDUE_S if attention.is_primary else STANDBY_OVERDUE_S
+        is_overdue = self._is_inspection_due and self._monotonic() - self._inspected_at >= limit_s
+        if is_overdue and self._overdue_probe is None and self._routine_probe is None:
+            inspection = self._inspect_host(replace(attention, in_doubt=False))
+            self._overdue_probe = asyncio.create_task(inspection)
+
+    def _with_overdue_report(self, host: HostReport | None) -> HostReport | None:
+        """Add the result of a finished overdue inspection, without replacing newer facts."""
+        if self._overdue_probe is None or not self._overdue_probe.done():
+            return host
+        report, self._overdue_probe = self._overdue_probe.result(), None
+        latest = host or self._last_host
+        if latest.look.began_at < report.look.began_at:
+            return report
+        if not (report.facts and latest.facts) or latest.facts.missing_safeguards is not None:
+            return host
+        facts = replace(latest.facts, missing_safeguards=report.facts.missing_safeguards)
+        return replace(latest, facts=facts)
 
     def _latest_host_report(self, host: HostReport | None) -> HostReport | None:
         """Return the host's probe result from this poll, or from a finished background probe."""
@@ -515,9 +549,9 @@ class NodeProbe:
         return await reach(self._host, arguments, self._monotonic, attention.timeout_s)
 
     async def close(self) -> None:
-        if self._routine_probe is not None:
-            self._routine_probe.cancel()
-            await asyncio.wait({self._routine_probe})
+        for probe in filter(None, (self._routine_probe, self._overdue_probe)):
+            probe.cancel()
+            await asyncio.wait({probe})
         await self._sql.close()
 
 

@@ -191,6 +191,17 @@ async def test_timeout_caused_by_event_loop_lag_triggers_no_extra_probes(pair, i
 
 
 @pytest.mark.long
+@pytest.mark.long
+async def test_safeguards_are_verified_although_the_primary_is_always_in_doubt(pair, monkeypatch):
+    monkeypatch.setattr("failoverd.probe.node.PRIMARY_OVERDUE_S", 1.0)
+    node_probe, facts = probe(node(pair, pair.primary)), None
+    async with asyncio.timeout(60):
+        while facts is None or facts.missing_safeguards is None:
+            facts = (await poll(node_probe, in_doubt=True)).host.facts
+    assert facts.missing_safeguards == frozenset()
+    await node_probe.close()
+
+
 async def test_routine_poll_creates_no_reference_cycles(pair):
     """With a thousand clusters, garbage collection pauses would delay the polls."""
     primary = probe(node(pair, pair.primary))
