@@ -229,6 +229,7 @@ spare() {
 }
 
 keep_lease() {
+	discount_stall
 	suspend_if_overloaded
 	if [ "$((NOW - HANDLED))" -ge 200 ] || is_suspended; then spare; fi
 	HANDLED=$NOW

@@ -18,22 +18,30 @@ suspend_if_overloaded() {
 	is_starved || return 0
 	is_recent "$STALLED" || is_recent "$LAST_REFUSED" || [ "$NOW" -ge "$DEADLINE" ] || return 0
 	read_backend && is_not_stopped "$BACKEND" "$STATE" && { true >"$RUN/suspended"; } 2>/dev/null || return 0
-	SUSPENDED_POSTMASTER=$PARENT
+	SUSPENDED_POSTMASTER=$PARENT LEFT_RUNNING=" $BACKEND $RENEWER "
 	suspend_server || { continue_server && return; }
 	SUSPENDED=$NOW ASKED=0 LOGGED_IN=$NOW WITHDRAWN=0
+	case $WITNESSES in *' '*) LOGGED_IN=0 ;; esac # The session's witness may be down.
 	report "suspended PostgreSQL, because this host is too slow to keep the dead-man switch's lease."
 }
 
 # The two sessions that carry renewals keep running. The postmaster is first, so that it adds no child.
+# A repetition spares the same two, because a suspended session may since have become RENEWER.
 suspend_server() {
 	signal_postmaster STOP "$SUSPENDED_POSTMASTER" || return 1
 	SUSPENDED_PIDS=$SUSPENDED_POSTMASTER
 	read_children "$SUSPENDED_POSTMASTER" || return 1
 	for child in $CHILDREN; do
-		case $child in "$BACKEND" | "$RENEWER") ;; *) SUSPENDED_PIDS="$SUSPENDED_PIDS $child" ;; esac
+		case $LEFT_RUNNING in *" $child "*) ;; *) SUSPENDED_PIDS="$SUSPENDED_PIDS $child" ;; esac
 	done
 	# shellcheck disable=SC2086 # one word per process
 	kill -STOP $SUSPENDED_PIDS 2>/dev/null || :
+}
+
+# Nobody is asked during another stall, so that time does not count toward killing the server.
+discount_stall() {
+	is_suspended && [ "$((NOW - HANDLED))" -ge 200 ] && [ "$NOW" -ge "$DEADLINE" ] || return 0
+	SUSPENDED=$((SUSPENDED + NOW - HANDLED))
 }
 
 # Succeed while the server is to stay suspended. The signal is repeated if somebody has undone it,
@@ -58,7 +66,7 @@ inherit_suspension() {
 	[ -e "$RUN/suspended" ] && [ ! -s "$RUN/suspended" ] || return 0
 	each_process note_postmaster
 	each_process note_suspended
-	SUSPENDED_POSTMASTER=$SERVER SUSPENDED=$NOW
+	SUSPENDED_POSTMASTER=$SERVER SUSPENDED=$NOW LEFT_RUNNING=''
 	is_suspended || continue_server
 }
 

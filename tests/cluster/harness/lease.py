@@ -13,16 +13,19 @@ from pathlib import Path
 
 import pytest
 
-from failoverd.core.facts.cluster import MARKER_SLOT
+from failoverd.core.facts.cluster import MARKER_SLOT, Epoch
 from failoverd.demo import postgres
 from failoverd.demo.postgres import Server
+from failoverd.effects import lease_session
 from failoverd.transport.host import HostAnswer
+from failoverd.transport.postgres import SqlAddress, connect
 from tests.cluster.harness import servers
 from tests.cluster.harness.servers import HostClient, host_client
 from tests.cluster.harness.start_gate import InstalledGate, install_gate
 from tests.support.waiting import NotYetError, wait_until
 
 DAEMON_ROLE = "failoverd"
+EPOCH = Epoch(7)
 TTL_CS = 300
 GRANT_CS = TTL_CS + 200
 LIMIT_S = 40.0
@@ -157,6 +160,25 @@ async def gated_primary(server: Server):
         yield primary
     finally:
         primary.end_watcher()
+
+
+@contextlib.asynccontextmanager
+async def session_of(server, role):
+    """Create a monitoring role, and yield a session of it."""
+    postgres.sql(server, f"create role {role} login in role pg_monitor;")
+    address = SqlAddress("127.0.0.1", server.port, role, "postgres", lambda: None, "disable")
+    look, session = await connect(address, servers.monotonic, LIMIT_S)
+    assert session is not None, look
+    try:
+        yield session
+    finally:
+        await session.close()
+
+
+async def renew_over_sql(session, epoch=EPOCH):
+    _, report = await lease_session.read_watcher(session, LIMIT_S)
+    assert await lease_session.renew(session, epoch, report, LIMIT_S)
+    return report
 
 
 def uptime_cs() -> int:

@@ -16,22 +16,23 @@ from failoverd.demo import postgres
 from failoverd.effects import dead_man, lease_session
 from failoverd.effects.context import Attempt
 from failoverd.effects.dead_man_proof import dead_man_expired
-from failoverd.transport.postgres import SqlAddress, connect
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 from tests.cluster.harness.lease import (
     DAEMON_ROLE,
+    EPOCH,
     GRANT_CS,
     LIMIT_S,
     gated_primary,
     markers,
+    renew_over_sql,
+    session_of,
     uptime_cs,
 )
 from tests.cluster.harness.servers import host_client, wait_until
 from tests.support.builders import PG1, PG2, streaming
 from tests.support.waiting import until
 
-EPOCH = Epoch(7)
 VIEWS = "select count(*) from pg_class where relname like 'failoverd\\_armed\\_%';"
 
 
@@ -43,25 +44,6 @@ async def pair(request, installations, work_dir, running):
     standby = running(servers.start_standby(installation, work_dir, primary))
     async with gated_primary(primary) as gated:
         yield gated, standby
-
-
-@contextlib.asynccontextmanager
-async def session_of(server, role):
-    """Create a monitoring role, and yield a session of it."""
-    postgres.sql(server, f"create role {role} login in role pg_monitor;")
-    address = SqlAddress("127.0.0.1", server.port, role, "postgres", lambda: None, "disable")
-    look, session = await connect(address, servers.monotonic, LIMIT_S)
-    assert session is not None, look
-    try:
-        yield session
-    finally:
-        await session.close()
-
-
-async def renew_over_sql(session, epoch=EPOCH):
-    _, report = await lease_session.read_watcher(session, LIMIT_S)
-    assert await lease_session.renew(session, epoch, report, LIMIT_S)
-    return report
 
 
 async def test_witness_gets_the_marker_and_the_daemon_renews_and_releases_over_sql(pair):

@@ -9,12 +9,13 @@ import pytest
 
 from failoverd.demo import postgres
 from tests.cluster.harness import servers
-from tests.cluster.harness.lease import markers, uptime_cs
+from tests.cluster.harness.lease import DAEMON_ROLE, markers, renew_over_sql, session_of, uptime_cs
 from tests.cluster.harness.servers import wait_until
 
 pytestmark = pytest.mark.long
 
 DAEMONS_MARGIN_CS = 200
+SUSPEND_LIMIT_CS = 600
 TTL_CS = "600"
 """With a shorter one, a busy machine can release the lease before the stall."""
 
@@ -27,13 +28,17 @@ def primary(gated, standby):
 
 
 @contextlib.contextmanager
-def stalled_beyond_the_lease(primary):
-    """Give the watcher no CPU time until a daemon could have promoted a standby."""
+def stalled(primary, until_cs):
+    """Give the watcher no CPU time until the time that `until_cs` computes from its state."""
     os.kill(primary.watcher().pid, signal.SIGSTOP)
     yield
-    until = primary.watcher().deadline + DAEMONS_MARGIN_CS
-    wait_until(lambda: uptime_cs() > until, "the lease has ended")
+    wait_until(lambda: uptime_cs() > until_cs(primary.watcher()), "the stall has ended")
     os.kill(primary.watcher().pid, signal.SIGCONT)
+
+
+def stalled_beyond_the_lease(primary):
+    """Stall the watcher until a daemon could have promoted a standby."""
+    return stalled(primary, lambda watcher: watcher.deadline + DAEMONS_MARGIN_CS)
 
 
 def state_of(pid):
@@ -77,3 +82,44 @@ async def test_next_watcher_continues_a_suspended_server(primary, standby):
     assert state_of(pid) == "T"
     with primary.watcher_as_unit():
         assert_continues(primary, standby, pid)
+
+
+async def test_second_witness_saves_the_server_if_the_first_is_down(
+    primary, standby, installation, work_dir, running
+):
+    other = running(servers.start_standby(installation, work_dir, primary.server, "pg3"))
+    answer = await primary.arm(standby, other, ttl=TTL_CS)
+    is_first = answer.fields["witness"][0] == standby.name
+    first, second = (standby, other) if is_first else (other, standby)
+    with stalled(primary, lambda watcher: watcher.deadline - 50):
+        pid = postgres.postmaster_pid(primary.server)
+        postgres.stop(first)
+    assert_continues(primary, second, pid)
+
+
+async def test_peers_are_asked_again_after_a_stall_during_the_suspension(primary, standby):
+    await primary.arm(standby, ttl=TTL_CS)
+    pid = postgres.postmaster_pid(primary.server)
+    with stalled_beyond_the_lease(primary):
+        postgres.stop(standby)
+    primary.wait_for_phase("expired")
+    primary.wait_for_beat(uptime_cs() + 50)
+    with stalled(primary, lambda watcher: watcher.beat + SUSPEND_LIMIT_CS):
+        servers.start(standby)
+    assert_continues(primary, standby, pid)
+
+
+async def test_session_that_the_daemon_opened_during_the_stall_is_continued(primary, standby):
+    await primary.arm(standby, ttl="6000")
+    pid = postgres.postmaster_pid(primary.server)
+    async with session_of(primary.server, DAEMON_ROLE) as session:
+        with stalled(primary, lambda watcher: watcher.beat + 400):
+            postgres.stop(standby)
+            report = await renew_over_sql(session)
+        wait_until(lambda: primary.watcher().renewed == report.uptime_cs, "the session is seen")
+        # On a starved host, the postmaster seems to run until it gets a turn to handle SIGSTOP.
+        os.kill(pid, signal.SIGCONT)
+        wait_until(lambda: state_of(pid) == "T", "the signal is repeated")
+        servers.start(standby)
+        assert_continues(primary, standby, pid)
+        assert "T" not in map(state_of, postgres.processes(primary.server))
