@@ -5,7 +5,8 @@
 # server with SIGSTOP, which prevents commits and frees the CPU, and uses that to release the lease.
 # The server continues only with a valid or a released lease, and is killed otherwise.
 #
-# Only the unit's watcher does this, because its successor must be able to continue the server.
+# Only the unit's watcher does this, and not while it is being stopped, because a successor must be
+# able to continue the server.
 
 RELEASE_WITHIN=200 # after this, a renewal ends the suspension too
 SUSPEND_LIMIT=600
@@ -14,7 +15,7 @@ is_suspended() { [ -n "$SUSPENDED_PIDS" ]; }
 
 # After a stall, this may be the watcher's last turn before the deadline, so it cannot wait for that.
 suspend_if_overloaded() {
-	[ "$IN_UNIT $PHASE" = 'yes armed' ] && ! is_suspended && is_missed || return 0
+	[ "$IN_UNIT $STOPPING $PHASE" = 'yes no armed' ] && ! is_suspended && is_missed || return 0
 	is_starved || return 0
 	is_recent "$STALLED" || is_recent "$LAST_REFUSED" || [ "$NOW" -ge "$DEADLINE" ] || return 0
 	read_backend && is_not_stopped "$BACKEND" "$STATE" && { true >"$RUN/suspended"; } 2>/dev/null || return 0
@@ -50,7 +51,10 @@ keep_suspended() {
 	is_suspended && is_armed_phase "$PHASE" || return 1
 	[ "$((NOW - RENEWED))" -ge "$MISSED_AFTER" ] || [ "$((NOW - SUSPENDED))" -lt "$RELEASE_WITHIN" ] || return 1
 	# If the lease is extended but cannot be released, the server must not stay suspended for good.
-	[ "$((NOW - SUSPENDED))" -lt "$SUSPEND_LIMIT" ] || { [ "$PHASE" = armed ] && [ "$VOUCHED" -le "$SUSPENDED" ]; } || return 1
+	if [ "$((NOW - SUSPENDED))" -ge "$SUSPEND_LIMIT" ]; then
+		[ "$PHASE" = armed ] || return 1
+		[ "$VOUCHED" -le "$SUSPENDED" ] || [ "$SPARED" = yes ] || return 1
+	fi
 	read_stat "/proc/$SUSPENDED_POSTMASTER" && { [ "$STATE" = T ] || suspend_server; }
 }
 
@@ -73,10 +77,11 @@ inherit_suspension() {
 note_suspended() { SUSPENDED_PIDS="$SUSPENDED_PIDS $1"; }
 
 # A frozen witness means that a failover has begun. If the whole host has merely stood still for a
-# moment, the daemon reverts it as soon as the server answers. If another tick is late, the server
-# is suspended again and stays so.
+# moment, the daemon reverts it as soon as the server answers. If an earlier or a later tick is late
+# too, the host is starved, and the server stays suspended.
 note_refusal() {
 	is_suspended && [ "$((DEADLINE - NOW))" -gt "$STALLED_AFTER" ] && ! is_recent "$LAST_REFUSED" || return 0
+	[ "$((LATE_TICK - STARVED_SINCE))" -lt "$STALLED_AFTER" ] || return 0
 	LAST_REFUSED=$NOW LATE_TICK=0
 	continue_server
 }

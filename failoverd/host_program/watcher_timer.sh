@@ -59,8 +59,9 @@ keep_ticker() {
 
 # note_lateness DUE: record it if an event that was due then is overdue. 0 means that none is due.
 note_lateness() {
-	[ "$1" != 0 ] || return 0
-	[ "$((NOW - $1))" -lt "$LATE_AFTER" ] || LATE_TICK=$NOW
+	[ "$1" != 0 ] && [ "$((NOW - $1))" -ge "$LATE_AFTER" ] || return 0
+	is_starved || STARVED_SINCE=$NOW
+	LATE_TICK=$NOW
 	[ "$((NOW - $1))" -lt "$STALLED_AFTER" ] || STALLED=$NOW
 }
 

@@ -123,3 +123,18 @@ async def test_session_that_the_daemon_opened_during_the_stall_is_continued(prim
         servers.start(standby)
         assert_continues(primary, standby, pid)
         assert "T" not in map(state_of, postgres.processes(primary.server))
+
+
+async def test_frozen_witness_does_not_continue_a_server_whose_host_keeps_stalling(
+    primary, standby
+):
+    await primary.arm(standby, ttl="6000")
+    pid = postgres.postmaster_pid(primary.server)
+    with stalled(primary, lambda watcher: watcher.beat + 400):
+        postgres.sql(standby, "alter system set primary_slot_name = 'failoverd_frozen_1';")
+        postgres.stop(standby)
+    wait_until(lambda: state_of(pid) == "T", "the server is suspended")
+    with stalled(primary, lambda watcher: watcher.beat + 300):
+        servers.start(standby)
+    primary.wait_for_beat(uptime_cs() + 300)
+    assert state_of(pid) == "T"
