@@ -111,16 +111,16 @@ def why_nobody_is_promoted(machine: Machine) -> tuple[str, str] | None:
     if frozen:
         subject = they(frozen, "was", "were")
         why = (
-            f"{subject} detached from the primary by another failoverd, which may have begun a"
-            " promotion"
+            f"{subject} detached from the primary by another failoverd or before a restore from an"
+            " image, so a promotion may have begun"
         )
         return why, _THAW_BY_HAND
     return None
 
 
 _THAW_BY_HAND = (
-    "stop the other failoverd permanently, then restore primary_conninfo and primary_slot_name"
-    " manually on the standbys that it detached (docs/recovery.md)"
+    "if this lasts while all standbys respond, stop any other failoverd permanently, then restore"
+    " primary_conninfo and primary_slot_name manually on the detached standbys (docs/recovery.md)"
 )
 
 

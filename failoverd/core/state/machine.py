@@ -872,15 +872,17 @@ def with_epoch(machine: Machine) -> Machine:
 def _with_hosts_epoch(machine: Machine) -> Machine:
     """Catch up with the hosts' epoch after a start, because the journal may be an older copy.
 
-    This is repeated only for a host's first answer, or two daemons would keep taking the cluster
-    from each other.
+    This is repeated only for a node that has been down since then, or two daemons would keep taking
+    the cluster from each other.
     """
     is_behind = 0 < machine.epoch < machine.memory.highest_epoch
     return replace(machine, epoch=machine.next_epoch) if is_behind else machine
 
 
 def _has_new_host(before: ClusterView, after: ClusterView) -> bool:
-    return any(r.host.facts and not before.report(n).host.facts for n, r in after.nodes.items())
+    """Return whether a host answers whose server this daemon process has never reached."""
+    unseen = (r for r in before.nodes.values() if r.last_server is None and r.host.facts is None)
+    return any(after.report(report.name).host.facts for report in unseen)
 
 
 def mode_of(machine: Machine, policy: Policy) -> Mode:

@@ -171,6 +171,14 @@ def test_epoch_catches_up_with_a_host_that_first_answers_after_the_start():
     assert daemon.machine.epoch == 4
 
 
+def test_epoch_does_not_catch_up_after_the_daemon_was_cut_off():
+    daemon = watching()
+    daemon.machine = replace(daemon.machine, epoch=Epoch(1))
+    last_server = daemon.machine.primary_report.server
+    daemon.sees(lambda name, at: replace(gone()(name, at), last_server=last_server), streaming())
+    assert daemon.sees(healthy(epoch=3), streaming()).machine.epoch == 1
+
+
 def test_node_superseded_in_backup_but_primary_again_is_not_fenced():
     daemon = superseded().restarted()
     for _ in range(4):
