@@ -72,16 +72,22 @@ class Spool:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        self._unwritten: dict[Path, str] = {}
+        """The notifications that the disk has refused. They last only as long as this process."""
 
     def add(self, target: str, number: int, noted_at: float, document: dict[str, Any]) -> int:
         """Write a notification to the queue, and return how many old ones were dropped for room."""
-        directory = self._directory / target
-        create_directory(directory)
+        file = self._directory / target / f"{number:020d}.json"
         text = json.dumps({"noted_at": noted_at, "document": document})
-        write_file(directory / f"{number:020d}.json", text)
+        try:
+            create_directory(file.parent)
+            write_file(file, text)
+        except OSError as error:
+            log.logger().warning(f"a notification for {target} is queued only in memory: {error}")
+            self._unwritten[file] = text
         waiting = self._files(target)
         for old in waiting[:-LONGEST]:
-            old.unlink(missing_ok=True)
+            self.remove(old)
         return max(0, len(waiting) - LONGEST)
 
     def first(self, target: str, but: Collection[Path] = ()) -> QueuedNotice | None:
@@ -93,17 +99,23 @@ class Spool:
             if file in but:
                 continue
             try:
-                stored = json.loads(file.read_text())
+                stored = json.loads(self._unwritten.get(file) or file.read_text())
                 return QueuedNotice(file, dict(stored["document"]), float(stored["noted_at"]))
             except (ValueError, KeyError, TypeError):
                 file.unlink(missing_ok=True)
         return None
 
+    def remove(self, file: Path) -> None:
+        if self._unwritten.pop(file, None) is None:
+            file.unlink(missing_ok=True)
+
     def waiting(self, target: str) -> int:
         return len(self._files(target))
 
     def _files(self, target: str) -> list[Path]:
-        return sorted((self._directory / target).glob("*.json"))
+        directory = self._directory / target
+        unwritten = (file for file in self._unwritten.copy() if file.parent == directory)
+        return sorted({*directory.glob("*.json"), *unwritten})
 
 
 class NoticeKind(enum.StrEnum):
@@ -535,7 +547,7 @@ class Notifications:
             log.logger().error(f"dropped a notification for {name} after 24 hours: {failed}")
             outcome = "given_up"
         self._metrics.notifications.labels(name, outcome).inc()
-        await asyncio.to_thread(waiting.file.unlink, missing_ok=True)
+        await asyncio.to_thread(self._spool.remove, waiting.file)
         refused.pop(waiting.file, None)
         return True
 
