@@ -61,6 +61,7 @@ keep_suspended() {
 continue_server() {
 	# shellcheck disable=SC2086 # one word per process
 	kill -CONT $SUSPENDED_PIDS 2>/dev/null
+	! is_suspended || [ "$PHASE" = expired ] || report "continued PostgreSQL."
 	SUSPENDED_PIDS='' STALLED=0
 	echo continued 2>/dev/null >"$RUN/suspended" || rm -f "$RUN/suspended"
 }
