@@ -199,7 +199,7 @@ def unfence(obj: Context, node: str) -> None:
 @yes_option
 @click.pass_obj
 def adopt(obj: Context, node: str) -> None:
-    """Accept the writable NODE as the primary, for example after a restore or an upgrade."""
+    """Accept NODE as the primary, for example after a restore or an upgrade."""
     obj.confirm(
         f"About to adopt {node} as the primary of cluster {obj.cluster}. Writes that exist only on"
         f" another server will be lost.\nIf {node} was reinitialized or upgraded, failoverd stops"

@@ -61,7 +61,7 @@ from failoverd.core.policy import Mode, Policy
 from failoverd.core.state import events, results
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.jobs import Job, NodeJob, Scheduled
-from failoverd.core.state.machine import Machine, adopt_primary, mode_of, with_epoch
+from failoverd.core.state.machine import Machine, adopt_primary, mode_of, with_epoch, with_primary
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import (
     Blocked,
@@ -320,6 +320,11 @@ def _unconfirmed_primary(machine: Machine) -> NodeName | None:
             return None
 
 
+def _is_stopped_successor(machine: Machine, node: NodeName) -> bool:
+    successor = machine.stopped_successor
+    return successor is not None and successor[1] == node
+
+
 def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Policy) -> str | None:
     node = command.node
     if refusal := _refuse_on_node(machine, node, policy):
@@ -335,11 +340,11 @@ def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Poli
         return f"{node} is already the primary"
     if server is not None and server.in_recovery and is_new:
         return f"{node} is a standby of another cluster. To use that cluster, adopt its primary"
-    if server is None or server.in_recovery:
+    if (server is None or server.in_recovery) and not _is_stopped_successor(machine, node):
         return (
             f"{node} is not running as a primary. To promote it: failoverd switchover --to {node}"
         )
-    if is_new and others:
+    if server is not None and is_new and others:
         return (
             f"{node} belongs to another cluster (system identifier {server.system_identifier}), and"
             f" {they(others, 'still accepts', 'still accept')} writes for the monitored cluster"
@@ -736,6 +741,10 @@ def _adopt(machine: Machine, command: events.OperatorAdopts, now: Now, policy: P
     if node == _unconfirmed_primary(machine):
         return machine, _adopt_promoted(machine, command.by, node, now, policy)
     after = machine.state if isinstance(machine.state, Paused) else Watching()
+    if (successor := machine.stopped_successor) and successor[1] == node:
+        # It is started only if the replaced primary is fenced (rule 20).
+        machine, _ = _fence(machine, events.OperatorFences(command.by, machine.primary_report.name))
+        return with_primary(machine, node, successor[0], now.monotonic), after
     return adopt_primary(machine, node, now.monotonic), after
 
 

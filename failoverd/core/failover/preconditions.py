@@ -101,12 +101,16 @@ def start_failover(
 def why_nobody_is_promoted(machine: Machine) -> tuple[str, str] | None:
     """Return why no standby may be promoted now and what to do about it, or None.
 
-    Either another node accepts writes, or another daemon may have requested a promotion.
+    Either another node is a primary, or another daemon may have requested a promotion.
     """
     writers = machine.other_writers
     if writers:
         why = f"{they(writers, 'accepts', 'accept')} writes, and there must not be two primaries"
         return why, f"failoverd adopt {writers[0]}"
+    if successor := machine.stopped_successor:
+        timeline, node = successor
+        why = f"{node} became the primary on timeline {timeline}, which the journal does not record"
+        return why, f"failoverd adopt {node}"
     frozen = machine.frozen_elsewhere
     if frozen:
         subject = they(frozen, "was", "were")

@@ -318,6 +318,8 @@ def _commands_before_failover(machine: Machine, policy: Policy) -> Iterator[even
     for node in machine.other_writers:
         stale = node in machine.jobs and machine.jobs[node].job in RECORDED
         yield events.OperatorFences("", node) if stale else events.OperatorAdopts("", node)
+    if successor := machine.stopped_successor:
+        yield events.OperatorAdopts("", successor[1])
     if machine.memory.primary is None:
         return
     for node in sorted(machine.memory.maintenance):

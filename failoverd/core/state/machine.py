@@ -31,6 +31,7 @@ from failoverd.core.facts.cluster import (
     Epoch,
     FenceProof,
     Frozen,
+    Guard,
     Instant,
     Lsn,
     NodeName,
@@ -67,6 +68,7 @@ from failoverd.core.state.effects import MaintainSlots
 from failoverd.core.state.events import Event, Observed, Trigger
 from failoverd.core.state.jobs import (
     KEPT_OUT,
+    RECORDED,
     Job,
     LossToMeasure,
     NodeJob,
@@ -361,6 +363,24 @@ class Machine:
             for n, timeline in timelines.items()
             if timeline > self.memory.timeline and n not in accounted_for
         )
+
+    @property
+    def stopped_successor(self) -> tuple[Timeline, NodeName] | None:
+        """Return the timeline and name of a stopped node that has replaced the journal's primary.
+
+        Its host's record shows that. The journal lacks it if it was restored from an older image.
+        """
+        memory = self.memory
+        explained = {*self.promotion_requested, memory.primary}
+        explained |= {node for node, job in self.jobs.items() if job.job in RECORDED}
+        successors = (
+            (facts.recorded_timeline, name)
+            for name, report in self.view.nodes.items()
+            if name not in explained and report.server is None and (facts := report.host.facts)
+            if facts.guard is Guard.NONE and facts.system_identifier == memory.system_identifier
+            if facts.recorded_timeline and facts.recorded_timeline > memory.timeline
+        )
+        return max(successors, default=None) if memory.primary and not self.writers else None
 
     @property
     def frozen_elsewhere(self) -> list[NodeName]:
@@ -807,11 +827,9 @@ def _after_foreign_promotion(machine: Machine) -> Machine:
 
 def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
     """Make this node the primary on its current timeline, overriding what was known before."""
-    report = machine.view.report(name)
-    server = report.server
+    server, previous = machine.view.server(name), machine.memory
     if server is None:
         return machine
-    previous = machine.memory
     if previous.is_of_another_cluster(server):
         # Only an operator can adopt another cluster. Pending jobs belong to the old one: drop them.
         previous = Memory(
@@ -820,13 +838,18 @@ def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
             other_managers=previous.other_managers,
         )
         machine = replace(machine, memory=previous, jobs={})
+    memory = replace(previous, system_identifier=server.system_identifier, version=server.version)
+    return with_primary(replace(machine, memory=memory), name, server.timeline, since)
+
+
+def with_primary(machine: Machine, name: NodeName, timeline: Timeline, since: Instant) -> Machine:
+    """Make this node the primary on that timeline, and mark any other primary as replaced."""
+    previous = machine.memory
     memory = replace(
         without_process_fields(previous),
         primary=name,
         primary_since=since,
-        system_identifier=server.system_identifier,
-        timeline=server.timeline,
-        version=server.version,
+        timeline=timeline,
         seen_healthy=False,
         forked=forks_after_adopting(previous, name, machine.view.nodes),
         promise=None,

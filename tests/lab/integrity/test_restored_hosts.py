@@ -113,6 +113,27 @@ def test_restored_journal_and_keeper_prove_nothing(lab, tmp_path):
 
 
 @pytest.mark.campaign
+def test_journal_from_before_a_failover_does_not_bring_back_the_replaced_primary(lab, tmp_path):
+    site = FailoverdSite.build(lab, keeper=True, settings={"rejoin_delay": "0s"})
+    old, (standby,) = site.primary, site.standbys
+    site.monitor.save_disks(tmp_path / "image")
+    site.power_off(old)
+    report_of_takeover(site, standby)
+    commit(site)
+    site.power_off(standby, site.monitor)
+    site.monitor.restore_disks(tmp_path / "image")
+    site.power_on(old, standby)
+    standby.wait_for_systemd()
+    site.power_on(site.monitor)
+    site.wait(lambda: "adopt pg2" in site.monitor.failoverd_output("status"), "it names pg2")
+    assert site.monitor.failoverd("unfence", old.name, "--yes", check=False).returncode == 1
+    follow_advice(site)
+    site.wait_until_recovered()
+    site.assert_never_two_primaries()
+    site.assert_nothing_lost()
+
+
+@pytest.mark.campaign
 def test_salvage_from_a_restored_primary_proves_nothing(lab, tmp_path):
     site = FailoverdSite.build(lab)
     old, (standby,) = site.primary, site.standbys
