@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from failoverd.core.diagnosis.diagnosis import stopped_long_enough_at
 from failoverd.core.diagnosis.restores import highest_flushed, saw_primary_fail
@@ -22,9 +22,8 @@ from failoverd.core.facts.cluster import (
     is_due,
     next_retry,
 )
-from failoverd.core.facts.dead_man import Arming
 from failoverd.core.facts.divergence import DivergenceCount
-from failoverd.core.facts.sync_guarantee import SyncChange
+from failoverd.core.facts.storage import RETRY, MarkedFields
 from failoverd.core.failover.logical_slots import awaits_probe
 from failoverd.core.failover.power_off import record_power_off
 from failoverd.core.failover.preconditions import needs_newer_look, retry_at
@@ -41,9 +40,8 @@ from failoverd.core.state import effects, results, states
 from failoverd.core.state.effect_traits import Awaited, traits_of
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.events import Replied
-from failoverd.core.state.jobs import Job, LossToMeasure, NodeJob, TargetJob, job_after_proof
+from failoverd.core.state.jobs import Job, LossToMeasure, NodeJob, job_after_proof
 from failoverd.core.state.machine import Machine, without_known_loss
-from failoverd.core.state.recovery import Gate, PrimaryRecord
 
 RETRY_S = 10.0
 
@@ -411,16 +409,14 @@ RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now],
 }
 """For each type of action, the function that records its result in the cluster state."""
 
-# Pending work that has a `retry_at` field.
-Retried = TypeVar(
-    "Retried", TargetJob, DivergenceCount, SyncChange, LossToMeasure, Arming, Gate, PrimaryRecord
-)
+_TIMERS = MarkedFields(lambda marks: "timer" in marks)
+_RETRY_TIMERS = MarkedFields(lambda marks: marks.get("timer") is RETRY)
 
 
 def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
     """Return the time of the next timeout or retry, until which the daemon may sleep."""
     # Ignore overdue retries, which would cause a busy loop. The next probe picks them up.
-    deadlines = [at for at in _retry_times(machine) if at > now.monotonic]
+    deadlines: list[Instant] = [at for at in _TIMERS.values(machine) if at > now.monotonic]
     if machine.scheduled is not None and now.wall < machine.scheduled.at:
         deadlines.append(in_seconds(now, machine.scheduled.at - now.wall))
     periods = (*machine.memory.maintenance.values(), machine.relaxed)
@@ -450,69 +446,24 @@ def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
     return min(deadlines, default=None)
 
 
-def _retry_times(machine: Machine) -> list[Instant]:
-    """Return the retry times of all pending background jobs."""
-    times = [
-        at
-        for job in machine.jobs.values()
-        for at in (job.retry_at, job.keep_down_at, job.rejoin_at)
-    ]
-    others = (
-        *machine.targets.values(),
-        *machine.divergences.values(),
-        *machine.gates.values(),
-        machine.synchronous,
-        *machine.losses_to_measure,
-        machine.dead_man,
-        machine.primary_record,
-    )
-    times += [pending.retry_at for pending in others if pending is not None]
-    times += [pending.until for pending in machine.powering_off.values()]
-    return [at for at in times if at is not None]
-
-
 def resume_due(machine: Machine, now: Now) -> Machine:
     """Clear the retry timers that have expired, so that the failed actions run again."""
-    if not any(at <= now.monotonic for at in _retry_times(machine)):
+    if not any(at <= now.monotonic for at in _TIMERS.values(machine)):
         return machine
-    losses = (_without_expired_timer(loss, now) for loss in machine.losses_to_measure)
-    return replace(
-        machine.with_losses_to_measure(losses),
-        jobs={
-            node: _job_without_expired_timers(job, node, machine, now)
-            for node, job in machine.jobs.items()
-        },
-        targets={name: _without_expired_timer(job, now) for name, job in machine.targets.items()},
-        divergences={
-            node: _without_expired_timer(pending, now)
-            for node, pending in machine.divergences.items()
-        },
-        synchronous=machine.synchronous and _without_expired_timer(machine.synchronous, now),
-        dead_man=machine.dead_man and _without_expired_timer(machine.dead_man, now),
-        primary_record=machine.primary_record
-        and _without_expired_timer(machine.primary_record, now),
-        gates={node: _without_expired_timer(gate, now) for node, gate in machine.gates.items()},
+    machine = replace(
+        machine,
+        jobs={node: _job_to_retry(job, node, machine, now) for node, job in machine.jobs.items()},
         powering_off={
             node: pending
             for node, pending in machine.powering_off.items()
             if pending.until > now.monotonic
         },
     )
+    return _RETRY_TIMERS.replace(machine, lambda _, at: None if is_due(at, now) else at)
 
 
-def _without_expired_timer(pending: Retried, now: Now) -> Retried:
-    return replace(pending, retry_at=None) if is_due(pending.retry_at, now) else pending
-
-
-def _job_without_expired_timers(
-    job: NodeJob, node: NodeName, machine: Machine, now: Now
-) -> NodeJob:
-    """Clear a node job's expired retry timers, so that the job runs again.
-
-    A standby that cannot follow the new primary because it has extra WAL is marked as diverged.
-    """
-    if is_due(job.keep_down_at, now):
-        job = replace(job, keep_down_at=None)
+def _job_to_retry(job: NodeJob, node: NodeName, machine: Machine, now: Now) -> NodeJob:
+    """Mark a standby as diverged instead of repointing it again, if it has extra WAL."""
     if not is_due(job.retry_at, now):
         return job
     repointed = job.job is Job.REPOINTING and job.is_carried_out
@@ -522,4 +473,4 @@ def _job_without_expired_timers(
             f" it back: failoverd rejoin {node}"
         )
         return NodeJob(Job.DIVERGED, job.epoch, detail=message)
-    return replace(job, retry_at=None)
+    return job

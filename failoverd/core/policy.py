@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import NodeName, TargetName
+from failoverd.core.facts.storage import stored
 
 
 class Mode(enum.StrEnum):
@@ -66,7 +67,7 @@ class NodePolicy:
 
     If so, a fence must also keep that service manager from restarting it.
     """
-    site: str = ""
+    site: str = stored("", added=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,8 +78,8 @@ class TargetPolicy:
     """Whether the redirect target can cut existing connections to a primary being fenced."""
     pauses: bool = False
     """Whether the redirect target can pause clients, so that they survive a switchover."""
-    site: str = ""
-    stays_in_site: bool = False
+    site: str = stored("", added=True)
+    stays_in_site: bool = stored(False, added=True)
     """Whether the redirect target can point only at the nodes of its site, as a virtual IP can."""
 
 
@@ -110,8 +111,8 @@ class StepLimits:
     salvage_s: float = 60.0
     salvage_bytes_s: int = 0
     """Bandwidth limit for copying WAL in bytes per second, or 0 for no limit."""
-    slots_s: float = 30.0
-    stall_s: float = 600.0
+    slots_s: float = stored(30.0, added=True)
+    stall_s: float = stored(600.0, added=True)
     """How long a WAL replay, a rewind or a copy may make no progress."""
 
 
@@ -120,8 +121,7 @@ class Policy:
     """The settings of one cluster: how it is monitored, and when to fail over.
 
     The policy is journaled together with the cluster state, so its fields are a stored format. A
-    new field needs a default and an entry in `ADDED` in journal/stored_names.py. A renamed field
-    needs an entry in `FIELDS`. The same applies to the classes nested in it.
+    new or renamed field needs a mark (facts/storage.py). The same applies to the nested classes.
     """
 
     nodes: Mapping[NodeName, NodePolicy]
@@ -146,7 +146,7 @@ class Policy:
     salvage: bool = True
     disk_first: bool = True
     """Whether the first configured fencing method keeps the old primary's disk readable."""
-    fences_without_host: bool = False
+    fences_without_host: bool = stored(False, added=True)
     """Whether a fence agent or command is configured, which can fence an unreachable host."""
     synchronous_managed: bool = False
     """Whether failoverd sets synchronous_standby_names, with `synchronous: managed` or `strict`."""
@@ -161,33 +161,33 @@ class Policy:
 
     rejoin: RejoinChoice = RejoinChoice.AUTO
     rejoin_delay_s: float = 60.0
-    quick_rejoin: bool = False
+    quick_rejoin: bool = stored(False, added=True)
     """Whether an old primary that has no commit to inspect skips the delay."""
-    rebuilds_automatically: bool = False
+    rebuilds_automatically: bool = stored(False, added=True)
     can_rejoin: bool = False
     """Whether replication credentials for a rejoin are configured."""
     switchover_max_lag_bytes: int = 16 * 1024 * 1024
 
-    restart: bool = True
-    restart_without_standbys: bool = False
-    on_crash: OnCrash = OnCrash.FAILOVER
-    cooldown_mode: CooldownMode = CooldownMode.STRICT
-    max_unseen_writes_s: float | None = None
+    restart: bool = stored(True, added=True)
+    restart_without_standbys: bool = stored(False, added=True)
+    on_crash: OnCrash = stored(OnCrash.FAILOVER, added=True)
+    cooldown_mode: CooldownMode = stored(CooldownMode.STRICT, added=True)
+    max_unseen_writes_s: float | None = stored(None, added=True)
     """The longest time that the old primary may have kept writing after it was last seen.
 
     If it is set, `max_data_loss` limits only the standby's lag at the last contact with the
     primary.
     """
-    power_off_s: float = 0.0
+    power_off_s: float = stored(0.0, added=True)
     """The longest time that a power-off can take: the timeouts of all fence agents and commands."""
-    synchronous_strict: bool = False
-    keeper: bool = False
-    keeps_slots: bool = False
+    synchronous_strict: bool = stored(False, added=True)
+    keeper: bool = stored(False, added=True)
+    keeps_slots: bool = stored(False, added=True)
     """Whether `logical_slots` is `keep`."""
-    leaves_site: bool = False
+    leaves_site: bool = stored(False, added=True)
     """Whether an automatic failover may promote a standby in another site."""
-    synchronous_from_other_site: bool = False
-    own_site: str = ""
+    synchronous_from_other_site: bool = stored(False, added=True)
+    own_site: str = stored("", added=True)
     """The site of this daemon and its keeper, or "" if it is unknown or other daemons can lead."""
 
     @property

@@ -18,7 +18,8 @@ from collections.abc import Callable, Mapping
 from typing import Any, NewType, TypeVar
 
 from failoverd.core.facts.cluster import Lsn
-from failoverd.journal.stored_names import is_added, stored_class, stored_field
+from failoverd.core.facts.storage import default_of, marks_of
+from failoverd.journal.stored_names import stored_class, stored_field
 
 VERSION = 1
 HIDDEN = "***"
@@ -121,9 +122,9 @@ def _item(item: tuple[object, object]) -> str:
 
 def _fields(kind: type) -> Writer:
     tag = _item((TAG, stored_class(kind)))
-    fields = [(f, f.name, _quoted(stored_field(kind, f.name))) for f in dataclasses.fields(kind)]
-    always = [(name, key) for _, name, key in fields if not is_added(kind, name)]
-    added = [(name, key, default_of(f)) for f, name, key in fields if is_added(kind, name)]
+    fields = [(f, f.name, _quoted(stored_field(f))) for f in dataclasses.fields(kind)]
+    always = [(name, key) for f, name, key in fields if not marks_of(f).get("added")]
+    added = [(name, key, default_of(f)) for f, name, key in fields if marks_of(f).get("added")]
 
     def write(value: Any) -> str:
         written = always + [(n, key) for n, key, default in added if getattr(value, n) != default]
@@ -155,11 +156,6 @@ def _cached(write: Writer) -> Writer:
         return text
 
     return write_cached
-
-
-def default_of(field: dataclasses.Field[Any]) -> object:
-    factory = field.default_factory
-    return field.default if factory is dataclasses.MISSING else factory()
 
 
 # Reading.
@@ -291,7 +287,7 @@ def _mapping(key: Any, value: Any, data: object, path: str) -> dict[Any, Any]:
 def _dataclass(expected: type) -> Decoder:
     hints = typing.get_type_hints(expected)
     name = stored_class(expected)
-    fields = {stored_field(expected, field.name): field for field in dataclasses.fields(expected)}
+    fields = {stored_field(field): field for field in dataclasses.fields(expected)}
     required = {n for n, field in fields.items() if default_of(field) is dataclasses.MISSING}
 
     # A class may contain itself, so field decoders are built on first use.

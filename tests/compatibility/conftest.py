@@ -4,7 +4,8 @@ Code may be moved and renamed freely. These tests fail when that changes a name 
 programs or other versions of the daemon rely on.
 
 - `stored_shape.json`, `every_class.jsonl`: classes, fields and values in journals and in etcd.
-  `failoverd/journal/stored_names.py` maps renamed ones to their stored names.
+  `failoverd/journal/stored_names.py` gives the stored names of renamed ones.
+- `later_classes.json`: the original fields of later classes. Add a class when it is released.
 - `journal.sql.gz`, `etcd.json`: data written by a daemon of the first release.
 - `outputs.json`: metrics, keys of the HTTP documents, commands, log fields, variables for
   operators' programs, and the host program's protocol. It has names and codes, never sentences.

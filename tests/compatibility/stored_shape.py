@@ -27,8 +27,8 @@ def stored_shape() -> dict[str, Any]:
     return {
         "classes": {
             stored_class(kind): {
-                stored_field(kind, name): sorted({_stored_type(part) for part in _parts(hint)})
-                for name, hint in _hints(kind).items()
+                stored_field(field): sorted({_stored_type(part) for part in _parts(hint)})
+                for field, hint in _hints(kind).items()
             }
             for kind in reached
             if dataclasses.is_dataclass(kind)
@@ -65,9 +65,9 @@ def stored_example(name: str) -> Any:
     return loads(*stored_examples()[name])
 
 
-def _hints(kind: type) -> Mapping[str, Any]:
+def _hints(kind: type) -> Mapping[dataclasses.Field, Any]:
     hints = typing.get_type_hints(kind)
-    return {field.name: hints[field.name] for field in dataclasses.fields(kind)}
+    return {field: hints[field.name] for field in dataclasses.fields(kind)}
 
 
 def _parts(hint: Any) -> Iterator[Any]:

@@ -8,6 +8,7 @@ import typing
 from pathlib import Path
 
 from failoverd.core.effect_results import RECORDER_BY_EFFECT
+from failoverd.core.facts.storage import marks_of, stored
 from failoverd.core.reporting.explanation import RULES
 from failoverd.core.state.effect_traits import TRAITS
 from failoverd.core.state.effects import Effect
@@ -18,10 +19,11 @@ from failoverd.daemon.audit_log import ACTS
 from failoverd.effects.perform import PERFORMED_BY
 from failoverd.journal import stored_names
 from failoverd.journal.codec import TAG, decode, encode
-from failoverd.journal.stored_names import is_added, stored_class, stored_field
+from failoverd.journal.stored_names import stored_class, stored_field
 from tests.compatibility.stored_shape import reachable, stored_shape
 
 FIRST_RELEASE = json.loads(Path(__file__).with_name("stored_shape.json").read_text())
+LATER_CLASSES = json.loads(Path(__file__).with_name("later_classes.json").read_text())
 PLAIN = {"null", "boolean", "integer", "number", "text", "list", "object"}
 
 
@@ -46,32 +48,25 @@ def test_enum_values_of_first_release_still_exist():
     assert gone == []
 
 
-def test_new_field_has_a_default_and_is_listed_as_added():
+def test_new_field_has_a_default_and_is_marked_as_added():
     """Without a default, an older journal could not be read."""
     for kind in filter(dataclasses.is_dataclass, reachable()):
-        original = FIRST_RELEASE["classes"].get(stored_class(kind))
+        original = (FIRST_RELEASE["classes"] | LATER_CLASSES).get(stored_class(kind))
         for field in dataclasses.fields(kind) if original is not None else ():
-            if stored_field(kind, field.name) not in original:
-                assert is_added(kind, field.name), f"{kind.__name__}.{field.name}"
+            if stored_field(field) not in original:
+                assert marks_of(field).get("added"), f"{kind.__name__}.{field.name}"
                 defaults = (field.default, field.default_factory)
                 assert defaults != (dataclasses.MISSING, dataclasses.MISSING), field.name
 
 
-def test_stored_name_tables_refer_only_to_existing_names():
-    fields = {
-        kind.__name__: {field.name for field in dataclasses.fields(kind)}
-        for kind in reachable()
-        if dataclasses.is_dataclass(kind)
-    }
-    assert set(stored_names.CLASSES) <= set(fields)
-    for table in (stored_names.FIELDS, stored_names.ADDED):
-        assert [name for name, named in table.items() if not set(named) <= fields[name]] == []
+def test_renamed_classes_exist():
+    assert set(stored_names.CLASSES) <= {kind.__name__ for kind in reachable()}
 
 
 @dataclasses.dataclass
 class Renamed:
-    new: int
-    later: tuple[int, ...] = ()
+    new: int = stored(name="old")
+    later: tuple[int, ...] = stored((), added=True)
 
 
 @dataclasses.dataclass
@@ -81,8 +76,6 @@ class Other:
 
 def test_renamed_class_and_field_use_their_stored_names(monkeypatch):
     monkeypatch.setattr(stored_names, "CLASSES", {"Renamed": "Old"})
-    monkeypatch.setattr(stored_names, "FIELDS", {"Renamed": {"new": "old"}})
-    monkeypatch.setattr(stored_names, "ADDED", {"Renamed": {"later"}})
     assert encode(Renamed(1)) == {TAG: "Old", "old": 1}
     assert encode(Renamed(1, (2,))) == {TAG: "Old", "old": 1, "later": [2]}
     for value in (Renamed(1), Renamed(1, (2,))):

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 
 from failoverd.core.diagnosis.overload import Overload, update_overload
 from failoverd.core.facts.cluster import (
@@ -49,6 +49,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.logical_slots import LOST
+from failoverd.core.facts.storage import CLEAR, CUSTOM, marks_of, stored
 from failoverd.core.facts.sync_guarantee import ManagedStandbys, SyncGuarantee, update_guarantee
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.policy import Policy
@@ -224,7 +225,7 @@ class Doubt:
     positions: Mapping[NodeName, Lsn] = field(default_factory=dict[NodeName, Lsn])
     dead_at: Instant | None = None
     """Since when the host has shown no process of the server, or None if it may still write."""
-    stopped_at: Instant | None = None
+    stopped_at: Instant | None = stored(None, added=True)
     """Since when the host has shown every process of the server stopped by a signal."""
 
     @property
@@ -283,11 +284,11 @@ class Memory:
     """Each standby's application_name on the primary, if its address identifies it uniquely."""
     slots: tuple[Slot, ...] = ()
     """The primary's replication slots, as last observed."""
-    custom_slots: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
+    custom_slots: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
     """The `primary_slot_name` of each standby whose slot is not simply named after the node."""
     slots_owed: tuple[Slot, ...] = ()
     """The previous primary's slots, which still have to be created on the current one."""
-    slots_wait_for: Mapping[NodeName, Lsn] = field(default_factory=dict[NodeName, Lsn])
+    slots_wait_for: Mapping[NodeName, Lsn] = stored(factory=dict[NodeName, Lsn], added=True)
     """The standbys that failover slots wait for, each with the primary's position when that began.
 
     Beyond that position, no consumer has received WAL that the standby lacks.
@@ -300,72 +301,84 @@ class Memory:
     other_managers: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     """The other failover manager (such as Patroni) last seen running on each node's host."""
     promise: SyncGuarantee | None = None
-    maintenance: Mapping[NodeName, Maintenance] = field(default_factory=dict[NodeName, Maintenance])
-    installations: Mapping[NodeName, Installation] = field(
-        default_factory=dict[NodeName, Installation]
+    maintenance: Mapping[NodeName, Maintenance] = stored(
+        factory=dict[NodeName, Maintenance], added=True
+    )
+    installations: Mapping[NodeName, Installation] = stored(
+        factory=dict[NodeName, Installation], added=True
     )
     """Where each server is installed. This is remembered because a dead server cannot be asked."""
-    moved: Mapping[NodeName, Installation] = field(default_factory=dict[NodeName, Installation])
+    moved: Mapping[NodeName, Installation] = stored(
+        factory=dict[NodeName, Installation], added=True
+    )
     """Nodes whose data directory has changed, each with its new paths.
 
     failoverd takes no action on such a node until an operator runs `failoverd accept`.
     """
-    forked: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
+    forked: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
     """Nodes whose WAL conflicts with the primary's on the same timeline, each with the evidence.
 
     They are not promoted, repointed or rejoined automatically, and can rejoin only by a full copy.
     """
-    inventory: Inventory = field(default_factory=Inventory)
+    inventory: Inventory = stored(factory=Inventory, added=True)
     """The primary's objects that physical replication does not carry, such as unlogged tables."""
-    lacking_data: frozenset[NodeName] = frozenset()
+    lacking_data: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
     """The nodes that lacked pages of a table or index when they were last compared as standbys."""
-    keep_from: Lsn | None = None
+    keep_from: Lsn | None = stored(None, added=True, lazy=True)
     """The position from which the keeper holds WAL, because a standby may lack it.
 
     It changes with every poll, so it is stored only along with other changes. An older value just
     makes the keeper hold more.
     """
-    flushed: Mapping[NodeName, Lsn] = field(default_factory=dict[NodeName, Lsn])
+    flushed: Mapping[NodeName, Lsn] = stored(factory=dict[NodeName, Lsn], added=True, lazy=True)
     """How much of the primary's timeline each node, and the keeper, was seen to have on disk.
 
     Like `keep_from`, it is stored only along with other changes. An older value exposes fewer
     restores (restores.py).
     """
-    primary_boot_id: str = ""
+    primary_boot_id: str = stored("", added=True, lazy=True)
     """The boot of the primary's host in which its server was last seen running."""
-    # The remaining fields are runtime observations; see `OF_ONE_PROCESS`.
-    primary_since: Instant = Instant(0.0)
+    # A field with `on_restart` is also lazy, and is cleared when the primary changes.
+    primary_since: Instant = stored(Instant(0.0), on_restart=CLEAR)
     """When the current primary became the primary. Probes that began earlier are ignored."""
-    primary_lsn: Lsn | None = None
+    primary_lsn: Lsn | None = stored(None, on_restart=CUSTOM)
     """The primary's highest known WAL position, from SQL or from its control file."""
-    primary_lsn_at: Instant | None = None
+    primary_lsn_at: Instant | None = stored(None, on_restart=CUSTOM)
     """When the primary's WAL position was last read over SQL, or None if that time is unknown."""
-    peak_wal_rate: float = 0.0
+    peak_wal_rate: float = stored(0.0, lazy=True)
     """The recent peak WAL rate in bytes per second. It carries over to a new primary."""
-    last_alive_at: Instant | None = None
-    failed_rounds: int = 0
-    replay_stands: Mapping[NodeName, Replay] = field(default_factory=dict[NodeName, Replay])
-    keeping: Mapping[NodeName, ManagedStandbys] = field(
-        default_factory=dict[NodeName, ManagedStandbys]
+    last_alive_at: Instant | None = stored(None, on_restart=CLEAR)
+    failed_rounds: int = stored(0, on_restart=CLEAR)
+    replay_stands: Mapping[NodeName, Replay] = stored(
+        factory=dict[NodeName, Replay], on_restart=CLEAR
     )
-    doubt: Doubt | None = None
-    overload: Overload = field(default_factory=Overload)
-    outage: Outage | None = None
-    writable_since: Mapping[NodeName, Instant] = field(default_factory=dict[NodeName, Instant])
+    keeping: Mapping[NodeName, ManagedStandbys] = stored(
+        factory=dict[NodeName, ManagedStandbys], on_restart=CLEAR
+    )
+    doubt: Doubt | None = stored(None, on_restart=CLEAR)
+    overload: Overload = stored(factory=Overload, added=True, on_restart=CLEAR)
+    outage: Outage | None = stored(None, added=True, on_restart=CLEAR)
+    writable_since: Mapping[NodeName, Instant] = stored(
+        factory=dict[NodeName, Instant], on_restart=CLEAR
+    )
     """For each writable node, since when every probe has seen it writable."""
-    shutting_down_since: Instant | None = None
+    shutting_down_since: Instant | None = stored(None, on_restart=CLEAR)
     """Since when the primary has answered only that it is shutting down."""
-    blinded: bool = False
+    blinded: bool = stored(False, on_restart=CLEAR)
     """Whether the last round of probes was discarded because of a problem in the daemon itself."""
-    seen_since: Instant = Instant(0.0)
+    seen_since: Instant = stored(Instant(0.0), on_restart=CLEAR)
     """When failoverd last resumed observing the primary after a long interruption.
 
     An interruption is long if it exceeds the failure threshold. Time before this point does not
     count toward how long a problem has lasted.
     """
-    thawed_at: Mapping[NodeName, Instant] = field(default_factory=dict[NodeName, Instant])
+    thawed_at: Mapping[NodeName, Instant] = stored(
+        factory=dict[NodeName, Instant], on_restart=CLEAR
+    )
     """When each detached standby was reattached. Older probes may still show it as detached."""
-    sessions: Mapping[NodeName, Session] = field(default_factory=dict[NodeName, Session])
+    sessions: Mapping[NodeName, Session] = stored(
+        factory=dict[NodeName, Session], added=True, on_restart=CLEAR
+    )
 
     def name_on_primary(self, node: NodeName) -> str:
         """Return the application_name under which a standby appears on the primary."""
@@ -755,24 +768,7 @@ def calibrated_host(memory: Memory, report: NodeReport) -> HostFacts | None:
     return facts if calibration.is_of(facts) else None
 
 
-OF_ONE_PROCESS = (
-    "primary_since",
-    "primary_lsn",
-    "primary_lsn_at",
-    "last_alive_at",
-    "failed_rounds",
-    "replay_stands",
-    "keeping",
-    "doubt",
-    "overload",
-    "outage",
-    "shutting_down_since",
-    "blinded",
-    "seen_since",
-    "writable_since",
-    "thawed_at",
-    "sessions",
-)
+OF_ONE_PROCESS = tuple(f.name for f in fields(Memory) if "on_restart" in marks_of(f))
 """The fields of `Memory` that are valid only for one daemon process and one primary.
 
 The peak WAL rate is not among them, because the same applications keep writing after a failover.

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import NewType
 
 from failoverd.core.facts.safeguards import Safeguard
+from failoverd.core.facts.storage import stored
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +25,7 @@ class Maintenance:
     """
 
     by: str
-    until: WallTime
+    until: WallTime = stored(shifts=True)
     reason: str = ""
 
 
@@ -75,7 +76,7 @@ class Sender:
     state: str
     sync_state: str
     flush_lsn: Lsn | None
-    is_logical: bool = False
+    is_logical: bool = stored(False, added=True)
 
     @property
     def streams(self) -> bool:
@@ -96,7 +97,7 @@ class Slot:
     synced: bool = False
     """On a standby, whether this is a failover slot copied from the primary."""
     temporary: bool = False
-    plugin: str = ""
+    plugin: str = stored("", added=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,7 +213,7 @@ class Look:
     began_at: Instant = Instant(0.0)
     ended_at: Instant = Instant(0.0)
     detail: str = ""
-    code: str = ""
+    code: str = stored("", added=True)
     """A machine-readable failure code, such as an SQLSTATE or HOST_KEY. It may be empty."""
 
     @property
@@ -305,28 +306,28 @@ class ServerFacts:
     upstream_host: str = ""
     """The host exactly as written in primary_conninfo, or empty if there is none."""
     upstream_port: int = 5432
-    collations: str = ""
+    collations: str = stored("", added=True)
     """The versions of the collation libraries. Empty if they are unknown or none are used."""
-    settings_loaded: str = ""
+    settings_loaded: str = stored("", added=True)
     """When the monitoring session last loaded the configuration files."""
-    pending_restart: tuple[str, ...] = ()
+    pending_restart: tuple[str, ...] = stored((), added=True)
     """Settings that were changed, and take effect only after a restart."""
-    markers: frozenset[str] = frozenset()
+    markers: frozenset[str] = stored(frozenset[str](), added=True)
     """The IDs of the leases whose marker slots this server has. `slots` omits them."""
-    read_only_databases: tuple[str, ...] = ()
+    read_only_databases: tuple[str, ...] = stored((), added=True)
     """The databases of a primary that set `default_transaction_read_only` for all roles."""
-    sync_bypasses: tuple[SyncBypass, ...] = ()
+    sync_bypasses: tuple[SyncBypass, ...] = stored((), added=True)
     """The settings of `synchronous_commit` that skip the wait for the synchronous standbys."""
-    waiting_xid: int | None = None
+    waiting_xid: int | None = stored(None, added=True)
     """The lowest ID of a transaction whose commit is waiting for a synchronous standby."""
-    slot_settings: SlotSettings | None = None
-    is_replaying: bool = False
+    slot_settings: SlotSettings | None = stored(None, added=True)
+    is_replaying: bool = stored(False, added=True)
     """Whether a standby needs no WAL receiver yet, because it has WAL on disk or in an archive."""
-    flushed_lsn: Lsn | None = None
+    flushed_lsn: Lsn | None = stored(None, added=True)
     """On a primary, how much of the WAL up to `written_lsn` is on its disk."""
-    session_since: Instant = Instant(0.0)
+    session_since: Instant = stored(Instant(0.0), added=True)
     """When the monitoring session was opened. It does not survive a restore of either host."""
-    may_skip_wait: bool = False
+    may_skip_wait: bool = stored(False, added=True)
     """Whether a primary has `synchronous_standby_names`, but no commit was seen to wait yet."""
 
 
@@ -399,28 +400,28 @@ class HostFacts:
     """
     other_manager: str = ""
     """Another failover manager on the host, such as Patroni. failoverd then only observes."""
-    postmaster_status: str = ""
+    postmaster_status: str = stored("", added=True)
     """The status in postmaster.pid (starting, stopping, ready or standby), or empty if unknown."""
-    start_gate: GateState = GateState.UNSUPPORTED
-    start_requested: bool = False
+    start_gate: GateState = stored(GateState.UNSUPPORTED, added=True)
+    start_requested: bool = stored(False, added=True)
     """Whether the server is down because it tried to start and the start gate held it back.
 
     Only attempts since the host's last boot count.
     """
-    unit_crashed: bool = False
+    unit_crashed: bool = stored(False, added=True)
     """Whether the server is down after an out-of-memory kill, or is a standby whose unit failed."""
-    last_error: str = ""
+    last_error: str = stored("", added=True)
     """The last FATAL or PANIC in the log of a server that is down or does not stream."""
-    recorded_timeline: Timeline | None = None
+    recorded_timeline: Timeline | None = stored(None, added=True)
     """The timeline in the host's record of the confirmed primary, or 0 if it has no record.
 
     It is None if the host program is too old to keep a record or a lease.
     """
-    free_bytes: int | None = None
+    free_bytes: int | None = stored(None, added=True)
     """The least free space for the data, the WAL or a tablespace, if it was asked for."""
-    oldest_wal: Lsn | None = None
+    oldest_wal: Lsn | None = stored(None, added=True)
     """Where the WAL in pg_wal begins. It is read only while some standby does not stream."""
-    missing_safeguards: frozenset[Safeguard] | None = None
+    missing_safeguards: frozenset[Safeguard] | None = stored(None, added=True)
     """The safeguards that are not in place, or None if this probe did not verify them."""
 
     @property
@@ -492,12 +493,12 @@ class NodeReport:
     reach_primary: Look = NOT_TRIED
     """An attempt to connect to the primary from this node's host."""
     cause: Cause = Cause.BEAT
-    our_fault: bool = False
+    our_fault: bool = stored(False, name="ours")
     """Whether these probes must be ignored because the daemon itself had a problem.
 
     An example is a stalled event loop, which makes a healthy server appear to time out.
     """
-    installation: Installation | None = None
+    installation: Installation | None = stored(None, added=True)
     """The server's paths and port, if they were detected in this round of probes.
 
     They are detected only if the configuration omits them.
@@ -585,13 +586,13 @@ class ClusterView:
     """Why the journal cannot be written, or empty if it can. No action starts without it."""
     daemons: Mapping[str, DaemonReport] = field(default_factory=dict[str, DaemonReport])
     """The reports of the other live daemons, keyed by their identity."""
-    login_stamp: str = ""
+    login_stamp: str = stored("", added=True)
     """A value that changes whenever the nodes' replication login or addresses may have changed."""
-    slot_obstacles: Mapping[NodeName, Mapping[str, str]] = field(
-        default_factory=dict[NodeName, Mapping[str, str]]
+    slot_obstacles: Mapping[NodeName, Mapping[str, str]] = stored(
+        factory=dict[NodeName, Mapping[str, str]], added=True
     )
     """By standby and logical slot, the name of an `Obstacle` that the readiness checks found."""
-    is_journal_disk_full: bool = False
+    is_journal_disk_full: bool = stored(False, added=True)
     """Whether the journal is down to the space that it has reserved. No decision uses this."""
 
     def report(self, name: NodeName) -> NodeReport:
@@ -675,9 +676,9 @@ class FenceProof:
     evidence: Evidence
     wal_end: WalEnd | None = None
     """The end of the WAL on the fenced node's disk, or None if it is unreadable or incomplete."""
-    lacks_wal: bool = False
+    lacks_wal: bool = stored(False, added=True)
     """Whether WAL files are missing: the WAL on disk ends before the last observed write."""
-    off_since: Instant | None = None
+    off_since: Instant | None = stored(None, added=True)
     """When the fenced node was turned off, according to an operator.
 
     The data loss estimate assumes that the node wrote nothing after this time.
@@ -738,12 +739,12 @@ class Frozen:
     position: Lsn
     timeline: Timeline
     saved: SavedSettings
-    received: Lsn | None = None
+    received: Lsn | None = stored(None, added=True)
     """The WAL position that the standby had acknowledged, if its WAL turned out to be damaged.
 
     In that case `position` is where the readable WAL ends, which is earlier.
     """
-    at: Instant | None = field(default=None, compare=False)
+    at: Instant | None = stored(None, compare=False, added=True)
     """When the daemon learned that the standby was detached."""
 
 
@@ -758,12 +759,12 @@ class WalLoss:
     proven: bool
     """Whether the true end of the old primary's WAL is known. If not, the loss is an estimate."""
     sentence: str
-    synchronous_only: bool = False
+    synchronous_only: bool = stored(False, added=True)
     """Whether only the commits that waited for synchronous replication are known to be safe.
 
     Other commits may be lost, because the old primary's WAL could not be read.
     """
-    unverified: str = ""
+    unverified: str = stored("", added=True)
     """Why the figure may be too low although it was read from a disk or guaranteed (rule 23)."""
 
     @property

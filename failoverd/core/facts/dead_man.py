@@ -25,6 +25,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import Epoch, Instant, NodeName
+from failoverd.core.facts.storage import CLEAR, CUSTOM, RETRY, stored
 
 TTL_S = 5.0
 """The recommended TTL of the dead-man switch: how long it may go without a renewal."""
@@ -189,39 +190,39 @@ class Arming:
     """A sequence number, so that a repeated request to arm or disarm runs as a new action."""
     failed: int = 0
     """The number of consecutive requests to arm or disarm the switch that have failed."""
-    retry_at: Instant | None = None
+    retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
     why: str = ""
     """Why the last request failed, why the switch stopped working, or why it is being disarmed."""
-    name: str = ""
+    name: str = stored("", on_restart=CLEAR)
     """The name under which the host knows the switch."""
     armed_for: ServerRun | None = None
-    reading: HostClockReading | None = None
+    reading: HostClockReading | None = stored(None, on_restart=CLEAR)
     """The reading of the host's clock that was sent with the request to arm the switch.
 
     It counts as the timestamp of the first renewal.
     """
-    gated: bool = False
+    gated: bool = stored(False, added=True)
     """Whether the node's start gate was closed when the daemon asked to arm the switch.
 
     A closed gate keeps a server that the switch has killed from starting again as a primary.
     """
-    marker: str = ""
+    marker: str = stored("", added=True)
     """The switch's ID if another daemon process may rely on it, and otherwise "".
 
     It is cleared before the daemon lets the server start again.
     """
-    inherited_at: Instant | None = None
+    inherited_at: Instant | None = stored(None, added=True, on_restart=CUSTOM)
     """When this daemon process took over the switch from an earlier process.
 
     The earlier process cannot have renewed the switch after this time.
     """
-    lease: bool = False
+    lease: bool = stored(False, added=True)
     """Whether the host keeps a lease, with marker slots. An older host program does not."""
-    supervised: bool = False
+    supervised: bool = stored(False, added=True)
     """Whether the server cannot run without the watcher, even after a restart or a reboot."""
-    refused: frozenset[NodeName] = frozenset()
+    refused: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
     """The standbys that should be witnesses, but did not answer the primary's host."""
-    since: Instant = Instant(0.0)
+    since: Instant = stored(Instant(0.0), added=True, on_restart=CUSTOM)
     """When the host confirmed the switch. Earlier probes may lack its markers."""
 
     @property

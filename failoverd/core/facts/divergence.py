@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Timeline
+from failoverd.core.facts.storage import CLEAR, RETRY, stored
 from failoverd.text import size
 
 
@@ -82,10 +83,10 @@ class DivergenceCount:
     """
 
     divergence: Divergence | None = None
-    at: Instant = Instant(0.0)
+    at: Instant = stored(Instant(0.0), on_restart=CLEAR)
     """When the divergence was last measured. Probes that began earlier are ignored."""
-    attempt: int = 0
-    retry_at: Instant | None = None
+    attempt: int = stored(0, on_restart=CLEAR)
+    retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
 
 
 def lineage(own: Timeline, parents: Sequence[tuple[Timeline, Lsn]]) -> Lineage:

@@ -13,6 +13,7 @@ import re
 from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Sender, SyncBypass, WallTime
+from failoverd.core.facts.storage import CLEAR, RETRY, stored
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,12 +110,12 @@ class SyncGuarantee:
     From then on, the named standbys may lack acknowledged commits, so a failover must not rely on
     them.
     """
-    impostor: Impostor | None = None
+    impostor: Impostor | None = stored(None, added=True)
     """An unknown WAL receiver that uses a synchronous standby's `application_name`, if any.
 
     It may acknowledge commits in the standby's place, so the standby is not sure to have them.
     """
-    bypasses: tuple[SyncBypass, ...] = ()
+    bypasses: tuple[SyncBypass, ...] = stored((), added=True)
     """The roles and databases whose commits are not covered."""
 
     @property
@@ -199,8 +200,8 @@ class SyncChange:
     If so, the journal first records that the old guarantee no longer applies.
     """
     attempt: int = 0
-    retry_at: Instant | None = None
-    standby: NodeName | None = None
+    retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
+    standby: NodeName | None = stored(None, added=True)
     """The standby whose dormant setting is changed, or None for the primary."""
 
 
@@ -209,4 +210,4 @@ class Relaxation:
     """A period in which `synchronous: strict` works like `managed`, on an operator's command."""
 
     by: str
-    until: WallTime
+    until: WallTime = stored(shifts=True)

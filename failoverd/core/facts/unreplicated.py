@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from failoverd.core.facts.logical_slots import SlotFate, SlotOutcome
+from failoverd.core.facts.storage import stored
 
 
 class UnreplicatedKind(enum.StrEnum):
@@ -37,7 +38,7 @@ class Unreplicated:
     """The database that contains the object, or empty if that is not known."""
     plugin: str = ""
     """The output plugin of a logical slot, or empty if that is not known."""
-    two_phase: bool = False
+    two_phase: bool = stored(False, added=True)
     """Whether a logical slot decodes prepared transactions."""
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 import operator
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, fields, replace
 from typing import NamedTuple
 
 from failoverd.core.diagnosis.diagnosis import FINE, diagnose, was_stopped_by_switch
@@ -32,6 +32,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.logical_slots import SlotFate
+from failoverd.core.facts.storage import marks_of, stored
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.failover import salvage
@@ -179,7 +180,7 @@ class JournalEntry:
     """The choice of the standby to promote, and why the others lost, if this entry records it."""
     target: str = ""
     """The name of the proxy or other redirect target, if this entry records a change to one."""
-    target_result: str = ""
+    target_result: str = stored("", name="said")
     """A description of what happened when the redirect target was changed."""
     answer: str = ""
     """The type of result, such as `Fenced` or `EffectFailed`, if this entry records an action."""
@@ -189,9 +190,9 @@ class JournalEntry:
     """The number of an earlier failover, if this entry adds a measurement of its data loss."""
     salvaged_bytes: int = 0
     """The bytes of missing WAL copied to the chosen standby, if this entry records a copy."""
-    keeper_bytes: int = 0
+    keeper_bytes: int = stored(0, added=True)
     """How many of the `salvaged_bytes` came from the keeper."""
-    bypasses: tuple[SyncBypass, ...] = ()
+    bypasses: tuple[SyncBypass, ...] = stored((), added=True)
     """The roles and databases that may have lost commits, if this entry completes a failover."""
     server_log: tuple[str, ...] = ()
     """The lines of the new primary's server log about its promotion."""
@@ -200,48 +201,48 @@ class JournalEntry:
     """Whether the entry belongs to a split brain, which has its own incident number."""
     divergence: Divergence | None = None
     """The WAL that only a stale primary has, if this entry records a measurement of it."""
-    observations: tuple[str, ...] = ()
+    observations: tuple[str, ...] = stored((), name="seen")
     """One line for each probe result, if this entry records a new state or diagnosis."""
-    repeated: int = 0
+    repeated: int = stored(0, added=True)
     """How many identical entries followed and were merged into this one."""
-    repeated_until: WallTime | None = None
+    repeated_until: WallTime | None = stored(None, added=True)
     """The time of the last of the identical entries that were merged into this one."""
-    old_primary: NodeName | None = None
+    old_primary: NodeName | None = stored(None, added=True)
     """The primary that has failed, if this entry records a suspicion or a failover's start or end.
 
     In a split brain it is the stale primary.
     """
-    old_primary_hold: Hold | None = None
+    old_primary_hold: Hold | None = stored(None, added=True)
     """What keeps the old primary from starting read-write, if this entry completes a failover."""
-    undo_incomplete: bool = False
+    undo_incomplete: bool = stored(False, added=True)
     """Whether this entry records a cancelled failover whose changes are not all undone yet."""
-    restarts: tuple[RestartResult, ...] = ()
+    restarts: tuple[RestartResult, ...] = stored((), added=True)
     """The server restarts that this entry records as completed or abandoned."""
-    last_worked_s_ago: float | None = None
+    last_worked_s_ago: float | None = stored(None, added=True)
     """The seconds since the primary was last known to work.
 
     This and the next field are set if the entry starts a failover, or ends an outage without one.
     """
-    failed_s_ago: float | None = None
+    failed_s_ago: float | None = stored(None, added=True)
     """The seconds since the primary was first seen failing."""
-    last_failed_s_ago: float | None = None
+    last_failed_s_ago: float | None = stored(None, added=True)
     """The seconds since the primary was last seen failing, if this entry ends an outage."""
-    outage_has_gap: bool = False
+    outage_has_gap: bool = stored(False, added=True)
     """Whether failoverd was not watching when that outage began or ended."""
-    switch_fired: bool = False
+    switch_fired: bool = stored(False, added=True)
     """Whether the dead-man switch stopped the primary, if this entry starts a failover."""
-    lacks_data_directory: bool = False
+    lacks_data_directory: bool = stored(False, added=True)
     """Whether the primary's data directory is gone, if this entry starts a failover."""
-    command: str = ""
+    command: str = stored("", added=True)
     """The operator's command in words, if it was given during an incident."""
-    commits_hang: bool = False
+    commits_hang: bool = stored(False, added=True)
     """Whether the primary has too few synchronous standbys to acknowledge a commit."""
-    left_behind: Inventory = field(default_factory=Inventory)
+    left_behind: Inventory = stored(factory=Inventory, added=True)
     """The unreplicated objects, such as unlogged tables, that lost data in the failover.
 
     This is set only in the entry that completes the failover.
     """
-    slot_fates: tuple[SlotFate, ...] = ()
+    slot_fates: tuple[SlotFate, ...] = stored((), added=True)
     """What became of each logical slot, if this entry completes a failover."""
 
     @property
@@ -568,17 +569,12 @@ def _kind(before: Machine, event: events.Event, after: Machine, policy: Policy) 
             return EntryKind.COMMAND
 
 
-_NOT_COMPARED = (
-    "view", "memory", "entered_at", "targets_seen", "keeper_seen", "dead_man_unlike_since",
-)  # fmt: skip
 _durable_machine_fields = operator.attrgetter(
-    *(f.name for f in fields(Machine) if f.name not in _NOT_COMPARED)
+    *(f.name for f in fields(Machine) if f.name != "memory" and not marks_of(f).get("lazy"))
 )
 
-_STORED_WITH_OTHER_CHANGES = ("peak_wal_rate", "keep_from", "flushed", "primary_boot_id")
-
 _DURABLE_MEMORY = tuple(
-    f.name for f in fields(Memory) if f.name not in (*OF_ONE_PROCESS, *_STORED_WITH_OTHER_CHANGES)
+    f.name for f in fields(Memory) if f.name not in OF_ONE_PROCESS and not marks_of(f).get("lazy")
 )
 
 _durable_memory_fields = operator.attrgetter(*_DURABLE_MEMORY)

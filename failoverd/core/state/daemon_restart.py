@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import fields, replace
 
 from failoverd.core.diagnosis.diagnosis import SEEN_DEAD, Diagnosis
-from failoverd.core.diagnosis.memory import OF_ONE_PROCESS, capped_wal_rate, without_process_fields
-from failoverd.core.facts.cluster import ClusterView, Instant
+from failoverd.core.diagnosis.memory import Memory, capped_wal_rate
+from failoverd.core.facts.cluster import Instant
 from failoverd.core.facts.dead_man import Arming, Phase
-from failoverd.core.facts.divergence import DivergenceCount
+from failoverd.core.facts.storage import CLEAR, NOW, MarkedFields, default_of, marks_of
 from failoverd.core.state.machine import (
     Machine,
     after_clock_was_set,
@@ -18,6 +18,8 @@ from failoverd.core.state.machine import (
 )
 from failoverd.core.state.rolling_restart import RollingRestart, RollingStep
 from failoverd.core.state.states import Blocked, Settling, Starting, State, Suspect
+
+_RESET = MarkedFields(lambda marks: marks.get("on_restart") in (CLEAR, NOW))
 
 
 def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -> Machine:
@@ -30,6 +32,10 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
     """
     if ago_s is not None and ago_s < 0.0:
         machine, ago_s = after_clock_was_set(machine, ago_s), None
+    unseen_since = _unseen_since(machine, now, ago_s)
+    machine = _RESET.replace(
+        machine, lambda f, _: now if marks_of(f).get("on_restart") is NOW else default_of(f)
+    )
     match machine.state:
         case Starting() as starting:
             state = starting
@@ -38,57 +44,22 @@ def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -
         case _:
             state = Starting(resuming=machine.in_procedure)
     memory = replace(
-        without_process_fields(machine.memory),
-        primary_lsn=machine.memory.primary_lsn,
-        primary_lsn_at=_unseen_since(machine, now, ago_s),
+        machine.memory,
+        primary_lsn_at=unseen_since,
         peak_wal_rate=capped_wal_rate(machine.memory.peak_wal_rate),
     )
-    losses = (replace(loss, retry_at=None) for loss in machine.losses_to_measure)
     restored = replace(
-        without_known_loss(machine.with_losses_to_measure(losses)),
+        without_known_loss(machine),
         state=state,
         visit=machine.visit + 1,
-        entered_at=now,
-        view=ClusterView({}),
-        diagnosis=None,
-        # The standbys may have been thawed in the meantime, so a resumed failover freezes them
-        # again.
-        frozen={},
         freezes_from=machine.visit + 1,
         memory=memory,
-        synchronous=machine.synchronous and replace(machine.synchronous, retry_at=None),
         dead_man=_restored_dead_man(machine, now),
-        dead_man_unlike_since=None,
-        jobs={
-            n: replace(j, retry_at=None, keep_down_at=None, rejoin_at=None)
-            for n, j in machine.jobs.items()
-        },
-        divergences={
-            n: DivergenceCount(count.divergence) for n, count in machine.divergences.items()
-        },
-        targets={
-            n: replace(t, retry_at=None, since=Instant(0.0)) for n, t in machine.targets.items()
-        },
-        targets_seen={},
-        keeper_seen=None,
-        slot_changes={},
-        gates={
-            node: replace(gate, since=Instant(0.0), retry_at=None)
-            for node, gate in machine.gates.items()
-        },
-        restarts={
-            node: replace(restart, since=now, retry_at=None, request=None)
-            for node, restart in machine.restarts.items()
-        },
         powering_off={
             node: replace(pending, until=Instant(now + pending.timeout_s))
             for node, pending in machine.powering_off.items()
         },
-        primary_record=machine.primary_record
-        and replace(machine.primary_record, since=Instant(0.0), retry_at=None),
         rolling_restart=_restored_rolling_restart(machine, now),
-        stopping_since=None,
-        unproved_since=None,
     )
     return restored if state.resuming else incident_over(restored)
 
@@ -142,7 +113,7 @@ def follower_machine(shared: Machine, own: Machine, now: Instant) -> Machine:
     )
 
 
-LOCALLY_OBSERVED = frozenset(OF_ONE_PROCESS) - {"primary_lsn", "primary_lsn_at"}
+LOCALLY_OBSERVED = tuple(f.name for f in fields(Memory) if marks_of(f).get("on_restart") is CLEAR)
 """The fields of `Memory` that a non-leader daemon takes from its own probes, not the leader's."""
 
 
@@ -184,14 +155,9 @@ def _last_diagnosis(machine: Machine) -> Diagnosis | None:
 
 
 def _restored_rolling_restart(machine: Machine, now: Instant) -> RollingRestart | None:
-    """Return the record of a rolling restart with its timers reset, after the daemon restarted.
-
-    If a server was being restarted, the request is sent to its host again.
-    """
+    """Return the record of a rolling restart, with any request to a host due to be sent again."""
     plan = machine.rolling_restart
-    if plan is None:
-        return None
-    return replace(plan, since=now, retry_at=now if plan.step is RollingStep.RESTARTING else None)
+    return replace(plan, retry_at=now) if plan and plan.step is RollingStep.RESTARTING else plan
 
 
 def _restored_dead_man(machine: Machine, now: Instant) -> Arming | None:
@@ -203,9 +169,6 @@ def _restored_dead_man(machine: Machine, now: Instant) -> Arming | None:
     if arming is None:
         return None
     if arming.marker:
-        inherited = replace(arming, phase=Phase.INHERITED, name="", reading=None, retry_at=None)
-        return replace(inherited, inherited_at=now, since=Instant(0.0))
+        return replace(arming, phase=Phase.INHERITED, inherited_at=now, since=Instant(0.0))
     phase = Phase.DISARMING if arming.phase is Phase.DISARMING else Phase.ASKED
-    return replace(
-        arming, phase=phase, failed=0, retry_at=None, name="", armed_for=None, reading=None, why=""
-    )
+    return replace(arming, phase=phase, failed=0, armed_for=None, why="")

@@ -21,6 +21,7 @@ from failoverd.core.facts.cluster import (
     Timeline,
     WalEnd,
 )
+from failoverd.core.facts.storage import stored
 from failoverd.core.state.rebuild import RebuildRequest
 
 
@@ -51,7 +52,7 @@ class Fence:
 
     If it is set, the fence also reads the old primary's WAL from there, and reports where it ends.
     """
-    keep_power_on: str = ""
+    keep_power_on: str = stored("", added=True)
     """The reason why this fence must not power the host off, or "" if it may.
 
     If it is set, fence agents and custom fencing commands are skipped.
@@ -113,7 +114,7 @@ class Salvage:
     known_end: WalEnd | None = None
     """Where the source node's WAL ends, if that was already read while it was being fenced."""
     attempt: int = 0
-    received: Lsn | None = None
+    received: Lsn | None = stored(None, added=True)
     """How much WAL the source has received, if it is a standby in another site."""
 
 
@@ -138,8 +139,8 @@ class MeasureLoss:
     timeline: Timeline
     switch_point: Lsn
     attempt: int = 0
-    flushed: Lsn | None = None
-    boot_id: str | None = None
+    flushed: Lsn | None = stored(None, added=True)
+    boot_id: str | None = stored(None, added=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,9 +156,9 @@ class Promote:
     epoch: Epoch
     synchronous: str | None = None
     """The `synchronous_standby_names` to set before the promotion, or None to leave it alone."""
-    is_strict: bool = False
+    is_strict: bool = stored(False, added=True)
     """Whether the standby must not be promoted unless that setting is in effect."""
-    unsafe_slots: tuple[str, ...] = ()
+    unsafe_slots: tuple[str, ...] = stored((), added=True)
     """The standby's logical slots that could skip changes, and must serve no consumer (rule 28)."""
 
 
@@ -170,7 +171,7 @@ class Confirm:
 
     candidate: NodeName
     old_timeline: Timeline
-    commits_wait: bool = False
+    commits_wait: bool = stored(False, added=True)
     """Whether commits are known to wait for a standby, which can connect only afterwards."""
 
 
@@ -253,7 +254,7 @@ class MaintainSlots(OnNode):
     stream_from: str = ""
     """The physical slot for a standby whose connection lacks a slot or a database name."""
     attempt: int = 0
-    advances: bool = False
+    advances: bool = stored(False, added=True)
     """Whether to let the primary's slots advance, so that their copies become persistent."""
 
 
@@ -287,11 +288,11 @@ class Rejoin:
 
     That is needed if an operator asked for it, or if pg_rewind cannot find where the WAL diverged.
     """
-    rebuild: RebuildRequest | None = None
-    compares_data: bool = False
+    rebuild: RebuildRequest | None = stored(None, added=True)
+    compares_data: bool = stored(False, added=True)
     """Whether to verify first that the primary has the node's data."""
-    failed_comparisons: int = 0
-    is_behind: bool = False
+    failed_comparisons: int = stored(0, added=True)
+    is_behind: bool = stored(False, added=True)
     """Whether the node is copied only because it fell behind, and has no commit of its own."""
 
 
@@ -351,7 +352,7 @@ class SetGate(OnNode):
 
     closed: bool
     attempt: int = 0
-    this_boot: bool = False
+    this_boot: bool = stored(False, added=True)
     """Whether an opened gate closes again when the host reboots."""
 
 
@@ -362,7 +363,7 @@ class WriteRecord(OnNode):
     timeline: Timeline
     peers: frozenset[NodeName]
     number: int
-    restarts: bool = False
+    restarts: bool = stored(False, added=True)
     """Whether the host's watcher may restart the primary after a crash."""
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import ClusterView, Instant, NodeName, TargetName, WallTime
 from failoverd.core.facts.keeper import KeeperReport
+from failoverd.core.facts.storage import stored
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.jobs import TargetReport
@@ -52,8 +53,8 @@ class OperatorSwitchover:
     to: NodeName | None = None
     at: WallTime | None = None
     drill: bool = False
-    lose_slots: bool = False
-    site: str = ""
+    lose_slots: bool = stored(False, added=True)
+    site: str = stored("", added=True)
     """The site whose best standby is promoted, instead of the node `to`."""
 
 
@@ -78,11 +79,11 @@ class Observed:
         default_factory=dict[TargetName, TargetReport]
     )
     """The latest probe result of each redirect target."""
-    inventory: Inventory | None = None
+    inventory: Inventory | None = stored(None, added=True)
     """The primary's unreplicated objects, such as unlogged tables, or None if unchanged."""
-    keeper: KeeperReport | None = None
+    keeper: KeeperReport | None = stored(None, added=True)
     """The keeper's latest report, or None if there is none."""
-    lacking_data: frozenset[NodeName] | None = None
+    lacking_data: frozenset[NodeName] | None = stored(None, added=True)
     """The nodes that are known to lack table data, or None if unchanged."""
 
 
@@ -145,7 +146,7 @@ class OperatorFailover:
     by: str
     to: NodeName | None = None
     accept_loss_bytes: int | None = None
-    overrule_synchronous: str = ""
+    overrule_synchronous: str = stored("", added=True)
     """The operator's reason for `--overrule-synchronous`, or "" if that option was not given.
 
     The option allows the promotion of a standby that may lack acknowledged commits.
@@ -156,7 +157,7 @@ class OperatorFailover:
 class OperatorPause:
     by: str
     until: WallTime | None = None
-    reason: str = ""
+    reason: str = stored("", added=True)
 
     @property
     def by_and_why(self) -> str:
@@ -190,12 +191,12 @@ class OperatorVouches:
     by: str
     node: NodeName
     reason: str
-    accept_loss_bytes: int | None = None
-    off_since: Instant | None = None
+    accept_loss_bytes: int | None = stored(None, added=True)
+    off_since: Instant | None = stored(None, added=True)
     """When the node went off, if the operator knows."""
-    overrule_synchronous: bool = False
+    overrule_synchronous: bool = stored(False, added=True)
     """Whether to promote a standby even if it may lack acknowledged commits."""
-    site: str = ""
+    site: str = stored("", added=True)
     """The site whose nodes are all off. `node` is then ignored."""
 
 

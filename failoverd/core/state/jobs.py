@@ -23,6 +23,7 @@ from failoverd.core.facts.cluster import (
     Timeline,
     WallTime,
 )
+from failoverd.core.facts.storage import CLEAR, DEADLINE, RETRY, stored
 from failoverd.core.state.rebuild import CopyProgress, RebuildRequest
 
 
@@ -40,7 +41,7 @@ class TargetReport:
     sentence: str = ""
     paused: bool = False
     """Whether the proxy is holding its clients, because failoverd or an operator has paused it."""
-    limited_to: frozenset[NodeName] = frozenset()
+    limited_to: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
     """The only nodes that the target can point at, if it cannot leave its site."""
 
     def leads_to(self, primary: NodeName | None) -> bool:
@@ -64,8 +65,8 @@ class TargetJob:
     """The number of the attempt, so that each retry of the redirect runs as a new action."""
     failures: int = 0
     """The number of consecutive failures."""
-    retry_at: Instant | None = None
-    since: Instant = Instant(0.0)
+    retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
+    since: Instant = stored(Instant(0.0), on_restart=CLEAR)
     """When the redirect target's destination was verified. Older probe results are ignored."""
 
 
@@ -98,11 +99,11 @@ class Scheduled:
 
     by: str
     to: NodeName | None = None
-    at: WallTime = WallTime(0.0)
+    at: WallTime = stored(WallTime(0.0), shifts=False)
     home: NodeName | None = None
     """For a drill, the original primary, to which the drill switches back."""
-    lose_slots: bool = False
-    site: str = ""
+    lose_slots: bool = stored(False, added=True)
+    site: str = stored("", added=True)
 
 
 class Job(enum.StrEnum):
@@ -166,10 +167,10 @@ class NodeJob:
     job: Job
     epoch: Epoch
     attempt: int = 0
-    retry_at: Instant | None = None
+    retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
     told: bool = False
     """The stored value behind `is_carried_out` and `is_confirmed_off`."""
-    keep_down_at: Instant | None = None
+    keep_down_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
     """When to retry a failed attempt to keep the node's service stopped."""
     timeline: Timeline = Timeline(0)
     """The timeline that the node was on when it was replaced."""
@@ -177,20 +178,20 @@ class NodeJob:
     """Whether the rejoin process has been started on the host."""
     failures: int = 0
     """The number of failed rejoin attempts."""
-    rejoin_at: Instant | None = None
+    rejoin_at: Instant | None = stored(None, on_restart=CLEAR, timer=DEADLINE)
     """When the node rejoins automatically."""
-    detail: str = ""
+    detail: str = stored("", name="said")
     """A message for operators with the progress of this work, or the reason why it failed."""
-    rebuild: RebuildRequest | None = None
+    rebuild: RebuildRequest | None = stored(None, added=True)
     """The operator's request, if this rejoin must replace the node's data with a full copy."""
-    progress: CopyProgress | None = None
-    compares_data: bool = False
+    progress: CopyProgress | None = stored(None, added=True)
+    compares_data: bool = stored(False, added=True)
     """Whether this rejoin is given up if the primary has lost data that the node still has."""
-    failed_comparisons: int = 0
+    failed_comparisons: int = stored(0, added=True)
     """How often this rejoin has tried in vain to compare the node's data with the primary's."""
-    is_stranded: bool = False
+    is_stranded: bool = stored(False, added=True)
     """Whether the standby lost its WAL or slot outside a failover, so that a copy needs a key."""
-    retries_slowly: bool = False
+    retries_slowly: bool = stored(False, added=True)
     """Whether the rejoin is tried again although its quick attempts have failed.
 
     It is not if the node may have the only copy of some data, which older releases record in the
@@ -239,8 +240,8 @@ class LossToMeasure:
     """The timeline on which the old primary wrote."""
     switch_point: Lsn
     attempt: int = 0
-    retry_at: Instant | None = None
-    flushed: Lsn | None = None
+    retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
+    flushed: Lsn | None = stored(None, added=True)
     """How much WAL the old primary was seen to have. A disk with less is from an image."""
-    boot_id: str | None = None
+    boot_id: str | None = stored(None, added=True)
     """The only boot in which its disk gives an exact figure, or None if `flushed` suffices."""

@@ -1,7 +1,7 @@
 """The cluster state (`Machine`): everything that failoverd knows about one cluster.
 
-All of it is durable except the latest probe results and the monotonic timestamps. It is journaled
-before any action runs, and a restarted daemon resumes from it (daemon_restart.py).
+It is journaled before any action runs, and a restarted daemon resumes from it (daemon_restart.py).
+A field that does not survive a restart says so in its declaration (facts/storage.py).
 """
 
 from __future__ import annotations
@@ -61,6 +61,7 @@ from failoverd.core.facts.logical_slots import (
     obstacle_to,
 )
 from failoverd.core.facts.loss_statement import as_unverified
+from failoverd.core.facts.storage import CLEAR, CUSTOM, NOW, MarkedFields, map_items, stored
 from failoverd.core.facts.sync_guarantee import Relaxation, SyncChange
 from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.policy import Mode, Policy
@@ -110,34 +111,35 @@ from failoverd.text import listed
 
 @dataclass(frozen=True)
 class Machine:
-    state: State = field(default_factory=Starting)
+    state: State = stored(factory=Starting, on_restart=CUSTOM)
     visit: int = 0
     """A counter that increases each time the state machine enters a state.
 
     Each action carries the current value, so that a reply to an earlier state can be ignored.
     """
-    entered_at: Instant = Instant(0.0)
+    entered_at: Instant = stored(Instant(0.0), lazy=True, on_restart=NOW)
     epoch: Epoch = Epoch(0)
     memory: Memory = field(default_factory=Memory)
-    view: ClusterView = field(default_factory=lambda: ClusterView({}))
+    view: ClusterView = stored(factory=lambda: ClusterView({}), lazy=True, on_restart=CLEAR)
     incident: Incident | None = None
     saved: Mapping[NodeName, SavedSettings] = field(default_factory=dict[NodeName, SavedSettings])
-    frozen: Mapping[NodeName, Frozen] = field(default_factory=dict[NodeName, Frozen])
+    frozen: Mapping[NodeName, Frozen] = stored(factory=dict[NodeName, Frozen], on_restart=CLEAR)
+    """A resumed failover freezes the standbys again, because they may have been thawed."""
     freezes_from: int = 0
     """The value of the counter `visit` from which replies about detaching standbys are trusted.
 
     An older reply that a standby was detached or reattached is ignored, because the action may have
     been reversed since.
     """
-    promotion_requested: frozenset[NodeName] = frozenset()
+    promotion_requested: frozenset[NodeName] = stored(frozenset[NodeName](), name="asked")
     """The nodes that may have received a promotion request during the current failover."""
-    requested_position: Lsn | None = None
-    requested_loss: WalLoss | None = None
+    requested_position: Lsn | None = stored(None, name="asked_at")
+    requested_loss: WalLoss | None = stored(None, name="asked_loss")
     """The data loss that was calculated when the promotion was requested.
 
     It remains valid as long as failoverd's standby.signal keeps the old primary from writing.
     """
-    requested_wal_end: WalEnd | None = None
+    requested_wal_end: WalEnd | None = stored(None, name="asked_end")
     """The end of the old primary's WAL, if it was known at the promotion request."""
     frozen_by_others: frozenset[NodeName] = frozenset()
     """Standbys that another daemon has detached from the primary, and may have asked to promote."""
@@ -146,7 +148,7 @@ class Machine:
     """The dead-man switch that is or may be armed, or None."""
     dead_man_number: int = 0
     """The sequence number of the last request to arm or disarm the dead-man switch."""
-    dead_man_unlike_since: Instant | None = None
+    dead_man_unlike_since: Instant | None = stored(None, lazy=True, on_restart=CLEAR)
     """Since when the armed dead-man switch has needed to be armed again with other parameters.
 
     For example, the set of streaming standbys may have changed. This is not journaled.
@@ -155,22 +157,22 @@ class Machine:
         default_factory=dict[NodeName, DivergenceCount]
     )
     """For each former primary or diverged standby, a measurement of the WAL that only it has."""
-    split_brain: Epoch = Epoch(0)
+    split_brain: Epoch = stored(Epoch(0), name="split")
     """The number that identifies the current split-brain incident, or 0 if there is none."""
     paused_by: str | None = None
-    paused_until: WallTime | None = None
-    last_confirmed: WallTime | None = None
-    failovers: tuple[WallTime, ...] = ()
+    paused_until: WallTime | None = stored(None, shifts=True)
+    last_confirmed: WallTime | None = stored(None, shifts=True)
+    failovers: tuple[WallTime, ...] = stored((), shifts=True)
     """The times of the confirmed automatic failovers in the last 24 hours."""
-    manages_sync_standbys: bool = False
+    manages_sync_standbys: bool = stored(False, name="managed")
     """Whether failoverd sets synchronous_standby_names."""
     synchronous: SyncChange | None = None
     """A change of synchronous standbys that has been decided but not yet seen in effect."""
     unmeasured: LossToMeasure | None = None
     """The last failover, if its data loss is still only an estimate."""
-    earlier_unmeasured: tuple[LossToMeasure, ...] = ()
+    earlier_unmeasured: tuple[LossToMeasure, ...] = stored((), added=True)
     """The same for earlier failovers, at most one for each old primary."""
-    diagnosis: Diagnosis | None = None
+    diagnosis: Diagnosis | None = stored(None, on_restart=CLEAR)
     """The primary's health according to the latest probes, or None if it has not been probed."""
     scheduled: Scheduled | None = None
     plan_ended: str = ""
@@ -178,9 +180,9 @@ class Machine:
 
     It is empty if a scheduled switchover simply started as planned.
     """
-    stopping_since: Instant | None = None
+    stopping_since: Instant | None = stored(None, on_restart=CLEAR)
     """In a switchover, the earliest time at which the old primary stopped accepting writes."""
-    unproved_since: Instant | None = None
+    unproved_since: Instant | None = stored(None, added=True, on_restart=CLEAR)
     """When the current failover was first blocked because the old primary could not be fenced.
 
     From then on, `failoverd status` asks the operator to confirm that the old primary is off, and
@@ -188,37 +190,39 @@ class Machine:
     """
     targets: Targets = field(default_factory=dict[TargetName, TargetJob])
     """For each redirect target, such as HAProxy, the node that it points at and its retry state."""
-    targets_seen: Mapping[TargetName, TargetReport] = field(
-        default_factory=dict[TargetName, TargetReport]
+    targets_seen: Mapping[TargetName, TargetReport] = stored(
+        factory=dict[TargetName, TargetReport], lazy=True, on_restart=CLEAR
     )
-    gates: Mapping[NodeName, Gate] = field(default_factory=dict[NodeName, Gate])
+    gates: Mapping[NodeName, Gate] = stored(factory=dict[NodeName, Gate], added=True)
     """For each node that has a start gate script, whether that gate should be open or closed."""
-    restarts: Mapping[NodeName, ServerRestart] = field(
-        default_factory=dict[NodeName, ServerRestart]
+    restarts: Mapping[NodeName, ServerRestart] = stored(
+        factory=dict[NodeName, ServerRestart], added=True
     )
-    powering_off: Mapping[NodeName, PendingPowerOff] = field(
-        default_factory=dict[NodeName, PendingPowerOff]
+    powering_off: Mapping[NodeName, PendingPowerOff] = stored(
+        factory=dict[NodeName, PendingPowerOff], added=True
     )
     """Nodes for which a power-off was requested and may still take effect.
 
     Until then, they must not be restarted or rejoined.
     """
-    rebuilds: Mapping[NodeName, RebuildResult] = field(
-        default_factory=dict[NodeName, RebuildResult]
+    rebuilds: Mapping[NodeName, RebuildResult] = stored(
+        factory=dict[NodeName, RebuildResult], added=True
     )
     """How the last rebuild of each node ended."""
-    rolling_restart: RollingRestart | None = None
-    primary_record: PrimaryRecord | None = None
-    keeper_seen: KeeperReport | None = None
+    rolling_restart: RollingRestart | None = stored(None, added=True)
+    primary_record: PrimaryRecord | None = stored(None, added=True)
+    keeper_seen: KeeperReport | None = stored(None, added=True, lazy=True, on_restart=CLEAR)
     """The keeper's latest report. A change of it alone is not journaled."""
-    keeper_frozen: KeptWal | None = None
+    keeper_frozen: KeptWal | None = stored(None, added=True)
     """The keeper's WAL, read after the old primary was last fenced in the current failover."""
-    relaxed: Relaxation | None = None
-    keeps_slots: bool = False
+    relaxed: Relaxation | None = stored(None, added=True)
+    keeps_slots: bool = stored(False, added=True)
     """Whether `logical_slots` is `keep`."""
-    slot_changes: Mapping[NodeName, SlotChange] = field(default_factory=dict[NodeName, SlotChange])
-    unsafe_slots: Mapping[NodeName, tuple[str, ...]] = field(
-        default_factory=dict[NodeName, tuple[str, ...]]
+    slot_changes: Mapping[NodeName, SlotChange] = stored(
+        factory=dict[NodeName, SlotChange], added=True, on_restart=CLEAR
+    )
+    unsafe_slots: Mapping[NodeName, tuple[str, ...]] = stored(
+        factory=dict[NodeName, tuple[str, ...]], added=True
     )
     """The logical slots on each node that may have a gap. They are dropped after the failover."""
 
@@ -569,6 +573,9 @@ def adapt(machine: Machine, now: Now, policy: Policy) -> Machine:
     return machine
 
 
+_SHIFTING = MarkedFields(lambda marks: marks.get("shifts"))
+
+
 def after_clock_was_set(machine: Machine, by_s: float) -> Machine:
     """Shift wall-clock times after a clock change, so that a ten-minute pause lasts ten minutes.
 
@@ -578,22 +585,9 @@ def after_clock_was_set(machine: Machine, by_s: float) -> Machine:
     def shifted(at: WallTime) -> WallTime:
         return WallTime(at + by_s)
 
-    until, confirmed, plan = machine.paused_until, machine.last_confirmed, machine.scheduled
-    maintenance = {
-        node: replace(entry, until=shifted(entry.until))
-        for node, entry in machine.memory.maintenance.items()
-    }
-    rolling, relaxed = machine.rolling_restart, machine.relaxed
-    return replace(
-        machine,
-        rolling_restart=rolling and replace(rolling, until=shifted(rolling.until)),
-        relaxed=relaxed and replace(relaxed, until=shifted(relaxed.until)),
-        paused_until=None if until is None else shifted(until),
-        last_confirmed=None if confirmed is None else shifted(confirmed),
-        failovers=tuple(shifted(at) for at in machine.failovers),
-        scheduled=replace(plan, at=shifted(plan.at)) if plan is not None and plan.home else plan,
-        memory=replace(machine.memory, maintenance=maintenance) if maintenance else machine.memory,
-    )
+    if (plan := machine.scheduled) is not None and plan.home:
+        machine = replace(machine, scheduled=replace(plan, at=shifted(plan.at)))
+    return _SHIFTING.replace(machine, lambda _, times: map_items(shifted, times))
 
 
 def enter_state(before: Machine, state: State, now: Now) -> Machine:

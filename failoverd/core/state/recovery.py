@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import Instant, NodeName, Timeline, WallTime
 from failoverd.core.facts.safeguards import GATE_PARTS, Safeguard
+from failoverd.core.facts.storage import CLEAR, CUSTOM, DEADLINE, NOW, RETRY, stored
 from failoverd.core.state.effects import MaintainSlots, Restart
 
 MAX_FAILED_STARTS = 3
@@ -53,14 +54,14 @@ class ServerRestart:
     """The reason for the restart, or else the reason why it failed or was refused."""
     number: int = 0
     """A sequence number, so that each attempt to start the server runs as a new action."""
-    failed_starts: tuple[WallTime, ...] = ()
+    failed_starts: tuple[WallTime, ...] = stored((), shifts=False)
     """The times of recent failed starts. A start in progress counts as failed until it succeeds."""
-    since: Instant = Instant(0.0)
+    since: Instant = stored(Instant(0.0), on_restart=NOW)
     """When the restart entered its current phase. Probes that began earlier are ignored."""
-    retry_at: Instant | None = None
+    retry_at: Instant | None = stored(None, on_restart=CLEAR)
     last_error: str = ""
     """The last fatal error in the server's own log."""
-    request: Restart | None = None
+    request: Restart | None = stored(None, on_restart=CLEAR)
     """The start action that is pending while the phase is REQUESTED.
 
     A restarted daemon discards it, and decides again whether to start the server.
@@ -78,12 +79,12 @@ class Gate:
     confirmed: bool = False
     """Whether the host has confirmed that it has stored the start gate's wanted state on disk."""
     attempt: int = 0
-    since: Instant = Instant(0.0)
+    since: Instant = stored(Instant(0.0), on_restart=CLEAR)
     """When the gate's state was last requested or confirmed. Older probe results are ignored."""
-    retry_at: Instant | None = None
-    this_boot: bool = False
+    retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
+    this_boot: bool = stored(False, added=True)
     """Whether the gate is open only until its host reboots."""
-    missing: frozenset[Safeguard] = frozenset()
+    missing: frozenset[Safeguard] = stored(frozenset[Safeguard](), added=True)
     """The safeguards that were not in place when the host was last inspected."""
 
     @property
@@ -106,10 +107,10 @@ class PrimaryRecord:
     """A sequence number, so that each request runs as a new action."""
     confirmed: bool = False
     failed: int = 0
-    since: Instant = Instant(0.0)
+    since: Instant = stored(Instant(0.0), on_restart=CLEAR)
     """When the host confirmed the record. Older probe results are ignored."""
-    retry_at: Instant | None = None
-    restarts: bool = False
+    retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
+    restarts: bool = stored(False, added=True)
     """Whether the host's watcher may restart the primary after a crash."""
 
 
@@ -118,7 +119,7 @@ class PendingPowerOff:
     """A power-off that may have been requested, and that may still take effect."""
 
     timeout_s: float
-    until: Instant
+    until: Instant = stored(on_restart=CUSTOM, timer=DEADLINE)
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ from failoverd.core.facts.dead_man import HostClockReading, ServerRun
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.keeper import KeptWal
 from failoverd.core.facts.logical_slots import SlotFate
+from failoverd.core.facts.storage import stored
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.state.rebuild import CopyProgress, DamagedFile
 
@@ -37,7 +38,7 @@ class Rejoining:
 
     begun: bool
     evidence: Evidence
-    progress: CopyProgress | None = None
+    progress: CopyProgress | None = stored(None, added=True)
 
 
 class Rejoined(Answer):
@@ -46,7 +47,7 @@ class Rejoined(Answer):
 
 @dataclass(frozen=True, slots=True)
 class Checkpointed(Answer):
-    inventory: Inventory | None = None
+    inventory: Inventory | None = stored(None, added=True)
     """The primary's unreplicated objects, such as unlogged tables, when the switchover began.
 
     It is None if the primary's host did not report them.
@@ -74,12 +75,12 @@ class NotSalvaged:
     """Where the source node's WAL ends, or None if unknown. It gives the exact data loss."""
     may_retry: bool = False
     """Whether the copy was interrupted. The WAL that arrived is kept, and a retry may finish it."""
-    damaged_at: Lsn | None = None
+    damaged_at: Lsn | None = stored(None, added=True)
     """The position at which the standby's own WAL is unreadable, or None if it is intact.
 
     The standby then has less usable WAL than it reported as received.
     """
-    timed_out: bool = False
+    timed_out: bool = stored(False, added=True)
     """Whether the WAL copy was stopped by the timeout `limits.salvage`.
 
     The result's message then says how much was copied.
@@ -192,11 +193,11 @@ class DeadManArmed:
     reading: HostClockReading
     """The reading of the host's clock that was sent with the request to arm the switch."""
     evidence: Evidence
-    marked: bool = False
+    marked: bool = stored(False, added=True)
     """Whether another daemon process may rely on the switch."""
-    witnesses: frozenset[NodeName] | None = None
+    witnesses: frozenset[NodeName] | None = stored(None, added=True)
     """The standbys that vouched and got the marker, or None from an older host program."""
-    supervised: bool = False
+    supervised: bool = stored(False, added=True)
 
 
 class SynchronousSet(Answer):
@@ -295,7 +296,7 @@ class EffectFailed:
     evidence: Evidence
     advice: str = ""
     """A command or instruction with which an operator can fix the failure."""
-    damaged: DamagedFile | None = None
+    damaged: DamagedFile | None = stored(None, added=True)
     """The damaged file on the server being copied, if that is why a copy failed."""
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, TargetName, WallTime
+from failoverd.core.facts.storage import CLEAR, NOW, stored
 
 PROGRAM_LEASE_S = 60.0
 """How long a rolling restart waits for a report from the `failoverd restart --run` client.
@@ -90,7 +91,7 @@ class RestartRequest:
     if_pending: bool = False
     program_digest: str = ""
     """A hash of the operator's `--run` command. The command itself is never sent to the daemon."""
-    lose_slots: bool = field(default=False, compare=False)
+    lose_slots: bool = stored(False, compare=False, added=True)
     """Whether logical slots may be lost. It can be added to resume a restart."""
 
 
@@ -113,15 +114,15 @@ class RollingRestart:
     If there are none, it is stopped and started again as the primary.
     """
     step: RollingStep = RollingStep.WAITING
-    since: Instant = Instant(0.0)
+    since: Instant = stored(Instant(0.0), on_restart=NOW)
     """When the current step began. Probes that began earlier are ignored."""
-    until: WallTime = WallTime(0.0)
+    until: WallTime = stored(WallTime(0.0), shifts=True)
     """When the current step times out.
 
     Once the rolling restart has ended, this is instead when its record is discarded.
     """
     attempt: int = 0
-    retry_at: Instant | None = None
+    retry_at: Instant | None = stored(None, on_restart=CLEAR)
     """When to ask the host again to restart its server, or None while a request is in progress."""
     program_succeeded: bool = False
     pausing: frozenset[TargetName] = frozenset()

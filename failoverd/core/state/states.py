@@ -26,6 +26,7 @@ from failoverd.core.facts.cluster import (
     WalLoss,
 )
 from failoverd.core.facts.logical_slots import SlotCopy
+from failoverd.core.facts.storage import stored
 from failoverd.core.state.effects import StopMode
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.results import Confirmed
@@ -62,22 +63,22 @@ class Incident:
     """
     given_up: tuple[NodeName, ...] = ()
     """Standbys whose promotion failed. Each is proved stopped before another one is promoted."""
-    not_salvaged: tuple[NodeName, ...] = ()
+    not_salvaged: tuple[NodeName, ...] = stored((), added=True)
     """Nodes from which copying WAL failed, and which the next attempt skips.
 
     They are recorded if the copy took so long that the old primary had to be fenced again.
     """
-    keep_power_on: str = ""
+    keep_power_on: str = stored("", added=True)
     """If it is set, the reason why the current fencing attempt must not power the host off."""
-    overrule_synchronous: str = ""
+    overrule_synchronous: str = stored("", added=True)
     """The operator's reason for `--overrule-synchronous`, or "" if that option was not given.
 
     The option allows this failover to promote a standby that may lack synchronous commits.
     """
-    lose_slots: bool = False
+    lose_slots: bool = stored(False, added=True)
     """Whether a switchover may lose logical slots despite `logical_slots: keep`."""
-    slot_copies: tuple[SlotCopy, ...] = ()
-    is_site_confirmed: bool = False
+    slot_copies: tuple[SlotCopy, ...] = stored((), added=True)
+    is_site_confirmed: bool = stored(False, added=True)
     """Whether an operator has confirmed the fence of a primary that has a site."""
 
     @property
@@ -124,7 +125,7 @@ class Suspect:
 
     It is empty until the failure has lasted long enough for a failover.
     """
-    counted: bool = False
+    counted: bool = stored(False, added=True)
     """Whether this outage was already counted as one that calls for a failover.
 
     This keeps it from being counted twice if its diagnosis changes while failover is not automatic.
@@ -150,25 +151,25 @@ class Fencing:
     standbys: tuple[NodeName, ...]
     why: str
     attempt: int = 0
-    refused_by_epoch: bool = False
+    refused_by_epoch: bool = stored(False, name="elsewhere")
     """Whether the host refused the fence because another daemon has begun a later failover.
 
     This daemon then reattaches the standbys that it had detached, so that the other one can
     proceed.
     """
-    retires: NodeName | None = None
+    retires: NodeName | None = stored(None, name="gives_up")
     """A standby that failed to promote, and must be stopped before another one is promoted."""
     wal_from: Lsn | None = None
     """The WAL position of the standby that is likely to be promoted."""
     preparation: Preparation = Preparation.DONE
     paused: frozenset[TargetName] = frozenset()
     """In a switchover, the proxies that have replied to the request to pause their clients."""
-    confirmed: FenceProof | None = None
+    confirmed: FenceProof | None = stored(None, added=True)
     """An operator's statement that the primary is off, if `confirm-fenced` began this failover.
 
     In that case, none of the configured fencing methods is tried.
     """
-    earlier: FenceProof | None = None
+    earlier: FenceProof | None = stored(None, added=True)
     """The proof from before logical slots were copied. It still counts if the host is lost now."""
 
     @property
@@ -188,7 +189,7 @@ class Electing:
     failed: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     attempt: int = 0
     """The number of retries to detach a standby that has more WAL than the detached ones."""
-    awaits_keeper: bool = False
+    awaits_keeper: bool = stored(False, added=True)
     """Whether the keeper has yet to report where its WAL ends."""
 
 
@@ -207,7 +208,7 @@ class Salvaging:
     of_bytes: int = 0
     """The total number of bytes to copy, or 0 if copying has not started."""
     attempt: int = 0
-    slots: SlotCopy | None = None
+    slots: SlotCopy | None = stored(None, added=True)
     """The logical slots that are being copied, now that the standby has all the WAL."""
 
 
@@ -225,7 +226,7 @@ class Promoting:
     """
     end: WalEnd | None = None
     """The end of the old primary's WAL, if it was read."""
-    unsafe_slots: tuple[str, ...] = ()
+    unsafe_slots: tuple[str, ...] = stored((), added=True)
     """The standby's logical slots that could skip changes. Later polls do not change the list."""
 
 
@@ -273,14 +274,14 @@ class Reverting:
     guard_owed: bool = True
     attempt: int = 0
     retry_at: Instant | None = None
-    has_successor: bool = False
+    has_successor: bool = stored(False, added=True)
     """Whether someone else has promoted another node, which is now down.
 
     That node may have newer commits, so the old primary is not started.
     """
-    lacks_wal: bool = False
+    lacks_wal: bool = stored(False, added=True)
     """Whether WAL is missing from the old primary's disk. Starting it would lose that WAL."""
-    start_error: str = ""
+    start_error: str = stored("", added=True)
     """Why the last attempt to start the old primary failed, with the error from its log."""
 
     @property

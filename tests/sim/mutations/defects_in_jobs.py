@@ -23,7 +23,7 @@ OTHERS = [
         ),
     ),
     *of(
-        ("restart-believes-frozen", "        frozen={},\n", "        frozen=machine.frozen,\n",
+        ("restart-believes-frozen", "dict[NodeName, Frozen], on_restart=CLEAR", "dict[NodeName, Frozen]",
          "After a restart standbys count as frozen as they were."),
         ("restart-forgets-the-promotion", "            state = Starting(resuming=machine.in_procedure)\n",
          '            state = Starting(resuming=machine.in_procedure and type(machine.state).__name__ != "Promoting")\n',

@@ -44,10 +44,10 @@ RECOVERY = of(
      "A standby is never restarted."),
     ("nothing-inherited",
         "    if arming.marker:\n"
-        "        inherited = replace(",
+        "        return replace(",
         '    arming = replace(arming, marker="", supervised=False)\n'
         "    if False:\n"
-        "        inherited = replace(",
+        "        return replace(",
      "A restarted daemon cannot use the switch that its predecessor armed."),
     ("inherited-ttl-ignored",
         "(renewals.sent_at, armed_at, inherited_at) if at", "(renewals.sent_at, armed_at) if at",

@@ -1,0 +1,88 @@
+"""Every timestamp in the cluster state declares its lifetime, and the marks work at any depth."""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Mapping
+from dataclasses import dataclass, fields, is_dataclass
+
+from failoverd.core.effect_results import resume_due, wake_at
+from failoverd.core.facts.cluster import Instant, Now, WallTime
+from failoverd.core.facts.storage import CLEAR, DEADLINE, NOW, RETRY, marks_of, stored, types_in
+from failoverd.core.state.daemon_restart import restore_machine
+from failoverd.core.state.machine import Machine, after_clock_was_set
+from failoverd.core.state.states import Settling
+from tests.support.builders import PAIR
+
+
+def unmarked(kind, timestamp, mark, outer=()):
+    """Return the timestamps that have the mark neither themselves nor on a field around them."""
+    names, annotations = set(), typing.get_type_hints(kind)
+    for field in fields(kind):
+        for part in () if mark in marks_of(field) else types_in(annotations[field.name]):
+            if part is timestamp:
+                names.add(f"{kind.__name__}.{field.name}")
+            elif is_dataclass(part) and part not in outer:
+                names |= unmarked(part, timestamp, mark, (*outer, kind))
+    return names
+
+
+def test_every_monotonic_timestamp_declares_on_restart():
+    assert unmarked(Machine, Instant, "on_restart") == set()
+    # This is the only state that survives a restart. It gets a new deadline when it is resumed.
+    assert unmarked(Settling, Instant, "on_restart") == {"Settling.until"}
+
+
+def test_every_wall_time_declares_whether_it_shifts():
+    assert unmarked(Machine, WallTime, "shifts") == set()
+
+
+@dataclass(frozen=True)
+class Task:
+    retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
+    due_at: Instant | None = stored(None, on_restart=NOW, timer=DEADLINE)
+    until: WallTime | None = stored(None, shifts=True)
+    forgotten_at: Instant | None = None
+
+
+@dataclass(frozen=True)
+class Extended(Machine):
+    single: Task | None = None
+    several: tuple[Task, ...] = ()
+    by_name: Mapping[str, Task] = stored(factory=dict)
+    nested: Mapping[str, tuple[Task, ...]] = stored(factory=dict)
+
+
+TASK = Task(5.0, 7.0, 100.0)
+PLACES = {"single": TASK, "several": (TASK,), "by_name": {"a": TASK}, "nested": {"a": (TASK,)}}
+
+
+def tasks(machine):
+    return {machine.single, machine.several[0], machine.by_name["a"], machine.nested["a"][0]}
+
+
+def at(seconds):
+    return Now(monotonic=Instant(seconds), wall=WallTime(0.0))
+
+
+def test_timestamp_without_a_mark_is_found():
+    assert "Task.forgotten_at" in unmarked(Extended, Instant, "on_restart")
+
+
+def test_new_timer_wakes_the_daemon():
+    for name, value in PLACES.items():
+        machine = Extended(**{name: value})
+        assert [wake_at(machine, at(now), PAIR) for now in (4, 5, 7)] == [5, 7, None]
+
+
+def test_expired_retry_is_cleared_and_expired_deadline_stays():
+    assert tasks(resume_due(Extended(**PLACES), at(4))) == {TASK}
+    assert tasks(resume_due(Extended(**PLACES), at(8))) == {Task(None, 7.0, 100.0)}
+
+
+def test_restart_resets_new_timers():
+    assert tasks(restore_machine(Extended(**PLACES), Instant(2.0))) == {Task(None, 2.0, 100.0)}
+
+
+def test_clock_change_shifts_new_wall_time():
+    assert tasks(after_clock_was_set(Extended(**PLACES), 60.0)) == {Task(5.0, 7.0, 160.0)}
