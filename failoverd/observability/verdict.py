@@ -18,6 +18,13 @@ from failoverd.core.diagnosis.diagnosis import (
     fault_text,
     how_it_stopped,
 )
+from failoverd.core.diagnosis.standby_condition import (
+    Condition,
+    Lag,
+    Meaning,
+    abnormal_conditions,
+    condition_of,
+)
 from failoverd.core.facts.cluster import BECOME, HOST_KEY, NodeName, Now, Outcome
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import LOST
@@ -51,9 +58,6 @@ MIN_FREE_BYTES = 128 << 20
 
 SILENT_S = 5.0
 """How long a standby may receive nothing although the primary has more WAL."""
-
-BEHIND_S = 30.0
-"""How long a standby may take to receive WAL, and to replay what it has received."""
 
 LASTING_S = 10.0
 """How long a problem must last to be notified, and a block to need an operator."""
@@ -376,36 +380,20 @@ def is_stale(machine: Machine, node: NodeName, now: Now, policy: Policy) -> bool
     return bool(report.round) and now.monotonic - report.began_at > STALE_AFTER_POLLS * poll_s
 
 
-NOT_STREAMING, RECEIVING_LATE = "not streaming", "receiving late"
-REPLAY_PAUSED, REPLAYING_LATE = "replay paused", "replaying late"
-_REPLICATION = {
-    NOT_STREAMING: "The standby {node} is not streaming.",
-    RECEIVING_LATE: f"The standby {{node}} receives WAL over {BEHIND_S:g} s late.",
-    REPLAY_PAUSED: "Replay is paused on the standby {node}.",
-    REPLAYING_LATE: f"The standby {{node}} replays WAL over {BEHIND_S:g} s late.",
-}
-
-
-def replication_fault(machine: Machine, node: NodeName, policy: Policy, ongoing: Ongoing) -> str:
-    """Return what is wrong with a standby's replication, as the status table says it, or "".
-
-    A WAL receiver that is cut off reports `streaming` until wal_receiver_timeout, so the standby's
-    progress counts too.
-    """
-    server = machine.view.server(node)
-    if server is None or not server.in_recovery:
-        return ""
+def replication_of(machine: Machine, node: NodeName, policy: Policy, ongoing: Ongoing) -> Meaning:
+    """Return what the status and the verdict say about a standby's replication."""
     receiving, replaying = ongoing.receiving.get(node), ongoing.replaying.get(node)
-    streams = server.receiver.streams if server.receiver else not server.receiver_readable
     is_awaited = ongoing.commits_hang(machine) and node in awaited_standbys(machine, policy)
-    if server.replay_paused:
-        return REPLAY_PAUSED
-    if not streams or is_awaited or (receiving and receiving.stalled_s >= SILENT_S):
-        return NOT_STREAMING
-    if receiving and receiving.behind_s >= BEHIND_S:
-        return RECEIVING_LATE
-    allowed_s = BEHIND_S + server.apply_delay_ms / 1000
-    return REPLAYING_LATE if replaying and replaying.behind_s >= allowed_s else ""
+    lag = Lag(
+        is_silent=is_awaited or (receiving is not None and receiving.stalled_s >= SILENT_S),
+        receive_s=receiving.behind_s if receiving else 0.0,
+        replay_s=replaying.behind_s if replaying else 0.0,
+    )
+    server = machine.view.server(node)
+    faults = [condition for condition in abnormal_conditions(server, lag) if condition.value.fault]
+    if Condition.PAUSED in faults:  # A pause can cause the other faults.
+        return Condition.PAUSED.value
+    return (faults[0] if faults else condition_of(server, lag)).value
 
 
 @dataclass(frozen=True, slots=True)
@@ -474,9 +462,8 @@ def _standby_problems(
             if node in machine.jobs and machine.jobs[node].failures:
                 sentence = f"An attempt to bring {node} back has failed."
                 yield Problem(Kind.REPLICATION, Level.DEGRADED, sentence, node)
-        elif fault := replication_fault(machine, node, policy, ongoing):
-            sentence = _REPLICATION[fault].format(node=node)
-            yield Problem(Kind.REPLICATION, Level.DEGRADED, sentence, node)
+        elif sentence := replication_of(machine, node, policy, ongoing).problem:
+            yield Problem(Kind.REPLICATION, Level.DEGRADED, sentence.format(node=node), node)
 
 
 def _why_node_does_not_work(machine: Machine, node: NodeName, now: Now, policy: Policy) -> str:
@@ -493,7 +480,7 @@ def _why_node_does_not_work(machine: Machine, node: NodeName, now: Now, policy: 
         return f"{node} is out of service."
     if not report.heard:
         return f"The standby {node} is down."
-    if report.server is None or not report.server.receiver_readable:
+    if condition_of(report.server) in (Condition.DOWN, Condition.UNREADABLE):
         return f"The standby {node} cannot be queried."
     return "" if job is None and report.is_standby else f"{node} does not follow the primary yet."
 

@@ -6,19 +6,15 @@ exists. Source: PostgreSQL documentation, "pg_replication_slots".
 
 from __future__ import annotations
 
+from failoverd.core.diagnosis.standby_condition import Condition, abnormal_conditions
 from failoverd.core.facts.cluster import FROZEN_SLOT, ClusterView, NodeName, ServerFacts
 from failoverd.core.policy import Policy
 
 
 def is_stalled(server: ServerFacts | None) -> bool:
     """Return whether a standby is configured to stream, but is known not to."""
-    return (
-        server is not None
-        and server.in_recovery
-        and server.receiver_readable
-        and bool(server.upstream_host)
-        and (server.receiver is None or not server.receiver.streams)
-    )
+    is_configured = server is not None and bool(server.upstream_host)
+    return is_configured and Condition.NOT_STREAMING in abnormal_conditions(server)
 
 
 def why_wal_is_gone(view: ClusterView, node: NodeName, policy: Policy) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from failoverd.core.diagnosis.standby_condition import has_stream
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.readiness import client_checks as client
 from failoverd.core.readiness import cluster_checks as cluster
@@ -59,9 +60,7 @@ def _results(row: Row, survey: Survey) -> Iterator[Check]:
 
 def _is_out_of_service(survey: Survey, node: NodeName) -> bool:
     """Return whether the node is fenced, and does not yet stream from the primary again."""
-    server = survey.view.server(node)
-    streams = server is not None and server.receiver is not None and server.receiver.streams
-    return node in survey.fenced and not streams
+    return node in survey.fenced and not has_stream(survey.view.server(node))
 
 
 def _downgrade(checks: tuple[Check, ...], survey: Survey) -> Iterator[Check]:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import assert_never
 
+from failoverd.core.diagnosis.standby_condition import Condition, Lag, condition_of
 from failoverd.core.diagnosis.stranded import why_slot_is_gone, why_wal_is_gone
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, ServerFacts, slot_name
 from failoverd.core.facts.sync_guarantee import parse_setting
@@ -40,44 +42,54 @@ def streaming(survey: Survey, node: NodeName) -> Check | None:
     server = survey.view.server(node)
     if node == survey.primary or survey.primary is None:
         return None
-    if server is None:
+    condition = condition_of(server, Lag(is_silent=node in survey.silent))
+    if server is None or condition is Condition.DOWN:
         return not_known("PostgreSQL did not respond")
     if survey.view.server(survey.primary) is None:
         return not_known("the primary is not responding")
-    if not server.in_recovery:
-        fence_it = here(f"failoverd fence {node}", f"then failoverd rejoin {node}")
-        return fails("this node accepts writes, but should be a standby", fence_it)
-    if not server.receiver_readable:
-        return not_known("failoverd's role lacks pg_monitor")
-    if server.primary_slot_name.startswith(FROZEN_SLOT):
-        return fails(
-            "this standby is not replicating, because an earlier failover left it detached from"
-            " the primary",
-            as_postgres(
-                node,
-                psql("alter system reset primary_slot_name", RELOAD),
-                "also restore primary_conninfo; check failoverd status first",
-            ),
-        )
-    if server.receiver is None or not server.receiver.streams:
-        return _not_streaming(survey, node, server)
+    upstream = "" if server.receiver is None else server.receiver.sender_host
+    match condition:
+        case Condition.WRITABLE:
+            fence_it = here(f"failoverd fence {node}", f"then failoverd rejoin {node}")
+            return fails("this node accepts writes, but should be a standby", fence_it)
+        case Condition.UNREADABLE:
+            return not_known("failoverd's role lacks pg_monitor")
+        case Condition.NOT_STREAMING:
+            return _detached(node, server) or _not_streaming(survey, node, server)
+        case Condition.SILENT:
+            reach = as_postgres(node, f"ping {shell_word(upstream)}", "check the network")
+            result = fails(f"this standby receives no WAL from {upstream}", reach)
+        case Condition.PAUSED:
+            result = warns("replay is paused on this standby", _resume_replay(node))
+        case Condition.STREAMING | Condition.RECEIVING_LATE | Condition.REPLAYING_LATE:
+            result = passes(f"this standby streams from {upstream}")
+        case _:
+            assert_never(condition)
+    return _detached(node, server) or _on_other_timeline(survey, node, server) or result
+
+
+def _detached(node: NodeName, server: ServerFacts) -> Check | None:
+    if not server.primary_slot_name.startswith(FROZEN_SLOT):
+        return None
+    return fails(
+        "this standby is not replicating, because an earlier failover left it detached from"
+        " the primary",
+        as_postgres(
+            node,
+            psql("alter system reset primary_slot_name", RELOAD),
+            "also restore primary_conninfo; check failoverd status first",
+        ),
+    )
+
+
+def _on_other_timeline(survey: Survey, node: NodeName, server: ServerFacts) -> Check | None:
     if server.timeline and survey.memory.timeline and server.timeline != survey.memory.timeline:
         message = (
             f"this standby follows timeline {server.timeline}, but the primary is on timeline"
             f" {survey.memory.timeline}"
         )
         return fails(message, here(f"failoverd rejoin {node}"))
-    return _progress(survey, node, server.receiver.sender_host, is_paused=server.replay_paused)
-
-
-def _progress(survey: Survey, node: NodeName, upstream: str, *, is_paused: bool) -> Check:
-    """Judge a standby whose WAL receiver reports that it streams."""
-    if node in survey.silent:
-        reach = as_postgres(node, f"ping {shell_word(upstream)}", "check the network")
-        return fails(f"this standby receives no WAL from {upstream}", reach)
-    if is_paused:
-        return warns("replay is paused on this standby", _resume_replay(node))
-    return passes(f"this standby streams from {upstream}")
+    return None
 
 
 def _resume_replay(node: NodeName) -> Fix:

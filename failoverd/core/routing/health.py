@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from failoverd.core.diagnosis.diagnosis import GONE
+from failoverd.core.diagnosis.standby_condition import Condition, abnormal_conditions, has_stream
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Outcome, ServerFacts
 from failoverd.core.state import states
 from failoverd.core.state.jobs import RECORDED, Job
@@ -100,6 +101,13 @@ _ROLES = _ALL - {CheckKind.HEALTH}
 _SYNC = frozenset({CheckKind.SYNC, CheckKind.READ_ONLY_SYNC})
 _ADMIT_PRIMARY = frozenset({CheckKind.PRIMARY, CheckKind.READ_ONLY, CheckKind.READ_ONLY_SYNC})
 
+
+def _rule_for(condition: Condition) -> Rule:
+    return Rule(
+        condition.value.refusal, _ROLES, lambda q: condition in abnormal_conditions(q.server)
+    )
+
+
 NODE_RULES = (
     Rule("this server belongs to another cluster", _ALL,
          lambda q: q.server and q.machine.memory.is_of_another_cluster(q.server)),
@@ -125,13 +133,13 @@ STANDBY_RULES = (
          lambda q: q.node in q.machine.memory.forked),
     Rule("this standby has not streamed since it started", _ROLES,
          lambda q: q.server and q.server.position_unknown),
-    Rule("replay is paused on this standby", _ROLES, lambda q: q.server and q.server.replay_paused),
+    *(_rule_for(condition) for condition in Condition if condition.value.refusal),
     Rule("this standby is in maintenance", _ROLES,
          lambda q: q.node in q.machine.memory.maintenance),
     Rule("the request asks for a Patroni tag, and failoverd does not support tags", _ROLES,
          lambda q: q.check.tagged),
     Rule("this standby is not streaming", _ROLES,
-         lambda q: q.check.streaming and not _has_stream(q.server)),
+         lambda q: q.check.streaming and not has_stream(q.server)),
     Rule("this standby is not streaming, or the primary does not answer", _SYNC | {CheckKind.ASYNC},
          lambda q: not _is_streaming(q.machine, q.server)),
     Rule("this standby is asynchronous", _SYNC, lambda q: not is_synchronous(q.machine, q.node)),
@@ -167,14 +175,10 @@ def _is_presumed_up(machine: Machine, node: NodeName) -> bool:
     return machine.diagnosis not in GONE and outcome not in _NOT_ACCEPTING
 
 
-def _has_stream(server: ServerFacts | None) -> bool:
-    return server is not None and server.receiver is not None and server.receiver.streams
-
-
 def _is_streaming(machine: Machine, server: ServerFacts | None) -> bool:
     """Return whether the standby is streaming and the primary answered its last probe."""
     primary = machine.view.server(machine.memory.primary)
-    return _has_stream(server) and primary is not None and not primary.in_recovery
+    return has_stream(server) and primary is not None and not primary.in_recovery
 
 
 def is_synchronous(machine: Machine, node: NodeName) -> bool:
