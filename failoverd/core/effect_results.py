@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from failoverd.core.diagnosis.diagnosis import stopped_long_enough_at
-from failoverd.core.diagnosis.restores import highest_flushed, saw_primary_fail
+from failoverd.core.diagnosis.restores import highest_flushed
 from failoverd.core.facts.cluster import (
     Instant,
     Lsn,
@@ -176,7 +176,7 @@ def _note_loss_to_measure(machine: Machine, reply: Replied, *_: object) -> Machi
                 memory.timeline,
                 at,
                 flushed=highest_flushed(memory),
-                boot_id=None if saw_primary_fail(memory, machine.view) else memory.primary_boot_id,
+                boot_id=memory.primary_boot_id,
             )
             return machine.with_losses_to_measure((*machine.losses_to_measure, pending))
         case _:

@@ -278,7 +278,8 @@ def _loss_clause(incident: IncidentSummary) -> str:
     if incident.get("synchronous_only"):
         return "and no synchronous commit was lost"
     if commits := incident.get("lost_commits"):
-        return f"and {_commits(commits)} {'was' if commits == 1 else 'were'} lost"
+        at_least = "at least " if incident.get("loss_unverified") else ""
+        return f"and {at_least}{_commits(commits)} {'was' if commits == 1 else 'were'} lost"
     if incident.get("loss_unverified") and not lost:
         return "and no commit is known to be lost, but that is not verified"
     if proven:
@@ -356,7 +357,7 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
         # Some role or database skips the wait, so acknowledged commits may be missing.
         return f"{f'{size(lost)} (estimate)' if lost else 'unknown'}, but no synchronous commit"
     if commits := incident.get("lost_commits"):
-        return _commits(commits)
+        return f"{'at least ' if incident.get('loss_unverified') else ''}{_commits(commits)}"
     if proven:
         return size(lost) if lost else "nothing"
     unknown = "not verified" if incident.get("loss_unverified") else "unknown"

@@ -153,6 +153,7 @@ def _takeover(records: TimedEntries) -> Takeover:
     fenced = (entry.runs for _, entry in records if entry.answer == ANSWERS[Fenced] and entry.runs)
     old = old_primary_of(records) or next((runs[0].node for runs in fenced), None)
     counts = (d.commits for d in latest(records) if d.node == old and d.complete and not d.running)
+    commits = next(counts, None)  # If the loss is not verified, this is a lower bound.
     return {
         "old_primary": old,
         "new_primary": election.candidate if election and confirmed is not None else None,
@@ -161,7 +162,7 @@ def _takeover(records: TimedEntries) -> Takeover:
         "outage_max_s": length.max_s,
         "outage_observed": length.is_observed,
         "lost_bytes": None if loss is None else loss.lost_bytes,
-        "lost_commits": None if loss is not None and loss.unverified else next(counts, None),
+        "lost_commits": commits if commits or loss is None or not loss.unverified else None,
         "loss_proven": loss is not None and loss.proven,
         "loss_unverified": "" if loss is None else loss.unverified,
         "synchronous_only": loss is not None and loss.synchronous_only,

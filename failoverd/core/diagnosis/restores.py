@@ -138,12 +138,14 @@ def has_rebooted(memory: Memory, view: ClusterView) -> bool:
     return facts is None or facts.boot_id != memory.primary_boot_id
 
 
-def saw_primary_fail(memory: Memory, view: ClusterView) -> bool:
-    """Return whether failoverd has watched the cluster since the primary was last seen running.
+def may_disk_lack_commits(memory: Memory, view: ClusterView) -> bool:
+    """Return whether the primary's disk may be from an image that lacks acknowledged commits.
 
-    Only then is `highest_flushed` recent enough to expose an image of the primary's disk.
+    An isolated asynchronous primary commits unseen, so nothing exposes an image from that time.
     """
-    return any(_session(node, memory, view) for node in memory.sessions)
+    is_synchronous = memory.promise is not None and memory.promise.kept is not None
+    is_watched = any(_session(node, memory, view) for node in memory.sessions)
+    return has_rebooted(memory, view) and not (is_synchronous and is_watched)
 
 
 def shrunken_wal(

@@ -244,4 +244,4 @@ class LossToMeasure:
     flushed: Lsn | None = stored(None, added=True)
     """How much WAL the old primary was seen to have. A disk with less is from an image."""
     boot_id: str | None = stored(None, added=True)
-    """The only boot in which its disk gives an exact figure, or None if `flushed` suffices."""
+    """The only boot in which its disk gives an exact figure. Older journals have None."""

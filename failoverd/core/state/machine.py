@@ -20,9 +20,8 @@ from failoverd.core.diagnosis.memory import (
 from failoverd.core.diagnosis.outage import track_outage
 from failoverd.core.diagnosis.restored_primary import detect_forks, forks_after_adopting
 from failoverd.core.diagnosis.restores import (
-    has_rebooted,
+    may_disk_lack_commits,
     restored_text,
-    saw_primary_fail,
     track_wal,
 )
 from failoverd.core.facts.cluster import (
@@ -668,7 +667,7 @@ def _with_doubt_about_disk(state: Promoting, machine: Machine) -> WalLoss:
     """Mark a loss that was read from the old primary's disk, if that disk may be from an image."""
     memory, view = machine.memory, machine.view
     is_from_disk = state.end is not None or (state.loss.proven and not state.loss.synchronous_only)
-    if is_from_disk and has_rebooted(memory, view) and not saw_primary_fail(memory, view):
+    if is_from_disk and may_disk_lack_commits(memory, view):
         return as_unverified(state.loss, restored_text(state.proof.node))
     return state.loss
 

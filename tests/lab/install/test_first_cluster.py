@@ -63,7 +63,7 @@ def wait_until_a_lost_host_is_covered(site):
 
 def assert_report_agrees_with_the_clients(site, cut_at):
     """Replication is asynchronous, so the last commits may be lost, but not silently."""
-    site.wait(lambda: reports_since(site, cut_at)[0]["loss_proven"], "the loss is measured")
+    site.wait(lambda: reports_since(site, cut_at)[0]["loss_unverified"], "the loss is measured")
     (report,) = reports_since(site, cut_at)
     clients = (site.application, site.second_client)
     lost = [commit for client in clients for commit in site.lost_commits(client)]

@@ -33,7 +33,7 @@ def test_estimate_is_replaced_if_the_rebooted_primary_follows_the_new_one(lab):
     site.wait_until_recovered(60)
     site.monitor.systemctl("start", "failoverd")
 
-    site.wait(lambda: last_report(site)["loss_proven"], "the loss is measured", 30)
+    site.wait(lambda: last_report(site)["loss_unverified"], "the loss is measured", 30)
     assert "estimate" not in site.monitor.failoverd("history").stdout
 
 

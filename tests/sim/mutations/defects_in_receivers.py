@@ -84,7 +84,7 @@ RECEIVERS = of(
         "    lacks = end.end < flushed or memory", "    lacks = memory",
      "A primary's disk proves that nothing is lost, although it lacks WAL that it had flushed."),
     ("unwatched-disk-believed",
-        "    if is_from_disk and has_rebooted(memory, view) and not saw_primary_fail(memory, view):\n", "    if False:\n",
+        "    if is_from_disk and may_disk_lack_commits(memory, view):\n", "    if False:\n",
      "The disk of a primary that rebooted in the daemon's absence proves that nothing is lost."),
     ("unwatched-receiver-believed",
         "    return session is not None and (reach is None or reach >= session.primary_lsn)\n", "    return True\n",

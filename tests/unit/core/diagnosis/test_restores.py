@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.diagnosis.restored_primary import rewound_bytes
+from failoverd.core.diagnosis.restores import may_disk_lack_commits
 from failoverd.core.facts.cluster import ControlState, Instant, Lsn, Timeline, WalEnd
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.failover.crash_restart_safety import required_position
@@ -126,6 +127,15 @@ def test_only_as_many_sessions_are_needed_as_standbys_must_respond(count, is_ver
 def test_primary_is_restarted_only_with_the_wal_that_it_had_flushed():
     daemon = watching(primary=healthy(END, flushed_lsn=Lsn(END - 48))).sees(gone(), cut_off())
     assert required_position(daemon.machine) == Lsn(END - 48)
+
+
+def test_disk_of_a_rebooted_primary_is_in_doubt_unless_its_commits_were_synchronous():
+    for daemon, is_in_doubt in ((watching(), True), (synchronous_pair(), False)):
+        memory, view = daemon.machine.memory, daemon.machine.view
+        assert memory.sessions
+        assert not may_disk_lack_commits(memory, view)
+        rebooted = replace(memory, primary_boot_id="an earlier boot")
+        assert may_disk_lack_commits(rebooted, view) == is_in_doubt
 
 
 def test_disk_that_lacks_flushed_wal_proves_nothing():

@@ -56,6 +56,7 @@ def test_loss_is_measured_when_old_primarys_host_returns():
     assert daemon.asked(MeasureLoss) == []
     daemon.sees(dead(), new)
     (ask,) = daemon.asked(MeasureLoss)
+    assert ask.boot_id == "boot"
     assert (ask.node, ask.timeline, ask.switch_point) == (PG1, Timeline(1), Lsn(HERE - 4096))
 
 
