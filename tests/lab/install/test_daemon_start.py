@@ -31,7 +31,7 @@ def assert_shows(result, error):
     )
 
 
-def test_setup_shows_why_the_daemon_failed_until_that_is_fixed(lab):
+def test_setup_shows_why_the_daemon_failed_and_succeeds_once_that_is_fixed(lab):
     site = FailoverdSite(lab, 1, DebianServer)
     site.create_cluster()
     site.prepare_login()
@@ -54,5 +54,6 @@ def test_setup_shows_why_the_daemon_failed_until_that_is_fixed(lab):
     for file in journal.parent.glob("journal.sqlite3*"):
         file.unlink()
 
-    assert set_up(site).stderr == ""
+    result = set_up(site)
+    assert result.returncode == 0, result.stdout + result.stderr
     assert site.monitor.show("ActiveState") == "active"
