@@ -144,7 +144,7 @@ class PowerCuts:
         self.arm()
         while not (is_due := self._is_due()) and not is_over():
             assert time.monotonic() < deadline, f"not within {NEXT_POINT_WITHIN_S} s: {what}"
-            time.sleep(0.02)
+            time.sleep(0.2)
         self.arm(is_armed=False)
         if not is_due:
             for host in site.hosts:  # A point that is reached just now must not block for good.

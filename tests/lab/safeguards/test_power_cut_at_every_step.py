@@ -137,15 +137,22 @@ def rebuild(cuts):
 
 @pytest.mark.parametrize("begin", [failover, rewind, rebuild])
 def test_cluster_recovers_by_itself(site, begin):
-    """Repeat a procedure with one cut each time, until it reaches no further point.
+    """Repeat a procedure, and cut it and its recovery, until they reach no further point.
 
     `begin` starts the procedure, and returns the condition that marks its end.
     """
     cuts, was_cut = PowerCuts(site, once_per_host=False), True
+
+    def is_settled():
+        return any(has_rejoined(site, server)() for server in site.servers)
+
     while was_cut:
         is_over = begin(cuts)
         since = time.time() if begin is rewind else 0  # A lost host takes its last commits along.
         was_cut = cuts.cuts_before(is_over, "the procedure has ended")
+        is_recovering = was_cut
+        while is_recovering:
+            is_recovering = cuts.cuts_before(is_settled, "the cluster has recovered")
         site.wait_until_protected(180)
         site.wait(
             lambda: {node["job"] for node in site.status()["nodes"].values()} == {"ok"},
