@@ -155,6 +155,8 @@ class PowerCuts:
         for host in site.hosts:  # These points were reached at the same time, and get their turn.
             for entry in self._new_entries(host):
                 entry.unlink()
+            # Otherwise the next run's first point would count as a new one after every cut.
+            host.path(f"{POINTS}/last").write_text("")
         while self._commands:
             self._commands.pop().communicate(timeout=30)
         assert_files_are_whole(site)
