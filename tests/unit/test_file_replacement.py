@@ -33,8 +33,8 @@ EXCEPTIONS = {
         wal_receive.sh:* slot_salvage.sh:* rewind_or_copy.sh:link_or_duplicate
         archive.sh:verb_take_over keeper/directory.py:create keeper/directory.py:extend
         keeper/store.py:_open_segment""",
-    "They keep the original next to a substitute, and put_in_place brings it back.": """
-        settings.sh:lend_configuration access_rules.sh:put""",
+    "It keeps the original next to a substitute, and put_in_place brings it back.": """
+        settings.sh:lend_configuration""",
     "They write logs, caches, probes, locks and links that may be lost or out of date.": """
         gate.sh:write_permit standalone_gate.sh:write_link standalone_gate.sh:tell_watcher
         private_start.sh:start_postgres service.sh:run_command

@@ -20,14 +20,13 @@ mistakes() { sql -c "select format('line %s: %s', line_number, error) from pg_hb
 # put TEXT: install the new file and validate it before reloading, because PostgreSQL rejects the
 # whole file if one line is invalid.
 put() {
-	[ -z "$is_up" ] || cp -p "$file" "$file.old"
+	previous=$(cat "$file" && echo .)
 	printf '%s' "${1%.}" | replace_file "$file"
 	[ -n "$is_up" ] || return 0
 	if wrong=$(mistakes) && [ -z "$wrong" ]; then
-		remove_files "$file.old"
 		sql -c 'select pg_reload_conf()' >/dev/null
 	else
-		put_in_place "$file.old" "$file"
+		printf '%s' "${previous%.}" | replace_file "$file"
 		echo "$file was left unchanged, because the new version has an error: ${wrong:-it could not be checked}" >&2
 		exit 1
 	fi

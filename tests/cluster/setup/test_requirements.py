@@ -87,6 +87,10 @@ def test_default_cluster_is_recognized_by_its_objects(primary, statement, is_sto
 def test_only_a_line_that_blocks_a_reload_prevents_new_rules(primary, line, is_accepted):
     file = primary.data_dir / "pg_hba.conf"
     append(file, line)
+    before, backup = file.read_text(), primary.data_dir / "pg_hba.conf.old"
+    backup.write_text("the operator's own")
     step = access_rules(member_of(primary), ["host all a 192.0.2.1/32 md5"], "monitor", str(file))
     result = Shell("").run(step.act)
     assert (result.status == 0, "192.0.2.1" in file.read_text()) == (is_accepted, is_accepted)
+    assert file.read_text().endswith(before)
+    assert backup.read_text() == "the operator's own"
