@@ -24,6 +24,7 @@ from tests.lab.harness.powered import PoweredHost
 POINTS = "/var/log/sync-points"
 """A directory that survives power cuts, with an entry for each point that a host has reached."""
 PAUSING_SYNC = rf"""#!/bin/sh
+case $1 in /tmp/*) exec /usr/bin/sync "$@" ;; esac # a trial's file, with a new name in each run
 if [ -e {POINTS}/armed ] && [ -e "$1" ] && [ "${{1##*/}}" != PG_VERSION ]; then
 	case $1 in */state.new | */copy.new) stage=$(head -n 1 "$1") ;; *) stage= ;; esac
 	point=$(echo "$1 $stage" | sed -E 's/armed\.[0-9a-z]+/armed/; s/[0-9A-F]*[0-9]+[0-9A-F]*/N/g')
