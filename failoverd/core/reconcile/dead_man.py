@@ -402,6 +402,9 @@ def why_not_armed(machine: Machine, now: Now, policy: Policy) -> str:
         return reason
     if not isinstance(machine.state, Watching) or machine.diagnosis not in FINE:
         return "the switch is armed only while the primary is healthy"
+    was_tried = machine.primary_report.host.look.outcome is not Outcome.NOT_TRIED
+    if was_tried and not machine.can_choose_epoch:
+        return f"the host of {machine.memory.primary} cannot be probed"
     wanted = wanted_standbys(machine, policy.dead_man, now, policy)
     return wanted if isinstance(wanted, str) else _ABOUT_TO_ARM
 
@@ -565,7 +568,9 @@ def fired_without_successor(machine: Machine, policy: Policy) -> bool:
 def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: Policy) -> Machine:
     arming, wanted = machine.dead_man, wanted_standbys(machine, dead_man, now, policy)
     if arming is None:
-        return machine if isinstance(wanted, str) else _request_arming(machine, wanted, dead_man)
+        if isinstance(wanted, str) or not machine.can_choose_epoch:
+            return machine
+        return _request_arming(machine, wanted, dead_man)
     if arming.phase is Phase.DISARMING:
         return machine
     if _must_arm_again(machine, arming, dead_man):
@@ -605,6 +610,7 @@ def _must_arm_again(machine: Machine, arming: Arming, dead_man: DeadManPolicy) -
         (not arming.supervised and (not is_same_server or arming.phase is Phase.INHERITED))
         or arming.ttl_s != dead_man.ttl_s
         or (_is_gated(machine) and not arming.gated)
+        or (arming.phase is Phase.ASKED and arming.failed > 0 and arming.epoch < machine.epoch)
         or is_retry_due
     )
 

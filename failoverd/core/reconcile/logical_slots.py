@@ -100,7 +100,8 @@ def _request_changes(machine: Machine, primary: ServerFacts, now: Now, policy: P
     if policy.keeps_slots and _has_failover_slots(machine):
         machine = note_progress(machine, primary, policy)
         # Arming the dead-man switch would otherwise overtake a request with the epoch 0.
-        machine = replace(machine, epoch=machine.epoch or machine.next_epoch)
+        if machine.can_choose_epoch:
+            machine = replace(machine, epoch=machine.epoch or machine.next_epoch)
     machine = with_epoch(machine)
     changes: dict[NodeName, SlotChange] = {}
     for node in policy.nodes:

@@ -254,7 +254,7 @@ class Machine:
             diagnosis=diagnosis,
         )
         is_news = memory.highest_epoch > self.memory.highest_epoch and self.incident is None
-        return _with_hosts_epoch(after) if is_news and _has_new_host(self.view, view) else after
+        return _with_hosts_epoch(after) if is_news and _has_new_host(self, view) else after
 
     @property
     def primary_report(self) -> NodeReport:
@@ -265,6 +265,14 @@ class Machine:
     def looked_at(self) -> bool:
         """Return whether the primary is known and has been probed since it became the primary."""
         return self.memory.primary is not None and self.primary_report.round > 0
+
+    @property
+    def can_choose_epoch(self) -> bool:
+        """Return whether the journal has an epoch, or the primary's host has reported its own.
+
+        A guess may be a number that an earlier journal has used, which the hosts would refuse.
+        """
+        return bool(self.epoch or self.primary_report.host.facts)
 
     @property
     def next_epoch(self) -> Epoch:
@@ -888,17 +896,23 @@ def with_epoch(machine: Machine) -> Machine:
 def _with_hosts_epoch(machine: Machine) -> Machine:
     """Catch up with the hosts' epoch after a start, because the journal may be an older copy.
 
-    This is repeated only for a node that has been down since then, or two daemons would keep taking
+    This is repeated only when a host first answers, or two daemons would keep taking
     the cluster from each other.
     """
     is_behind = 0 < machine.epoch < machine.memory.highest_epoch
     return replace(machine, epoch=machine.next_epoch) if is_behind else machine
 
 
-def _has_new_host(before: ClusterView, after: ClusterView) -> bool:
-    """Return whether a host answers whose server this daemon process has never reached."""
-    unseen = (r for r in before.nodes.values() if r.last_server is None and r.host.facts is None)
-    return any(after.report(report.name).host.facts for report in unseen)
+def _has_new_host(before: Machine, after: ClusterView) -> bool:
+    """Return whether a host answers that this daemon process has not reached before."""
+    for name, report in before.view.nodes.items():
+        if report.host.facts is None and after.report(name).host.facts:
+            # A server usually answers before its host. The host's first probe dates its gate.
+            gate = before.gates.get(name)
+            was_probed = gate.since if gate else name in before.memory.calibrations
+            if report.last_server is None or not was_probed:
+                return True
+    return False
 
 
 def mode_of(machine: Machine, policy: Policy) -> Mode:

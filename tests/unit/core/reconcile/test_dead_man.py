@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import Evidence, Lsn, Outcome
+from failoverd.core.facts.cluster import Epoch, Evidence, HostReport, Lsn, Outcome
 from failoverd.core.facts.dead_man import Phase, ServerRun
 from failoverd.core.failover.preconditions import trial_election
 from failoverd.core.policy import DeadManPolicy, Mode
@@ -67,6 +67,32 @@ def test_armed_for_healthy_watched_primary():
     assert arming_to_renew(daemon.machine) is not None
     assert daemon.asked(ArmDeadMan) == []
     assert why_not_armed(daemon.machine, daemon.now, daemon.policy) == ""
+
+
+def started_before_hosts_answer(epoch):
+    def sql_only(node):
+        return lambda name, at: replace(node(name, at), host=HostReport())
+
+    daemon = Daemon(BOTH)
+    daemon.machine = replace(daemon.machine, epoch=Epoch(epoch))
+    for _ in range(3):
+        daemon.sees(sql_only(healthy(senders=(sender(PG2),))), sql_only(streaming()))
+    assert daemon.state == Watching()
+    return daemon
+
+
+def test_new_journal_is_not_armed_with_an_epoch_that_the_lost_one_used():
+    daemon = started_before_hosts_answer(0)
+    assert daemon.asked(ArmDeadMan) == []
+    daemon.sees(healthy(senders=(sender(PG2),), epoch=1), streaming())
+    assert [ask.epoch for ask in daemon.asked(ArmDeadMan)] == [2]
+
+
+def test_older_journal_is_armed_with_a_new_epoch_once_the_host_has_answered():
+    daemon = started_before_hosts_answer(1)
+    daemon.answered(ArmDeadMan, replace(FAILED, reason=STALE_EPOCH))
+    daemon.sees(healthy(senders=(sender(PG2),), epoch=3), streaming())
+    assert [ask.epoch for ask in daemon.asked(ArmDeadMan)] == [4]
 
 
 def test_armed_state_survives_serialization():
