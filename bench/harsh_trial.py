@@ -39,16 +39,20 @@ PATIENCE_S = 15
 """How long `status` must offer a command other than `setup`, in case the cluster recovers alone."""
 MOST_COMMANDS = 5
 BOOT_S = 5
+HARMLESS = ("setup", "ack", "psql", "unfence")
+"""The commands by which an operator does not agree to any loss."""
 REPAIRS = "accept|ack|adopt|confirm-fenced|failover|fence|rebuild|rejoin|setup|unfence"
 COMMAND = re.compile(
     rf"(?:: |`)failoverd ((?:{REPAIRS})\b.*?)(?:`|;|\. |\.?$| +#| &&)", re.MULTILINE
 )
 SQL_COMMAND = re.compile(r": (psql .*?) +# on (\w+), as the owner", re.MULTILINE)
+NEEDS_ARCHIVE = re.compile(r"restore the missing files[^;\n]*")
+"""Advice whose first step is impossible, because the lab has no WAL archive."""
 
 
 def commands_in(status_text: str) -> list[str]:
     """Return the arguments of each command that `failoverd status` offers as a repair."""
-    return COMMAND.findall(status_text)
+    return COMMAND.findall(NEEDS_ARCHIVE.sub("", status_text))
 
 
 class HarshTrial(Trial):
@@ -228,7 +232,7 @@ class HarshTrial(Trial):
             for report in self._reports
         )
         # An operator who chooses a history or accepts a loss has been told about it.
-        is_accepted = any(not c.startswith(("setup", "ack", "psql")) for c in self._commands)
+        is_accepted = any(not c.startswith(HARMLESS) for c in self._commands)
         if site.is_synchronous and self._restored is None:
             self._violations.append(f"{count} despite synchronous replication")
         elif not (is_reported or is_accepted):

@@ -467,8 +467,8 @@ def _why_not_started(state: Reverting, *, barred: bool) -> tuple[str, str]:
         return "another server accepts writes or may be taking over", ""
     if state.lacks_wal:
         return "WAL that the server had written is missing from its disk", (
-            "restore the missing files to the server's pg_wal (the WAL archive may have them),"
-            f" then: failoverd unfence {state.primary}"
+            "restore the missing files to the server's pg_wal (the WAL archive may have them, and"
+            f" a start without them loses their commits), then: failoverd unfence {state.primary}"
         )
     error = f" ({state.start_error})" if state.start_error else ""
     return f"the server failed to start{error}", start_by_hand_advice(state.primary)

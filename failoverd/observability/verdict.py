@@ -18,6 +18,7 @@ from failoverd.core.diagnosis.diagnosis import (
     fault_text,
     how_it_stopped,
 )
+from failoverd.core.diagnosis.restored_primary import fork_advice
 from failoverd.core.diagnosis.standby_condition import (
     Condition,
     Lag,
@@ -443,6 +444,15 @@ def symptoms(machine: Machine, ongoing: Ongoing) -> Symptoms:
     return Symptoms(frozenset(silent), is_disk_full, defaults, tuple(slots), installation)
 
 
+def _fork_problem(machine: Machine, node: NodeName) -> Problem | None:
+    job = machine.jobs.get(node)
+    if node not in machine.memory.forked or (job is not None and job.job is Job.REJOINING):
+        return None
+    sentence = f"After a restore, {node} may have commits that the primary lacks."
+    detail = f"To do: {fork_advice(node)}"
+    return Problem(Kind.NODE, Level.DEGRADED, sentence, node, detail, needs_operator=True)
+
+
 def _standby_problems(
     machine: Machine, now: Now, policy: Policy, ongoing: Ongoing
 ) -> Iterator[Problem]:
@@ -453,6 +463,8 @@ def _standby_problems(
             continue
         if not machine.view.report(node).round:
             yield Problem(Kind.STARTING, Level.PENDING, f"Probing {node}.", node)
+        elif problem := _fork_problem(machine, node):
+            yield problem
         elif node in machine.jobs and is_held_back(machine.jobs[node]):
             sentence = f"{node} will not rejoin by itself."
             detail = as_sentence(machine.jobs[node].detail)

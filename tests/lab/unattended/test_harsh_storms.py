@@ -26,6 +26,7 @@ def test_cluster_keeps_its_promises_in_a_harsh_storm(lab, seed):
         ("To do: failoverd failover --to pg2   # loses 1 kB", ["failover --to pg2"]),
         ("To keep pg2, run `failoverd adopt pg2`.", ["adopt pg2"]),
         ("To bring it back: failoverd rejoin pg1. It is off.", ["rejoin pg1"]),
+        ("restore the missing files, then: failoverd unfence pg1; or: failoverd ack", ["ack"]),
         ("pg1 also accepted writes: see `failoverd report`.", []),
     ],
 )

@@ -60,6 +60,14 @@ def test_cut_off_standby_is_not_streaming_in_headline_and_table():
     assert "All is well" in verdict(cluster.sees(healthy(HERE + 7 * MB), streaming(-7 * MB)))
 
 
+def test_standby_of_a_restored_primary_needs_the_operator_and_names_a_command():
+    cluster = pair()
+    for _ in range(3):
+        cluster.sees(healthy(HERE - 5000), streaming())
+    assert "Needs you: After a restore, pg2 may have commits" in verdict(cluster)
+    assert cluster.status()["verdict"]["problems"][0]["detail"].endswith(": failoverd rejoin pg2")
+
+
 def test_standby_that_falls_ever_further_behind_is_late():
     cluster = polled(pair(), 40, lambda second: streaming(-second * 1024))
     assert "pg2 receives WAL over 30 s late." in verdict(cluster)
