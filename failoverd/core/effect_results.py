@@ -17,6 +17,7 @@ from failoverd.core.facts.cluster import (
     Lsn,
     NodeName,
     Now,
+    SavedSettings,
     WalEnd,
     in_seconds,
     is_due,
@@ -341,7 +342,7 @@ def _record_thaw(machine: Machine, reply: Replied, effect: effects.Thaw, now: No
         case results.Thawed():
             # A thaw that was requested before a freeze may be answered after it.
             in_time = reply.visit >= machine.freezes_from
-            if not in_time or machine.saved.get(node) != effect.saved:
+            if not in_time or machine.saved.get(node, SavedSettings(())) != effect.saved:
                 return machine
             machine = _mark_attached(machine, node, now)
             done = job is not None and job.job in (Job.DETACHED, Job.OWED_THAW)

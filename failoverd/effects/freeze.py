@@ -58,7 +58,7 @@ async def thaw(effect: Thaw, context: EffectContext) -> Thawed:
     attempt = Attempt(context, effect.node, "not_thawed", effect.epoch)
     for key in [key for key in context.frozen_at if key[0] == effect.node]:
         del context.frozen_at[key]
-    restore = settings_to_restore(effect.saved.values) if effect.saved else {"forgotten": "yes"}
+    restore = settings_to_restore(effect.saved.values) or {"forgotten": "yes"}
     attempt.done(await attempt.act_now("thaw", context.limits.freeze_s, **restore))
     return Thawed(attempt.evidence(f"{effect.node}'s replication settings were restored"))
 

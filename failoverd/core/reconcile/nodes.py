@@ -120,7 +120,7 @@ def thaw_effects(machine: Machine) -> Iterator[effects.Thaw]:
             yield effects.Thaw(node, machine.epoch, saved, 0 if job is None else job.attempt)
     for node in machine.forgotten_freezes:
         if machine.jobs[node].retry_at is None and machine.view.report(node).is_standby:
-            yield effects.Thaw(node, machine.epoch, None, machine.jobs[node].attempt)
+            yield effects.Thaw(node, machine.epoch, SavedSettings(()), machine.jobs[node].attempt)
 
 
 def pending_thaws(machine: Machine) -> dict[NodeName, SavedSettings]:

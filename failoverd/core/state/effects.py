@@ -93,8 +93,8 @@ class FreezeKeeper(OnNode):
 class Thaw(OnNode):
     """Reattach a detached standby to its upstream by restoring its saved settings."""
 
-    saved: SavedSettings | None
-    """None if the journal lacks them. The host then uses the copy that the freeze left there."""
+    saved: SavedSettings
+    """Empty if the journal lacks them. The host then uses the copy that the freeze left there."""
     attempt: int = 0
 
 

@@ -77,7 +77,8 @@ def thaw(d: Daemon, effect: Thaw) -> Steps:
     assert d.life is not None
     for key in [key for key in d.life.frozen_at if key[0] == effect.node]:
         del d.life.frozen_at[key]
-    heard: CallResult = yield from act_now(d, effect.node, "thaw", effect.epoch, effect.saved)
+    saved = effect.saved if effect.saved.values else None
+    heard: CallResult = yield from act_now(d, effect.node, "thaw", effect.epoch, saved)
     return Thawed(Evidence("thawed")) if heard.done else failed("not_thawed", heard.why)
 
 

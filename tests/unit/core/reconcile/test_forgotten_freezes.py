@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from failoverd.core.facts.cluster import SavedSettings
 from failoverd.core.policy import Mode
 from failoverd.core.state.effects import Fence, Thaw
 from failoverd.core.state.results import Thawed
@@ -24,7 +25,7 @@ from tests.support.builders import (
 
 def test_standby_of_a_healthy_primary_is_thawed_with_its_hosts_settings():
     daemon = watching().sees(healthy(), frozen_elsewhere)
-    assert daemon.asked(Thaw) == [Thaw(PG2, daemon.machine.epoch, None)]
+    assert daemon.asked(Thaw) == [Thaw(PG2, daemon.machine.epoch, SavedSettings(()))]
     assert daemon.answered(Thaw, Thawed(WORDS)).machine.jobs == {}
 
 
