@@ -34,6 +34,7 @@ from failoverd.core.facts.cluster import (
     Maintenance,
     NodeName,
     Now,
+    Outcome,
     ProofKind,
     WalLoss,
     WallTime,
@@ -325,6 +326,15 @@ def _is_stopped_successor(machine: Machine, node: NodeName) -> bool:
     return successor is not None and successor[1] == node
 
 
+def _why_role_is_unknown(machine: Machine, node: NodeName) -> str | None:
+    """Return a refusal if the node is stopped and its running host has missed the last probe."""
+    report = machine.view.report(node)
+    is_late = report.host.look.outcome is Outcome.TIMED_OUT
+    if not is_late or report.fresh.outcome is not Outcome.REFUSED or machine.kept_out(node):
+        return None
+    return f"the host of {node} was too slow to show whether {node} was promoted. Try again"
+
+
 def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Policy) -> str | None:
     node = command.node
     if refusal := _refuse_on_node(machine, node, policy):
@@ -341,7 +351,7 @@ def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Poli
     if server is not None and server.in_recovery and is_new:
         return f"{node} is a standby of another cluster. To use that cluster, adopt its primary"
     if (server is None or server.in_recovery) and not _is_stopped_successor(machine, node):
-        return (
+        return _why_role_is_unknown(machine, node) or (
             f"{node} is not running as a primary. To promote it: failoverd switchover --to {node}"
         )
     if server is not None and is_new and others:
@@ -404,7 +414,8 @@ def _refuse_unfence(
         return obstacle[0]
     if not isinstance(machine.state, (Suspect, Blocked)):
         return f"failoverd has not fenced {node}, so there is nothing to undo"
-    return None
+    others = sorted(policy.nodes.keys() - {node})
+    return next(filter(None, (_why_role_is_unknown(machine, other) for other in others)), None)
 
 
 def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Policy) -> str | None:

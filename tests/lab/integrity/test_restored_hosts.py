@@ -127,7 +127,8 @@ def test_journal_from_before_a_failover_does_not_bring_back_the_replaced_primary
     site.power_on(site.monitor)
     site.wait(lambda: "adopt pg2" in site.monitor.failoverd_output("status"), "it names pg2")
     assert site.monitor.failoverd("unfence", old.name, "--yes", check=False).returncode == 1
-    follow_advice(site)
+    adopt = ["adopt", standby.name, "--yes"]
+    site.wait(lambda: not site.monitor.failoverd(*adopt, check=False).returncode, "it is adopted")
     site.wait_until_recovered()
     site.assert_never_two_primaries()
     site.assert_nothing_lost()

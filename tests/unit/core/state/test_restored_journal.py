@@ -1,10 +1,12 @@
 """A journal from before a failover meets the stopped node that was promoted in it."""
 
+from dataclasses import replace
+
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.reporting.advice import command_to_unblock
 from failoverd.core.state.effects import DisarmDeadMan, Restart
 from failoverd.core.state.events import OperatorAdopts, OperatorUnfences
-from tests.support.builders import PG1, PG2
+from tests.support.builders import PG1, PG2, gone
 from tests.support.unattended import down_primary, healthy_cluster
 
 
@@ -27,6 +29,17 @@ def test_replaced_primary_cannot_be_unfenced_and_its_successor_can_be_adopted():
 
     (start,) = sees_both_held(cluster.told(OperatorAdopts("root", PG2)), 2).asked(Restart)
     assert (start.node, start.as_primary, start.timeline, start.fenced) == (PG2, True, 2, {PG1})
+
+
+def test_unfence_waits_for_a_running_host_that_has_missed_its_probe():
+    def slow(name, at):
+        return replace(down_primary()(name, at), host=gone()(name, at).host)
+
+    cluster, unfence = sees_both_held(healthy_cluster(), 2), OperatorUnfences("root", PG1)
+    cluster.sees(down_primary(), slow)
+    assert "Try again" in command_refusal(cluster.machine, unfence, cluster.policy)
+    cluster.sees(down_primary(), gone())
+    assert command_refusal(cluster.machine, unfence, cluster.policy) is None
 
 
 def test_stopped_node_without_a_later_record_cannot_be_adopted():
