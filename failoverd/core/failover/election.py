@@ -493,12 +493,13 @@ def _judge_loss(
         guarantee.refusal(position, is_final=terms.frozen is not None) for guarantee in guarantees
     ]
     shrunken = [
-        f"lacks WAL up to {flushed}, which {node} once had, as after a restore from an image"
+        f"lacks {size(flushed - position)} of WAL up to {flushed}, which {node} once had, as after"
+        " a restore from an image"
         for node, flushed in sorted(former.items())
         if position < flushed
     ]
     if guarantees:
-        refusals += shrunken
+        refusals = [*shrunken, *refusals]
     elif shrunken and not terms.loss_accepted:
         reason = shrunken[0]
     refusal = next((refusal for refusal in refusals if refusal is not None), None)

@@ -161,6 +161,9 @@ def effect_of_unblocking(machine: Machine, policy: Policy) -> str:
     """
     command = _accepted_command(machine, policy)
     effect = _COMMAND_EFFECTS.get(type(command), "")
+    if isinstance(command, (events.OperatorFailover, events.OperatorVouches)):
+        risk = ", and can lose acknowledged commits" if command.overrule_synchronous else ""
+        return effect + risk
     if not isinstance(command, events.OperatorUnfences):
         return effect
     unseen = [n for n in sorted(policy.nodes) if not machine.view.report(n).is_standby]
@@ -258,6 +261,9 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
     untouched = state.returns_to is None and not machine.frozen_elsewhere
     if untouched and isinstance(event, events.OperatorVouches):
         return f"make sure that {event.node} is off and stays off, then: {command}"
+    overrules = isinstance(event, events.OperatorFailover) and event.overrule_synchronous
+    if untouched and overrules and not machine.primary_report.host.look.ok:
+        return f"bring {machine.memory.primary} back, to keep its commits; or: {command}"
     if untouched or not command or not state.advice:
         return command or state.advice
     confirms = isinstance(event, events.OperatorVouches)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from failoverd.core.diagnosis.restores import shrunken_wal
 from failoverd.core.facts.cluster import NodeName, ServerFacts
 from failoverd.core.facts.keeper import KEEPER, KeeperReport, KeeperState, is_keeper
 from failoverd.core.facts.keeper_text import keeper_state_text
@@ -31,10 +32,19 @@ def exclusive_bytes(machine: Machine, policy: Policy) -> int:
     wal = observed_keeper(machine)
     if wal is None:
         return 0
-    reports = map(machine.view.report, standbys_served_by_keeper(machine, policy))
-    servers = filter(None, (report.server or report.last_server for report in reports))
-    received = [server.received_lsn for server in servers if server.in_recovery]
-    return max(0, wal.end - max([wal.start, *filter(None, [machine.memory.keep_from, *received])]))
+    memory, view = machine.memory, machine.view
+    reports = map(view.report, standbys_served_by_keeper(machine, policy))
+    received = {
+        report.name: server.received_lsn
+        for report in reports
+        if (server := report.server or report.last_server)
+        and server.in_recovery
+        and server.received_lsn
+    }
+    # A standby that was restored from an image no longer has the WAL up to `keep_from`.
+    is_restored = any(view.server(node) for node in shrunken_wal(received, memory, view))
+    keep_from = None if is_restored else memory.keep_from
+    return max(0, wal.end - max(wal.start, keep_from or wal.start, *received.values()))
 
 
 def bytes_from_keeper(event: Event) -> int:

@@ -6,7 +6,7 @@ import pytest
 
 from failoverd.core.diagnosis.restored_primary import rewound_bytes
 from failoverd.core.diagnosis.restores import may_disk_lack_commits
-from failoverd.core.facts.cluster import ControlState, Instant, Lsn, Timeline, WalEnd
+from failoverd.core.facts.cluster import ControlState, Instant, Lsn, Outcome, Timeline, WalEnd
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.failover.crash_restart_safety import required_position
 from failoverd.core.failover.election import ElectionTerms, elect
@@ -28,7 +28,7 @@ from tests.support.builders import (
     streaming,
     watching,
 )
-from tests.support.strict_pair import StrictPair, keeper
+from tests.support.strict_pair import MB, STRICT, StrictPair, keeper
 
 AHEAD = 5000
 END = HERE + AHEAD
@@ -157,3 +157,15 @@ def test_primary_that_runs_on_without_flushed_wal_is_reported_once():
     after = daemon.sees(healthy(END - 96, flushed_lsn=Lsn(END - 96)), streaming()).machine.memory
     assert (rewound_bytes(before, after), after.flushed) == (96, {PG1: Lsn(END - 96)})
     assert rewound_bytes(replace(before, flushed={}), after) == 0
+
+
+def test_status_names_a_restore_to_before_the_keepers_wal_and_the_way_without_loss():
+    pair = StrictPair(replace(STRICT, fences_without_host=True)).runs(8)
+    memory = replace(pair.machine.memory, flushed={PG2: Lsn(HERE - 48)})
+    pair.machine = replace(pair.machine, memory=memory)
+    for _ in range(8):
+        pair.sees(gone(), cut_off(3 * MB + 48, reach=Outcome.TIMED_OUT))
+    assert "pg2 lacks 3 MB of WAL" in pair.screen
+    assert "To do: bring pg1 back, to keep its commits; or: failoverd failover" in pair.screen
+    assert "can lose acknowledged commits" in pair.screen
+    assert pair.status["keeper"]["exclusive_bytes"] == MB
