@@ -86,6 +86,8 @@ class Takeover(TypedDict):
     """
     outage_observed: NotRequired[bool]
     """Whether failoverd watched the whole outage. If not, only the bounds are reliable."""
+    outage_open: NotRequired[bool]
+    """Whether failoverd watched all of `outage_s`, at the end of which commits still hung."""
     lost_bytes: int | None
     lost_commits: NotRequired[int | None]
     """The transactions that only the old primary has, or None unless all were counted."""

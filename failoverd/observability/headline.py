@@ -77,7 +77,7 @@ def keeper_line(status: Status) -> str:
     is_measured = keeper["room_bytes"] or keeper["state"] == KeeperState.FULL
     room = f", room for {size(keeper['room_bytes'])}" if is_measured else ""
     line = (
-        f"{capital(keeper['sentence'])}: {size(keeper['exclusive_bytes'])} ahead of the standbys,"
+        f"{capital(keeper['sentence'])}: {size(keeper['exclusive_bytes'])} not on a standby,"
         f" {size(keeper['used_bytes'])} used{room}."
     )
     return f"{line} To fix: {keeper['fix']}" if keeper["fix"] else line
@@ -186,7 +186,10 @@ def _last_failover(status: Status, now: WallTime) -> str:
 
 def account(incident: IncidentSummary) -> str:
     """Describe a successful failover: its cause, the new primary, the outage and the loss."""
-    took_over = f"{incident['new_primary']} took over in {outage_text(incident)}"
+    took = outage_text(incident)
+    if incident.get("outage_open"):
+        took = f"{_seconds(incident['outage_s'] or 0.0)} (commits then hung)"
+    took_over = f"{incident['new_primary']} took over in {took}"
     if kept_bytes := incident.get("keeper_bytes"):
         took_over += f" with {size(kept_bytes)} of WAL from the keeper"
     exceptions = incident.get("not_replicated")
@@ -213,6 +216,8 @@ def outage_text(incident: IncidentSummary) -> str:
         return ""
     if incident.get("outage_observed"):
         return _seconds(outage)
+    if incident.get("outage_open"):
+        return f"over {_seconds(outage)}"
     least, most = incident.get("outage_min_s"), incident.get("outage_max_s", outage)
     least = outage if least is None else least
     if most is None:

@@ -183,8 +183,8 @@ def _loss_steps(records: TimedEntries, old: str) -> list[str]:
         return []
     if loss.unverified:
         return [
-            "Find out whether a host was restored from an image. If so, inform the owners of the"
-            " data that recent commits may be lost."
+            f"The loss is not verified: {loss.unverified}. If a host was restored, inform the"
+            " owners of the data that recent commits may be lost."
         ]
     if loss.proven or bypasses_of(records):
         return [f"Inform the owners of the data: {loss.sentence}."]

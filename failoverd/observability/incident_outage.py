@@ -23,6 +23,8 @@ class OutageLength(NamedTuple):
     max_s: float | None = None
     is_observed: bool = False
     """Whether failoverd watched all of it. If not, only the bounds are reliable."""
+    is_open: bool = False
+    """Whether failoverd watched all of `measured_s`, at the end of which commits still hung."""
 
 
 class _Moment(NamedTuple):
@@ -58,11 +60,13 @@ def outage(records: TimedEntries) -> OutageLength:
 def _length(start: _Moment, end: _Moment) -> OutageLength:
     most = None if start.earliest is None or end.latest is None else end.latest - start.earliest
     least = 0.0 if start.latest is None or end.earliest is None else end.earliest - start.latest
+    is_watched = start.earliest is not None and start.is_observed and end.is_observed
     return OutageLength(
         round(max(0.0, end.measured - start.measured), 3),
         round(max(0.0, least), 3),
         None if most is None else round(most, 3),
-        most is not None and start.is_observed and end.is_observed,
+        is_observed=is_watched and end.latest is not None,
+        is_open=is_watched and end.latest is None,
     )
 
 

@@ -210,8 +210,11 @@ def _figures(head: IncidentSummary, records: TimedEntries) -> Iterator[str]:
     took = f"took {head['duration_s']:.1f} s" if is_over else "has not ended"
     yield f"- Began {began} UTC and {took}; {head['trigger']}"
     if outage := outage_text(head):
-        unseen = "" if head.get("outage_observed") else " (failoverd did not see all of it)"
-        yield f"- Write outage: {outage}{unseen}"
+        if head.get("outage_open"):
+            outage += " (commits then still waited for a synchronous standby)"
+        elif not head.get("outage_observed"):
+            outage += " (failoverd did not see all of it)"
+        yield f"- Write outage: {outage}"
     if head["new_primary"] or head["outcome"] == SPLIT_BRAIN:
         yield f"- Lost: {lost_text(head)}"
 

@@ -161,6 +161,7 @@ def _takeover(records: TimedEntries) -> Takeover:
         "outage_min_s": length.min_s,
         "outage_max_s": length.max_s,
         "outage_observed": length.is_observed,
+        "outage_open": length.is_open,
         "lost_bytes": None if loss is None else loss.lost_bytes,
         "lost_commits": commits if commits or loss is None or not loss.unverified else None,
         "loss_proven": loss is not None and loss.proven,

@@ -10,6 +10,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from failoverd.core.facts.cluster import CommandRun, Evidence, GateState, ProofKind, WalLoss
+from failoverd.core.facts.loss_statement import as_unverified
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
 from failoverd.core.state.effects import DisarmDeadMan, Fence
@@ -47,6 +48,7 @@ from tests.support.builders import (
     PAIR,
     PG2,
     WORDS,
+    cut_off,
     dead,
     healthy,
     sender,
@@ -623,3 +625,12 @@ def test_old_primary_is_said_to_have_more_commits_only_if_it_may(lost_bytes):
     rows = [(at, replace(entry, loss=loss)) for at, entry in entries_of(failover())]
     text = "\n".join(report.document("main", 1, rows)["next"])
     assert ("may have commits" in text) == bool(lost_bytes)
+
+
+def test_advice_for_an_unverified_loss_names_the_evidence():
+    cluster = reported(replace(PAIR, restart=False), GateState.NONE)
+    cluster.sees(dead(), cut_off()).sees(dead(), cut_off()).promotes_pg2()
+    why = "the WAL of pg1 had reached 0/3094440, but now ends at 0/307F8C0"
+    loss = as_unverified(WalLoss(0, False, ""), why)
+    rows = [(r.at, replace(r.entry, loss=loss)) for r in cluster.happened[cluster.machine.epoch]]
+    assert f"{why}. If a host was restored" in report.markdown("main", 1, rows)

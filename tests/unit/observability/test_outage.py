@@ -11,8 +11,9 @@ from failoverd.core.state.events import Observed, OperatorAcknowledges, Operator
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase, ServerRestart
 from failoverd.core.state.states import Blocked
-from failoverd.observability.headline import cause, outage_text
+from failoverd.observability.headline import account, cause, outage_text
 from failoverd.observability.history import Incidents
+from failoverd.observability.incident_report import markdown
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.ongoing_problems import Ongoing
 from tests.support.builders import PAIR, PG1, cut_off, dead, healthy, says, sender, streaming
@@ -72,7 +73,7 @@ async def test_outage_lasts_until_commits_no_longer_hang(tmp_path):
     cluster = crashed(reported(NO_RESTARTS, GateState.NONE))
     cluster.promotes_pg2(replace(CONFIRMED, sync_blocked=True)).answered(Redirect, NOTHING)
     cluster.sees(dead(), healthy(timeline=2, sync="pg1"), after=5)
-    assert await reported_outage("hanging") == "at least 1.0 s"
+    assert await reported_outage("hanging") == "over 1.0 s"
     assert cluster.status()["writes_down_s"] == 6
     resumed = healthy(timeline=2, sync="pg1", senders=(sender(PG1, "sync"),))
     cluster.sees(dead(), resumed, after=5)
@@ -137,7 +138,7 @@ async def test_outage_without_a_failover_lasts_until_commits_no_longer_hang(tmp_
     cluster = crashed(reported(NO_RESTARTS, GateState.NONE), 1)
     for _ in range(8):
         cluster.sees(healthy(sync="pg2", sync_waiters=1), cut_off())
-    assert await history_of(cluster, tmp_path / "hanging") == [("false_alarm", "at least 0.0 s", 1)]
+    assert await history_of(cluster, tmp_path / "hanging") == [("false_alarm", "over 1.0 s", 1)]
     cluster.sees(healthy(), streaming())
     assert await history_of(cluster, tmp_path / "resumed") == [("false_alarm", "9.0 s", 9)]
 
@@ -164,3 +165,12 @@ def test_no_outage_is_reported_before_a_primary_is_known():
     ongoing, machine, now = Ongoing(), Machine(), reported().now
     ongoing.stepped(Observed(machine.view), machine, now)
     assert ongoing.writes_down_s(machine, now) is None
+
+
+def test_outage_of_a_lost_host_keeps_its_start_while_commits_hang():
+    cluster = crashed(reported(NO_RESTARTS, GateState.NONE))
+    cluster.promotes_pg2(replace(CONFIRMED, sync_blocked=True))
+    records = cluster.happened[cluster.machine.epoch]
+    rows = [(r.at, replace(r.entry, diagnosis="unreachable")) for r in records]
+    assert "pg2 took over in 2.0 s (commits then hung)" in account(summary("main", 1, rows))
+    assert "Write outage: over 2.0 s (commits then still waited" in markdown("main", 1, rows)

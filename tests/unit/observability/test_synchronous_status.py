@@ -29,7 +29,7 @@ def test_healthy_pair_has_one_line_for_keeper():
     pair = StrictPair().runs()
     assert pair.screen.startswith("main: All is well")
     assert [line for line in pair.screen.splitlines() if "keeper" in line] == [
-        "  The keeper is streaming: 0 bytes ahead of the standbys, 32 MB used, room for 4 GB."
+        "  The keeper is streaming: 0 bytes not on a standby, 32 MB used, room for 4 GB."
     ]
     status = json.loads(json.dumps(pair.status))
     assert (status["synchronous"]["mode"], status["synchronous"]["in_force"]) == ("strict", True)
