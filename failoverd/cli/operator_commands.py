@@ -238,7 +238,7 @@ def failover(
     before, old = obj.with_primary()
     if before["incident"] and (block := before["blocked"]) and block["advice"] and not dry_run:
         fail(f"refused: a failover has already begun, and is blocked. To do: {block['advice']}")
-    _say_what_would_be_done(before, to)
+    _say_what_would_be_done(before, to, accepts_loss=accepted is not None or overrule_synchronous)
     if dry_run:
         tell_dry_run(obj, body)
     target = to or "the best standby"
@@ -259,7 +259,7 @@ def _bytes_of(accept_loss: str | None) -> int | None:
         fail(f"--accept-loss: {error}", EXIT_USAGE)
 
 
-def _say_what_would_be_done(status: Status, to: str | None) -> None:
+def _say_what_would_be_done(status: Status, to: str | None, *, accepts_loss: bool = False) -> None:
     """Print the primary's state and what a failover would do.
 
     Exit with status 1 if the node named by `to` is not a valid node to promote.
@@ -268,7 +268,8 @@ def _say_what_would_be_done(status: Status, to: str | None) -> None:
     diagnosis = status["diagnosis_sentence"] or "It has not been probed yet."
     click.echo(f"{status['primary']} is the primary. {diagnosis}")
     if outlook.get("candidate", "") is None:
-        click.echo(f"A failover is not possible now: {as_sentence(outlook['why'])}")
+        when = "within the usual loss limits" if accepts_loss else "now"
+        click.echo(f"A failover is not possible {when}: {as_sentence(outlook['why'])}")
     else:
         click.echo(f"A failover would {outlook['would']}: {as_sentence(outlook['why'])}")
     for obstacle in outlook["obstacles"]:

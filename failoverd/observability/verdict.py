@@ -324,7 +324,8 @@ def _write_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> Itera
 
 def _journal_problems(machine: Machine) -> Iterator[Problem]:
     if machine.view.is_journal_disk_full:
-        sentence, detail = "The disk of failoverd's journal is full.", "Free space in state_dir."
+        sentence = "The disk of failoverd's journal is full."
+        detail = "Free space in state_dir. `failoverd check` shows its path."
         yield Problem(Kind.DISK_FULL, Level.CRITICAL, sentence, detail=detail)
 
 
@@ -348,7 +349,7 @@ def _guarantee_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> I
     if keeper and keeper["stopped"]:
         yield Problem(Kind.KEEPER, Level.DEGRADED, "The keeper is not streaming.")
     elif keeper and machine.keeper_seen is not None and machine.keeper_seen.lacks_room:
-        detail = "Free space on the keeper's disk, or raise keeper.max_size."
+        detail = "Free space on the keeper's disk. If that is not full, raise keeper.max_size."
         yield Problem(Kind.DISK_FULL, Level.DEGRADED, "The keeper has no space.", KEEPER, detail)
     if keeper and keeper["set_aside"]:
         sentence = "The keeper has WAL that the primary lacks: see `failoverd check`."
@@ -498,6 +499,10 @@ def _why_node_does_not_work(machine: Machine, node: NodeName, now: Now, policy: 
 
 
 # Readiness.
+def reinstall_command(machine: Machine) -> str:
+    return REINSTALL if machine.gates else "failoverd setup"
+
+
 def _safeguard_problems(machine: Machine, policy: Policy) -> list[Problem]:
     """Return a problem for each part of the installation that has gone missing on a host."""
     found: list[tuple[NodeName, str]] = []
@@ -509,8 +514,7 @@ def _safeguard_problems(machine: Machine, policy: Policy) -> list[Problem]:
             found += [
                 (node, missing_text(part, node)) for part in Safeguard if part in gate.missing
             ]
-    command = REINSTALL if machine.gates else "failoverd setup"
-    fix = f"To reinstall what is missing: {command}"
+    fix = f"To reinstall what is missing: {reinstall_command(machine)}"
     return [
         Problem(Kind.SAFEGUARD, Level.DEGRADED, sentence, node, "" if index else fix, True)
         for index, (node, sentence) in enumerate(found)

@@ -659,7 +659,8 @@ def _with_requested_keeper(
 
 def _offers_keeper(wanted: Wanted, draft: Draft) -> bool:
     is_pair = len(draft.cluster.nodes) + draft.new_nodes == 2
-    return is_pair and draft.cluster.keeper is None and wanted.keeper is None
+    is_repair = draft.exists and wanted.start_gate
+    return is_pair and draft.cluster.keeper is None and wanted.keeper is None and not is_repair
 
 
 def _accepted_keeper(

@@ -329,7 +329,7 @@ def state_dir(survey: Survey) -> Check | None:
     if free is None or free >= STATE_DIR_WARN_BYTES:
         return passes("failoverd can write its journal")
     message = f"only {size(free)} free in {own.state_dir}, where failoverd writes its journal"
-    grow = here("enlarge the file system of state_dir: failoverd cannot act without its journal")
+    grow = here("free space there: on a full disk, the journal has room for only a few failovers")
     return fails(message, grow) if free < STATE_DIR_FAIL_BYTES else warns(message, grow)
 
 

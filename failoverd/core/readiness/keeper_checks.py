@@ -74,8 +74,11 @@ def _room_text(survey: Survey, report: KeeperReport) -> str:
 def _own_problems(survey: Survey, report: KeeperReport) -> Iterator[Check]:
     if report.state is KeeperState.STREAMING:
         if report.room_bytes < survey.memory.peak_wal_rate * LEAST_ROOM_S:
-            fix = here("raise keeper.max_size, or free space on the keeper's disk")
-            yield warns(f"the keeper has only {_room_text(survey, report)}", fix)
+            fix = here(
+                "free space on the keeper's disk; if that is not full, raise keeper.max_size"
+            )
+            room = f"only {_room_text(survey, report)}" if report.room_bytes else "no space"
+            yield warns(f"the keeper has {room}", fix)
         if report.flush_s > SLOW_FLUSH_S:
             yield warns(
                 f"the keeper takes {report.flush_s * 1000:.0f} ms to flush, as does every commit"

@@ -83,3 +83,11 @@ def test_rejoin_without_waiting_only_sends_the_request(not_to_wait, monkeypatch)
     result = CliRunner().invoke(cli, ["rejoin", "pg1", "--yes", *not_to_wait])
     assert result.exit_code == 0, result.output
     assert requests[-1] == ("POST", "/api/v1/clusters/main/rejoin")
+
+
+def test_failover_that_accepts_a_loss_is_not_called_impossible(capsys):
+    daemon = watching(TRIO)
+    status = status_document("main", daemon.machine, daemon.now, TRIO)
+    status["outlook"]["candidate"] = None
+    _say_what_would_be_done(status, None, accepts_loss=True)
+    assert "not possible within the usual loss limits" in capsys.readouterr().out

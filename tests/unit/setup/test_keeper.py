@@ -86,6 +86,7 @@ def decide(tmp_path, listening, monkeypatch):
         (PAIR, {"yes": True, "keeper": True}, "", True, True),
         (PAIR, {"keeper": False}, "y\n", False, False),
         (PAIR, {"unanswered": ["Recover automatically?"]}, "y\n", True, False),
+        (PAIR, {"start_gate": True}, "y\n", False, False),
         (THREE, {}, "y\n", False, False),
         (THREE, {"keeper": True}, "", True, True),
         (WITH_KEEPER, {"keeper": True}, "y\n", False, False),
