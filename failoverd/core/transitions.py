@@ -528,6 +528,9 @@ def blocked_before_fence(
         state = replace(state, diagnosis=successor.diagnosis, diagnosed_at=now.monotonic)
     if not due:
         return state
+    is_host_lost = state.diagnosis is Diagnosis.UNCLEAR and not machine.primary_report.host.look.ok
+    if is_host_lost and now.monotonic - state.diagnosed_at < _UNCLEAR_FOR_S:
+        return replace(state, retry_at=in_seconds(now, RETRY_S / 2))
     never_fails_over = ROW_OF[successor.diagnosis].fails_over is FailsOver.NEVER
     if never_fails_over or mode_of(machine, policy) is not Mode.AUTOMATIC:
         return successor
@@ -546,6 +549,12 @@ def blocked_before_fence(
     since = state.since if retried.reason is state.reason else retried.since
     return replace(retried, since=since)
 
+
+_UNCLEAR_FOR_S = 10.0
+"""How long a block outlasts an unclear diagnosis of a lost host.
+
+The diagnosis is unclear while a round's SQL probe has failed and its host probe is still waiting.
+"""
 
 _OBSERVED_REASONS = frozenset({BlockReason.SPLIT_BRAIN, BlockReason.DEMOTED})
 """The reasons for the blocked state that end by themselves once probes no longer show them."""

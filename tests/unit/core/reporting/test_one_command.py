@@ -2,11 +2,12 @@
 
 from dataclasses import replace
 
+from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import Outcome
 from failoverd.core.reporting.advice import _accepted_command, command_to_unblock
 from failoverd.core.state.effects import Fence
 from failoverd.core.state.events import OperatorFailover, OperatorVouches, Trigger
-from failoverd.core.state.states import Blocked, Electing, Fencing, Salvaging
+from failoverd.core.state.states import Blocked, Electing, Fencing, Salvaging, Suspect
 from tests.support.builders import (
     HERE,
     PAIR,
@@ -90,3 +91,14 @@ def test_overruling_the_guarantee_does_not_skip_the_fence():
     daemon = two_of_three_lost(gone()).told(command)
     assert isinstance(daemon.state, Fencing)
     assert daemon.asked(Fence)
+
+
+def test_block_outlasts_a_brief_unclear_diagnosis_but_not_a_lasting_one():
+    daemon = two_of_three_lost(gone())
+    visit = daemon.machine.visit
+    for _ in range(8):
+        daemon.sees(gone(), gone(), cut_off(reach=Outcome.NOT_TRIED))
+    assert (daemon.machine.diagnosis, daemon.machine.visit) == (Diagnosis.UNCLEAR, visit)
+    for _ in range(5):
+        daemon.sees(gone(), gone(), cut_off(reach=Outcome.NOT_TRIED))
+    assert isinstance(daemon.state, Suspect)
