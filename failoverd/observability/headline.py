@@ -287,6 +287,8 @@ def _loss_clause(incident: IncidentSummary) -> str:
         return f"and {at_least}{_commits(commits)} {'was' if commits == 1 else 'were'} lost"
     if incident.get("loss_unverified") and not lost:
         return "and no commit is known to be lost, but that is not verified"
+    if incident.get("loss_unverified") and not incident.get("bypasses"):
+        return f"and at least {size(lost)} of WAL were lost"
     if proven:
         return f"and {size(lost)} of WAL were lost" if lost else "and no data was lost"
     return f"and {unproven_loss_text(lost)}"

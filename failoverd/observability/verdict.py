@@ -29,7 +29,7 @@ from failoverd.core.diagnosis.standby_condition import (
 from failoverd.core.facts.cluster import BECOME, HOST_KEY, NodeName, Now, Outcome
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import LOST
-from failoverd.core.facts.safeguards import REINSTALL, Safeguard, missing_text
+from failoverd.core.facts.safeguards import GATE_PARTS, REINSTALL, Safeguard, missing_text
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.preconditions import FailoverPreview
 from failoverd.core.failover.resuming import resume_warning
@@ -160,6 +160,8 @@ def judge(
         problems += _safeguard_problems(machine, policy)
         problems += _coverage_problems(machine, now, policy, preview)
         problems += _check_problems(failed_checks, problems)
+    else:
+        problems += _ungated_primary_problems(machine)
     problems = [
         replace(problem, level=Level.PENDING) if _is_planned(problem, machine) else problem
         for problem in problems
@@ -499,6 +501,15 @@ def _why_node_does_not_work(machine: Machine, node: NodeName, now: Now, policy: 
 
 
 # Readiness.
+def _ungated_primary_problems(machine: Machine) -> Iterator[Problem]:
+    """Yield a problem if a failed primary lacks its gate, which matters for `confirm-fenced`."""
+    node = machine.memory.primary
+    if node in machine.gates and not machine.gates[node].missing.isdisjoint(GATE_PARTS):
+        sentence = f"The start gate of {node} is missing."
+        detail = f"If {node} boots without having been fenced, it accepts writes."
+        yield Problem(Kind.SAFEGUARD, Level.DEGRADED, sentence, node, detail)
+
+
 def reinstall_command(machine: Machine) -> str:
     return REINSTALL if machine.gates else "failoverd setup"
 

@@ -162,8 +162,8 @@ def effect_of_unblocking(machine: Machine, policy: Policy) -> str:
     command = _accepted_command(machine, policy)
     effect = _COMMAND_EFFECTS.get(type(command), "")
     if isinstance(command, (events.OperatorFailover, events.OperatorVouches)):
-        risk = ", and can lose acknowledged commits" if command.overrule_synchronous else ""
-        return effect + risk
+        is_lossy = command.overrule_synchronous or command.accept_loss_bytes
+        return f"{effect}, and can lose acknowledged commits" if is_lossy else effect
     if not isinstance(command, events.OperatorUnfences):
         return effect
     unseen = [n for n in sorted(policy.nodes) if not machine.view.report(n).is_standby]
@@ -262,7 +262,7 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
     if untouched and isinstance(event, events.OperatorVouches):
         return f"make sure that {event.node} is off and stays off, then: {command}"
     overrules = isinstance(event, events.OperatorFailover) and event.overrule_synchronous
-    if untouched and overrules and not machine.primary_report.host.look.ok:
+    if untouched and (loses_data or overrules) and not machine.primary_report.host.look.ok:
         return f"bring {machine.memory.primary} back, to keep its commits; or: {command}"
     if untouched or not command or not state.advice:
         return command or state.advice

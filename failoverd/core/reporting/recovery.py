@@ -97,8 +97,9 @@ def hold_text(node: str, hold: Hold, *, past: bool = False) -> str:
             )
         case Hold.START_GATE:
             return (
-                f"failoverd {stopped} {node} itself, but its start gate was last seen closed. Do"
-                " not bypass it with `pg_ctl start` (docs/start-gate.md)."
+                f"failoverd {stopped} {node} itself, but its start gate was last seen closed."
+                f" If the gate was removed since, or `pg_ctl start` bypasses it, {node} starts as a"
+                " second primary (docs/start-gate.md)."
             )
         case Hold.NOTHING:
             return (

@@ -4,14 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import GateState, Guard, Instant
+from failoverd.core.facts.cluster import GateState, Guard, Instant, Outcome
 from failoverd.core.facts.safeguards import Safeguard, missing_text
 from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.policy import OnCrash
 from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, SetGate
 from failoverd.observability.status_document import status_document
-from tests.support.builders import PAIR, PG1, PG2, streaming
+from tests.support.builders import PAIR, PG1, PG2, cut_off, gone, streaming
 from tests.support.dead_man import well
 from tests.support.unattended import UNATTENDED, healthy_cluster, on_host, primary, standby
 
@@ -92,3 +92,13 @@ def test_restart_is_not_predicted_without_the_sudo_rule():
     assert status_of(cluster)["coverage"]["crash"]["action"] == "restart"
     cluster.sees(primary_without(Safeguard.SUDO_RULE), standby())
     assert status_of(cluster)["coverage"]["crash"]["action"] == "wait"
+
+
+def test_status_still_names_the_missing_gate_once_the_host_is_lost():
+    cluster = healthy_cluster().sees(primary_without(Safeguard.DROP_IN), standby()).disarmed()
+    for _ in range(8):
+        cluster.sees(gone(), cut_off(reach=Outcome.TIMED_OUT))
+    status = status_of(cluster)
+    assert "The start gate of pg1 is missing." in " ".join(
+        [*status["headline"], *status["details"]]
+    )

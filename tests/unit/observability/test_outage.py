@@ -174,3 +174,9 @@ def test_outage_of_a_lost_host_keeps_its_start_while_commits_hang():
     rows = [(r.at, replace(r.entry, diagnosis="unreachable")) for r in records]
     assert "pg2 took over in 2.0 s (commits then hung)" in account(summary("main", 1, rows))
     assert "Write outage: over 2.0 s (commits then still waited" in markdown("main", 1, rows)
+
+
+def test_measured_loss_that_is_not_verified_is_a_lower_bound():
+    row = summary_of(crashed(reported(NO_RESTARTS, GateState.NONE)).promotes_pg2())
+    row |= {"lost_bytes": 8, "loss_proven": False, "loss_unverified": "pg1 has rebooted"}
+    assert account(row).endswith("and at least 8 bytes of WAL were lost.")
