@@ -49,7 +49,7 @@ from failoverd.observability.headline import account, outage_sentence, verdict_s
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.metrics import Metrics
 from failoverd.observability.ongoing_problems import KeeperWatch, Ongoing
-from failoverd.observability.verdict import Kind, Level
+from failoverd.observability.verdict import Kind, Level, reinstall_command
 from failoverd.text import as_sentence, capital, on_one_line, visible
 from failoverd.transport.local import run_program
 
@@ -265,7 +265,9 @@ def verdict_notice(
     sentence = " ".join([outage, *verdict_sentences(status), *details])
     advice = status["blocked"]["advice"] if status["blocked"] else command_by_hand(machine, policy)
     if not advice and problems:
-        advice = f"failoverd check --cluster {status['cluster']}"
+        lacks_safeguard = problems[0]["kind"] == Kind.SAFEGUARD
+        command = reinstall_command(machine) if lacks_safeguard else "failoverd check"
+        advice = f"{command} --cluster {status['cluster']}"
     message = _message(NoticeKind.BLOCKED if is_blocked else NoticeKind.VERDICT, sentence, advice)
     incident = None if machine.incident is None else machine.incident.epoch
     context = _context(status["cluster"], machine, None, incident, at)

@@ -504,7 +504,7 @@ def _why_node_does_not_work(machine: Machine, node: NodeName, now: Now, policy: 
 def _ungated_primary_problems(machine: Machine) -> Iterator[Problem]:
     """Yield a problem if a failed primary lacks its gate, which matters for `confirm-fenced`."""
     node = machine.memory.primary
-    if node in machine.gates and not machine.gates[node].missing.isdisjoint(GATE_PARTS):
+    if node and (gate := machine.gates.get(node)) and not gate.missing.isdisjoint(GATE_PARTS):
         sentence = f"The start gate of {node} is missing."
         detail = f"If {node} boots without having been fenced, it accepts writes."
         yield Problem(Kind.SAFEGUARD, Level.DEGRADED, sentence, node, detail)

@@ -26,6 +26,7 @@ from failoverd.core.facts.cluster import (
     next_retry,
 )
 from failoverd.core.facts.dead_man import FIRED, FIRES_WITHIN_S, TTL_S, Arming, Phase, ServerRun
+from failoverd.core.facts.safeguards import GATE_PARTS
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.fence_proof import fence_again
 from failoverd.core.failover.preconditions import blocking_rules, stops_within_s, trial_election
@@ -83,7 +84,8 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
                 machine, arming.node, f"the host of {arming.node} was rebooted", now
             )
         case Observed() if arming is not None and (witness := _unmarked_witness(machine, arming)):
-            machine = lose_dead_man(machine, arming.node, f"{witness} lacks its marker", now)
+            why = f"{witness} lacks its marker, as when {arming.node} is overloaded and drops it"
+            machine = lose_dead_man(machine, arming.node, why, now)
         case _:
             pass
     reason = _why_disarm(machine, policy)
@@ -401,6 +403,9 @@ def why_not_armed(machine: Machine, now: Now, policy: Policy) -> str:
     if reason or policy.dead_man is None:
         return reason
     if not isinstance(machine.state, Watching) or machine.diagnosis not in FINE:
+        node = machine.memory.primary
+        if node and (gate := machine.gates.get(node)) and not gate.missing.isdisjoint(GATE_PARTS):
+            return f"the start gate of {node} is not in place"
         return "the switch is armed only while the primary is healthy"
     was_tried = machine.primary_report.host.look.outcome is not Outcome.NOT_TRIED
     if was_tried and not machine.can_choose_epoch:

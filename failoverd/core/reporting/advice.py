@@ -162,7 +162,9 @@ def effect_of_unblocking(machine: Machine, policy: Policy) -> str:
     command = _accepted_command(machine, policy)
     effect = _COMMAND_EFFECTS.get(type(command), "")
     if isinstance(command, (events.OperatorFailover, events.OperatorVouches)):
-        is_lossy = command.overrule_synchronous or command.accept_loss_bytes
+        # `confirm-fenced` carries `--accept-loss` even if a guarantee rules out any loss.
+        exceeds_limit = isinstance(command, events.OperatorFailover) and command.accept_loss_bytes
+        is_lossy = command.overrule_synchronous or exceeds_limit
         return f"{effect}, and can lose acknowledged commits" if is_lossy else effect
     if not isinstance(command, events.OperatorUnfences):
         return effect

@@ -10,6 +10,7 @@ from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.policy import OnCrash
 from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, SetGate
+from failoverd.daemon.notifications import verdict_notice
 from failoverd.observability.status_document import status_document
 from tests.support.builders import PAIR, PG1, PG2, cut_off, gone, streaming
 from tests.support.dead_man import well
@@ -102,3 +103,10 @@ def test_status_still_names_the_missing_gate_once_the_host_is_lost():
     assert "The start gate of pg1 is missing." in " ".join(
         [*status["headline"], *status["details"]]
     )
+    assert status["dead_man"]["why"] == "the start gate of pg1 is not in place"
+
+
+def test_notification_of_a_missing_safeguard_advises_its_repair():
+    cluster = healthy_cluster().sees(primary_without(Safeguard.DROP_IN), standby())
+    notice = verdict_notice(status_of(cluster), cluster.machine, cluster.now.wall, cluster.policy)
+    assert notice["advice"] == "failoverd setup --start-gate --cluster main"

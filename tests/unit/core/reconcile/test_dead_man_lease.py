@@ -100,7 +100,8 @@ def test_standby_that_the_host_refused_is_no_witness_and_is_asked_again_much_lat
 def test_witness_without_the_marker_voids_the_switch_until_it_is_armed_again():
     cluster = leased_cluster().sees(primary(), witness("of an earlier lease"))
     assert not cluster.machine.dead_man.can_prove
-    assert "pg2 lacks its marker" in why_not_armed(cluster.machine, cluster.now, UNATTENDED)
+    why = why_not_armed(cluster.machine, cluster.now, UNATTENDED)
+    assert "pg2 lacks its marker, as when pg1 is overloaded" in why
     assert witnesses_asked(cluster.sees(primary(), witness("of an earlier lease"))) == [{PG2}]
 
 
