@@ -329,7 +329,7 @@ def state_dir(survey: Survey) -> Check | None:
     if free is None or free >= STATE_DIR_WARN_BYTES:
         return passes("failoverd can write its journal")
     message = f"only {size(free)} free in {own.state_dir}, where failoverd writes its journal"
-    grow = here("free space there: on a full disk, the journal has room for only a few failovers")
+    grow = here("enlarge that file system: once it is full, only a few failovers can be recorded")
     return fails(message, grow) if free < STATE_DIR_FAIL_BYTES else warns(message, grow)
 
 
