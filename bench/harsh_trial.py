@@ -45,7 +45,7 @@ REPAIRS = "accept|ack|adopt|confirm-fenced|failover|fence|rebuild|rejoin|setup|u
 COMMAND = re.compile(
     rf"(?:: |`)failoverd ((?:{REPAIRS})\b.*?)(?:`|;|\. |\.?$| +#| &&)", re.MULTILINE
 )
-SQL_COMMAND = re.compile(r": (psql .*?) +# on (\w+), as the owner", re.MULTILINE)
+SQL_COMMAND = re.compile(r": (psql .*?) +# on (\w+), as the owner(.*)", re.MULTILINE)
 NEEDS_ARCHIVE = re.compile(r"restore the missing files[^;\n]*")
 """Advice whose first step is impossible, because the lab has no WAL archive."""
 
@@ -70,6 +70,7 @@ class HarshTrial(Trial):
         self._violations: list[str] = []
         self._commands: list[str] = []
         self._transcript: list[str] = []
+        self._was_warned = False
 
     def run(self) -> Outcome:
         for fault in self._faults:
@@ -151,10 +152,12 @@ class HarshTrial(Trial):
             text = self._site.monitor.failoverd_output("status")
             self._transcript.append(f"[{time.time() - self._began:.1f} s] $ status\n{text}")
             lasting = {"setup", *(command.split()[0] for command in commands_in(earlier))}
-            if commands := [c for c in commands_in(text) if c.split()[0] in lasting]:
+            commands = [c for c in commands_in(text) if c.split()[0] in lasting]
+            sql = SQL_COMMAND.search(text)
+            if sql and sql[1] in earlier and set(commands) <= set(self._commands):
+                self._run_sql(*sql.groups())
+            elif commands:
                 self._run(min(commands, key=self._commands.count))
-            elif (match := SQL_COMMAND.search(text)) and match[0] in earlier:
-                self._run_sql(*match.groups())
             earlier = text
         return True
 
@@ -190,7 +193,8 @@ class HarshTrial(Trial):
         self._transcript.append(f"$ {command}\n{result.stdout}{result.stderr}")
         site.power_on(*off)
 
-    def _run_sql(self, command: str, node: str) -> None:
+    def _run_sql(self, command: str, node: str, remark: str) -> None:
+        self._was_warned |= "gives up" in remark
         self._commands.append(command)
         self._events.append((time.time(), "OPERATOR", f"{command} on {node}"))
         result = self._site.server(node).run(shlex.split(command), user="postgres", check=False)
@@ -232,7 +236,7 @@ class HarshTrial(Trial):
             for report in self._reports
         )
         # An operator who chooses a history or accepts a loss has been told about it.
-        is_accepted = any(not c.startswith(HARMLESS) for c in self._commands)
+        is_accepted = self._was_warned or any(not c.startswith(HARMLESS) for c in self._commands)
         if site.is_synchronous and self._restored is None:
             self._violations.append(f"{count} despite synchronous replication")
         elif not (is_reported or is_accepted):

@@ -160,6 +160,8 @@ def judge(
         problems += _safeguard_problems(machine, policy)
         problems += _coverage_problems(machine, now, policy, preview)
         problems += _check_problems(failed_checks, problems)
+    elif any(problem.needs_operator for problem in problems):
+        problems += _safeguard_problems(machine, policy)  # They can keep the primary from starting.
     else:
         problems += _ungated_primary_problems(machine)
     problems = [
@@ -521,7 +523,7 @@ def _safeguard_problems(machine: Machine, policy: Policy) -> list[Problem]:
         look, gate = machine.view.report(node).host.look, machine.gates.get(node)
         if look.outcome is Outcome.MISCONFIGURED and look.code not in (HOST_KEY, BECOME):
             found.append((node, f"failoverd's SSH key or host program does not work on {node}."))
-        elif gate is not None:
+        elif gate is not None and (_has_working_primary(machine) or node == machine.memory.primary):
             found += [
                 (node, missing_text(part, node)) for part in Safeguard if part in gate.missing
             ]

@@ -24,7 +24,7 @@ from failoverd.core.commands.operator_commands import (
 from failoverd.core.commands.rebuild import missing_data_text
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, FailsOver
 from failoverd.core.diagnosis.stranded import is_stalled
-from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.cluster import Lsn, NodeName
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.preconditions import FailoverPreview, trial_election
 from failoverd.core.policy import Choice, Mode, Policy, RejoinChoice
@@ -34,7 +34,7 @@ from failoverd.core.state import events
 from failoverd.core.state.jobs import RECORDED, Job
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Suspect
-from failoverd.text import as_sentence, listed, shell_word, span
+from failoverd.text import as_sentence, listed, shell_word, size, span
 
 
 def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> str:
@@ -365,8 +365,8 @@ def _confirmations(node: NodeName, machine: Machine, policy: Policy) -> Iterator
         confirmation = events.OperatorVouches("", node, "...", overrule_synchronous=overrule)
         if is_site_lost:
             confirmation = replace(confirmation, site=site, reason=f"site {site} is off")
-        size = size_to_accept(loss_by_confirming(machine, confirmation, policy).loss)
-        yield replace(confirmation, accept_loss_bytes=size)
+        accepted = size_to_accept(loss_by_confirming(machine, confirmation, policy).loss)
+        yield replace(confirmation, accept_loss_bytes=accepted)
 
 
 def _needs_confirmation(machine: Machine, policy: Policy) -> bool:
@@ -403,11 +403,24 @@ def _psql_to_unblock(machine: Machine, policy: Policy) -> str:
     if machine.frozen_elsewhere:
         reset = "alter system reset primary_slot_name"
         return _psql(machine.frozen_elsewhere[0], f"-c '{reset}' -c 'select pg_reload_conf()'")
-    primary = machine.memory.primary
-    all_follow = all(machine.view.report(node).is_standby for node in policy.nodes)
-    if primary is not None and all_follow:
-        return _psql(primary, "-c 'select pg_promote()'")
-    return ""
+    memory, stopped = machine.memory, (Job.QUARANTINED, Job.REJOINING)
+    fenced = {node for node, job in machine.jobs.items() if job.job in stopped} - {memory.primary}
+    nodes = sorted(policy.nodes.keys() - fenced)
+    if memory.primary is None or not all(machine.view.report(node).is_standby for node in nodes):
+        return ""
+    # The primary may have been restored from an image of its time as a standby.
+    others = (n for n in nodes if n not in {*machine.jobs, *memory.forked})
+    candidates = [memory.primary, *(node for node in others if not policy.nodes[node].never)]
+    best = max(candidates, key=lambda node: _wal_end(machine, node))
+    lost_bytes = max(memory.flushed.values(), default=Lsn(0)) - _wal_end(machine, best)
+    loss = f"; this gives up at least {size(lost_bytes)} of WAL" if lost_bytes > 0 else ""
+    return _psql(best, "-c 'select pg_promote()'") + loss
+
+
+def _wal_end(machine: Machine, standby: NodeName) -> Lsn:
+    server = machine.view.server(standby)
+    positions = () if server is None else (server.received_lsn, server.replayed_lsn)
+    return max(filter(None, positions), default=Lsn(0))
 
 
 def _psql(node: NodeName, statements: str) -> str:

@@ -36,4 +36,4 @@ def test_operator_finds_only_the_commands_that_repair(text, commands):
 
 def test_operator_finds_an_sql_command_and_its_node():
     text = "To do: stop it, then: psql -c 'select 1'   # on pg2, as the owner of the data directory"
-    assert SQL_COMMAND.search(text).groups() == ("psql -c 'select 1'", "pg2")
+    assert SQL_COMMAND.search(text).groups()[:2] == ("psql -c 'select 1'", "pg2")

@@ -231,3 +231,15 @@ def test_manual_lists_every_kind_of_problem():
     manual = (Path(__file__).parents[3] / "docs/monitoring.md").read_text()
     rows = [line.split("|")[1] for line in manual.splitlines() if line.startswith("| `")]
     assert [kind for kind in Kind if f"`{kind}`" not in "".join(rows)] == []
+
+
+def test_removed_key_is_named_while_the_failover_needs_the_operator():
+    def locked_out(name, at):
+        report = gone()(name, at)
+        refused = replace(report.host.look, outcome=Outcome.MISCONFIGURED)
+        return replace(report, host=replace(report.host, look=refused))
+
+    cluster = pair()
+    for _ in range(15):
+        cluster.sees(dead(), locked_out)
+    assert "safeguard" in [problem["kind"] for problem in cluster.status()["verdict"]["problems"]]

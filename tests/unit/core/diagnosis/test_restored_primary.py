@@ -2,7 +2,8 @@
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import Epoch
+from failoverd.core.facts.cluster import Epoch, Lsn
+from failoverd.core.reporting.advice import command_to_unblock
 from failoverd.core.reporting.journal_entry import EntryKind, journal_entry
 from failoverd.core.state.effects import Rejoin
 from failoverd.core.state.events import Observed, OperatorAdopts, OperatorRejoins
@@ -14,6 +15,7 @@ from tests.support.builders import (
     PAIR,
     PG1,
     PG2,
+    TRIO,
     WORDS,
     cut_off,
     dead,
@@ -73,3 +75,17 @@ def test_position_that_goes_back_is_journaled_even_if_no_standby_is_ahead():
     )
     assert entry.kind is EntryKind.INTEGRITY
     assert "went back by 64 MB" in entry.sentence
+
+
+def test_primary_restored_as_a_standby_beside_a_fenced_node_gets_a_command_with_its_loss():
+    daemon = watching().sees(cut_off(500), dead())
+    machine = daemon.machine.with_job(PG2, NodeJob(Job.QUARANTINED, Epoch(1)))
+    machine = replace(machine, memory=replace(machine.memory, flushed={PG1: Lsn(HERE)}))
+    command = command_to_unblock(machine, PAIR)
+    assert "pg_promote()'   # on pg1" in command
+    assert command.endswith("gives up at least 500 bytes of WAL")
+
+
+def test_standby_that_is_ahead_of_a_demoted_primary_is_the_one_to_promote():
+    daemon = watching(TRIO).sees(cut_off(500), cut_off(100), cut_off())
+    assert "pg_promote()'   # on pg3" in command_to_unblock(daemon.machine, TRIO)
