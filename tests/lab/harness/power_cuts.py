@@ -27,7 +27,8 @@ PAUSING_SYNC = rf"""#!/bin/sh
 case $1 in /tmp/*) exec /usr/bin/sync "$@" ;; esac # a trial's file, with a new name in each run
 if [ -e {POINTS}/armed ] && [ -e "$1" ] && [ "${{1##*/}}" != PG_VERSION ]; then
 	case $1 in */state.new | */copy.new) stage=$(head -n 1 "$1") ;; *) stage= ;; esac
-	point=$(echo "$1 $stage" | sed -E 's/armed\.[0-9a-z]+/armed/; s/[0-9A-F]*[0-9]+[0-9A-F]*/N/g')
+	point=$(echo "$1 $stage" | sed -E 's/(armed\.|old-)[0-9a-z]+/\1N/
+		s/[0-9A-F]*[0-9]+[0-9A-F]*/N/g')
 	if [ -d "$1" ]; then point="$point after $(cat {POINTS}/last)"
 	else echo "${{point##*/}}" >{POINTS}/last; fi
 	entry={POINTS}/$(echo "$point" | cksum | tr ' ' -)
