@@ -90,7 +90,10 @@ class Takeover(TypedDict):
     """Whether failoverd watched all of `outage_s`, at the end of which commits still hung."""
     lost_bytes: int | None
     lost_commits: NotRequired[int | None]
-    """The transactions that only the old primary has, or None unless all were counted."""
+    """The transactions that only the old primary has, or None unless all were counted.
+
+    With `loss_unverified`, this is a lower bound.
+    """
     loss_proven: bool
     loss_unverified: NotRequired[str]
     """Why a restore from an image may have lost more than `lost_bytes`, or ""."""
