@@ -203,8 +203,8 @@ def test_interrupted_command_leaves_every_node_as_it_was(site, number):
         command.send_signal(number)
     assert command.wait(60) != 0
     for server in site.pair.servers:
-        with (server.data_dir / "PG_VERSION").open() as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)  # The host holds it until it has finished.
+        # The host holds this lock until it has finished.
+        subprocess.run(["flock", server.data_dir / "global", "true"], check=True, timeout=60)
     assert site.entries() == before
 
 
