@@ -60,7 +60,7 @@ keep_ticker() {
 # note_lateness DUE: record it if an event that was due then is overdue. 0 means that none is due.
 note_lateness() {
 	[ "$1" != 0 ] && [ "$((NOW - $1))" -ge "$LATE_AFTER" ] || return 0
-	is_starved || STARVED_SINCE=$NOW
+	is_starved || is_suspended || STARVED_SINCE=$NOW
 	LATE_TICK=$NOW
 	[ "$((NOW - $1))" -lt "$STALLED_AFTER" ] || STALLED=$NOW
 }

@@ -134,7 +134,8 @@ async def test_frozen_witness_does_not_continue_a_server_whose_host_keeps_stalli
         postgres.sql(standby, "alter system set primary_slot_name = 'failoverd_frozen_1';")
         postgres.stop(standby)
     wait_until(lambda: state_of(pid) == "T", "the server is suspended")
-    with stalled(primary, lambda watcher: watcher.beat + 300):
+    suspended_cs = uptime_cs()  # The watcher may not have written its state since the first stall.
+    with stalled(primary, lambda _: suspended_cs + 300):
         servers.start(standby)
     primary.wait_for_beat(uptime_cs() + 300)
     assert state_of(pid) == "T"
