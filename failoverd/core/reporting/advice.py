@@ -166,11 +166,15 @@ def effect_of_unblocking(machine: Machine, policy: Policy) -> str:
         exceeds_limit = isinstance(command, events.OperatorFailover) and command.accept_loss_bytes
         is_lossy = command.overrule_synchronous or exceeds_limit
         return f"{effect}, and can lose acknowledged commits" if is_lossy else effect
-    if not isinstance(command, events.OperatorUnfences):
-        return effect
+    return effect
+
+
+def _unfence_advice(machine: Machine, command: events.OperatorUnfences, policy: Policy) -> str:
+    """Return the command, after what the operator must verify because failoverd cannot."""
     unseen = [n for n in sorted(policy.nodes) if not machine.view.report(n).is_standby]
     unseen = [node for node in unseen if node != command.node and not machine.kept_out(node)]
-    return f"{effect}; first make sure that nobody promoted {listed(unseen)}" if unseen else effect
+    caution = f"make sure that nobody promoted {listed(unseen)}, then: " if unseen else ""
+    return caution + as_command(command)
 
 
 def next_step(machine: Machine, policy: Policy) -> str:
@@ -250,6 +254,8 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
     if state.reason is BlockReason.SPLIT_BRAIN:
         return split_brain_text(machine)[1]
     command, event = command_to_unblock(machine, policy), _accepted_command(machine, policy)
+    if isinstance(event, events.OperatorUnfences):
+        command = _unfence_advice(machine, event, policy)
     loses_data = (
         isinstance(event, (events.OperatorFailover, events.OperatorVouches))
         and event.accept_loss_bytes is not None
@@ -257,7 +263,8 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
     if loses_data and state.returns_to is None and machine.memory.primary:
         old = events.OperatorUnfences("", machine.memory.primary)
         if machine.primary_report.host.look.ok and command_refusal(machine, old, policy) is None:
-            return f"{as_command(old)}, which loses no data; or, accepting data loss: {command}"
+            restart = _unfence_advice(machine, old, policy)
+            return f"{restart}, which loses no data; or, accepting data loss: {command}"
     if isinstance(event, events.OperatorVouches) and event.site and not machine.frozen_elsewhere:
         return f"make sure that site {event.site} is off, not just cut off, then: {command}"
     untouched = state.returns_to is None and not machine.frozen_elsewhere

@@ -217,6 +217,7 @@ def only_the_primary_booted():
 QUESTIONS = [
     (promoted_by_hand, "may I start pg1?", "check", "never start this node manually"),
     (only_the_primary_booted, "is unfence safe?", "status", "make sure that nobody promoted pg2"),
+    (only_the_primary_booted, "is unfence safe?", "notice", "make sure that nobody promoted pg2"),
     (all_is_well, "who is the primary?", "status", "All is well: pg1 is the primary."),
     (all_is_well, "is it safe now?", "status", "If pg1 crashed, pg2 would take over."),
     (failed_over, "what happened?", "status", "pg1 crashed, pg2 took over in 1.0 s"),
@@ -255,7 +256,7 @@ QUESTIONS = [
     (the_old_primary_came_back, "what must I type?", "status", "\nTo do: failoverd fence pg1"),
     (two_primaries_were_there, "what happened?", "status", "3 s ago pg1 also accepted writes"),
     (two_primaries_were_there, "is it over?", "report", "Only one node accepts writes now."),
-    (both_are_down, "what must I type?", "status", "\nTo do: failoverd unfence pg1"),
+    (both_are_down, "what must I type?", "status", ", then: failoverd unfence pg1"),
     (wal_is_being_saved, "what does it do?", "status", "Copying the WAL that pg2 may lack"),
     (wal_is_being_saved, "may I start pg1?", "check", "do not start it manually"),
     (it_stumbled, "was anything wrong?", "history", "false alarm about pg1"),
