@@ -31,10 +31,12 @@ from failoverd.core.state.effects import (
     Thaw,
     Unfence,
     Unguard,
+    node_of,
 )
 from failoverd.core.state.events import DeadlinePassed, Observed, OperatorAdopts, Replied
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
+from failoverd.core.state.results import Repointed, Thawed
 from failoverd.core.state.states import (
     Blocked,
     Confirming,
@@ -97,6 +99,10 @@ class Beliefs:
     )
     proved: set[tuple[str, int]] = field(default_factory=set[tuple[str, int]])
     """The epochs in which each daemon obtained a fence proof."""
+    attached_at: dict[tuple[str, NodeName], float] = field(
+        default_factory=dict[tuple[str, NodeName], float]
+    )
+    """When each daemon last learned that it had thawed or repointed each standby."""
 
     def came_back(self, d: Daemon) -> None:
         """Check that undoing a failover ends, and that a writable fenced node is fenced again."""
@@ -172,6 +178,7 @@ class Beliefs:
                     self.fail(f"{d.name} believes an answer to an earlier {type(effect).__name__}")
             case _:
                 pass
+        self._note_attached(d, due)
         self._check_transition(d, due)
         name, by_order = after.memory.primary, isinstance(event, OperatorAdopts)
         if name is not None and name != before.memory.primary and not by_order:
@@ -187,6 +194,10 @@ class Beliefs:
         left = isinstance(before.state, Starting) and not isinstance(after.state, Starting)
         if by_itself and left and not all(after.view.report(n).round for n in d.policy.nodes):
             self.fail(f"{d.name} decides before it has looked at every node")
+
+    def _note_attached(self, d: Daemon, due: StepDone) -> None:
+        if isinstance(due.event, Replied) and isinstance(due.event.result, Thawed | Repointed):
+            self.attached_at[d.name, node_of(due.event.effect)] = self.world.now
 
     def _check_transition(self, d: Daemon, due: StepDone) -> None:
         """Check that a state transition is justified by a proof or a probe."""
@@ -333,9 +344,10 @@ class Beliefs:
         for report in m.view.nodes.values():
             facts, server = report.host.facts, report.server
             frozen = server is not None and server.primary_slot_name.startswith(FROZEN_SLOT)
-            is_ours = report.name in m.saved or report.began_at <= m.memory.thawed_at.get(
-                report.name, -1.0
-            )
+            # Another daemon's freeze may precede its promotion request (rule 10). A probe from
+            # before this daemon's own thaw shows only the freeze that the thaw has ended.
+            attached_at = self.attached_at.get((d.name, report.name), -9.0) + d.clock_offset
+            is_ours = report.name in m.saved or report.began_at <= attached_at
             if frozen and server is not None and server.in_recovery and not is_ours:
                 self.fail(
                     f"{d.name} begins a failover, and has seen {report.name} frozen by others"

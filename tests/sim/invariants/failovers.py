@@ -118,9 +118,14 @@ class Failovers:
         crashed = diagnosis == "crashed" and not server.processes and host.runs
         died_at = self.visibility.died_at.get(primary, 0.0)
         looks = 0 if d.life is None else d.life.rounds.looks_since(primary, died_at)
-        # After a planned restart, the threshold may have passed before the server answered a probe.
+        # The threshold replaces the second probe (the rule of the state `suspect`). After a planned
+        # restart, it may have passed before the server answered a probe.
         counts = self.beliefs.of.get(d.name)
-        is_overdue = counts is not None and counts.silent_rounds >= d.policy.failures
+        is_overdue = (
+            counts is not None
+            and counts.silent_rounds >= d.policy.failures
+            and now - counts.heard_at >= d.policy.threshold_s - 0.01
+        )
         if crashed and not is_overdue and (looks < 2 or now - died_at < 0.14):
             self.fail(f"{d.name} begins after one look at {primary}")
         if (

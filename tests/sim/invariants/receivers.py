@@ -116,22 +116,27 @@ class ReceiverChecks:
         directory = keeper.directory
         if self._is_excused or self.world.erased or directory is None or keeper.order is None:
             return
-        positions = self._standby_positions(self.world.server(keeper.order.node))
-        if positions and max(positions) < directory.start:
+        primary, d = self.world.server(keeper.order.node), self.daemons[0]
+        positions = self._standby_positions(primary)
+        if d.alive and any(directory.start <= fork for _, fork in primary.history):
+            # The promoted standby had the WAL before its fork (rule 27). A node that has failed to
+            # rejoin gets it from there before it can be a candidate. Later WAL is kept for it too.
+            failed = {name for name, job in d.machine.jobs.items() if job.failures}
+            positions = {name: end for name, end in positions.items() if name not in failed}
+        if positions and max(positions.values()) < directory.start:
             self.fail(f"the keeper's WAL begins at {directory.start}, beyond every standby's")
 
-    def _standby_positions(self, primary: Server) -> list[int]:
+    def _standby_positions(self, primary: Server) -> dict[NodeName, int]:
         """Return where the WAL of each node ends to which the keeper's WAL could be appended."""
         d = self.daemons[0]
         jobs = d.machine.jobs if d.alive else {}
-        # A node whose rejoin keeps failing may end up being copied, too.
-        rebuilt = {name for name, job in jobs.items() if job.rebuild is not None or job.failures}
-        return [
-            len(server.wal)
+        rebuilt = {name for name, job in jobs.items() if job.rebuild is not None}
+        return {
+            server.name: len(server.wal)
             for server in self.world.servers()
             if server.name not in (primary.name, *rebuilt) and not d.policy.nodes[server.name].never
             if primary.descends(server.timeline, len(server.wal))
-        ]
+        }
 
     # Commits that wait.
 

@@ -1,0 +1,68 @@
+"""An invariant that has an exception still detects a defect just outside that exception."""
+
+# ruff: noqa: PLC0415 - the simulator must be imported after the defect is planted
+from __future__ import annotations
+
+import pytest
+
+from tests.sim.mutations.catalog import MUTATIONS
+from tests.sim.mutations.defect import Mutation
+from tests.sim.mutations.mutate import forked
+from tests.sim.mutations.planting import plant
+
+LIMIT_S = 120.0
+CATALOG = {mutation.name: mutation for mutation in MUTATIONS}
+FAILED_REJOIN_FORGOTTEN = Mutation(
+    "failed-rejoin-forgotten",
+    "excluded = {machine.memory.primary, *machine.memory.forked, *rebuilt}\n",
+    "excluded = {machine.memory.primary, *(n for n, j in machine.jobs.items() if j.failures)}\n",
+    "A full keeper drops the WAL that a node needs once its rejoin has failed.",
+)
+SECOND_PROBE_AT_ONCE = Mutation(
+    "second-probe-at-once",
+    "TWO_LOOKS_APART_S = 0.15",
+    "TWO_LOOKS_APART_S = 0.01",
+    "A crash counts after the threshold's number of rounds, although no time has passed.",
+)
+
+
+def failing_rejoin_with_a_full_keeper():
+    from tests.sim.scenarios.catalog import Fault, plan
+    from tests.sim.scenarios.keeper import keeper_plan
+
+    return keeper_plan(plan, Fault(8.0, "starts fail", "writer", 20.0), keeper_records=24)
+
+
+def freeze_by_a_daemon_that_dies():
+    from tests.sim.mutations.mutate import known
+    from tests.sim.scenarios.catalog import scenarios
+
+    return dict(scenarios())[known()["beside-another-daemon"].seed]
+
+
+def crash_with_a_threshold_of_two_rounds():
+    from tests.sim.scenarios.catalog import Fault, plan, policy
+
+    return plan(Fault(5.5, "crash", "writer"), policy=policy(failures=2))
+
+
+def violation(scenario, defect=None):
+    assert defect is None or plant(defect)
+    from tests.sim.simulation import run_plan
+
+    return run_plan(scenario()).broken
+
+
+@pytest.mark.long
+@pytest.mark.timeout(LIMIT_S + 60)
+@pytest.mark.parametrize(
+    ("scenario", "defect", "message"),
+    [
+        (failing_rejoin_with_a_full_keeper, FAILED_REJOIN_FORGOTTEN, "beyond every standby's"),
+        (freeze_by_a_daemon_that_dies, CATALOG["beside-another-daemon"], "frozen by others"),
+        (crash_with_a_threshold_of_two_rounds, SECOND_PROBE_AT_ONCE, "after one look"),
+    ],
+)
+def test_scenario_violates_the_invariant_only_with_the_defect(scenario, defect, message):
+    assert violation(scenario) == ""
+    assert message in forked(lambda: violation(scenario, defect), LIMIT_S)
