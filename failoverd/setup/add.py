@@ -40,6 +40,7 @@ from failoverd.setup.session import (
     refuse_unless_leading,
     running_members,
 )
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 from failoverd.text import listed, size
 from failoverd.transport import haproxy
@@ -232,15 +233,14 @@ def _create(addition: _Addition) -> None:
     members = with_measured_addresses(addition.members, newcomer=future)
     edit = _plan_config_edit(addition, future, with_paths=True)
     move_aside = move_aside_steps(future, empty)
-    plan = [s for s in _access_steps(addition, edit.cluster, members) if s.program != "sql"]
+    plan = [s for s in _access_steps(addition, edit.cluster, members) if not s.kind.is_sql]
     own, others = ([s for s in plan if (s.node == name) is is_own] for is_own in (True, False))
     # The new node inherits these changes through the base backup. They are only recorded here, so
     # that they can be undone.
-    inherited = [steps.kept_wal(future)]
-    if not any(e["title"] == inherited[0].title for e in session.record.made):
-        inherited.clear()
+    keeps_wal = any(entry.kind == Kind.KEPT_WAL for entry in session.record.made)
+    inherited = [steps.kept_wal(future)] if keeps_wal else []
     if needs.is_in_data_dir(future.server.sql["hba_file"]):
-        inherited += [step for step in own if step.program == "access_rules"]
+        inherited += [step for step in own if step.kind is Kind.ACCESS_RULES]
     # The responder connects to the new server, so it is installed after the copy.
     health = _health_steps(addition, edit.cluster, members)
     later = [step for step in health if step.node == name]
@@ -459,8 +459,8 @@ def _access_steps(addition: _Addition, cluster: Cluster, members: Sequence[Membe
     plan = [
         step
         for step in steps_of(cluster, members, read_secrets(session.local, ssh.key, None, None))
-        if (has_scram if step.program == "access_rules" else step.node == new.name)
-        or step.program == "sql"
+        if (has_scram if step.kind is Kind.ACCESS_RULES else step.node == new.name)
+        or step.kind.is_sql
     ]
     host_keys = host_keys_step(str(ssh.host_keys), [new])
     return [*_with_earlier_rules(addition, plan), *_gate_steps(addition, cluster, new), host_keys]
@@ -501,5 +501,5 @@ def _health_steps(addition: _Addition, cluster: Cluster, members: Sequence[Membe
         return []
     session, gates = addition.session, start_gates(with_found(cluster, members), members)
     plan = balancer.health_steps(gates, session.local, session.configuration.file)
-    own = [s for s in plan if s.node == addition.name or s.program == "access_rules"]
+    own = [s for s in plan if s.node == addition.name or s.kind is Kind.ACCESS_RULES]
     return list(_with_earlier_rules(addition, own))

@@ -12,6 +12,7 @@ from failoverd.setup.findings import Found
 from failoverd.setup.hosts import Shell
 from failoverd.setup.run_steps import read_password
 from failoverd.setup.start_gate import StartGate
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 
 USUAL_PORT = 8008
@@ -81,5 +82,5 @@ def _is_address(name: str) -> bool:
 
 def advice(plan: Sequence[Step]) -> list[str]:
     """Return how to configure the load balancer, if the plan installs a responder."""
-    addresses = [step.arguments["address"] for step in plan if step.program == "health_responder"]
+    addresses = [step.arguments["address"] for step in plan if step.kind is Kind.HEALTH_RESPONDER]
     return [ADVICE.format(port=address.rpartition(":")[2]) for address in addresses[:1]]

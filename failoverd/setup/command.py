@@ -67,6 +67,7 @@ from failoverd.setup.replacement import (
     wait_until_disarmed,
 )
 from failoverd.setup.run_steps import look_at, read_password, read_secrets, what_is_left
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 from failoverd.setup.yaml_edit import with_additions, without
 from failoverd.text import listed, they
@@ -270,7 +271,7 @@ def _set_up_servers(
         return _sorted_out(wanted, needed, shells)
 
     done, pending, by_hand = steps_for(draft.cluster)
-    if any(step.program == "start_gate" for step in (*pending, *by_hand)):
+    if any(step.kind is Kind.START_GATE for step in (*pending, *by_hand)):
         wanted.say(f"\n{start_gate.COST}")
     final = _final_steps(
         draft, local, pending, recovers=bool(wanted.auto_recovery), starts=not by_hand
@@ -751,7 +752,7 @@ def _final_steps(
     is_stopped = local.run("systemctl is-active failoverd").status != 0
     if starts and _has_service(local) and (changes_locally or is_stopped):
         title = "enable and start failoverd.service"
-        final.append(Step("", title, "service", undoes_partly=True, summary="failoverd.service"))
+        final.append(Step("", title, Kind.SERVICE, summary="failoverd.service"))
     return final
 
 

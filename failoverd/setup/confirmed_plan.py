@@ -13,7 +13,8 @@ import click
 from failoverd.setup.hosts import Shell
 from failoverd.setup.plan_text import describe_plan, describe_removals, summarize_plan
 from failoverd.setup.preconditions import refuse_impossible
-from failoverd.setup.record import Entry, Record
+from failoverd.setup.record import Record
+from failoverd.setup.record_entry import Entry
 from failoverd.setup.run_steps import carry_out, carry_out_together
 from failoverd.setup.steps import Step
 from failoverd.setup.undo_steps import Undone, label, undo_entry

@@ -18,6 +18,7 @@ from failoverd.setup.findings import Member, replicates_from
 from failoverd.setup.hosts import SetupError
 from failoverd.setup.plan import password_verifier
 from failoverd.setup.start_gate import StartGate
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step, checksum
 from failoverd.text import hba_rule
 
@@ -180,7 +181,7 @@ def responder_step(gate: StartGate, address: str) -> Step:
     title = f"{path}: the health check responder, with its user {ACCOUNT} and its socket unit"
     where = address if ":" in address else f"*:{address}"
     return Step(
-        member.name, title, "health_responder", arguments, needs_root=True, undoes_partly=True,
+        member.name, title, Kind.HEALTH_RESPONDER, arguments, needs_root=True,
         summary=f"the health check responder ({where}) and its OS user",
         details=f"it listens on {where}, and keeps its password in {HOST_FOLDER}",
     )  # fmt: skip

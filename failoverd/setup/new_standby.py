@@ -11,6 +11,7 @@ from failoverd.core.facts.cluster import slot_name
 from failoverd.setup.findings import Member
 from failoverd.setup.hosts import SetupError
 from failoverd.setup.requirements import EmptyHost, File, Requirements
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step, server_arguments
 from failoverd.text import listed, sql_literal
 
@@ -34,7 +35,7 @@ def move_aside_steps(member: Member, new: EmptyHost) -> list[Step]:
         Step(
             member.name,
             f"stop the unused default cluster, and move it to {path}.default",
-            "move_aside",
+            Kind.MOVE_ASIDE,
             {**server_arguments(member), "data_dir": path, "unit": member.server.unit},
             reversible=False,
         )
@@ -74,7 +75,7 @@ def prepare_step(member: Member, needs: Requirements, new: EmptyHost) -> Step:
         "unit": server.unit,
         "debian_cluster": server.debian_cluster,
     }
-    return Step(member.name, "\n".join(lines), "new_standby", arguments, reversible=False)
+    return Step(member.name, "\n".join(lines), Kind.NEW_STANDBY, arguments, reversible=False)
 
 
 def _configuration_files(member: Member, needs: Requirements) -> Iterator[File]:

@@ -25,6 +25,7 @@ from failoverd.setup import steps
 from failoverd.setup.findings import Member, replicates_from
 from failoverd.setup.hosts import SetupError
 from failoverd.setup.start_gate import StartGate
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 from failoverd.text import hba_rule, visible
 
@@ -265,7 +266,7 @@ def with_recorded_rules(step: Step, recorded: Mapping[str, Mapping[str, str]]) -
     Otherwise the step would drop the rules for nodes that were not inspected this time. Other kinds
     of step are returned unchanged. `recorded` is the result of `Record.rules_on`.
     """
-    if step.program != "access_rules":
+    if step.kind is not Kind.ACCESS_RULES:
         return step
     earlier = recorded.get(step.arguments["from"], {}).get("rules", "")
     rules = [*step.arguments["rules"].splitlines(), *earlier.splitlines()]

@@ -6,7 +6,7 @@ import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 
 from failoverd.setup.hosts import Shell
-from failoverd.setup.record import Entry
+from failoverd.setup.record_entry import Entry
 from failoverd.setup.steps import Step
 from failoverd.setup.undo_steps import label
 from failoverd.text import listed

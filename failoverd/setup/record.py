@@ -3,35 +3,20 @@
 from __future__ import annotations
 
 import json
-import re
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from pydantic import TypeAdapter
 
 from failoverd.host_program.program import utilities_for
 from failoverd.setup.hosts import SetupError, Shell
+from failoverd.setup.record_entry import Entry, decode_entry, encode_entry, entry_of
 from failoverd.setup.record_scope import Scope
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step, checksum, new_file
 
-Entry = dict[str, str]
-
-EARLIER_TITLES = {
-    "the service failoverd: started, and in the boot": "enable and start failoverd.service",
-    "the password of its role": "the monitoring role's password",
-    "the password for replication": "the replication role's password",
-    "the keys of the hosts": "the SSH host keys",
-    "which watches (no superuser)": "for monitoring (not a superuser)",
-    "by which an old primary comes back as a standby": "for rejoining an old primary as a standby",
-    "all that failoverd may run there": "the host program, the only command that failoverd may run",
-    "for that program alone": "restricted to that program",
-    "a standby that was away for a while finds its WAL": "lets a disconnected standby catch up",
-}
-"""Maps phrases in setup step titles that earlier releases recorded to their current wording."""
-
-_ENTRIES = TypeAdapter(list[Entry])
-_ENTRY_KEYS = frozenset({"target", "node", "title", "take_back", "on"})
-_ASSIGNMENT = re.compile(r"""(\w+)=((?:[\w@%+=:,./-]|'[^']*'|"'")*)\n""")
+_STORED_ENTRIES = TypeAdapter(list[dict[str, str]])
 
 
 def read_file(local: Shell, file: str) -> str:
@@ -54,70 +39,32 @@ def _write_or_delete(local: Shell, step: Step, *, is_empty: bool) -> None:
         raise SetupError(f"{path} could not be written: {result.complaint}")
 
 
-def _current_title(title: str) -> str:
-    for earlier, current in EARLIER_TITLES.items():
-        title = title.replace(earlier, current)
-    return title
-
-
-def arguments_of(entry: Mapping[str, str]) -> dict[str, str]:
-    """Return the arguments of a recorded setup step, by parsing the start of its undo script."""
-    script, arguments = entry["take_back"].partition("cd /\n")[2], {}
-    position = 0
-    while match := _ASSIGNMENT.match(script, position):
-        arguments[match[1]], position = "".join(shlex.split(match[2])), match.end()
-    return arguments
-
-
-def _identity(entry: Mapping[str, str]) -> tuple[str, ...]:
-    """Return the key that identifies a recorded change, so that a newer version replaces it.
-
-    The key is normally the cluster, the node and the title. For pg_hba.conf, the rules in the title
-    are ignored, because they change when nodes are added or removed.
-    """
-    arguments, host = arguments_of(entry), (entry.get("cluster", ""), entry["node"])
-    if "rules" in arguments:
-        return *host, entry["title"].splitlines()[0], arguments.get("from", "")
-    return *host, entry["title"]
-
-
-def entry_of(step: Step, target: str) -> Entry:
-    """Return the record's entry for a setup step on the host with this SSH destination."""
-    return {
-        "target": target, "node": step.node, "title": step.title,
-        "take_back": step.take_back, "on": "primary" if step.on_primary else "",
-    }  # fmt: skip
+def _latest_versions(entries: Iterable[Entry]) -> list[Entry]:
+    latest: dict[tuple[str, ...], Entry] = {}
+    for entry in entries:
+        latest.pop(identity := (entry.cluster, entry.node, *entry.subject), None)
+        latest[identity] = entry
+    return list(latest.values())
 
 
 class Record:
     """The list of changes that `setup` and `add` have made, stored so that they can be undone.
 
-    Only its owner can read the file. An entry is identified by its node and its step's title. If
-    you reword a title, add the old one to EARLIER_TITLES. Lookups by node see only the changes of
-    the cluster that `scope` selects.
+    Only its owner can read the file. An entry is identified by its cluster, node and subject.
+    Lookups by node see only the changes of the cluster that `scope` selects.
     """
 
     def __init__(self, local: Shell, folder: str, scope: Scope | None = None) -> None:
         self.local, self.folder, self._scope = local, folder, scope or Scope()
         self._path = f"{folder}/setup.json"
         try:
-            stored = _ENTRIES.validate_json(read_file(local, self._path) or "[]")
+            stored = _STORED_ENTRIES.validate_json(read_file(local, self._path) or "[]")
+            self.made = _latest_versions(map(decode_entry, stored))
         except ValueError:
-            stored = [{}]
-        if any(_ENTRY_KEYS - entry.keys() or not entry["title"] for entry in stored):
             raise SetupError(
                 f"{self._path} is damaged, so setup does not know what it has created. Restore the"
                 " file, or move it away; `--undo` then removes what it finds on the hosts."
-            )
-        self.made: list[Entry] = []
-        self._extend({**entry, "title": _current_title(entry["title"])} for entry in stored)
-
-    def _extend(self, entries: Iterable[Entry]) -> None:
-        latest = {_identity(entry): entry for entry in self.made}
-        for entry in entries:
-            latest.pop(identity := _identity(entry), None)
-            latest[identity] = entry
-        self.made = list(latest.values())
+            ) from None
 
     def add(self, step: Step, target: str) -> None:
         """Record a setup step so that it can be undone, replacing any earlier version of it."""
@@ -128,30 +75,34 @@ class Record:
         entries = [entry_of(step, target) for step, target in steps if step.reversible]
         if not entries:
             return
-        nodes = {entry["node"] for entry in entries}
-        for entry in self.made:
-            entry.pop("daemon_stopped", None)
-        earlier = [e for e in self.made if e["node"] in nodes and self._scope.includes(e)]
-        for entry in (*earlier, *entries):
-            entry.pop("node_removed", None)
-            if entry["node"] and self._scope.cluster:
-                entry["cluster"] = self._scope.cluster
-        self._extend(entries)
-        self._write()
+        nodes = {entry.node for entry in entries}
+        earlier = (
+            self._claim(entry) if entry.node in nodes and self._scope.includes(entry) else entry
+            for entry in self.made
+        )
+        latest = _latest_versions([*earlier, *map(self._claim, entries)])
+        self.save(replace(entry, daemon_stopped=False) for entry in latest)
+
+    def _claim(self, entry: Entry) -> Entry:
+        """Return the entry as that of a current node of this cluster."""
+        cluster = self._scope.cluster if entry.node else ""
+        return replace(entry, node_removed=False, cluster=cluster or entry.cluster)
 
     def add_missing(self, steps: Sequence[tuple[Step, str]]) -> None:
         """Record those steps that someone else has applied, such as an earlier monitor."""
-        known = {(e["node"], e["title"]) for e in self.made if self._scope.includes(e)}
-        self.add_all([(s, target) for s, target in steps if (s.node, s.title) not in known])
+        self.add_all([(step, target) for step, target in steps if not self.has(step)])
 
-    def mark(self, entries: Iterable[Entry], flag: str) -> None:
-        """Set a flag on recorded changes, and save the record.
+    def has(self, step: Step) -> bool:
+        """Return whether some version of this step is recorded."""
+        own = filter(self._scope.includes, self.made)
+        return any((entry.node, entry.subject) == (step.node, step.subject) for entry in own)
 
-        `setup --undo` sets `daemon_stopped`, and `remove` sets `node_removed`.
-        """
-        for entry in entries:
-            entry[flag] = "yes"
-        self._write()
+    def mark_daemon_stopped(self) -> None:
+        self.save(replace(entry, daemon_stopped=True) for entry in self.made)
+
+    def mark_node_removed(self, node: str) -> None:
+        own = self.on_host_of(node)
+        self.save(replace(e, node_removed=True) if e in own else e for e in self.made)
 
     def follow_edit(self, path: str, old: str, new: str) -> None:
         """Update the recorded checksum of a file that setup created and failoverd has now edited.
@@ -159,54 +110,53 @@ class Record:
         Otherwise `setup --undo` would take the edit for the operator's, and refuse to remove the
         file.
         """
-        before, after = (f"\nsum={checksum(text)}\n" for text in (old, new))
-        for entry in self.made:
-            arguments = arguments_of(entry)
-            if not entry["node"] and arguments.get("path") == path and "old_sum" not in arguments:
-                entry["take_back"] = entry["take_back"].replace(before, after)
-        self._write()
+
+        def followed(entry: Entry) -> Entry:
+            is_that_file = (entry.node, entry.kind, entry.path) == ("", Kind.FILE, path)
+            if not is_that_file or entry.arguments["sum"] != checksum(old):
+                return entry
+            step = Step("", entry.title, Kind.FILE, {**entry.arguments, "sum": checksum(new)})
+            return replace(entry, arguments=step.arguments, take_back=step.take_back)
+
+        self.save(map(followed, self.made))
 
     def has_made(self, node: str, path: str) -> bool:
-        return any(entry["title"].split(":")[0] == path for entry in self.on_host_of(node))
+        return any(entry.path == path for entry in self.on_host_of(node))
 
     def on_host_of(self, node: str) -> list[Entry]:
         """Return the changes that were recorded for a node's host, oldest first.
 
         PostgreSQL roles are left out, because they belong to the whole cluster.
         """
-        on_hosts = (entry for entry in self.made if not entry["on"])
-        return [e for e in on_hosts if e["node"] == node and self._scope.includes(e)]
+        on_hosts = (entry for entry in self.made if not entry.is_role)
+        return [e for e in on_hosts if e.node == node and self._scope.includes(e)]
 
     def target_of(self, node: str) -> str:
         """Return the SSH destination by which the operator last reached a node, or ""."""
-        return next((entry["target"] for entry in reversed(self.on_host_of(node))), "")
+        return next((entry.target for entry in reversed(self.on_host_of(node))), "")
 
-    def rules_on(self, node: str) -> dict[str, dict[str, str]]:
+    def rules_on(self, node: str) -> dict[str, Mapping[str, str]]:
         """Return the blocks of rules that setup added to a node's pg_hba.conf, by block name.
 
         Each value holds the arguments of the setup step that wrote the block.
         """
-        blocks = (arguments_of(entry) for entry in self.on_host_of(node))
-        return {block["from"]: block for block in blocks if "rules" in block}
+        blocks = (e.arguments for e in self.on_host_of(node) if e.kind == Kind.ACCESS_RULES)
+        return {block["from"]: block for block in blocks}
 
     @property
     def step(self) -> Step:
         """Return the setup step that saves the list of recorded changes to setup.json."""
-        return _private_file(self._path, "the record for --undo", self.made).routine("setup.json")
+        stored = [encode_entry(entry) for entry in self.made]
+        return _private_file(self._path, "the record for --undo", stored).routine("setup.json")
 
-    def _write(self) -> None:
+    def save(self, entries: Iterable[Entry]) -> None:
+        """Replace the list of changes atomically and durably. An empty list deletes the file."""
+        self.made = list(entries)
         _write_or_delete(self.local, self.step, is_empty=not self.made)
 
-    def restore(self, entries: list[Entry]) -> None:
-        """Go back to an earlier list of changes, because a step that was recorded has failed."""
-        if entries != self.made:
-            self.made = entries
-            self._write()
-
-    def forget(self, *entries: Mapping[str, str]) -> None:
-        """Remove changes that were undone from the record, and delete its file once it is empty."""
-        self.made = [entry for entry in self.made if entry not in entries]
-        self._write()
+    def forget(self, *entries: Entry) -> None:
+        """Remove changes that were undone from the record."""
+        self.save(entry for entry in self.made if entry not in entries)
 
 
 Notes = dict[str, list[str]]

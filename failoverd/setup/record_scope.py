@@ -7,12 +7,13 @@ node called pg1. A command for one cluster must never act on the other cluster's
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
+from failoverd.setup.record_entry import Entry
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,13 +25,13 @@ class Scope:
     ambiguous_nodes: frozenset[str] = frozenset()
     """The node names that another cluster uses for a different host."""
 
-    def includes(self, entry: Mapping[str, str]) -> bool:
+    def includes(self, entry: Entry) -> bool:
         """Return whether a recorded change belongs to this cluster.
 
         The stored cluster matters only if the node's name is ambiguous, because an earlier release
         did not store it, and because the cluster may have been renamed.
         """
-        return entry["node"] not in self.ambiguous_nodes or entry.get("cluster") == self.cluster
+        return entry.node not in self.ambiguous_nodes or entry.cluster == self.cluster
 
 
 def scope_of(file: Path, cluster: str) -> Scope:

@@ -13,8 +13,9 @@ from failoverd.config.models import Cluster
 from failoverd.setup.confirmed_plan import ConfirmedPlan
 from failoverd.setup.findings import Found, Member, Server
 from failoverd.setup.plan import login_steps, start_gates, sudo_steps, with_found
-from failoverd.setup.record import Record, arguments_of
+from failoverd.setup.record import Record
 from failoverd.setup.run_steps import what_is_left
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 
 _RECORDED = ("data_dir", "bin_dir", "socket_dir", "owner", "superuser", "unit", "debian_cluster")
@@ -32,8 +33,8 @@ def reinstall_safeguards(
 
 def _steps(cluster: Cluster, node: str, host: Found, record: Record) -> list[Step]:
     """Return the host's steps, or none if the record does not describe its server."""
-    entries = record.on_host_of(node)
-    recorded = next((a for a in map(arguments_of, reversed(entries)) if "key" in a), {})
+    keys = (e.arguments for e in reversed(record.on_host_of(node)) if e.kind == Kind.AUTHORIZED_KEY)
+    recorded: Mapping[str, str] = next(keys, {})
     if not {*_RECORDED, "port"} <= recorded.keys() or host.machine.user != "root":
         return []
     data_dir, owner = shlex.quote(recorded["data_dir"]), shlex.quote(recorded["owner"])
@@ -48,4 +49,4 @@ def _steps(cluster: Cluster, node: str, host: Found, record: Record) -> list[Ste
         *sudo_steps(cluster, member),
         *(gate.step() for gate in start_gates(cluster, [member])),
     ]
-    return [step for step in steps if any(entry["title"] == step.title for entry in entries)]
+    return [step for step in steps if record.has(step)]

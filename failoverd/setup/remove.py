@@ -19,7 +19,8 @@ from failoverd.setup import steps
 from failoverd.setup.addresses import resolved
 from failoverd.setup.findings import Found, Member, known_addresses
 from failoverd.setup.hosts import SetupError, Shell
-from failoverd.setup.record import Entry, Notes, arguments_of
+from failoverd.setup.record import Notes
+from failoverd.setup.record_entry import Entry
 from failoverd.setup.session import (
     Session,
     member_on,
@@ -27,6 +28,7 @@ from failoverd.setup.session import (
     refuse_unless_leading,
     running_members,
 )
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 from failoverd.setup.synchronous import (
     refuse_if_commits_would_hang,
@@ -76,7 +78,7 @@ class _Removal:
         return [
             entry
             for entry in reversed(self.session.record.on_host_of(self.name))
-            if not (self.is_former_primary and "drop_in" in arguments_of(entry))
+            if not (self.is_former_primary and entry.is_gate)
         ]
 
 
@@ -278,7 +280,7 @@ def _server_of(
         return [getattr(own.server, key) for key in _SERVER_KEYS]
     recorded: dict[str, str] = {}
     for entry in session.record.on_host_of(name):
-        recorded |= {key: value for key, value in arguments_of(entry).items() if value}
+        recorded |= {key: value for key, value in entry.arguments.items() if value}
     is_known = {"owner", "bin_dir", "data_dir"} <= recorded.keys()
     running = host.servers if isinstance(host, Found) else ()
     if not is_known or any(s.sql and s.data_dir == recorded["data_dir"] for s in running):
@@ -322,7 +324,7 @@ def _stop_steps(removal: _Removal) -> Iterator[Step]:
         title = "stop PostgreSQL, and do not start it at boot"
         if arguments["detaches"]:
             title += "\nclear its primary_conninfo and primary_slot_name"
-        yield Step(removal.name, title, "retire", arguments, reversible=False)
+        yield Step(removal.name, title, Kind.RETIRE, arguments, reversible=False)
 
 
 def _slot_steps(removal: _Removal) -> Iterator[Step]:
@@ -395,8 +397,7 @@ def _host_keys(removal: _Removal) -> Iterator[tuple[Entry, list[str], bool]]:
     """Yield each addition to known_hosts, its lines for the node, and whether it has no others."""
     addresses = removal.notes["addresses"]
     for entry in removal.session.record.on_host_of(""):
-        arguments = arguments_of(entry)
-        lines = arguments["text"].splitlines() if arguments.keys() == {"path", "text"} else []
+        lines = entry.arguments["text"].splitlines() if entry.kind == Kind.LINES else []
         own = [line for line in lines if line.split()[0].lstrip("[").split("]")[0] in addresses]
         if own:
             yield entry, own, own == lines
@@ -406,7 +407,7 @@ def _host_key_steps(removal: _Removal) -> Iterator[Step]:
     """Yield the steps that remove the node from known_hosts, so that a new host can replace it."""
     by_file: dict[str, list[str]] = {}
     for entry, lines, _ in _host_keys(removal):
-        by_file.setdefault(arguments_of(entry)["path"], []).extend(lines)
+        by_file.setdefault(entry.path, []).extend(lines)
     for path, lines in by_file.items():
         title = f"{path}: remove the SSH host keys of {removal.name}"
         yield steps.known_hosts(path, lines, "").removal(title)
@@ -499,7 +500,7 @@ def _clean_host(removal: _Removal) -> bool:
     # removes it.
     record.forget(*(e for e in record.on_host_of(removal.name) if e not in removal.entries))
     if isinstance(removal.host, SetupError):
-        record.mark(record.on_host_of(removal.name), "node_removed")
+        record.mark_node_removed(removal.name)
         results = []
     else:
         results = [session.plan.undo(entry, [removal.host.machine]) for entry in removal.entries]

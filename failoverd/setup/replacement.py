@@ -17,6 +17,7 @@ from failoverd.setup.findings import Member, known_addresses, not_named
 from failoverd.setup.hosts import SetupError
 from failoverd.setup.installed import ROLES, Installed, installed_on
 from failoverd.setup.plan import REPLICATION
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 from failoverd.text import listed, they
 
@@ -74,9 +75,9 @@ class Replacement:
         first = [
             self._with_inherited_rules(step)
             for step in plan
-            if not step.node or step.program == "access_rules"
+            if not step.node or step.kind is Kind.ACCESS_RULES
         ]
-        rest = [step for step in plan if step.node and step.program != "access_rules"]
+        rest = [step for step in plan if step.node and step.kind is not Kind.ACCESS_RULES]
         return [*first, *(s for host in self.hosts for s in self._revoke(host, own_key)), *rest]
 
     def _with_inherited_rules(self, step: Step) -> Step:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import secrets
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
@@ -95,12 +94,12 @@ def carry_out(plan: Sequence[Step], shells: Mapping[str, Shell], record: Record)
     """
     refuse_impossible([*plan, record.step], shells)
     for step in plan:
-        earlier = copy.deepcopy(record.made)
+        earlier = record.made
         record.add(step, shells[step.node].called)
         result = shells[step.node].run(step.act)
         if result.status != 0:
-            if result.status != _CONNECTION_LOST:
-                record.restore(earlier)
+            if result.status != _CONNECTION_LOST and record.made != earlier:
+                record.save(earlier)
             raise _failure(step, result)
         yield step
 

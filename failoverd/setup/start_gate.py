@@ -15,6 +15,7 @@ from pathlib import PurePosixPath
 from failoverd.config.models import Postgres
 from failoverd.host_program.program import start_gate
 from failoverd.setup.findings import Member
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step, checksum
 
 SCRIPT_NAME = "failoverd-start-gate"
@@ -178,9 +179,9 @@ class StartGate:
         to_paste[-1] += " && sync"
         caller = f"a drop-in for {self.unit}" if self.unit else "a line in your start script"
         return Step(
-            self.member.name, f"{self.path}: the start gate, run by {caller}", "start_gate",
+            self.member.name, f"{self.path}: the start gate, run by {caller}", Kind.START_GATE,
             arguments, needs_root=bool(self.unit), instead="\n".join(to_paste),
-            undoes_partly=True, summary="the start gate" + " and its watcher" * bool(self.unit),
+            summary="the start gate" + " and its watcher" * bool(self.unit),
             details=f"the unit {self.watcher_unit}, which runs its watcher" * bool(self.unit),
         )  # fmt: skip
 

@@ -17,6 +17,7 @@ from failoverd.core.readiness.server_checks import MANAGED, PRIVILEGES, grant_st
 from failoverd.effects.conninfo import passfile_line, write_conninfo
 from failoverd.host_program.program import utilities_for
 from failoverd.setup.findings import Member
+from failoverd.setup.step_kinds import Kind, subject_of
 from failoverd.text import hba_rule, sql_literal
 
 SUDOERS = "/etc/sudoers.d/failoverd_setup"
@@ -34,8 +35,10 @@ UNWAITED = "-c synchronous_commit=local"
 KEEPER_RULE = 'host replication "'
 """How the keeper's pg_hba.conf rule begins. The rules for the nodes also name a database."""
 _FOLDER = Path(__file__).parent / "steps"
-_HELPERS = {"authorized_key": ["sshd"], "move_aside": ["stop"], "retire": ["stop"]}
-"""Maps the name of a setup step's script to the helper scripts that must be sent with it."""
+_HELPERS = {Kind.AUTHORIZED_KEY: ["sshd"], Kind.MOVE_ASIDE: ["stop"], Kind.RETIRE: ["stop"]}
+"""Maps a kind of step to the helper scripts that must be sent with its own."""
+_ONLY_FOR_ACTING = ("content", "statements", "secret")
+"""The arguments that may hold secrets, and that the undo script and the record therefore omit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,27 +46,28 @@ class Step:
     node: str
     """The node on whose host the step runs, or "" for failoverd's own host."""
     title: str
-    """A description of the change. It also identifies the step in setup.json, so keep it stable."""
-    program: str
+    """A description of the change."""
+    kind: Kind
     arguments: Mapping[str, str] = field(default_factory=dict)
     reversible: bool = True
     needs_root: bool = False
     """Whether the step requires root. Otherwise the owner of the data directory can run it."""
-    on_primary: bool = False
-    """Whether the step changes replicated data, and so must be undone on the current primary."""
     instead: str = ""
     """Short equivalent commands, which `setup --print` shows instead of a long script."""
-    undoes_partly: bool = False
-    """Whether the step's undo script runs even if someone has modified the step's result.
-
-    The script must then decide itself what to remove and what to keep.
-    """
     removes: bool = False
     """Whether running the step removes what its arguments describe, instead of creating it."""
     summary: str = ""
     """A few words for a routine step, which `setup` shows instead of `title` without --verbose."""
     details: str = ""
-    """What a plan says besides the title. Unlike the title, it does not identify the step."""
+    """What a plan says besides the title."""
+
+    @property
+    def subject(self) -> tuple[str, ...]:
+        return subject_of(self.kind, self.arguments)
+
+    @property
+    def undo_arguments(self) -> dict[str, str]:
+        return {n: value for n, value in self.arguments.items() if n not in _ONLY_FOR_ACTING}
 
     @property
     def description(self) -> str:
@@ -88,11 +92,10 @@ class Step:
         `without` names variables to leave out.
         """
         variables = {name: value for name, value in self.arguments.items() if name not in without}
-        parts = [f"{name}={shlex.quote(value)}\n" for name, value in variables.items()]
         files = ["server"] if "owner" in self.arguments else []
-        files += _HELPERS.get(self.program, ())
-        code = "".join((_FOLDER / f"{name}.sh").read_text() for name in (*files, self.program))
-        return "".join(("cd /\n", *parts, utilities_for(code), code))
+        files += _HELPERS.get(self.kind, ())
+        code = "".join((_FOLDER / f"{name}.sh").read_text() for name in (*files, self.kind.script))
+        return "".join(("cd /\n", assignments(variables), utilities_for(code), code))
 
     @property
     def look(self) -> str:
@@ -102,7 +105,7 @@ class Step:
         """
         if self.removes:
             return f"exit {TO_DO}\n"  # It is planned only for something that was just found.
-        return f"{self._text('content', 'statements', 'secret')}is_done || exit {TO_DO}\n"
+        return f"{self._text(*_ONLY_FOR_ACTING)}is_done || exit {TO_DO}\n"
 
     @property
     def precondition(self) -> str:
@@ -111,7 +114,7 @@ class Step:
         If it could not, the script prints the reason and exits with a nonzero status.
         """
         checks = (_FOLDER / "preconditions.sh").read_text()
-        return f"{self._text('secret')}{checks}can_{self.program}\nexit $REFUSED\n"
+        return f"{self._text('secret')}{checks}can_{self.kind.script}\nexit $REFUSED\n"
 
     @property
     def act(self) -> str:
@@ -124,9 +127,9 @@ class Step:
         If someone has modified the step's result since, the script changes nothing and exits with
         the status TO_DO. It succeeds if nothing is left to undo.
         """
-        if self.undoes_partly:
-            return f"set -e\n{self._text('content', 'secret')}take_back\n"
-        text = self._text("content", "statements", "secret")
+        text = self._text(*_ONLY_FOR_ACTING)
+        if self.kind.undoes_partly:
+            return f"set -e\n{text}take_back\n"
         checks = f"! is_gone || exit 0\nis_done || exit {TO_DO}\n"
         return f"is_gone() {{ false; }}\n{text}{checks}set -e\ntake_back\n"
 
@@ -134,6 +137,11 @@ class Step:
     def to_paste(self) -> str:
         """Return the commands to paste, in a subshell so that an error does not end the session."""
         return self.instead or f"(\n{self.act.rstrip()}\n)"
+
+
+def assignments(variables: Mapping[str, str]) -> str:
+    """Return the lines that set these variables in a shell script."""
+    return "".join(f"{name}={shlex.quote(value)}\n" for name, value in variables.items())
 
 
 def checksum(text: str) -> str:
@@ -146,7 +154,7 @@ def edited_file(title: str, path: str, old: str, new: str) -> Step:
         "path": path, "sum": checksum(new), "content": new,
         "old_sum": checksum(old), "old_content": old,
     }  # fmt: skip
-    return Step("", title, "edit", arguments)
+    return Step("", title, Kind.EDIT, arguments)
 
 
 def new_file(
@@ -161,12 +169,12 @@ def new_file(
         "path": path, "sum": checksum(text), "content": text,
         "mode": mode, "owned_by": owner, "check": check,
     }  # fmt: skip
-    return Step(node, title, "file", arguments)
+    return Step(node, title, Kind.FILE, arguments)
 
 
 def known_hosts(path: str, lines: Sequence[str], title: str) -> Step:
     arguments = {"path": path, "text": "\n".join(lines)}
-    return Step("", title, "lines", arguments, undoes_partly=True, summary="known_hosts")
+    return Step("", title, Kind.LINES, arguments, summary="known_hosts")
 
 
 def server_arguments(member: Member) -> dict[str, str]:
@@ -193,7 +201,7 @@ def sql_step(
     if options := more.get("session_options"):
         psql = f'PGOPTIONS="{options}" {psql}'
     return Step(
-        member.name, title, "sql", {**server_arguments(member), **variables},
+        member.name, title, Kind.SQL, {**server_arguments(member), **variables},
         reversible=bool(opposite),
         instead=f"su {server.owner} -s /bin/sh -c '{psql}' <<'END_OF_SQL'\n{text}\nEND_OF_SQL",
     )  # fmt: skip
@@ -219,9 +227,9 @@ def role(
             f" drop role {quoted(user)}; commit;",
             gone="select not pg_is_in_recovery()"
             f" and not exists (select from pg_roles where rolname = {name})",
-            session_options=UNLOGGED,
+            session_options=UNLOGGED, role=user,
         ),
-        on_primary=True,
+        kind=Kind.ROLE,
         summary=f"the role {user}",
         # Never drop a role that existed before setup.
         reversible=user not in primary.server.sql["passwords"],
@@ -280,7 +288,7 @@ def access_rules(member: Member, rules: Sequence[str], block: str = "", file: st
         "from": block or member.host.machine.seen_from,
         "hba_file": file or member.server.sql["hba_file"],
     }
-    step = Step(member.name, "", "access_rules", arguments, undoes_partly=True)
+    step = Step(member.name, "", Kind.ACCESS_RULES, arguments)
     return with_rules(step.routine("pg_hba.conf rules"), rules)
 
 
@@ -314,7 +322,7 @@ def authorized_key(member: Member, public_key: str, address: str = "", path: str
     return Step(
         member.name,
         f"failoverd's key for {member.server.owner}, from {address}, restricted to that program",
-        "authorized_key",
+        Kind.AUTHORIZED_KEY,
         {**server_arguments(member), "from": address, "command": path, "key": public_key},
         summary="a restricted SSH key",
     )
@@ -329,12 +337,12 @@ def sudo_rules(member: Member, unit: str) -> Step:
     )
     title = f"{SUDOERS}: {owner} may start and stop {unit}"
     step = new_file(member.name, title, SUDOERS, text, mode="440", check="visudo -cqf")
-    return replace(step, needs_root=True, summary="sudo rules")
+    return replace(step, kind=Kind.SUDO_RULES, needs_root=True, summary="sudo rules")
 
 
 def kept_wal(member: Member) -> Step:
     """Return a step that sets wal_keep_size, which unlike a slot cannot fill the disk."""
-    return sql_step(
+    step = sql_step(
         member,
         "wal_keep_size = 1GB: lets a disconnected standby catch up",
         "select current_setting('wal_keep_size') = '1GB'",
@@ -342,7 +350,8 @@ def kept_wal(member: Member) -> Step:
         f"alter system reset wal_keep_size;\n{RELOAD}",
         gone="select current_setting('wal_keep_size') <> '1GB'",
         auto_conf_line="wal_keep_size = '1GB'",
-    ).routine("wal_keep_size = 1GB")
+    )
+    return replace(step, kind=Kind.KEPT_WAL, summary="wal_keep_size = 1GB")
 
 
 def primary_conninfo(member: Member, title: str, options: Mapping[str, str]) -> Step:

@@ -15,6 +15,7 @@ from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.setup.findings import Member
 from failoverd.setup.hosts import SetupError
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import RELOAD, Step, server_arguments, sql_step
 from failoverd.text import sql_identifier, sql_literal
 
@@ -40,7 +41,7 @@ def clearing_step(member: Member, setting: str, *, is_managed: bool) -> Step | N
         **server_arguments(member), "path": f"{member.server.data_dir}/postgresql.auto.conf",
     }  # fmt: skip
     title = f"{SETTING} = '{setting}', so commits become asynchronous"
-    return Step(member.name, title, "synchronous", arguments, undoes_partly=True)
+    return Step(member.name, title, Kind.SYNCHRONOUS, arguments)
 
 
 def setting_without(setting: str, names: Collection[str]) -> str | None:

@@ -25,9 +25,10 @@ from failoverd.setup.confirmed_plan import ConfirmedPlan
 from failoverd.setup.hosts import SetupError, Shell, logged_in, this_machine
 from failoverd.setup.installed import live_daemons
 from failoverd.setup.plan import REPLICATION
-from failoverd.setup.record import Entry, Record, arguments_of, entry_of
+from failoverd.setup.record import Record
+from failoverd.setup.record_entry import Entry, entry_of
 from failoverd.setup.synchronous import SETTING
-from failoverd.setup.undo_steps import CHANGED, Result, Undone, label, undo_script
+from failoverd.setup.undo_steps import Result, Undone, label, undo_script
 from failoverd.setup.undo_survey import Survey, nodes_to_survey, survey_nodes
 from failoverd.text import listed, they
 
@@ -72,7 +73,7 @@ def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon:
     state_dir = (configuration.daemon if configuration else Daemon()).state_dir
     plan = ConfirmedPlan(confirm, record)
     with logged_in() as logins:
-        logged = logins.to_all([e["target"] for e in record.made if e["target"]], directly=False)
+        logged = logins.to_all([e.target for e in record.made if e.target], directly=False)
         nodes = nodes_to_survey(record, configuration, file, request.hosts)
         survey = survey_nodes(logins, nodes)
         survey.refuse_without_primary()
@@ -83,9 +84,9 @@ def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon:
         _refuse_live_daemons(survey, but_own=True)
         nothing = [] if undo.to_remove else ["Nothing was found to remove."]
         plan.propose((), {}, to_undo=undo.to_remove, after=[*nothing, _STOPS_DAEMON])
-        has_stopped = bool(record.made) and all("daemon_stopped" in e for e in record.made)
+        has_stopped = bool(record.made) and all(e.daemon_stopped for e in record.made)
         end_daemon(local, None if has_stopped or survey.is_settled else state_dir)
-        record.mark(record.made, "daemon_stopped")
+        record.mark_daemon_stopped()
         # The daemon may have changed the roles while the operator read the list.
         survey = survey_nodes(logins, nodes)
         survey.refuse_without_primary()
@@ -111,7 +112,7 @@ def _clear_again(plan: ConfirmedPlan, entries: Sequence[Entry], survey: Survey) 
     That daemon can no longer log in, so ending its sessions is final. Return whether all are gone.
     """
     _end_daemon_sessions(survey)
-    results = [plan.undo(e, [survey.hosts[e["target"]].member.host.machine]) for e in entries]
+    results = [plan.undo(e, [survey.hosts[e.target].member.host.machine]) for e in entries]
     for undone in results:
         click.echo(undone)
     return all(undone.result is Result.UNDONE for undone in results)
@@ -158,8 +159,8 @@ def _refuse_partial_undo(
             f"--undo removes everything that setup made, and {request.file} has"
             f" the clusters {listed(clusters)}, not only {request.cluster}. Nothing was removed."
         )
-    current = [entry for entry in record.made if entry["node"] and "node_removed" not in entry]
-    nodes = {name: entry["node"] for entry in current for name in (entry["target"], entry["node"])}
+    current = [entry for entry in record.made if entry.node and not entry.node_removed]
+    nodes = {name: entry.node for entry in current for name in (entry.target, entry.node)}
     nodes |= {node.host: name for c in clusters.values() for name, node in c.nodes.items()}
     configured = {name for cluster in clusters.values() for name in cluster.nodes}
     nodes |= {name: name for name in configured}
@@ -168,7 +169,7 @@ def _refuse_partial_undo(
     if unknown := [host for host in request.hosts if host not in nodes]:
         raise PartialUndoError(f"setup has changed nothing on {listed(unknown)}.")
     named = [nodes[host] for host in request.hosts]
-    if named and {*configured, *(e["node"] for e in current if not e["on"])} - set(named):
+    if named and {*configured, *(e.node for e in current if not e.is_role)} - set(named):
         commands = "".join(f"\n  failoverd remove {node}" for node in dict.fromkeys(named))
         raise PartialUndoError(
             f"--undo applies to the whole cluster, so nothing was removed. To remove only"
@@ -176,16 +177,11 @@ def _refuse_partial_undo(
         )
 
 
-def _subject(entry: Entry) -> tuple[str, ...]:
-    """Return what a change is about, which is the same whether it was recorded or found."""
-    arguments = arguments_of(entry)
-    if entry["on"]:
-        return (entry["title"].partition(",")[0],)
-    return entry["target"], *(arguments.get(name, "") for name in ("path", "from", "key"))
-
-
-def _is_gate(entry: Entry) -> bool:
-    return arguments_of(entry).get("path", "").endswith("/failoverd-start-gate")
+def _location(entry: Entry) -> tuple[str, ...]:
+    """Return where a change was made, which is the same whether it was recorded or found."""
+    if entry.is_role:
+        return entry.subject
+    return entry.target, *(entry.arguments.get(name, "") for name in ("path", "from", "key"))
 
 
 class _Undo:
@@ -210,15 +206,15 @@ class _Undo:
         elif survey.failures:
             self._in_use = f"{listed(survey.failures)} may replicate as {self._role}"
         self._found = [entry_of(step, target) for step, target in survey.steps()]
-        subjects = set(map(_subject, self._found))
-        recorded = [entry for entry in reversed(record.made) if _subject(entry) not in subjects]
+        locations = set(map(_location, self._found))
+        recorded = [entry for entry in reversed(record.made) if _location(entry) not in locations]
         first = [entry_of(step, target) for step, target in survey.synchronous_steps()]
         self.entries = [*first, *sorted([*self._found, *recorded], key=self._rank)]
 
     def _rank(self, entry: Entry) -> int:
-        if _is_gate(entry):
-            return 0 if entry["target"] in self._survey.primaries else 1
-        return 4 if not entry["node"] else 3 if entry["on"] else 2
+        if entry.is_gate:
+            return 0 if entry.target in self._survey.primaries else 1
+        return 4 if not entry.node else 3 if entry.is_role else 2
 
     @property
     def to_remove(self) -> list[Entry]:
@@ -226,21 +222,21 @@ class _Undo:
 
     def reason_to_stay(self, entry: Entry) -> Undone | None:
         """Return the result for a change that must not or cannot be undone, and otherwise None."""
-        target, shell = entry["target"], self.shells[entry["target"]]
-        path = "" if entry["node"] else arguments_of(entry).get("path", "")
-        is_role = entry["title"].startswith(f"the role {self._role},")
+        target, shell = entry.target, self.shells[entry.target]
+        path = "" if entry.node else entry.path
+        is_role = entry.is_role and entry.arguments["role"] == self._role
         if self._in_use and (is_role or path in self._password_files):
             return Undone(entry, Result.LEFT, self._in_use)
-        if entry["on"] and self._survey.hosts:
+        if entry.is_role and self._survey.hosts:
             return None
         if isinstance(shell, SetupError):
-            result = Result.LEFT if "node_removed" in entry else Result.KEPT
+            result = Result.LEFT if entry.node_removed else Result.KEPT
             return Undone(entry, result, str(shell).splitlines()[0])
-        is_member = "node_removed" not in entry
-        if _is_gate(entry) and is_member and self._survey.may_be_replaced_primary(target):
+        is_member = not entry.node_removed
+        if entry.is_gate and is_member and self._survey.may_be_replaced_primary(target):
             return Undone(
                 entry, Result.KEPT,
-                f"{entry['node']} is not the primary and has no standby.signal, so only the gate"
+                f"{entry.node} is not the primary and has no standby.signal, so only the gate"
                 " keeps it from starting as a second primary.\n      Make it a standby"
                 " (docs/recovery.md), then run: failoverd setup --undo",
             )  # fmt: skip
@@ -250,7 +246,7 @@ class _Undo:
         yield "# Stop failoverd first. Then run these commands in order, as root."
         for entry in self.entries:
             stays = self.reason_to_stay(entry)
-            if stays and (_is_gate(entry) or stays.result is Result.LEFT):
+            if stays and (entry.is_gate or stays.result is Result.LEFT):
                 yield "\n# " + str(stays).replace("\n", "\n# ")
             else:
                 yield f"\n# On {label(entry)}\n(\n{undo_script(entry, self._kept_role)})"
@@ -262,7 +258,7 @@ class _Undo:
     def run(self, plan: ConfirmedPlan) -> bool:
         """Undo the changes and print the result of each. Return whether none had to be kept."""
         _end_daemon_sessions(self._survey)
-        on_hosts = [entry for entry in self.entries if entry["node"]]
+        on_hosts = [entry for entry in self.entries if entry.node]
         results = [self._undo(plan, entry) for entry in on_hosts]
         for target, error in self._survey.failures.items():
             click.echo(f"kept  {target}: whatever is installed there\n      {error}")
@@ -271,9 +267,9 @@ class _Undo:
         are_hosts_done = Result.KEPT not in results and not self._survey.failures
         # Until then, the record and the configuration tell the next run where the cluster is.
         if are_hosts_done:
-            self._record.forget(*(entry for entry in self._record.made if entry["node"]))
+            self._record.forget(*(entry for entry in self._record.made if entry.node))
         for entry in self.entries[len(on_hosts) :]:
-            if are_hosts_done or arguments_of(entry).get("path") != self._file:
+            if are_hosts_done or entry.path != self._file:
                 results.append(self._undo(plan, entry))
                 if results[-1] is not Result.KEPT:
                     self._record.forget(entry)
@@ -285,12 +281,12 @@ class _Undo:
         undone = self.reason_to_stay(entry) or plan.undo(
             entry, self._shells_for(entry), self._kept_role
         )
-        if undone.reason == CHANGED and arguments_of(entry).get("path") == self._file:
+        if undone.was_modified and entry.path == self._file:
             undone = Undone(entry, Result.LEFT, "the file was edited after setup wrote it")
         click.echo(undone)
-        if self._rank(entry) == 0 and self._survey.is_gate_still_closed(entry["target"]):
+        if self._rank(entry) == 0 and self._survey.is_gate_still_closed(entry.target):
             raise SetupError(
-                f"the start gate of the primary {entry['node']} is still closed, so nothing else"
+                f"the start gate of the primary {entry.node} is still closed, so nothing else"
                 " was removed.\nFix the error and try again, or go back:"
                 " systemctl enable --now failoverd"
             )
@@ -298,7 +294,7 @@ class _Undo:
 
     def _shells_for(self, entry: Entry) -> list[Shell]:
         """Return the hosts on which to try. A recorded role is dropped on the current primary."""
-        targets = [entry["target"]]
-        if entry["on"] and entry not in self._found:
+        targets = [entry.target]
+        if entry.is_role and entry not in self._found:
             targets = self._survey.primaries or list(self._survey.hosts) or targets
         return [shell for target in targets if isinstance(shell := self.shells[target], Shell)]

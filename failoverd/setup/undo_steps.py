@@ -8,10 +8,9 @@ from dataclasses import dataclass
 
 from failoverd.setup import steps
 from failoverd.setup.hosts import Shell
-from failoverd.setup.record import Entry, arguments_of
+from failoverd.setup.record_entry import Entry
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import TO_DO, Step
-
-CHANGED = "it has changed since setup created it"
 
 
 class Result(enum.StrEnum):
@@ -29,6 +28,8 @@ class Undone:
     entry: Entry
     result: Result
     reason: str = ""
+    was_modified: bool = False
+    """Whether the change was kept because someone has modified its result."""
 
     def __str__(self) -> str:
         reason = f"\n      {self.reason}" if self.reason else ""
@@ -37,10 +38,9 @@ class Undone:
 
 def label(entry: Entry) -> str:
     """Describe a change that setup made, on one line that begins with the name of its host."""
-    arguments = arguments_of(entry)
-    title = entry["title"].splitlines()[0].rstrip(":")
-    subject = "the rules " if "rules" in arguments else ""
-    return f"{entry['node'] or 'this machine'}: {subject}{title}"
+    title = entry.title.splitlines()[0].rstrip(":")
+    subject = "the rules " if entry.kind == Kind.ACCESS_RULES else ""
+    return f"{entry.node or 'this machine'}: {subject}{title}"
 
 
 def undo_script(entry: Entry, keep_role: str = "") -> str:
@@ -53,21 +53,17 @@ def undo_script(entry: Entry, keep_role: str = "") -> str:
     gate, whose files may be newer than the record. pg_hba.conf rules for the role `keep_role` are
     kept.
     """
-    arguments = arguments_of(entry)
-    if "rules" in arguments:
-        file = entry["title"].splitlines()[0].removeprefix("at the top of ").removesuffix(":")
-        arguments |= {"hba_file": file, "keep_role": keep_role}
-        return Step("", "", "access_rules", arguments, undoes_partly=True).take_back
-    if arguments.keys() == {"path", "text"}:
-        return Step("", "", "lines", arguments, undoes_partly=True).take_back
-    if "drop_in" in arguments:
-        return Step("", "", "start_gate", arguments, undoes_partly=True).take_back
-    if "old_content" in arguments:
-        return Step("", "", "edit", arguments).take_back
-    if entry["on"] == "primary" and "opposite" in arguments:
-        options = f"{steps.UNLOGGED} {steps.UNWAITED}"
-        return Step("", "", "sql", {**arguments, "session_options": options}).take_back
-    return entry["take_back"]
+    additions: dict[str, dict[str, str]] = {
+        Kind.ACCESS_RULES: {"keep_role": keep_role},
+        Kind.ROLE: {"session_options": f"{steps.UNLOGGED} {steps.UNWAITED}"},
+        Kind.LINES: {},
+        Kind.EDIT: {},
+        Kind.START_GATE: {},
+    }
+    if entry.kind in additions:
+        arguments = {**entry.arguments, **additions[entry.kind]}
+        return Step(entry.node, entry.title, Kind(entry.kind), arguments).take_back
+    return entry.take_back
 
 
 def undo_entry(entry: Entry, shells: Sequence[Shell], keep_role: str = "") -> Undone:
@@ -79,4 +75,6 @@ def undo_entry(entry: Entry, shells: Sequence[Shell], keep_role: str = "") -> Un
             return Undone(entry, Result.UNDONE)
         if answer.status != TO_DO:
             complaints.append(answer.complaint)
-    return Undone(entry, Result.KEPT, [*complaints, CHANGED][0])
+    if complaints:
+        return Undone(entry, Result.KEPT, complaints[0])
+    return Undone(entry, Result.KEPT, "it has changed since setup created it", was_modified=True)

@@ -12,7 +12,7 @@ from failoverd.config.policy import node_settings
 from failoverd.setup.findings import Member, not_named
 from failoverd.setup.hosts import Logins, SetupError, in_parallel
 from failoverd.setup.installed import ROLES, Installed, find_on, installed_on
-from failoverd.setup.record import Record, arguments_of
+from failoverd.setup.record import Record
 from failoverd.setup.record_scope import scope_of
 from failoverd.setup.run_steps import look_at
 from failoverd.setup.steps import KEEPER_RULE, PASSFILE, Step
@@ -40,18 +40,18 @@ def nodes_to_survey(
     """Return the current nodes by their SSH destinations. Removed nodes are no longer ours."""
     nodes: dict[str, KnownNode] = {}
     for entry in record.made:
-        if entry["node"] and not entry["on"] and "node_removed" not in entry:
-            node = nodes.get(entry["target"], KnownNode(entry["node"]))
-            server = {n: v for n, v in arguments_of(entry).items() if n in _SERVER_ARGUMENTS and v}
-            cluster = entry.get("cluster", node.cluster)
-            nodes[entry["target"]] = KnownNode(node.name, cluster, {**node.server, **server})
+        if entry.node and not entry.is_role and not entry.node_removed:
+            node = nodes.get(entry.target, KnownNode(entry.node))
+            server = {n: v for n, v in entry.arguments.items() if n in _SERVER_ARGUMENTS and v}
+            cluster = entry.cluster or node.cluster
+            nodes[entry.target] = KnownNode(node.name, cluster, {**node.server, **server})
     for cluster_name, settings in (configuration.clusters if configuration else {}).items():
         scope = scope_of(file, cluster_name)
         own = Record(record.local, record.folder, scope)
         for name, configured in settings.nodes.items():
             target, postgres = own.target_of(name), node_settings(settings, name).postgres
             # The operator may have reached the host under several names over time.
-            for alias in {entry["target"] for entry in own.on_host_of(name)} - {target}:
+            for alias in {entry.target for entry in own.on_host_of(name)} - {target}:
                 nodes.pop(alias, None)
             target = target or (name if name in named else configured.host)
             server = {

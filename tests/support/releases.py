@@ -17,6 +17,8 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 BEFORE = "466497b76a74e91a7f8e4931b05e7f10841e9358"
 """The commit of version 0.1.0. Update it with each release."""
+FIRST_SETUP = "c3376b131d567d2dc6ccce1d229b932c00958b9c"
+"""The first released commit that had `failoverd setup`."""
 BEFORE_LEASE = "c6c250d950635a71e288970909f04aa2d5689eba"
 """The last commit whose `setup` installed a dead-man switch without the primary's lease."""
 BEFORE_SCHEMA_7 = "440f49884ea6656a03e65bdd873b5fe12bd6e7f5"

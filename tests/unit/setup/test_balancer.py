@@ -15,6 +15,7 @@ from failoverd.setup.other_tools import read_other
 from failoverd.setup.plan import cluster_of
 from failoverd.setup.plan_text import summarize_plan
 from failoverd.setup.start_gate import StartGate
+from failoverd.setup.step_kinds import Kind
 from tests.support.inspected_hosts import host, lines, pair
 
 NODES = "clusters:\n  main:\n    nodes: {pg1: {host: a}, pg2: {host: b}}\n"
@@ -46,7 +47,7 @@ def gates_of(servers, **facts):
 
 
 def addresses(plan):
-    return [step.arguments["address"] for step in plan if step.program == "health_responder"]
+    return [step.arguments["address"] for step in plan if step.kind is Kind.HEALTH_RESPONDER]
 
 
 def test_patronis_address_replaces_the_installed_one_which_is_otherwise_kept(tmp_path):

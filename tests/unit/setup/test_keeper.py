@@ -15,6 +15,7 @@ from failoverd.setup.hosts import SetupError, Shell
 from failoverd.setup.installed import Installed
 from failoverd.setup.plan import steps_of, with_found
 from failoverd.setup.replacement import Replacement
+from failoverd.setup.step_kinds import Kind
 from tests.support.inspected_hosts import KEY, SECRETS, pair
 
 GB, MB = 1 << 30, 1 << 20
@@ -225,7 +226,7 @@ def test_replacement_moves_the_keepers_rule_to_this_host():
     lines = ["# failoverd at 192.0.2.9: begin", old, "# failoverd at 192.0.2.9: end"]
     hosts = [Installed(member, {"hba": lines}) for member in servers]
     plan = Replacement(hosts, ["192.0.2.9"]).added_to(plan_for(WITH_KEEPER, servers), KEY)
-    blocks = [(s.removes, s.arguments["rules"]) for s in plan if s.program == "access_rules"]
+    blocks = [(s.removes, s.arguments["rules"]) for s in plan if s.kind is Kind.ACCESS_RULES]
     assert [(removes, RULE in rules, old in rules) for removes, rules in blocks] == [
         *[(False, True, False)] * 2,
         *[(True, False, True)] * 2,

@@ -23,6 +23,7 @@ from failoverd.setup.plan import cluster_of, configuration_text
 from failoverd.setup.preconditions import refuse_impossible
 from failoverd.setup.record import Record
 from failoverd.setup.run_steps import carry_out, read_secrets, what_is_left
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step, known_hosts, new_file
 from tests.support.inspected_hosts import host, lines, pair
 
@@ -82,11 +83,11 @@ def test_health_port_that_is_in_use_is_reported(tmp_path):
             "account": "nobody", "address": address, "starts": "yes",
             "path": f"{tmp_path}/program", "passfile": f"{tmp_path}/pgpass",
         }  # fmt: skip
-        step = Step("", "the responder", "health_responder", arguments)
+        step = Step("", "the responder", Kind.HEALTH_RESPONDER, arguments)
         assert f"Another program listens on {address}" in LOCAL.run(step.precondition).output
         for everywhere in ("0.0.0.0:", "[::]:", ""):
             wider = {**arguments, "address": address.replace("127.0.0.1:", everywhere)}
-            check = Step("", "the responder", "health_responder", wider).precondition
+            check = Step("", "the responder", Kind.HEALTH_RESPONDER, wider).precondition
             assert "Another program listens" in LOCAL.run(check).output
     assert "listens" not in LOCAL.run(step.precondition).output
 

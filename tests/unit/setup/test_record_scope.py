@@ -46,7 +46,7 @@ def test_ambiguous_change_of_an_earlier_release_is_kept_but_not_used(clusters, t
     Record(Shell(""), str(tmp_path)).add(KEY, "root@a1")
     assert [record_of(*cluster).target_of("pg1") for cluster in clusters] == ["", ""]
     record_of(*clusters[1]).add(KEY, "root@b1")
-    assert [e["target"] for e in Record(Shell(""), str(tmp_path)).made] == ["root@a1", "root@b1"]
+    assert [e.target for e in Record(Shell(""), str(tmp_path)).made] == ["root@a1", "root@b1"]
 
 
 def test_only_cluster_keeps_its_changes_after_an_upgrade_a_rename_or_a_backup(tmp_path):

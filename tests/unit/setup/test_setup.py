@@ -25,6 +25,7 @@ from failoverd.setup.plan import (
     with_found,
 )
 from failoverd.setup.record import Record
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import known_hosts, new_file
 from tests.support.inspected_hosts import host, lines, pair, query_result, steps_for
 
@@ -144,7 +145,7 @@ def test_access_is_limited_to_known_addresses():
         'host replication,"postgres" "failoverd_replication" 192.0.2.11/32 scram-sha-256',
         'host replication,"postgres" "failoverd_replication" 192.0.2.12/32 scram-sha-256',
     ]
-    (key, _) = [step for step in steps_for(pair()) if step.program == "authorized_key"]
+    (key, _) = [step for step in steps_for(pair()) if step.kind is Kind.AUTHORIZED_KEY]
     assert key.arguments["from"] == "192.0.2.1"
     assert key.arguments["command"] == "/usr/local/libexec/failoverd-host"
 
@@ -243,7 +244,7 @@ def test_step_is_undone_only_if_unchanged(tmp_path, make):
     changed, file_text = file.stat().st_size, file.read_text()
     file.chmod(0o600)
     file.write_text("another text\n")
-    assert run(step.take_back).returncode == (0 if step.undoes_partly else 8)
+    assert run(step.take_back).returncode == (0 if step.kind.undoes_partly else 8)
     assert file.read_text() == "another text\n"
     file.write_text(file_text)
     assert run(step.take_back).returncode == 0

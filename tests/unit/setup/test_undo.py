@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from failoverd.cli.main import cli
 from failoverd.setup import steps
 from failoverd.setup.hosts import Shell
-from failoverd.setup.record import Record, arguments_of
+from failoverd.setup.record import Record
 from failoverd.setup.undo_steps import Result, undo_entry
 from failoverd.setup.undo_survey import Survey
 from failoverd.text import hba_rule
@@ -105,7 +105,7 @@ def test_undo_removes_only_setups_hba_rules_while_the_server_is_stopped(tmp_path
     rules = [hba_rule("postgres", role, "192.0.2.1") for role in ("it's", "replicator")]
     record = make(tmp_path, *(steps.access_rules(member, rules[:count]) for count in (1, 2)))
     (entry,) = record.made
-    assert arguments_of(entry)["rules"].splitlines() == rules
+    assert entry.arguments["rules"].splitlines() == rules
     file.write_text(file.read_text().replace("begin\n", "begin\nlocal all me peer\n"))
     assert undo_entry(entry, [Shell("")], keep_role="replicator").result is Result.UNDONE
     assert file.read_text().splitlines() == ["local all me peer", rules[1], "local all all peer"]

@@ -1,0 +1,104 @@
+"""Releases undo each other's setup.json, and this one needs no title to do so."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from dataclasses import replace
+
+import pytest
+
+from failoverd.setup.record import Record
+from failoverd.setup.record_entry import decode_entry, encode_entry, entry_of
+from failoverd.setup.undo import _Undo
+from failoverd.setup.undo_steps import undo_script
+from failoverd.setup.undo_survey import Survey
+from tests.compatibility import setup_record
+from tests.compatibility.setup_record import LOCAL, ORIGINAL_FILES, all_steps
+from tests.support.releases import BEFORE_LEASE, BEFORE_SCHEMA_7, FIRST_SETUP, package_before
+
+each_release = pytest.mark.parametrize("release", [FIRST_SETUP, BEFORE_LEASE, BEFORE_SCHEMA_7])
+
+
+def run_with(release, verb, folder):
+    environment = {**os.environ, "PYTHONPATH": str(package_before(release))}
+    words = [sys.executable, setup_record.__file__, verb, folder]
+    subprocess.run(words, env=environment, check=True)
+
+
+def files_in(folder):
+    return {file.name: file.read_text() for file in folder.iterdir() if file.is_file()}
+
+
+def overwrite(folder, **fields):
+    file = folder / "setup.json"
+    file.write_text(json.dumps([entry | fields for entry in json.loads(file.read_text())]))
+
+
+@each_release
+def test_record_of_an_earlier_release_is_recognized_and_undone(release, tmp_path):
+    run_with(release, "write", tmp_path)
+    stored = json.loads((tmp_path / "all/setup.json").read_text())
+    assert not any("kind" in entry for entry in stored)
+    record, plan = Record(LOCAL, f"{tmp_path}/all"), list(all_steps(tmp_path))
+    assert len(record.made) == len(stored) == sum(map(record.has, plan))
+    record.save(record.made)
+    assert Record(LOCAL, record.folder).made == record.made
+    setup_record.undo(tmp_path)
+    assert files_in(tmp_path) == ORIGINAL_FILES
+
+
+@each_release
+def test_earlier_release_undoes_this_record(release, tmp_path):
+    setup_record.write(tmp_path)
+    assert "top secret" not in (tmp_path / "setup.json").read_text()
+    run_with(release, "undo", tmp_path)
+    assert files_in(tmp_path) == ORIGINAL_FILES
+
+
+def test_titles_keep_the_parts_that_earlier_releases_parse(tmp_path):
+    titles = "".join(f"\n{step.title}" for step in all_steps(tmp_path))
+    assert "\nthe role failoverd_replication," in titles
+    assert "\n/opt/failoverd-host:" in titles
+
+
+def test_edit_during_a_downgrade_is_followed_after_the_upgrade(tmp_path):
+    setup_record.write(tmp_path)
+    run_with(BEFORE_SCHEMA_7, "follow", tmp_path)
+    setup_record.follow(tmp_path)
+    setup_record.undo(tmp_path)
+    assert files_in(tmp_path) == ORIGINAL_FILES
+
+
+def test_unknown_kind_of_a_later_release_is_undone_by_its_own_script(tmp_path):
+    setup_record.write(tmp_path)
+    overwrite(tmp_path, kind="later")
+    setup_record.undo(tmp_path)
+    assert files_in(tmp_path) == ORIGINAL_FILES
+
+
+def test_entry_is_read_as_it_was_written(tmp_path):
+    for step in all_steps(tmp_path):
+        entry = replace(entry_of(step, "me@pg1"), cluster="a.yaml:main", node_removed=True)
+        assert decode_entry(encode_entry(entry)) == entry
+
+
+def test_undo_is_the_same_with_every_title_reworded(tmp_path):
+    def decisions():
+        record, survey = Record(LOCAL, f"{tmp_path}/all"), Survey(failures={"pg2": "no route"})
+        assert all(map(record.has, all_steps(tmp_path)))
+        assert record.has_made("pg1", "/opt/failoverd-host")
+        undo = _Undo(record, survey, {"": LOCAL}, tmp_path / "config", None)
+        staying = [entry.kind for entry in undo.entries if entry not in undo.to_remove]
+        assert staying == ["start_gate", "role"]
+        return [undo_script(entry) for entry in undo.to_remove]
+
+    setup_record.write(tmp_path)
+    before = decisions()
+    for folder in (tmp_path, tmp_path / "all"):
+        overwrite(folder, title="something")
+    assert decisions() == before
+    setup_record.undo(tmp_path)
+    assert files_in(tmp_path) == ORIGINAL_FILES
