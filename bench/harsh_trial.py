@@ -19,7 +19,8 @@ from datetime import datetime
 from pathlib import Path
 
 from bench.storm_trial import STREAMS_WITHIN_S, Outcome, Trial, succeeds
-from tests.lab.harness.booted_cluster import Commit, FailoverdSite
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.commits import Commit
 from tests.lab.harness.figures import Report, false_losses, reports_since
 from tests.lab.harness.monitor import STATE_DIR
 from tests.lab.harness.powered import PoweredHost

@@ -194,6 +194,7 @@ def run_lab(pending: MutableSequence[Storm], pending_lock, build_lock) -> None:
                 tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
                 Lab.start(Path(directory)) as lab,
             ):
+                lab.allow_two_primaries("each outcome counts them")
                 # Building takes a whole core, which would distort the other labs' figures.
                 with contextlib.nullcontext() if storm.cluster.is_harsh else build_lock:
                     site = storm.cluster.build(lab)

@@ -103,6 +103,7 @@ def run_lab(
             tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
             Lab.start(Path(directory)) as lab,
         ):
+            lab.allow_two_primaries("each outcome counts them")
             with build_lock:
                 site = build(lab, trial[1], **layout)
             while trial:

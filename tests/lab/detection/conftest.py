@@ -33,6 +33,7 @@ class Pairs:
 
     def settle(self, w: Watched, condition: Condition) -> None:
         """Wait until the shared pair is healthy again, or stop a pair that is not shared."""
+        w.lab.assert_never_two_primaries()
         if w is not self._shared:
             w.lab.stop()
             return

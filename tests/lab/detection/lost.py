@@ -19,6 +19,11 @@ def lose_host(w: Watched) -> None:
     w.pg1.kill9_all()
 
 
+def promote(w: Watched) -> None:
+    w.lab.allow_two_primaries("the standby is promoted by hand")
+    w.pg2.pg_ctl("promote", "-w")
+
+
 def demote(w: Watched) -> None:
     (w.pg1.data / "standby.signal").touch()
     w.pg1.pg_ctl("restart", "-m", "fast", "-w", "-s")
@@ -60,7 +65,7 @@ LOST = (
     Condition(
         "the standby is promoted by hand while the primary runs",
         "split_brain",
-        lambda w: w.pg2.pg_ctl("promote", "-w"),
+        promote,
         own=True,
         roles_change=True,
     ),

@@ -21,7 +21,8 @@ def with_an_archive(lab):
     pg2.reload()
 
 
-def leave_history(pg2):
+def leave_history(lab, pg2):
+    lab.allow_two_primaries("a test server has begun the next timeline")
     (pg2.home / "archive/00000002.history").write_text("1\t0/2000000\ttest\n")
 
 
@@ -29,7 +30,7 @@ def leave_history(pg2):
 def test_foreign_history_file_does_not_affect_failover(lab, left_there):
     w = watched(lab, synchronous=False, rate=100, prepare=with_an_archive)
     if left_there == "a history":
-        leave_history(w.pg2)
+        leave_history(lab, w.pg2)
     hold_back(w.pg1, w.pg2)
     fill(w.pg1, 20)
     w.ledger.wait_for(100, 20)
@@ -45,7 +46,7 @@ def test_foreign_history_file_does_not_make_hung_candidate_look_promoted(lab, le
     pg1, pg2, (pg3,), ledger = watched_with(lab, 2, synchronous=names, limits={"promote": "2s"})
     with_an_archive(lab)
     if left_there == "a history":
-        leave_history(pg2)
+        leave_history(lab, pg2)
         # A standby searches for newer timelines whenever its stream ends.
         pg1.sql("select pg_terminate_backend(pid) from pg_stat_replication")
         lab.monitor.wait_until(

@@ -137,6 +137,7 @@ def test_fence_policy_stops_superseded_primary_and_counts_its_commits(lab):
 def test_fence_policy_stops_neither_primary_without_journal_record(lab):
     """Rule 9: the timeline number alone never justifies fencing a primary."""
     w = watched(lab, synchronous=False, rate=50, failover={"on_split_brain": "fence"})
+    lab.allow_two_primaries("the standby is promoted by hand")
     w.pg2.pg_ctl("promote", "-w")
     status = lab.monitor.wait_for_state("blocked", 10)
     assert status["blocked"]["reason"] == "split_brain"
@@ -156,6 +157,7 @@ def test_old_primary_started_without_guard_is_fenced_again(lab):
     w.wait_until_failed_over()
     for name in ("standby.signal", "failoverd.guard"):
         (w.pg1.data / name).unlink()
+    lab.allow_two_primaries("the guard is removed by hand")
     w.pg1.start()
     w.wait(lambda: not w.pg1.processes("postgres"), 20, "pg1 is stopped again")
     w.wait((w.pg1.data / "failoverd.guard").exists, 10, "it is guarded again")

@@ -65,6 +65,7 @@ def daily_limit_is_reached(lab):
 
 def standby_was_promoted_by_hand(lab):
     w = planned(lab)
+    lab.allow_two_primaries("the standby is promoted by hand")
     w.pg2.sql("select pg_promote()")
     return w
 
@@ -115,6 +116,7 @@ def promotion_times_out(lab):
 
 def new_primary_is_lost_before_confirmation(lab):
     """Lose pg2 after its promotion, before a test write has confirmed it."""
+    lab.allow_two_primaries("the operator returns to pg1 after pg2 was promoted and lost")
     servers = lab.pair(synchronous=False)
     gate = lab.keep(SqlGate(lab.monitor))
     w = planned(lab, servers=servers, limits={"confirm": "1s"})

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import signal
+import time
 
 import pytest
 
 from tests.lab.harness.dead_man import (
-    COMMITS,
     GRANT_S,
-    Application,
     DeadMan,
     is_down,
     is_up,
     uptime_s,
 )
 from tests.lab.harness.host import signal_all
-from tests.lab.harness.server import BIN_DIR, SOCKET_DIR
+from tests.lab.harness.rolling import gaps
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.lab
@@ -37,32 +36,19 @@ def dead_man(lab, pair):
     return DeadMan(lab, pair[0])
 
 
-@pytest.fixture
-def application(lab, pair):
-    host = pair[0]
-    host.sql("create table commits (n bigint)")
-    log = host.home / "commits.log"
-    script = f'exec >"$HOME/{log.name}" 2>&1\n{COMMITS}'
-    process = host.spawn(["sh", "-c", script, f"{BIN_DIR}/psql", SOCKET_DIR], user="postgres")
-    running = Application(log)
-    wait_until(lambda: log.exists() and len(running.answered_s) > 20, 30, "it commits")
-    yield running
-    process.kill()
-    process.communicate()
-
-
-def test_isolated_primary_commits_nothing_after_its_lease(lab, pair, dead_man, application):
+def test_isolated_primary_commits_nothing_after_its_lease(lab, pair, dead_man):
     host, _ = pair
-    assert dead_man.arm().verdict == "armed"
+    ledger = lab.start_local_ledger(host)
+    dead_man.arm()
     with dead_man.renewing():
         lab.link_down(host)
         dead_man.wait_until_past(dead_man.renewed_s + GRANT_S)
     dead_man.wait_until_fired()
-    refused = application.refused
-    wait_until(lambda: application.refused > refused + 20, 30, "the client has retried")
     expiry_s = dead_man.renewed_s + GRANT_S
-    assert expiry_s - 1 < application.answered_s[-1] < expiry_s + MARGIN_S
-    assert set(application.since_it_was_gone) == {"gone"}
+    dead_man.wait_until_past(expiry_s + MARGIN_S + 0.5)  # The client keeps trying.
+    last_commit_s = ledger.commits[-1].at - time.time() + uptime_s()
+    assert expiry_s - 1 < last_commit_s < expiry_s + MARGIN_S
+    assert gaps(ledger) == 0, "the client committed again after an error"
     assert dead_man.call("status").fields["dead_man"] == "fired"
 
 
@@ -100,8 +86,7 @@ def test_disarmed_switch_does_not_fire(lab, pair, dead_man):
 
 def test_switch_survives_the_end_of_its_ssh_session(lab, pair, dead_man):
     host, standby = pair
-    answer = DeadMan(lab, host, ssh=True).arm()
-    assert answer.verdict == "armed", answer
+    DeadMan(lab, host, ssh=True).arm()
     first = dead_man.watcher().pid
     for number in (signal.SIGHUP, signal.SIGINT):
         dead_man.signal(number)
@@ -156,10 +141,10 @@ def test_delayed_renewals_do_not_postpone_firing(lab, pair, dead_man):
 
 def test_stale_epoch_cannot_arm_renew_or_disarm(pair, dead_man):
     dead_man.arm(ttl_s=30, epoch="8")
-    for answer in (dead_man.arm(epoch="7"), dead_man.renew(), dead_man.disarm()):
+    for answer in (dead_man.try_to_arm(epoch="7"), dead_man.renew(), dead_man.disarm()):
         assert (answer.exit_status, answer.verdict) == (14, "stale_epoch")
     assert dead_man.renew(epoch="8").verdict == "renewed"
-    assert dead_man.arm(ttl_s=30, epoch="9").verdict == "armed"
+    dead_man.arm(ttl_s=30, epoch="9")
     assert dead_man.renew(epoch="8").verdict == "stale_epoch"
 
 
@@ -178,9 +163,10 @@ def test_watcher_recovers_from_the_loss_of_its_session_its_directory_and_its_pro
     dead_man.signal(signal.SIGKILL)
     host.wait_for_sql(f"select count(*) {WATCHER_SESSION}", "0")
     assert dead_man.renew().verdict == "not_watching"
-    assert (dead_man.arm().verdict, dead_man.renew().verdict) == ("armed", "renewed")
+    assert dead_man.try_to_arm(ttl_s=30).verdict == "armed"
+    assert dead_man.renew().verdict == "renewed"
 
-    refused = DeadMan(dead_man.lab, standby).arm()
+    refused = DeadMan(dead_man.lab, standby).try_to_arm()
     assert (refused.exit_status, refused.verdict) == (11, "not_armed")
 
 

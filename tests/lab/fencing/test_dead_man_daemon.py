@@ -8,7 +8,6 @@ import pytest
 
 from tests.lab.harness.cluster import watched
 from tests.lab.harness.dead_man import DeadMan, is_up, uptime_s
-from tests.lab.harness.local_writer import LOCAL_WRITER
 from tests.lab.harness.server import BIN_DIR, DATA_DIR
 from tests.support.waiting import wait_until
 
@@ -36,32 +35,16 @@ def is_armed(w, node="pg1"):
     return bool(switch.get("armed")) and switch["node"] == node
 
 
-def start_local_writer(host):
-    """Start a client on the primary's own host whose commits do not wait for a standby."""
-    host.sql("create table of_its_own (id bigserial, at timestamptz default clock_timestamp())")
-    host.sql("alter role postgres set synchronous_commit = local")
-    return host.spawn(["sh", "-c", LOCAL_WRITER], user="postgres")
-
-
-def last_acknowledged(host):
-    return float((host.home / "acknowledged").read_text().splitlines()[-1].split()[1])
-
-
-def promoted_at(host):
-    statement = "select extract(epoch from modification) from pg_stat_file('{}')"
-    return float(host.sql(statement.format("pg_wal/00000002.history")))
-
-
 def test_isolated_primary_stops_itself_before_standby_is_promoted(lab):
     w, dead_man = armed(lab)
     assert lab.monitor.metric("failoverd_dead_man_armed") == 1
-    writer = start_local_writer(w.pg1)
+    local = lab.start_local_ledger(w.pg1)
     lab.link_down(w.pg1)
+    local.wait_for(5)
     w.wait_until_failed_over(40)
     w.assert_outage_was_reported()
-    writer.communicate(timeout=10)
     assert w.pg1.processes("postgres") == []
-    assert last_acknowledged(w.pg1) < promoted_at(w.pg2)
+    lab.assert_never_two_primaries()
     assert dead_man.status().verdict == "fired"
     w.ledger.wait_for(50)
     account = w.ledger.check(w.pg2, enough=100)

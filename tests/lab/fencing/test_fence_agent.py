@@ -6,7 +6,6 @@ import pytest
 
 from tests.lab.harness.bmc import PASSWORD, Controller, ladder
 from tests.lab.harness.cluster import watched
-from tests.lab.harness.local_writer import LOCAL_WRITER
 from tests.support.written import block
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
@@ -35,21 +34,14 @@ def test_isolated_host_is_powered_off_before_promotion(lab):
     replacements = {"192.0.2.111": ADDRESS, "password=...": f"password={PASSWORD}"}
     documented_command = block("fencing.md", "fence_ipmilan", __file__, **replacements)
     assert lab.monitor.run(["sh", "-ec", documented_command]).returncode == 0
-    w.pg1.sql("create table of_its_own (id bigserial, at timestamptz default clock_timestamp())")
-    w.pg1.sql("alter role postgres set synchronous_commit = local")
-    writer = w.pg1.spawn(["sh", "-c", LOCAL_WRITER], user="postgres")
+    local = lab.start_local_ledger(w.pg1)
     lab.link_down(w.pg1)
+    local.wait_for(5)
     w.wait_until_failed_over(40)
     w.assert_outage_was_reported()
     assert not controller.is_on
     assert w.pg1.processes() == []
-    writer.communicate(timeout=10)
-    acknowledged = (w.pg1.home / "acknowledged").read_text().splitlines()
-    last = float(acknowledged[-1].split()[1])
-    promoted = w.pg2.sql(
-        "select extract(epoch from modification) from pg_stat_file('pg_wal/00000002.history')"
-    )
-    assert last < float(promoted)
+    lab.assert_never_two_primaries()
     w.ledger.wait_for(100)
     assert w.ledger.check(w.pg2, enough=100).lost == ()
     report = lab.monitor.failoverd("report", "--full").stdout

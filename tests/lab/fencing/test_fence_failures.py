@@ -274,6 +274,7 @@ def test_unfence_abandons_failover_without_fence_proof(lab):
 
 def test_operator_resolves_split_brain_with_adopt_and_fence(lab):
     w = watched(lab, synchronous=False, rate=50)
+    lab.allow_two_primaries("the standby is promoted by hand")
     w.pg2.pg_ctl("promote", "-w")
     status = lab.monitor.wait_for_state("blocked", 20)
     assert status["blocked"]["reason"] == "split_brain"

@@ -1,57 +1,56 @@
-"""A test application that commits single rows to the writable server and logs each commit.
+"""The lab's only client. It commits single rows, and logs each acknowledged commit.
 
 It reads its settings as one JSON line on standard input and runs until standard input is closed.
-After each acknowledged commit, and never before, it writes and flushes the line `id nanoseconds
-node timeline` (monotonic clock). An id whose outcome is unknown is not reused. It runs as a
-separate program and imports nothing from the tests or the product.
+After each acknowledgement, and never before, it prints `id time node timeline sent`, with Unix
+times. An id whose outcome is unknown is not reused. It runs as a separate program and imports
+nothing from the tests or the product.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import functools
 import itertools
 import json
 import os
 import sys
 import time
+import traceback
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
+from typing import Any
 
 import asyncpg
 
 FAILURES = (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError, OSError)
-WHERE = """
-select not pg_is_in_recovery() and current_setting('transaction_read_only') = 'off' as writable,
-       case when pg_is_in_recovery() then 0
-            else ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int
-       end as timeline
+WRITABLE_TIMELINE = """
+select case when not pg_is_in_recovery() and current_setting('transaction_read_only') = 'off'
+            then ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int end
 """
 
 
 @dataclass(frozen=True)
 class Settings:
     nodes: dict[str, str]
-    port: int
-    database: str
-    user: str
-    password: str
-    log: str
+    """The address of each server or proxy, by the name to log for it."""
+    login: dict[str, Any]
     first_id: int
-    writers: int
-    rate: float | None
-    connect_timeout_s: float
-    write_timeout_s: float
+    writers: int = 1
+    rate: float | None = None
+    """The total commits per second of all writers on one primary, or None for no limit."""
+    on_every_node: bool = False
+    """Whether each node has a writer of its own, so that two primaries both get writes.
+
+    Otherwise a writer stays with one node until that fails, like an ordinary application.
+    """
+    session_settings: dict[str, str] | None = None
+    connect_timeout_s: float = 0.5
+    write_timeout_s: float = 1.0
     reconnect_pause_s: float = 0.02
 
-
-class Log:
-    def __init__(self, path: str) -> None:
-        self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
-
-    def write(self, *words: object) -> None:
-        """Append a line and flush it to disk."""
-        os.write(self._file, (" ".join(map(str, words)) + "\n").encode())
-        os.fdatasync(self._file)
+    @property
+    def interval_s(self) -> float:
+        return self.writers / self.rate if self.rate else 0.0
 
 
 @dataclass
@@ -61,24 +60,33 @@ class Session:
     connection: asyncpg.Connection
 
 
+def log(*words: object) -> None:
+    os.write(sys.stdout.fileno(), (" ".join(map(str, words)) + "\n").encode())
+
+
 async def open_session(settings: Settings, node: str) -> Session | None:
-    """Return a session on `node`, or None if it does not accept writes now."""
-    connection = None
+    """Return a session on `node`, or None if it does not accept writes.
+
+    A node's own writer stays connected to a standby, and waits for its promotion.
+    """
+    connection = timeline = None
     try:
         async with asyncio.timeout(settings.connect_timeout_s):
             connection = await asyncpg.connect(
-                host=settings.nodes[node], port=settings.port, user=settings.user,
-                password=settings.password, database=settings.database, ssl="disable",
-                timeout=settings.connect_timeout_s,
+                host=settings.nodes[node], ssl="disable", **settings.login,
+                server_settings=settings.session_settings,
             )  # fmt: skip
-            row = await connection.fetchrow(WHERE)
+            timeline = await connection.fetchval(WRITABLE_TIMELINE)
+        while timeline is None and settings.on_every_node:
+            await asyncio.sleep(settings.interval_s)
+            async with asyncio.timeout(settings.write_timeout_s):
+                timeline = await connection.fetchval(WRITABLE_TIMELINE)
     except FAILURES:
-        row = None
-    if connection is not None and (row is None or not row["writable"]):
-        connection.terminate()
-    if connection is None or row is None or not row["writable"]:
         return None
-    return Session(node, row["timeline"], connection)
+    finally:
+        if connection is not None and timeline is None:
+            connection.terminate()
+    return None if timeline is None else Session(node, timeline, connection)
 
 
 async def find_writable(settings: Settings) -> Session | None:
@@ -89,61 +97,64 @@ async def find_writable(settings: Settings) -> Session | None:
     tries = [asyncio.create_task(open_session(settings, node)) for node in settings.nodes]
     chosen: Session | None = None
     for attempt in asyncio.as_completed(tries):
-        session = await attempt
-        if session is not None and chosen is None:
-            chosen = session
+        if (chosen := await attempt) is not None:
             break
     for task in tries:
-        if not task.done():
-            task.cancel()
+        task.cancel()
     for result in await asyncio.gather(*tries, return_exceptions=True):
         if isinstance(result, Session) and result is not chosen:
             result.connection.terminate()
     return chosen
 
 
-async def write_for_ever(settings: Settings, ids: itertools.count[int], log: Log) -> None:
-    interval_s = settings.writers / settings.rate if settings.rate else 0.0
+async def write_for_ever(
+    settings: Settings, ids: Iterator[int], connect: Callable[[], Awaitable[Session | None]]
+) -> None:
+    # An ordinary application keeps durable records, and catches up after an outage. The writers
+    # on every node only observe, so they add neither disk load nor bursts.
+    is_ordinary = not settings.on_every_node
+    backlog_s = 1.0 if is_ordinary else 0.0
     session: Session | None = None
     due = time.monotonic()
-    try:
-        while True:
-            if session is None:
-                session = await find_writable(settings)
-            if session is None:
-                await asyncio.sleep(settings.reconnect_pause_s)
-                continue
-            number = next(ids)
-            try:
-                async with asyncio.timeout(settings.write_timeout_s):
-                    await session.connection.execute("insert into ledger values ($1)", number)
-            except FAILURES:
-                session.connection.terminate()
-                session = None
-                continue
-            log.write(number, time.monotonic_ns(), session.node, session.timeline)
-            due = max(due + interval_s, time.monotonic() - 1)
-            await asyncio.sleep(max(0.0, due - time.monotonic()))
-    finally:
-        if session is not None:
+    while True:
+        session = session or await connect()
+        if session is None:
+            await asyncio.sleep(settings.reconnect_pause_s)
+            continue
+        number, sent_at = next(ids), time.time()
+        try:
+            async with asyncio.timeout(settings.write_timeout_s):
+                await session.connection.execute("insert into ledger values ($1)", number)
+        except FAILURES:
             session.connection.terminate()
+            session = None
+            if not is_ordinary:
+                await asyncio.sleep(settings.reconnect_pause_s)
+            continue
+        log(number, time.time(), session.node, session.timeline, sent_at)
+        if is_ordinary:
+            os.fdatasync(sys.stdout.fileno())
+        due = max(due + settings.interval_s, time.monotonic() - backlog_s)
+        await asyncio.sleep(due - time.monotonic())
 
 
 async def main() -> None:
     settings = Settings(**json.loads(sys.stdin.readline()))
-    log = Log(settings.log)
     ids = itertools.count(settings.first_id)
+    if settings.on_every_node:
+        connectors = [functools.partial(open_session, settings, node) for node in settings.nodes]
+    else:
+        connectors = [functools.partial(find_writable, settings)]
     writers = [
-        asyncio.create_task(write_for_ever(settings, ids, log)) for _ in range(settings.writers)
+        asyncio.create_task(write_for_ever(settings, ids, connect))
+        for connect in connectors * settings.writers
     ]
     ended = asyncio.create_task(asyncio.to_thread(sys.stdin.read))
-    await asyncio.wait([ended, *writers], return_when=asyncio.FIRST_COMPLETED)
-    log.write("stopped", time.monotonic_ns())
-    for writer in writers:
-        writer.cancel()
-    for writer in writers:
-        with contextlib.suppress(asyncio.CancelledError):
-            await writer
+    finished, _ = await asyncio.wait([ended, *writers], return_when=asyncio.FIRST_COMPLETED)
+    for writer in finished - {ended}:
+        traceback.print_exception(writer.exception())
+    # An orderly exit after a crash would wait for the thread that reads standard input.
+    os._exit(0 if finished == {ended} else 1)
 
 
 if __name__ == "__main__":

@@ -21,7 +21,6 @@ import subprocess
 import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from typing import Any, ClassVar, Self
@@ -29,8 +28,9 @@ from typing import Any, ClassVar, Self
 import yaml
 
 from tests.lab.harness import python_tree
-from tests.lab.harness.host import Host
+from tests.lab.harness.commits import Commit, Lost
 from tests.lab.harness.lab import MONITOR_ADDRESS, Lab
+from tests.lab.harness.ledger import Ledger
 from tests.lab.harness.machine import ENVIRONMENT, run
 from tests.lab.harness.monitor import CLUSTER, merged
 from tests.lab.harness.network import NETWORK
@@ -44,7 +44,13 @@ from tests.lab.harness.powered import (
 from tests.lab.harness.server import APPLICATION_ROLE, MONITOR_ROLE, REPLICATION_ROLE
 from tests.support.waiting import NotYetError, wait_until
 
-CLIENT = Path(__file__).with_name("every_node_client.py")
+CLIENT_SETTINGS = {
+    "on_every_node": True,
+    "rate": 20,
+    "connect_timeout_s": 1,
+    "write_timeout_s": 2,
+    "reconnect_pause_s": 0.1,
+}
 RECOVERY_S = 120
 HBA = f"""
 local all all peer
@@ -70,57 +76,6 @@ end loop; end $$
 """
 
 
-@dataclass(frozen=True, slots=True)
-class Commit:
-    """A commit that a node acknowledged. `at` is a wall-clock time, like all times here."""
-
-    id: int
-    at: float
-    node: str
-
-
-class Client:
-    """A running every_node_client.py on a host of its own."""
-
-    def __init__(self, lab: Lab, name: str, number: int, servers: Sequence[Host]) -> None:
-        self.host = lab.connected(Host(name, f"192.0.2.{number}", lab.directory / name))
-        self._log = lab.directory / name / "commits.txt"
-        self._log.touch()
-        self._commits: list[Commit] = []
-        self._offset = 0
-        # Ids differ between the clients, and from those of an earlier run on the same disks.
-        first_id = (int(time.time()) * 10 + number) * 10**8
-        command = ["nsenter", "--target", str(self.host.init_pid), "--net", "--"]
-        command += [str(python_tree.PYTHON), "-I", str(CLIENT), str(self._log), str(first_id)]
-        command += [f"{server.name}={server.address}" for server in servers]
-        # In a session of its own, it outlives a Ctrl-C, after which the evidence is still saved.
-        self._process = subprocess.Popen(
-            command, stdin=subprocess.PIPE, env=dict(ENVIRONMENT), start_new_session=True
-        )
-        lab.keep(self)
-
-    @property
-    def commits(self) -> list[Commit]:
-        """All acknowledged commits so far, oldest first."""
-        assert self._process.poll() in (None, 0), f"the client on {self.host.name} has crashed"
-        with self._log.open() as log:
-            log.seek(self._offset)
-            text = log.read()
-        text = text[: text.rfind("\n") + 1]
-        self._offset += len(text)
-        for number, at, node in map(str.split, text.splitlines()):
-            self._commits.append(Commit(int(number), float(at), node))
-        return self._commits
-
-    def commits_since(self, since: float) -> list[Commit]:
-        commits = self.commits
-        return commits[bisect.bisect(commits, since, key=lambda commit: commit.at) :]
-
-    def stop(self) -> None:
-        if self._process.returncode is None:
-            self._process.communicate(timeout=30)
-
-
 class Site:
     """The hosts, the clients and the faults. A subclass adds the failover manager."""
 
@@ -130,8 +85,8 @@ class Site:
     server_kind: ClassVar[type[PoweredServer]] = DebianServer
     places: Mapping[str, str] = {}
     """The site of each host, if they are in several."""
-    application: Client
-    second_client: Client
+    application: Ledger
+    second_client: Ledger
 
     def __init__(self, lab: Lab, standbys: int, kind: type[PoweredServer]) -> None:
         """Boot the hosts. They have no PostgreSQL data yet."""
@@ -188,9 +143,10 @@ class Site:
 
     def start_clients(self) -> None:
         self._started_at = time.time()
-        self.application = Client(self.lab, "app", 2, self.servers)
-        self.second_client = Client(self.lab, "client", 3, self.servers)
-        self.wait(lambda: self.application.commits and self.second_client.commits, "clients write")
+        hosts = self.lab.app, self.lab.application_host("client", "192.0.2.3")
+        self.application, self.second_client = (
+            host.start_ledger(self.servers, **CLIENT_SETTINGS) for host in hosts
+        )
         self._first_primary = self.application.commits[0].node
 
     # Faults
@@ -327,25 +283,20 @@ class Site:
         ]
 
     def assert_never_two_primaries(self, since: float = 0) -> None:
+        """Apply a stricter rule than the lab's: a primary ends when a promotion is requested."""
         stale = self.stale_commits(since)
         assert not stale, (
             f"two primaries: {len(stale)} commits were acknowledged by a replaced primary,"
             f" first {stale[0]}; promotions: {self.promotions()[-3:]}"
         )
 
-    def lost_commits(self, client: Client, since: float = 0) -> list[Commit]:
+    def lost_commits(self, client: Ledger, since: float = 0) -> Lost:
         """Return the client's acknowledged commits that the current primary does not have."""
-        commits = client.commits_since(since)
-        if not commits:
-            return []
-        ids = [commit.id for commit in commits]
-        rows = self.primary.sql(f"select id from ledger where id between {min(ids)} and {max(ids)}")
-        stored = set(map(int, rows.split()))
-        return [commit for commit in commits if commit.id not in stored]
+        return client.lost_on(self.primary, since)
 
     def assert_nothing_lost(self) -> None:
-        lost = self.lost_commits(self.application) + self.lost_commits(self.second_client)
-        assert not lost, f"lost commits: {len(lost)}, first {lost[0]}"
+        lost = Lost(self.lost_commits(self.application) + self.lost_commits(self.second_client))
+        assert not lost, repr(lost)
 
     def unusable_s(self, start: float, end: float) -> float:
         """Return the seconds from `start` to `end` in which no failover manager could have helped.

@@ -10,12 +10,12 @@ import contextlib
 import itertools
 import json
 import subprocess
-import time
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
+from tests.lab.harness.commits import Commit
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.server import DATA_DIR, DatabaseHost
 from tests.support.waiting import NotYetError
@@ -27,15 +27,6 @@ TOLERANCE_S = 2.0
 QUERY_S = 2.0
 LAST_COMMITS = 2000
 """A failover loses the end of the WAL, so only this many of the last commits are looked up."""
-
-
-class Commit(NamedTuple):
-    """An acknowledged commit. `at` is a Unix time."""
-
-    at: float
-    node: str
-    timeline: int
-    id: int
 
 
 def assert_claims_are_true(lab: Lab) -> None:
@@ -64,7 +55,8 @@ def false_claims(lab: Lab, reports: Sequence[Report]) -> Iterator[str]:
         if report["outcome"] == "succeeded"
         and {report.get("old_primary"), report.get("new_primary")} <= hosts.keys()
     ]
-    runs = _commits(lab) if failovers else []
+    # A client on a database host bypasses the network and the standbys, unlike an application.
+    runs = [ledger.commits for ledger in lab.ledgers if ledger.host not in lab.servers]
     for report in failovers:
         old, new = hosts[report["old_primary"]], hosts[report["new_primary"]]
         others = [other for other in reports if other["cluster"] == report["cluster"]]
@@ -77,18 +69,6 @@ def false_claims(lab: Lab, reports: Sequence[Report]) -> Iterator[str]:
 
 def _time(text: str) -> float:
     return datetime.fromisoformat(text).timestamp()
-
-
-def _commits(lab: Lab) -> list[list[Commit]]:
-    """Return the acknowledged commits of each run of the application, in order."""
-    offset_s = time.time() - time.monotonic()
-    return [
-        [
-            Commit(entry.at_ns / 1e9 + offset_s, entry.node, entry.timeline, entry.id)
-            for entry in ledger.acknowledgements()
-        ]
-        for ledger in (lab.app.ledgers if "app" in vars(lab) else ())
-    ]
 
 
 def _false_hold(report: Report, old: DatabaseHost) -> Iterator[str]:
@@ -128,14 +108,14 @@ def _false_result(report: Report, new: DatabaseHost, runs: list[list[Commit]]) -
     source, ended = (report["old_primary"], int(timeline, 16) - 1), _time(report["ended"])
     ids = [
         commit.id
-        for commit in sorted(itertools.chain(*runs))
+        for commit in sorted(itertools.chain(*runs), key=lambda commit: commit.at)
         if (commit.node, commit.timeline) == source and commit.at < ended
     ][-LAST_COMMITS:]
     lookup = f"select count(*) from ledger where id = any(array{ids}::bigint[])"
     stored = _query(new, lookup) if ids else None
     if stored is not None and int(stored) < len(ids):
         lost = len(ids) - int(stored)
-        yield f"no loss is reported, but {new.name} lacks {lost} acknowledged commits"
+        yield f"lost commits: no loss is reported, but {new.name} lacks {lost} acknowledged commits"
 
 
 def _query(host: DatabaseHost, statement: str) -> str | None:
@@ -149,9 +129,7 @@ def _query(host: DatabaseHost, statement: str) -> str | None:
 
 def _promoted_at(host: DatabaseHost) -> float | None:
     """Return when the host got its oldest timeline history file, or None if it has none."""
-    with contextlib.suppress(OSError):
-        return min((f.stat().st_mtime for f in host.data.glob("pg_wal/*.history")), default=None)
-    return None
+    return min((at for _, at in host.timeline_starts()), default=None)
 
 
 def _false_minimum(report: Report, commits: list[Commit]) -> Iterator[str]:

@@ -43,8 +43,8 @@ class Watched:
 
     def assert_outage_was_reported(self) -> None:
         """Check that the application's last outage lies within the range in the last report."""
-        pairs = itertools.pairwise(self.ledger.acknowledgements())
-        *_, measured_s = ((b.at_ns - a.at_ns) / 1e9 for a, b in pairs if a.node != b.node)
+        pairs = itertools.pairwise(self.ledger.commits)
+        *_, measured_s = (b.at - a.at for a, b in pairs if a.node != b.node)
         report = self.wait(
             lambda: (last := self.status()["last_incident"]) and last["outage_max_s"] and last,
             10,

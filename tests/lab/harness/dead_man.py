@@ -1,4 +1,4 @@
-"""Direct calls to a host's dead-man switch, and a local client whose commits it must stop."""
+"""Direct calls to a host's dead-man switch."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from failoverd.host_program.program import program
 from tests.lab.harness.host import UNPRIVILEGED
@@ -23,21 +24,11 @@ from tests.lab.harness.server import (
     SOCKET_DIR,
     DatabaseHost,
 )
-from tests.support.waiting import wait_until
+from tests.support.waiting import NotYetError, wait_until
 
 TTL_S = 2.0
 GRANT_S = TTL_S + 2.0
 """How long a renewal lets the server run."""
-COMMITS = r"""
-cd /
-while :; do
-  seq 1 100000 |
-    sed 's|.*|insert into commits values (&);\n\\! read up _ </proc/uptime; echo $up|' |
-    "$0" -X -q -v ON_ERROR_STOP=1 -h "$1" postgres 2>/dev/null
-  echo gone
-  sleep 0.02
-done
-"""
 
 
 def uptime_s() -> float:
@@ -88,7 +79,19 @@ class DeadMan:
         assert fields.get("nonce") == arguments["nonce"], result.stdout + result.stderr
         return Answer(result.returncode, fields)
 
-    def arm(self, *, ttl_s: float = TTL_S, hold_s: float = 60.0, **more: str) -> Answer:
+    def arm(self, **arguments: Any) -> None:
+        """Arm the switch. Like the daemon, try again if a busy host has given up."""
+
+        def is_armed() -> bool:
+            answer = self.try_to_arm(**arguments)
+            if answer.verdict in ("not_armed", "expired", "busy"):
+                raise NotYetError(str(answer))
+            assert answer.verdict == "armed", answer
+            return True
+
+        wait_until(is_armed, 30, "the switch is armed")
+
+    def try_to_arm(self, *, ttl_s: float = TTL_S, hold_s: float = 60.0, **more: str) -> Answer:
         sent_s = uptime_s()
         times = {"ttl": str(int(ttl_s * 100)), "hold": str(int(hold_s * 100))}
         record = {
@@ -165,31 +168,6 @@ class DeadMan:
 
     def evidence(self) -> str:
         return f"{self.status()}\n" + "\n".join(map(str, self.host.processes()))
-
-
-@dataclass
-class Application:
-    """The log of a client on the primary's host that commits in a loop and reconnects."""
-
-    log: Path
-
-    @property
-    def lines(self) -> list[str]:
-        return self.log.read_text().split("\n")[:-1]
-
-    @property
-    def answered_s(self) -> list[float]:
-        """Return the uptime at which each commit was acknowledged."""
-        return [float(line) for line in self.lines if line != "gone"]
-
-    @property
-    def since_it_was_gone(self) -> list[str]:
-        lines = self.lines
-        return lines[lines.index("gone") :]
-
-    @property
-    def refused(self) -> int:
-        return self.lines.count("gone")
 
 
 def is_up(host: DatabaseHost) -> bool:

@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from tests.lab.harness.booted_cluster import Commit, FailoverdSite
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.commits import Commit
 
 Report = dict[str, Any]
 

@@ -133,8 +133,10 @@ class Host:
 
     def run_in_network(self, command: Sequence[Argument], *, input: str | None = None) -> str:  # noqa: A002
         """Run one of the machine's programs in the host's network namespace only."""
-        enter = ["nsenter", "--target", str(self.init_pid), "--net", "--"]
-        return run([*enter, *command], input=input).stdout
+        return run(self.argv_in_network(command), input=input).stdout
+
+    def argv_in_network(self, command: Sequence[Argument]) -> list[str]:
+        return ["nsenter", "--target", str(self.init_pid), "--net", "--", *map(os.fspath, command)]
 
     def processes(self, name: str | None = None) -> list[Process]:
         """Return the host's processes except PID 1, or only those whose `comm` is `name`."""

@@ -727,8 +727,10 @@ def fault_of(installation: Installation, logs: Path, until: float) -> str:
         try:
             with ended_by(until):
                 holds(lab, installation)
+            lab.assert_never_two_primaries()
         except AssertionError as error:
             (directory / "why.txt").write_text(f"{error}\n{lab.evidence()}")
+            lab.stop()  # The failure is returned, so leaving the lab must not raise it again.
             return f"{str(error).strip().splitlines()[0]} ({directory}/why.txt)"
     return ""
 

@@ -63,7 +63,7 @@ def commit_without_standby(w: Watched, megabytes: int) -> None:
     w.lab.part(w.pg1, w.pg2)
     fill(w.pg1, megabytes)
     w.ledger.wait_for(50, 90)
-    last = w.ledger.acknowledgements()[-1].id
+    last = w.ledger.commits[-1].id
     assert w.pg2.sql(f"select count(*) from ledger where id = {last}") == "0"
 
 
@@ -89,7 +89,7 @@ def assert_commits_wait(w: Watched, primary: DatabaseHost, seconds: float = 5) -
 def asynchronous_commits(w: Watched, primary: DatabaseHost) -> set[int]:
     """Return the acknowledged commits that were written while no receiver was required."""
     rows = primary.sql("select id from ledger where waits_for = ''")
-    return set(map(int, rows.split())) & {entry.id for entry in w.ledger.acknowledgements()}
+    return set(map(int, rows.split())) & {entry.id for entry in w.ledger.commits}
 
 
 def assert_guarantee_held(w: Watched, primary: DatabaseHost) -> Account:

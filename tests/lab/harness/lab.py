@@ -9,8 +9,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol, Self, TypeVar
 
+from tests.lab.harness.commits import assert_one_primary
 from tests.lab.harness.host import Host
-from tests.lab.harness.ledger import ApplicationHost
+from tests.lab.harness.ledger import ApplicationHost, Ledger
 from tests.lab.harness.machine import require_lab_machine
 from tests.lab.harness.monitor import Monitor
 from tests.lab.harness.network import Network
@@ -30,7 +31,10 @@ APPLICATION_ADDRESS = "192.0.2.2"
 
 
 class Lab:
-    """A set of lab hosts, used as a context manager. None of them outlives this process."""
+    """A set of lab hosts, used as a context manager. None of them outlives this process.
+
+    Leaving the context fails if the commits of the lab's clients show two primaries.
+    """
 
     def __init__(self, directory: Path, network: Network) -> None:
         self.directory = directory
@@ -38,6 +42,10 @@ class Lab:
         self._hosts = contextlib.ExitStack()
         self._hosts.callback(network.stop)
         self.servers: list[DatabaseHost] = []
+        self.ledgers: list[Ledger] = []
+        self.other_clusters: dict[str, str] = {}
+        """The cluster of each server that is not in the main one, by the server's name."""
+        self._why_two_primaries = ""
         self._evidence: list[Callable[[], str]] = []
 
     @classmethod
@@ -64,7 +72,10 @@ class Lab:
 
     @functools.cached_property
     def app(self) -> ApplicationHost:
-        return self.connected(ApplicationHost("app", APPLICATION_ADDRESS, self.directory / "app"))
+        return self.application_host("app", APPLICATION_ADDRESS)
+
+    def application_host(self, name: str, address: str) -> ApplicationHost:
+        return self.connected(ApplicationHost(name, address, self.directory / name, self.ledgers))
 
     def database_host(
         self, name: str, address: str, kind: type[DatabaseHost] = DatabaseHost
@@ -106,6 +117,37 @@ class Lab:
         self._hosts.callback(resource.stop)
         return resource
 
+    # Clients
+
+    def start_local_ledger(self, server: DatabaseHost) -> Ledger:
+        """Start a client on the server's own host, which no network fault or standby can delay."""
+        ledger = Ledger(
+            server, {server.name: "127.0.0.1"}, rate=100, connect_timeout_s=5, write_timeout_s=60,
+            session_settings={"synchronous_commit": "local"},
+        )  # fmt: skip
+        self.ledgers.append(ledger)
+        ledger.wait_for(1, 60)
+        return ledger
+
+    def allow_two_primaries(self, reason: str) -> None:
+        """Turn off the check for two primaries, in a test that creates them on purpose."""
+        self._why_two_primaries = reason
+
+    def assert_never_two_primaries(self) -> None:
+        """Fail if a replaced primary has acknowledged a commit to any client."""
+        if self._why_two_primaries:
+            return
+        cluster_of = self.other_clusters.get
+        for cluster in {None, *self.other_clusters.values()}:
+            servers = [server for server in self.servers if cluster_of(server.name) == cluster]
+            clients = [
+                ledger.commits
+                for ledger in self.ledgers
+                if cluster in map(cluster_of, ledger.settings.nodes)
+            ]
+            starts = [start for server in servers for start in server.timeline_starts()]
+            assert_one_primary(clients, starts)
+
     # Network faults
 
     def link_down(self, host: Host) -> None:
@@ -144,7 +186,9 @@ class Lab:
 
     def stop(self) -> None:
         """Stop everything. Keep logs, configuration and state, but delete the data directories."""
-        self._hosts.close()
+        with self._hosts:
+            while self.ledgers:
+                self.ledgers.pop().stop()
         for server in self.servers:
             log = server.data / "log/postgresql.log"
             if log.exists():
@@ -156,7 +200,10 @@ class Lab:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.stop()
+        try:
+            self.assert_never_two_primaries()
+        finally:
+            self.stop()
 
 
 def make_synchronous(primary: DatabaseHost, names: str) -> None:

@@ -1,18 +1,21 @@
-"""Records the application's acknowledged commits, and checks that the database kept them."""
+"""Runs the lab's client, and checks that the database kept the commits that it acknowledged."""
 
 from __future__ import annotations
 
+import bisect
 import itertools
 import json
-import os
 import subprocess
+import time
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import Any
 
 from tests.lab.harness import python_tree
 from tests.lab.harness.application import Settings
-from tests.lab.harness.host import UNPRIVILEGED, UNPRIVILEGED_ID, Host
+from tests.lab.harness.commits import Commit, Lost, Stretch, assert_one_primary, stretches_of
+from tests.lab.harness.host import UNPRIVILEGED, Host
 from tests.lab.harness.server import (
     APPLICATION_PASSWORD,
     APPLICATION_ROLE,
@@ -24,44 +27,23 @@ from tests.lab.harness.server import (
 from tests.support.waiting import wait_until
 
 APPLICATION = Path(__file__).with_name("application.py")
-HOME = "/var/lib/application"
+LOGIN = {
+    "port": PORT,
+    "database": DATABASE,
+    "user": APPLICATION_ROLE,
+    "password": APPLICATION_PASSWORD,
+}
 ENOUGH = 1000
 """The minimum number of acknowledged commits for a run to be meaningful."""
 IDS_OF_ONE_RUN = 10**9
-
-
-@dataclass(frozen=True, slots=True)
-class Acknowledgement:
-    id: int
-    at_ns: int
-    node: str
-    timeline: int
-
-
-@dataclass(frozen=True, slots=True)
-class Stretch:
-    """A run of consecutive acknowledgements from one node on one timeline."""
-
-    node: str
-    timeline: int
-    acknowledged: int
-
-
-class Lost(tuple[int, ...]):
-    """The ids of acknowledged commits that are missing from the table, with a descriptive repr."""
-
-    __slots__ = ()
-
-    def __repr__(self) -> str:
-        return f"lost commits: {super().__repr__()}"
+FIRST_IDS = itertools.count(int(time.time()) * IDS_OF_ONE_RUN, IDS_OF_ONE_RUN)
+"""Ids differ between clients, and from those of an earlier process that used the same disks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Account:
     acknowledged: int
     lost: Lost
-    unexpected: int
-    """Rows that were never acknowledged. These are allowed, because a reply can be lost."""
     outage_ms: float
     """The longest gap between two acknowledgements, or from the last one to the end of the run."""
     outages_ms: tuple[float, ...]
@@ -75,49 +57,63 @@ class Account:
 
 
 class Ledger:
-    """One run of the test application, with its log of acknowledged commits.
+    """One run of the client on `host`, with its log of acknowledged commits.
 
-    `directory` is the application's home directory as seen from outside its host.
+    `options` are fields of `Settings`.
     """
 
-    def __init__(self, host: Host, directory: Path, number: int, settings: Settings) -> None:
-        self.notices_within_s = settings.write_timeout_s + settings.connect_timeout_s
-        """How long the application itself may need to give up on a silent server."""
-        self._log = directory / Path(settings.log).name
-        self._errors = directory / f"errors-{number}.txt"
-        with self._errors.open("wb") as errors:
+    def __init__(self, host: Host, nodes: dict[str, str], **options: Any) -> None:
+        self.host = host
+        self.settings = Settings(nodes, LOGIN, next(FIRST_IDS), **options)
+        number = self.settings.first_id // IDS_OF_ONE_RUN
+        self._log = host.directory / f"commits-{number}.txt"
+        self._errors = host.directory / f"errors-{number}.txt"
+        self._commits: list[Commit] = []
+        self._offset = 0
+        self._stopped_at = 0.0
+        command = [python_tree.PYTHON, "-I", APPLICATION]
+        if isinstance(host, ApplicationHost):
+            argv = host.argv(command, UNPRIVILEGED)
+        else:  # A database host does not have the tests' Python.
+            argv = host.argv_in_network(command)
+        with self._log.open("wb") as log, self._errors.open("wb") as errors:
+            # A long run saves its evidence after a Ctrl-C, which its clients must outlive.
             self._process = subprocess.Popen(
-                host.argv([python_tree.PYTHON, APPLICATION], UNPRIVILEGED),
-                stdin=subprocess.PIPE,
-                stdout=errors,
-                stderr=subprocess.STDOUT,
-                env={**host.environment(UNPRIVILEGED), **python_tree.ENVIRONMENT},
-                cwd="/",
-            )
+                argv, stdin=subprocess.PIPE, stdout=log, stderr=errors, cwd="/",
+                env=host.environment(UNPRIVILEGED), start_new_session=self.settings.on_every_node,
+            )  # fmt: skip
         assert self._process.stdin is not None
-        self._process.stdin.write(json.dumps(asdict(settings)).encode() + b"\n")
+        self._process.stdin.write(json.dumps(asdict(self.settings)).encode() + b"\n")
         self._process.stdin.flush()
-        self.wait_for(1, 60)
+
+    @property
+    def notices_within_s(self) -> float:
+        """How long the client itself may need to give up on a silent server."""
+        return self.settings.write_timeout_s + self.settings.connect_timeout_s
+
+    @property
+    def commits(self) -> list[Commit]:
+        """All acknowledged commits so far, oldest first."""
+        is_sound = self._process.poll() in (None, 0)
+        assert is_sound, f"the client on {self.host.name} has crashed\n{tail(self._errors)}"
+        with self._log.open() as log:
+            log.seek(self._offset)
+            text = log.read()
+        text = text[: text.rfind("\n") + 1]
+        self._offset += len(text)
+        self._commits += (
+            Commit(int(number), float(at), node, int(timeline), float(sent_at))
+            for number, at, node, timeline, sent_at in map(str.split, text.splitlines())
+        )
+        return self._commits
 
     @property
     def count(self) -> int:
-        """Return the number of acknowledged commits so far."""
-        return len(self.acknowledgements())
+        return len(self.commits)
 
-    def acknowledgements(self) -> list[Acknowledgement]:
-        """Return the acknowledgements in chronological order, ignoring an incomplete last line."""
-        entries = []
-        for line in self._lines():
-            words = line.split()
-            if words[0] != "stopped":
-                entries.append(
-                    Acknowledgement(int(words[0]), int(words[1]), words[2], int(words[3]))
-                )
-        return sorted(entries, key=lambda entry: entry.at_ns)
-
-    def _lines(self) -> list[str]:
-        text = self._log.read_text() if self._log.exists() else ""
-        return text[: text.rfind("\n") + 1].splitlines()
+    def commits_since(self, since: float) -> list[Commit]:
+        commits = self.commits
+        return commits[bisect.bisect(commits, since, key=lambda commit: commit.at) :]
 
     def wait_for(self, more: int = ENOUGH, timeout_s: float = 30) -> None:
         """Wait until `more` further commits have been acknowledged."""
@@ -133,115 +129,64 @@ class Ledger:
     def wait_for_node(self, node: str, timeout_s: float) -> None:
         """Wait until `node` has acknowledged a commit."""
         wait_until(
-            lambda: any(entry.node == node for entry in self.acknowledgements()[-200:]),
+            lambda: any(commit.node == node for commit in self.commits[-200:]),
             timeout_s,
             f"{node} acknowledges a commit",
-            evidence=lambda: f"{self.acknowledgements()[-3:]}\n{tail(self._errors)}",
+            evidence=lambda: f"{self.commits[-3:]}\n{tail(self._errors)}",
             interval_s=0.1,
         )
 
     def stop(self) -> None:
-        """Stop the application. This may be called twice."""
-        stdin = self._process.stdin
-        if stdin is not None and not stdin.closed:
-            stdin.close()
-        try:
-            self._process.wait(10)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
+        """Stop the client. This may be called twice."""
+        if not self._stopped_at:
+            self._stopped_at = time.time()
+            self._process.communicate(timeout=60)
+
+    def lost_on(self, server: DatabaseHost, since: float = 0) -> Lost:
+        """Return the acknowledged commits that `server` does not have."""
+        commits = self.commits_since(since)
+        if not commits:
+            return Lost()
+        ids = [commit.id for commit in commits]
+        rows = server.sql(f"select id from ledger where id between {min(ids)} and {max(ids)}")
+        stored = set(map(int, rows.split()))
+        return Lost(commit for commit in commits if commit.id not in stored)
 
     def check(self, server: DatabaseHost, *, enough: int = ENOUGH) -> Account:
-        """Stop the application and compare its log with the table on `server`.
+        """Stop the client and compare its log with the table on `server`.
 
-        Fail if there are fewer than `enough` acknowledgements, or if two primaries accepted writes
-        at the same time.
+        Fail if there are fewer than `enough` acknowledgements, or if they show two primaries.
         """
         self.stop()
-        log = self.acknowledgements()
-        if len(log) < enough:
-            raise AssertionError(
-                f"{len(log)} acknowledgements are too few ({enough} are needed)\n"
-                + tail(self._errors)
-            )
-        first = log[0].id - log[0].id % IDS_OF_ONE_RUN
-        this_run = f"id >= {first} and id < {first + IDS_OF_ONE_RUN}"
-        stored = {int(row) for row in server.sql(f"select id from ledger where {this_run}").split()}
-        promised = {entry.id for entry in log}
-        stretches = _stretches(log)
-        if len({(entry.node, entry.timeline) for entry in stretches}) < len(stretches):
-            raise AssertionError(f"two primaries took writes at once: {stretches}")
+        commits = self.commits
+        assert_one_primary([commits])
+        assert len(commits) >= enough, (
+            f"{len(commits)} acknowledgements are too few ({enough} are needed)"
+        )
+        times = [*(commit.at for commit in commits), self._stopped_at]
         return Account(
-            acknowledged=len(promised),
-            lost=Lost(sorted(promised - stored)),
-            unexpected=len(stored - promised),
-            outage_ms=self._outage_ms(log),
+            acknowledged=len(commits),
+            lost=self.lost_on(server),
+            outage_ms=1000 * max(later - earlier for earlier, later in itertools.pairwise(times)),
             outages_ms=tuple(
-                (later.at_ns - earlier.at_ns) / 1e6
-                for earlier, later in itertools.pairwise(log)
+                1000 * (later.at - earlier.at)
+                for earlier, later in itertools.pairwise(commits)
                 if (earlier.node, earlier.timeline) != (later.node, later.timeline)
             ),
-            stretches=stretches,
+            stretches=stretches_of(commits),
         )
-
-    def _outage_ms(self, log: list[Acknowledgement]) -> float:
-        moments = [entry.at_ns for entry in log]
-        moments += [int(line.split()[1]) for line in self._lines() if line.startswith("stopped ")]
-        return max(later - earlier for earlier, later in itertools.pairwise(moments)) / 1e6
-
-
-def _stretches(log: Iterable[Acknowledgement]) -> tuple[Stretch, ...]:
-    return tuple(
-        Stretch(node, timeline, sum(1 for _ in group))
-        for (node, timeline), group in itertools.groupby(
-            log, key=lambda entry: (entry.node, entry.timeline)
-        )
-    )
 
 
 class ApplicationHost(Host):
-    def __init__(self, name: str, address: str, directory: Path) -> None:
-        self.home = directory / "home"
-        self.home.mkdir(parents=True)
-        os.chown(self.home, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
-        self.ledgers: list[Ledger] = []
-        trees = python_tree.trees()
-        super().__init__(name, address, directory, read_only=trees, writable={HOME: self.home})
+    """A host for clients. It adds their ledgers to `ledgers`, which the lab checks and stops."""
 
-    def start_ledger(
-        self,
-        nodes: Iterable[DatabaseHost],
-        *,
-        rate: float | None = None,
-        writers: int = 1,
-        connect_timeout_s: float = 0.5,
-        write_timeout_s: float = 1.0,
-        reconnect_pause_s: float = Settings.reconnect_pause_s,
-    ) -> Ledger:
-        """Start the application and wait for its first commit.
+    def __init__(self, name: str, address: str, directory: Path, ledgers: list[Ledger]) -> None:
+        self._ledgers = ledgers
+        super().__init__(name, address, directory, read_only=python_tree.trees())
 
-        `rate` is the total commits per second of all writers, or None for no limit.
-        """
-        number = len(self.ledgers) + 1
-        settings = Settings(
-            nodes={node.name: node.address for node in nodes},
-            port=PORT,
-            database=DATABASE,
-            user=APPLICATION_ROLE,
-            password=APPLICATION_PASSWORD,
-            log=f"{HOME}/acknowledged-{number}.txt",
-            first_id=number * IDS_OF_ONE_RUN,
-            writers=writers,
-            rate=rate,
-            connect_timeout_s=connect_timeout_s,
-            write_timeout_s=write_timeout_s,
-            reconnect_pause_s=reconnect_pause_s,
-        )
-        ledger = Ledger(self, self.home, number, settings)
-        self.ledgers.append(ledger)
+    def start_ledger(self, nodes: Iterable[Host], **options: Any) -> Ledger:
+        """Start a client and wait for its first commit. `options` are fields of `Settings`."""
+        ledger = Ledger(self, {node.name: node.address for node in nodes}, **options)
+        self._ledgers.append(ledger)
+        ledger.wait_for(1, 120)
         return ledger
-
-    def stop(self) -> None:
-        for ledger in self.ledgers:
-            ledger.stop()
-        super().stop()

@@ -84,7 +84,7 @@ def values(servers: Iterable[DatabaseHost], name: str) -> set[str]:
 
 def gaps(ledger: Ledger) -> int:
     """Return how often the application's sequence of commits was interrupted by an error."""
-    ids = [entry.id for entry in ledger.acknowledgements()]
+    ids = [entry.id for entry in ledger.commits]
     return sum(later != earlier + 1 for earlier, later in itertools.pairwise(ids))
 
 

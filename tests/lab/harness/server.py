@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import os
 import pwd
@@ -325,6 +326,14 @@ class DatabaseHost(Host):
     def timeline(self) -> int:
         """Return the timeline of the WAL being written. This works only on a primary."""
         return int(self.sql("select pg_walfile_name(pg_current_wal_lsn())")[:8], 16)
+
+    def timeline_starts(self) -> list[tuple[int, float]]:
+        """Return each timeline that has a history file here, with the time of that file."""
+        starts = []
+        with contextlib.suppress(OSError):  # A test or a rejoin may be removing the files.
+            for file in self.data.glob("pg_wal/*.history"):
+                starts.append((int(file.stem, 16), file.stat().st_mtime))  # noqa: PERF401
+        return starts
 
     @property
     def server_log_text(self) -> str:

@@ -173,6 +173,8 @@ def several(
     servers = lab.pair() if standbys == 1 else lab.trio()
     if standbys > 1:
         make_synchronous(servers[0], "ANY 1 (pg2, pg3)")
+    for name, others in (more or {}).items():
+        lab.other_clusters |= {server.name: name for server in others}
     members = store_of(lab)
     monitors = (lab.monitor, *(another(lab, n) for n in (2, 3)))
     for monitor in monitors:

@@ -31,7 +31,7 @@ def test_each_false_claim_about_a_failover_is_detected(lab):
     assert "at least 600 s" in errors(outage_min_s=600)
     assert "at most" in errors(outage_max_s=-TOLERANCE_S)
 
-    last = [entry.id for entry in w.ledger.acknowledgements() if entry.node == "pg1"][-1]
+    last = [entry.id for entry in w.ledger.commits if entry.node == "pg1"][-1]
     w.pg2.sql(f"set synchronous_commit = local; delete from ledger where id = {last}")
     w.wait(lambda: "lacks 1 acknowledged" in errors(), 20, "the lost commit is noticed")
     assert errors(loss_proven=False) == ""

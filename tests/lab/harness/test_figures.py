@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from failoverd.clock import iso_time
-from tests.lab.harness.booted_cluster import Commit
+from tests.lab.harness.commits import Commit
 from tests.lab.harness.figures import ClientRecords, false_figures
 
-COMMITS = [Commit(n, 1000 + n / 10, "pg1" if n <= 100 else "pg2") for n in range(400)]
+COMMITS = [Commit(n, 1000 + n / 10, "pg1" if n <= 100 else "pg2", 1, 0) for n in range(400)]
 RECORDS = ClientRecords([COMMITS[:101] + COMMITS[200:]], lost=COMMITS[98:101])
 SIDE = {"node": "pg1", "commits": 3, "complete": True, "running": False, "sentence": "it has"}
 TRUE = {

@@ -256,11 +256,11 @@ def test_ledger_detects_deleted_row(lab):
     account = ledger.check(pg1)
     assert account.acknowledged >= 1000
     assert account.lost == ()
-    assert account.unexpected <= 2
+    assert int(pg1.sql("select count(*) from ledger")) <= account.acknowledged + 2
     assert account.timelines == (1,)
 
-    victim = ledger.acknowledgements()[500].id
-    pg1.sql(f"delete from ledger where id = {victim}")
+    victim = ledger.commits[500]
+    pg1.sql(f"delete from ledger where id = {victim.id}")
     assert ledger.check(pg1).lost == (victim,)
 
 
@@ -276,6 +276,25 @@ def test_ledger_measures_outage_and_follows_new_primary(lab):
     assert account.lost == ()
     assert [(item.node, item.timeline) for item in account.stretches] == [("pg1", 1), ("pg2", 2)]
     assert 10 < account.outage_ms < 15_000
+
+
+@pytest.mark.parametrize("on_every_node", [False, True])
+def test_lab_fails_at_its_end_if_a_replaced_primary_has_committed(tmp_path, on_every_node):
+    def promote_beside_the_primary(lab):
+        _, pg2 = servers = lab.pair(synchronous=False)
+        ledger = lab.app.start_ledger(servers, rate=50, on_every_node=on_every_node)
+        lab.assert_never_two_primaries()
+        pg2.sql("select pg_promote()")
+        if on_every_node:
+            ledger.wait_for_node("pg2", 30)
+            (pg2.data / "pg_wal/00000002.history").unlink()  # This client needs no other evidence.
+        ledger.wait_for(20)
+        finished.append(lab)
+
+    finished = []
+    with pytest.raises(AssertionError, match=r"^two primaries"), Lab.start(tmp_path) as lab:
+        promote_beside_the_primary(lab)
+    assert finished
 
 
 def test_ledger_check_fails_with_too_few_acknowledgements(lab):

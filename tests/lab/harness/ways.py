@@ -53,7 +53,7 @@ def all_lead_to(lab: Lab, primary: str) -> bool:
 def wait_for_timeline(ledger: Ledger, timeline: int, w: Watched, timeout_s: float = 20) -> None:
     """Wait until a commit on that timeline or a later one has been acknowledged."""
     w.wait(
-        lambda: any(entry.timeline >= timeline for entry in ledger.acknowledgements()[-200:]),
+        lambda: any(entry.timeline >= timeline for entry in ledger.commits[-200:]),
         timeout_s,
         f"a commit on timeline {timeline} is acknowledged",
     )

@@ -50,7 +50,7 @@ def test_new_primary_acknowledges_no_commit_before_the_keeper_has_it(lab):
     destroy_primary(w)
     w.wait(lambda: not w.pg2.in_recovery, 60, "pg2 is promoted")
     assert_commits_wait(w, w.pg2)
-    assert {entry.node for entry in w.ledger.acknowledgements()} == {"pg1"}
+    assert {entry.node for entry in w.ledger.commits} == {"pg1"}
     (w.pg2.data / "pg_hba.conf").write_text(HBA)
     w.pg2.reload()
     assert_failover_loses_nothing(w)
@@ -111,7 +111,7 @@ def test_failover_is_blocked_if_the_keeper_had_no_time_to_refill_its_directory(l
     blocked = lab.monitor.wait_for_state("blocked", 60)["blocked"]
     assert "keeper" in blocked["why"]
     assert w.pg2.in_recovery
-    assert {entry.node for entry in w.ledger.acknowledgements()} == {"pg1"}
+    assert {entry.node for entry in w.ledger.commits} == {"pg1"}
 
 
 @pytest.mark.campaign

@@ -43,8 +43,8 @@ def test_etcd_outage_keeps_postgresql_running_and_defers_failover(lab):
         refused = monitor.failoverd("failover", "--yes", check=False)
         assert refused.returncode == 1
         assert "etcd is unavailable" in refused.stdout + refused.stderr
-    before = len(w.ledger.acknowledgements())
-    w.wait(lambda: len(w.ledger.acknowledgements()) > before + 100, 30, "the application writes")
+    before = w.ledger.count
+    w.wait(lambda: w.ledger.count > before + 100, 30, "the application writes")
     w.crash()
     w.wait(
         lambda: all(monitor.status().get("diagnosis") == "crashed" for monitor in w.monitors),

@@ -206,7 +206,7 @@ def test_standby_without_signal_file_is_named_and_takes_over(lab):
     assert "other_role pg2: standby.signal is missing" in warnings(lab)
 
     lose_host(w)
-    w.wait(lambda: w.ledger.acknowledgements()[-1].node == "pg2", 45, "pg2 serves")
+    w.wait(lambda: w.ledger.commits[-1].node == "pg2", 45, "pg2 serves")
     report_with(w, "pg2 was not compared with pg1")
 
 

@@ -92,7 +92,7 @@ def test_stray_file_that_breaks_the_base_backup_is_named(lab):
 
 def median_commit_ms(acknowledgements):
     pairs = itertools.pairwise(acknowledgements)
-    return statistics.median((later.at_ns - earlier.at_ns) / 1e6 for earlier, later in pairs)
+    return statistics.median(1000 * (later.at - earlier.at) for earlier, later in pairs)
 
 
 def test_rate_limited_copy_does_not_slow_applications_down(lab):
@@ -107,9 +107,9 @@ def test_rate_limited_copy_does_not_slow_applications_down(lab):
     fail_over_so_that_a_copy_is_needed(w)
     w.wait(lambda: base_backups(pg1), 90, "the copy begins")
     assert "--max-rate=4096k" in pg1.processes("pg_basebackup")[0].command
-    before = [commit for commit in w.ledger.acknowledgements() if commit.node == "pg2"]
+    before = [commit for commit in w.ledger.commits if commit.node == "pg2"]
     begun = w.ledger.count
     w.wait(lambda: not base_backups(pg1), 200, "the copy has ended")
     calm_ms = median_commit_ms(before)
-    copying_ms = median_commit_ms(w.ledger.acknowledgements()[begun:])
+    copying_ms = median_commit_ms(w.ledger.commits[begun:])
     assert copying_ms < 3 * calm_ms, f"a commit each {copying_ms:.1f} ms, not {calm_ms:.1f}"

@@ -15,7 +15,6 @@ from tests.lab.harness.health_checks import (
     status_of,
 )
 from tests.lab.harness.lab import MONITOR_ADDRESS
-from tests.lab.harness.ledger import ApplicationHost
 from tests.lab.harness.powered import DebianServer, PgdgServer
 from tests.support.written import block
 
@@ -160,12 +159,12 @@ def test_haproxy_follows_lag_a_switchover_a_crash_and_a_lost_host(lab, served_by
 
     def wait_for_writes(timeline):
         site.wait(
-            lambda: ledger.acknowledgements()[-1].timeline == timeline,
+            lambda: ledger.commits[-1].timeline == timeline,
             f"HAProxy's client writes on timeline {timeline}",
         )
 
     wait_for_pools(pg1, pg2)
-    writer = lab.connected(ApplicationHost("writer", "192.0.2.4", lab.directory / "writer"))
+    writer = lab.application_host("writer", "192.0.2.4")
     ledger = writer.start_ledger([proxy], rate=100, writers=4, connect_timeout_s=2)
 
     pg2.sql("select pg_wal_replay_pause()")

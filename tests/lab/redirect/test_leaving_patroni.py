@@ -11,7 +11,6 @@ from bench import patroni
 from bench.patroni_site import PatroniSite
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.health_checks import PatroniStyleProxy, status_of
-from tests.lab.harness.ledger import ApplicationHost
 from tests.lab.harness.monitor import CLUSTER
 from tests.support.written import block
 from tests.systemd.machine import INTERPRETER
@@ -66,7 +65,7 @@ def test_haproxy_follows_a_crash_after_patroni_has_been_replaced(lab):
         site.wait(lambda: proxy.pools() == expected, f"HAProxy's pools are {expected}")
 
     wait_for_pools("pg1", "pg2")
-    writer = lab.connected(ApplicationHost("writer", "192.0.2.4", lab.directory / "writer"))
+    writer = lab.application_host("writer", "192.0.2.4")
     ledger = writer.start_ledger([proxy], rate=10, connect_timeout_s=2)
 
     # Step 1. Naming a host that a file also describes must make no difference.
@@ -114,7 +113,7 @@ def test_haproxy_follows_a_crash_after_patroni_has_been_replaced(lab):
 
     timeline = site.status()["timeline"]
     site.kill_postmasters(pg1)
-    site.wait(lambda: ledger.acknowledgements()[-1].timeline > timeline, "the client writes again")
+    site.wait(lambda: ledger.commits[-1].timeline > timeline, "the client writes again")
     wait_for_pools("pg2", "pg1")
     assert ledger.check(pg2, enough=50).lost == ()
     site.assert_never_two_primaries()

@@ -94,6 +94,7 @@ def test_standby_promoted_by_hand_never_passes_the_primary_check(lab):
     site = FailoverdSite.build(lab, setup_options=["--health-port", str(HEALTH_PORT)])
     primary, (standby,) = site.primary, site.standbys
     site.wait(lambda: passes_primary_check(site, primary), "the primary passes", 15)
+    lab.allow_two_primaries("the standby is promoted by hand")
     standby.sql("select pg_promote()")
     deadline = time.monotonic() + 20
     while time.monotonic() < deadline:

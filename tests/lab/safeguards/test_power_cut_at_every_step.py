@@ -64,7 +64,7 @@ def assert_unharmed(site, since=0):
     assert_files_are_whole(site)
     assert_settings_are_kept(site)
     site.assert_never_two_primaries()
-    assert site.lost_commits(site.application, since) == []
+    assert site.lost_commits(site.application, since) == ()
 
 
 def test_setup_and_undo_finish(lab):

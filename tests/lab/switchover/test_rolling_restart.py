@@ -302,4 +302,4 @@ def test_cluster_from_setup_restarts_behind_closed_start_gates(lab, kind):
     for server in site.servers:
         assert server.run(["systemctl", "is-active", server.service]).stdout == "active\n"
     site.assert_never_two_primaries()
-    assert site.lost_commits(site.application) == []
+    assert site.lost_commits(site.application) == ()

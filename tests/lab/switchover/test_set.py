@@ -35,7 +35,7 @@ def test_max_connections_is_raised_and_lowered_on_every_node(lab):
     assert values(site.servers, "max_connections") == {"100"}
     site.wait_until_protected()
     site.assert_never_two_primaries()
-    assert site.lost_commits(site.application) == []
+    assert site.lost_commits(site.application) == ()
 
 
 def test_killed_command_is_undone_by_the_hosts(lab):

@@ -41,6 +41,7 @@ def test_split_brain_counts_only_the_standby_that_was_promoted_by_hand(lab):
     site = FailoverdSite.build(lab)
     primary, (standby,) = site.primary, site.standbys
     since = time.time()
+    lab.allow_two_primaries("the standby is promoted by hand")
     standby.sql("select pg_promote()")
     site.wait(lambda: site.status()["split_brain"], "the split brain is seen", 20)
     first = site.wait(lambda: last_report(site)["diverged_commits"], "commits are counted", 20)
