@@ -53,6 +53,11 @@ def they(names: Sequence[str], does: str, do: str) -> str:
     return f"{listed(names)} {does if len(names) == 1 else do}"
 
 
+def progress_suffix(done_bytes: int, total_bytes: int) -> str:
+    """Return the amounts that end a sentence about a copy: ` (1 GB of 5 GB)`."""
+    return f" ({size(done_bytes)} of {size(total_bytes)})"
+
+
 def capital(text: str) -> str:
     """Capitalize the first letter. Do not use it on text that begins with a node name."""
     return text[:1].upper() + text[1:]

@@ -331,11 +331,12 @@ def page(clusters: Sequence[ClusterOnPage], events: Sequence[Document]) -> str:
 def incident_page(report: Document, evidence: str) -> str:
     """Render an incident's summary and next steps, with the evidence in a collapsed section."""
     incident = cast("IncidentWithTimeline", report)
-    cluster, (_, what, *_) = incident["cluster"], history_row(incident)
+    cluster = incident["cluster"]
+    when, (_, what), _, _, *results = zip(HISTORY, history_row(incident), strict=True)
     figures = "".join(
         f"<div><dt>{name}</dt><dd>{escape(value)}</dd></div>"
-        for name, value in zip(HISTORY, history_row(incident), strict=True)
-        if value and name in ("WHEN (UTC)", "OUTAGE", "LOST", "ID")
+        for name, value in (when, *results)
+        if value
     )
     steps = "".join(f"<li>{_with_commands(step)}</li>" for step in report["next"])
     body = (

@@ -12,7 +12,7 @@ from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, POLL_S, Context, fail
 from failoverd.observability.documents import NodeStatus, Status
 from failoverd.observability.progress import progress_bar
-from failoverd.text import as_sentence, visible
+from failoverd.text import as_sentence, progress_suffix, visible
 
 DAEMON_RETURNS_WITHIN_S = 120.0
 """How long to wait for a daemon that has stopped responding, as it does while it restarts."""
@@ -103,7 +103,8 @@ class _Display:
                 self.say(as_sentence(detail))
             return
         # The sentence ends with the amounts in parentheses, which the bar shows instead.
-        self.say(as_sentence(detail.rpartition(" (")[0] or detail))
+        amounts = progress_suffix(progress["done_bytes"], progress["total_bytes"])
+        self.say(as_sentence(detail.removesuffix(amounts)))
         bar, now = progress_bar(progress), time.monotonic()  # noqa: TID251 - CLI timing
         if self._redraws and bar != self._bar:
             click.echo(f"\r{bar.ljust(len(self._bar))}", nl=False)

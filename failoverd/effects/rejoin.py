@@ -38,7 +38,7 @@ from failoverd.effects.drain_logical_slots import drain_logical_slots
 from failoverd.effects.rejoin_arguments import copy_arguments, following_arguments, limit_arguments
 from failoverd.effects.repoint import missing_wal
 from failoverd.effects.unused_slots import drop_unused_slots, slot_for_rejoin
-from failoverd.text import shell_word, size
+from failoverd.text import progress_suffix, shell_word
 from failoverd.transport.host import HostAnswer, HostExit
 from failoverd.transport.inventory import parse_inventory
 
@@ -229,7 +229,7 @@ def _in_progress(
     if copied is not None and total:  # the total is an earlier estimate; databases can grow
         rate = status.number("rate_kb") or 0
         progress = CopyProgress(phase, min(copied, total) << 10, total << 10, rate << 10)
-        activity += f" ({size(progress.done_bytes)} of {size(progress.total_bytes)})"
+        activity += progress_suffix(progress.done_bytes, progress.total_bytes)
     doing = "rejoining" if effect.rebuild is None else "being copied"
     return Rejoining(begun, attempt.evidence(f"{effect.node} is {doing}: {activity}"), progress)
 

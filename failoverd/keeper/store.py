@@ -22,7 +22,7 @@ from pathlib import Path
 
 from failoverd import clock
 from failoverd.core.facts.cluster import Lsn, SystemIdentifier, Timeline
-from failoverd.core.facts.keeper import KEEPER_PREFIX, KeptWal
+from failoverd.core.facts.keeper import AT_MAX_SIZE, KEEPER_PREFIX, KeptWal
 from failoverd.durable_file import sync_path, write_file
 from failoverd.keeper.directory import NEW_SEGMENT, ZEROS, StoreError, WalDirectory
 from failoverd.keeper.wal_format import WalLayout, WalTail, find_tail
@@ -332,7 +332,7 @@ class Store:
         if self.may_drop_oldest and self.start + segment_bytes < self.end:
             self.trim(self.start + segment_bytes)
         elif self.directory.used_bytes() + segment_bytes > self.max_bytes:
-            raise StoreFull(f"it has reached keeper.max_size ({size(self.max_bytes)})")
+            raise StoreFull(f"{AT_MAX_SIZE} ({size(self.max_bytes)})")
         else:
             raise StoreFull(f"the disk of {self.directory.path} is nearly full")
 

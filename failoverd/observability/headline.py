@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime
 
-from failoverd.core.facts.cluster import WallTime
+from failoverd.core.facts.cluster import NO_CANDIDATE_TEXT, WallTime
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.facts.loss_statement import unproven_loss_text
 from failoverd.core.facts.sync_guarantee import clear_setting_command
@@ -236,8 +236,8 @@ def _seconds(seconds: float) -> str:
 def what_happened(incident: IncidentSummary) -> str:
     """Summarize an incident in a sentence or two."""
     if incident["new_primary"]:
-        text = account(incident)
-        return capital(text) if text.startswith("an operator ") else text
+        begins_with_node = incident["trigger"] == "switchover" or incident["diagnosis"] != WELL
+        return account(incident) if begins_with_node else capital(account(incident))
     under_way = incident["outcome"] == "under_way" and not incident.get("blocked")
     return incident["sentence"] if under_way else incident["statement"]
 
@@ -408,7 +408,7 @@ def _response(coverage: FaultCoverage) -> str:
         case _ if coverage["node"]:
             return f"writes might not resume on {coverage['node']}: {coverage['why']}"
         case _:
-            why = coverage["why"].removeprefix("no standby can take over: ")
+            why = coverage["why"].removeprefix(f"{NO_CANDIDATE_TEXT}: ")
             return f"no standby would take over: {why}"
 
 

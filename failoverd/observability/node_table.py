@@ -46,7 +46,7 @@ def node_row(name: str, node: NodeStatus, columns: Sequence[str] = NODES) -> tup
             "VERSION": node.get("version") or UNKNOWN,
             PENDING_RESTART: ", ".join(node.get("pending_restart", ())),
         }
-    if cells["ROLE"] == "standby":
+    if node["role"] == "standby" and not node.get("stale"):
         cells |= {
             "LAG": node_lag(node) or UNKNOWN,
             "REPLAY LAG": _replay_lag(node) or UNKNOWN,

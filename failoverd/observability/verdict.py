@@ -26,7 +26,7 @@ from failoverd.core.diagnosis.standby_condition import (
     abnormal_conditions,
     condition_of,
 )
-from failoverd.core.facts.cluster import BECOME, HOST_KEY, NodeName, Now, Outcome
+from failoverd.core.facts.cluster import BECOME, HOST_KEY, NO_CANDIDATE_TEXT, NodeName, Now, Outcome
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.safeguards import GATE_PARTS, REINSTALL, Safeguard, missing_text
@@ -245,7 +245,7 @@ def _primary_problem(machine: Machine, diagnosis: Diagnosis) -> Problem:
 
 _BLOCKS = {
     BlockReason.NO_FENCE_PROOF: "the old primary cannot be fenced",
-    BlockReason.NO_CANDIDATE: "no standby can take over",
+    BlockReason.NO_CANDIDATE: NO_CANDIDATE_TEXT,
     BlockReason.LOSS_TOO_LARGE: "a failover would lose too much",
     BlockReason.COOLDOWN: "the failover waits for the cooldown",
     BlockReason.TOO_MANY_FAILOVERS: "the daily failover limit is reached",

@@ -40,6 +40,7 @@ from failoverd.setup.session import (
     refuse_unless_leading,
     running_members,
 )
+from failoverd.setup.start_gate import reminders
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 from failoverd.text import listed, size
@@ -490,9 +491,9 @@ def _gate_steps(addition: _Addition, cluster: Cluster, new: Member) -> list[Step
 
 
 def _remind_of_start_script(addition: _Addition, cluster: Cluster, new: Member) -> None:
-    (gate,) = start_gates(cluster, [new])
-    if gate.reminder and _has_gates(addition):
-        click.echo(gate.reminder)
+    if _has_gates(addition):
+        for reminder in reminders(start_gates(cluster, [new])):
+            click.echo(reminder)
 
 
 def _health_steps(addition: _Addition, cluster: Cluster, members: Sequence[Member]) -> list[Step]:

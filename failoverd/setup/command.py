@@ -299,7 +299,7 @@ def _set_up_servers(
     if by_hand:
         click.echo("\n".join(_to_paste(by_hand, shells)))
     for note in (
-        *_gate_reminders(gates), *balancer.advice([*pending, *by_hand]),
+        *start_gate.reminders(gates), *balancer.advice([*pending, *by_hand]),
         *_keeper_notes(draft, servers, local), *_mode_notes(wanted, draft, servers, local),
     ):  # fmt: skip
         wanted.say(note)
@@ -323,13 +323,6 @@ def _confirm_addition(wanted: Wanted, text: str) -> None:
         raise SetupError("Nothing was done.")
 
 
-def _gate_reminders(gates: Sequence[start_gate.StartGate]) -> Iterator[str]:
-    """Yield the reminders about start scripts, once for all hosts to which the same one applies."""
-    texts = {gate.member.name: gate.reminder.partition(", ")[2] for gate in gates if gate.reminder}
-    for text in dict.fromkeys(texts.values()):
-        yield f"On {listed(name for name in texts if texts[name] == text)}, {text}"
-
-
 def _sorted_out(
     wanted: Wanted, plan: Sequence[Step], shells: Mapping[str, Shell]
 ) -> tuple[list[Step], list[Step], list[Step]]:
@@ -347,9 +340,10 @@ def _sorted_out(
 def _to_paste(by_hand: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[str]:
     """Yield the commands to run by hand, each under a comment with its host and purpose."""
     for step in by_hand:
-        user = "root" if step.needs_root else f"root or {shells[step.node].user}"
+        login = shells[step.node].user
+        user = "root" if step.needs_root or login == "root" else f"root or {login}"
         title = step.title.replace("\n", "\n#   ")
-        yield f"\n# On {step.node}, as {user.removesuffix(' or root')}: {title}\n{step.to_paste}"
+        yield f"\n# On {step.node}, as {user}: {title}\n{step.to_paste}"
 
 
 def _existing_cluster(wanted: Wanted) -> Existing | None:

@@ -31,6 +31,9 @@ They are the same so that peer authentication works.
 PASSWORD_FILE_NAME = "health"  # noqa: S105
 """The name of the file, next to the configuration, with the health check role's password."""
 
+RULES_BLOCK = "the health check port"
+"""The stored name of the responder's block in pg_hba.conf. Other blocks are named by an address."""
+
 HOST_FOLDER = "/etc/failoverd-health"
 MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE = 16, 8
 
@@ -152,8 +155,7 @@ def _access_rules(member: Member, members: Sequence[Member]) -> Step:
         f"local postgres {ACCOUNT} peer",
         *(hba_rule("postgres", ACCOUNT, a) for a in addresses),
     ]
-    step = steps.access_rules(member, rules)
-    return replace(step, arguments={**step.arguments, "from": "the health check port"})
+    return steps.access_rules(member, rules, RULES_BLOCK)
 
 
 def responder_step(gate: StartGate, address: str) -> Step:

@@ -161,7 +161,8 @@ def offer_keeper(
         f"  - This host may replicate, and holds up to {size(max_bytes)} of table data in"
         f" {directory}.",
     ]
-    if "synchronous" in settings[0] and (current := primary.server.sql["synchronous"]):
+    was_unmanaged = configuration.clusters[name].synchronous == "unmanaged"
+    if was_unmanaged and (current := primary.server.sql["synchronous"]):
         lines.append(f"  - failoverd replaces synchronous_standby_names = '{current}'.")
     lines.append(f"  - The settings are {listed(f'`{text}`' for text in settings)}.")
     return Offer(edited, cluster, settings, "\n".join(lines))

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from failoverd.config.grants import has_password
 from failoverd.setup import steps
 from failoverd.setup.findings import Member, known_addresses, not_named
+from failoverd.setup.health_responder import RULES_BLOCK
 from failoverd.setup.hosts import SetupError
 from failoverd.setup.installed import ROLES, Installed, installed_on
 from failoverd.setup.plan import REPLICATION
@@ -121,8 +122,7 @@ def other_monitors(hosts: Sequence[Installed], own_key: str) -> list[str]:
         own = _own_address(host)
         addresses |= {s.arguments["from"] for s in host.keys if not _has_key(s, own_key)}
         addresses |= {s.arguments["from"] for s in (*host.keys, *host.rule_blocks)} - {own}
-    # The name of the responder's block of rules is a phrase.
-    return sorted(address for address in addresses if " " not in address)
+    return sorted(addresses - {RULES_BLOCK})
 
 
 def refuse_new_passwords(

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
@@ -17,6 +18,7 @@ from failoverd.host_program.program import start_gate
 from failoverd.setup.findings import Member
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step, checksum
+from failoverd.text import listed
 
 SCRIPT_NAME = "failoverd-start-gate"
 SYSTEM_FOLDER = "/usr/local/libexec"
@@ -101,14 +103,14 @@ class StartGate:
 
     @property
     def reminder(self) -> str:
-        """Return the message that asks the operator to call the start gate from their start script.
+        """Return the clause that asks the operator to call the start gate from their start script.
 
         It is "" if only a systemd unit starts the server, because setup adds the call to the unit.
         """
-        line, name = self.line_for_start_script, self.member.name
+        line = self.line_for_start_script
         if line and "patroni" in self.member.host.managers and not self.postgres.start_command:
-            return f"On {name}, the start gate has no effect while Patroni starts PostgreSQL."
-        request = f"On {name}, the script that starts PostgreSQL must run this line first:"
+            return "the start gate has no effect while Patroni starts PostgreSQL."
+        request = "the script that starts PostgreSQL must run this line first:"
         return line and f"{request}\n  {line}"
 
     @property
@@ -184,6 +186,12 @@ class StartGate:
             summary="the start gate" + " and its watcher" * bool(self.unit),
             details=f"the unit {self.watcher_unit}, which runs its watcher" * bool(self.unit),
         )  # fmt: skip
+
+
+def reminders(gates: Sequence[StartGate]) -> Iterator[str]:
+    """Yield the reminders about start scripts, once for all hosts to which the same one applies."""
+    for text in dict.fromkeys(gate.reminder for gate in gates if gate.reminder):
+        yield f"On {listed(gate.member.name for gate in gates if gate.reminder == text)}, {text}"
 
 
 def _install_text(text: str, path: str) -> str:

@@ -800,3 +800,7 @@ def next_retry(now: Now, attempt: int, first_s: float, longest_s: float) -> Inst
 def is_due(at: Instant | None, now: Now) -> bool:
     """Return whether the timer is set and has expired."""
     return at is not None and at <= now.monotonic
+
+
+NO_CANDIDATE_TEXT = "no standby can take over"
+"""The opening of a reason. A summary that has already said as much leaves it out."""

@@ -66,6 +66,10 @@ class KeptWal:
         return self.end.bytes >= position.bytes - position.bytes % SMALLEST_SEGMENT_BYTES
 
 
+AT_MAX_SIZE = "it has reached keeper.max_size"
+"""How the detail of such a keeper begins. An older daemon would reject a field for this."""
+
+
 @dataclass(frozen=True, slots=True)
 class KeeperReport:
     state: KeeperState
@@ -85,6 +89,10 @@ class KeeperReport:
     @property
     def name(self) -> str:
         return "" if self.wal is None else self.wal.name
+
+    @property
+    def is_at_max_size(self) -> bool:
+        return self.detail.startswith(AT_MAX_SIZE)
 
     @property
     def lacks_room(self) -> bool:

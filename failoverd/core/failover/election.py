@@ -28,6 +28,7 @@ from failoverd.core.diagnosis.restores import (
     shrunken_wal,
 )
 from failoverd.core.facts.cluster import (
+    NO_CANDIDATE_TEXT,
     ClusterView,
     ControlState,
     FenceProof,
@@ -297,7 +298,7 @@ class Election:
         """Return a message that names the standby to promote, or says why none can be promoted."""
         if self.candidate is not None:
             return f"{self.candidate} can take over"
-        return f"no standby can take over: {self.what_is_lacking}"
+        return f"{NO_CANDIDATE_TEXT}: {self.what_is_lacking}"
 
     @property
     def what_is_lacking(self) -> str:

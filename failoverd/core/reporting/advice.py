@@ -8,7 +8,6 @@ at all, failoverd continues by itself once a missing node is back.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
@@ -237,15 +236,6 @@ def _advice_for_held_start(machine: Machine) -> str:
     return ""
 
 
-_OPERATOR_COMMAND = re.compile(
-    r"failoverd (accept|adopt|check|fence|host-program|rejoin|reload|setup|status|unfence)\b"
-)
-"""Matches a failoverd command within the advice that is stored for a blocked failover.
-
-That advice is stored only as text, so there is no field to test instead.
-"""
-
-
 def advice_to_unblock(machine: Machine, policy: Policy) -> str:
     """Return the command that unblocks a failover, and anything the operator must do first."""
     state = machine.state
@@ -276,11 +266,19 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
     if untouched or not command or not state.advice:
         return command or state.advice
     confirms = isinstance(event, events.OperatorVouches)
-    comes_first = confirms and not _OPERATOR_COMMAND.search(state.advice)
-    if machine.frozen_elsewhere or (comes_first and state.reason is BlockReason.NO_FENCE_PROOF):
+    if machine.frozen_elsewhere or (confirms and _has_fence_failed(state)):
         return f"{state.advice}, then: {command}"
     alternative = "or make sure that the node is off and stays off, then" if confirms else "or"
     return f"{state.advice}; {alternative}: {command}"
+
+
+def _has_fence_failed(state: Blocked) -> bool:
+    """Return whether the block follows a failed fence, so that its advice is to fence by hand.
+
+    A failed restart of the old primary has the same reason, but returns to a first attempt.
+    """
+    is_retry = state.returns_to is not None and state.returns_to.attempt > 0
+    return state.reason is BlockReason.NO_FENCE_PROOF and is_retry
 
 
 def _candidate_commands(

@@ -66,7 +66,7 @@ def keeper_fix(machine: Machine, policy: Policy) -> str:
     match report and report.state:
         case KeeperState.FULL:
             catch_up = f"let {' or '.join(standbys)} catch up, or " if standbys else ""
-            if report and "keeper.max_size" in report.detail:
+            if report and report.is_at_max_size:
                 return f"{catch_up}raise keeper.max_size and run `failoverd reload`"
             return f"{catch_up}free space on the keeper's disk"
         case KeeperState.GAP:

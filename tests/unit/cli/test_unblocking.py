@@ -25,7 +25,8 @@ from failoverd.core.state.effects import (
 from failoverd.core.state.events import Observed, OperatorAdopts, OperatorPause, Replied
 from failoverd.core.state.jobs import start_by_hand_advice
 from failoverd.core.state.results import NotSalvaged, Thawed, Unfenced
-from failoverd.core.state.states import Blocked, BlockReason, Fencing, Paused
+from failoverd.core.state.states import Blocked, BlockReason, Fencing, Paused, Reverting
+from failoverd.core.transitions import REVERTS
 from failoverd.daemon.notifications import verdict_notice
 from failoverd.observability.status_document import status_document
 from tests.support.builders import (
@@ -217,10 +218,18 @@ def test_no_command_is_suggested_when_it_would_be_refused():
     assert observing.blocked is None
 
 
+def test_advice_after_a_failed_fence_precedes_confirm_fenced_whatever_its_words():
+    daemon, advice = host_gone().daemon, "see failoverd status and power it off"
+    machine = replace(daemon.machine, state=replace(daemon.state, advice=advice))
+    assert f"{advice}, then: failoverd confirm" in advice_to_unblock(machine, daemon.policy)
+
+
 def test_advice_offers_repair_and_confirm_fenced_as_alternatives():
     daemon = host_gone().daemon
     advice = start_by_hand_advice(PG1)
-    daemon.machine = replace(daemon.machine, state=replace(daemon.state, advice=advice))
+    last_attempt = Reverting(PG1, restart=True, then=None, why="ann asked", attempt=REVERTS)
+    daemon.machine = replace(daemon.machine, state=last_attempt)
+    daemon.sees(gone(), cut_off())
     full_advice = advice_to_unblock(daemon.machine, daemon.policy)
     assert (
         f"{advice}; or make sure that the node is off and stays off, then: failoverd confirm"
