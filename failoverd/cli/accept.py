@@ -14,12 +14,14 @@ from failoverd.cli.context import (
     POLL_S,
     Context,
     fail,
+    require_node,
 )
 from failoverd.cli.following import (
     yes_option,
 )
-from failoverd.cli.operator_commands import HOST_KEY, SYSTEM_IDENTIFIER
-from failoverd.text import listed, shell_word
+from failoverd.text import shell_word
+
+HOST_KEY, SYSTEM_IDENTIFIER = "host_key", "system_identifier"
 
 SEEN_WITHIN_S = 60.0
 """How long `failoverd accept` waits for the daemon to probe the changed host again.
@@ -35,8 +37,7 @@ A daemon with many clusters probes each host less often.
 def accept(obj: Context, node: str) -> None:
     """Accept the new host key, data directory or system identifier of a reinstalled NODE."""
     nodes = obj.status()["nodes"]
-    if node not in nodes:
-        fail(f"refused: unknown node {node!r}; the nodes are {listed(nodes)}")
+    require_node(node, nodes)
     changed = nodes[node]["changed"]
     if not changed:
         fail(

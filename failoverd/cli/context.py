@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import os
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
@@ -14,7 +15,7 @@ import click
 
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask, config_path, socket_path
 from failoverd.observability.documents import Status
-from failoverd.text import as_sentence
+from failoverd.text import as_sentence, listed
 
 if TYPE_CHECKING:
     from failoverd.config.models import Configuration
@@ -85,22 +86,45 @@ class Context:
         """
         _, body = self.ask("GET", "/api/v1/clusters")
         statuses: list[Status] = body["clusters"]
-        if self.wanted is None:
-            return statuses
-        wanted = [status for status in statuses if status["cluster"] == self.wanted]
-        if not wanted:
-            names = ", ".join(status["cluster"] for status in statuses)
-            fail(f"unknown cluster {self.wanted}; the clusters are {names}")
-        return wanted
+        names = self.selected([status["cluster"] for status in statuses])
+        return [status for status in statuses if status["cluster"] in names]
+
+    def selected(self, clusters: Collection[str]) -> list[str]:
+        """Return those of the clusters that --cluster selects. Exit with 1 if it names another."""
+        if self.wanted not in (None, *clusters):
+            fail(f"unknown cluster {self.wanted}; the clusters are {', '.join(clusters)}")
+        return [name for name in clusters if self.wanted in (None, name)]
 
     @functools.cached_property
     def cluster(self) -> str:
         """The name of the cluster given with --cluster, or of the daemon's only cluster."""
-        statuses = self.statuses()
-        if len(statuses) > 1:
-            names = ", ".join(status["cluster"] for status in statuses)
-            fail(f"there are several clusters ({names}): choose one with --cluster", EXIT_USAGE)
-        return str(statuses[0]["cluster"])
+        return only_cluster([status["cluster"] for status in self.statuses()])
+
+    def poll(self) -> Status | str:
+        """Return the cluster's status, or the reason why the daemon did not give it."""
+        try:
+            code, status = ask(self.daemon, "GET", f"/api/v1/clusters/{self.cluster}")
+        except (Unreachable, TimedOut) as error:
+            return str(error)
+        return cast("Status", status) if code == 200 else f"the daemon answered with HTTP {code}"
+
+    def status_despite_restart(
+        self, within_s: float, announce: Callable[[], None], failure: str = ""
+    ) -> Status:
+        """Return the cluster's status, waiting for a daemon that is being restarted.
+
+        `announce` is called before waiting. If the daemon does not return in time, exit with
+        status 3, and print `failure` or else the last error.
+        """
+        deadline = time.monotonic() + within_s  # noqa: TID251 - CLI timing
+        if isinstance(status := self.poll(), str):
+            announce()
+        while isinstance(status, str):
+            if time.monotonic() >= deadline:  # noqa: TID251
+                fail(failure or status, EXIT_UNREACHABLE)
+            time.sleep(POLL_S)
+            status = self.poll()
+        return status
 
     def status(self) -> Status:
         return cast("Status", self.ask("GET", f"/api/v1/clusters/{self.cluster}")[1])
@@ -128,11 +152,7 @@ class Context:
         click.echo(what, err=err)
         if self.yes:
             return
-        if not sys.stdin.isatty():
-            fail(
-                "refused: this command needs confirmation, but there is no terminal; pass --yes to"
-                " confirm"
-            )
+        require_terminal()
         if not click.confirm("Continue?", err=err):
             fail("Nothing was done.")
 
@@ -185,6 +205,16 @@ class Context:
         except ConfigurationErrors as errors:
             fail(str(errors), EXIT_CONFIG)
 
+    def local_configuration(self) -> Configuration | None:
+        """Return the configuration, or None if it cannot be loaded or the daemon is remote."""
+        from failoverd.config.document import ConfigurationErrors
+        from failoverd.config.load import load
+
+        if not isinstance(self.daemon, Remote):
+            with contextlib.suppress(ConfigurationErrors):
+                return load(Path(self.config), check_files=False)
+        return None
+
     def warn_of_pitfalls(self, configuration: Configuration) -> None:
         from failoverd.config.pitfalls import pitfalls
 
@@ -202,6 +232,36 @@ def drill_notes(status: Status) -> list[str]:
 def fail(text: str, status: int = EXIT_REFUSED) -> NoReturn:
     click.echo(text, err=True)
     sys.exit(status)
+
+
+def only_cluster(names: list[str]) -> str:
+    if len(names) > 1:
+        choices = ", ".join(names)
+        fail(f"there are several clusters ({choices}): choose one with --cluster", EXIT_USAGE)
+    return names[0]
+
+
+def require_node(node: str, nodes: Collection[str]) -> None:
+    if node not in nodes:
+        fail(f"refused: unknown node {node!r}; the nodes are {listed(nodes)}")
+
+
+def require_terminal() -> None:
+    if not sys.stdin.isatty():
+        fail(
+            "refused: this command needs confirmation, but there is no terminal; pass --yes to"
+            " confirm"
+        )
+
+
+def duration_s(text: str) -> float:
+    """Parse the value of --for. Exit with status 2 if it is invalid."""
+    from failoverd.config.values import duration
+
+    try:
+        return duration(text)
+    except ValueError as error:
+        fail(f"--for: {error}", EXIT_USAGE)
 
 
 GLOBAL = ("-c", "--config", "--socket", "--cluster", "--url", "--token-file", "--ca-file")

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import sys
 import time
-from typing import cast
 
 import click
 
-from failoverd.cli.client import TimedOut, Unreachable, ask
-from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, POLL_S, Context, fail
+from failoverd.cli.context import EXIT_TIMED_OUT, POLL_S, Context, fail
 from failoverd.observability.documents import NodeStatus, Status
 from failoverd.observability.progress import progress_bar
 from failoverd.text import as_sentence, progress_suffix, visible
 
 DAEMON_RETURNS_WITHIN_S = 120.0
 """How long to wait for a daemon that has stopped responding, as it does while it restarts."""
+
+WAITING = "Waiting for the daemon, which does not respond. The copy continues on the node's host."
 
 SLOW_POLL_S = 1.0
 """The polling interval during a long copy. The daemon updates the progress once a second."""
@@ -34,7 +34,9 @@ def follow_copy(obj: Context, node: str, *, is_rebuild: bool = False) -> Status:
     began, display = time.monotonic(), _Display()  # noqa: TID251 - CLI timing
     try:
         while True:
-            status = _status_despite_restart(obj, display)
+            status = obj.status_despite_restart(
+                DAEMON_RETURNS_WITHIN_S, lambda: display.say(WAITING)
+            )
             if node not in status["nodes"]:
                 fail(f"{node} is no longer in the configuration.")
             # Check for the rebuild's result, because an automatic rejoin may start right after a
@@ -59,24 +61,6 @@ def _poll_s(node: NodeStatus) -> float:
     progress = node.get("progress")
     remaining_s = None if progress is None else progress["remaining_s"]
     return SLOW_POLL_S if remaining_s is not None and remaining_s > 5 else POLL_S / 2
-
-
-def _status_despite_restart(obj: Context, display: _Display) -> Status:
-    deadline = time.monotonic() + DAEMON_RETURNS_WITHIN_S  # noqa: TID251 - CLI timing
-    while True:
-        try:
-            http_status, status = ask(obj.daemon, "GET", f"/api/v1/clusters/{obj.cluster}")
-            if http_status == 200:
-                return cast("Status", status)
-            why = f"the daemon answered with HTTP {http_status}"
-        except (Unreachable, TimedOut) as error:
-            why = str(error)
-        if time.monotonic() >= deadline:  # noqa: TID251
-            fail(why, EXIT_UNREACHABLE)
-        display.say(
-            "Waiting for the daemon, which does not respond. The copy continues on the node's host."
-        )
-        time.sleep(POLL_S)
 
 
 class _Display:

@@ -15,7 +15,13 @@ import click
 
 from failoverd.cli.check import CHECK_S
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
-from failoverd.cli.context import EXIT_REFUSED, EXIT_TIMED_OUT, EXIT_USAGE, Context, fail
+from failoverd.cli.context import (
+    EXIT_REFUSED,
+    EXIT_TIMED_OUT,
+    Context,
+    fail,
+    only_cluster,
+)
 from failoverd.observability.documents import Differences, NodeDifference, StandbyDifferences
 from failoverd.text import on_one_line, visible
 
@@ -55,17 +61,12 @@ def _choose_cluster(obj: Context, nodes: dict[str, list[str]], node: str | None)
 
     `nodes` maps each cluster's name to the names of its nodes.
     """
-    if obj.wanted is not None and obj.wanted not in nodes:
-        fail(f"unknown cluster {obj.wanted}; the clusters are {', '.join(nodes)}")
-    selected = [name for name in nodes if obj.wanted in (None, name)]
+    selected = obj.selected(nodes)
     matching = [name for name in selected if node is None or node in nodes[name]]
     if not matching:
         known = sorted({name for cluster in selected for name in nodes[cluster]})
         fail(f"unknown node {node}; the nodes are {', '.join(known)}")
-    if len(matching) > 1:
-        names = ", ".join(matching)
-        fail(f"there are several clusters ({names}): choose one with --cluster", EXIT_USAGE)
-    return matching[0]
+    return only_cluster(matching)
 
 
 def _from_daemon(obj: Context, node: str | None) -> Differences | None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 
 from failoverd.cli.client import TimedOut, Unreachable, ask
-from failoverd.cli.context import EXIT_UNREACHABLE, EXIT_USAGE, Context, fail
+from failoverd.cli.context import EXIT_UNREACHABLE, Context, fail, only_cluster
 from failoverd.cli.status import table
 from failoverd.observability.documents import IncidentWithTimeline
 from failoverd.observability.headline import HISTORY, history_row
@@ -83,16 +83,12 @@ def _incidents(obj: Context) -> Generator[_FromDaemon | _FromJournal]:
     from failoverd.journal.schema import JournalError
     from failoverd.observability.history import IncidentReader
 
-    names, directory = list(configuration.clusters), configuration.daemon.state_dir
-    if obj.wanted is None and len(names) > 1:
-        choice = f"there are several clusters ({', '.join(names)}): choose one with --cluster"
-        fail(choice, EXIT_USAGE)
-    if obj.wanted not in (None, *names):
-        fail(f"unknown cluster {obj.wanted}; the clusters are {', '.join(names)}")
+    cluster = only_cluster(obj.selected(configuration.clusters))
+    directory = configuration.daemon.state_dir
     click.echo(f"The daemon is not running. Reading its journal in {directory}.", err=True)
     try:
         with read_only(directory) as journal:
-            yield _FromJournal(IncidentReader(journal), obj.wanted or names[0])
+            yield _FromJournal(IncidentReader(journal), cluster)
     except JournalError as error:
         fail(str(error), EXIT_UNREACHABLE)
 
@@ -109,12 +105,9 @@ def _configuration_if_stopped(obj: Context) -> Configuration | None:
     except TimedOut:
         return None
     except Unreachable:
-        from failoverd.config.document import ConfigurationErrors
-        from failoverd.config.load import load
         from failoverd.journal.reader import FILE_NAME
 
-        with contextlib.suppress(ConfigurationErrors):
-            configuration = load(Path(obj.config), check_files=False)
+        if configuration := obj.local_configuration():
             daemon = configuration.daemon
             is_same_daemon = Path(obj.daemon) == daemon.control_socket
             if is_same_daemon and os.access(daemon.state_dir / FILE_NAME, os.R_OK):

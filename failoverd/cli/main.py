@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import sys
 from pathlib import Path
-from typing import Any
 
 import click
 
 from failoverd import __version__
 from failoverd.cli.accept import accept
 from failoverd.cli.check import check
-from failoverd.cli.client import Remote, remote
-from failoverd.cli.context import EXIT_USAGE, Context, fail, with_global_options
+from failoverd.cli.client import remote
+from failoverd.cli.context import EXIT_USAGE, Context, duration_s, fail, with_global_options
 from failoverd.cli.diff import diff
 from failoverd.cli.following import yes_option
 from failoverd.cli.incidents import COMMANDS as OF_INCIDENTS
@@ -186,15 +184,7 @@ def list_nodes(obj: Context) -> None:
 @click.pass_obj
 def pause(obj: Context, duration: str | None) -> None:
     """Suspend failovers until `resume` or for a set time. A running failover finishes first."""
-    body: dict[str, Any] = {}
-    if duration is not None:
-        from failoverd.config.values import duration as seconds
-
-        try:
-            body["for_s"] = seconds(duration)
-        except ValueError as error:
-            fail(f"--for: {error}", EXIT_USAGE)
-    obj.act("pause", body)
+    obj.act("pause", {} if duration is None else {"for_s": duration_s(duration)})
     now = obj.status()
     if now["state"] != "paused":
         click.echo("A failover is in progress. failoverd will pause when it has finished.")
@@ -223,13 +213,9 @@ def reload_configuration(obj: Context) -> None:
     if not answer["ok"]:
         fail(f"The configuration was not reloaded, so nothing has changed:\n{answer['message']}")
     click.echo("Reloaded. Any failover in progress finishes with the old configuration.")
-    if not isinstance(obj.daemon, Remote):
-        from failoverd.config.document import ConfigurationErrors
-        from failoverd.config.load import load
-
-        # If this user cannot read the file, the warnings are still in the daemon's log.
-        with contextlib.suppress(ConfigurationErrors):
-            obj.warn_of_pitfalls(load(Path(obj.config), check_files=False))
+    # If this user cannot read the file, the warnings are still in the daemon's log.
+    if configuration := obj.local_configuration():
+        obj.warn_of_pitfalls(configuration)
 
 
 @cli.command()
@@ -303,9 +289,9 @@ for command in (
     host_program,
     setup,
     start_gate,
+    accept,
+    maintenance,
+    add,
+    remove,
 ):
     cli.add_command(command)
-cli.add_command(accept)
-cli.add_command(maintenance)
-cli.add_command(add)
-cli.add_command(remove)

@@ -7,9 +7,10 @@ import sys
 import click
 
 from failoverd.cli.context import (
-    EXIT_USAGE,
     Context,
+    duration_s,
     fail,
+    require_node,
 )
 from failoverd.cli.following import (
     yes_option,
@@ -17,7 +18,6 @@ from failoverd.cli.following import (
 from failoverd.cli.operator_commands import switch_over, warn_of_unreplicated_data
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time, pause_warning
-from failoverd.text import listed
 
 READY_S = 30.0
 """How long `maintenance on` waits until the node can be stopped safely.
@@ -48,18 +48,13 @@ def maintenance(
 
     Without NODE, failovers are suspended for the whole cluster, as with `failoverd pause`.
     """
-    from failoverd.config.values import duration as in_seconds
-
     status = obj.status()
-    if node is not None and node not in status["nodes"]:
-        fail(f"refused: unknown node {node!r}; the nodes are {listed(status['nodes'])}")
+    if node is not None:
+        require_node(node, status["nodes"])
     if on_or_off == "off":
         _end_maintenance(obj, status, node)
         return
-    try:
-        body = {"on": True, "for_s": in_seconds(duration), "reason": reason}
-    except ValueError as error:
-        fail(f"--for: {error}", EXIT_USAGE)
+    body = {"on": True, "for_s": duration_s(duration), "reason": reason}
     if node is not None and node == status["primary"]:
         if switchover:
             warn_of_unreplicated_data(obj)

@@ -9,11 +9,11 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
+from failoverd.cli.client import Remote
 from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, Context, fail
 from failoverd.cli.following import yes_option
 from failoverd.cli.rebuild import copy_options, follow_rebuild, start_rebuild
@@ -40,11 +40,7 @@ class Link:
 
     def status(self) -> Status | None:
         """Return the cluster's status, or None if no daemon monitors it."""
-        try:
-            code, status = ask(self.obj.daemon, "GET", f"/api/v1/clusters/{self.obj.cluster}")
-        except (Unreachable, TimedOut):
-            return None
-        return cast("Status", status) if code == 200 else None
+        return None if isinstance(status := self.obj.poll(), str) else status
 
     def require(self, purpose: str) -> Status:
         """Return the cluster's status once the daemon has finished starting.

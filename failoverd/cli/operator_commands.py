@@ -20,8 +20,11 @@ from failoverd.cli.context import (
     EXIT_USAGE,
     POLL_S,
     Context,
+    duration_s,
     fail,
     lose_slots_option,
+    require_node,
+    require_terminal,
 )
 from failoverd.cli.copy_progress import follow_copy
 from failoverd.cli.following import (
@@ -86,11 +89,7 @@ def confirm_fenced(
         f"Reason to be recorded: {reason}"
     )
     if not obj.yes:
-        if not sys.stdin.isatty():
-            fail(
-                "refused: this command needs confirmation, but there is no terminal; pass --yes to"
-                " confirm"
-            )
+        require_terminal()
         if click.prompt(f"Type the {kind}'s name to confirm") != name:
             fail("The name does not match. Nothing was done.")
     message = f"Accepted: continuing without {subject}, which you have confirmed to be off."
@@ -287,8 +286,7 @@ def _say_what_would_be_done(status: Status, to: str | None, *, accepts_loss: boo
 
 def _require_standby(status: Status, to: str) -> None:
     """Exit with status 1 if the node to promote is unknown or is already the primary."""
-    if to not in status["nodes"]:
-        fail(f"refused: unknown node {to!r}; the nodes are {listed(sorted(status['nodes']))}")
+    require_node(to, sorted(status["nodes"]))
     if to == status["primary"]:
         fail(f"refused: {to} is already the primary")
 
@@ -507,18 +505,12 @@ def tell_dry_run(obj: Context, request: dict[str, Any]) -> NoReturn:
 @click.pass_obj
 def relax(obj: Context, *, duration: str | None, cancel: bool) -> None:
     """Allow asynchronous commits for a set time, despite `synchronous: strict`."""
-    from failoverd.config.values import duration as in_seconds
-
     if cancel == (duration is not None):
         fail("pass either --for DURATION, such as --for 1h, or --cancel", EXIT_USAGE)
     if duration is None:
         obj.act("relax", {"cancel": True}, "synchronous is strict again.")
         return
-    try:
-        body = {"for_s": in_seconds(duration)}
-    except ValueError as error:
-        fail(f"--for: {error}", EXIT_USAGE)
-    obj.act("relax", body)
+    obj.act("relax", {"for_s": duration_s(duration)})
     until = obj.status()["synchronous"]["relaxed_until"]
     if until is None:
         fail("That period has already ended.")
@@ -526,9 +518,6 @@ def relax(obj: Context, *, duration: str | None, cancel: bool) -> None:
         f"Until {clock_time(until)}, commits do not wait if nothing can acknowledge them."
         " A failover can lose those commits.\nTo end this sooner: failoverd relax --cancel"
     )
-
-
-HOST_KEY, SYSTEM_IDENTIFIER = "host_key", "system_identifier"
 
 
 COMMANDS = (confirm_fenced, fence, unfence, adopt, failover, ack, switchover, drill, rejoin, relax)

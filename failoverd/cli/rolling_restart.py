@@ -10,15 +10,13 @@ import contextlib
 import hashlib
 import sys
 import time
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import (
     EXIT_REFUSED,
     EXIT_TIMED_OUT,
-    EXIT_UNREACHABLE,
     EXIT_USAGE,
     POLL_S,
     Context,
@@ -99,7 +97,7 @@ def restart(  # noqa: PLR0913 - one for each option
         "lose_slots": lose_slots,
     }
     current = obj.status().get("rolling_restart")
-    if current is not None and _is_active(current) and not (dry_run or digest):
+    if current is not None and is_active(current) and not (dry_run or digest):
         _follow_if_same(obj, current, request)
     plan: RestartPlan = _post(obj, "restart-plan", request)
     if plan["refused"] is not None:
@@ -154,7 +152,7 @@ def _digest(program: str) -> str:
     return hashlib.sha256(program.encode(errors="surrogateescape")).hexdigest()[:16]
 
 
-def _is_active(rolling: RollingRestartStatus) -> bool:
+def is_active(rolling: RollingRestartStatus) -> bool:
     return rolling["step"] not in ("finished", "stopped")
 
 
@@ -212,7 +210,7 @@ def _confirmation_text(obj: Context, plan: RestartPlan) -> str:
 def _cancel(obj: Context) -> None:
     rolling = obj.status().get("rolling_restart")
     obj.act("restart-cancel", {})
-    if rolling is None or not _is_active(rolling):
+    if rolling is None or not is_active(rolling):
         click.echo(
             "The stopped rolling restart was discarded. The next one starts from the beginning."
         )
@@ -246,11 +244,16 @@ def _wait_for_the_end(obj: Context, program: Program | None) -> tuple[Status, Ro
     deadline = time.monotonic() + (obj.timeout_s or float("inf"))  # noqa: TID251 - CLI timing
     restart_id, printed_step, printed_detail = None, "", ""
     while True:
-        status = _status_despite_restart(obj)
+        status = obj.status_despite_restart(
+            DAEMON_RETURNS_WITHIN_S,
+            lambda: click.echo("The daemon is not answering. Waiting for it to return."),
+            "The daemon is not answering, so there is no automatic failover. Start it, then"
+            " repeat this command: systemctl start failoverd",
+        )
         rolling = status.get("rolling_restart")
         if rolling is None or restart_id not in (None, rolling["id"]):
             fail("The rolling restart was cancelled or replaced. For details: failoverd status")
-        if not _is_active(rolling):
+        if not is_active(rolling):
             return status, rolling
         restart_id = rolling["id"]
         if rolling["sentence"] != printed_step:
@@ -263,25 +266,4 @@ def _wait_for_the_end(obj: Context, program: Program | None) -> tuple[Status, Ro
             program.run_on(rolling["remaining"][0], restart_id)
         if time.monotonic() >= deadline:  # noqa: TID251
             fail("Still in progress. To follow it: failoverd status --watch", EXIT_TIMED_OUT)
-        time.sleep(POLL_S)
-
-
-def _status_despite_restart(obj: Context) -> Status:
-    """Return the cluster's status, waiting for a daemon that is being restarted."""
-    deadline = time.monotonic() + DAEMON_RETURNS_WITHIN_S  # noqa: TID251 - CLI timing
-    has_warned = False
-    while True:
-        with contextlib.suppress(Unreachable, TimedOut):
-            http_status, status = ask(obj.daemon, "GET", f"/api/v1/clusters/{obj.cluster}")
-            if http_status == HTTP_OK:
-                return cast("Status", status)
-        if time.monotonic() >= deadline:  # noqa: TID251
-            fail(
-                "The daemon is not answering, so there is no automatic failover. Start it, then"
-                " repeat this command: systemctl start failoverd",
-                EXIT_UNREACHABLE,
-            )
-        if not has_warned:
-            click.echo("The daemon is not answering. Waiting for it to return.")
-        has_warned = True
         time.sleep(POLL_S)

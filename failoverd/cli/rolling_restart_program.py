@@ -19,8 +19,6 @@ import click
 
 from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import POLL_S, Context, fail
-from failoverd.config.document import ConfigurationErrors
-from failoverd.config.load import load
 from failoverd.config.policy import node_settings
 from failoverd.core.state.rolling_restart import PROGRAM_LEASE_S, ProgramOutcome
 from failoverd.setup.hosts import Logins, SetupError, Shell, logged_in
@@ -166,10 +164,7 @@ def ssh_targets(obj: Context, user: str | None) -> dict[str, str]:
 
 def _local_nodes(obj: Context) -> list[str]:
     """Return the nodes with `transport: local`, or none if the daemon runs on another machine."""
-    try:
-        cluster = load(Path(obj.config), check_files=False).clusters.get(obj.cluster)
-    except ConfigurationErrors:
-        return []
-    if cluster is None or not isinstance(obj.daemon, str):
+    configuration = obj.local_configuration()
+    if configuration is None or (cluster := configuration.clusters.get(obj.cluster)) is None:
         return []
     return [name for name in cluster.nodes if node_settings(cluster, name).transport == "local"]

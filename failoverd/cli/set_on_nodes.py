@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 import click
 
 from failoverd.cli.context import Context, fail
+from failoverd.cli.rolling_restart import is_active
 from failoverd.cli.rolling_restart_program import log_in, ssh_targets
 from failoverd.config.policy import node_settings
 from failoverd.core.state.jobs import Job
@@ -76,7 +77,7 @@ def _settled_status(obj: Context) -> tuple[Status, str]:
     rolling = status.get("rolling_restart")
     if status["incident"] is not None:
         fail("refused: a failover or switchover is in progress. Try again when it has finished")
-    if rolling is not None and rolling["step"] not in ("finished", "stopped"):
+    if rolling is not None and is_active(rolling):
         fail("refused: a rolling restart is in progress. Try again when it has finished")
     return status, primary
 

@@ -7,7 +7,6 @@ system user, and queries PostgreSQL with its own role, which can only read stati
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
@@ -86,7 +85,7 @@ LimitNPROC=256"""
 
 def responder_program(variables: Mapping[str, str]) -> str:
     """Return the health check script, preceded by its settings as shell variables."""
-    settings = "".join(f"{name}={shlex.quote(value)}\n" for name, value in variables.items())
+    settings = steps.assignments(variables)
     return f"#!/bin/sh\n{settings}\n{Path(__file__).with_suffix('.sh').read_text()}"
 
 

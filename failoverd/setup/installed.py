@@ -133,7 +133,7 @@ def installed_on(member: Member, state_dir: str = "") -> Installed:
         **steps.server_arguments(member), "state_dir": state_dir, "sudoers": steps.SUDOERS,
         "from": member.host.machine.seen_from, "hba_file": member.server.sql.get("hba_file", ""),
     }  # fmt: skip
-    script = "".join(f"{name}={shlex.quote(value)}\n" for name, value in variables.items())
+    script = steps.assignments(variables)
     script += "".join((Path(__file__).parent / name).read_text() for name in _SCRIPTS)
     result = member.host.machine.run(f"cd /\n{script}")
     if result.status != 0:

@@ -269,8 +269,7 @@ def with_recorded_rules(step: Step, recorded: Mapping[str, Mapping[str, str]]) -
     if step.kind is not Kind.ACCESS_RULES:
         return step
     earlier = recorded.get(step.arguments["from"], {}).get("rules", "")
-    rules = [*step.arguments["rules"].splitlines(), *earlier.splitlines()]
-    return steps.with_rules(step, list(dict.fromkeys(rules)))
+    return steps.with_rules(step, earlier.splitlines())
 
 
 def start_gates(cluster: Cluster, members: Sequence[Member]) -> list[StartGate]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from failoverd.setup.hosts import SetupError, Shell, in_parallel
 from failoverd.setup.steps import Step
@@ -11,8 +11,29 @@ from failoverd.text import visible
 _SEPARATOR = "\x1e"
 
 
-def run_each(
-    shell: Shell, scripts: Sequence[str], *, until_failure: bool = False
+def run_on_hosts(
+    plan: Sequence[Step],
+    shells: Mapping[str, Shell],
+    script_of: Callable[[Step], str],
+    *,
+    until_failure: bool = False,
+) -> list[tuple[Step, int, str]]:
+    """Run a script for each step, on all hosts in parallel and with one call for each host.
+
+    Return the steps whose script ran, grouped by host, each with the exit status and the output.
+    """
+
+    def run(node: str) -> list[tuple[Step, int, str]]:
+        steps = [step for step in plan if step.node == node]
+        results = _run_each(shells[node], list(map(script_of, steps)), until_failure=until_failure)
+        return [(step, *result) for step, result in zip(steps, results, strict=False)]
+
+    nodes = list(dict.fromkeys(step.node for step in plan))
+    return [result for results in in_parallel(run, nodes) for result in results]
+
+
+def _run_each(
+    shell: Shell, scripts: Sequence[str], *, until_failure: bool
 ) -> list[tuple[int, str]]:
     """Run scripts in one call, and return the exit status and output of each.
 
@@ -50,16 +71,7 @@ def refuse_impossible(pending: Sequence[Step], shells: Mapping[str, Shell]) -> N
 
 
 def _problems(pending: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[tuple[Step, str]]:
-    nodes = dict.fromkeys(step.node for step in pending)
-    groups = [[step for step in pending if step.node == node] for node in nodes]
-
-    def check(steps: Sequence[Step]) -> list[tuple[int, str]]:
-        return run_each(shells[steps[0].node], [step.precondition for step in steps])
-
-    for steps, results in zip(groups, in_parallel(check, groups), strict=True):
-        for step, (status, output) in zip(steps, results, strict=True):
-            if status != 0:
-                for line in output.splitlines() or [
-                    f"the check for this step exited with status {status}"
-                ]:
-                    yield step, visible(line.strip())
+    for step, status, output in run_on_hosts(pending, shells, lambda step: step.precondition):
+        if status != 0:
+            problems = output or f"the check for this step exited with status {status}"
+            yield from ((step, visible(line.strip())) for line in problems.splitlines())

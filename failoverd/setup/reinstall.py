@@ -27,7 +27,7 @@ def reinstall_safeguards(
     """Reinstall what setup once made on these nodes' hosts, and return the steps that were run."""
     steps = [s for node, host in hosts.items() for s in _steps(cluster, node, host, record)]
     shells = {"": record.local, **{node: host.machine for node, host in hosts.items()}}
-    pending = what_is_left(steps, shells) if steps else []
+    pending = what_is_left(steps, shells)
     return list(ConfirmedPlan(confirm, record).carry_out(pending, shells)) if pending else []
 
 

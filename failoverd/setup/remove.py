@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import click
 
@@ -372,10 +372,9 @@ def _rule_steps(removal: _Removal) -> Iterator[Step]:
                 for rule in rules[1:]
                 if rule.startswith(steps.KEEPER_RULE) or not any(at in rule for at in leaving)
             ]
-            step = steps.access_rules(member, staying)
             # The record is written first, so after an interruption it may be ahead of the file.
             if staying != rules or removal.session.unfinished.of(removal.name):
-                yield replace(step, arguments={**step.arguments, "from": block})
+                yield steps.access_rules(member, staying, block)
 
 
 def _disconnect_steps(removal: _Removal) -> Iterator[Step]:

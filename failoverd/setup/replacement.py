@@ -83,13 +83,8 @@ class Replacement:
 
     def _with_inherited_rules(self, step: Step) -> Step:
         for host in self.hosts:
-            own = step.node == host.member.name and step.arguments["from"] == _own_address(host)
-            if own:
-                rules = [
-                    *step.arguments["rules"].splitlines(),
-                    *_replication_rules(host.rule_blocks),
-                ]
-                return steps.with_rules(step, list(dict.fromkeys(rules)))
+            if step.node == host.member.name and step.arguments["from"] == _own_address(host):
+                return steps.with_rules(step, _replication_rules(host.rule_blocks))
         return step
 
     def _revoke(self, host: Installed, own_key: str) -> Iterator[Step]:

@@ -13,7 +13,7 @@ from typing import Any
 
 from failoverd.setup.findings import Found, Member
 from failoverd.setup.hosts import SetupError, Shell
-from failoverd.setup.steps import server_arguments
+from failoverd.setup.steps import assignments, server_arguments
 from failoverd.text import listed, size, visible
 
 RESERVE_BYTES = 64 << 20
@@ -154,7 +154,7 @@ class EmptyHost:
 
 
 def _run(shell: Shell, name: str, arguments: Mapping[str, str]) -> list[tuple[str, str]]:
-    variables = "".join(f"{key}={shlex.quote(value)}\n" for key, value in arguments.items())
+    variables = assignments(arguments)
     files = ("steps/server.sh", "platform.sh", name)
     result = shell.run(variables + "".join((_FOLDER / file).read_text() for file in files))
     if result.status != 0:

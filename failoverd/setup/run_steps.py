@@ -11,9 +11,9 @@ import asyncssh
 
 from failoverd.config.grants import verifier
 from failoverd.setup.findings import Found, read_host
-from failoverd.setup.hosts import Answer, SetupError, Shell, in_parallel
+from failoverd.setup.hosts import Answer, SetupError, Shell
 from failoverd.setup.plan import Secrets
-from failoverd.setup.preconditions import refuse_impossible, run_each
+from failoverd.setup.preconditions import refuse_impossible, run_on_hosts
 from failoverd.setup.record import Record, read_file
 from failoverd.setup.steps import DONE, TO_DO, Step
 
@@ -71,17 +71,15 @@ def what_is_left(plan: Sequence[Step], shells: Mapping[str, Shell]) -> list[Step
 
     Nothing is changed. Raises SetupError if the state of a step cannot be determined.
     """
-    pending, by_node = [], _by_node(plan)
-    states = in_parallel(lambda n: run_each(shells[n], [s.look for s in by_node[n]]), list(by_node))
-    for (node, steps), results in zip(by_node.items(), states, strict=True):
-        for step, (status, reason) in zip(steps, results, strict=True):
-            if status not in (DONE, TO_DO):
-                where = node or "this machine"
-                raise SetupError(
-                    f"cannot check a step on {where}: {step.title}: {reason} (exit status {status})"
-                )
-            if status == TO_DO:
-                pending.append(step)
+    pending = []
+    for step, status, reason in run_on_hosts(plan, shells, lambda step: step.look):
+        if status not in (DONE, TO_DO):
+            where = step.node or "this machine"
+            raise SetupError(
+                f"cannot check a step on {where}: {step.title}: {reason} (exit status {status})"
+            )
+        if status == TO_DO:
+            pending.append(step)
     return sorted(pending, key=plan.index)
 
 
@@ -113,25 +111,11 @@ def carry_out_together(
     interruption leaves no change that cannot be undone. Raises SetupError on a failure.
     """
     record.add_all([(step, shells[step.node].called) for step in plan])
-    by_node = _by_node(plan)
-
-    def run(node: str) -> list[tuple[int, str]]:
-        return run_each(shells[node], [step.act for step in by_node[node]], until_failure=True)
-
-    failures = []
-    for steps, results in zip(by_node.values(), in_parallel(run, list(by_node)), strict=True):
-        for step, (status, output) in zip(steps, results, strict=False):
-            if status == 0:
-                yield step
-            else:
-                failures.append(_failure(step, Answer(status, output, "")))
-    if failures:
-        raise failures[0]
-
-
-def _by_node(plan: Sequence[Step]) -> dict[str, list[Step]]:
-    nodes = dict.fromkeys(step.node for step in plan)
-    return {node: [step for step in plan if step.node == node] for node in nodes}
+    results = run_on_hosts(plan, shells, lambda step: step.act, until_failure=True)
+    yield from (step for step, status, _ in results if status == 0)
+    for step, status, output in results:
+        if status != 0:
+            raise _failure(step, Answer(status, output, ""))
 
 
 def _failure(step: Step, result: Answer) -> SetupError:

@@ -288,8 +288,8 @@ def access_rules(member: Member, rules: Sequence[str], block: str = "", file: st
         "from": block or member.host.machine.seen_from,
         "hba_file": file or member.server.sql["hba_file"],
     }
-    step = Step(member.name, "", Kind.ACCESS_RULES, arguments)
-    return with_rules(step.routine("pg_hba.conf rules"), rules)
+    step = Step(member.name, "", Kind.ACCESS_RULES, arguments, summary="pg_hba.conf rules")
+    return with_rules(step, rules)
 
 
 def keeper_rule(user: str, address: str) -> str:
@@ -298,7 +298,8 @@ def keeper_rule(user: str, address: str) -> str:
 
 
 def with_rules(step: Step, rules: Sequence[str]) -> Step:
-    """Return a copy of a setup step that edits pg_hba.conf, with its rules replaced by `rules`."""
+    """Return a copy of a setup step that edits pg_hba.conf, with these rules after its own."""
+    rules = list(dict.fromkeys([*step.arguments.get("rules", "").splitlines(), *rules]))
     title = "\n".join([f"at the top of {step.arguments['hba_file']}:", *rules])
     return replace(step, title=title, arguments={**step.arguments, "rules": "\n".join(rules)})
 
