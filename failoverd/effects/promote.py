@@ -246,8 +246,8 @@ async def _ask_until_promoted(effect: Promote, attempt: Attempt, session: SqlSes
                 node.name, "select pg_promote(false), if it is safe", answer.look, "requested"
             )
             accepted = True
-        if await _left_recovery(context, session):
-            return _promoted(node, runs, began, answer.look)
+        if look := await _left_recovery(context, session):
+            return _promoted(node, runs, began, look)
         await readers.end(attempt, session)
     raise await _why_pending(attempt, session)
 
@@ -331,8 +331,8 @@ async def _why_pending(attempt: Attempt, session: SqlSession) -> NotDone:
     return attempt.not_done(f"{sentence}, and {backlog}{estimate}", REPLAYING)
 
 
-async def _left_recovery(context: EffectContext, session: SqlSession) -> bool:
-    """Poll the server every 5 ms, and return whether it has left recovery.
+async def _left_recovery(context: EffectContext, session: SqlSession) -> Look | None:
+    """Poll the server every 5 ms, and return the probe that shows that it has left recovery.
 
     Give up when a query fails, or when it is time to repeat the promote request.
     """
@@ -340,11 +340,11 @@ async def _left_recovery(context: EffectContext, session: SqlSession) -> bool:
     while context.monotonic() < until:
         answer = await session.again(ROLE, timeout_s=context.poll_timeout_s)
         if answer.ok and not answer.row["in_recovery"]:
-            return True
+            return answer.look
         if not answer.ok:
-            return False
+            return None
         await asyncio.sleep(LOOK_EVERY_S)
-    return False
+    return None
 
 
 async def _promoted_after_session_ended(attempt: Attempt, failure: Look) -> Look | None:
