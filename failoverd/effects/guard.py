@@ -33,6 +33,7 @@ from failoverd.effects.context import (
 from failoverd.effects.fence import UNSEEN
 from failoverd.effects.own_primary import accepts_our_writes
 from failoverd.text import they
+from failoverd.transport.host import HostExit
 
 SYSTEMCTL_S = 30.0
 """The time added to the timeout for stopping a service, to allow for three systemctl calls."""
@@ -61,7 +62,11 @@ async def quarantine(effect: Quarantine, context: EffectContext) -> Quarantined:
     """
     attempt = Attempt(context, effect.node, "not_guarded", effect.epoch)
     facts, limit_s = await attempt.look(), context.limits.fence_s
-    attempt.done(await attempt.act("stop", facts, limit_s, mode=StopMode.FAST))
+    answer = await attempt.act("stop", facts, limit_s, mode=StopMode.FAST)
+    # The host refuses for good if an independent daemon got there first with the same epoch.
+    is_guarded = facts.guard is Guard.OURS and facts.guard_epoch == effect.epoch
+    if not (answer.exit_status == HostExit.STALE_EPOCH and is_guarded and not facts.processes):
+        attempt.done(answer)
     return Quarantined(
         attempt.evidence(f"{effect.node} was stopped and can now only start as a standby")
     )
