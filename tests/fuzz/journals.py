@@ -19,5 +19,6 @@ def journaled() -> list[str]:
         simulation.kernel.run_until(simulation.kernel.now + 0.02)
         if daemon.journal is not None and (not records or records[-1] != daemon.journal):
             records.append(daemon.journal)
+    simulation.close()
     assert len(records) > 8
     return records

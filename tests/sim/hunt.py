@@ -17,6 +17,7 @@ from tests.explore.world import policy_of
 from tests.sim.model.plan import plan_of
 from tests.sim.scenarios.catalog import plan, scenarios
 from tests.sim.scenarios.dead_man_and_targets import dead_man_and_target_scenarios
+from tests.sim.scenarios.effects import effect_scenarios
 from tests.sim.scenarios.keeper import keeper_scenarios
 from tests.sim.scenarios.leases import lease_scenarios
 from tests.sim.scenarios.primary_lease import primary_lease_scenarios
@@ -42,6 +43,7 @@ def runs(names: Iterable[str], every: int, seeds: Iterable[int]) -> Iterator[str
     targets = (*dead_man_and_target_scenarios(plan, every * 3), *lease_scenarios(plan, every * 3))
     all_of_them = [
         *names,
+        *(n for n, _ in effect_scenarios(plan)),
         *(n for n, _ in unattended_scenarios(plan, every * 3)),
         *(n for n, _ in primary_lease_scenarios(plan, every)),
         *(n for n, _ in keeper_scenarios(plan, every * 3)),

@@ -10,11 +10,13 @@ from failoverd.core.facts.cluster import NodeName
 from failoverd.core.reconcile.logical_slots import AWAY_LIMIT_S
 from failoverd.core.state.states import name_of
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone
-from tests.sim.faults.catalog import Stage, inject, over_at
+from tests.sim.faults.catalog import Stage, inject, inject_at_step, over_at
+from tests.sim.invariants.effects import EffectChecks
 from tests.sim.invariants.invariants import Invariants
 from tests.sim.invariants.liveness import BOUND_S, Liveness
 from tests.sim.model.applications import writes, writes_through
 from tests.sim.model.daemon import Daemon
+from tests.sim.model.fence_agents import AGENT_TIMEOUT_S
 from tests.sim.model.keeper import Keeper
 from tests.sim.model.kernel import Kernel
 from tests.sim.model.logical_slots import LogicalSlots
@@ -25,8 +27,6 @@ from tests.sim.model.store import Store
 from tests.sim.model.targets import Target
 from tests.sim.model.watcher import Watcher
 from tests.sim.model.world import World
-
-AGENT_TIMEOUT_S = 6.5
 
 
 @dataclass(slots=True)
@@ -69,12 +69,15 @@ class Simulation:
             self.kernel.spawn(self.world.logical.run())
         self.daemons: list[Daemon] = []
         self.invariants = Invariants(self.world, self.daemons, metrics=plan.seed % 10 == 0)
+        EffectChecks(self.world, self.invariants.fail)
         for n in range(plan.daemons):
             self.kernel.at(0.3 * n, self._begin_daemon, n)
-        stage = Stage(self.world, self.daemons)
+        self.stage = stage = Stage(self.world, self.daemons)
         self.over = over_at(plan.faults, plan.trouble_ends)
         for fault in plan.faults:
-            self.kernel.at(fault.at, inject, stage, fault, self.over)
+            self.kernel.at(
+                fault.at, inject_at_step if fault.step else inject, stage, fault, self.over
+            )
         end = self.over + BOUND_S
         self.kernel.spawn(writes(self.world, "app default", plan.rate_s, end))
         self.kernel.spawn(writes(self.world, "app local", plan.rate_s * 2.5, end))
@@ -151,6 +154,12 @@ class Simulation:
         restarts = (d.machine.rolling_restart for d in self.daemons if d.alive)
         return any(restart is not None and restart.is_active for restart in restarts)
 
+    def close(self) -> None:
+        """End the effects that are still running. `run` does this itself."""
+        for d in self.daemons:
+            if d.alive:
+                d.loop.close()
+
     def run(self) -> Outcome:
         rest = Liveness(
             self.world,
@@ -175,6 +184,8 @@ class Simulation:
             if self.plan.is_harmless and not (first.life == 1 and first.postmaster):
                 self.invariants.fail(f"{first.name} was stopped, although nothing was wrong")
             self._check_longest_wait()
+            for fault in self.stage.awaiting_step:
+                self.invariants.fail(f"the step {fault.step!r} is never taken")
             if self.world.logical is not None and rest.settled:
                 # The consumer may wait for a standby until that is released.
                 written = max(len(server.wal) for server in self.world.servers())
@@ -185,6 +196,7 @@ class Simulation:
             outcome.broken = str(broken) or repr(broken)
         except Exception as bug:  # noqa: BLE001  # any exception would crash the daemon
             outcome.broken = f"{type(bug).__name__}: {bug}"
+        self.close()
         outcome.story = self.world.story
         outcome.failovers = self.invariants.failovers
         outcome.seconds = self.kernel.now

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import typing
-
 import pytest
 
-from failoverd.core.state.effects import Effect
-from tests.sim.model.effect_runner import HANDLERS
 from tests.sim.model.plan import KEEPER_SEEDS, NAMES, RECOVERY_SEEDS, plan_of
 from tests.sim.model.postgres import SyncNames
 from tests.sim.scenarios.catalog import CRASH, plan
@@ -82,11 +78,6 @@ def test_violation_is_shrunk_and_printed_as_a_timeline(monkeypatch):
     assert "electing" in story
 
 
-def test_every_effect_has_a_simulation():
-    missing = [e.__name__ for e in typing.get_args(Effect) if e not in HANDLERS]
-    assert missing == [], "add them to tests/sim/model/effect_runner.py"
-
-
 def test_restarted_daemon_knows_only_its_journal():
     world, until = Simulation(plan(CRASH)), 5.0
     world.kernel.run_until(until)
@@ -98,6 +89,7 @@ def test_restarted_daemon_knows_only_its_journal():
     before = daemon.machine
     daemon.die()
     daemon.begin()
+    world.close()
     assert daemon.machine is not before
     assert daemon.machine.incident == before.incident
     assert daemon.machine.view.nodes == {}

@@ -98,16 +98,6 @@ def _gate_overridden(s: Stage, f: Fault, host: Host) -> None:
     s.world.start_service(host, by="an override")
 
 
-def _gate_removed(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
-    """Remove the gate's drop-in and the watcher's unit, until setup installs them again."""
-    host.gate_attached, host.has_units, host.gate_removed = False, False, True
-
-    def reinstall() -> None:
-        host.gate_attached, host.has_units, host.gate_removed = True, True, False
-
-    return reinstall
-
-
 def _restored_from_snapshot(s: Stage, f: Fault, host: Host) -> None:
     """Crash the server and put back an older copy of its disk."""
     s.world.die(host.server)
@@ -125,7 +115,6 @@ BOOTS: dict[str, Injector] = {
 }
 SCRIPTED_BOOTS: dict[str, Injector] = {
     "restored from a snapshot": _restored_from_snapshot,
-    "gate removed": _gate_removed,
     "gate overridden": _gate_overridden,
 }
 """Faults that only scripted scenarios use, because failoverd cannot survive them in general."""

@@ -20,7 +20,9 @@ from tests.sim.faults.keepers import KEEPERS, LOST_WAL
 from tests.sim.faults.leases import LEASES
 from tests.sim.faults.links import LINKS
 from tests.sim.faults.operators import MANUAL_CHANGES, ORDERS, OTHERS, SCRIPTED_ONLY
+from tests.sim.faults.safeguards import SAFEGUARDS
 from tests.sim.faults.sites import SITES
+from tests.sim.faults.surprises import SURPRISES
 from tests.sim.faults.targets import TARGETS
 from tests.sim.faults.watchers import RESTORES, WATCHERS
 from tests.sim.model.postgres import Host
@@ -30,7 +32,7 @@ HANDLERS: dict[str, Injector] = {
     **SERVERS, **LINKS, **DAEMONS, **MANUAL_CHANGES, **OTHERS, **SCRIPTED_ONLY, **TARGETS,
     **LEASES, **FOLLOWERS,
     **STORAGE, **BOOTS, **SCRIPTED_BOOTS, **WATCHERS, **RESTORES, **KEEPERS, **LOST_WAL,
-    **SITES, **IMAGES,
+    **SITES, **IMAGES, **SAFEGUARDS, **SURPRISES,
 }  # fmt: skip
 TROUBLE_BEGINS, TROUBLE_ENDS = 4.0, 40.0
 DEADLY = (
@@ -223,6 +225,7 @@ def inject(stage: Stage, fault: Fault, over: float) -> None:
     host = _hit(stage.world, fault)
     stage.world.log(host.name if fault.kind in SERVERS else "world", f"{fault}: {host.name}")
     heal = HANDLERS[fault.kind](stage, fault, host)
+    stage.world.happened("fault", fault)
     if heal is not None:
         until = min(stage.world.now + fault.lasts, over)
 
@@ -231,6 +234,19 @@ def inject(stage: Stage, fault: Fault, over: float) -> None:
             heal()
 
         stage.world.kernel.at(until, healed)
+
+
+def inject_at_step(stage: Stage, fault: Fault, over: float) -> None:
+    """Inject the fault when its step is next taken, unless the fault period has ended by then."""
+    pending = stage.awaiting_step
+    pending.append(fault)
+
+    def notice(what: str, about: object) -> None:
+        if what == "step" and about == fault.step and fault in pending and stage.world.now < over:
+            pending.remove(fault)
+            inject(stage, fault, over)
+
+    stage.world.checks.append(notice)
 
 
 def _hit(world: World, fault: Fault) -> Host:
@@ -271,6 +287,7 @@ __all__ = [
     "draw_site_faults",
     "draw_watcher_faults",
     "inject",
+    "inject_at_step",
     "over_at",
     "shorter",
 ]

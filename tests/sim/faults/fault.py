@@ -20,10 +20,13 @@ class Fault:
     whom: str = "writer"
     lasts: float = 0.0
     number: int = 0
+    step: str = ""
+    """Delays the fault until an effect of this name begins, or this host verb is sent."""
 
     def __str__(self) -> str:
         lasts = f" for {self.lasts:.1f} s" if self.lasts else ""
-        return f"{self.at:.2f} s: {self.kind} ({self.whom}{lasts}, {self.number})"
+        step = self.step and f", at the next step {self.step!r}"
+        return f"{self.at:.2f} s{step}: {self.kind} ({self.whom}{lasts}, {self.number})"
 
 
 Injector = Callable[["Stage", Fault, Host], Callable[[], None] | None]
@@ -34,5 +37,6 @@ Injector = Callable[["Stage", Fault, Host], Callable[[], None] | None]
 class Stage:
     world: World
     daemons: list[Daemon]
+    awaiting_step: list[Fault] = field(default_factory=list[Fault])
     images: dict[NodeName, Server] = field(default_factory=dict[NodeName, Server])
     monitor_image: tuple[str | None, Machine | None, WallTime, Directory | None] | None = None

@@ -1,4 +1,4 @@
-"""Hosts that are restored from an earlier image, and a checkpointer that does not reload."""
+"""Hosts that are restored from an earlier image or lose writes, and a busy checkpointer."""
 
 from __future__ import annotations
 
@@ -56,6 +56,26 @@ def _resumed(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     return resume
 
 
+def _last_writes_vanish(s: Stage, f: Fault, host: Host) -> None:
+    """Remove the last `number` WAL records, although the disk had reported them as flushed."""
+    server = host.server
+    kept = max(server.checkpoint, len(server.wal) - f.number)
+    s.world.erased.update(server.wal[kept:])
+    s.world.restored_in_life[host.name] = server.life
+    del server.wal[kept:]
+
+
+def _write_cache_lost(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
+    s.world.power_off(host)
+    _last_writes_vanish(s, f, host)
+    return lambda: s.world.power_on(host)
+
+
+def _writes_dropped(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
+    host.drops_writes = True
+    return lambda: setattr(host, "drops_writes", False)
+
+
 def _monitor_restored(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     d, keeper = s.daemons[0], s.world.keeper
     d.die()
@@ -86,6 +106,9 @@ IMAGES: dict[str, Injector] = {
     "images taken": _take_images,
     "restored from its image": _restored,
     "resumed from its snapshot": _resumed,
+    "last writes vanish": _last_writes_vanish,
+    "power loss with lost writes": _write_cache_lost,
+    "writes dropped": _writes_dropped,
     "monitor restored": _monitor_restored,
     "checkpointer busy": _checkpointer_busy,
 }

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import Instant, Look, NodeName, Outcome
 from tests.sim.model.host_program import perform
 from tests.sim.model.host_request import Act, Answer
 from tests.sim.model.kernel import Join, Steps
 from tests.sim.model.world import World
-
-if TYPE_CHECKING:
-    from tests.sim.model.daemon import Daemon
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,16 +17,6 @@ class CallResult:
 
     outcome: Outcome
     answer: Answer | None = None
-
-    @property
-    def done(self) -> bool:
-        return self.answer is not None and self.answer.status == 0
-
-    @property
-    def why(self) -> str:
-        if self.answer is None:
-            return f"its host did not answer ({self.outcome}): unknown whether it was done"
-        return self.answer.reason or f"exit status {self.answer.status}"
 
 
 def call(world: World, place: str, name: NodeName, act: Act, timeout_s: float) -> Steps:
@@ -47,7 +33,7 @@ def call(world: World, place: str, name: NodeName, act: Act, timeout_s: float) -
         waited = yield from _until_it_runs(world, name, timeout_s)
         if waited is None:
             return CallResult(Outcome.TIMED_OUT)
-    running = world.kernel.spawn(perform(world, host, act))
+    running = world.kernel.spawn(perform(world, host.clone or host, act))
     yield Join(running, max(0.0, timeout_s - (world.now - began)))
     if not running.done:
         return CallResult(Outcome.TIMED_OUT)
@@ -103,18 +89,6 @@ def connect_outcome(world: World, place: str, name: NodeName) -> Outcome:
     return Outcome.TOO_MANY_CONNECTIONS if server.slots_full else Outcome.OK
 
 
-LOGIN_REFUSED = frozenset({Outcome.TOO_MANY_CONNECTIONS, Outcome.MISCONFIGURED})
-
-
-def session_outcome(d: Daemon, name: NodeName) -> Outcome:
-    """Return the outcome of a query that falls back on the open session if logins are refused."""
-    fresh = connect_outcome(d.world, d.name, name)
-    if fresh not in LOGIN_REFUSED or d.life is None:
-        return fresh
-    held = held_outcome(d.world, d.name, name, d.life.rounds.held(name))
-    return held if held is Outcome.OK else fresh
-
-
 def held_outcome(world: World, place: str, name: NodeName, session: Session | None) -> Outcome:
     """Return the outcome of a query in an open session."""
     host, server = world.hosts[name], world.server(name)
@@ -129,10 +103,3 @@ def held_outcome(world: World, place: str, name: NodeName, session: Session | No
 
 def look(outcome: Outcome, began: float, ended: float, detail: str = "") -> Look:
     return Look(outcome, Instant(began), Instant(ended), detail)
-
-
-def with_seen_at(answer: Answer, seen_at: float) -> Answer:
-    """Stamp the answer's facts with the daemon's clock, as the real transport does."""
-    if answer.facts is None:
-        return answer
-    return replace(answer, facts=replace(answer.facts, seen_at=Instant(seen_at)))

@@ -1,4 +1,4 @@
-"""A simulated failoverd: the real state machine and journal format, in virtual time."""
+"""A simulated failoverd: the real state machine, effects and journal format, in virtual time."""
 
 from __future__ import annotations
 
@@ -11,12 +11,8 @@ from failoverd.core.facts.cluster import ClusterView, Instant, NodeName, Now, Wa
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.state.daemon_restart import restore_machine, take_over_machine
-from failoverd.core.state.effect_traits import effect_queue
-from failoverd.core.state.effects import Effect, Salvage
 from failoverd.core.state.events import Command, DaemonStops, DeadlinePassed, Event, Replied
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.results import Result
-from failoverd.daemon.dead_man_renewal import DeadManRenewal
 from failoverd.daemon.journaled_machine import (
     JOURNAL_RETRY_S,
     EffectsToStart,
@@ -24,23 +20,17 @@ from failoverd.daemon.journaled_machine import (
     JournalWritten,
     StepDone,
 )
-from failoverd.effects.salvage import nothing_missing
 from failoverd.journal.codec import dumps, loads
-from tests.sim.model.effect_runner import run_effect
+from tests.sim.model.effect_runner import Effects
+from tests.sim.model.event_loop import VirtualLoop
 from tests.sim.model.kernel import Owner, Process, Steps
 from tests.sim.model.lease import Candidacy
 from tests.sim.model.polling import Poller
-from tests.sim.model.renewals import start_renewals
 from tests.sim.model.store import Store, asked
 from tests.sim.model.targets import TargetProbes
 from tests.sim.model.world import World
 
 Check = Callable[["Daemon", StepDone | EffectsToStart], None]
-
-
-def immediate_result(effect: Effect) -> Result | None:
-    """Return the result of an effect that needs no I/O, as the real effect runner does."""
-    return nothing_missing(effect) if isinstance(effect, Salvage) else None
 
 
 class Life:
@@ -49,17 +39,14 @@ class Life:
     def __init__(self, machine: Machine, d: Daemon) -> None:
         self.owner = Owner()
         self.keeper_owner = Owner()
-        self.course = JournaledMachine("main", machine, immediate_result)
+        self.effects = Effects(d, self.owner)
+        self.course = JournaledMachine("main", machine, self.effects.known)
         self.queue: deque[Event] = deque()
         self.consuming = False
         self.stopping = False
         """True during an orderly stop, when only replies to pending effects are processed."""
-        self.lines: dict[str, deque[tuple[int, object]]] = {}
-        self.under_way: set[tuple[int, object]] = set()
-        self.renewal: DeadManRenewal | None = None
         self.looks = TargetProbes(d)
         self.rounds = Poller(d, self.looks)
-        self.frozen_at: dict[tuple[NodeName, int], Instant] = {}
 
 
 class Daemon:
@@ -149,8 +136,6 @@ class Daemon:
         life.rounds.begin(self.spawn)
         if self.world.keeper is not None:
             self.world.keeper.begin(life.keeper_owner)
-        if self.policy.dead_man is not None:
-            life.renewal = start_renewals(self)
         for target in self.world.targets:
             life.looks.watchers[target] = self.spawn(life.looks.watches(target))
         self._start(life.course.resume(self.policy))
@@ -166,6 +151,7 @@ class Daemon:
     def _ends(self) -> None:
         if self.life is not None:
             self.life.owner.alive = self.life.keeper_owner.alive = False
+            self.loop.close()
             if self.world.keeper is not None:
                 self.world.keeper.end()
             self.life = None
@@ -288,6 +274,7 @@ class Daemon:
             life.looks.hasten()
         if done:
             life.rounds.hasten()
+            life.effects.start_ahead()
         return done
 
     def _written(self, machine: Machine) -> Steps:
@@ -363,38 +350,32 @@ class Daemon:
 
         self.world.kernel.after(max(0.0005, wake_at - self.monotonic()), wake)
 
-    # Effects. Each is started once and answered once.
+    # Effects.
 
     def _start(self, ask: EffectsToStart) -> None:
         life = self.life
         assert life is not None
         if self.world.keeper is not None:
             self.world.keeper.obey(keeper_order(self.machine))
-        for effect in ask.effects:
-            if (ask.visit, effect) in life.under_way:
-                self.world.happened("asked twice", (self, effect))
-            life.under_way.add((ask.visit, effect))
-            name = effect_queue(effect)
-            if name is not None:
-                line = life.lines.setdefault(name, deque())
-                line.append((ask.visit, effect))
-                if len(line) == 1:
-                    self.spawn(self._in_line(name))
-            else:
-                self.spawn(self._perform(ask.visit, effect))
+        life.effects.start(ask)
 
-    def _in_line(self, name: str) -> Steps:
-        life = self.life
-        assert life is not None
-        line = life.lines[name]
-        while line:
-            visit, effect = line[0]
-            yield from self._perform(visit, effect)
-            line.popleft()
+    @property
+    def loop(self) -> VirtualLoop:
+        assert self.life is not None
+        return self.life.effects.loop
 
-    def _perform(self, visit: int, effect: object) -> Steps:
+    def announce(self, what: str, about: object) -> None:
+        """Report an event from a coroutine, in the same instant but outside the event loop."""
         life = self.life
-        result = yield from run_effect(self, effect)  # type: ignore[arg-type]
-        if life is not None:
-            life.under_way.discard((visit, effect))
-        self.happens(Replied(visit, effect, result))  # type: ignore[arg-type]
+
+        def report() -> None:
+            if self.life is life:
+                self.world.happened(what, about)
+
+        self.world.kernel.after(0.0, report)
+
+    def fences_automatically(self, node: NodeName) -> bool:
+        """Return whether the node is the old primary of a failover that no operator ordered."""
+        incident = self.machine.incident
+        is_automatic = incident is not None and incident.trigger == "automatic"
+        return is_automatic and node == self.machine.memory.primary

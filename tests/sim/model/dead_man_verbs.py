@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
-from failoverd.core.facts.cluster import GateState, Guard
+from failoverd.core.facts.cluster import MARKER_SLOT, GateState, Guard
 from failoverd.core.facts.dead_man import RENEWAL_SLACK_S
 from tests.sim.model import older_switch
 from tests.sim.model.host_request import DONE, EXPIRED, NOT_DONE, STALE_EPOCH, Act, Answer
@@ -22,7 +22,7 @@ def write_record(world: World, host: Host, act: Act) -> Steps:
     if problem:
         return Answer(NOT_DONE, problem)
     host.watcher_restarts = act.restarts
-    if host.server.lets_in(world.now):
+    if act.slots and host.server.lets_in(world.now):
         host.server.marker_slots = frozenset()
     return Answer(DONE)
 
@@ -58,8 +58,9 @@ def arm(world: World, host: Host, act: Act) -> Steps:
         return None
     vouching = (peer for peer, question in questions.items() if question.value is not None)
     witnesses = tuple(peer for peer in vouching if not world.hosts[peer].disk_full)
+    outdated = {slot.removeprefix(MARKER_SLOT) for slot in act.slots}
     for witness in map(world.server, witnesses):
-        witness.marker_slots = (witness.marker_slots - act.outdated_markers) | {name}
+        witness.marker_slots = (witness.marker_slots - outdated) | {name}
     lease = Lease(name, act.epoch, act.ttl_s + RENEWAL_SLACK_S, _lease_mode(host), witnesses)
     return (yield from _arm_lease(world, watcher, lease, act))
 
@@ -88,8 +89,9 @@ def _arm_lease(world: World, watcher: Watcher, lease: Lease, act: Act) -> Steps:
         world.release_lease(host, "its watcher has no connection to the server")
         return Answer(NOT_DONE, "its watcher has no connection to the server")
     world.log(host.name, f"its lease is armed by {act.owner}, {lease.mode}, for {lease.witnesses}")
-    fields = {"arming": lease.name, "marked": lease.mode != "bare", "witnesses": lease.witnesses}
-    return Answer(DONE, fields={**fields, "supervised": lease.mode == "supervised"})
+    fields = older_switch.armed_fields(host, lease.name, is_marked=lease.mode != "bare")
+    fields |= {"lease": True, "witness": lease.witnesses, "supervised": lease.mode == "supervised"}
+    return Answer(DONE, fields=fields)
 
 
 def _too_late(world: World, host: Host, act: Act) -> Answer | None:

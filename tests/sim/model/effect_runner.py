@@ -1,78 +1,180 @@
-"""Maps each effect to its simulation, which follows failoverd/effects step by step.
+"""Runs failoverd's own effects and renewals for one daemon process, on simulated transports.
 
-A simulated effect probes before it acts, its request can expire, and its answer can be lost. The
-simulator refuses to run an effect that has no entry here.
+No effect is modelled. What is simulated is what lies beyond the daemon:
+
+- time: event_loop.py
+- SQL: sql_transport.py and statements.py
+- hosts: host_transport.py and host_program.py
+- fence agents and commands: fence_agents.py
+- the keeper and redirect targets: keeper_transport.py and targets.py
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import sys
+from functools import partial
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-from failoverd.core.facts.cluster import Evidence
-from failoverd.core.state import effects
-from failoverd.core.state.results import EffectFailed
-from tests.sim.model.effects import (
-    dead_man,
-    fence,
-    keeper,
-    logical_slots,
-    new_primary,
-    old_primary,
-    redirects,
-    restart,
-    standbys,
-)
-from tests.sim.model.kernel import Steps
+from failoverd import clock
+from failoverd.config.models import DeadMan, Replication, Stop
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.policy import Policy
+from failoverd.core.state.effects import Effect
+from failoverd.core.state.events import Progressed, Replied
+from failoverd.core.state.machine import Machine
+from failoverd.core.state.results import Result
+from failoverd.core.state.states import Salvaging
+from failoverd.core.wanted_effects import effects_ahead
+from failoverd.daemon import effect_runner
+from failoverd.daemon.dead_man_renewal import DeadManRenewal
+from failoverd.daemon.journaled_machine import EffectsToStart
+from failoverd.effects import fence, keeper, perform
+from failoverd.effects.context import EffectContext, Node
+from failoverd.transport import fence_agent, postgres
+from tests.sim.model import fence_agents, sql_transport
+from tests.sim.model.event_loop import Replacements, VirtualLoop
+from tests.sim.model.host_transport import NODE_ARGUMENTS, SimulatedHost
+from tests.sim.model.keeper_transport import SimulatedKeeper
+from tests.sim.model.kernel import Owner
+from tests.sim.model.postgres import PORT
+from tests.sim.model.running_effect import CURRENT_EFFECT, RunningEffect
+from tests.sim.model.targets import SimulatedTarget
 
 if TYPE_CHECKING:
     from tests.sim.model.daemon import Daemon
 
-
-def run_effect(d: Daemon, effect: effects.Effect) -> Steps:
-    """Simulate an effect and return exactly one result."""
-    handler = HANDLERS.get(type(effect))
-    if handler is None:
-        name = type(effect).__name__
-        raise AssertionError(f"add a simulation of {name} to tests/sim/model/effect_runner.py")
-    return handler(d, effect) if d.may_act else _not_leading()
+REPLICATION = Replication(user="replicator")
 
 
-def _not_leading() -> Steps:
-    yield 0.001
-    return EffectFailed("not_leading", Evidence("this daemon does not hold the leadership"))
+class Effects:
+    """Does for the real effect runner and the real renewals what daemon/supervisor.py does."""
 
+    def __init__(self, d: Daemon, process: Owner) -> None:
+        self._d = d
+        self._keeper = SimulatedKeeper(d)
+        self.loop = VirtualLoop(d.world.kernel, process, d.monotonic, self._replacements())
+        self._runner = effect_runner.EffectRunner(self._context, self._deliver)
+        self._under_way: set[tuple[int, Effect]] = set()
+        self._has_begun_ahead = False
+        self._nodes = {name: self._node(name) for name in d.world.hosts}
+        self._targets = {name: SimulatedTarget(d, each) for name, each in d.world.targets.items()}
+        self._caches: dict[str, Any] = {"clocks": {}, "wal": {}, "frozen_at": {}}
+        self._renewal = DeadManRenewal(self, d.happens, lambda *_: None)
+        if d.policy.dead_man is not None:
+            self.loop.create_task(self._renewal.run())
 
-HANDLERS: dict[type, Callable[[Daemon, Any], Steps]] = {
-    effects.Fence: fence.fence,
-    effects.ReadSettings: standbys.read_settings,
-    effects.Freeze: standbys.freeze,
-    effects.FreezeKeeper: keeper.freeze_keeper,
-    effects.Thaw: standbys.thaw,
-    effects.Salvage: standbys.salvage,
-    effects.Promote: new_primary.promote,
-    effects.Confirm: new_primary.confirm,
-    effects.Redirect: redirects.redirect,
-    effects.CloseTarget: redirects.close_target,
-    effects.Repoint: standbys.repoint,
-    effects.PreparePrimary: new_primary.prepare_primary,
-    effects.Unguard: old_primary.unguard_alone,
-    effects.WriteRecord: dead_man.write_record,
-    effects.ArmDeadMan: dead_man.arm,
-    effects.DisarmDeadMan: dead_man.disarm,
-    effects.KeepDown: old_primary.keep_down,
-    effects.Retire: standbys.retire,
-    effects.Checkpoint: new_primary.checkpoint,
-    effects.MeasureLoss: redirects.measure_loss,
-    effects.Rejoin: standbys.rejoin,
-    effects.SetSynchronous: new_primary.set_synchronous,
-    effects.MaintainSlots: logical_slots.maintain_slots,
-    effects.SalvageSlots: logical_slots.salvage_slots,
-    effects.MeasureDivergence: standbys.measure,
-    effects.SetGate: restart.set_gate,
-    effects.Restart: restart.restart,
-    effects.StopAndStart: restart.stop_and_start,
-    effects.Unfence: old_primary.unfence,
-    effects.Quarantine: old_primary.quarantine,
-}
-"""The simulation of each effect. A test checks that every effect of the core has one."""
+    def _replacements(self) -> Replacements:
+        """Return the names through which effects reach the outside, apart from their context."""
+        d = self._d
+        logger = SimpleNamespace(exception=lambda *_: self.loop.fail(sys.exception()))
+        return {
+            (clock, "time"): SimpleNamespace(
+                monotonic=d.monotonic,
+                time=lambda: d.now().wall,
+                clock_gettime=lambda _: d.monotonic(),
+                CLOCK_BOOTTIME=None,
+            ),
+            (postgres, "_open_connection"): partial(sql_transport.open_connection, d),
+            (fence_agent, "run_program"): partial(fence_agents.run_agent, d),
+            (fence, "run_program"): partial(fence_agents.run_command, d),
+            (keeper, "read_identity"): self._keeper.read_identity,
+            (keeper, "read_wal"): self._keeper.read_wal,
+            # `perform` logs a bug and reports a failed effect, which would hide the bug here.
+            (perform, "logging"): SimpleNamespace(getLogger=lambda _: logger),
+            (effect_runner, "perform"): self._perform,
+        }
+
+    def _node(self, name: NodeName) -> Node:
+        d, dead_man = self._d, self._d.policy.dead_man
+        switch = () if dead_man is None else (DeadMan.model_construct(ttl=dead_man.ttl_s),)
+        rungs = (Stop(), *fence_agents.rungs_of(d.world.hosts[name]), *switch)
+        address = postgres.SqlAddress(
+            d.world.address(name), PORT, "failoverd", "postgres", lambda: None
+        )
+        return Node(name, SimulatedHost(d, name), address, NODE_ARGUMENTS, rungs, REPLICATION)
+
+    def _context(self) -> EffectContext:
+        d, machine = self._d, self._d.machine
+        return EffectContext(
+            nodes=self.nodes,
+            memory=machine.memory,
+            view=machine.view,
+            limits=d.policy.limits,
+            monotonic=d.monotonic,
+            boottime=d.monotonic,
+            poll_timeout_s=d.policy.timeout_s,
+            owner=d.owner,
+            targets=self._targets,
+            renewals=self._renewal.renewals,
+            held=partial(sql_transport.held_session, d),
+            may_act=self.may_act,
+            arming=machine.dead_man,
+            keeper=None if d.world.keeper is None else self._keeper,
+            **self._caches,
+        )
+
+    # Each effect is started once and answered once.
+
+    def start(self, request: EffectsToStart) -> None:
+        if not isinstance(self.machine.state, Salvaging):
+            self._runner.end_salvage()
+        if not request.effects:
+            return
+        for effect in request.effects:
+            if (request.visit, effect) in self._under_way:
+                self._d.world.happened("asked twice", (self._d, effect))
+            self._under_way.add((request.visit, effect))
+        with self.loop:
+            self._runner.begin(self.loop, request)
+
+    def start_ahead(self) -> None:
+        likely = effects_ahead(self.machine, self.policy)
+        if likely or self._has_begun_ahead:
+            self._has_begun_ahead = bool(likely)
+            with self.loop:
+                self._runner.begin_ahead(self.loop, likely)
+
+    def known(self, effect: Effect) -> Result | None:
+        with self.loop:
+            return self._runner.known(effect)
+
+    async def _perform(self, effect: Effect, context: EffectContext) -> Result:
+        d = self._d
+        running = RunningEffect(d, effect, context, d.world.now)
+        CURRENT_EFFECT.set(running)
+        d.announce("step", type(effect).__name__)
+        d.announce("effect begins", running)
+        result = await perform.perform(effect, context)
+        d.announce("effect ends", (running, result))
+        return result
+
+    def _deliver(self, event: Replied | Progressed) -> None:
+        if isinstance(event, Replied):
+            self._under_way.discard((event.visit, event.effect))
+        self._d.happens(event)
+
+    # The cluster and its leadership, as the renewals see them.
+
+    @property
+    def machine(self) -> Machine:
+        return self._d.machine
+
+    @property
+    def policy(self) -> Policy:
+        return self._d.policy
+
+    @property
+    def nodes(self) -> dict[NodeName, Node]:
+        return {name: self._nodes[name] for name in self._d.policy.nodes}
+
+    @property
+    def leadership(self) -> Effects:
+        return self
+
+    @property
+    def owner(self) -> str:
+        return self._d.owner
+
+    def may_act(self) -> bool:
+        return self._d.may_act

@@ -6,6 +6,7 @@ host's clock, and the epoch with its owner. Hosts enforce these, not the daemon.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Generator
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import (
@@ -15,14 +16,12 @@ from failoverd.core.facts.cluster import (
     Guard,
     HostFacts,
     Instant,
-    SavedSettings,
     SystemIdentifier,
     Timeline,
 )
-from failoverd.core.facts.safeguards import Safeguard
-from failoverd.core.leadership import frozen_slot, split_owner
+from failoverd.core.leadership import split_owner
 from failoverd.core.state.effects import StopMode
-from tests.sim.model import logical_slots, restart_verbs
+from tests.sim.model import logical_slots, rejoin_verbs, restart_verbs, standby_verbs, wal_verbs
 from tests.sim.model.dead_man_verbs import DEAD_MAN, arm, switch_status, write_record
 from tests.sim.model.host_request import (
     ALIVE,
@@ -31,13 +30,15 @@ from tests.sim.model.host_request import (
     EXPIRED,
     FOREIGN_GUARD,
     NOT_DONE,
+    OTHER_MANAGER,
+    SILENT,
     STALE_EPOCH,
     WRONG_CLUSTER,
     Act,
     Answer,
 )
 from tests.sim.model.kernel import Steps
-from tests.sim.model.postgres import Host, lsn
+from tests.sim.model.postgres import SYSTEM, Host, lsn
 from tests.sim.model.world import World
 
 
@@ -93,8 +94,9 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         start_gate=host.gate,
         start_requested=host.start_requested,
         recorded_timeline=_recorded_timeline(host),
+        other_manager=host.other_manager,
         oldest_wal=lsn(server.oldest),
-        missing_safeguards=frozenset([Safeguard.DROP_IN] if host.gate_removed else []),
+        missing_safeguards=host.missing_safeguards,
     )
 
 
@@ -106,33 +108,26 @@ def _recorded_timeline(host: Host) -> Timeline | None:
 
 def perform(world: World, host: Host, act: Act) -> Steps:
     """Run a verb on the host, whether or not the caller still waits for the answer."""
-    if act.verb == "status":
-        yield 0.01
-        return Answer(DONE, facts=facts(world, host, 0.0))
-    if act.verb == "settings":
-        yield 0.01
-        return _settings(host)
-    if act.verb == "wal_end":
-        yield 0.05
-        return _wal_end(host)
-    if act.verb in DEAD_MAN:
-        yield 0.01
-        if not host.up:
-            return None
-        answer = DEAD_MAN[act.verb](world, host, act)
-        answer.fields.update(boot_id=f"{host.name}-{host.boot}", uptime=host.uptime(world.now))
-        return answer
+    assert act.verb in VERBS, f"add the verb {act.verb} to tests/sim/model/host_program.py"
     if act.verb in restart_verbs.NEW_VERBS and host.gate is GateState.UNSUPPORTED:
         return Answer(NOT_DONE, "unknown verb")
-    if act.system != host.server.system:
+    if act.verb not in _OF_ANY_CLUSTER and act.system != host.server.system:
         return Answer(WRONG_CLUSTER, "another cluster's data directory")
-    if act.verb == "standby_status":
+    if act.verb in _ACTIONS:
+        answer = yield from _act(world, host, act)
+    else:
         yield 0.01
-        return restart_verbs.standby_status(host)
-    if act.verb == "dead_man_marker":
-        yield 0.01
-        return restart_verbs.dead_man_marker(world, host, act)
-    return (yield from _act(world, host, act))
+        answer = (yield from _run_verb(world, host, act)) if host.up else None
+    if answer is not None and act.verb in _REPORT_THE_CLOCK:
+        answer.fields.update(boot_id=f"{host.name}-{host.boot}", uptime=host.uptime(world.now))
+    if act.running is not None:
+        world.happened("answers", act.running)
+    return answer
+
+
+def _run_verb(world: World, host: Host, act: Act) -> Steps:
+    answer = VERBS[act.verb](world, host, act)
+    return (yield from answer) if isinstance(answer, Generator) else answer
 
 
 def _act(world: World, host: Host, act: Act) -> Steps:
@@ -143,7 +138,7 @@ def _act(world: World, host: Host, act: Act) -> Steps:
         waited += 0.1
         if waited > 2.0:
             return Answer(NOT_DONE, BUSY)
-    if act.verb == "thaw" and act.saved is None:
+    if act.is_forgotten:
         if not host.server.slot.startswith("failoverd_frozen_"):
             return Answer(DONE)
         if host.server.frozen_by != split_owner(act.owner)[0]:
@@ -157,7 +152,7 @@ def _act(world: World, host: Host, act: Act) -> Steps:
     if host.boot != boot or not host.up:
         return None
     act = replace(act, began=began)
-    answer: Answer = yield from _VERBS[act.verb](world, host, act)
+    answer: Answer = yield from _run_verb(world, host, act)
     if host.boot == boot and host.locked is lock:
         host.locked = None
     return answer
@@ -189,9 +184,12 @@ def _under_guard(host: Host) -> bool:
 
 
 def _stop(world: World, host: Host, act: Act) -> Steps:
+    """Guard and stop the server. Whether the guard is still there is left to the daemon's check."""
     server = host.server
+    if host.other_manager:
+        return Answer(OTHER_MANAGER, f"{host.other_manager} also manages this server")
     under_guard = _under_guard(host)
-    if not under_guard and act.mode is StopMode.DEAD_ONLY and server.postmaster:
+    if not under_guard and act.mode == StopMode.DEAD_ONLY and server.postmaster:
         return Answer(ALIVE, "a postmaster runs there", facts(world, host, 0.0))
     if server.guard is Guard.FOREIGN:
         return Answer(FOREIGN_GUARD, "a standby by right")
@@ -201,17 +199,18 @@ def _stop(world: World, host: Host, act: Act) -> Steps:
     server.marker = (act.epoch, act.owner, laid)
     server.standby_signal = True
     world.log(host.name, f"is guarded by {act.owner}, epoch {act.epoch}")
-    under = {"in_recovery_under_guard": True, **_wal_end(host).fields}
+    world.happened("step", "guard written")
+    under = {"in_recovery_under_guard": True, **wal_verbs.wal_fields(host, act)}
     if under_guard:
         return Answer(DONE, "stopped", facts(world, host, 0.0), under)
     yield 0.01
     if server.processes:
         world.happened("stopping", (server, act))
-    if server.postmaster and act.mode is StopMode.FAST and not server.stopped:
+    if server.postmaster and act.mode == StopMode.FAST and not server.stopped:
         yield world.random.uniform(0.05, 0.5)
         world.shut_down(server)
         yield 0.05
-    if server.postmaster and act.mode is not StopMode.DEAD_ONLY and not server.stopped:
+    if server.postmaster and act.mode != StopMode.DEAD_ONLY and not server.stopped:
         yield 0.05
     world.die(server)
     server.orphan = False
@@ -222,7 +221,7 @@ def _stop(world: World, host: Host, act: Act) -> Steps:
         return Answer(NOT_DONE, "processes are left", facts(world, host, 0.0))
     server.powered_off = False
     world.log(host.name, "nothing runs there any more")
-    return Answer(DONE, "stopped", facts(world, host, 0.0), _wal_end(host).fields)
+    return Answer(DONE, "stopped", facts(world, host, 0.0), wal_verbs.wal_fields(host, act))
 
 
 def _unguard(world: World, host: Host, act: Act) -> Steps:
@@ -236,7 +235,7 @@ def _unguard(world: World, host: Host, act: Act) -> Steps:
     assert server.marker is not None
     if server.marker[0] != act.marker_epoch:
         return Answer(FOREIGN_GUARD, "of another incident")
-    if act.mode is StopMode.FAST and _under_guard(host):
+    if act.mode == StopMode.FAST and _under_guard(host):
         yield 0.05
         enabled, host.enabled = host.enabled, False  # a unit that is stopped is not restarted
         world.shut_down(server)
@@ -250,98 +249,11 @@ def _unguard(world: World, host: Host, act: Act) -> Steps:
     return Answer(DONE)
 
 
-def _settings(host: Host) -> Answer:
-    server = host.server
-    if not server.postmaster or server.stopped or server.postmaster_stopped:
-        return Answer(NOT_DONE, "it does not answer")
-    if server.slot.startswith("failoverd_frozen_"):
-        return Answer(NOT_DONE, "already_frozen")
-    saved = SavedSettings((("primary_conninfo", server.conninfo), ("primary_slot_name", "")))
-    return Answer(DONE, fields={"saved": saved})
-
-
-def _wal_end(host: Host) -> Answer:
-    """Return the complete WAL records on the host's disk."""
-    server = host.server
-    if not server.wal or host.wal_unreadable:
-        return Answer(NOT_DONE, "no WAL")
-    return Answer(DONE, fields={"wal": tuple(server.wal), "timeline": server.timeline})
-
-
-def _carry(world: World, host: Host, act: Act) -> Steps:
-    """Append salvaged WAL to a frozen standby, if it continues the WAL that is there."""
-    server = host.server
-    yield world.random.uniform(0.02, 0.5)
-    if server.slot != frozen_slot(Epoch(act.epoch), act.owner) or not server.recovery:
-        return Answer(NOT_DONE, "it is not frozen by this incident")
-    if host.disk_full:
-        return Answer(NOT_DONE, "no space left on device")
-    if tuple(server.wal) != act.carried[: len(server.wal)]:
-        return Answer(NOT_DONE, "it has taken another way")
-    world.log(host.name, f"is given {len(act.carried) - len(server.wal)} records by {act.owner}")
-    server.wal = list(act.carried)
-    return Answer(DONE)
-
-
-def _freeze(world: World, host: Host, act: Act) -> Steps:
-    server = host.server
-    if not server.lets_in(world.now):
-        return Answer(NOT_DONE, "it does not answer")
-    if not server.recovery:
-        return Answer(NOT_DONE, "it is not in recovery")
-    world.happened("freezing", (server, act))
-    group, _ = split_owner(act.owner)
-    if not server.slot.startswith("failoverd_frozen_"):
-        server.frozen_by, server.conninfo_before_freeze = group, server.conninfo
-    elif server.frozen_by != group:
-        server.frozen_by = ""
-    server.slot = frozen_slot(Epoch(act.epoch), act.owner)
-    world.detach(server)
-    yield world.random.uniform(0.01, 0.2)
-    if not server.serving(world.now) or not server.recovery:
-        return Answer(NOT_DONE, "it went away")
-    world.log(host.name, f"is frozen by {act.owner}, epoch {act.epoch}, at {server.received}")
-    found = {"position": lsn(server.received), "timeline": Timeline(server.timeline)}
-    return Answer(DONE, fields=found)
-
-
-def _thaw(world: World, host: Host, act: Act) -> Steps:
-    server = host.server
-    yield 0.01
-    if not server.postmaster or server.stopped or server.postmaster_stopped:
-        return Answer(NOT_DONE, "it does not answer")
-    if not server.slot.startswith("failoverd_frozen_"):
-        return Answer(DONE)
-    if act.saved is None and (server.promote_at is not None or not server.recovery):
-        return Answer(NOT_DONE, "it was asked to promote")
-    kept = {"primary_conninfo": server.conninfo_before_freeze}
-    values = kept if act.saved is None else dict(act.saved.values)
-    server.slot = values.get("primary_slot_name") or ""
-    upstream = values.get("primary_conninfo")
-    world.attach(server, next((n for n in world.hosts if n == upstream), None))
-    world.log(host.name, f"is thawed by {act.owner}")
-    return Answer(DONE)
-
-
-def _repoint(world: World, host: Host, act: Act) -> Steps:
-    server = host.server
-    yield 0.01
-    silent = server.stopped or server.postmaster_stopped
-    if not server.postmaster or silent or not server.recovery:
-        return Answer(NOT_DONE, "it is no standby that answers")
-    assert act.saved is not None
-    values = dict(act.saved.values)
-    server.slot = ""
-    world.attach(server, next(n for n in world.hosts if n == values["primary_conninfo"]))
-    world.log(host.name, f"is told to follow {server.conninfo} by {act.owner}")
-    return Answer(DONE)
-
-
 def _retire(world: World, host: Host, act: Act) -> Steps:
     """Guard and stop a standby, unless its disk shows that it was promoted."""
     server = host.server
     yield 0.02
-    if not server.standby_signal or server.timeline > act.marker_epoch or host.disk_full:
+    if not server.standby_signal or server.timeline > act.timeline or host.disk_full:
         return Answer(NOT_DONE, "it was promoted, or the guard could not be written")
     server.marker = (act.epoch, act.owner, world.now)
     world.log(host.name, f"is retired by {act.owner}")
@@ -373,10 +285,74 @@ def _start(world: World, host: Host, act: Act) -> Steps:
     return Answer(DONE, facts=facts(world, host, 0.0))
 
 
-_VERBS = {"stop": _stop, "unguard": _unguard, "freeze": _freeze, "thaw": _thaw, "start": _start,
-          "carry": _carry, "repoint": _repoint,
-    "keep_down": _keep_down, "gate": restart_verbs.set_gate, "restart": restart_verbs.restart,
+def _needs_only_a_session(world: World, host: Host, act: Act) -> Answer:
+    """Run a verb whose subject, such as a physical slot or the archive, is not modelled."""
+    return Answer(DONE) if host.server.lets_in(world.now) else Answer(NOT_DONE, SILENT)
+
+
+def _reports(**fields: object) -> Verb:
+    return lambda world, host, act: Answer(DONE, fields=dict(fields))
+
+
+Verb = Callable[[World, Host, Act], Answer | Steps]
+
+_ACTIONS: dict[str, Verb] = {
+    "stop": _stop,
+    "unguard": _unguard,
+    "start": _start,
+    "keep_down": _keep_down,
+    "retire": _retire,
+    "freeze": standby_verbs.freeze,
+    "thaw": standby_verbs.thaw,
+    "follow": standby_verbs.follow,
+    "promote": standby_verbs.promote,
+    "synchronous": standby_verbs.synchronous,
+    "wal_receive": wal_verbs.receive,
+    "gate": restart_verbs.set_gate,
+    "restart": restart_verbs.restart,
     "stop_and_start": restart_verbs.stop_and_start,
-    "drop_logical_slots": logical_slots.maintain, "synchronize_slots": logical_slots.maintain,
+    "rejoin_source": rejoin_verbs.prepare_source,
+    "rejoin_start": rejoin_verbs.start,
+    "rejoin_cancel": rejoin_verbs.cancel,
+    "rejoin_finish": rejoin_verbs.finish,
+    "drop_logical_slots": logical_slots.maintain,
+    "synchronize_slots": logical_slots.maintain,
+    "slots_receive": logical_slots.receive,
     "slots_install": logical_slots.install,
-    "retire": _retire, "dead_man_arm": arm, "record": write_record}  # fmt: skip
+    "dead_man_arm": arm,
+    "record": write_record,
+    "slots": _needs_only_a_session,
+    "drop_slots": _needs_only_a_session,
+    "take_over": _needs_only_a_session,
+    "checkpoint": _needs_only_a_session,
+    "checkpoint_now": _needs_only_a_session,
+}
+"""The verbs that take the lock and the epoch."""
+
+VERBS: dict[str, Verb] = {
+    **_ACTIONS,
+    **DEAD_MAN,
+    "status": lambda world, host, act: Answer(DONE, facts=facts(world, host, 0.0)),
+    "settings": standby_verbs.settings,
+    "upstream": standby_verbs.upstream,
+    "wal_end": wal_verbs.wal_end,
+    "wal_send": wal_verbs.send,
+    "history": wal_verbs.history,
+    "diverged": wal_verbs.diverged,
+    "standby_status": restart_verbs.standby_status,
+    "dead_man_marker": restart_verbs.dead_man_marker,
+    "rejoin_status": rejoin_verbs.status,
+    "slots_send": logical_slots.send,
+    "reconnect": _needs_only_a_session,
+    # The model has no server log, archive or tables, and every replication login works.
+    "log": _reports(readable=False),
+    "unarchived": _reports(),
+    "relation_sizes": _reports(files=0, position=lsn(0)),
+    "login": _reports(login=f"0 0 {SYSTEM}|1", system_identifier=SYSTEM),
+}
+
+_OF_ANY_CLUSTER = frozenset({"status", "rejoin_status", "relation_sizes", *DEAD_MAN})
+_REPORT_THE_CLOCK = frozenset({
+    "settings", "upstream", "freeze", "wal_end", "slots_receive", "rejoin_status", "rejoin_start",
+    *DEAD_MAN,
+})  # fmt: skip

@@ -100,6 +100,7 @@ class Keeper:
             yield 0.1
         self.stream = None
         self._enter(KeeperState.DETACHED)
+        self.world.happened("keeper detached", self.report.wal)
         return self.report
 
     def fail(self, for_s: float) -> None:

@@ -29,8 +29,6 @@ class Process:
     waiters: list[tuple[Process, int]] = field(default_factory=list)
     turn: int = 0
     """Counts resumptions, so that a wake-up meant for an earlier sleep is ignored."""
-    interruption: BaseException | None = None
-    """An exception to raise in the process when it resumes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +47,6 @@ class Kernel:
         self.now = 0.0
         self._heap: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._count = 0
-        self.running: Process | None = None
 
     def at(self, when: float, act: Callable[..., object], *about: object) -> None:
         self._count += 1
@@ -88,9 +85,8 @@ class Kernel:
             self.at(owner.stalled_until, self._resume, process, turn)
             return
         process.turn = turn = turn + 1
-        self.running, error, process.interruption = process, process.interruption, None
         try:
-            wanted = process.steps.send(None) if error is None else process.steps.throw(error)
+            wanted = process.steps.send(None)
         except StopIteration as end:
             process.done, process.value = True, end.value
             for waiter, its_turn in process.waiters:

@@ -16,7 +16,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.logical_slots import HOLD_SLOT, SYNCHRONIZES_SINCE
 from tests.sim.model.host_request import DONE, NOT_DONE, Act, Answer
 from tests.sim.model.kernel import Steps
-from tests.sim.model.postgres import NEW_TIMELINE, Host, Server
+from tests.sim.model.postgres import NEW_TIMELINE, Host, Server, position_of
 
 if TYPE_CHECKING:
     from tests.sim.model.world import World
@@ -35,6 +35,8 @@ class LogicalSlots:
     """The WAL that the consumer has received."""
     copied_at: dict[NodeName, int] = field(default_factory=dict[NodeName, int])
     """For each standby with a salvaged copy, the length of the source's WAL at that time."""
+    staged_at: dict[NodeName, int] = field(default_factory=dict[NodeName, int])
+    """The same for a copy that has been received, but is not installed yet."""
     restarting: set[NodeName] = field(default_factory=set[NodeName])
     """The standbys that the host program is restarting to install a copy."""
     could_not_disable: set[NodeName] = field(default_factory=set[NodeName])
@@ -107,18 +109,37 @@ def maintain(world: World, host: Host, act: Act) -> Steps:
         if world.logical.is_held(host.server):
             world.logical.settings[host.name] = SlotSettings(synchronizes=True)
     else:
-        world.logical.settings[host.name] = SlotSettings(synchronizes=True, awaited=act.standbys)
-    world.log(host.name, f"{act.verb} {act.standbys} by {act.owner}")
+        world.logical.settings[host.name] = SlotSettings(synchronizes=True, awaited=act.slots)
+    world.log(host.name, f"{act.verb} {act.slots} by {act.owner}")
+    return Answer(DONE)
+
+
+def send(world: World, host: Host, act: Act) -> Steps:
+    """Run the verb `slots_send`. The length of the WAL stands for the slot's files."""
+    yield world.random.uniform(0.05, 0.5)
+    if host.wal_unreadable:
+        return Answer(NOT_DONE, "its files cannot be read")
+    has_slot = host.name in world.logical.holders
+    return Answer(DONE, data=b"%d" % len(host.server.wal) if has_slot else b"")
+
+
+def receive(world: World, host: Host, act: Act) -> Answer:
+    """Run the verb `slots_receive`."""
+    if not host.server.lets_in(world.now):
+        return Answer(NOT_DONE, "it does not answer")
+    if act.data:
+        world.logical.staged_at[host.name] = int(act.data)
     return Answer(DONE)
 
 
 def install(world: World, host: Host, act: Act) -> Steps:
-    """Run the verb `slots_install`. `act.carried` is the source's WAL, if a slot was received."""
+    """Run the verb `slots_install`."""
     server, slots, boot = host.server, world.logical, host.boot
     assert slots is not None
+    staged_at = slots.staged_at.pop(host.name, None)
     if server.guard is not Guard.FOREIGN or not server.slot.startswith(FROZEN_SLOT):
         return Answer(NOT_DONE, "it is not a frozen standby")
-    if act.carried and server.postmaster:
+    if staged_at is not None and server.postmaster:
         world.happened("stopping for slots", server)
         slots.restarting.add(host.name)
         enabled, host.enabled = host.enabled, False  # a unit that is stopped is not restarted
@@ -129,8 +150,9 @@ def install(world: World, host: Host, act: Act) -> Steps:
         if host.boot != boot or not host.up:
             return None
         slots.holders.add(host.name)
-        slots.copied_at[host.name] = len(act.carried)
+        slots.copied_at[host.name] = staged_at
         world.start_service(host, by=act.owner)
     if not server.postmaster:
         return Answer(NOT_DONE, "it is not running")
-    return Answer(DONE, fields={"copied_at": slots.copied_at.get(host.name)})
+    is_copied = slots.copied_at.get(host.name) == position_of(act.until)
+    return Answer(DONE, fields={"copied": NAME if is_copied else ""})

@@ -47,7 +47,18 @@ def arm(world: World, host: Host, act: Act) -> Steps:
         switch.is_running, switch.status = False, "disarmed"
         return Answer(NOT_DONE, "its watcher has no connection to the server")
     world.log(host.name, f"its older switch is armed by {act.owner}")
-    return Answer(DONE, fields={"arming": name, "marked": name in world.views(host.server)})
+    return Answer(DONE, fields=armed_fields(host, name, is_marked=name in world.views(host.server)))
+
+
+def armed_fields(host: Host, name: str, *, is_marked: bool) -> dict[str, object]:
+    """Return what the host program of any release reports about a switch that it has armed."""
+    return {
+        "arming": name,
+        "marked": int(is_marked),
+        "armed_boot_id": f"{host.name}-{host.boot}",
+        "armed_postmaster_pid": host.server.life * 10,
+        "armed_postmaster_started": int(host.server.started_at),
+    }
 
 
 def renew(host: Host, act: Act) -> Answer:

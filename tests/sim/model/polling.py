@@ -17,7 +17,7 @@ from failoverd.core.state.events import Observed
 from failoverd.daemon.poll_schedule import PollBudget, PollSchedule, keeps_beat, next_look_at
 from tests.sim.model.connections import Session
 from tests.sim.model.kernel import Process, Steps
-from tests.sim.model.probes import ProbeState, address, round_of
+from tests.sim.model.probes import ProbeState, round_of
 from tests.sim.model.targets import TargetProbes
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class Poller:
                 d.machine,
                 d.policy,
                 doubt=self.doubt,
-                primary_address=None if primary is None else (address(world, primary), 5432),
+                primary_address=None if primary is None else (world.address(primary), 5432),
             )
             report: NodeReport = yield from round_of(d, name, self._probes[name], attention, cause)
             before = d.machine.view.report(name)

@@ -10,12 +10,17 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from failoverd.core.facts.cluster import ControlState, GateState, Guard, Lsn, NodeName
+from failoverd.core.facts.safeguards import Safeguard
 
 if TYPE_CHECKING:
     from tests.sim.model.older_switch import OlderSwitch
+    from tests.sim.model.rejoin_verbs import RejoinState
     from tests.sim.model.watcher import Watcher
 
+PORT = 5432
 RECORD_BYTES = 100
+FIRST_BYTE = 50_000_000
+"""Where the WAL begins. This is the start of a segment."""
 SYSTEM = "7000000000000000001"
 FOREIGN_SYSTEM = "7000000000000000999"
 CHECKPOINT = -1
@@ -24,11 +29,11 @@ NEW_TIMELINE = -2
 
 
 def lsn(position: int) -> Lsn:
-    return Lsn(0x3000000 + position * RECORD_BYTES)
+    return Lsn(FIRST_BYTE + position * RECORD_BYTES)
 
 
 def position_of(at: Lsn) -> int:
-    return (at.bytes - 0x3000000) // RECORD_BYTES
+    return (at.bytes - FIRST_BYTE) // RECORD_BYTES
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +115,8 @@ class Server:
     """The first position that is still in `pg_wal`."""
     sync: SyncNames | None = None
     sync_since: float = -1e9
+    unloaded_sync: str | None = None
+    """A `synchronous_standby_names` that ALTER SYSTEM has written, until the next reload."""
     directory: int = 1
     connections: int = 100
     """`max_connections`. A standby with a lower value than its primary stops replaying."""
@@ -145,6 +152,8 @@ class Server:
     waiting: list[Waiting] = field(default_factory=list[Waiting])
     slots_full: bool = False
     role_broken: bool = False
+    privileges_revoked: bool = False
+    """Whether the daemon's role may only read, so that changes must go through the host."""
     # History, for the invariants.
     by_hand: bool = False
     """Whether a person promoted it or started it read-write without failoverd."""
@@ -213,7 +222,8 @@ class Host:
     agent: str = ""
     """The kind of fence agent: honest, slow, late, lying or broken. Empty if there is none.
 
-    The kind `command` is an operator's fence command, which resets the host.
+    The kind `command` is an operator's fence command, which resets the host. A `failing command`
+    does nothing.
     """
     recovery_s: float = 0.5
     rebuilt_at: float = -100.0
@@ -235,8 +245,8 @@ class Host:
     gate_closes_at_boot: bool = False
     gate_attached: bool = False
     """Whether the server's unit runs the start gate."""
-    gate_removed: bool = False
-    """Whether the unit ran the start gate until its drop-in was removed."""
+    missing_safeguards: frozenset[Safeguard] = frozenset()
+    """What has been removed since `failoverd setup` installed it."""
     gate_excused: bool = False
     """Whether the node was fenced without failoverd being able to close its gate first."""
     permit_until: float | None = None
@@ -247,6 +257,12 @@ class Host:
     """The time at which a start that is waiting at the start gate times out."""
     wal_unreadable: bool = False
     """Whether the host program fails to find the end of the WAL."""
+    drops_writes: bool = False
+    """Whether WAL that the host program writes is reported as written, but is not on the disk."""
+    other_manager: str = ""
+    clone: Host | None = None
+    """A copy of the machine, which the calls of effects reach instead of it."""
+    rejoin: RejoinState | None = None
     starts_fail: bool = False
     watcher_restarts: bool = False
     """Whether the record lets the watcher restart the primary after a crash."""
@@ -259,7 +275,7 @@ class Host:
     @property
     def is_protected(self) -> bool:
         """Whether the start gate must keep this node from starting once it has been replaced."""
-        return (self.gate_attached or self.gate_removed) and not self.gate_excused
+        return (self.gate_attached or bool(self.missing_safeguards)) and not self.gate_excused
 
     @property
     def runs(self) -> bool:

@@ -134,9 +134,9 @@ def _server(world: World, name: NodeName, began: float, probe: ProbeState) -> Se
     receiver = None
     if server.recovery and server.stream is not None:
         age = world.now - server.stream.heard_at
-        receiver = Receiver("streaming", address(world, server.stream.upstream), 5432, age)
+        receiver = Receiver("streaming", world.address(server.stream.upstream), 5432, age)
     elif server.recovery and world.waits_in_vain(server):
-        receiver = Receiver("waiting", address(world, server.conninfo or name), 5432, None)
+        receiver = Receiver("waiting", world.address(server.conninfo or name), 5432, None)
     timeline = server.timeline if receiver is not None or not server.recovery else 0
     position = len(server.wal)
     found = ServerFacts(
@@ -163,7 +163,7 @@ def _server(world: World, name: NodeName, began: float, probe: ProbeState) -> Se
         sync_waiters=sum(not one.client.endswith("local") for one in server.waiting),
         primary_slot_name=server.slot,
         markers=server.marker_slots,
-        upstream_host="" if server.conninfo is None else address(world, server.conninfo),
+        upstream_host="" if server.conninfo is None else world.address(server.conninfo),
         limits=(("max_connections", server.connections),),
     )
     return found if world.logical is None else world.logical.added_to(found, server)
@@ -189,13 +189,9 @@ def _senders(world: World, server: Server) -> tuple[Sender, ...]:
             chosen = name in listed[: sync.count]
             word = "quorum" if sync.any_of else "sync" if chosen else "potential"
         flushed = lsn(server.flushed[name])
-        client = address(world, name) if name in world.hosts else KEEPER_ADDRESS
+        client = world.address(name) if name in world.hosts else KEEPER_ADDRESS
         found.append(Sender(name, client, "streaming", word, flushed))
     return tuple(found)
-
-
-def address(world: World, name: NodeName) -> str:
-    return f"10.0.0.{list(world.hosts).index(name) + 1}"
 
 
 def _write(world: World, server: Server, began: float) -> Look:

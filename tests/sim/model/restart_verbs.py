@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from failoverd.core.facts.cluster import FROZEN_SLOT, GateState, Guard
+from failoverd.core.facts.safeguards import Safeguard
 from failoverd.core.state.results import NOT_STARTED
 from tests.sim.model.host_request import DONE, NOT_DONE, Act, Answer
 from tests.sim.model.kernel import Steps
@@ -17,16 +18,18 @@ NEW_VERBS = frozenset({"gate", "restart", "stop_and_start", "standby_status", "d
 def set_gate(world: World, host: Host, act: Act) -> Steps:
     """Open or close the start gate. Closing it revokes a permit, and opening it the lease."""
     yield 0.005
-    if host.gate is GateState.NONE or host.disk_full:
+    if host.gate is GateState.NONE:
+        return Answer(DONE, host.gate)
+    if host.disk_full:
         return Answer(NOT_DONE, "the gate cannot be written")
-    if not act.closed:
+    if act.mode != GateState.CLOSED:
         world.release_lease(host, "the gate is opened")
     elif host.gate is not GateState.CLOSED or host.watcher is None:
         host.permit_until = None
-    host.gate_closes_at_boot = act.this_boot and host.watcher is not None
-    host.gate = GateState.CLOSED if act.closed else GateState.OPEN
+    host.gate_closes_at_boot = act.mode == "open_this_boot"
+    host.gate = GateState.CLOSED if act.mode == GateState.CLOSED else GateState.OPEN
     world.log(host.name, f"its start gate is {host.gate}, by {act.owner}")
-    return Answer(DONE)
+    return Answer(DONE, host.gate)
 
 
 def restart(world: World, host: Host, act: Act) -> Steps:
@@ -91,19 +94,19 @@ def start_and_finish(world: World, host: Host, act: Act, *, was_waiting: bool) -
     yield 0.1
     if host.boot != boot or not host.up:
         return None
-    if not was_waiting:
+    if not was_waiting and Safeguard.SUDO_RULE not in host.missing_safeguards:
         world.start_service(host, by=act.owner)
     host.permit_until = None
     return Answer(DONE) if host.server.postmaster else Answer(NOT_DONE, NOT_STARTED)
 
 
-def standby_status(host: Host) -> Answer:
+def standby_status(world: World, host: Host, act: Act) -> Answer:
     """Report what the server's disk shows about a promotion."""
     server = host.server
     fields: dict[str, object] = {
         "guard": server.guard,
-        "timeline": server.timeline,
-        "frozen": server.slot.startswith(FROZEN_SLOT),
+        "newer_timeline": server.timeline if server.timeline > act.timeline else None,
+        "already_frozen": server.slot.startswith(FROZEN_SLOT),
         "position": lsn(server.received),
     }
     return Answer(DONE, fields=fields)

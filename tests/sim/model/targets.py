@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 from failoverd.core.facts.cluster import NodeName, Outcome, TargetName
+from failoverd.core.state.effects import Redirect
 from failoverd.core.state.jobs import TargetReport
 from failoverd.daemon.polling import LOOK_EVERY_S
+from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectTarget
 from tests.sim.model.connections import look
 from tests.sim.model.kernel import Process, Steps
 
@@ -25,6 +29,42 @@ class Target:
     leads_to: NodeName | None = None
     down: bool = False
     """Whether its control interface is down. It keeps routing as before."""
+
+
+class SimulatedTarget(RedirectTarget):
+    """The control interface through which real effects query and change a target."""
+
+    config = SimpleNamespace(timeout=LIMIT_S)
+
+    def __init__(self, d: Daemon, target: Target) -> None:
+        self._d, self._target = d, target
+
+    async def look(self, attempt: RedirectAttempt) -> TargetReport:
+        began = attempt.context.monotonic()
+        await self._reach()
+        leads_to = self._target.leads_to
+        return attempt.seen(began, frozenset({leads_to} - {None}), f"it leads to {leads_to}")
+
+    async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
+        d, target = self._d, self._target
+        await self._reach()
+        target.leads_to = effect.primary
+        d.world.log(target.name, f"leads to {effect.primary}, by {d.name}")
+        d.announce("redirected", (target, d))
+        return "redirected"
+
+    async def close(self, primary: NodeName, attempt: RedirectAttempt) -> str:
+        await self._reach()
+        if self._target.leads_to == primary:
+            self._target.leads_to = None
+            self._d.world.log(self._target.name, f"is closed by {self._d.name}")
+        return "closed"
+
+    async def _reach(self) -> None:
+        await asyncio.sleep(0.01)
+        if self._target.down:
+            await asyncio.sleep(LIMIT_S)
+            raise RedirectFailed("it does not answer")
 
 
 class TargetProbes:

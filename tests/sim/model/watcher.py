@@ -21,6 +21,8 @@ ASK_LIMIT_S = 2.5
 WITNESS_GRANT_S = 3.0
 OVERSLEPT_GRACE_S = 1.8
 RELEASE_WITHIN_S = 2.0
+REQUEST_SHOWN_S = 0.5
+"""A request that has not been repeated for this long has ended with its session."""
 SUSPEND_LIMIT_S = 6.0
 HOLD_SUFFIX = "_held"
 CLEAN_EVERY_S = 5.0
@@ -79,6 +81,10 @@ class Watcher:
     """The session's application_name, when it was set, and the run of the server that has it."""
     renewal: tuple[int, float, int] | None = None
     """The epoch and time in the application_name of a daemon's session, and the server's run."""
+    release_request: tuple[int, str, float] | None = None
+    """The epoch and the lease in a daemon's request over SQL, and when it was last made."""
+    shown_release: tuple[str, float, int] | None = None
+    """What the session shows for a moment after such a request has been granted."""
     _loop: Process | None = None
     _handled: float = 0.0
     _asked: float = -math.inf
@@ -242,6 +248,15 @@ class Watcher:
             self._cover_samples()
         if self.renewal is not None and self.renewal[2] == server.life:
             self.renew(*self.renewal[:2])
+        if self.release_request is not None:
+            self._release_on_request(*self.release_request)
+
+    def _release_on_request(self, epoch: int, name: str, at: float) -> None:
+        world, self.release_request = self.world, None
+        if epoch >= self.epoch and name == self.name and world.now - at < REQUEST_SHOWN_S:
+            self.release("a daemon disarms it over SQL")
+            self.shown_release = ("failoverd_watcher released", world.now, self.host.server.life)
+            world.kernel.after(RELEASE_WITHIN_S, setattr, self, "shown_release", None)
 
     def _acknowledged_position(self) -> int:
         """Return how far the acknowledged commits reach, apart from those that the keeper has."""

@@ -106,6 +106,12 @@ class World:
 
     # Links.
 
+    def address(self, name: NodeName) -> str:
+        return f"10.0.0.{list(self.hosts).index(name) + 1}"
+
+    def node_at(self, address: str) -> NodeName:
+        return list(self.hosts)[int(address.removeprefix("10.0.0.")) - 1]
+
     def passes(self, a: str, b: str) -> bool:
         return not self.cut or (a, b) not in self.cut
 
@@ -206,16 +212,16 @@ class World:
         if not server.recovery:
             server.control = ControlState.IN_PRODUCTION
             return
-        self._replay(server, life)
+        self.replay(server, life)
 
-    def _replay(self, server: Server, life: int) -> None:
+    def replay(self, server: Server, life: int) -> None:
         """Replay a standby's own WAL a few records at a time, then connect to its upstream."""
         if server.life != life or not server.postmaster or not server.recovery:
             return
         if not server.stopped and not server.replay_paused:
             server.replayed = min(len(server.wal), server.replayed + 3)
         if server.replayed < len(server.wal):
-            self.kernel.after(0.05, self._replay, server, life)
+            self.kernel.after(0.05, self.replay, server, life)
         else:
             self._receive(server, life)
 
@@ -279,6 +285,8 @@ class World:
             return
         host.up = host.start_requested = host.is_starting = False
         host.older_switch = None
+        if host.rejoin is not None:
+            host.rejoin.process.alive = False
         if host.watcher is not None:
             host.watcher.process.alive = False
             host.watcher = type(host.watcher)(self, host)

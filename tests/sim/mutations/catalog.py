@@ -1,4 +1,4 @@
-"""The catalog of planted defects, each a text replacement in the decision code.
+"""The catalog of planted defects, each a text replacement in a decision or an effect.
 
 `make mutations` plants one at a time and checks whether the simulator, the explorer or the unit
 tests detect it. A defect whose text no longer exists counts as undetected.
@@ -10,6 +10,7 @@ from tests.sim.mutations.defect import Mutation
 from tests.sim.mutations.defects_in_dead_man_and_targets import DEAD_MAN, LEASES, TARGETS
 from tests.sim.mutations.defects_in_decisions import DECISION, ELECTION, PROOF
 from tests.sim.mutations.defects_in_diagnosis import DIAGNOSIS, EVIDENCE, MEMORY
+from tests.sim.mutations.defects_in_effects import EFFECTS
 from tests.sim.mutations.defects_in_jobs import OTHERS
 from tests.sim.mutations.defects_in_primary_lease import PRIMARY_LEASE
 from tests.sim.mutations.defects_in_procedure import MACHINE, SITUATION, STEP
@@ -18,5 +19,5 @@ from tests.sim.mutations.defects_in_recovery import RECOVERY
 
 MUTATIONS: tuple[Mutation, ...] = (
     *DECISION, *PROOF, *ELECTION, *MEMORY, *DIAGNOSIS, *EVIDENCE, *STEP, *MACHINE, *SITUATION,
-    *OTHERS, *DEAD_MAN, *TARGETS, *LEASES, *RECOVERY, *PRIMARY_LEASE, *RECEIVERS,
+    *OTHERS, *DEAD_MAN, *TARGETS, *LEASES, *RECOVERY, *PRIMARY_LEASE, *RECEIVERS, *EFFECTS,
 )  # fmt: skip

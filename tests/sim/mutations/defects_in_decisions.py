@@ -111,8 +111,8 @@ PROOF = of(
 ELECTION = of(
     (
         "least-advanced",
-        "            -self.position.bytes,\n",
-        "            self.position.bytes,\n",
+        "            -self.reach.bytes,\n",
+        "            self.reach.bytes,\n",
         "The standby that is furthest behind wins.",
     ),
     (

@@ -14,6 +14,7 @@ from tests.sim.faults.catalog import Fault
 from tests.sim.model.plan import NAMES, Plan
 from tests.sim.model.postgres import SyncNames
 from tests.sim.scenarios.dead_man_and_targets import dead_man_and_target_scenarios
+from tests.sim.scenarios.effects import effect_scenarios
 from tests.sim.scenarios.followers import follower_scenarios
 from tests.sim.scenarios.images import image_scenarios
 from tests.sim.scenarios.keeper import keeper_scenarios
@@ -68,6 +69,7 @@ HONEST = ("honest", "honest", "honest")
 def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     """Yield all scenarios. Of those that differ only in timing, yield one in `every`."""
     yield from _plain()
+    yield from effect_scenarios(plan)
     yield from _who_takes_over()
     yield from _synchronous()
     yield from _limits()

@@ -39,6 +39,11 @@ def image_scenarios(plan: Planned, every: int) -> Scenarios:
         faults = IMAGES, outage, Fault(AT + after_s, "monitor restored", "writer", 15.0)
         name = f"images: the monitor of {nodes} nodes is restored {after_s} s into a failover"
         yield name, image_plan(plan, "keeper", *faults, nodes=nodes, unattended=True)
+    loses_writes = Fault(AT, "power loss with lost writes", "writer", 1.0, 8)
+    for mode in (*MODES, "asynchronous"):
+        yield f"images: {mode}, the primary loses writes", image_plan(plan, mode, loses_writes)
+        faults = HOST_LOST, replace(loses_writes, whom="a standby")
+        yield f"images: {mode}, the standby loses writes", image_plan(plan, mode, *faults)
     for seed in range(0, 40, every):
         yield f"images: random restores {seed}", random_restores(plan, seed)
 

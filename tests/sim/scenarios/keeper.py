@@ -142,6 +142,10 @@ def _lost_wal(plan: Planned) -> Scenarios:
     yield "its new name is in the setting, and it lacks WAL", plan(
         replace(cut, lasts=6.0), renamed, no_room, DISK_LOST, **blocked
     )  # fmt: skip
+    unseen = Fault(6.0, "daemon stalls", "writer", 4.1)
+    yield "its new name is in the setting, and it lacks WAL that the daemon never saw", plan(
+        replace(cut, lasts=8.0), unseen, renamed, no_room, replace(DISK_LOST, at=13.99), **blocked
+    )  # fmt: skip
     snapshot = replace(DISK_LOST, kind="restored from a snapshot")
     yield "the primary's disk lacks its WAL", plan(cut, replace(snapshot, at=15.99), failovers=1)
     gap = (

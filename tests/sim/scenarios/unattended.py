@@ -6,6 +6,7 @@ import random
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
+from failoverd.core.facts.safeguards import Safeguard
 from failoverd.core.policy import CooldownMode, OnCrash
 from tests.sim.faults.catalog import Fault
 from tests.sim.model.plan import NAMES, Plan, setup_policy
@@ -89,6 +90,10 @@ def _removed_gates(plan: Planned) -> Iterator[tuple[str, Plan]]:
         "unattended: the gate is removed, then its host is off",
         plan(removed, *outage, trouble_ends=52.0),
     )
+    for part in Safeguard:
+        without = replace(removed, kind=f"{part} removed")
+        name = f"unattended: the safeguard {part} is removed, then its host is off"
+        yield name, plan(without, *outage, trouble_ends=52.0)
     yield (
         "unattended: the gate is removed, then the primary crashes",
         plan(removed, replace(CRASH, at=AT + 12.0), failovers=1),

@@ -1,0 +1,126 @@
+"""Carries the calls of real effects to the simulated host program, and its output back."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from failoverd.core.facts.cluster import HostFacts, NodeName, Outcome
+from failoverd.transport.error_outcomes import Failure
+from failoverd.transport.host import Call, Exchange, HostAnswer
+from tests.sim.model.connections import CallResult, call
+from tests.sim.model.host_request import Act, Answer, parse_request
+from tests.sim.model.running_effect import CURRENT_EFFECT
+
+if TYPE_CHECKING:
+    from tests.sim.model.daemon import Daemon
+
+NODE_ARGUMENTS = {"data_dir": "/data", "bin_dir": "/bin"}
+NONCE = "0"
+
+
+class SimulatedHost:
+    """Takes the place of transport.host.Host."""
+
+    def __init__(self, d: Daemon, name: NodeName) -> None:
+        self._d, self._name = d, name
+
+    def open_ahead(self, timeout_s: float) -> None:
+        """Do nothing, because a simulated call needs no shell."""
+
+    async def call(
+        self,
+        verb: str,
+        arguments: Mapping[str, str],
+        *,
+        timeout_s: float,
+        data: Exchange | None = None,
+    ) -> HostAnswer:
+        d, running, began = self._d, CURRENT_EFFECT.get(), self._d.world.now
+        is_automatic = verb == "stop" and d.fences_automatically(self._name)
+        act = parse_request(verb, arguments, by=d.name, automatic=is_automatic, running=running)
+        if act.expires and running is not None:
+            d.announce("acts", act)
+            d.announce("sends", (running, verb))
+            d.announce("step", verb)
+        if data is None:
+            result = await d.loop.run(call(d.world, d.name, self._name, act, timeout_s))
+            output = _output(result.answer)
+        else:
+            result, output = await self._stream(act, data, timeout_s)
+        request, duration_s = Call(self._name, verb, arguments, NONCE), d.world.now - began
+        if result.answer is None:
+            return request.failed(Failure(result.outcome, result.outcome.words), duration_s)
+        return request.answer(result.answer.status, output, duration_s)
+
+    async def _stream(self, act: Act, data: Exchange, timeout_s: float) -> tuple[CallResult, str]:
+        """Run a verb that takes or returns data. It starts once all of its input has been sent."""
+        d, stdin, stdout = self._d, _Input(), asyncio.StreamReader()
+        stdout.feed_data(f"begin={NONCE}\n".encode())
+        exchange = asyncio.ensure_future(data(b"", stdin, stdout))
+        try:
+            async with asyncio.timeout(timeout_s):
+                await stdin.has_ended.wait()
+                act = replace(act, data=stdin.data)
+                result = await d.loop.run(call(d.world, d.name, self._name, act, timeout_s))
+                if sent := result.answer and result.answer.data:
+                    stdout.feed_data(b"data=%d\n%s\n" % (len(sent), sent))
+                stdout.feed_data(_output(result.answer).encode())
+                stdout.feed_eof()
+                return result, await exchange
+        except TimeoutError:
+            return CallResult(Outcome.TIMED_OUT), ""
+        finally:
+            exchange.cancel()
+
+
+class _Input:
+    def __init__(self) -> None:
+        self.data, self.has_ended = b"", asyncio.Event()
+
+    def write(self, data: bytes) -> None:
+        self.data += data
+
+    async def drain(self) -> None:
+        """Return at once, because the buffer has no limit."""
+
+    def write_eof(self) -> None:
+        self.has_ended.set()
+
+
+def _output(answer: Answer | None) -> str:
+    """Return what the host program would print."""
+    if answer is None:
+        return ""
+    facts = {} if answer.facts is None else _fields_of(answer.facts)
+    ending = {"verdict": answer.reason, "reason": answer.reason, "nonce": NONCE}
+    return "".join(_lines({**answer.fields, **facts, **ending}))
+
+
+def _lines(fields: Mapping[str, object]) -> Iterator[str]:
+    for name, value in fields.items():
+        if isinstance(value, tuple):
+            yield from (f"{name}={item}\n" for item in value)
+        elif isinstance(value, bool):
+            yield f"{name}={'yes' if value else 'no'}\n"
+        elif value is not None:
+            yield f"{name}={value}\n"
+
+
+_PRINTED_AS_THEY_ARE = (
+    "boot_id", "user", "directory_identity", "system_identifier", "control_state",
+    "control_timeline", "checkpoint_lsn", "postmaster_pid", "postmaster_started", "listener",
+    "guard", "guard_epoch", "epoch", "dead_man", "start_gate", "start_requested",
+    "recorded_timeline", "oldest_wal", "other_manager",
+)  # fmt: skip
+
+
+def _fields_of(facts: HostFacts) -> dict[str, object]:
+    return {
+        **{name: getattr(facts, name) for name in _PRINTED_AS_THEY_ARE},
+        "uptime": facts.uptime_s,
+        "process": tuple(f"{pid} {state}" for pid, state in facts.processes),
+        "missing": " ".join(sorted(facts.missing_safeguards or ())),
+    }
