@@ -410,7 +410,7 @@ RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now],
 }
 """For each type of action, the function that records its result in the cluster state."""
 
-_TIMERS = MarkedFields(lambda marks: "timer" in marks)
+_TIMERS = MarkedFields(lambda marks: marks.get("timer"))
 _RETRY_TIMERS = MarkedFields(lambda marks: marks.get("timer") is RETRY)
 
 

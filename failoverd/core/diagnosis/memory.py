@@ -339,45 +339,45 @@ class Memory:
     primary_boot_id: str = stored("", added=True, lazy=True)
     """The boot of the primary's host in which its server was last seen running."""
     # A field with `on_restart` is also lazy, and is cleared when the primary changes.
-    primary_since: Instant = stored(Instant(0.0), on_restart=CLEAR)
+    primary_since: Instant = stored(Instant(0.0), on_restart=CLEAR, timer=None)
     """When the current primary became the primary. Probes that began earlier are ignored."""
     primary_lsn: Lsn | None = stored(None, on_restart=CUSTOM)
     """The primary's highest known WAL position, from SQL or from its control file."""
-    primary_lsn_at: Instant | None = stored(None, on_restart=CUSTOM)
+    primary_lsn_at: Instant | None = stored(None, on_restart=CUSTOM, timer=None)
     """When the primary's WAL position was last read over SQL, or None if that time is unknown."""
     peak_wal_rate: float = stored(0.0, lazy=True)
     """The recent peak WAL rate in bytes per second. It carries over to a new primary."""
-    last_alive_at: Instant | None = stored(None, on_restart=CLEAR)
+    last_alive_at: Instant | None = stored(None, on_restart=CLEAR, timer=None)
     failed_rounds: int = stored(0, on_restart=CLEAR)
     replay_stands: Mapping[NodeName, Replay] = stored(
-        factory=dict[NodeName, Replay], on_restart=CLEAR
+        factory=dict[NodeName, Replay], on_restart=CLEAR, timer=None
     )
     keeping: Mapping[NodeName, ManagedStandbys] = stored(
-        factory=dict[NodeName, ManagedStandbys], on_restart=CLEAR
+        factory=dict[NodeName, ManagedStandbys], on_restart=CLEAR, timer=None
     )
-    doubt: Doubt | None = stored(None, on_restart=CLEAR)
-    overload: Overload = stored(factory=Overload, added=True, on_restart=CLEAR)
-    outage: Outage | None = stored(None, added=True, on_restart=CLEAR)
+    doubt: Doubt | None = stored(None, on_restart=CLEAR, timer=None)
+    overload: Overload = stored(factory=Overload, added=True, on_restart=CLEAR, timer=None)
+    outage: Outage | None = stored(None, added=True, on_restart=CLEAR, timer=None)
     writable_since: Mapping[NodeName, Instant] = stored(
-        factory=dict[NodeName, Instant], on_restart=CLEAR
+        factory=dict[NodeName, Instant], on_restart=CLEAR, timer=None
     )
     """For each writable node, since when every probe has seen it writable."""
-    shutting_down_since: Instant | None = stored(None, on_restart=CLEAR)
+    shutting_down_since: Instant | None = stored(None, on_restart=CLEAR, timer=None)
     """Since when the primary has answered only that it is shutting down."""
     blinded: bool = stored(False, on_restart=CLEAR)
     """Whether the last round of probes was discarded because of a problem in the daemon itself."""
-    seen_since: Instant = stored(Instant(0.0), on_restart=CLEAR)
+    seen_since: Instant = stored(Instant(0.0), on_restart=CLEAR, timer=None)
     """When failoverd last resumed observing the primary after a long interruption.
 
     An interruption is long if it exceeds the failure threshold. Time before this point does not
     count toward how long a problem has lasted.
     """
     thawed_at: Mapping[NodeName, Instant] = stored(
-        factory=dict[NodeName, Instant], on_restart=CLEAR
+        factory=dict[NodeName, Instant], on_restart=CLEAR, timer=None
     )
     """When each detached standby was reattached. Older probes may still show it as detached."""
     sessions: Mapping[NodeName, Session] = stored(
-        factory=dict[NodeName, Session], added=True, on_restart=CLEAR
+        factory=dict[NodeName, Session], added=True, on_restart=CLEAR, timer=None
     )
 
     def name_on_primary(self, node: NodeName) -> str:

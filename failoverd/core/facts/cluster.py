@@ -678,7 +678,7 @@ class FenceProof:
     """The end of the WAL on the fenced node's disk, or None if it is unreadable or incomplete."""
     lacks_wal: bool = stored(False, added=True)
     """Whether WAL files are missing: the WAL on disk ends before the last observed write."""
-    off_since: Instant | None = stored(None, added=True)
+    off_since: Instant | None = stored(None, added=True, timer=None)
     """When the fenced node was turned off, according to an operator.
 
     The data loss estimate assumes that the node wrote nothing after this time.
@@ -744,7 +744,7 @@ class Frozen:
 
     In that case `position` is where the readable WAL ends, which is earlier.
     """
-    at: Instant | None = stored(None, compare=False, added=True)
+    at: Instant | None = stored(None, compare=False, added=True, timer=None)
     """When the daemon learned that the standby was detached."""
 
 

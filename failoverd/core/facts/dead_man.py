@@ -196,7 +196,7 @@ class Arming:
     name: str = stored("", on_restart=CLEAR)
     """The name under which the host knows the switch."""
     armed_for: ServerRun | None = None
-    reading: HostClockReading | None = stored(None, on_restart=CLEAR)
+    reading: HostClockReading | None = stored(None, on_restart=CLEAR, timer=None)
     """The reading of the host's clock that was sent with the request to arm the switch.
 
     It counts as the timestamp of the first renewal.
@@ -211,7 +211,7 @@ class Arming:
 
     It is cleared before the daemon lets the server start again.
     """
-    inherited_at: Instant | None = stored(None, added=True, on_restart=CUSTOM)
+    inherited_at: Instant | None = stored(None, added=True, on_restart=CUSTOM, timer=None)
     """When this daemon process took over the switch from an earlier process.
 
     The earlier process cannot have renewed the switch after this time.
@@ -222,7 +222,7 @@ class Arming:
     """Whether the server cannot run without the watcher, even after a restart or a reboot."""
     refused: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
     """The standbys that should be witnesses, but did not answer the primary's host."""
-    since: Instant = stored(Instant(0.0), added=True, on_restart=CUSTOM)
+    since: Instant = stored(Instant(0.0), added=True, on_restart=CUSTOM, timer=None)
     """When the host confirmed the switch. Earlier probes may lack its markers."""
 
     @property

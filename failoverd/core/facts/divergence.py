@@ -83,7 +83,7 @@ class DivergenceCount:
     """
 
     divergence: Divergence | None = None
-    at: Instant = stored(Instant(0.0), on_restart=CLEAR)
+    at: Instant = stored(Instant(0.0), on_restart=CLEAR, timer=None)
     """When the divergence was last measured. Probes that began earlier are ignored."""
     attempt: int = stored(0, on_restart=CLEAR)
     retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)

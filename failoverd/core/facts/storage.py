@@ -3,7 +3,8 @@
     retry_at: Instant | None = stored(None, added=True, on_restart=CLEAR, timer=RETRY)
 
 The codec, the daemon's restart, the timers and the handling of clock changes read these marks,
-wherever the field is nested in the cluster state. A test rejects a timestamp that has none.
+wherever the field is nested in the cluster state. A test rejects a monotonic timestamp without
+`on_restart` and `timer`, and a wall time without `shifts`, unless a field around it has the mark.
 """
 
 from __future__ import annotations
@@ -58,7 +59,8 @@ class Marks(typing.TypedDict, total=False):
     """Whether this field of `Machine` or `Memory` is journaled only along with other changes."""
     on_restart: OnRestart
     """Without this mark, the value is kept."""
-    timer: Timer
+    timer: Timer | None
+    """None for a time in the past, or one that the next probe or a rule of `wake_at` checks."""
     shifts: bool
     """Whether this wall time moves when the clock is set, so that a period keeps its length."""
 

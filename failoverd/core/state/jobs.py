@@ -66,7 +66,7 @@ class TargetJob:
     failures: int = 0
     """The number of consecutive failures."""
     retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
-    since: Instant = stored(Instant(0.0), on_restart=CLEAR)
+    since: Instant = stored(Instant(0.0), on_restart=CLEAR, timer=None)
     """When the redirect target's destination was verified. Older probe results are ignored."""
 
 

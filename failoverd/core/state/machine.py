@@ -116,10 +116,12 @@ class Machine:
 
     Each action carries the current value, so that a reply to an earlier state can be ignored.
     """
-    entered_at: Instant = stored(Instant(0.0), lazy=True, on_restart=NOW)
+    entered_at: Instant = stored(Instant(0.0), lazy=True, on_restart=NOW, timer=None)
     epoch: Epoch = Epoch(0)
     memory: Memory = field(default_factory=Memory)
-    view: ClusterView = stored(factory=lambda: ClusterView({}), lazy=True, on_restart=CLEAR)
+    view: ClusterView = stored(
+        factory=lambda: ClusterView({}), lazy=True, on_restart=CLEAR, timer=None
+    )
     incident: Incident | None = None
     saved: Mapping[NodeName, SavedSettings] = field(default_factory=dict[NodeName, SavedSettings])
     frozen: Mapping[NodeName, Frozen] = stored(factory=dict[NodeName, Frozen], on_restart=CLEAR)
@@ -147,7 +149,7 @@ class Machine:
     """The dead-man switch that is or may be armed, or None."""
     dead_man_number: int = 0
     """The sequence number of the last request to arm or disarm the dead-man switch."""
-    dead_man_unlike_since: Instant | None = stored(None, lazy=True, on_restart=CLEAR)
+    dead_man_unlike_since: Instant | None = stored(None, lazy=True, on_restart=CLEAR, timer=None)
     """Since when the armed dead-man switch has needed to be armed again with other parameters.
 
     For example, the set of streaming standbys may have changed. This is not journaled.
@@ -179,9 +181,9 @@ class Machine:
 
     It is empty if a scheduled switchover simply started as planned.
     """
-    stopping_since: Instant | None = stored(None, on_restart=CLEAR)
+    stopping_since: Instant | None = stored(None, on_restart=CLEAR, timer=None)
     """In a switchover, the earliest time at which the old primary stopped accepting writes."""
-    unproved_since: Instant | None = stored(None, added=True, on_restart=CLEAR)
+    unproved_since: Instant | None = stored(None, added=True, on_restart=CLEAR, timer=None)
     """When the current failover was first blocked because the old primary could not be fenced.
 
     From then on, `failoverd status` asks the operator to confirm that the old primary is off, and
@@ -190,7 +192,7 @@ class Machine:
     targets: Targets = field(default_factory=dict[TargetName, TargetJob])
     """For each redirect target, such as HAProxy, the node that it points at and its retry state."""
     targets_seen: Mapping[TargetName, TargetReport] = stored(
-        factory=dict[TargetName, TargetReport], lazy=True, on_restart=CLEAR
+        factory=dict[TargetName, TargetReport], lazy=True, on_restart=CLEAR, timer=None
     )
     gates: Mapping[NodeName, Gate] = stored(factory=dict[NodeName, Gate], added=True)
     """For each node that has a start gate script, whether that gate should be open or closed."""

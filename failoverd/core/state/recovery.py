@@ -56,9 +56,9 @@ class ServerRestart:
     """A sequence number, so that each attempt to start the server runs as a new action."""
     failed_starts: tuple[WallTime, ...] = stored((), shifts=False)
     """The times of recent failed starts. A start in progress counts as failed until it succeeds."""
-    since: Instant = stored(Instant(0.0), on_restart=NOW)
+    since: Instant = stored(Instant(0.0), on_restart=NOW, timer=None)
     """When the restart entered its current phase. Probes that began earlier are ignored."""
-    retry_at: Instant | None = stored(None, on_restart=CLEAR)
+    retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=None)
     last_error: str = ""
     """The last fatal error in the server's own log."""
     request: Restart | None = stored(None, on_restart=CLEAR)
@@ -79,7 +79,7 @@ class Gate:
     confirmed: bool = False
     """Whether the host has confirmed that it has stored the start gate's wanted state on disk."""
     attempt: int = 0
-    since: Instant = stored(Instant(0.0), on_restart=CLEAR)
+    since: Instant = stored(Instant(0.0), on_restart=CLEAR, timer=None)
     """When the gate's state was last requested or confirmed. Older probe results are ignored."""
     retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
     this_boot: bool = stored(False, added=True)
@@ -107,7 +107,7 @@ class PrimaryRecord:
     """A sequence number, so that each request runs as a new action."""
     confirmed: bool = False
     failed: int = 0
-    since: Instant = stored(Instant(0.0), on_restart=CLEAR)
+    since: Instant = stored(Instant(0.0), on_restart=CLEAR, timer=None)
     """When the host confirmed the record. Older probe results are ignored."""
     retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
     restarts: bool = stored(False, added=True)
@@ -127,5 +127,5 @@ class SlotChange:
     """A change of a node's logical slots, or of the settings that they need."""
 
     request: MaintainSlots
-    retry_at: Instant | None = None
+    retry_at: Instant | None = stored(None, timer=None)
     """When the next change may be requested, or None while this one has not been answered."""

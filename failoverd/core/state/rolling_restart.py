@@ -114,7 +114,7 @@ class RollingRestart:
     If there are none, it is stopped and started again as the primary.
     """
     step: RollingStep = RollingStep.WAITING
-    since: Instant = stored(Instant(0.0), on_restart=NOW)
+    since: Instant = stored(Instant(0.0), on_restart=NOW, timer=None)
     """When the current step began. Probes that began earlier are ignored."""
     until: WallTime = stored(WallTime(0.0), shifts=True)
     """When the current step times out.
@@ -122,7 +122,7 @@ class RollingRestart:
     Once the rolling restart has ended, this is instead when its record is discarded.
     """
     attempt: int = 0
-    retry_at: Instant | None = stored(None, on_restart=CLEAR)
+    retry_at: Instant | None = stored(None, on_restart=CLEAR, timer=None)
     """When to ask the host again to restart its server, or None while a request is in progress."""
     program_succeeded: bool = False
     pausing: frozenset[TargetName] = frozenset()

@@ -251,7 +251,7 @@ class Settling:
     confirmed: Confirmed
     done: frozenset[str] = frozenset()
     """The redirect targets, such as HAProxy, that already point at the new primary."""
-    until: Instant = Instant(0.0)
+    until: Instant = stored(Instant(0.0), timer=None)
     """When to stop waiting for the redirects and return to normal monitoring.
 
     Redirects that are still pending are then retried in the background.
@@ -273,7 +273,7 @@ class Reverting:
     why: str
     guard_owed: bool = True
     attempt: int = 0
-    retry_at: Instant | None = None
+    retry_at: Instant | None = stored(None, timer=None)
     has_successor: bool = stored(False, added=True)
     """Whether someone else has promoted another node, which is now down.
 
@@ -307,7 +307,7 @@ class Blocked:
     It is None if the failover was blocked before it changed anything.
     """
     diagnosis: Diagnosis | None = None
-    diagnosed_at: Instant = Instant(0.0)
+    diagnosed_at: Instant = stored(Instant(0.0), timer=None)
     """When the primary's current diagnosis was first seen.
 
     The time until a failover is due counts from here, not from an earlier diagnosis.

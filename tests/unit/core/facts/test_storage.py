@@ -33,6 +33,13 @@ def test_every_monotonic_timestamp_declares_on_restart():
     assert unmarked(Settling, Instant, "on_restart") == {"Settling.until"}
 
 
+def test_every_monotonic_timestamp_declares_whether_it_is_a_timer():
+    # With a mark, the type checker would take these required fields of the states for optional.
+    required = {"Suspect.since", "Suspect.looked_at", "Blocked.since", "Blocked.retry_at"}
+    required |= {"FenceProof.proved_at"}
+    assert unmarked(Machine, Instant, "timer") == required, "add timer=RETRY, DEADLINE or None"
+
+
 def test_every_wall_time_declares_whether_it_shifts():
     assert unmarked(Machine, WallTime, "shifts") == set()
 
@@ -43,6 +50,8 @@ class Task:
     due_at: Instant | None = stored(None, on_restart=NOW, timer=DEADLINE)
     until: WallTime | None = stored(None, shifts=True)
     forgotten_at: Instant | None = None
+    unwoken_at: Instant | None = stored(None, on_restart=CLEAR)
+    seen_at: Instant = stored(6.0, on_restart=CLEAR, timer=None)
 
 
 @dataclass(frozen=True)
@@ -67,6 +76,7 @@ def at(seconds):
 
 def test_timestamp_without_a_mark_is_found():
     assert "Task.forgotten_at" in unmarked(Extended, Instant, "on_restart")
+    assert "Task.unwoken_at" in unmarked(Extended, Instant, "timer")
 
 
 def test_new_timer_wakes_the_daemon():
