@@ -17,7 +17,7 @@ from typing import Any, cast
 from urllib.parse import quote
 
 from failoverd import __version__
-from failoverd.core.diagnosis.standby_condition import ReplicationFault
+from failoverd.core.diagnosis.standby_condition import Condition
 from failoverd.observability.documents import (
     CheckResult,
     IncidentSummary,
@@ -130,7 +130,7 @@ def _arrow(card: _Card) -> Iterator[str]:
         return
     x, y = card.above.x + INDENT // 2, card.y + CARD // 2
     streams = card.node["receiver"] == "streaming" and card.node["upstream_is_up"]
-    streams = streams and card.node["replication_fault"] != ReplicationFault.NOT_STREAMING
+    streams = streams and card.node["replication_fault"] != Condition.NOT_STREAMING.value.fault
     kind = "" if streams else " broken"
     yield f'<path class="wire{kind}" d="M{x} {card.above.y + card.above.height}V{y}H{card.x - 6}"/>'
     yield f'<path class="tip" d="M{card.x - 1} {y}l-7 -4v8z"/>'

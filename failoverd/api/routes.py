@@ -12,7 +12,7 @@ from aiohttp import web
 from failoverd.api.events import LIVE, EventStream, event_stream_response
 from failoverd.api.page import POLICY, ClusterOnPage, incident_page, page
 from failoverd.api.server import LARGEST_BYTES
-from failoverd.core.diagnosis.standby_condition import ReplicationFault
+from failoverd.core.diagnosis.standby_condition import Condition
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.routing.health import CheckKind, HealthCheck, why_check_fails
 from failoverd.core.state.machine import Machine
@@ -264,6 +264,6 @@ async def _role(request: web.Request) -> web.Response:
     check = HealthCheck(CheckKind(request.match_info["role"]), streaming=True)
     reason = why_check_fails(check, source.machine_of(cluster), node)
     # A WAL receiver that is cut off reports `streaming` until it times out.
-    if not reason and nodes[node].get("replication_fault") == ReplicationFault.NOT_STREAMING:
+    if not reason and nodes[node].get("replication_fault") == Condition.NOT_STREAMING.value.fault:
         reason = "this standby receives no WAL"
     return web.json_response({"ok": not reason, "reason": reason}, status=503 if reason else 200)

@@ -396,7 +396,7 @@ def _node(
         "replay_backlog_bytes": backlog_bytes(server),
         "replay": backlog_sentence(server, machine.memory.replay_stands.get(name)),
         "replay_paused": server is not None and server.replay_paused,
-        "replication_fault": str(replication_of(machine, name, policy, ongoing).fault),
+        "replication_fault": replication_of(machine, name, policy, ongoing).fault,
         "follows": follows,
         "receiver": server.receiver.status if server is not None and server.receiver else None,
         "slots": [

@@ -1,81 +1,20 @@
 """Classify a standby's replication, for the status, the verdict, `check` and the health checks.
 
-Several conditions can apply at once: a standby may be both paused and cut off. Each condition
-states what it means to those who ask. Only `check` adds its own wording, because it names a fix.
+Several conditions can apply at once: a standby may be both paused and cut off. Each member of
+`Condition` states when it applies and what it means to those who ask, so a new one needs no other
+change. Its table test then asks for a row.
 """
 
-# ruff: noqa: PIE796 - meanings are compared by identity, so equal ones are not aliases
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import ServerFacts
 
 BEHIND_S = 30.0
 """How long a standby may take to receive WAL, and to replay what it has received."""
-
-
-class ReplicationFault(enum.StrEnum):
-    """The public values of `replication_fault` in the status document."""
-
-    NONE = ""
-    NOT_STREAMING = "not streaming"
-    REPLAY_PAUSED = "replay paused"
-    RECEIVING_LATE = "receiving late"
-    REPLAYING_LATE = "replaying late"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True, eq=False)
-class Meaning:
-    fault: ReplicationFault
-    problem: str
-    """The verdict's sentence for the fault."""
-    has_stream: bool
-    """Whether the condition is compatible with a WAL receiver that is seen to stream."""
-    refusal: str
-    """Why load balancers must send no queries to the standby, or ""."""
-
-
-class Condition(enum.Enum):
-    DOWN = Meaning(fault=ReplicationFault.NONE, problem="", has_stream=False, refusal="")
-    """The server did not answer the probe."""
-    WRITABLE = Meaning(fault=ReplicationFault.NONE, problem="", has_stream=False, refusal="")
-    UNREADABLE = Meaning(fault=ReplicationFault.NONE, problem="", has_stream=False, refusal="")
-    """A WAL receiver runs, but failoverd's role may not read its state."""
-    NOT_STREAMING = Meaning(
-        fault=ReplicationFault.NOT_STREAMING,
-        problem="The standby {node} is not streaming.",
-        has_stream=False,
-        refusal="",
-    )
-    SILENT = Meaning(
-        fault=ReplicationFault.NOT_STREAMING,
-        problem="The standby {node} is not streaming.",
-        has_stream=True,
-        refusal="",
-    )
-    """No WAL arrives. A receiver that is cut off reports `streaming` until it times out."""
-    PAUSED = Meaning(
-        fault=ReplicationFault.REPLAY_PAUSED,
-        problem="Replay is paused on the standby {node}.",
-        has_stream=True,
-        refusal="replay is paused on this standby",
-    )
-    RECEIVING_LATE = Meaning(
-        fault=ReplicationFault.RECEIVING_LATE,
-        problem=f"The standby {{node}} receives WAL over {BEHIND_S:g} s late.",
-        has_stream=True,
-        refusal="",
-    )
-    REPLAYING_LATE = Meaning(
-        fault=ReplicationFault.REPLAYING_LATE,
-        problem=f"The standby {{node}} replays WAL over {BEHIND_S:g} s late.",
-        has_stream=True,
-        refusal="",
-    )
-    STREAMING = Meaning(fault=ReplicationFault.NONE, problem="", has_stream=True, refusal="")
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,23 +29,102 @@ class Lag:
 NO_LAG = Lag()
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finding:
+    """A failure or warning of the check `streaming`. Its texts may name the `{upstream}`."""
+
+    is_failure: bool
+    sentence: str
+    command: str
+    """The fix, which the owner of the data directory runs on the standby's host."""
+    note: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, eq=False)
+class Meaning:
+    applies: Callable[[ServerFacts, Lag], bool] | None
+    """The test of a server in recovery, or None if the functions below choose the condition."""
+    has_stream: bool
+    """Whether the condition is compatible with a WAL receiver that is seen to stream."""
+    fault: str = ""
+    """The public value of `replication_fault` in the status document."""
+    problem: str = ""
+    """The verdict's sentence for the fault."""
+    refusal: str = ""
+    """Why load balancers must send no queries to the standby."""
+    finding: Finding | None = None
+    """Without one, `check` passes a standby that has a stream, and otherwise looks for a cause."""
+
+
+RESUME_REPLAY = Finding(
+    is_failure=False,
+    sentence="replay is paused on this standby",
+    command="psql -c 'select pg_wal_replay_resume()'",
+    note="if its log names a setting that is too low, raise that and restart it instead",
+)
+
+
+class Condition(enum.Enum):
+    """The conditions of a standby, the most serious first."""
+
+    DOWN = Meaning(applies=None, has_stream=False)
+    """The server did not answer the probe."""
+    WRITABLE = Meaning(applies=None, has_stream=False)  # noqa: PIE796 - compared by identity
+    UNREADABLE = Meaning(applies=lambda server, _: not server.receiver_readable, has_stream=False)
+    """A WAL receiver runs, but failoverd's role may not read its state."""
+    NOT_STREAMING = Meaning(
+        applies=lambda server, _: server.receiver_readable and not server.streams,
+        has_stream=False,
+        fault="not streaming",
+        problem="The standby {node} is not streaming.",
+    )
+    SILENT = Meaning(
+        applies=lambda _, lag: lag.is_silent,
+        has_stream=True,
+        fault="not streaming",
+        problem="The standby {node} is not streaming.",
+        finding=Finding(
+            is_failure=True,
+            sentence="this standby receives no WAL from {upstream}",
+            command="ping {upstream}",
+            note="check the network",
+        ),
+    )
+    """No WAL arrives. A receiver that is cut off reports `streaming` until it times out."""
+    PAUSED = Meaning(
+        applies=lambda server, _: server.replay_paused,
+        has_stream=True,
+        fault="replay paused",
+        problem="Replay is paused on the standby {node}.",
+        refusal="replay is paused on this standby",
+        finding=RESUME_REPLAY,
+    )
+    RECEIVING_LATE = Meaning(
+        applies=lambda _, lag: lag.receive_s >= BEHIND_S,
+        has_stream=True,
+        fault="receiving late",
+        problem=f"The standby {{node}} receives WAL over {BEHIND_S:g} s late.",
+    )
+    REPLAYING_LATE = Meaning(
+        applies=lambda server, lag: lag.replay_s >= BEHIND_S + server.apply_delay_ms / 1000,
+        has_stream=True,
+        fault="replaying late",
+        problem=f"The standby {{node}} replays WAL over {BEHIND_S:g} s late.",
+    )
+    STREAMING = Meaning(applies=None, has_stream=True)
+
+
+_TESTS = {condition: condition.value.applies for condition in Condition}
+
+
 def abnormal_conditions(server: ServerFacts | None, lag: Lag = NO_LAG) -> Iterator[Condition]:
     """Yield everything that is wrong with a standby, the most serious first."""
     if server is None or not server.in_recovery:
         yield Condition.DOWN if server is None else Condition.WRITABLE
         return
-    if not server.receiver_readable:
-        yield Condition.UNREADABLE
-    elif server.receiver is None or not server.receiver.streams:
-        yield Condition.NOT_STREAMING
-    if lag.is_silent:
-        yield Condition.SILENT
-    if server.replay_paused:
-        yield Condition.PAUSED
-    if lag.receive_s >= BEHIND_S:
-        yield Condition.RECEIVING_LATE
-    if lag.replay_s >= BEHIND_S + server.apply_delay_ms / 1000:
-        yield Condition.REPLAYING_LATE
+    for condition, applies in _TESTS.items():
+        if applies is not None and applies(server, lag):
+            yield condition
 
 
 def condition_of(server: ServerFacts | None, lag: Lag = NO_LAG) -> Condition:

@@ -330,6 +330,11 @@ class ServerFacts:
     may_skip_wait: bool = stored(False, added=True)
     """Whether a primary has `synchronous_standby_names`, but no commit was seen to wait yet."""
 
+    @property
+    def streams(self) -> bool:
+        """Return whether the server has a WAL receiver that is seen to stream."""
+        return self.receiver is not None and self.receiver.streams
+
 
 class ControlState(enum.StrEnum):
     """The `Database cluster state` that pg_controldata prints, reduced to a few categories.

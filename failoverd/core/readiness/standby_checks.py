@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import assert_never
 
-from failoverd.core.diagnosis.standby_condition import Condition, Lag, condition_of
+from failoverd.core.diagnosis.standby_condition import (
+    RESUME_REPLAY,
+    Condition,
+    Finding,
+    Lag,
+    condition_of,
+)
 from failoverd.core.diagnosis.stranded import why_slot_is_gone, why_wal_is_gone
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, ServerFacts, slot_name
 from failoverd.core.facts.sync_guarantee import parse_setting
@@ -48,23 +53,18 @@ def streaming(survey: Survey, node: NodeName) -> Check | None:
     if survey.view.server(survey.primary) is None:
         return not_known("the primary is not responding")
     upstream = "" if server.receiver is None else server.receiver.sender_host
-    match condition:
-        case Condition.WRITABLE:
-            fence_it = here(f"failoverd fence {node}", f"then failoverd rejoin {node}")
-            return fails("this node accepts writes, but should be a standby", fence_it)
-        case Condition.UNREADABLE:
-            return not_known("failoverd's role lacks pg_monitor")
-        case Condition.NOT_STREAMING:
-            return _detached(node, server) or _not_streaming(survey, node, server)
-        case Condition.SILENT:
-            reach = as_postgres(node, f"ping {shell_word(upstream)}", "check the network")
-            result = fails(f"this standby receives no WAL from {upstream}", reach)
-        case Condition.PAUSED:
-            result = warns("replay is paused on this standby", _resume_replay(node))
-        case Condition.STREAMING | Condition.RECEIVING_LATE | Condition.REPLAYING_LATE:
-            result = passes(f"this standby streams from {upstream}")
-        case _:
-            assert_never(condition)
+    if condition is Condition.WRITABLE:
+        fence_it = here(f"failoverd fence {node}", f"then failoverd rejoin {node}")
+        return fails("this node accepts writes, but should be a standby", fence_it)
+    if condition is Condition.UNREADABLE:
+        return not_known("failoverd's role lacks pg_monitor")
+    if finding := condition.value.finding:
+        sentence, fix = finding.sentence.format(upstream=upstream), _fix(finding, node, upstream)
+        result = fails(sentence, fix) if finding.is_failure else warns(sentence, fix)
+    elif condition.value.has_stream:
+        result = passes(f"this standby streams from {upstream}")
+    else:
+        return _detached(node, server) or _not_streaming(survey, node, server)
     return _detached(node, server) or _on_other_timeline(survey, node, server) or result
 
 
@@ -92,9 +92,8 @@ def _on_other_timeline(survey: Survey, node: NodeName, server: ServerFacts) -> C
     return None
 
 
-def _resume_replay(node: NodeName) -> Fix:
-    note = "if its log names a setting that is too low, raise that and restart it instead"
-    return as_postgres(node, psql("select pg_wal_replay_resume()"), note)
+def _fix(finding: Finding, node: NodeName, upstream: str = "") -> Fix:
+    return as_postgres(node, finding.command.format(upstream=shell_word(upstream)), finding.note)
 
 
 def _not_streaming(survey: Survey, node: NodeName, server: ServerFacts) -> Check:
@@ -107,7 +106,7 @@ def _not_streaming(survey: Survey, node: NodeName, server: ServerFacts) -> Check
     quote = "" if facts is None else facts.log_quote
     # A rejoin would replay all the WAL at once, which a pause or a delay is meant to prevent.
     if server.replay_paused:
-        return fails(f"{problem}, and its replay is paused", _resume_replay(node))
+        return fails(f"{problem}, and its replay is paused", _fix(RESUME_REPLAY, node))
     if server.is_replaying and server.apply_delay_ms:
         wait = here("failoverd check", "run this again after its recovery_min_apply_delay")
         return fails(f"{problem} until it has replayed the WAL that it already has", wait)

@@ -58,6 +58,11 @@ def test_table_has_every_condition():
     assert {row[0] for row in TABLE} == set(Condition)
 
 
+@pytest.mark.parametrize("condition", Condition)
+def test_fault_in_the_status_has_a_sentence_in_the_verdict(condition):
+    assert bool(condition.value.fault) == ("{node}" in condition.value.problem)
+
+
 def progress(behind_s, *, is_silent=False):
     return {PG2: Progress(Lsn(0), 0 if is_silent else behind_s, behind_s, deque([(Lsn(1), 0)]))}
 
