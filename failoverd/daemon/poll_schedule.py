@@ -199,8 +199,7 @@ def _is_working_standby(machine: Machine, name: NodeName) -> bool:
     gate = machine.gates.get(name)
     if server is None or facts is None or name in machine.jobs or (gate and gate.missing):
         return False
-    streams = server.receiver is not None and server.receiver.streams
-    return streams and report.fresh.ok and report.host.look.ok and bool(facts.processes)
+    return server.streams and report.fresh.ok and report.host.look.ok and bool(facts.processes)
 
 
 def _may_be_down(machine: Machine, name: NodeName) -> bool:
@@ -221,8 +220,7 @@ def _is_fenced_but_streaming(machine: Machine, name: NodeName) -> bool:
     wrote during fencing are still there.
     """
     server, job = machine.view.server(name), machine.jobs.get(name)
-    streams = server is not None and server.receiver is not None and server.receiver.streams
-    return streams and job is not None and job.job in RECORDED
+    return server is not None and server.streams and job is not None and job.job in RECORDED
 
 
 ENDS_WITHIN_S = 0.1

@@ -12,8 +12,8 @@ from dataclasses import replace
 from failoverd.core.commands.stopping_standby import how_to_avoid_waiting
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.facts.cluster import NodeName, NodeReport, Now
-from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
-from failoverd.core.failover.sync_setting import is_strict
+from failoverd.core.facts.sync_guarantee import NAMED, parse_setting
+from failoverd.core.failover.sync_setting import may_lower_setting
 from failoverd.core.policy import Policy
 from failoverd.core.state import events
 from failoverd.core.state.jobs import Job, NodeJob
@@ -85,7 +85,7 @@ def _why_invalid_source(
     if source == command.node:
         return f"--from: {source} is the node to rebuild, so it cannot be the source of the copy"
     server = machine.view.server(source)
-    streams = server is not None and server.receiver is not None and server.receiver.streams
+    streams = server is not None and server.streams
     if not streams or machine.kept_out(source) or source in machine.memory.forked:
         return f"--from: {source} is not a streaming standby"
     return None
@@ -98,13 +98,13 @@ def _why_commits_would_hang(machine: Machine, node: NodeName, policy: Policy) ->
     """
     server = machine.view.server(machine.memory.primary)
     required = None if server is None else parse_setting(server.synchronous_standby_names)
-    adapts = policy.synchronous_managed and not is_strict(machine, policy)
+    adapts = may_lower_setting(machine, policy)
     if server is None or required is None or adapts:
         return None
     names = [
         sender.application_name.lower()
         for sender in server.senders
-        if sender.streams and sender.sync_state in {*SYNCHRONOUS, "potential"}
+        if sender.streams and sender.sync_state in NAMED
     ]
     if machine.memory.name_on_primary(node).lower() not in names or len(names) != required.count:
         return None

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from failoverd.core.facts.cluster import NodeName
-from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
-from failoverd.core.failover.sync_setting import is_strict
+from failoverd.core.facts.sync_guarantee import NAMED, parse_setting
+from failoverd.core.failover.sync_setting import may_lower_setting
 from failoverd.core.policy import Policy
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
@@ -61,7 +61,7 @@ def commits_would_hang(machine: Machine, node: NodeName, policy: Policy) -> bool
 
     With `synchronous: managed` it would not, because failoverd changes the setting itself.
     """
-    adapts = policy.synchronous_managed and not is_strict(machine, policy)
+    adapts = may_lower_setting(machine, policy)
     return (
         not adapts and _is_synchronous_candidate(machine, node) and _lacks_receivers(machine, node)
     )
@@ -77,8 +77,6 @@ def _lacks_receivers(machine: Machine, node: NodeName) -> bool:
     staying = [
         sender
         for sender in server.senders
-        if sender.streams
-        and sender.sync_state in {*SYNCHRONOUS, "potential"}
-        and sender.application_name not in leaving
+        if sender.streams and sender.sync_state in NAMED and sender.application_name not in leaving
     ]
     return len(staying) < required.count

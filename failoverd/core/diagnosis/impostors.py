@@ -54,7 +54,7 @@ def _find_impostor(
         if len(addresses) > len(nodes):
             foreign = addresses - hosts
             return Impostor(name, tuple(sorted(foreign or addresses)), foreign == addresses)
-        senders = _senders_named(name, () if earlier.server is None else earlier.server.senders)
+        senders = senders_named(name, () if earlier.server is None else earlier.server.senders)
         ahead = {
             sender.client_address
             for sender in senders
@@ -92,7 +92,7 @@ def _has_disconnected(
     """Return whether the unknown WAL receiver that used a standby's name has disconnected."""
     if is_keeper(impostor.name):
         return len(_addresses_of(impostor.name, senders)) <= 1
-    connected = _senders_named(impostor.name, senders)
+    connected = senders_named(impostor.name, senders)
     suspects = [sender for sender in connected if sender.client_address in impostor.addresses]
     if not suspects:
         return True
@@ -119,10 +119,11 @@ def _nodes_by_name(memory: Memory, policy: Policy) -> dict[str, list[NodeName]]:
 
 
 def _addresses_of(name: str, senders: tuple[Sender, ...]) -> set[str]:
-    return {sender.client_address for sender in _senders_named(name, senders)}
+    return {sender.client_address for sender in senders_named(name, senders)}
 
 
-def _senders_named(name: str, senders: tuple[Sender, ...]) -> list[Sender]:
+def senders_named(name: str, senders: tuple[Sender, ...]) -> list[Sender]:
+    """Return the streaming receivers with this `application_name`, given in lowercase."""
     return [
         sender for sender in senders if sender.streams and sender.application_name.lower() == name
     ]

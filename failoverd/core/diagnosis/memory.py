@@ -759,8 +759,8 @@ def calibrated_host(memory: Memory, report: NodeReport) -> HostFacts | None:
 
     A host probe is trusted only if it has seen this server running before.
     """
-    facts = report.host.facts
-    if not report.host.look.ok or facts is None or not report.host_of_now:
+    facts = report.current_host_facts
+    if facts is None:
         return None
     calibration = memory.calibrations.get(report.name)
     if calibration is None or facts.system_identifier != memory.system_identifier:

@@ -81,8 +81,7 @@ def _flushed_by_standby(
     """Return a streaming standby's position by its own report, or else by the primary's."""
     server = report.server
     if server is not None:
-        streams = server.receiver is not None and server.receiver.streams
-        return server.received_lsn if streams and _is_on_timeline(server, memory) else None
+        return server.received_lsn if server.streams and _is_on_timeline(server, memory) else None
     is_doubtful = memory.promise is not None and memory.promise.impostor is not None
     if primary is None or is_doubtful or report.name not in memory.application_names:
         return None

@@ -518,9 +518,19 @@ class NodeReport:
         return self.host.look.began_at >= self.began_at
 
     @property
+    def host_answers(self) -> bool:
+        """Return whether the host answered in this round."""
+        return self.host.look.ok and self.host_of_now
+
+    @property
+    def current_host_facts(self) -> HostFacts | None:
+        """Return what the host reported in this round, if it answered."""
+        return self.host.facts if self.host_answers else None
+
+    @property
     def answers(self) -> bool:
         """Return whether PostgreSQL or its host answers."""
-        return self.server is not None or (self.host.look.ok and self.host_of_now)
+        return self.server is not None or self.host_answers
 
     @property
     def heard(self) -> bool:

@@ -58,6 +58,8 @@ def clear_setting_command(primary: str) -> str:
 
 
 SYNCHRONOUS = frozenset({"sync", "quorum"})
+NAMED = SYNCHRONOUS | {"potential"}
+"""The values of `sync_state` for a receiver that `synchronous_standby_names` covers."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -59,7 +59,7 @@ class DownCause(enum.StrEnum):
 def down_facts(machine: Machine, node: NodeName) -> HostFacts | None:
     """Return the latest probe of the node's host if it shows that the server is down, else None."""
     report = machine.view.report(node)
-    facts = _current_facts(report)
+    facts = report.current_host_facts
     if facts is None or facts.processes or facts.listener or report.heard:
         return None
     calibration = machine.memory.calibrations.get(node)
@@ -225,10 +225,6 @@ def required_position(machine: Machine) -> Lsn | None:
     return max(filter(None, [*positions, highest_flushed(memory)]), default=None)
 
 
-def _current_facts(report: NodeReport) -> HostFacts | None:
-    return report.host.facts if report.host.look.ok and report.host_of_now else None
-
-
 def _recent_facts(report: NodeReport) -> HostFacts | None:
     """Return the host's latest facts, unless the host has stopped answering since.
 
@@ -236,7 +232,7 @@ def _recent_facts(report: NodeReport) -> HostFacts | None:
     itself checks the host again.
     """
     if report.fresh.outcome in (Outcome.TIMED_OUT, Outcome.HOST_UNREACHABLE):
-        return _current_facts(report)
+        return report.current_host_facts
     return report.host.facts if report.host.look.ok else None
 
 

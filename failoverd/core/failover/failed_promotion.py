@@ -77,9 +77,8 @@ def _was_promoted(machine: Machine, node: NodeName) -> bool:
 
 
 def _is_down(machine: Machine, node: NodeName) -> bool:
-    report = machine.view.report(node)
-    facts = report.host.facts
-    return report.host.look.ok and report.host_of_now and facts is not None and not facts.processes
+    facts = machine.view.report(node).current_host_facts
+    return facts is not None and not facts.processes
 
 
 def blocked_by_removed_node(

@@ -257,8 +257,7 @@ def stop_mode(incident: Incident) -> StopMode:
 
 def is_disk_readable(proof: FenceProof, machine: Machine) -> bool:
     """Return whether the fenced node's host answers, so that its WAL can be salvaged (rule 26)."""
-    report = machine.view.report(proof.node)
-    facts = report.host.facts if report.host.look.ok and report.host_of_now else None
+    facts = machine.view.report(proof.node).current_host_facts
     if facts is not None and proof.kind is ProofKind.POWERED_OFF:
         facts = facts if facts.seen_at > proof.proved_at else None
     answers = facts is not None and facts.system_identifier == machine.memory.system_identifier

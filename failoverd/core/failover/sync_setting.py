@@ -30,6 +30,11 @@ def is_strict(machine: Machine, policy: Policy) -> bool:
     return policy.synchronous_strict and machine.relaxed is None
 
 
+def may_lower_setting(machine: Machine, policy: Policy) -> bool:
+    """Return whether failoverd lets commits wait for fewer receivers when too few are left."""
+    return policy.synchronous_managed and not is_strict(machine, policy)
+
+
 def sync_setting(
     machine: Machine, policy: Policy, primary: NodeName, available: Collection[NodeName]
 ) -> str:

@@ -190,9 +190,6 @@ def configuration(survey: Survey, node: NodeName, host: HostReadiness) -> Check 
     )
 
 
-LIST_PACKAGES = "{ dpkg --get-selections || rpm -qa || apk info; } 2>&1 | grep -E 'postg|^pg'"
-
-
 def readable_files(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The server can read every file in its data directory."""
     if not host.unreadable:

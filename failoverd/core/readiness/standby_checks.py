@@ -277,7 +277,7 @@ def _unused_slots(survey: Survey, node: NodeName, readiness: ServerReadiness) ->
     replaced = {
         slot_name(name)
         for name, standby in standbys.items()
-        if standby is not None and standby.receiver is not None and standby.receiver.streams
+        if standby is not None and standby.streams
     } - {standby.primary_slot_name for standby in standbys.values() if standby is not None}
     held = {n: age for n, age in readiness.held_transactions.items() if age > MAX_HELD_TRANSACTIONS}
     unused = [

@@ -501,8 +501,7 @@ def _is_lag_unknown(machine: Machine, policy: Policy) -> bool:
         return False
     if not report.held.ok and report.fresh.outcome in (Outcome.SHUTTING_DOWN, Outcome.STARTING_UP):
         return False  # It commits nothing.
-    is_renewed = report.host.look.ok and report.host_of_now
-    return is_renewed and report.began_at - seen_at > policy.threshold_s
+    return report.host_answers and report.began_at - seen_at > policy.threshold_s
 
 
 # Changes in the state of the switch.

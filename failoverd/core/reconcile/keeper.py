@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from failoverd.core.diagnosis.impostors import senders_named
 from failoverd.core.facts.cluster import (
     ControlState,
     Lsn,
@@ -135,7 +136,7 @@ def _streamed_position(machine: Machine, primary: ServerFacts, node: NodeName) -
     if guarantee is not None and guarantee.impostor is not None:
         return None
     name = machine.memory.name_on_primary(node).lower()
-    rows = (row for row in primary.senders if row.streams and row.application_name.lower() == name)
+    rows = senders_named(name, primary.senders)
     return min((row.flush_lsn for row in rows if row.flush_lsn is not None), default=None)
 
 

@@ -184,7 +184,7 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
 
 
 def _is_back_as_standby(report: NodeReport, policy: Policy) -> bool:
-    facts = report.host.facts if report.host.look.ok and report.host_of_now else None
+    facts = report.current_host_facts
     if facts is None or facts.guard is not Guard.FOREIGN:
         return False
     in_recovery = (ControlState.IN_ARCHIVE_RECOVERY, ControlState.SHUT_DOWN_IN_RECOVERY)
@@ -263,8 +263,7 @@ def streams_on(server: ServerFacts | None, memory: Memory) -> bool:
         and server.in_recovery
         and server.system_identifier == memory.system_identifier
         and server.timeline == memory.timeline
-        and server.receiver is not None
-        and server.receiver.streams
+        and server.streams
     )
 
 
@@ -317,7 +316,7 @@ def follows_old_primary(report: NodeReport, machine: Machine, policy: Policy) ->
     if upstream is None or upstream in (memory.primary, report.name):
         return False
     cascades_from = memory.upstreams.get(report.name)
-    if server.receiver is not None and server.receiver.streams:
+    if server.streams:
         return cascades_from == memory.primary
     if has_missed_failover(memory, report.name) and upstream != cascades_from:
         return True  # The old primary may have rejoined in the meantime.

@@ -8,10 +8,10 @@ from failoverd.core.commands.operator_commands import ANY_LOSS_BYTES, responding
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
 from failoverd.core.facts.cluster import NodeName, Now
 from failoverd.core.facts.keeper import KEEPER, is_keeper
-from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
+from failoverd.core.facts.sync_guarantee import NAMED, parse_setting
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.preconditions import blocking_rules, new_incident, trial_election
-from failoverd.core.failover.sync_setting import is_strict, would_wait_without
+from failoverd.core.failover.sync_setting import may_lower_setting, would_wait_without
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.coverage import why_journal_is_unreliable
 from failoverd.core.reconcile.dead_man import why_no_proof
@@ -73,13 +73,13 @@ def _with_primary(machine: Machine, site: str, policy: Policy) -> tuple[str, boo
     is_full = machine.keeper_seen is not None and machine.keeper_seen.lacks_room
     has_keeper = has_daemon and not (is_full or _is_away(machine, KEEPER))
     left = sum(
-        row.sync_state in {*SYNCHRONOUS, "potential"}
+        row.sync_state in NAMED
         and row.application_name.lower() not in names
         and (has_keeper or not is_keeper(row.application_name))
         for row in (() if server is None else server.senders)
     )
     acts = has_daemon and machine.paused_by is None and mode_of(machine, policy) is not Mode.OBSERVE
-    adapts = acts and policy.synchronous_managed and not is_strict(machine, policy)
+    adapts = acts and may_lower_setting(machine, policy)
     if required is not None and left < required.count and not adapts:
         return f"commits on {primary.name} would wait", False
     return f"{primary.name} would continue", True

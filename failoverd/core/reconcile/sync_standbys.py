@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from failoverd.core.diagnosis.impostors import senders_named
 from failoverd.core.diagnosis.memory import has_missed_failover
 from failoverd.core.facts.cluster import NodeName, ServerFacts
 from failoverd.core.facts.keeper import KEEPER, is_keeper
@@ -146,9 +147,7 @@ def _keeps_up(
     before, name = machine.memory.keeping.get(node), names[node]
     if before is not None and before.seen_at == primary.seen_at:
         return before
-    flushed = [
-        s.flush_lsn for s in primary.senders if s.application_name.lower() == name and s.streams
-    ]
+    flushed = [sender.flush_lsn for sender in senders_named(name, primary.senders)]
     # If standbys share a name, count only as many as connected as pg_stat_replication has rows.
     rank = sorted(other for other in names if names[other] == name).index(node)
     flush_lsn = flushed[rank] if rank < len(flushed) else None

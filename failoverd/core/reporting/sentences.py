@@ -8,7 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from failoverd.core.diagnosis.diagnosis import Diagnosis, describe, fault_text, how_it_stopped
+from failoverd.core.diagnosis.diagnosis import (
+    Diagnosis,
+    describe,
+    fault_text,
+    how_it_stopped,
+    was_stopped_by_switch,
+)
 from failoverd.core.diagnosis.memory import backlog_sentence
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.facts.cluster import (
@@ -22,7 +28,6 @@ from failoverd.core.facts.cluster import (
     ProofKind,
     ServerFacts,
 )
-from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.failover.election import Election
 from failoverd.core.reporting.bypassed_commits import stated_loss
@@ -286,7 +291,7 @@ def primary_message(machine: Machine) -> str:
     looks = (report.fresh, report.held, report.write)
     message = next((_error_text(look) for look in looks if not look.ok and look.detail), "")
     facts = report.host.facts
-    if machine.diagnosis is Diagnosis.CRASHED and facts is not None and facts.dead_man == FIRED:
+    if was_stopped_by_switch(report, machine.diagnosis):
         message = "stopped by its dead-man switch"
     elif machine.diagnosis is Diagnosis.RECOVERING and facts is not None and facts.recovering:
         message = f"replaying {facts.recovering}"

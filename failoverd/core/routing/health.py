@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from failoverd.core.diagnosis.diagnosis import GONE
 from failoverd.core.diagnosis.standby_condition import Condition, abnormal_conditions, has_stream
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Outcome, ServerFacts
+from failoverd.core.facts.sync_guarantee import SYNCHRONOUS
 from failoverd.core.state import states
 from failoverd.core.state.jobs import RECORDED, Job
 from failoverd.core.state.machine import Machine
@@ -188,7 +189,7 @@ def is_synchronous(machine: Machine, node: NodeName) -> bool:
         return False
     name = machine.memory.name_on_primary(node)
     return any(
-        sender.sync_state in ("sync", "quorum") and sender.application_name == name
+        sender.sync_state in SYNCHRONOUS and sender.application_name == name
         for sender in primary.senders
     )
 
