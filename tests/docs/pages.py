@@ -9,7 +9,6 @@ from failoverd.core.diagnosis.diagnosis import ROWS
 from failoverd.core.readiness.checks import NAMES
 from failoverd.core.readiness.checks import ROWS as CHECKS
 from failoverd.core.readiness.recovery_time import MEANING
-from failoverd.core.readiness.rehearsals import REHEARSALS, Rehearsal
 from failoverd.core.readiness.server_checks import SETTINGS
 from failoverd.core.reporting.explanation import RULES
 from failoverd.core.state.effect_traits import TRAITS
@@ -17,6 +16,7 @@ from failoverd.core.state.states import StateName
 from tests.docs.configuration_page import page as configuration
 from tests.docs.manual import completion, manual
 from tests.docs.metrics_page import page as metrics
+from tests.docs.rehearsals import REHEARSALS, Rehearsal
 
 DOCS = Path(__file__).parents[2] / "docs"
 

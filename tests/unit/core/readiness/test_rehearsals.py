@@ -8,10 +8,10 @@ from typing import get_args
 from failoverd.core.readiness import rehearsal_checks
 from failoverd.core.readiness.checks import NAMES
 from failoverd.core.readiness.rehearsal_results import LoginPurpose
-from failoverd.core.readiness.rehearsals import REHEARSALS
 from failoverd.core.readiness.survey import Verdict
 from failoverd.core.state.effects import Effect
 from failoverd.effects.perform import PERFORMED_BY
+from tests.docs.rehearsals import REHEARSALS
 from tests.support.readiness import (
     PG3,
     checks_of,
