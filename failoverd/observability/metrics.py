@@ -72,8 +72,8 @@ from failoverd.core.transitions import declared_transitions
 from failoverd.observability.documents import EndToEndStatus, ReadersStatus
 from failoverd.observability.incident_summary import UNDER_WAY
 from failoverd.observability.log import DROPPED
+from failoverd.observability.node_status import lag_bytes, role_of
 from failoverd.observability.ongoing_problems import Ongoing
-from failoverd.observability.status_document import lag_bytes, role_of
 from failoverd.observability.verdict import ClusterVerdict, Kind, Level, judge
 
 BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.3, 0.5, 0.75, 1, 2, 5, 10, 30, 60, 120, 300)

@@ -13,7 +13,7 @@ from failoverd.core.facts.cluster import Instant, NodeReport, Now, Outcome
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.state.machine import Machine
 from failoverd.observability.documents import RecentSeries
-from failoverd.observability.status_document import lag_bytes
+from failoverd.observability.node_status import lag_bytes
 
 EVERY_S = 60.0
 MINUTES = 360
