@@ -1,4 +1,8 @@
-"""Clock access for the daemon, kept in one module."""
+"""Clock access for the daemon, kept in one module.
+
+Decisions use monotonic time (rule 16). Wall time is for display, and for what must survive a
+restart of the daemon: schedules, the limits of rule 14, pauses, maintenance and rolling restarts.
+"""
 
 from __future__ import annotations
 

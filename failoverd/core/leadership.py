@@ -7,6 +7,9 @@ action that the holder sent has expired on its host, so the actions of two leade
 Each new leader has a higher number (its term), and so does each new incident (its epoch). Hosts
 order actions by epoch first and by term second. A new leader can therefore continue an incident
 under the same epoch, and hosts refuse the former leader from then on.
+
+A host refuses to start an action if, by its own clock, more than 2 s have passed since the probe
+that justified it (rule 6).
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 They depend only on the current cluster state, not on the event that led to it. A restarted daemon
 therefore resumes by requesting the same effects again.
+
+During a pause, monitoring goes on (rule 7). The daemon disarms the dead-man switch, opens the
+primary's start gate and keeps its record current. The watcher may still start a primary whose gate
+stays closed.
 """
 
 from __future__ import annotations

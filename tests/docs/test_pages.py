@@ -61,6 +61,8 @@ def is_broken(page, target, anchor):
     if "://" in target:
         return False
     linked = page.parent / target if target else page
+    if linked.suffix == ".py" and anchor:
+        return not linked.exists() or f"def {anchor}(" not in linked.read_text()
     return not linked.exists() or bool(anchor and anchor not in anchors(linked))
 
 

@@ -3,6 +3,9 @@
 A primary sends only WAL that it has flushed, so no standby can be ahead of it on its own timeline.
 If one is, the primary has lost part of its history and is now writing another. Both histories have
 the same timeline number, so neither PostgreSQL nor pg_rewind can tell them apart.
+
+Each node may then hold the only copy of some commits. To rule out a mere difference in timing, the
+probe of the standby must have ended before the probe of the primary began.
 """
 
 from __future__ import annotations

@@ -3,15 +3,23 @@
 An armed primary holds a lease, which its host's watcher enforces (host_program/watcher.sh). The
 daemon renews it, and a witness can extend it briefly. Each grant counts from a time on the host's
 clock that precedes the answer, so it ends no later than its length after the daemon sent it, or
-after the witness was frozen. The proof is that every such grant has ended.
+after the witness was frozen. A renewal grants the TTL plus 2 s, and a witness 3 s. A witness
+answers in a new or an open session, and a freeze ends such sessions. The proof is that every
+possible grant ended 2 s ago.
 
 The watcher may release the lease, but drops its marker from a witness first. So every witness must
-show the marker after it was frozen.
+show the marker after it was frozen. The watcher does that in these cases:
+
+- It runs late. It then suspends the server, and continues it only with a valid or released lease.
+- It is being stopped, or its gate or unit is gone.
+- No daemon has renewed the lease for 60 s. A daemon that reaches only the witnesses postpones this
+  with a slot there, which grants no time.
+- The asynchronous commits that nobody else has seen could soon span more than the TTL plus 3 s.
 
 A watcher that has died enforces nothing. The proof therefore needs one of three kinds of evidence
-that it ran: systemd supervises it, this process got an acknowledgment recently, or the witnesses
-have replayed a temporary view that its session holds. The switch of an older host program is proved
-by the last two as well. It has no slots, and disarms itself only after HOLD_S.
+that it ran: systemd supervises it, this process got an acknowledgment in the last 50 s, or the
+witnesses have replayed a temporary view that its session holds. The switch of an older host program
+is proved by the last two as well. It has no slots, and disarms itself only after HOLD_S.
 
 All timestamps here use a clock that keeps running during suspend (CLOCK_BOOTTIME). Renewals are
 kept only in memory (daemon/dead_man_renewal.py).

@@ -6,6 +6,9 @@ changes without an error. Only `synchronized_standby_slots` prevents that. Sourc
 documentation, "Replication Slot Synchronization".
 
 Earlier versions have no copy until the slot is salvaged from the fenced primary's disk.
+
+A slot is thus kept if the promoted standby has a persistent and valid copy. That standby also needs
+all of the old primary's WAL, unless the journal records that consumers waited for it.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A standby may be restarted as a standby. A primary may be restarted only if no other node can have
 been promoted. effects/crash_restart.py checks that again just before the start, on the disks.
+
+A server that was stopped deliberately stays down. A shutdown by systemd after an out-of-memory kill
+is not deliberate.
 """
 
 from __future__ import annotations

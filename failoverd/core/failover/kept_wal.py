@@ -1,4 +1,8 @@
-"""Decide what the keeper's WAL contributes to an election (rules 5 and 27)."""
+"""Decide what the keeper's WAL contributes to an election (rules 5 and 27).
+
+The keeper is a receiver that cannot be promoted, and its WAL is only appended to the candidate's.
+Its name does not show a restore of its host, which rule 23 covers.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,13 @@
 Before PostgreSQL 17, the slots are salvaged once the candidate has all of the fenced primary's WAL.
 That restarts the candidate, so it happens before a promotion is requested. The old primary is then
 fenced again and the candidate is frozen again, and the failover goes on with or without the slots.
+
+A salvaged copy is journaled first and appears atomically, and the call that stops the candidate
+also starts it. If the old primary's host has gone by then, the earlier proof counts while it is
+valid.
+
+Before the promotion, one attempt is made to drop each copy that could miss a change, or to make its
+consumer wait.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 The record names the primary's timeline and its peers, which are all the other nodes. With it, the
 host can start the primary without the daemon once every peer has answered as a standby. It is
 written only where a start gate or a dead-man switch uses it.
+
+The peers' answers permit a start for 3 s.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Carry out a rolling restart, one node at a time.
 
-failover/restart_plan.py chooses the order. Each node then goes through these steps, of which
+commands/rolling_restart.py sets the order. Each node then goes through these steps, of which
 `program` applies only to `--run`:
 
     a standby                 waiting, draining, program, restarting, verifying

@@ -76,6 +76,18 @@ def test_pid_file_that_names_another_program_is_removed_only_if_the_server_is_do
     wait_until(lambda: gate.run() == 0 and not file.exists(), "the gate removes the file")
 
 
+async def test_permit_is_valid_only_in_its_boot_and_until_it_expires(primary):
+    gate, boot_id = await closed_gate(primary), (await host_client(primary).facts()).boot_id
+    (closed,) = (primary.directory / "host-state").rglob("closed")
+    for boot, left_cs, is_valid in (
+        (boot_id, 6000, True),
+        (boot_id, -1, False),
+        ("0", 6000, False),
+    ):
+        closed.with_name("permit").symlink_to(f"{boot},{uptime_cs() + left_cs}")
+        assert is_held(gate) is not is_valid
+
+
 async def test_logged_override_command_allows_exactly_one_start(primary):
     gate = await closed_gate(primary)
     with gate.spawn() as start:

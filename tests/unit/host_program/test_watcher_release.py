@@ -1,4 +1,4 @@
-"""When a watcher that is being stopped gives up its lease."""
+"""When a watcher gives up its lease."""
 
 import subprocess
 from pathlib import Path
@@ -21,3 +21,25 @@ def test_stopping_watcher_releases_only_the_lease_of_a_running_server(processes,
     """
     result = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True)
     assert result.stdout.strip() == str(releases)
+
+
+@pytest.mark.parametrize(
+    ("is_dropped", "vouches", "steps"),
+    [
+        ("true", "true", "drop ask unmarked"),
+        ("true", "false", "drop ask"),
+        ("false", "true", "drop"),
+    ],
+)
+def test_marker_counts_as_withdrawn_only_if_the_witness_vouches_afterwards(
+    is_dropped, vouches, steps
+):
+    script = f"""
+        . '{WATCHER}'
+        drop_marker() {{ echo drop; {is_dropped}; }}
+        vouches() {{ echo ask; {vouches}; }}
+        emit() {{ echo "$1"; }}
+        withdraw_marker pg2
+    """
+    result = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
+    assert result.stdout.split() == steps.split()

@@ -47,6 +47,11 @@ def test_required_alerts_exist():
     assert set(ALERTS) >= WANTED
 
 
+def test_split_brain_alert_has_no_delay():
+    assert 'diagnosis="split_brain"' in ALERTS["FailoverdSplitBrain"]["expr"]
+    assert "for" not in ALERTS["FailoverdSplitBrain"]
+
+
 def test_every_alert_has_severity_and_annotations():
     for name, rule in ALERTS.items():
         assert rule["labels"]["severity"] in ("critical", "warning"), name

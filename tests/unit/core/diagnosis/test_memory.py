@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from failoverd.core.diagnosis.diagnosis import Diagnosis
-from failoverd.core.diagnosis.memory import observe
+from failoverd.core.diagnosis.memory import calibrated_host, observe, update_calibrations
 from failoverd.core.facts.cluster import (
     ClusterView,
+    GateState,
     Instant,
     Lsn,
     Outcome,
@@ -126,6 +129,37 @@ def test_host_is_calibrated_when_host_and_sql_probes_see_same_server():
     foreign = replace(healthy()(PG1, 1.0), server=None)
     blank = replace(watching().machine.memory, calibrations={})
     assert not observe(blank, ClusterView({PG1: foreign}), PAIR).calibrations
+
+
+def with_host_facts(node, **changes):
+    report = node(PG1, 110.0)
+    return replace(report, host=replace(report.host, facts=replace(report.host.facts, **changes)))
+
+
+@pytest.mark.parametrize("pid", [10, 11], ids=["no backend", "no postmaster"])
+def test_host_that_does_not_show_the_servers_processes_is_not_calibrated(pid):
+    assert update_calibrations({}, with_host_facts(healthy()))
+    assert not update_calibrations({}, with_host_facts(healthy(), processes=((pid, "S"),)))
+
+
+GATED_REBOOT = {"boot_id": "second", "start_gate": GateState.CLOSED}
+
+
+@pytest.mark.parametrize(
+    ("changes", "holds"),
+    [
+        ({}, True),
+        ({"user": "root"}, False),
+        ({"directory_identity": "8:2"}, False),
+        ({"directory_identity": "9:1"}, False),
+        (GATED_REBOOT | {"start_gate": GateState.OPEN}, False),
+        (GATED_REBOOT | {"directory_identity": "8:2"}, False),
+        (GATED_REBOOT | {"directory_identity": "9:1"}, True),
+    ],
+)
+def test_calibration_holds_only_for_its_user_directory_and_boot(changes, holds):
+    facts = calibrated_host(watching().machine.memory, with_host_facts(dead(), **changes))
+    assert (facts is not None) is holds
 
 
 def test_crash_is_not_diagnosed_from_directory_the_server_no_longer_uses():

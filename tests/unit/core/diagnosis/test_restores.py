@@ -21,6 +21,7 @@ from tests.support.builders import (
     TRIO,
     Daemon,
     cut_off,
+    dead,
     gone,
     healthy,
     proof,
@@ -66,6 +67,15 @@ def test_asynchronous_standby_whose_wal_went_back_needs_the_loss_accepted():
     daemon = watching().sees(healthy(END), streaming(-AHEAD)).sees(gone(), cut_off())
     assert election(daemon).candidate is None
     assert election(daemon, loss_accepted=True).candidate == PG2
+
+
+def test_rebooted_asynchronous_primary_whose_wal_went_back_needs_the_loss_accepted():
+    daemon = watching(primary=healthy(END, flushed_lsn=Lsn(END)))
+    fence = proof(daemon.sees(dead(boot="second"), cut_off()).at)
+    assert election(daemon, proof=fence).candidate == PG2
+    fence = replace(fence, lacks_wal=True)
+    assert election(daemon, proof=fence).candidate is None
+    assert election(daemon, proof=fence, loss_accepted=True).candidate == PG2
 
 
 def test_position_of_an_unreachable_standby_is_taken_from_the_primary():

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import Evidence, ProofKind, RungTried
+from failoverd.core.failover.power_off import settle_power_off
 from failoverd.core.state.effects import Fence, Restart
 from failoverd.core.state.events import OperatorPause, OperatorResume
 from failoverd.core.state.results import EffectFailed, Fenced
@@ -70,3 +71,12 @@ def test_restart_waits_for_the_agents_timeout_after_an_unconfirmed_power_off():
         return PG1 in [effect.node for effect in cluster.asked(Restart)]
 
     assert [restarts_primary(after) for after in (1, 10, 10)] == [False, False, True]
+
+
+def test_power_off_is_decided_again_for_each_attempt():
+    cluster = writing(MB // 4).loses_primary_host()
+    retry = replace(cluster.state, attempt=1)
+    assert retry.incident.keep_power_on == ""
+    cluster.loses_primary_host(60)  # The primary may have kept writing.
+    _, retry = settle_power_off(cluster.machine, retry, cluster.now, cluster.policy)
+    assert "max_data_loss" in retry.incident.keep_power_on

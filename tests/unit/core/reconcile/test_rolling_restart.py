@@ -11,7 +11,7 @@ from failoverd.core.facts.cluster import ControlState, Outcome, TargetName, Wall
 from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.policy import NodePolicy, TargetPolicy
 from failoverd.core.reporting.rolling_restart import step_detail
-from failoverd.core.state.effects import Checkpoint, CloseTarget, Redirect, StopAndStart
+from failoverd.core.state.effects import Checkpoint, CloseTarget, Redirect, Restart, StopAndStart
 from failoverd.core.state.events import (
     OperatorCancelsRestart,
     OperatorMaintains,
@@ -54,6 +54,7 @@ from tests.support.builders import (
     sender,
     streaming,
 )
+from tests.support.unattended import down_primary
 
 LIMITS = (("max_connections", 100), ("max_wal_senders", 10))
 PRIMARY, STANDBY = healthy(limits=LIMITS), streaming(limits=LIMITS)
@@ -292,3 +293,23 @@ def test_planned_steps_raise_no_alarm_but_a_failed_one_does():
 
 def test_program_without_a_time_limit_leaves_the_verdict_degraded():
     assert level(restarting_standby(WITH_PROGRAM, RollingStep.PROGRAM)) == "degraded"
+
+
+def test_next_node_is_not_stopped_until_the_previous_one_streams():
+    def stopped_while(pg2):
+        for _ in range(8):
+            daemon.sees(PRIMARY, pg2, STANDBY)
+        return [effect.node for effect in daemon.asked(StopAndStart)]
+
+    daemon = cluster(THREE).told(OperatorRestarts("ann", EVERYTHING))
+    assert stopped_while(STANDBY) == [PG2]
+    daemon.answered(StopAndStart, Restarted(WORDS))
+    assert stopped_while(cut_off()) == []
+    assert stopped_while(STANDBY) == [PG3]
+
+
+def test_primary_gets_no_other_permit_during_its_restart():
+    held = down_primary(control=ControlState.SHUT_DOWN, start_requested=True)
+    for daemon, is_permitted in ((cluster(), True), (stopping_primary(cluster()), False)):
+        daemon.sees(held, cut_off()).sees(held, cut_off())
+        assert bool(daemon.asked(Restart)) is is_permitted

@@ -15,13 +15,23 @@ from failoverd.core.state.events import (
     OperatorPause,
     OperatorSwitchover,
 )
-from failoverd.core.state.states import Paused
+from failoverd.core.state.states import Electing, Fencing, Paused, Suspect
 from failoverd.daemon.journaled_machine import (
     JournaledMachine,
     JournalWritten,
     StepDone,
 )
-from tests.support.builders import PAIR, PG2, TRIO, cut_off, gone, healthy, streaming, watching
+from tests.support.builders import (
+    PAIR,
+    PG2,
+    TRIO,
+    cut_off,
+    gone,
+    healthy,
+    hung,
+    streaming,
+    watching,
+)
 
 HOUR = 3600.0
 SET = pytest.mark.parametrize("by_s", [-HOUR, HOUR, 86400.0])
@@ -149,3 +159,15 @@ def test_time_since_the_primary_was_seen_survives_a_reboot_during_a_doubt():
     assert daemon.machine.entered_at - seen_at < unseen_s
     restored = restore_machine(daemon.machine, Instant(0.0), ago_s=30.0)
     assert restored.memory.primary_lsn_at == pytest.approx(-30.0 - unseen_s)
+
+
+@SET
+def test_wall_clock_does_not_affect_detection_or_fence_proof(by_s):
+    daemon, states = watching(), []
+    for _ in range(4):
+        daemon.wall_ahead += by_s
+        states.append(type(daemon.sees(hung(), cut_off(), after=0.9).state))
+    assert states == [Suspect, Suspect, Suspect, Fencing]
+    daemon.fenced().wall_ahead += by_s
+    assert isinstance(daemon.wakes(29).state, Electing)
+    assert isinstance(daemon.wakes(2).state, Fencing)

@@ -1,0 +1,60 @@
+"""Each clause of a safety rule is short, and links to an invariant or test that exists."""
+
+from __future__ import annotations
+
+import re
+from string import ascii_lowercase
+
+import pytest
+
+from tests.support.written import ROOT
+
+DESIGN = (ROOT / "docs" / "design.md").read_text()
+RULES = DESIGN.partition("## Safety rules\n")[2].partition("\n## ")[0]
+CLAUSE = re.compile(r"^- (\S+)\. (.*(?:\n  .*)*)", re.MULTILINE)
+CHECK = re.compile(r"\[(test|invariant)\]\(\.\./(tests/[\w/]+\.py)#(\w+)\),?")
+PLACES = {"test": r".*/test_\w+\.py#test_", "invariant": r"tests/(sim/invariants|explore)/"}
+
+
+def exists(kind, file, function):
+    path = ROOT / file
+    is_check = re.match(PLACES[kind], f"{file}#{function}")
+    return is_check and path.exists() and f"def {function}(" in path.read_text()
+
+
+def is_checked(clause):
+    checks = CHECK.findall(clause)
+    return bool(checks) and all(exists(*check) for check in checks)
+
+
+def test_every_clause_names_an_existing_check():
+    assert [label for label, clause in CLAUSE.findall(RULES) if not is_checked(clause)] == []
+
+
+@pytest.mark.parametrize(
+    "link",
+    [
+        "",
+        "[test](../tests/docs/test_gone.py#test_gone)",
+        "[test](../tests/docs/test_pages.py#test_gone)",
+        "[test](../tests/docs/test_pages.py#anchors)",
+    ],
+)
+def test_clause_without_a_real_check_is_found(link):
+    assert not is_checked(f"A claim. {link}")
+
+
+def test_every_rule_consists_of_lettered_clauses():
+    _, *paragraphs = RULES.strip().split("\n\n")
+    assert len(paragraphs) >= 2 * 30
+    for number, (title, body) in enumerate(zip(paragraphs[::2], paragraphs[1::2], strict=True), 1):
+        labels = [label for label, _ in CLAUSE.findall(body)]
+        assert title.startswith(f"**{number}. ")
+        assert labels == [f"{number}{letter}" for letter in ascii_lowercase[: len(labels)]]
+        assert CLAUSE.sub("", body).strip() == ""
+
+
+def test_rules_can_be_read_in_ten_minutes():
+    words = {label: len(CHECK.sub("", clause).split()) for label, clause in CLAUSE.findall(RULES)}
+    assert [label for label, count in words.items() if count > 30] == []
+    assert sum(words.values()) <= 2000
