@@ -52,7 +52,7 @@ class Fault:
 
 
 def plain(lab: Lab) -> Watched:
-    return watched(lab, synchronous=False, rate=COMMITS_A_SECOND)
+    return watched(lab, synchronous=False, rate=COMMITS_A_SECOND, auto_recovery=False)
 
 
 def with_agent(lab: Lab) -> Watched:
@@ -64,12 +64,14 @@ def with_agent(lab: Lab) -> Watched:
         lab.monitor.private_file("bmc", PASSWORD + "\n")
 
     fencing = ladder(CONTROLLER_ADDRESS)
-    return watched(lab, rate=COMMITS_A_SECOND, prepare=prepare, fencing=fencing)
+    return watched(
+        lab, rate=COMMITS_A_SECOND, prepare=prepare, fencing=fencing, auto_recovery=False
+    )
 
 
 def with_dead_man(lab: Lab) -> Watched:
     fencing = {"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]}
-    w = watched(lab, rate=COMMITS_A_SECOND, fencing=fencing)
+    w = watched(lab, rate=COMMITS_A_SECOND, fencing=fencing, auto_recovery=False)
     w.wait(lambda: w.status()["dead_man"]["armed"], 15, "the dead-man is armed")
     return w
 

@@ -85,7 +85,7 @@ def measure_commits(samples: Samples, rounds: int, seconds: int) -> None:
             server.pg_ctl_stop()
             server.start()
         pgbench(servers[0], "--initialize", f"--scale={max(CLIENTS)}", "--init-steps=dtGvp")
-        w = planned(lab, servers=servers)
+        w = planned(lab, servers=servers, auto_recovery=False)
         w.ledger.stop()
         for number in range(rounds):
             for contender in in_turn((STANDBY, BOTH, KEEPER), number):
@@ -113,7 +113,7 @@ def choose_receivers(w: Watched, contender: str) -> None:
     """Make commits wait for these receivers, and wait until they and the disk are idle."""
     sections = {"synchronous": "strict", "replication": REPLICATION, "failover": {"restart": False}}
     keeper = {} if contender == STANDBY else {"keeper": {}}
-    w.lab.monitor.write_config(w.lab.servers, **sections, **keeper)
+    w.lab.monitor.write_config(w.lab.servers, auto_recovery=False, **sections, **keeper)
     w.lab.monitor.failoverd("reload")
     if w.pg2.postmaster is None and contender != KEEPER:
         w.pg2.start()
@@ -143,7 +143,7 @@ def wait_until_caught_up(primary: DatabaseHost, receivers: str) -> None:
 
 def measure_failover(samples: Samples, megabytes: int, number: int, backlog_rounds: int) -> None:
     with new_lab() as lab:
-        w = kept(lab, limits={"salvage": f"{LIMIT_S}s"})
+        w = kept(lab, auto_recovery=False, limits={"salvage": f"{LIMIT_S}s"})
         w.ledger.stop()
         lab.part(w.pg1, w.pg2)
         by_hand = detached_standby(w)

@@ -45,7 +45,7 @@ def row(replication: str, trials: int) -> str:
         tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
         Lab.start(Path(directory)) as lab,
     ):
-        w = planned(lab, failover=NEVER_TOO_SOON, **REPLICATION[replication])
+        w = planned(lab, auto_recovery=False, failover=NEVER_TOO_SOON, **REPLICATION[replication])
         w.ledger.stop()
         rounds = [[outage_s(w, *operation) for operation in OPERATIONS] for _ in range(trials)]
     columns = zip(*rounds, strict=True)

@@ -53,7 +53,9 @@ def trial(megabytes: int, *, is_large: bool = False, reconnect_ms: int = RECONNE
         Lab.start(Path(directory)) as lab,
     ):
         limits = {"salvage": f"{LIMIT_S}s"}
-        w = watched(lab, synchronous=False, rate=COMMITS_A_SECOND, limits=limits)
+        w = watched(
+            lab, synchronous=False, rate=COMMITS_A_SECOND, limits=limits, auto_recovery=False
+        )
         if reconnect_ms != RECONNECT_MS:
             w.ledger.stop()
             w.ledger = lab.app.start_ledger(

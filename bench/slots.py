@@ -27,7 +27,7 @@ def trial(major: int, slots: int) -> float:
         tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
         Lab.start(Path(directory)) as lab,
     ):
-        f = feeding(lab, major)
+        f = feeding(lab, major, auto_recovery=False)
         f.reader.sql("drop subscription warehouse")
         if slots:
             f.w.wait(lambda: len(f.w.status()["logical_slots"]) == 1, 30, "one slot is left")

@@ -29,7 +29,7 @@ def trial(load: str) -> float:
         tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
         Lab.start(Path(directory)) as lab,
     ):
-        w = planned(lab, rate=20)
+        w = planned(lab, rate=20, auto_recovery=False)
         w.ledger.stop()
         ledger = lab.app.start_ledger(lab.servers, rate=rate, writers=writers)
         ledger.wait_for(40 if rate else 4000, 60)

@@ -41,7 +41,7 @@ def wrap_sync(lab):
 
 def half_fenced(lab):
     """Hang pg1 and let the fence write its guard but fail, so that the failover is blocked."""
-    w = watched(lab, rate=50, prepare=wrap_sync)
+    w = watched(lab, rate=50, prepare=wrap_sync, dead_man=False)
     w.pg1.run(["touch", "/opt/own/guard_fails"])
     w.pg1.sigstop_all()
     status = lab.monitor.wait_for_state("blocked", 40)

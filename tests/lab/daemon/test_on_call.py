@@ -70,7 +70,7 @@ def test_reported_outage_includes_commits_that_hang_after_the_promotion(lab):
 
 
 def test_every_command_shows_how_to_unblock_a_blocked_failover(lab):
-    w = watched(lab, synchronous=False, rate=20)
+    w = watched(lab, synchronous=False, rate=20, dead_man=False)
     assert "failover_possible fail" not in w.daemon.log_text
     output_of(lab, "maintenance", "on", "--reason", "new switch")
     assert "(maintenance: new switch)" in output_of(lab, "status")

@@ -35,7 +35,7 @@ def run_escaped(lab, *words):
 @pytest.mark.campaign
 @pytest.mark.parametrize("what", REASONS)
 def test_unusual_reason_breaks_no_output(lab, what):
-    w = watched(lab, rate=50)
+    w = watched(lab, rate=50, dead_man=False)
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.sigstop_all()
     lab.monitor.wait_for_state("blocked", 40)

@@ -62,7 +62,6 @@ def test_one_rolling_restart_survives_a_kill_at_the_start_of_each_step(lab):
         lab,
         rate=50,
         synchronous="managed",
-        fencing={"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]},
     )
     for value in ("150", "80"):
         set_everywhere(lab.servers, max_connections=value)
@@ -162,7 +161,7 @@ def assert_restarted(w: Watched, max_connections: str, primary: str, timeline: i
 def test_rolling_restart_killed_at_each_call_finishes(lab, fate):
     servers = lab.pair(synchronous=False)
     gates = {server.name: ssh_gate(server) for server in servers}
-    w = planned(lab, servers=servers, rate=20, failover=NEVER_TOO_SOON)
+    w = planned(lab, servers=servers, rate=20, failover=NEVER_TOO_SOON, dead_man=False)
     for change, calls in CALLS.items():
         set_everywhere(servers, max_connections=MAX_CONNECTIONS[change])
         killer = CallKiller(w, [(gates[node], verb) for node, verb in calls], fate)
@@ -175,7 +174,7 @@ def test_rolling_restart_killed_at_each_call_finishes(lab, fate):
 @pytest.mark.parametrize("moment", ["before", "after"])
 @pytest.mark.parametrize("change", STEPS)
 def test_rolling_restart_killed_at_each_journal_write_finishes(lab, change, moment):
-    w = planned(lab, rate=20, failover=NEVER_TOO_SOON)
+    w = planned(lab, rate=20, failover=NEVER_TOO_SOON, dead_man=False)
     max_connections, program = MAX_CONNECTIONS.get(change, "150"), ""
     if change == "program":
         let_root_log_in(w)

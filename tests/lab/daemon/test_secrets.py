@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 import pytest
 
+from tests.lab.harness.cluster import FIRST_FAILOVER
 from tests.lab.harness.planned import planned, wait_until_all_stream
 from tests.lab.harness.server import APPLICATION_PASSWORD, MONITOR_PASSWORD, REPLICATION_PASSWORD
 
@@ -17,15 +18,17 @@ TELL = """#!/bin/sh
 cat >>/var/lib/failoverd/told
 echo >>/var/lib/failoverd/told
 """
+NUMBER = str(FIRST_FAILOVER)
+INCIDENT = f"/api/v1/clusters/main/incidents/{NUMBER}"
 PATHS = (
     "/", "/metrics", "/readyz", "/healthz", "/api/v1/clusters", "/api/v1/clusters/main",
-    "/api/v1/clusters/main/incidents", "/api/v1/clusters/main/incidents/1",
-    "/api/v1/clusters/main/incidents/1?format=markdown&full=1",
-    "/api/v1/clusters/main/incidents/1?format=svg", "/primary/pg1",
+    "/api/v1/clusters/main/incidents", INCIDENT,
+    f"{INCIDENT}?format=markdown&full=1",
+    f"{INCIDENT}?format=svg", "/primary/pg1",
 )  # fmt: skip
 COMMANDS = (
-    ("status",), ("status", "--json"), ("history",), ("report", "1", "--full"),
-    ("report", "1", "--json"), ("report", "1", "--svg"), ("check",), ("check", "--direct"),
+    ("status",), ("status", "--json"), ("history",), ("report", NUMBER, "--full"),
+    ("report", NUMBER, "--json"), ("report", NUMBER, "--svg"), ("check",), ("check", "--direct"),
     ("switchover", "--dry-run"), ("failover", "--dry-run"), ("schema",), ("reload",), ("pause",),
     ("resume",),
     ("grants", "--password-file", "/etc/failoverd/password"),
@@ -107,6 +110,6 @@ def test_no_secret_is_in_any_output(lab):
     kinds = [json.loads(line)["kind"] for line in outputs["told"].splitlines() if line]
     assert kinds[:2] == ["begun", "succeeded"]
     assert len(outputs["/"]) > 1000
-    assert "main-1.md" in "".join(outputs)
+    assert f"main-{NUMBER}.md" in "".join(outputs)
     assert found_in(wanted, outputs) == []
     assert found_in(wanted, {"a leak": f"password={MONITOR_PASSWORD}"}) != []

@@ -55,7 +55,9 @@ def test_sigusr2_pause_survives_restart_and_second_signal_resumes(lab):
 
 def test_sighup_rejects_invalid_configuration_and_applies_valid_one(lab):
     w = watched(lab)
-    lab.monitor.write_config([w.pg1, w.pg2], detection={"failures": 1, "intervall": "1s"})
+    lab.monitor.write_config(
+        [w.pg1, w.pg2], detection={"failures": 1, "intervall": "1s"}, auto_recovery=False
+    )
     w.daemon.signal(signal.SIGHUP)
     w.wait(lambda: "did you mean interval?" in w.daemon.log_text, 10, "the error is logged")
     assert "config.yaml:" in w.daemon.log_text

@@ -28,10 +28,10 @@ def test_resumed_daemon_follows_failover_finished_by_another_daemon(lab, step):
     """The suspended daemon would promote pg2 and the other one pg3. Only one may succeed."""
 
     nodes = {"pg2": {"priority": 200}}
-    w = watched(lab, prepare=with_pg3, synchronous=False, rate=50, nodes=nodes)
+    w = watched(lab, prepare=with_pg3, synchronous=False, rate=50, nodes=nodes, dead_man=False)
     pg3 = lab.servers[2]
     elsewhere = another(lab, 2)  # a second daemon on the same host would exit
-    elsewhere.write_config(lab.servers, detection=ONLY_ON_REQUEST, nodes=nodes)
+    elsewhere.write_config(lab.servers, detection=ONLY_ON_REQUEST, nodes=nodes, dead_man=False)
     other = elsewhere.start_daemon()
     elsewhere.wait_until(
         lambda: elsewhere.status()["outlook"]["obstacles"] == [], 60, "the other is ready"

@@ -109,6 +109,7 @@ OURS: tuple[Condition, ...] = (
         "blind",
         be_alone,
         heal,
+        sections={"dead_man": False},
         stops_primary=True,
     ),
 )

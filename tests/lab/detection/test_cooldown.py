@@ -16,7 +16,9 @@ def rebuild(old, new):
 
 
 def test_cooldown_blocks_second_failover(lab):
-    w = watched(lab, synchronous=False, rate=50, failover={"restart": False})
+    w = watched(
+        lab, synchronous=False, rate=50, failover={"restart": False, "cooldown_mode": "strict"}
+    )
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
     rebuild(w.pg1, w.pg2)

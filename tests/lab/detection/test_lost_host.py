@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(240)]
 
 
 def test_unreachable_host_blocks_failover_without_fence_proof(lab):
-    w = watched(lab, synchronous=False, rate=50)
+    w = watched(lab, synchronous=False, rate=50, dead_man=False)
     lab.link_down(w.pg1)
     w.wait(lambda: w.status()["diagnosis"] == "unreachable", 30, "pg1 is unreachable")
     status = lab.monitor.wait_for_state("blocked", 60)
@@ -23,7 +23,7 @@ def test_unreachable_host_blocks_failover_without_fence_proof(lab):
 
 
 def test_blocked_failover_is_cancelled_when_host_returns(lab):
-    w = watched(lab, synchronous=False, rate=50)
+    w = watched(lab, synchronous=False, rate=50, dead_man=False)
     lab.link_down(w.pg1)
     lab.monitor.wait_for_state("blocked", 60)
     lab.heal()

@@ -48,7 +48,7 @@ def test_stopped_standby_does_not_affect_primary(lab):
 
 def test_stopped_standby_and_partitioned_monitor_cause_no_failover(lab):
     """The standby's host still reaches the primary and reports that."""
-    w = watched(lab, synchronous=False, rate=50)
+    w = watched(lab, synchronous=False, rate=50, dead_man=False)
     w.pg2.pg_ctl_stop("fast")
     lab.part(lab.monitor, w.pg1)
     hold(w, "partitioned")

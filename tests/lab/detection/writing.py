@@ -112,7 +112,7 @@ WRITING = (
         freeze_wal_until_blocked,
         own=True,
         prepare=wal_on_ext4,
-        sections=UNWRITABLE_FAILS_OVER,
+        sections={**UNWRITABLE_FAILS_OVER, "dead_man": False},
         fails_over=True,
         note="on_unwritable: failover; fenced once the storage is back",
     ),

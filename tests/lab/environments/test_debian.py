@@ -71,20 +71,24 @@ def test_unit_shared_with_other_clusters_fails_check_and_is_not_stopped(lab):
 
 @pytest.mark.campaign
 def test_reverted_failover_restarts_primary_through_its_unit(lab):
-    w = watched(lab, rate=50, kind=DebianHost, nodes=DEBIAN, rejoin="manual")
+    w = watched(lab, rate=50, kind=DebianHost, nodes=DEBIAN, rejoin="manual", dead_man=False)
     assert_reverts_to_pg1(lab, w)
     w.wait(lambda: w.pg1.show("ActiveState") == "active", 20, "its unit is active")
 
 
 @pytest.mark.campaign
 def test_reverted_failover_restarts_primary_with_pg_ctlcluster(lab):
-    w = watched(lab, rate=50, kind=DebianWithoutSystemd, nodes=DEBIAN, rejoin="manual")
+    w = watched(
+        lab, rate=50, kind=DebianWithoutSystemd, nodes=DEBIAN, rejoin="manual", dead_man=False
+    )
     assert_reverts_to_pg1(lab, w)
 
 
 @pytest.mark.campaign
 def test_suggested_commands_stop_debian_server(lab):
-    w = watched(lab, rate=50, kind=DebianWithoutSystemd, nodes=DEBIAN, rejoin="manual")
+    w = watched(
+        lab, rate=50, kind=DebianWithoutSystemd, nodes=DEBIAN, rejoin="manual", dead_man=False
+    )
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.sigstop_all()
     advice = lab.monitor.wait_for_state("blocked", 60)["blocked"]["advice"]

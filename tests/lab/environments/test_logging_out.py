@@ -45,7 +45,7 @@ def shared_memory(host):
 
 
 def test_server_keeps_shared_memory_when_failoverd_logs_out(lab):
-    w = watched(lab, synchronous=False, rate=20, kind=HostWithLogind)
+    w = watched(lab, synchronous=False, rate=20, kind=HostWithLogind, dead_man=False)
     output = lab.monitor.failoverd("check", check=False).stdout
     assert "loginctl enable-linger postgres" in output
     before = shared_memory(w.pg1)
@@ -73,7 +73,6 @@ def test_printed_fixes_resolve_kill_user_processes_and_requiretty(lab):
         lab,
         rate=20,
         kind=HardenedHost,
-        fencing={"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]},
         nodes={"pg1": {"postgres": {"service": UNIT}}},
     )
     w.wait(lambda: "logind would kill" in json.dumps(w.status()), 60, "arming is refused")

@@ -20,7 +20,6 @@ def test_names_with_capitals_and_dots_work_in_every_role(lab):
         lab,
         servers=(first, second),
         synchronous="managed",
-        fencing={"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]},
     )
     first.wait_for_sql(STANDBYS, "Db-2.example|quorum")
     check = lab.monitor.failoverd("check", check=False, timeout_s=100)

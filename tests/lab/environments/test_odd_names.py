@@ -57,7 +57,6 @@ def test_failover_works_with_special_characters_in_names(lab):
         synchronous="managed",
         sql={"user": WATCHER, "password_file": "/etc/failoverd/odd"},
         replication={"user": REPLICATOR, "password_file": "/etc/failoverd/odd-replication"},
-        fencing={"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]},
         redirect=[{"command": {"argv": ["/etc/failoverd/redirect", "<i>", "$x"]}}],
     )
     pg1.wait_for_sql("select sync_state in ('sync', 'quorum') from pg_stat_replication", "t")

@@ -42,7 +42,7 @@ def test_trailing_dot_in_dns_record_does_not_crash_daemon(lab, record):
         "record": record,
         "key": {"name": "k", "secret": {"file": "/etc/failoverd/tsig"}},
     }
-    lab.monitor.write_config(servers, redirect=[{"dns": target}])
+    lab.monitor.write_config(servers, redirect=[{"dns": target}], auto_recovery=False)
     daemon = lab.monitor.start_daemon()
     lab.monitor.wait_until(
         lambda: daemon.exit_status is not None or lab.monitor.fetch("/readyz")[0] == 200,

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.lab
 
 def blocked_without_fence_proof(lab):
     """Hang pg1 and block SSH to its host, so that the fence cannot be proven."""
-    w = watched(lab)
+    w = watched(lab, dead_man=False)
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.sigstop_all()
     status = lab.monitor.wait_for_state("blocked", 40)

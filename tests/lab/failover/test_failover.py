@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.lab.harness.cluster import watched
+from tests.lab.harness.cluster import FIRST_FAILOVER, watched
 
 pytestmark = pytest.mark.lab
 
@@ -98,8 +98,8 @@ def test_report_has_evidence_for_each_failover_step(lab):
     assert '"duration_s"' in runs
     history = lab.monitor.failoverd("history").stdout
     assert "pg2" in history
-    files = [file.name for file in (lab.monitor.state / "reports").glob("main-1.*")]
-    assert sorted(files) == ["main-1.json", "main-1.md", "main-1.svg"]
+    files = [file.suffix for file in lab.monitor.state.glob(f"reports/main-{FIRST_FAILOVER}.*")]
+    assert sorted(files) == [".json", ".md", ".svg"]
     assert "promoting" in lab.monitor.failoverd("report", "--svg").stdout
 
 
@@ -181,7 +181,7 @@ def test_primary_is_not_fenced_without_candidate(lab):
 
 
 def test_failover_starts_cooldown_and_ack_ends_it(lab):
-    w = watched(lab)
+    w = watched(lab, failover={"cooldown_mode": "strict"})
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
     status = w.status()

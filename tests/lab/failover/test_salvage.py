@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.lab.harness.cluster import Watched, watched
+from tests.lab.harness.cluster import FIRST_FAILOVER, Watched, watched
 from tests.lab.harness.held_back import fill, hold_back, switch_point, true_end
 from tests.lab.harness.lab import Lab
 
@@ -97,7 +97,7 @@ def test_estimated_loss_becomes_exact_when_wal_is_readable_again(lab):
     lost = true_end(w.pg1, 1) - switch_point(w.pg2)
     assert 3_000_000 < lost <= estimated
     assert lab.monitor.metric("failoverd_wal_lost_bytes") == lost
-    final_report = lab.monitor.failoverd("report", "1", "--full").stdout
+    final_report = lab.monitor.failoverd("report", str(FIRST_FAILOVER), "--full").stdout
     assert "Proven (in bytes of WAL, not in commits): " in final_report
 
 

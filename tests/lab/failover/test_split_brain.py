@@ -29,7 +29,7 @@ def wait_for_probes(lab, w, *, times):
 
 def isolate_pg1_and_promote_pg2(lab, **sections):
     """Isolate pg1, which keeps running, then promote pg2 by hand and wait until it is adopted."""
-    w = watched(lab, synchronous=False, rate=50, detection=PATIENT, **sections)
+    w = watched(lab, synchronous=False, rate=50, detection=PATIENT, dead_man=False, **sections)
     w.ledger.check(w.pg1, enough=5)
     for host in (w.pg1, w.pg2):
         # Autovacuum's commits would be counted as diverged commits.

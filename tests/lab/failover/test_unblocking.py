@@ -25,7 +25,7 @@ NO_RESTART = {"restart": False}
 
 
 def ssh_is_unreachable(lab):
-    w = planned(lab)
+    w = planned(lab, dead_man=False)
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.kill9_all()
     return w
@@ -40,7 +40,7 @@ def standby_is_down(lab):
 
 
 def wal_is_unreadable(lab):
-    w = planned(lab, failover={**NO_RESTART, "max_data_loss": "1MB"})
+    w = planned(lab, failover={**NO_RESTART, "max_data_loss": "1MB"}, dead_man=False)
     hold_back(w.pg1, w.pg2)
     fill(w.pg1, 20)
     w.wait(lambda: w.status()["nodes"]["pg2"]["lag_bytes"] > 10_000_000, 10, "the lag is seen")
@@ -51,7 +51,7 @@ def wal_is_unreadable(lab):
 
 
 def second_crash_within_cooldown(lab, **failover):
-    w = planned(lab, failover={**NO_RESTART, **failover})
+    w = planned(lab, failover={**NO_RESTART, "cooldown_mode": "strict", **failover})
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
     wait_until_all_stream(w)
@@ -96,7 +96,7 @@ def primary_was_never_healthy(lab):
 
 def wal_segment_was_deleted(lab):
     """Delete a WAL segment that the standby still needs, then crash the primary."""
-    w = planned(lab, failover={**NO_RESTART, "max_data_loss": "1MB"})
+    w = planned(lab, failover={**NO_RESTART, "max_data_loss": "1MB"}, dead_man=False)
     hold_back(w.pg1, w.pg2)
     first = w.pg1.sql("select pg_walfile_name(pg_current_wal_lsn())")
     fill(w.pg1, 40)

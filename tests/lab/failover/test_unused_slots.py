@@ -9,7 +9,10 @@ from tests.lab.harness.rebuilding import rebuilt
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
-SLOTS = "select string_agg(slot_name || ' ' || active, ', ' order by 1) from pg_replication_slots"
+SLOTS = (
+    "select string_agg(slot_name || ' ' || active, ', ' order by 1) from pg_replication_slots"
+    " where slot_name !~ '^failoverd_armed_'"  # A marker of the dead-man switch retains no WAL.
+)
 
 
 def with_third(lab, upstream, slot):

@@ -13,14 +13,13 @@ from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]
 
-LADDER = {"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]}
 TTL_S = 5.0
 FIRED_BY_S = TTL_S + 4.0
 """The time by which a switch has fired if it gets no renewal and no reply from a standby."""
 
 
 def armed(lab, **more):
-    w = watched(lab, rate=100, fencing=LADDER, **more)
+    w = watched(lab, rate=100, **more)
     until_armed(w)
     w.ledger.wait_for(100)
     return w, DeadMan(lab, w.pg1)
@@ -113,7 +112,7 @@ def test_new_primary_is_armed_once_it_has_a_candidate(lab):
     assert status["why"]
     third = lab.database_host("pg1b", "192.0.2.13")
     third.clone_from(w.pg2, slot="pg1b")
-    lab.monitor.write_config([w.pg2, third], fencing=LADDER, failover=at_any_loss)
+    lab.monitor.write_config([w.pg2, third], failover=at_any_loss)
     lab.monitor.failoverd("reload")
     until_armed(w, "pg2")
     assert w.status()["dead_man"]["standbys"] == ["pg1b"]
@@ -123,7 +122,7 @@ def test_new_primary_is_armed_once_it_has_a_candidate(lab):
 
 
 def test_unarmed_switch_is_no_fence_proof(lab):
-    w = watched(lab, rate=100, fencing=LADDER, postgres={"superuser": "nobody_of_that_name"})
+    w = watched(lab, rate=100, postgres={"superuser": "nobody_of_that_name"})
     w.wait(
         lambda: "Could not arm the dead-man switch on pg1" in w.daemon.log_text,
         15,

@@ -92,7 +92,9 @@ def test_powered_off_host_is_guarded_when_it_returns(lab):
 )
 def test_unconfirmed_power_off_blocks_promotion(lab, fault):
     wrong = fault == "its password is wrong"
-    w, controller = with_controller(lab, password="another word" if wrong else PASSWORD)
+    w, controller = with_controller(
+        lab, password="another word" if wrong else PASSWORD, dead_man=False
+    )
     if not wrong:
         controller.die()
     lab.link_down(w.pg1)
@@ -132,7 +134,7 @@ def test_faulty_fence_agent_blocks_promotion(lab, kind):
     text = f"{READ_ACTION}{script}\n"
     lab.monitor.private_file("agent", text, mode=0o700)
     rung = {"agent": {"path": "/etc/failoverd/agent", "timeout": "2s"}}
-    w, _ = with_controller(lab, rung=rung)
+    w, _ = with_controller(lab, rung=rung, dead_man=False)
     revoke_key(w.pg1)
     w.pg1.sigstop_all()
     status = lab.monitor.wait_for_state("blocked", 60)

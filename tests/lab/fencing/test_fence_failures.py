@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.lab.harness.cluster import Watched, watched
+from tests.lab.harness.cluster import FIRST_FAILOVER, Watched, watched
 from tests.lab.harness.host import UNPRIVILEGED
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.machine import run
@@ -145,7 +145,7 @@ FAILURES = {
 @pytest.mark.parametrize("name", FAILURES)
 def test_failed_fence_blocks_with_reason_and_manual_commands(lab, name):
     failure = FAILURES[name]
-    w = watched(lab, rate=50, prepare=failure.prepare, **failure.sections)
+    w = watched(lab, rate=50, prepare=failure.prepare, dead_man=False, **failure.sections)
     failure.happens(w)
     w.pg1.kill9_all()
     lab.monitor.wait_for_state("blocked", 90)
@@ -177,7 +177,7 @@ def test_primary_with_full_disk_is_fenced(lab):
     w.pg1.kill9_all()
     w.wait_until_failed_over()
     marker = w.pg1.data_from_inside("failoverd.guard")
-    assert marker.startswith("1,1,")
+    assert marker.startswith(f"{FIRST_FAILOVER},{FIRST_FAILOVER},")
     w.pg1.run(["rm", f"{DATA_DIR}/base/full"])
     w.pg1.start()
     assert w.pg1.in_recovery
@@ -232,7 +232,7 @@ def test_fence_command_gets_documented_environment_and_proves_fence(lab):
 def test_failing_fence_command_blocks_and_its_output_is_reported(lab):
     lab.monitor.private_file("off", "#!/bin/sh\necho no route to pdu7 >&2\nexit 3\n", mode=0o700)
     rung = {"command": {"argv": ["/etc/failoverd/off"]}}
-    w = watched(lab, rate=50, fencing={"ladder": ["stop", rung]})
+    w = watched(lab, rate=50, fencing={"ladder": ["stop", rung]}, dead_man=False)
     lab.link_down(w.pg1)
     status = lab.monitor.wait_for_state("blocked", 60)
     assert (
@@ -243,14 +243,14 @@ def test_failing_fence_command_blocks_and_its_output_is_reported(lab):
 
 
 def test_old_primary_is_restarted_if_no_candidate_remains(lab):
-    w = watched(lab, rate=50)
+    w = watched(lab, rate=50, dead_man=False)
     old_primary_takes_writes_again(lab, w, w.pg1.kill9_all)
     assert "was restarted as the primary" in w.daemon.log_text
 
 
 @pytest.mark.campaign
 def test_unfence_abandons_failover_without_fence_proof(lab):
-    w = watched(lab, rate=50)
+    w = watched(lab, rate=50, dead_man=False)
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.kill9_all()
     w.wait(

@@ -110,7 +110,7 @@ def test_guard_survives_reboot_if_unit_cannot_be_masked(lab):
 
 @pytest.mark.campaign
 def test_old_primary_is_restarted_through_its_unit_if_no_candidate_remains(lab):
-    w = watched(lab, rate=50, kind=SlowToRestart, nodes=BY_UNIT, rejoin="manual")
+    w = watched(lab, rate=50, kind=SlowToRestart, nodes=BY_UNIT, rejoin="manual", dead_man=False)
     old_primary_takes_writes_again(lab, w, lambda: w.pg1.systemctl("stop", UNIT))
     assert "was restarted as the primary" in w.daemon.log_text
     assert w.pg1.postmaster is not None
@@ -120,7 +120,7 @@ def test_old_primary_is_restarted_through_its_unit_if_no_candidate_remains(lab):
 @pytest.mark.campaign
 def test_suggested_commands_fence_always_restarting_unit(lab):
     """The commands must write the guard first, or systemd restarts the server as a primary."""
-    w = watched(lab, rate=50, kind=PackagedUnitHost, nodes=BY_UNIT, rejoin="manual")
+    w = watched(lab, rate=50, kind=PackagedUnitHost, nodes=BY_UNIT, rejoin="manual", dead_man=False)
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.sigstop_all()
     advice = lab.monitor.wait_for_state("blocked", 60)["blocked"]["advice"]

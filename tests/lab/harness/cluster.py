@@ -14,6 +14,8 @@ from tests.lab.harness.monitor import Daemon
 from tests.lab.harness.server import START_LOG, DatabaseHost
 
 FAILED_OVER_S = 30
+FIRST_FAILOVER = 2
+"""The epoch and incident number of the first failover. Arming the dead-man switch takes 1."""
 SCHEDULING_S = 0.5
 """How much later than the application the daemon may see an event on a busy machine."""
 
@@ -117,6 +119,7 @@ def wait_until_it_would_work(lab: Lab) -> None:
     """Wait until the daemon is ready and has observed everything that a failover needs."""
     lab.monitor.wait_ready()
     lab.monitor.wait_until(lambda: would_work(lab), 60, "a failover would work")
+    lab.monitor.wait_for_dead_man()
 
 
 def with_pg3(lab: Lab) -> None:
@@ -135,7 +138,7 @@ def watched(
 ) -> Watched:
     """Start two servers, the daemon and a writing application.
 
-    `sections` override the default configuration. `prepare` runs after the servers have started and
+    `sections` are passed to `write_config`. `prepare` runs after the servers have started and
     before the daemon is configured. `rate` is the application's commits per second, or None for no
     limit. `kind` is the class of pg1's host.
     """

@@ -139,7 +139,13 @@ def stage(lab: Lab) -> Stage:
     servers = lab.pair(synchronous=False)
     ssh = {server.name: ssh_gate(server) for server in servers}
     sql = lab.keep(SqlGate(lab.monitor))
-    w = planned(lab, servers=servers, failover=NEVER_TOO_SOON, **KEEPER_STAGE if HAS_KEEPER else {})
+    w = planned(
+        lab,
+        servers=servers,
+        failover=NEVER_TOO_SOON,
+        dead_man=False,
+        **KEEPER_STAGE if HAS_KEEPER else {},
+    )
     if HAS_KEEPER:
         w.pg1.sql(RECORD_SETTING)
     return Stage(w, ssh, sql)

@@ -363,12 +363,6 @@ RUNTIME_FILES = {
     "shared_preload_libraries": "pg_stat_statements,pg_prewarm",
     "archive_cleanup_command": "false",
 }
-DEAD_MAN = {
-    "fencing": {"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]},
-    # An autovacuum just before the host is lost can push the estimated loss beyond the default
-    # limit.
-    "failover": {"max_data_loss": "1GB"},
-}
 PATRONI = """
 printf 'scope: other\\npostgresql:\\n  data_dir: /srv/other\\n' >/etc/other.yml
 printf '#!/bin/sh\\nwhile sleep 9; do :; done\\n' >/var/tmp/patroni
@@ -389,9 +383,9 @@ DIMENSIONS: Mapping[str, Mapping[str, Value]] = {
         "clean-stop": Value(strike=lambda w: w.pg1.pg_ctl_stop()),
         "switchover": Value(strike=is_switched_over),
         "standby-lost-too": Value(strike=loses_a_standby_too),
-        "cut-off": Value(sections=DEAD_MAN, strike=lambda w: w.lab.link_down(w.pg1)),
-        "lost-host": Value(sections=DEAD_MAN, strike=is_lost),
-        "power-cut": Value(sections=DEAD_MAN, strike=loses_power),
+        "cut-off": Value(strike=lambda w: w.lab.link_down(w.pg1)),
+        "lost-host": Value(strike=is_lost),
+        "power-cut": Value(strike=loses_power),
     },
     "major": {str(major): Value(major=major) for major in (OF_THE_LAB, 13, 14, 16, 17, 18, 19)},
     "standbys": {

@@ -15,6 +15,8 @@ from typing import Any, TypeVar
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
+from failoverd.config.models import Cluster
+from failoverd.setup.auto_recovery import missing_settings
 from tests.lab.harness import python_tree
 from tests.lab.harness.host import UNPRIVILEGED, UNPRIVILEGED_ID, Host
 from tests.lab.harness.machine import ENVIRONMENT, run
@@ -44,6 +46,8 @@ DAEMON_SECTION = {
 FETCH = Path(__file__).with_name("fetch.py")
 # This runs inside any wrapper, so it records failoverd's pid rather than strace's.
 RECORD_PID = 'echo $$ >/run/failoverd/daemon.pid; exec "$@"'
+STILL_ARMING = ("about to", "just now")
+"""What the status says before the first attempt to arm the dead-man switch has ended."""
 
 Found = TypeVar("Found")
 
@@ -191,6 +195,8 @@ class Monitor(Host):
         daemon: Mapping[str, Any] | None = None,
         file: str = "config.yaml",
         more: Mapping[str, Iterable[DatabaseHost]] | None = None,
+        auto_recovery: bool = True,
+        dead_man: bool = True,
         **cluster: Any,
     ) -> str:
         """Write the configuration file and return its path on the monitor's host.
@@ -198,14 +204,15 @@ class Monitor(Host):
         Each keyword is a section that is merged into the cluster's defaults, for example
         `failover={"cooldown": "0s"}`. `daemon` is merged into the daemon section in the same way.
         `more` maps the names of additional clusters to their servers; they get the same sections.
+
+        The settings for automatic recovery are then added, as `failoverd setup` adds them.
+        `dead_man=False` omits their dead-man switch, and `auto_recovery=False` all of them.
         """
-        document = {
-            "clusters": {
-                name: merged(_cluster(nodes), cluster)
-                for name, nodes in {CLUSTER: servers, **(more or {})}.items()
-            },
-            "daemon": merged(DAEMON_SECTION, daemon or {}),
-        }
+        clusters = {}
+        for name, nodes in {CLUSTER: servers, **(more or {})}.items():
+            section = merged(_cluster(nodes), cluster)
+            clusters[name] = _as_set_up(section, dead_man=dead_man) if auto_recovery else section
+        document = {"clusters": clusters, "daemon": merged(DAEMON_SECTION, daemon or {})}
         self._private(file, yaml.safe_dump(document, sort_keys=False))
         return f"/etc/failoverd/{file}"
 
@@ -346,6 +353,15 @@ class Monitor(Host):
 
         self.wait_until(ready, timeout_s, "failoverd is ready")
 
+    def wait_for_dead_man(self, cluster: str = CLUSTER) -> None:
+        """Wait until the dead-man switch is armed, unless there is none or it cannot be armed."""
+
+        def is_settled() -> bool:
+            switch = self.status(cluster)["dead_man"]
+            return not switch or not any(words in switch["why"] for words in STILL_ARMING)
+
+        self.wait_until(is_settled, 60, "the daemon has tried to arm the dead-man switch")
+
     def wait_for_state(self, state: str, timeout_s: float) -> dict[str, Any]:
         """Wait until the cluster is in `state`, and return the status document."""
         self.wait_until(
@@ -389,6 +405,16 @@ def _cluster(nodes: Iterable[DatabaseHost]) -> dict[str, Any]:
             "known_hosts": "/etc/failoverd/known_hosts",
         },
     }
+
+
+def _as_set_up(section: Mapping[str, Any], *, dead_man: bool) -> dict[str, Any]:
+    """Return a cluster's section with the settings that setup would add to it."""
+    additions = dict(missing_settings(Cluster.model_validate(section)))
+    if (fencing := additions.pop("fencing", None)) and dead_man:
+        # The proposal only names the methods that are already written.
+        written = section.get("fencing", {}).get("ladder", [])
+        additions["fencing"] = {"ladder": [*written, *fencing["ladder"][len(written) :]]}
+    return merged(section, additions)
 
 
 def merged(below: Mapping[str, Any], above: Mapping[str, Any]) -> dict[str, Any]:

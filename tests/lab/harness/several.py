@@ -189,6 +189,7 @@ def several(
     cluster = Several(lab, servers, monitors, members, ledger)
     leader = cluster.leader()
     cluster.wait(lambda: leader.status()["outlook"]["obstacles"] == [], 30, "a failover would work")
+    leader.wait_for_dead_man()
     return cluster
 
 

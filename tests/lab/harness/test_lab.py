@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from failoverd.config.load import load
+from failoverd.setup.auto_recovery import missing_settings
 from tests.lab.harness import python_tree
 from tests.lab.harness.host import UNPRIVILEGED, UNPRIVILEGED_ID, Host
 from tests.lab.harness.lab import Lab, make_synchronous
@@ -421,7 +423,7 @@ def test_write_config_merges_overrides_into_defaults(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     pg2 = lab.database_host("pg2", "192.0.2.12")
     overrides = {"failover": {"cooldown": "1s"}, "nodes": {"pg2": {"priority": 7}}}
-    lab.monitor.write_config([pg1, pg2], **overrides)
+    lab.monitor.write_config([pg1, pg2], auto_recovery=False, **overrides)
     text = lab.monitor.run(["cat", "/etc/failoverd/config.yaml"], user=UNPRIVILEGED).stdout
     cluster = yaml.safe_load(text)["clusters"]["main"]
     assert cluster["failover"] == {"cooldown": "1s"}
@@ -429,3 +431,19 @@ def test_write_config_merges_overrides_into_defaults(lab):
         "pg1": {"host": "192.0.2.11"},
         "pg2": {"host": "192.0.2.12", "priority": 7},
     }
+
+
+def test_write_config_adds_the_settings_of_setup_and_keeps_those_of_the_test(lab):
+    servers = [lab.database_host(f"pg{n}", f"192.0.2.1{n}") for n in (1, 2)]
+
+    def written(**options):
+        ladder = ["stop", {"command": {"argv": ["/bin/true"]}}]
+        sections = {"failover": {"cooldown_mode": "strict"}, "fencing": {"ladder": ladder}}
+        lab.monitor.write_config(servers, **sections, **options)
+        cluster = load(lab.monitor.etc / "config.yaml", check_files=False).clusters["main"]
+        assert cluster.failover.cooldown_mode == "strict"
+        assert cluster.fencing.ladder[1].command is not None
+        return cluster
+
+    assert missing_settings(written()) == {}
+    assert missing_settings(written(dead_man=False)).keys() == {"fencing"}

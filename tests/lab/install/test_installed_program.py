@@ -18,7 +18,7 @@ def hardened(lab, package=None):
     The program goes in the home directory because /usr is read-only on lab hosts. If `package` is
     given, that release of failoverd generates the program.
     """
-    lab.monitor.write_config(lab.servers)
+    lab.monitor.write_config(lab.servers, auto_recovery=package is None)
     for server in lab.servers:
         text = lab.monitor.failoverd("host-program", server.name, package=package).stdout
         file = server.home / "failoverd-host"
@@ -32,7 +32,7 @@ def hardened(lab, package=None):
 def test_host_program_of_previous_release_works_and_is_reported(lab):
     servers = lab.pair(synchronous=False)
     hardened(lab, package_before())
-    w = planned(lab, servers=servers)
+    w = planned(lab, servers=servers, auto_recovery=False)
     output = lab.monitor.failoverd("check", check=False).stdout
     assert "warn  main/pg1: host_program: " in output
     w.pg1.kill9_postmaster()

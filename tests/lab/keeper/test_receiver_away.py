@@ -92,7 +92,7 @@ def test_strict_without_keeper_lets_commits_wait_until_an_operator_relaxes_it(la
 
 @pytest.mark.campaign
 def test_keeper_that_returns_after_the_standby_has_left_releases_the_commits(lab):
-    w = kept(lab, failover={"restart": False})
+    w = kept(lab, failover={"restart": False}, dead_man=False)
     w.pg1.sql("alter system set wal_keep_size = 0")
     w.pg1.reload()
     w.daemon.kill()

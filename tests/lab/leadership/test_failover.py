@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from tests.lab.harness.cluster import FIRST_FAILOVER
 from tests.lab.harness.server import DATA_DIR
 from tests.lab.harness.several import (
     LEASE_S,
@@ -42,8 +43,8 @@ def test_next_leader_finishes_failover_of_killed_leader(
     account = w.nothing_is_lost()
     assert account.outage_ms < (LEASE_S + 15) * 1000
     assert w.fenced_by().count(next_leader.name) <= 1
-    assert next_leader.status()["epoch"] == 1
-    report = next_leader.failoverd("report", "1", "--full").stdout
+    assert next_leader.status()["epoch"] == FIRST_FAILOVER
+    report = next_leader.failoverd("report", str(FIRST_FAILOVER), "--full").stdout
     assert "`watching -> suspect`" in report, "it begins where the incident was taken up"
     assert "`suspect -> fencing`" in report
     assert "succeeded" in report.splitlines()[0]
@@ -76,7 +77,7 @@ def test_old_primary_stays_fenced_when_etcd_is_added_and_removed(lab):
     """The journal's record of the fenced node must survive both changes of leadership kind."""
     pg1, _ = lab.pair()
     first = lab.monitor
-    more = {"failover": {"cooldown": "0s"}, "fencing": {"ladder": ["stop"]}}
+    more = {"failover": {"cooldown": "0s"}, "dead_man": False}
     first.write_config(lab.servers, **more)
     daemon = first.start_daemon()
     first.wait_ready()

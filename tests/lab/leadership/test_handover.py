@@ -10,8 +10,6 @@ from tests.lab.harness.several import several
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
-LADDER = {"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]}
-
 
 def planned(lab):
     def secrets(monitor):
@@ -26,7 +24,7 @@ def armed(monitor):
 
 
 def test_next_leader_rearms_dead_man_switch_and_fails_over_with_it(lab):
-    w = several(lab, fencing=LADDER)
+    w = several(lab)
     leader = w.leader()
     w.wait(lambda: armed(leader), 30, "the dead-man switch is armed")
     assert not any(armed(monitor) for monitor in w.others(leader))

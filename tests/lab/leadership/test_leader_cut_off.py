@@ -64,7 +64,7 @@ def test_leader_cut_off_from_all_nodes_hands_over_without_failover(lab):
 
 def test_primary_reachable_only_from_follower_is_not_fenced(lab):
     """The leader, one follower and the standby lose the primary. The other follower does not."""
-    w = several(lab, fencing={"ladder": ["stop"]})
+    w = several(lab, dead_man=False)
     leader = w.leader()
     first, second = w.others(leader)
     lab.part(leader, w.pg1)

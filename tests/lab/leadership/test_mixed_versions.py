@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
 
 def test_previous_release_finishes_failover_started_by_this_release(lab):
     package = package_before()
-    w = several(lab)
+    w = several(lab, auto_recovery=False)
     leader = w.leader()
     for monitor in w.others(leader):
         assert w.daemon_of(monitor).stop() == 0

@@ -6,6 +6,7 @@ import signal
 
 import pytest
 
+from tests.lab.harness.cluster import FIRST_FAILOVER
 from tests.lab.harness.lab import make_synchronous
 from tests.lab.harness.several import LEASE_S, of_cluster, several
 
@@ -25,6 +26,7 @@ def both(lab):
     second.wait(
         lambda: second.status(leader)["outlook"]["obstacles"] == [], 30, "a failover would work"
     )
+    leader.wait_for_dead_man("shop")
     return main, second
 
 
@@ -49,11 +51,11 @@ def test_leader_killed_during_one_failover_hands_over_both_clusters(both):
     main.crash_and_wait_until(leader, "fencing").kill()
     survivors = main.others(leader)
     next_leader = main.next_leader_fails_over(leader)
-    assert main.status(next_leader)["epoch"] == 1
+    assert main.status(next_leader)["epoch"] == FIRST_FAILOVER
     wait_until_healthy(main, survivors)
     shop_leader = wait_until_healthy(shop, survivors)
     assert shop.fenced_by() == []
-    assert shop.status(shop_leader)["epoch"] == 0
+    assert shop.status(shop_leader)["epoch"] < FIRST_FAILOVER
     assert shop.writable() == [shop.pg1]
     main.nothing_is_lost()
     # The other cluster can still fail over.
@@ -75,7 +77,7 @@ def test_both_clusters_fail_over_once_if_primaries_and_leader_die(both):
     for w in both:
         finished = w.leader(survivors)
         w.wait_until_failed_over(finished)
-        assert w.status(finished)["epoch"] == 1
+        assert w.status(finished)["epoch"] == FIRST_FAILOVER
         account = w.nothing_is_lost()
         assert account.outage_ms < (2 * LEASE_S + 20) * 1000
 

@@ -113,7 +113,7 @@ def test_number_of_checks_is_the_same_right_after_a_switchover(lab):
 @pytest.mark.campaign
 def test_older_host_program_still_allows_comparing_the_running_settings(lab):
     servers = _, pg2 = lab.pair(synchronous=False)
-    lab.monitor.write_config(servers)
+    lab.monitor.write_config(servers, auto_recovery=False)
     file = pg2.home / "failoverd-host"
     file.write_text(lab.monitor.failoverd("host-program", "pg2", package=package_before()).stdout)
     file.chmod(0o755)

@@ -112,7 +112,7 @@ def test_failover_slot_counts_only_if_the_standby_has_it(lab, dbname):
     def is_synchronized() -> bool:
         pg1.sql("select pg_log_standby_snapshot()")
         pg1.sql("select count(*) from pg_logical_slot_get_changes('cdc', null, null)")
-        return pg2.sql("select count(*) from pg_replication_slots where not temporary") == "1"
+        return pg2.sql("select temporary from pg_replication_slots where slot_name = 'cdc'") == "f"
 
     if dbname:
         w.wait(is_synchronized, 90, "pg2 has the slot")
@@ -146,7 +146,7 @@ def test_unused_slot_on_standby_that_holds_back_vacuum_is_named(lab):
     reports.pg_ctl_stop()
     planned(lab, servers=(pg1, pg2), rate=20)
     pg1.sql(USE_XIDS)
-    pg2.wait_for_sql("select age(xmin) >= 20000 from pg_replication_slots", "t")
+    pg2.wait_for_sql("select max(age(xmin)) >= 20000 from pg_replication_slots", "t")
     sentence = results(lab)["slots", "pg2"]["sentence"]
     assert "slot reports is unused" in sentence
     assert "holds back vacuum" in sentence

@@ -26,9 +26,11 @@ def test_check_passes_with_each_kind_of_node_address(lab, way):
     add_ipv6_address(lab.monitor, "2001:db8::1")
     for server, name, address in zip(servers, WAYS[way], WAYS["IPv6"], strict=True):
         add_ipv6_address(server, address)
-        lab.monitor.run(["sh", "-c", f"echo {server.address} {name} >>/etc/hosts"])
+        for host in (lab.monitor, *servers):
+            host.run(["sh", "-c", f"echo {server.address} {name} >>/etc/hosts"])
         with (server.data / "pg_hba.conf").open("a") as rules:
             rules.write("host all all 2001:db8::/64 scram-sha-256\n")
+            rules.write("host replication all 2001:db8::/64 scram-sha-256\n")
         server.reload()
         line = server.known_hosts_line.replace(server.address, name)
         known_hosts.write_text(known_hosts.read_text() + line)

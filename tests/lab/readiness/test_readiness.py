@@ -17,8 +17,8 @@ from tests.support.waiting import NotYetError, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
-NOT_COMPARED = {"reload", "login_shell"}
-"""Only a daemon has the first check, and the second measures a time."""
+NOT_COMPARED = {"reload", "dead_man", "login_shell"}
+"""Only a daemon has the first two checks, and the third measures a time."""
 
 
 class Checks:
@@ -61,7 +61,7 @@ def test_check_has_the_same_results_with_and_without_the_daemon(lab):
 
 @pytest.mark.campaign
 def test_host_faults_fail_checks_until_fixed(lab):
-    w = watched(lab, synchronous=False, rate=20)
+    w = watched(lab, synchronous=False, rate=20, dead_man=False)
     checks = Checks(lab)
     failed = [result for result in checks.results().values() if result["verdict"] == "fail"]
     assert failed == []
@@ -128,7 +128,7 @@ class WithFailoverd(DatabaseHost):
 
 @pytest.mark.campaign
 def test_other_failoverd_and_other_manager_on_database_host_are_reported(lab):
-    w = watched(lab, synchronous=False, rate=20, kind=WithFailoverd)
+    w = watched(lab, synchronous=False, rate=20, kind=WithFailoverd, dead_man=False)
     checks = Checks(lab)
     assert checks.verdict("other_failoverd", "pg2") == "pass"
     other = w.pg1.run_failoverd(lab, "automatic")

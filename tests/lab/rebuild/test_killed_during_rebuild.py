@@ -32,7 +32,7 @@ def start(lab):
     pg1.configure({"log_replication_commands": "on"})
     pg1.reload()
     gates = {server.name: ssh_gate(server) for server in servers}
-    return planned(lab, servers=servers, rate=20), gates
+    return planned(lab, servers=servers, rate=20, dead_man=False), gates
 
 
 def rebuild_through_kills(w: Watched, killer: Killer, *options: str) -> None:

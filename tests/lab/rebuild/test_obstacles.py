@@ -37,7 +37,7 @@ def wait_for_log(w, words, timeout_s=90):
 
 
 def test_delayed_standby_whose_wal_is_gone_is_rebuilt_and_stays_delayed(lab):
-    w = planned(lab, rate=5, rebuild={"automatic": True})
+    w = planned(lab, rate=5)
     w.pg2.sql("alter system set recovery_min_apply_delay = '5s'")
     remove_wal_of_stopped_standby(w)
     w.pg2.start()
@@ -47,7 +47,7 @@ def test_delayed_standby_whose_wal_is_gone_is_rebuilt_and_stays_delayed(lab):
 
 
 def test_automatic_rebuild_is_cancelled_and_waits_for_the_end_of_maintenance(lab):
-    w = planned(lab, rate=5, rebuild={"automatic": True, "max_rate": "100kB"}, rejoin_delay="8s")
+    w = planned(lab, rate=5, rebuild={"max_rate": "100kB"}, rejoin_delay="8s")
     remove_wal_of_stopped_standby(w)
     w.pg2.start()
     wait_for_progress(w, "pg2")
@@ -55,13 +55,13 @@ def test_automatic_rebuild_is_cancelled_and_waits_for_the_end_of_maintenance(lab
     assert cancelled.returncode == 0, cancelled.stdout + cancelled.stderr
     lab.monitor.failoverd("maintenance", "on", "pg2")
     assert not base_backups(w.pg2)
-    reconfigure(w, rebuild={"automatic": True})
+    reconfigure(w)
     lab.monitor.failoverd("maintenance", "off", "pg2")
     wait_until_all_stream(w)
 
 
 def test_slot_of_a_copy_that_finds_no_room_cannot_fill_the_disk_of_the_primary(lab):
-    w = planned(lab, rate=5, rebuild={"automatic": True})
+    w = planned(lab, rate=5)
     remove_wal_of_stopped_standby(w)
     disk = DATA_DIR.rpartition("/")[0]
     shell(w.pg2, f"cp -a {disk} /tmp/moved", user="root")

@@ -142,7 +142,9 @@ def test_slow_crash_recovery_of_a_restarted_primary_is_not_interrupted(lab):
     slowly += ["-e", "inject=pread64:delay_enter=1500"]
     start = [*slowly, f"{pg1.bin_dir}/pg_ctl", "-D", DATA_DIR, "-W", "-l", START_LOG, "start"]
     sections = {"limits": {"promote": "8s"}, "postgres": {"start_command": start}}
-    w = planned(lab, servers=servers, rate=5, failover={"max_data_loss": "1TB"}, **sections)
+    w = planned(
+        lab, servers=servers, rate=5, failover={"max_data_loss": "1TB"}, dead_man=False, **sections
+    )
     pg1.sql("create table churn (n int); checkpoint")
     # Each message is a megabyte of WAL, whose replay reads 128 pages.
     pg1.sql("select pg_logical_emit_message(true, 'x', repeat('x', 1 << 20));" * 320, timeout_s=120)

@@ -20,7 +20,7 @@ case $FAILOVERD_ACTION in
 check) [ "$(cat {PLACE}/led)" = "$FAILOVERD_HOST" ] ;;
 redirect)
     # At the first try after a failover it is not to be had.
-    if [ "$FAILOVERD_EPOCH" != 0 ] && mkdir {PLACE}/refused 2>/dev/null; then
+    if [ "$FAILOVERD_PRIMARY" != pg1 ] && mkdir {PLACE}/refused 2>/dev/null; then
         echo "not yet"
         exit 3
     fi

@@ -135,7 +135,7 @@ def test_unusable_slots_are_named_beforehand_and_in_the_report(lab):
 
 
 def test_consumer_does_not_get_ahead_of_a_standby_that_was_cut_off(lab):
-    f = feeding(lab, 18)
+    f = feeding(lab, 18, dead_man=False)
     f.wait_until_slots_survive("host_loss")
     lab.network.part(f.w.pg1, f.w.pg2)
     f.w.ledger.wait_for(200, 20)
@@ -145,7 +145,7 @@ def test_consumer_does_not_get_ahead_of_a_standby_that_was_cut_off(lab):
 
 
 def test_dead_standby_is_released_and_the_slots_are_then_dropped(lab):
-    f = feeding(lab, 18)
+    f = feeding(lab, 18, dead_man=False)
     f.wait_until_slots_survive("host_loss")
     lab.network.part(f.w.pg1, f.w.pg2)
     f.w.pg1.sql("insert into overlap values (-2)")
@@ -157,7 +157,7 @@ def test_dead_standby_is_released_and_the_slots_are_then_dropped(lab):
 
 @pytest.mark.parametrize("major", [17, 18])
 def test_slot_with_a_gap_serves_nothing_while_the_daemon_is_down(lab, major):
-    f = feeding(lab, major)
+    f = feeding(lab, major, dead_man=False)
     pg2, decoded = f.w.pg2, "select count(*) from pg_stat_replication where state <> 'startup'"
     f.wait_until_slots_survive("host_loss")
     lab.network.part(f.w.pg1, pg2)
@@ -213,7 +213,7 @@ def test_hung_primary_with_lagging_standbys_keeps_its_slots(lab, major):
 
 @pytest.mark.parametrize("major", [13, 16])
 def test_lost_host_is_reported_as_not_covered(lab, major):
-    f = feeding(lab, major)
+    f = feeding(lab, major, dead_man=False)
     f.wait_until_slots_survive("crash")
     assert "but not the loss of pg1's host" in lab.monitor.failoverd("status", check=False).stdout
     lose_host(f)

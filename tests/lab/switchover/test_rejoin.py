@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.lab.harness.cluster import FIRST_FAILOVER
 from tests.lab.harness.held_back import hold_back
 from tests.lab.harness.planned import planned, wait_until_all_stream
 
@@ -77,7 +78,7 @@ def test_standby_ahead_of_new_primary_is_reported_and_rewound(lab, policy):
     assert any("transaction" in line for line in counted), counted
     assert "pg3 is a standby of pg2 again: it was rewound" in w.daemon.log_text
     assert pg3.sql("select to_regclass('never_seen') is null") == "t"
-    assert (pg3.home / "15" / "main.failoverd" / "wal-1").exists()
+    assert (pg3.home / "15" / "main.failoverd" / f"wal-{FIRST_FAILOVER}").exists()
 
 
 @pytest.mark.campaign

@@ -31,7 +31,6 @@ from tests.lab.harness.ways import Way, coming_by
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]
 
-DEAD_MAN = {"ladder": ["stop", {"dead_man": {"ttl": "5s"}}]}
 FAILS_LATE = {"listen_addresses": "2001:db8::1"}
 """A setting with which a start fails, although a trial start finds no problem."""
 
@@ -56,7 +55,7 @@ def assert_protected(w):
 
 
 def test_max_connections_is_raised_by_a_switchover_and_lowered_in_place(lab):
-    w = planned(lab, synchronous="managed", fencing=DEAD_MAN)
+    w = planned(lab, synchronous="managed")
     pg1, pg2 = servers = lab.servers
     assert "No node needs a restart to apply a changed setting" in restart(w, "--if-pending").stdout
 
