@@ -7,25 +7,16 @@ import signal
 import pytest
 
 from tests.lab.harness.cluster import watched
+from tests.lab.harness.dead_man import DeadMan
+from tests.lab.harness.server import BIN_DIR, DATA_DIR
 
 pytestmark = pytest.mark.lab
 
 
-def test_sigusr1_fails_over_healthy_primary_without_loss(lab):
-    w = watched(lab)
-    w.daemon.signal(signal.SIGUSR1)
-    w.wait_until_failed_over()
-    w.ledger.wait_for(600)
-    assert w.ledger.check(w.pg2).lost == ()
-    assert lab.monitor.metric(
-        "failoverd_state_transitions_total",
-        from_state="watching", to_state="fencing", trigger="signal",
-    ) == 1  # fmt: skip
-    assert w.pg1.processes("postgres") == []
-
-
 def test_failover_command_needs_confirmation_and_loses_nothing(lab):
-    w = watched(lab, synchronous=False)
+    w = watched(lab, synchronous=False, rate=None)
+    dead_man = DeadMan(lab, w.pg1)
+    w.wait(lambda: w.status()["dead_man"]["armed"], 30, "the dead-man switch is armed")
     dry_run = lab.monitor.failoverd("failover", "--dry-run").stdout
     assert "pg2 is promoted" in dry_run
     assert w.failovers_begun() == 0
@@ -34,8 +25,11 @@ def test_failover_command_needs_confirmation_and_loses_nothing(lab):
     result = lab.monitor.failoverd("failover", "--to", "pg2", "--yes", timeout_s=60)
     assert "pg2 is the primary." in result.stdout
     w.wait_until_failed_over()
-    w.ledger.wait_for(600)
+    w.ledger.wait_for()
     assert w.ledger.check(w.pg2).lost == ()
+    assert dead_man.status().verdict == "disarmed"
+    control = w.pg1.run([f"{BIN_DIR}/pg_controldata", "-D", DATA_DIR], user="postgres").stdout
+    assert "shut down" in control
 
 
 def test_sigusr2_pause_survives_restart_and_second_signal_resumes(lab):
@@ -76,13 +70,6 @@ def test_sighup_rejects_invalid_configuration_and_applies_valid_one(lab):
     assert w.status()["state"] == "suspect"
 
 
-def test_sigterm_stops_idle_daemon_immediately(lab):
-    w = watched(lab)
-    assert w.daemon.stop(timeout_s=15) == 0
-    assert not w.pg1.in_recovery
-    w.ledger.wait_for(600)
-
-
 def held_in_a_failover(lab):
     """Start a failover that cannot finish until pg2's startup process is resumed."""
     w = watched(lab)
@@ -107,12 +94,15 @@ def test_sigterm_waits_for_failover_in_progress(lab):
     w.ledger.wait_for_node("pg2", 30)
 
 
-def test_second_daemon_on_same_state_directory_is_refused(lab):
+def test_second_daemon_on_same_state_directory_is_refused_and_sigterm_stops_the_first(lab):
     w = watched(lab)
     second = lab.monitor.start_daemon()
     assert second.wait(15) == 1
     assert "in use by another failoverd" in second.log_text
     assert w.daemon.exit_status is None
+    assert w.daemon.stop(timeout_s=15) == 0
+    assert not w.pg1.in_recovery
+    w.ledger.wait_for()
 
 
 def test_second_sigterm_stops_immediately_and_next_start_resumes_failover(lab):
@@ -124,7 +114,7 @@ def test_second_sigterm_stops_immediately_and_next_start_resumes_failover(lab):
     w.pg2.sigcont_all()
     w.restart()
     w.wait_until_failed_over(60)
-    w.ledger.wait_for(600)
+    w.ledger.wait_for()
     assert w.ledger.check(w.pg2).lost == ()
 
 

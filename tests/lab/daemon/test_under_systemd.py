@@ -12,13 +12,16 @@ from tests.lab.harness.service_monitor import ServiceMonitor
 pytestmark = [pytest.mark.lab, pytest.mark.systemd]
 
 
-def test_sandboxed_service_fails_over_and_logs_searchable_fields(lab):
+def test_sandboxed_service_fails_over_on_sigusr1_and_logs_searchable_fields(lab):
     monitor = lab.watched_from(ServiceMonitor)
     w = watched(lab)
     w.daemon.signal(signal.SIGUSR1)
     w.wait_until_failed_over()
-    w.ledger.wait_for(600)
+    w.ledger.wait_for()
     assert w.ledger.check(w.pg2).lost == ()
+    assert w.pg1.processes("postgres") == []
+    labels = {"from_state": "watching", "to_state": "fencing", "trigger": "signal"}
+    assert monitor.metric("failoverd_state_transitions_total", **labels) == 1
     (promoted,) = monitor.journaled(
         "FAILOVERD_CLUSTER=main", "FAILOVERD_STATE=promoting", "FAILOVERD_FROM_STATE=salvaging"
     )
@@ -39,5 +42,5 @@ def test_watchdog_restarts_stalled_daemon_which_then_fails_over(lab):
     assert monitor.show("MainPID") != str(stalled)
     assert monitor.show("NRestarts") == "1"
     assert "Watchdog timeout" in monitor.journal()
-    w.ledger.wait_for(600)
+    w.ledger.wait_for()
     assert w.ledger.check(w.pg2).lost == ()

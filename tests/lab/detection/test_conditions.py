@@ -14,9 +14,12 @@ from tests.lab.detection.trial import try_condition
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
+TESTED_ELSEWHERE = ("hung", "stopped", "split_brain")
+"""Diagnoses whose first condition the tests in tests/lab/failover cause in the same way."""
+
 
 def cases() -> Iterator[object]:
-    seen: set[str] = set()
+    seen = set(TESTED_ELSEWHERE)
     for condition in CONDITIONS:
         marks = (pytest.mark.campaign,) if condition.diagnosis in seen else ()
         seen.add(condition.diagnosis)

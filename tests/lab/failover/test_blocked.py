@@ -29,7 +29,7 @@ def test_blocked_failover_continues_when_ssh_returns(lab):
     w.wait_until_failed_over(60)
     w.assert_outage_was_reported()
     assert w.pg1.processes("postgres") == []
-    w.ledger.wait_for(600)
+    w.ledger.wait_for()
     assert w.ledger.check(w.pg2).lost == ()
 
 
@@ -45,7 +45,7 @@ def test_blocked_failover_is_cancelled_when_primary_recovers(lab):
     assert not (w.pg1.data / "standby.signal").exists()
     assert not (w.pg1.data / "failoverd.guard").exists()
     assert w.pg2.in_recovery
-    w.ledger.wait_for(600)
+    w.ledger.wait_for()
     assert w.ledger.check(w.pg1).lost == ()
 
 

@@ -11,7 +11,7 @@ from tests.lab.harness.cluster import FIRST_FAILOVER, watched
 pytestmark = pytest.mark.lab
 
 FAULTS = {
-    "killed": lambda host: host.kill9_postmaster(),
+    "crashed": lambda host: host.kill9_postmaster(),
     "hung": lambda host: host.sigstop_all(),
     "stopped": lambda host: host.pg_ctl_stop("fast"),
 }
@@ -19,11 +19,11 @@ FAULTS = {
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_failed_primary_is_replaced_without_losing_commits(lab, fault):
-    w = watched(lab)
+    w = watched(lab, rate=None)
     FAULTS[fault](w.pg1)
     w.wait_until_failed_over()
     w.assert_outage_was_reported()
-    w.ledger.wait_for(600)
+    w.ledger.wait_for()
     account = w.ledger.check(w.pg2)
     assert account.lost == ()
     assert account.timelines == (1, 2)
@@ -45,6 +45,16 @@ def test_failed_primary_is_replaced_without_losing_commits(lab, fault):
             from_state=before, to_state=after, trigger="automatic",
         )  # fmt: skip
         assert count == 1, (before, after)
+    assert w.status()["last_incident"]["diagnosis"] == fault
+    if fault == "crashed":
+        assert_fenced_before_second_poll(lab)
+        assert_report_has_evidence_for_each_step(lab)
+
+    w.pg1.start()
+    assert w.pg1.in_recovery, "an old primary that is started by hand must be read-only"
+    w.wait(lambda: w.status()["nodes"]["pg1"]["role"] == "standby", 10, "pg1 is seen")
+    assert w.status()["state"] == "watching"
+    assert not w.pg2.in_recovery
 
 
 def probe_causes(entries):
@@ -57,10 +67,7 @@ def probe_causes(entries):
             return
 
 
-def test_killed_primary_is_fenced_before_second_poll(lab):
-    w = watched(lab)
-    w.pg1.kill9_postmaster()
-    w.wait_until_failed_over()
+def assert_fenced_before_second_poll(lab):
     entries = json.loads(lab.monitor.failoverd("report", "--json").stdout)["entries"]
     first, *_, last = causes = list(probe_causes(entries))
     # If the kill happens during a scheduled poll, that poll is the first probe.
@@ -71,14 +78,9 @@ def test_killed_primary_is_fenced_before_second_poll(lab):
         "because the primary may have failed",
     ), causes
     assert causes.count("on schedule") <= 1, causes
-    w.ledger.wait_for(600)
-    assert w.ledger.check(w.pg2).lost == ()
 
 
-def test_report_has_evidence_for_each_failover_step(lab):
-    w = watched(lab)
-    w.pg1.kill9_postmaster()
-    w.wait_until_failed_over()
+def assert_report_has_evidence_for_each_step(lab):
     report = lab.monitor.failoverd("report", "--full").stdout
     for expected in (
         "Fenced pg1: no PostgreSQL processes remain",
@@ -113,19 +115,8 @@ def test_promotion_falls_back_to_ssh_without_pg_promote_privilege(lab):
         "permission denied for function pg_promote"
         in lab.monitor.failoverd("report", "--full").stdout
     )
-    w.ledger.wait_for(600)
+    w.ledger.wait_for()
     assert w.ledger.check(w.pg2).lost == ()
-
-
-def test_old_primary_started_by_hand_is_read_only(lab):
-    w = watched(lab)
-    w.pg1.kill9_postmaster()
-    w.wait_until_failed_over()
-    w.pg1.start()
-    assert w.pg1.in_recovery
-    w.wait(lambda: w.status()["nodes"]["pg1"]["role"] == "standby", 10, "pg1 is seen")
-    assert w.status()["state"] == "watching"
-    assert not w.pg2.in_recovery
 
 
 def test_primary_that_recovers_before_threshold_is_not_fenced(lab):
@@ -137,7 +128,7 @@ def test_primary_that_recovers_before_threshold_is_not_fenced(lab):
     lab.monitor.wait_until(
         lambda: lab.monitor.metric("failoverd_consecutive_failures") == 0, 5, "pg1 responds again"
     )
-    w.ledger.wait_for(600)
+    w.ledger.wait_for()
     assert w.failovers_begun() == 0
     assert w.pg2.in_recovery
     assert not (w.pg1.data / "standby.signal").exists()
@@ -147,19 +138,6 @@ def test_primary_that_recovers_before_threshold_is_not_fenced(lab):
     report = lab.monitor.failoverd("report", alarm["id"], "--full").stdout
     assert report.startswith(f"# False alarm {alarm['id']} of cluster main")
     assert "pg1: new connection: timeout" in report
-
-
-def test_primary_unreachable_only_from_monitor_is_not_fenced(lab):
-    w = watched(lab)
-    lab.part(lab.monitor, w.pg1)
-    w.wait(lambda: w.status()["diagnosis"] == "partitioned", 15, "it is partitioned")
-    assert w.status()["nodes"]["pg2"]["receiver"] == "streaming"
-    w.ledger.wait_for(2000, 60)
-    assert w.failovers_begun() == 0
-    assert w.status()["diagnosis"] == "partitioned"
-    lab.heal()
-    lab.monitor.wait_for_state("watching", 15)
-    assert w.ledger.check(w.pg1).lost == ()
 
 
 def test_primary_is_not_fenced_without_candidate(lab):

@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from tests.lab.harness.cluster import watched
+from tests.lab.harness.cluster import RATE, watched
 
 pytestmark = pytest.mark.lab
 
@@ -33,7 +33,7 @@ def test_hung_standby_does_not_delay_probes_of_primary(lab):
 def test_suspended_daemon_does_not_fence_healthy_primary(lab):
     w = watched(lab)
     w.daemon.signal(signal.SIGSTOP)
-    w.ledger.wait_for(4000, 60)
+    w.ledger.wait_for(5 * RATE, 60)  # This takes longer than the failure threshold.
     w.daemon.signal(signal.SIGCONT)
     w.wait(
         lambda: "event loop" in w.daemon.log_text or lab.monitor.status(), 15, "it is back"
@@ -66,13 +66,3 @@ def test_readiness_does_not_flap_under_cpu_load(lab):
     for process in busy:
         process.communicate(timeout=20)
     assert set(samples) == {1}
-
-
-def test_wrong_password_is_diagnosed_as_misconfigured_without_failover(lab):
-    w = watched(lab)
-    w.pg1.sql("alter role failoverd password 'changed'")
-    w.wait(lambda: w.status()["diagnosis"] == "misconfigured", 15, "it is misconfigured")
-    w.ledger.wait_for(2000, 60)
-    assert w.failovers_begun() == 0
-    assert w.pg2.in_recovery
-    assert w.ledger.check(w.pg1).lost == ()

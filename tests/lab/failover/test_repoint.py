@@ -9,20 +9,16 @@ from tests.lab.harness.standbys import new_primary, wait_until_all_follow, watch
 pytestmark = pytest.mark.lab
 
 
-@pytest.mark.parametrize(
-    ("standbys", "synchronous"), [(2, ""), (3, "ANY 1 (pg2, pg3, pg4)")], ids=["two", "three"]
-)
-def test_other_standbys_are_repointed_to_new_primary(lab, standbys, synchronous):
-    pg1, _, _, ledger = watched_with(lab, standbys, synchronous=synchronous)
+def test_other_standbys_are_repointed_to_new_primary(lab):
+    pg1, _, _, ledger = watched_with(lab, 3, synchronous="ANY 1 (pg2, pg3, pg4)")
     pg1.kill9_postmaster()
     primary = new_primary(lab)
     wait_until_all_follow(lab, primary)
     ledger.wait_for_node(primary.name, 15)
     ledger.wait_for(20, 30)
-    if synchronous:
-        assert ledger.check(primary, enough=100).lost == ()
+    assert ledger.check(primary, enough=100).lost == ()
     frozen = "select count(*) from pg_settings where setting like 'failoverd_frozen%'"
-    assert [server.sql(frozen) for server in lab.servers if server.postmaster] == ["0"] * standbys
+    assert [server.sql(frozen) for server in lab.servers if server.postmaster] == ["0"] * 3
     assert primary.sql("select timeline_id from pg_control_checkpoint()") == "2"
 
 

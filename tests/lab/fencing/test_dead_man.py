@@ -36,7 +36,9 @@ def dead_man(lab, pair):
     return DeadMan(lab, pair[0])
 
 
-def test_isolated_primary_commits_nothing_after_its_lease(lab, pair, dead_man):
+def test_isolated_primary_commits_nothing_after_its_lease_and_starts_as_a_standby(
+    lab, pair, dead_man
+):
     host, _ = pair
     ledger = lab.start_local_ledger(host)
     dead_man.arm()
@@ -51,14 +53,8 @@ def test_isolated_primary_commits_nothing_after_its_lease(lab, pair, dead_man):
     assert gaps(ledger) == 0, "the client committed again after an error"
     assert dead_man.call("status").fields["dead_man"] == "fired"
 
-
-def test_server_without_a_gate_that_is_started_after_the_expiry_is_a_standby(lab, pair, dead_man):
-    host, _ = pair
-    dead_man.arm()
-    lab.link_down(host)
-    dead_man.wait_until_fired()
     wait_until((host.data / "standby.signal").exists, 10, "the guard is written")
-    host.start()
+    host.start()  # This host has no start gate.
     dead_man.wait_until_past(uptime_s() + 1)
     assert host.in_recovery
 

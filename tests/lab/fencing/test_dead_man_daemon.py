@@ -8,7 +8,6 @@ import pytest
 
 from tests.lab.harness.cluster import watched
 from tests.lab.harness.dead_man import DeadMan, is_up, uptime_s
-from tests.lab.harness.server import BIN_DIR, DATA_DIR
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]
@@ -163,22 +162,14 @@ def test_manual_server_restart_does_not_fire_switch(lab):
     assert w.failovers_begun() == 0
 
 
-def test_requested_failover_disarms_switch_and_stops_primary_cleanly(lab):
-    w, dead_man = armed(lab)
-    lab.monitor.failoverd("failover", "--to", "pg2", "--yes", timeout_s=60)
-    w.wait_until_failed_over()
-    assert dead_man.status().verdict == "disarmed"
-    control = w.pg1.run([f"{BIN_DIR}/pg_controldata", "-D", DATA_DIR], user="postgres").stdout
-    assert "shut down" in control
-    assert w.ledger.check(w.pg2, enough=100).lost == ()
-
-
 def test_primary_unreachable_only_from_daemon_keeps_running(lab):
     w, dead_man = armed(lab)
     lab.part(lab.monitor, w.pg1)
     dead_man.wait_until_past(uptime_s() + FIRED_BY_S)
     assert w.status()["diagnosis"] == "partitioned"
+    assert w.status()["nodes"]["pg2"]["receiver"] == "streaming"
     assert is_up(w.pg1)
     lab.heal()
     w.wait(lambda: w.status()["diagnosis"] == "healthy" and is_armed(w), 20, "all is well")
     assert w.failovers_begun() == 0
+    assert w.ledger.check(w.pg1).lost == ()

@@ -297,7 +297,13 @@ def test_operator_resolves_split_brain_with_adopt_and_fence(lab):
     w.wait_until_up_read_only(w.pg1)
 
 
-@pytest.mark.parametrize("program", ["patroni", "repmgrd", "pacemakerd"])
+@pytest.mark.parametrize(
+    "program",
+    [
+        "patroni",
+        *(pytest.param(name, marks=pytest.mark.campaign) for name in ("repmgrd", "pacemakerd")),
+    ],
+)
 def test_other_failover_manager_forces_observe_mode(lab, program):
     def prepare(lab):
         lab.servers[1].run(["cp", shutil.which("sleep") or "/bin/sleep", f"/opt/{program}"])

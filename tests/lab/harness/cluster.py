@@ -13,6 +13,8 @@ from tests.lab.harness.ledger import Ledger
 from tests.lab.harness.monitor import Daemon
 from tests.lab.harness.server import START_LOG, DatabaseHost
 
+RATE = 100
+"""Commits per second. A client without a limit takes much of a core from the other labs."""
 FAILED_OVER_S = 30
 FIRST_FAILOVER = 2
 """The epoch and incident number of the first failover. Arming the dead-man switch takes 1."""
@@ -132,7 +134,7 @@ def watched(
     *,
     synchronous: bool = True,
     prepare: Callable[[Lab], None] | None = None,
-    rate: float | None = None,
+    rate: float | None = RATE,
     kind: type[DatabaseHost] = DatabaseHost,
     **sections: Any,
 ) -> Watched:

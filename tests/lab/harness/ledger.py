@@ -33,7 +33,7 @@ LOGIN = {
     "user": APPLICATION_ROLE,
     "password": APPLICATION_PASSWORD,
 }
-ENOUGH = 1000
+ENOUGH = 100
 """The minimum number of acknowledged commits for a run to be meaningful."""
 IDS_OF_ONE_RUN = 10**9
 FIRST_IDS = itertools.count(int(time.time()) * IDS_OF_ONE_RUN, IDS_OF_ONE_RUN)

@@ -250,7 +250,7 @@ def test_random_drop_loses_given_share_of_packets(lab):
     assert 200 < lab.network.dropped(pg1) < 400
 
 
-def test_ledger_detects_deleted_row(lab):
+def test_ledger_detects_deleted_row_and_too_short_a_run(lab):
     pg1, pg2 = lab.pair()
     ledger = lab.app.start_ledger([pg1, pg2], writers=2)
     ledger.wait_for(1000)
@@ -264,6 +264,8 @@ def test_ledger_detects_deleted_row(lab):
     victim = ledger.commits[500]
     pg1.sql(f"delete from ledger where id = {victim.id}")
     assert ledger.check(pg1).lost == (victim,)
+    with pytest.raises(AssertionError, match="too few"):
+        ledger.check(pg1, enough=account.acknowledged + 1)
 
 
 def test_ledger_measures_outage_and_follows_new_primary(lab):
@@ -297,15 +299,6 @@ def test_lab_fails_at_its_end_if_a_replaced_primary_has_committed(tmp_path, on_e
     with pytest.raises(AssertionError, match=r"^two primaries"), Lab.start(tmp_path) as lab:
         promote_beside_the_primary(lab)
     assert finished
-
-
-def test_ledger_check_fails_with_too_few_acknowledgements(lab):
-    pg1 = lab.database_host("pg1", "192.0.2.11")
-    pg1.initdb_primary()
-    ledger = lab.app.start_ledger([pg1], rate=50)
-    ledger.wait_for(20)
-    with pytest.raises(AssertionError, match="too few"):
-        ledger.check(pg1)
 
 
 def test_killed_test_process_leaves_no_lab_process(tmp_path):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from tests.lab.harness.cluster import Watched, wait_until_it_would_work
+from tests.lab.harness.cluster import RATE, Watched, wait_until_it_would_work
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.ledger import Ledger
 
@@ -38,8 +38,8 @@ def coming_by(
     lab.monitor.wait_until(
         lambda: all_lead_to(lab, "pg1"), 15, "every redirect target points at pg1"
     )
-    ledger = lab.app.start_ledger([way], connect_timeout_s=connect_timeout_s)  # type: ignore[list-item]
-    ledger.wait_for(300, 30)
+    ledger = lab.app.start_ledger([way], rate=RATE, connect_timeout_s=connect_timeout_s)  # type: ignore[list-item]
+    ledger.wait_for(50, 30)
     return Watched(lab, pg1, pg2, daemon, ledger)
 
 
@@ -69,7 +69,7 @@ def wait_for_new_primary(w: Watched, timeout_s: float = 30) -> None:
 
 def went_on(w: Watched) -> None:
     """Assert that no acknowledged commit is lost and that pg1 accepted none after the failover."""
-    w.ledger.wait_for(300)
-    account = w.ledger.check(w.pg2, enough=500)
+    w.ledger.wait_for()
+    account = w.ledger.check(w.pg2)
     assert account.lost == ()
     assert account.timelines == (1, 2)

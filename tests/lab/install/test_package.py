@@ -92,7 +92,7 @@ def test_debian_package_installs_fails_over_upgrades_and_purges(lab, built, tmp_
     w.pg1.kill9_all()
     w.wait_until_failed_over(90)
     assert monitor.show("NRestarts") == "1"
-    w.ledger.wait_for(600)
+    w.ledger.wait_for()
     assert w.ledger.check(w.pg2).lost == ()
 
     incidents = monitor.failoverd("history").stdout

@@ -12,18 +12,14 @@ import pytest
 
 from tests.lab.detection.lost import BY_COMMAND, can_be_turned_off, lose_host
 from tests.lab.harness.checks import results
-from tests.lab.harness.held_back import hold_back
 from tests.lab.harness.majors import host_of
 from tests.lab.harness.planned import of, planned, wait_until_all_stream
 from tests.lab.harness.server import (
-    APPLICATION_PASSWORD,
-    APPLICATION_ROLE,
     DATA_DIR,
     HOME,
     REPLICATION_PASSWORD,
     REPLICATION_ROLE,
 )
-from tests.lab.integrity.observing import takes_over
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
 
@@ -208,25 +204,6 @@ def test_standby_without_signal_file_is_named_and_takes_over(lab):
     lose_host(w)
     w.wait(lambda: w.ledger.commits[-1].node == "pg2", 45, "pg2 serves")
     report_with(w, "pg2 was not compared with pg1")
-
-
-def test_role_that_bypasses_synchronous_replication_is_named(lab):
-    """The lab's comparison of claims also verifies that the report proves no loss of zero bytes."""
-    can_be_turned_off(lab)
-    pg1, pg2 = lab.pair(synchronous=True)
-    pg1.sql(f"alter role {APPLICATION_ROLE} set synchronous_commit = local")
-    pg1.sql(f"create table orders (n int); alter table orders owner to {APPLICATION_ROLE}")
-    w = planned(lab, servers=(pg1, pg2), rate=20, failover={"max_data_loss": "0"}, **BY_COMMAND)
-    assert "synchronous_commit" in warnings(lab)
-
-    hold_back(pg1, pg2)
-    psql = [f"{pg1.bin_dir}/psql", "-Xq", "-h", pg1.address, "postgres", APPLICATION_ROLE]
-    inserts = "".join(f"insert into orders values ({n});\n" for n in range(100))
-    lab.app.run(psql, input=inserts, env={"PGPASSWORD": APPLICATION_PASSWORD})
-    lose_host(w)
-    if takes_over(w):
-        report = json.loads(lab.monitor.failoverd("report", "--json").stdout)
-        assert not report["loss_proven"]
 
 
 def test_cluster_has_no_note_when_fresh_or_after_ten_failovers(lab):

@@ -80,7 +80,7 @@ def test_restarted_haproxy_is_pointed_at_primary_again(lab):
 def test_haproxy_keeps_routing_while_daemon_is_down(lab):
     w, _ = through_haproxy(lab, agent=True)
     w.daemon.kill()
-    w.ledger.wait_for(1000)
+    w.ledger.wait_for(300)
     w.restart()
     lab.monitor.wait_ready()
     w.wait(lambda: all_lead_to(lab, "pg1"), 15, "haproxy points at pg1")

@@ -99,8 +99,8 @@ def test_address_is_added_only_when_unreachable_old_host_stops_answering_arp(lab
     lab.heal()
     wait_until(lambda: not has_address(w.pg1), 15, "the address is removed from pg1")
     assert has_address(w.pg2)
-    w.ledger.wait_for(300)
-    assert w.ledger.check(w.pg2, enough=500).lost == ()
+    w.ledger.wait_for()
+    assert w.ledger.check(w.pg2).lost == ()
 
 
 @pytest.mark.campaign

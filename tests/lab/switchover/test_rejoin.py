@@ -7,6 +7,7 @@ import pytest
 from tests.lab.harness.cluster import FIRST_FAILOVER
 from tests.lab.harness.held_back import hold_back
 from tests.lab.harness.planned import planned, wait_until_all_stream
+from tests.lab.harness.server import REPLICATION_PASSWORD
 
 pytestmark = pytest.mark.lab
 
@@ -19,7 +20,7 @@ def crash_with_unreplicated_commit(w):
     w.lab.heal()
 
 
-def test_crashed_primary_rejoins_automatically(lab):
+def test_crashed_primary_rejoins_automatically_without_showing_the_password(lab):
     w = planned(lab)
     w.pg1.kill9_postmaster()
     w.wait_until_failed_over()
@@ -30,6 +31,9 @@ def test_crashed_primary_rejoins_automatically(lab):
     w.ledger.wait_for(100)
     assert w.ledger.check(w.pg2, enough=100).lost == ()
     assert lab.monitor.metric("failoverd_node_job", node="pg1", job="ok") == 1
+    texts = [w.daemon.log_text, lab.monitor.failoverd("report", "--full").stdout]
+    texts += [process.command for process in w.pg1.processes()]
+    assert all(REPLICATION_PASSWORD not in text for text in texts)
 
 
 def test_diverged_primary_is_rewound_on_request(lab):
@@ -108,17 +112,6 @@ def test_failed_rejoin_leaves_node_fenced_and_reports_why(lab):
     assert "could not rejoin and remains stopped" in w.status()["nodes"]["pg1"]["job_detail"]
     assert (w.pg1.data / "standby.signal").exists()
     assert w.pg1.processes("postgres") == []
-
-
-def test_replication_password_is_not_in_log_report_or_command_lines(lab):
-    w = planned(lab)
-    w.pg1.kill9_postmaster()
-    w.wait_until_failed_over()
-    wait_until_all_stream(w)
-    secret = "the replicator's word"
-    texts = [w.daemon.log_text, lab.monitor.failoverd("report", "--full").stdout]
-    texts += [p.command for p in w.pg1.processes()]
-    assert all(secret not in text for text in texts)
 
 
 def test_manual_promotion_is_adopted_and_old_primary_rejoins(lab):
