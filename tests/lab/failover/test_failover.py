@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -17,9 +18,20 @@ FAULTS = {
 }
 
 
+def wait_for_poll(w):
+    """Return just after a poll, so that the next one does not stand in for an immediate probe."""
+
+    def probe_counts():
+        return re.findall(r'probe_duration_seconds_count.*node="pg1".*', w.lab.monitor.metrics())
+
+    before = probe_counts()
+    w.wait(lambda: probe_counts() != before, 20, "pg1 is polled")
+
+
 @pytest.mark.parametrize("fault", FAULTS)
 def test_failed_primary_is_replaced_without_losing_commits(lab, fault):
     w = watched(lab, rate=None)
+    wait_for_poll(w)
     FAULTS[fault](w.pg1)
     w.wait_until_failed_over()
     w.assert_outage_was_reported()
