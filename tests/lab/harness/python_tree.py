@@ -16,6 +16,7 @@ CHECKOUT = Path(__file__).resolve().parents[3]
 PYTHON = Path(sys.prefix) / "bin" / "python"
 FAILOVERD = Path(sys.prefix) / "bin" / "failoverd"
 ENVIRONMENT = {"PYTHONPATH": str(CHECKOUT), "PYTHONDONTWRITEBYTECODE": "1"}
+_VERIFIED_KINDS: set[type[Host]] = set()
 
 
 def trees() -> tuple[Path, ...]:
@@ -35,7 +36,12 @@ def failoverd_command() -> list[str]:
 
 
 def require_python(host: Host) -> None:
-    """Fail with the reason if the unprivileged user cannot run the checkout's code on `host`."""
+    """Fail with the reason if the unprivileged user cannot run the checkout's code on `host`.
+
+    All hosts of one class have the same mounts, so only the first is tested.
+    """
+    if type(host) in _VERIFIED_KINDS:
+        return
     program = "import asyncpg, failoverd, sys; print(sys.version_info[:2] >= (3, 11))"
     result = host.run([PYTHON, "-c", program], user=UNPRIVILEGED, check=False, env=ENVIRONMENT)
     if result.stdout != "True\n":
@@ -44,3 +50,4 @@ def require_python(host: Host) -> None:
             f"{CHECKOUT}; are they readable for everybody (umask 022)?\n"
             f"{result.stdout}{result.stderr}"
         )
+    _VERIFIED_KINDS.add(type(host))
