@@ -7,7 +7,14 @@ import pytest
 from failoverd.daemon import reporting_errors
 from tests.lab.harness.claims import assert_claims_are_true
 from tests.lab.harness.lab import Lab
+from tests.lab.harness.ledger import ApplicationHost
 from tests.lab.harness.replaying import every_decision_comes_out_the_same
+
+
+@pytest.fixture(autouse=True)
+def _patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reconnect less often than a benchmark, because every attempt forks a backend on each node."""
+    monkeypatch.setattr(ApplicationHost, "reconnect_pause_s", 0.2)
 
 
 @pytest.fixture

@@ -56,6 +56,7 @@ class Watched:
         )
         least_s, most_s = report["outage_min_s"], report["outage_max_s"]
         late_s = self.ledger.notices_within_s if report["diagnosis"] != "crashed" else 0.0
+        late_s += self.ledger.settings.reconnect_pause_s
         assert least_s - SCHEDULING_S <= measured_s <= most_s + late_s + SCHEDULING_S, (
             f"measured {measured_s:.2f} s, reported {least_s} to {most_s} s"
         )

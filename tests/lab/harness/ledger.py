@@ -180,12 +180,15 @@ class Ledger:
 class ApplicationHost(Host):
     """A host for clients. It adds their ledgers to `ledgers`, which the lab checks and stops."""
 
+    reconnect_pause_s = Settings.reconnect_pause_s
+
     def __init__(self, name: str, address: str, directory: Path, ledgers: list[Ledger]) -> None:
         self._ledgers = ledgers
         super().__init__(name, address, directory, read_only=python_tree.trees())
 
     def start_ledger(self, nodes: Iterable[Host], **options: Any) -> Ledger:
         """Start a client and wait for its first commit. `options` are fields of `Settings`."""
+        options.setdefault("reconnect_pause_s", self.reconnect_pause_s)
         ledger = Ledger(self, {node.name: node.address for node in nodes}, **options)
         self._ledgers.append(ledger)
         ledger.wait_for(1, 120)
