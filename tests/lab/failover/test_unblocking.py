@@ -161,6 +161,7 @@ def paste(w: Watched, line: str, note: str) -> None:
     if remote:
         of(w, remote[1]).run(["sh", "-ec", line], user="postgres")
         return
+    line = line.replace('--reason "..."', '--reason "it is off"')
     answer = line.split()[2] if "confirm-fenced" in line else "y\ny"
     path = f"{python_tree.FAILOVERD.parent}:{PATH}"
     environment = {**python_tree.ENVIRONMENT, "FAILOVERD_CONFIG": CONFIG, "PATH": path}
