@@ -110,6 +110,9 @@ class ClaimChecks:
             until = next((at for at, e in records if e.to_state is StateName.FENCING), until)
         last = next((c.at for c in reversed(commits) if c.node == old and c.at <= until), 0.0)
         promoted_at = self.world.server(new).promoted_at
+        if self.records[d.name][-1][1].commits_hang:
+            # The outage includes the time in which only sessions that do not wait can commit.
+            commits = [commit for commit in commits if not commit.is_local]
         first = next((commit.at for commit in commits if commit.at >= promoted_at), self.world.now)
         if least > max(0.0, first - last) + self._tolerance_s:
             self.fail(f"the reported outage is at least {least} s, but was {first - last:.2f} s")
