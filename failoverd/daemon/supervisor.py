@@ -514,6 +514,7 @@ class Supervisor:
             renewals=self._renewals.renewals,
             arming=self.machine.dead_man,
             frozen_at=self._frozen_at,
+            own_freezes=frozenset(self.machine.saved),
             wal=self._wal,
             held=self._polling.held,
             round_trip_s=self._polling.round_trip_s,

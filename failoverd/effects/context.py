@@ -211,6 +211,8 @@ class EffectContext:
     arming: Arming | None = None
     """The journal's record of the dead-man switch, even if an earlier daemon process armed it."""
     keeper: KeeperProcess | None = None
+    own_freezes: frozenset[NodeName] = frozenset()
+    """The standbys that this daemon may have detached, according to its journal."""
 
     def just_seen(self, node: NodeName) -> HostFacts | None:
         """Return what the latest probe found on a node's host, or None unless it is very recent.

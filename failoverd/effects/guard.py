@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import Guard, HostFacts, Outcome
+from failoverd.core.facts.cluster import FROZEN_SLOT, Guard, HostFacts, Outcome
 from failoverd.core.failover.election import SUSPENDED
 from failoverd.core.failover.failed_promotion import start_advice
 from failoverd.core.state.effects import KeepDown, Quarantine, Retire, StopMode, Unfence, Unguard
@@ -23,6 +23,7 @@ from failoverd.core.state.results import (
     Unguarded,
 )
 from failoverd.effects.context import (
+    LAST_LOOK_S,
     ROLE,
     Attempt,
     CommandLog,
@@ -32,6 +33,7 @@ from failoverd.effects.context import (
 )
 from failoverd.effects.fence import UNSEEN
 from failoverd.effects.own_primary import accepts_our_writes
+from failoverd.effects.rejoin import OWN_SLOT
 from failoverd.text import they
 from failoverd.transport.host import HostExit
 
@@ -135,7 +137,8 @@ async def _unguard(attempt: Attempt, limit_s: float, **extra: str) -> str:
 async def unfence(effect: Unfence, context: EffectContext) -> Unfenced:
     """Restart the old primary read-write. This is valid only if no standby was asked to promote."""
     attempt = Attempt(context, effect.node, "not_unguarded", effect.epoch)
-    # Another daemon may have promoted a standby in the meantime.
+    # Another daemon may have detached or promoted a standby in the meantime.
+    await attempt.of_others(_check_not_newly_frozen)
     roles = await attempt.of_others(accepts_our_writes)
     writing = [name for name, is_primary in roles.items() if is_primary]
     if writing:
@@ -157,6 +160,20 @@ async def unfence(effect: Unfence, context: EffectContext) -> Unfenced:
         limit_s = context.limits.start_s + START_GRACE_S
         attempt.done(await attempt.act("start", facts, limit_s), "not_started")
     return await _wait_until_writable(attempt)
+
+
+async def _check_not_newly_frozen(standby: Attempt) -> None:
+    """Raise NotDone if another daemon has detached the standby since its last probe."""
+    name, server = standby.name, standby.context.view.server(standby.name)
+    if server is None or server.primary_slot_name.startswith(FROZEN_SLOT):
+        return  # The state machine has already taken that into account.
+    if name in standby.context.own_freezes:
+        return
+    answer = await standby.select(OWN_SLOT, limit_s=LAST_LOOK_S, at_hand=True)
+    if answer.ok and answer.row["slot"].startswith(FROZEN_SLOT):
+        raise standby.not_done(
+            f"{name} was detached from the primary by another failoverd, which may promote it"
+        )
 
 
 def _why_it_cannot_start(node: Node, facts: HostFacts) -> str:

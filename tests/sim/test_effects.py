@@ -20,7 +20,7 @@ from failoverd.host_program import program
 from tests.sim.model.host_program import VERBS
 from tests.sim.model.statements import simulation_of
 from tests.sim.scenarios.catalog import CRASH, plan
-from tests.sim.scenarios.effects import at_step
+from tests.sim.scenarios.effects import at_step, effect_scenarios
 from tests.sim.simulation import Simulation, run_plan
 
 SOURCES = sorted(Path(perform.__file__).parent.glob("*.py"))
@@ -115,3 +115,10 @@ def test_quarantine_by_another_daemon_in_the_same_epoch_counts_if_complete(is_st
     simulation.kernel.run_until(3.5)
     simulation.close()
     assert isinstance(events["effect ends"][1], expected)
+
+
+def test_unfence_is_refused_if_another_daemon_has_just_frozen_a_standby():
+    scenarios = dict(effect_scenarios(plan))
+    outcome = run_plan(scenarios["effects: a standby is being promoted before an unfence"])
+    assert outcome.broken == ""
+    assert any("by another failoverd" in what for _, _, what in outcome.story)

@@ -6,6 +6,7 @@ import copy
 from collections.abc import Callable
 from dataclasses import replace
 
+from failoverd.core.facts.cluster import FROZEN_SLOT
 from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.model.postgres import FOREIGN_SYSTEM, Host
 
@@ -47,6 +48,13 @@ def _continued(s: Stage, f: Fault, host: Host) -> None:
     s.world.release(host.server)
 
 
+def _taken_over(s: Stage, f: Fault, host: Host) -> None:
+    """Freeze the standby and request its promotion, as an independent daemon would."""
+    host.server.slot = f"{FROZEN_SLOT}99"
+    s.world.detach(host.server)
+    s.world.ask_to_promote(host.server, "another daemon", f.lasts)
+
+
 def _leadership_ends(s: Stage, f: Fault, host: Host) -> None:
     """End the permission to act. The leader takes a moment to notice that and stand down."""
     for d in s.daemons:
@@ -61,6 +69,7 @@ SURPRISES: dict[str, Injector] = {
     "privileges revoked": _privileges_revoked,
     "leadership ends": _leadership_ends,
     "thawed by hand": lambda s, f, host: setattr(host.server, "slot", ""),
+    "taken over": _taken_over,
     "continued": _continued,
     "powered on": lambda s, f, host: s.world.power_on(host),
 }

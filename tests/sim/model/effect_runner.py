@@ -111,6 +111,7 @@ class Effects:
             may_act=self.may_act,
             arming=machine.dead_man,
             keeper=None if d.world.keeper is None else self._keeper,
+            own_freezes=frozenset(machine.saved),
             **self._caches,
         )
 

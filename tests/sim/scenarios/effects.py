@@ -131,6 +131,8 @@ def _starts(plan: Planned) -> Scenarios:
     unfrozen = [at_step("Fence", "ssh broken", whom, 12.0) for whom in (CANDIDATE, OTHER)]
     writes = replace(writes, step="Unfence")
     yield "a standby writes before an unfence", plan(order, *unfrozen, writes)
+    taken_over = at_step("Unfence", "taken over", OTHER, 2.0)
+    yield "a standby is being promoted before an unfence", plan(order, *unfrozen, taken_over)
     crash = at_step("start", "starts fail", OLD, 2.0)
     yield "an unfenced server does not start", plan(order, *unfrozen, crash)
     fails = at_step("stop_and_start", "starts fail", CANDIDATE, 8.0)
