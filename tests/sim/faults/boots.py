@@ -102,6 +102,7 @@ def _restored_from_snapshot(s: Stage, f: Fault, host: Host) -> None:
     """Crash the server and put back an older copy of its disk."""
     s.world.die(host.server)
     del host.server.wal[-10:]
+    host.server.is_from_snapshot = True
 
 
 BOOTS: dict[str, Injector] = {

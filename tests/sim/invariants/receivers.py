@@ -116,6 +116,8 @@ class ReceiverChecks:
         directory = keeper.directory
         if self._is_excused or self.world.erased or directory is None or keeper.order is None:
             return
+        if any(server.is_from_snapshot for server in self.world.servers()):
+            return  # As after any restore, a node lacks WAL that it was known to have.
         primary, d = self.world.server(keeper.order.node), self.daemons[0]
         positions = self._standby_positions(primary)
         if d.alive and any(directory.start <= fork for _, fork in primary.history):

@@ -5,10 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import Instant, Look, NodeName, Outcome
+from failoverd.transport.ssh import KEEPALIVE_S, KEEPALIVES
 from tests.sim.model.host_program import perform
 from tests.sim.model.host_request import Act, Answer
 from tests.sim.model.kernel import Join, Steps
 from tests.sim.model.world import World
+
+LONG_CALL_S = 90.0
+"""SSH keepalives end a longer call to a silent host. A shorter one waits out its timeout."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,8 +26,9 @@ class CallResult:
 def call(world: World, place: str, name: NodeName, act: Act, timeout_s: float) -> Steps:
     """Call the host program. The verb may take effect even if its answer is lost."""
     host, began = world.hosts[name], world.now
+    silence_s = KEEPALIVE_S * (KEEPALIVES + 1) if timeout_s > LONG_CALL_S else timeout_s
     if not world.passes(place, name) or not host.up:
-        yield timeout_s
+        yield silence_s
         return CallResult(Outcome.TIMED_OUT)
     if host.ssh_broken:
         yield 0.05
@@ -45,7 +50,7 @@ def call(world: World, place: str, name: NodeName, act: Act, timeout_s: float) -
         world.log(name, f"the answer of {act.verb} to {place} is lost")
         return CallResult(Outcome.LOST)
     if not world.passes(name, place):
-        yield max(0.0, timeout_s - (world.now - began))
+        yield max(0.0, min(silence_s, timeout_s - (world.now - began)))
         return CallResult(Outcome.TIMED_OUT)
     yield world.delay(name, place)
     if world.now - began > timeout_s:

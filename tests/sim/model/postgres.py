@@ -160,6 +160,8 @@ class Server:
     promoted_by: str = ""
     promoted_at: float = 0.0
     powered_off: bool = False
+    is_from_snapshot: bool = False
+    """Whether its disk was replaced by an older copy, which excuses no loss of commits."""
 
     @property
     def guard(self) -> Guard:

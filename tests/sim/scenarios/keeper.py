@@ -148,6 +148,9 @@ def _lost_wal(plan: Planned) -> Scenarios:
     )  # fmt: skip
     snapshot = replace(DISK_LOST, kind="restored from a snapshot")
     yield "the primary's disk lacks its WAL", plan(cut, replace(snapshot, at=15.99), failovers=1)
+    yield "the primary's disk lacks WAL that the daemon never saw", plan(
+        cut, replace(unseen, at=12.0), replace(snapshot, at=15.99), failovers=1
+    )  # fmt: skip
     gap = (
         Fault(7.0, "power loss", "a standby", 8.0),
         Fault(9.0, "monitor loses power", "writer", 4.0),
