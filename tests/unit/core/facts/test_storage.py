@@ -2,13 +2,25 @@
 
 from __future__ import annotations
 
+import inspect
+import re
 import typing
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, is_dataclass
 
 from failoverd.core.effect_results import resume_due, wake_at
 from failoverd.core.facts.cluster import Instant, Now, WallTime
-from failoverd.core.facts.storage import CLEAR, DEADLINE, NOW, RETRY, marks_of, stored, types_in
+from failoverd.core.facts.storage import (
+    CLEAR,
+    CUSTOM,
+    DEADLINE,
+    NOW,
+    RETRY,
+    marks_of,
+    stored,
+    types_in,
+)
+from failoverd.core.state import daemon_restart
 from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.machine import Machine, after_clock_was_set
 from failoverd.core.state.states import Settling
@@ -42,6 +54,37 @@ def test_every_monotonic_timestamp_declares_whether_it_is_a_timer():
 
 def test_every_wall_time_declares_whether_it_shifts():
     assert unmarked(Machine, WallTime, "shifts") == set()
+
+
+def fields_of_machine():
+    """Yield every field in the cluster state, with the parts of its annotation."""
+    kinds = [Machine]
+    for kind in kinds:
+        annotations = typing.get_type_hints(kind)
+        for field in fields(kind):
+            parts = list(types_in(annotations[field.name]))
+            kinds += [part for part in parts if is_dataclass(part) and part not in kinds]
+            yield field, parts
+
+
+def test_custom_restart_has_a_rule():
+    assigned = set(re.findall(r"(\w+)=", inspect.getsource(daemon_restart)))
+    custom = {f.name for f, _ in fields_of_machine() if marks_of(f).get("on_restart") is CUSTOM}
+    assert custom - assigned == set(), "add a rule to core/state/daemon_restart.py"
+
+
+def test_timer_is_a_monotonic_timestamp():
+    """A wall time would be compared with the monotonic clock, and would never expire."""
+    for field, parts in fields_of_machine():
+        if marks_of(field).get("timer"):
+            assert Instant in parts, f"make {field.name} an Instant, or give it a rule in wake_at"
+
+
+def test_timestamp_is_not_a_plain_float():
+    """A float would escape the tests that ask for its marks."""
+    floats = {field.name for field, parts in fields_of_machine() if float in parts}
+    timestamps = {name for name in floats if re.search(r"(^|_)(at|since|until|deadline)$", name)}
+    assert timestamps == set(), "declare it as Instant or WallTime"
 
 
 @dataclass(frozen=True)
