@@ -378,7 +378,7 @@ class NodeStatus(TypedDict):
     replay: str
     replay_paused: bool
     replication_fault: NotRequired[str]
-    """`not streaming`, `receiving late`, `replay paused` or `replaying late`; otherwise empty."""
+    """The `fault` of the standby's `Condition`, such as `not streaming`; otherwise empty."""
     follows: str | None
     receiver: str | None
     slots: list[SlotStatus]
