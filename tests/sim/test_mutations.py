@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.sim.mutations.catalog import MUTATIONS
+from tests.sim.mutations.effect_checks import WITHOUT_DEFECT, unquoted_checks
 from tests.sim.mutations.mutate import explained, forked, known, printed, survivors
 from tests.sim.mutations.planting import file_of, plant
 
@@ -27,13 +28,39 @@ def test_every_defect_quotes_source_text_that_exists_once():
     assert [m.name for m in MUTATIONS if file_of(m) is None] == []
 
 
+def test_new_check_in_an_effect_has_a_planted_defect():
+    for file in sorted((ROOT / "failoverd" / "effects").glob("*.py")):
+        lines = unquoted_checks(file.read_text(), (m.old for m in MUTATIONS))
+        assert len(lines) == WITHOUT_DEFECT.get(file.stem, 0), (
+            f"No defect quotes the checks in lines {lines} of {file.name}. For a new check, add a"
+            " defect to mutations/defects_in_effects.py and a run to scenarios/effects.py."
+            " Otherwise, update mutations/effect_checks.py."
+        )
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "old\nif new:\n    raise NoProof(why)",
+        "old\nif new:\n    return 'a reason'",
+        "old\nattempt.done(new)",
+        "'''select old\n  and new'''",
+    ],
+)
+def test_check_is_reported_until_a_defect_quotes_it(source):
+    assert unquoted_checks(source, ["old\n"]) == [2]
+    assert unquoted_checks(source, ["new"]) == []
+
+
 def test_exactly_the_undetected_defects_are_explained():
     assert list(explained()) == survivors(known())
     assert [name for name, why in explained().items() if "not explained" in why] == []
 
 
 def test_every_defect_was_tried():
-    assert [m.name for m in MUTATIONS if m.name not in known()] == []
+    assert [m.name for m in MUTATIONS if m.name not in known()] == [], (
+        "run python -m tests.sim.mutations.mutate --simulator --only NAME"
+    )
 
 
 def test_unit_test_that_detects_a_survivor_is_cited_and_exists():
