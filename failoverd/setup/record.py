@@ -90,7 +90,15 @@ class Record:
 
     def add_missing(self, steps: Sequence[tuple[Step, str]]) -> None:
         """Record those steps that someone else has applied, such as an earlier monitor."""
-        self.add_all([(step, target) for step, target in steps if not self.has(step)])
+        self.add_all([(step, target) for step, target in steps if not self._is_current(step)])
+
+    def _is_current(self, step: Step) -> bool:
+        """Return whether a step is recorded, with the rules that `add` and `remove` must keep."""
+        if step.kind is Kind.ACCESS_RULES:
+            recorded = self.rules_on(step.node).get(step.arguments["from"], {})
+            if recorded.get("rules") != step.arguments["rules"]:
+                return False
+        return self.has(step)
 
     def has(self, step: Step) -> bool:
         """Return whether some version of this step is recorded."""
