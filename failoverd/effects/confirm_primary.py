@@ -8,7 +8,7 @@ import base64
 from failoverd.core.facts.cluster import Lsn, Outcome, Timeline
 from failoverd.core.state.effects import Confirm
 from failoverd.core.state.results import Confirmed
-from failoverd.effects.context import Attempt, EffectContext
+from failoverd.effects.context import ROLE, Attempt, EffectContext
 from failoverd.transport.postgres import SqlSession
 
 DEFAULT_COMMIT_S = 1.0
@@ -78,6 +78,9 @@ async def _check_primary(effect: Confirm, attempt: Attempt, session: SqlSession)
         sync_blocked = default.look.outcome is Outcome.TIMED_OUT
         if not default.ok and not sync_blocked:
             return f"a test write failed ({default.look.outcome.words}: {default.look.detail})"
+        # A commit also times out if the host has just been lost. The promotion then still counts,
+        # so that an ordinary failover can follow.
+        sync_blocked = sync_blocked and (await attempt.select(ROLE, at_hand=True)).ok
     (lines, unreadable), switch_point = await asyncio.gather(
         _server_log(attempt), _switch_point(effect, attempt, timeline)
     )

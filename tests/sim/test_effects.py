@@ -11,13 +11,14 @@ from pathlib import Path
 import pytest
 
 from failoverd import clock
-from failoverd.core.state.effects import Promote, Quarantine
+from failoverd.core.state.effects import Confirm, Promote, Quarantine
 from failoverd.core.state.results import EffectFailed, Quarantined
 from failoverd.daemon.journaled_machine import EffectsToStart
 from failoverd.effects import perform
 from failoverd.effects.context import Attempt
 from failoverd.host_program import program
 from tests.sim.model.host_program import VERBS
+from tests.sim.model.standby_verbs import set_synchronous
 from tests.sim.model.statements import simulation_of
 from tests.sim.scenarios.catalog import CRASH, plan
 from tests.sim.scenarios.effects import at_step, effect_scenarios
@@ -122,3 +123,22 @@ def test_unfence_is_refused_if_another_daemon_has_just_frozen_a_standby():
     outcome = run_plan(scenarios["effects: a standby is being promoted before an unfence"])
     assert outcome.broken == ""
     assert any("by another failoverd" in what for _, _, what in outcome.story)
+
+
+@pytest.mark.parametrize("loses_power", [False, True])
+def test_unanswered_test_commit_counts_as_waiting_only_if_the_server_still_answers(loses_power):
+    simulation, events = Simulation(plan()), []
+    simulation.kernel.run_until(3.0)
+    world, host, confirm = simulation.world, simulation.world.hosts["pg1"], Confirm("pg1", 0)
+    set_synchronous(world, host.server, "ANY 1 (pg2)")
+    world.detach(world.server("pg2"))
+    world.checks[:] = [lambda *event: events.append(event)]
+    simulation.daemons[0].life.effects.start(EffectsToStart(0, (confirm,)))
+    simulation.kernel.run_until(3.5)
+    if loses_power:
+        world.power_off(host)
+    simulation.kernel.run_until(20.0)
+    simulation.close()
+    endings = (about for what, about in events if what == "effect ends")
+    confirmed = next(result for running, result in endings if running.effect == confirm)
+    assert confirmed.sync_blocked is not loses_power
