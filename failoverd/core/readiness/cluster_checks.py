@@ -6,7 +6,7 @@ import re
 
 from failoverd.core.diagnosis.memory import writable_servers
 from failoverd.core.diagnosis.stranded import is_stalled
-from failoverd.core.facts.cluster import COPY_CLIENTS, NO_DATA_DIR, NodeName, Outcome, WallTime
+from failoverd.core.facts.cluster import COPY_CLIENTS, NodeName, Outcome, WallTime
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.failover.preconditions import stops_within_s
 from failoverd.core.policy import Mode
@@ -148,19 +148,15 @@ def fence_rungs(survey: Survey, node: NodeName) -> Check | None:
     failed = [trial for trial in trials if trial.works is False]
     if len(trials) < len(survey.means.rungs):
         return not_known("some methods in fencing.ladder have not been tested yet")
-    is_stopped = survey.view.server(node) is None and node in survey.found.hosts
-    is_stopped = is_stopped or survey.host_look(node).code == NO_DATA_DIR
-    if [trial.rung for trial in failed] == ["stop"] and (len(trials) == 1 or is_stopped):
-        return not_known(failed[0].sentence)  # The ssh_login or identity check has the fix.
+    if [trial.rung for trial in failed] == ["stop"]:
+        return not_known(failed[0].sentence)  # The ssh_login, sudo or identity check has the fix.
     if not failed:
         return passes(
             "; ".join(f"fencing method {trial.rung}: {trial.sentence}" for trial in trials)
         )
     failures = "; ".join(f"{trial.rung}: {trial.sentence}" for trial in failed)
     fix = here(
-        "first fix the failures of the `ssh_login` and `identity` checks"
-        if failed[-1].rung == "stop"
-        else f"run {failed[-1].rung} manually with action=status (docs/fencing.md), and correct"
+        f"run {failed[-1].rung} manually with action=status (docs/fencing.md), and correct"
         " fencing.ladder or the node's agent"
     )
     if len(failed) < len(trials):

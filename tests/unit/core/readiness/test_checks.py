@@ -668,3 +668,17 @@ def test_missing_data_directory_is_not_a_failure_of_ssh():
     )
     problems = [c for c in run_checks(survey) if c.node == PG2 and c.verdict in (FAIL, WARN)]
     assert [check.name for check in problems] == ["sql"]
+
+
+@pytest.mark.parametrize(
+    ("fault", "name"),
+    [
+        (no_host(PG1, Outcome.REFUSED, ""), "ssh_login"),
+        (of_host(PG1, owns_data=False), "sudo"),
+        (remembers(calibrations={}), "identity"),
+    ],
+)
+def test_fence_rungs_leaves_a_failure_of_stop_to_the_check_that_has_the_fix(fault, name):
+    survey = fault(finds(rungs={PG1: (RungTrial("dead_man", None, ""),)})(healthy()))
+    problems = [c for c in run_checks(survey) if c.node == PG1 and c.verdict in (FAIL, WARN)]
+    assert [check.name for check in problems] == [name]
