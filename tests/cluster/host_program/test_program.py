@@ -106,6 +106,15 @@ async def test_zombies_and_other_programs_in_the_data_directory_are_not_server_p
         assert (await client.facts()).processes == ()
 
 
+async def test_missing_data_directory_is_told_apart_from_an_unknown_location(primary):
+    """Only the wording differs, and the programs that earlier releases installed keep it."""
+    client = host_client(primary)
+    for verb in ("status", "readiness"):
+        for path in ("/nowhere/data", f"{primary.data_dir}/base"):
+            assert (await client.call(verb, data_dir=path)).lacks_data_directory
+    assert not (await client.call("status", data_dir="")).lacks_data_directory
+
+
 async def test_missing_directories_and_invalid_arguments_are_errors(primary):
     client = host_client(primary)
     nowhere = await client.call("status", data_dir="/nowhere/data")
