@@ -411,6 +411,8 @@ def while_fence_is_pending(
     if ended is not None:
         return ended
     if machine.promotion_requested:
+        if fencing.retires is not None and machine.view.report(fencing.retires).writable:
+            fencing = replace(fencing, retires=None)  # Its promotion has completed after all.
         # Skip the backoff if the old primary is writable while a promotion is pending.
         due = due or machine.memory.primary in machine.writers
         return fencing if due and not machine.unexpected_writers else state

@@ -250,20 +250,23 @@ def _unguard(world: World, host: Host, act: Act) -> Steps:
 
 
 def _retire(world: World, host: Host, act: Act) -> Steps:
-    """Guard and stop a standby, unless its disk shows that it was promoted."""
+    """Stop a server so that it can start only as a standby, even if it has been promoted."""
     server = host.server
     yield 0.02
-    if not server.standby_signal or server.timeline > act.timeline or host.disk_full:
-        return Answer(NOT_DONE, "it was promoted, or the guard could not be written")
-    server.marker = (act.epoch, act.owner, world.now)
+    if host.disk_full:
+        return Answer(NOT_DONE, "the guard could not be written")
+    if not server.standby_signal:
+        server.standby_signal, server.marker = True, (act.epoch, act.owner, world.now)
     world.log(host.name, f"is retired by {act.owner}")
     world.die(server)
-    return Answer(DONE)
+    return Answer(NOT_DONE, "promoted") if server.timeline > act.timeline else Answer(DONE)
 
 
 def _keep_down(world: World, host: Host, act: Act) -> Steps:
     """Stop a guarded server through its service, so that it is not started again."""
     yield 0.05
+    if host.server.guard is not Guard.OURS:
+        return Answer(FOREIGN_GUARD, "it is no longer fenced")
     host.kept_down = True
     if _under_guard(host):
         world.log(host.name, f"is kept down by {act.owner}")

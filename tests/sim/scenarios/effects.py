@@ -100,6 +100,8 @@ def _promotions(plan: Planned) -> Scenarios:
     hangs = at_step("promote", "hang", CANDIDATE, 30.0)
     no_ssh = at_step("retire", "ssh broken", CANDIDATE, 3.0)
     yield "a hung candidate cannot be retired", plan(CRASH, hangs, no_ssh)
+    reboots = at_step("promote", "power loss", CANDIDATE, 10.0)
+    yield "a promotion completes during the backoff", plan(CRASH, reboots, promotes_in=36.0)
 
 
 def _confirmations(plan: Planned) -> Scenarios:

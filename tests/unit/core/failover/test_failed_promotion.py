@@ -201,6 +201,14 @@ def test_candidate_that_promotes_late_is_not_retired():
     assert daemon.state.candidate == PG2
 
 
+def test_candidate_that_promotes_during_the_backoff_is_not_retired():
+    daemon = asked_in_vain(1).fenced().answered(Promote, FAILED)
+    assert daemon.state.returns_to.retires == PG2
+    daemon.sees(dead(), healthy(timeline=2), cut_off(), after=31)
+    assert not daemon.asked(Retire)
+    assert daemon.fenced().state.candidate == PG2
+
+
 def test_candidate_making_replay_progress_is_not_retired():
     replays = EffectFailed(REPLAYING, WORDS)
     daemon = three_promoting()
