@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+
 from prometheus_client.parser import text_string_to_metric_families
 
 from failoverd.observability.exposition import exposition
@@ -26,6 +28,16 @@ def served(metrics):
     """Return the value of every sample, keyed by name and labels."""
     return {
         (sample.name, frozenset(sample.labels.items())): sample.value
-        for family in text_string_to_metric_families(b"".join(exposition(metrics)).decode())
-        for sample in family.samples
+        for sample in samples(b"".join(exposition(metrics)).decode())
     }
+
+
+def samples(text):
+    """Return the samples of an exposition."""
+    return [sample for line in text.split("\n") for sample in _parse_line(line)]
+
+
+@functools.lru_cache(maxsize=20_000)
+def _parse_line(line):
+    """Parse one line. The parser is slow, and most lines are the same in every scrape."""
+    return [sample for family in text_string_to_metric_families(line) for sample in family.samples]

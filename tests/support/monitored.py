@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import functools
 import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import yaml
-from prometheus_client.parser import text_string_to_metric_families
+
+from tests.support.metrics import samples
 
 ROOT = Path(__file__).parents[2]
 RULES = ROOT / "deploy" / "prometheus" / "failoverd.rules.yml"
@@ -50,13 +50,6 @@ def legends() -> Iterator[tuple[str, str]]:
     for query, legend in drawn():
         for label in LEGEND.findall(legend):
             yield query, label
-
-
-@functools.cache
-def samples(exposition: str):
-    return [
-        sample for family in text_string_to_metric_families(exposition) for sample in family.samples
-    ]
 
 
 def unserved(query: str, exposition: str) -> list[str]:

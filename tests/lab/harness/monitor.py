@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import yaml
-from prometheus_client.parser import text_string_to_metric_families
 
 from failoverd.config.models import Cluster
 from failoverd.setup.auto_recovery import missing_settings
@@ -30,6 +29,7 @@ from tests.lab.harness.server import (
     DatabaseHost,
     tail,
 )
+from tests.support.metrics import samples
 from tests.support.waiting import NotYetError, in_vain, wait_until
 
 CLUSTER = "main"
@@ -323,10 +323,9 @@ class Monitor(Host):
 
     def metric(self, name: str, **labels: str) -> float | None:
         """Return the first sample with that name and at least those labels, or None."""
-        for family in text_string_to_metric_families(self.metrics()):
-            for sample in family.samples:
-                if sample.name == name and labels.items() <= sample.labels.items():
-                    return float(sample.value)
+        for sample in samples(self.metrics()):
+            if sample.name == name and labels.items() <= sample.labels.items():
+                return float(sample.value)
         return None
 
     # Waiting
