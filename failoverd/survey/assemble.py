@@ -84,7 +84,8 @@ def survey_of(
         commands=preview.commands,
         means=timing,
     )
-    return replace(survey, objectives=objectives_now(machine, policy, timing))
+    can_elect = findings.own.in_daemon or not policy.keeper
+    return replace(survey, objectives=objectives_now(machine, policy, timing, can_elect=can_elect))
 
 
 def _is_arming_pending(machine: Machine, now: Now, policy: Policy) -> bool:
@@ -118,12 +119,13 @@ def _is_held_down(machine: Machine, node: NodeName) -> bool:
 
 
 def objectives_now(
-    machine: Machine, policy: Policy, timing: FailoverTiming
+    machine: Machine, policy: Policy, timing: FailoverTiming, *, can_elect: bool = True
 ) -> tuple[Objective, ...]:
     """Estimate the outage and data loss of a failover that started now.
 
     Return the estimates together with the recovery objectives. They assume that the standby with
-    the most WAL is promoted.
+    the most WAL is promoted. `can_elect` is false if the keeper's state is unknown, because a trial
+    election would take the keeper for lost.
     """
     backlogs = [
         Backlog(
@@ -138,7 +140,7 @@ def objectives_now(
         and name not in machine.memory.maintenance
     ]
     least = min(backlogs, key=lambda backlog: backlog.missing_bytes, default=Backlog())
-    if machine.memory.primary is not None:
+    if machine.memory.primary is not None and can_elect:
         without_disk = trial_election(None, machine, policy, disk_is_lost=True)
         if without_disk.candidate is None:
             least = replace(least, why_disk_is_needed=without_disk.sentence)

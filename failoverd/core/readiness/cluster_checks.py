@@ -436,6 +436,12 @@ def not_covered(survey: Survey) -> Check | None:
         return None
     gaps = [objective for objective in survey.objectives if objective.worst_s is None]
     unfenced = [objective for objective in gaps if not objective.chosen]
+    if (
+        survey.policy.keeper
+        and not survey.found.own.in_daemon
+        and survey.policy.fences_without_host
+    ):
+        return not_known("it depends on the keeper, whose state only the daemon knows")
     if unfenced and survey.means.dead_man_off:
         return not_known(f"{_DEAD_MAN} is not armed")
     if unfenced and unfenced[0].by:

@@ -117,3 +117,14 @@ def test_strict_cluster_is_not_advised_to_become_managed():
     survey = strict(policy(max_data_loss_bytes=0, fences_without_host=True), gap)
     (check,) = checks_of(survey, "not_covered")
     assert check.fix.startswith("failoverd status")
+
+
+@pytest.mark.parametrize("in_daemon", [True, False])
+def test_only_the_daemon_takes_an_unseen_keeper_for_lost(in_daemon):
+    pair, findings = StrictPair(), ReadinessFindings()
+    findings.own = replace(findings.own, in_daemon=in_daemon)
+    machine = replace(pair.machine, keeper_seen=None)
+    with_agent = replace(pair.policy, fences_without_host=True, dead_man=None)
+    survey = survey_of(findings, machine, pair.now, with_agent, FailoverTiming())
+    (check,) = checks_of(survey, "not_covered")
+    assert check.verdict is (Verdict.WARN if in_daemon else Verdict.UNKNOWN)
