@@ -65,6 +65,8 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
 
         readiness = asyncio.run(check_without_daemon(name, configuration))
         lines = [f"{name}: checked directly from this host, without the daemon"]
+        if direct:
+            lines.append("Only the daemon knows about maintenance, pauses and earlier probes.")
         if is_unmonitored(name):
             lines = [f"{name}: WARNING: {UNMONITORED}", f"      fix: {fix}", *lines]
         return lines, readiness, _verdict_of_checks(readiness, is_unmonitored=is_unmonitored(name))

@@ -218,6 +218,7 @@ def _files_left(host: Installed) -> Iterator[str]:
 
 def _settings_left(member: Member) -> Iterator[str]:
     if not (sql := member.server.sql):
+        yield "any of failoverd's slots, settings and access rules that this stopped server has"
         return
     if _is_frozen(member):
         yield (

@@ -81,6 +81,12 @@ def test_data_that_a_rejoin_saved_is_named_as_a_leftover():
     assert [note for _, note in cluster.leftovers() if note.startswith("/data.failoverd, ")]
 
 
+@pytest.mark.parametrize("runs", [True, False])
+def test_undo_says_that_it_cannot_list_what_a_stopped_server_keeps(runs):
+    notes = [note for _, note in survey(node("pg1", runs=runs)).leftovers()]
+    assert any("stopped server" in note for note in notes) is not runs
+
+
 def test_stopped_and_unmonitored_standbys_count_as_users_of_the_role():
     stopped = node("pg2", {**STANDBY, "replication_user": [REPLICATION]}, runs=False)
     assert survey(node("pg1"), stopped).replicating_as(REPLICATION) == ["pg2"]
