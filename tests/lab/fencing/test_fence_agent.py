@@ -22,7 +22,8 @@ def with_controller(lab, *, password=PASSWORD, rung=None, **more):
     controllers: list[Controller] = []
     lab.monitor  # noqa: B018 - create the monitor first, because the hosts authorize its key
     fencing = {**FENCING, **({"ladder": ["stop", rung]} if rung else {})}
-    w = watched(lab, prepare=prepare, rate=100, fencing=fencing, **more)
+    # The dead-man switch could prove the fence before the agent does.
+    w = watched(lab, prepare=prepare, rate=100, fencing=fencing, dead_man=False, **more)
     return w, controllers[0]
 
 
@@ -92,9 +93,7 @@ def test_powered_off_host_is_guarded_when_it_returns(lab):
 )
 def test_unconfirmed_power_off_blocks_promotion(lab, fault):
     wrong = fault == "its password is wrong"
-    w, controller = with_controller(
-        lab, password="another word" if wrong else PASSWORD, dead_man=False
-    )
+    w, controller = with_controller(lab, password="another word" if wrong else PASSWORD)
     if not wrong:
         controller.die()
     lab.link_down(w.pg1)
@@ -134,7 +133,7 @@ def test_faulty_fence_agent_blocks_promotion(lab, kind):
     text = f"{READ_ACTION}{script}\n"
     lab.monitor.private_file("agent", text, mode=0o700)
     rung = {"agent": {"path": "/etc/failoverd/agent", "timeout": "2s"}}
-    w, _ = with_controller(lab, rung=rung, dead_man=False)
+    w, _ = with_controller(lab, rung=rung)
     revoke_key(w.pg1)
     w.pg1.sigstop_all()
     status = lab.monitor.wait_for_state("blocked", 60)
