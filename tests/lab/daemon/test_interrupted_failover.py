@@ -198,6 +198,7 @@ def test_fence_proof_older_than_30_s_is_renewed(lab):
     assert_nothing_lost_on(w, w.pg2)
 
 
+@pytest.mark.campaign
 def test_fence_proof_is_renewed_after_daemon_restart(lab):
     """Rule 1: a proof is valid only in the process that made it. A new one probes all nodes."""
     w = slow_election(lab)

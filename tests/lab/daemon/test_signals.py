@@ -47,6 +47,7 @@ def test_sigusr2_pause_survives_restart_and_second_signal_resumes(lab):
     w.wait_until_failed_over()
 
 
+@pytest.mark.campaign
 def test_sighup_rejects_invalid_configuration_and_applies_valid_one(lab):
     w = watched(lab)
     lab.monitor.write_config(
@@ -94,6 +95,7 @@ def test_sigterm_waits_for_failover_in_progress(lab):
     w.ledger.wait_for_node("pg2", 30)
 
 
+@pytest.mark.campaign
 def test_second_daemon_on_same_state_directory_is_refused_and_sigterm_stops_the_first(lab):
     w = watched(lab)
     second = lab.monitor.start_daemon()

@@ -17,13 +17,8 @@ ONLY_ON_REQUEST = {"failures": 1000, "fast_path": False}
 """Detection settings under which the daemon fails over only on request."""
 
 
-@pytest.mark.parametrize(
-    "step",
-    [
-        *(pytest.param(name, marks=pytest.mark.campaign) for name in ("fencing", "electing")),
-        "promoting",
-    ],
-)
+@pytest.mark.campaign
+@pytest.mark.parametrize("step", ["fencing", "electing", "promoting"])
 def test_resumed_daemon_follows_failover_finished_by_another_daemon(lab, step):
     """The suspended daemon would promote pg2 and the other one pg3. Only one may succeed."""
 

@@ -23,6 +23,7 @@ def blocked_without_fence_proof(lab):
     return w
 
 
+@pytest.mark.campaign
 def test_blocked_failover_continues_when_ssh_returns(lab):
     w = blocked_without_fence_proof(lab)
     lab.heal()
@@ -33,6 +34,7 @@ def test_blocked_failover_continues_when_ssh_returns(lab):
     assert w.ledger.check(w.pg2).lost == ()
 
 
+@pytest.mark.campaign
 def test_blocked_failover_is_cancelled_when_primary_recovers(lab):
     w = blocked_without_fence_proof(lab)
     w.pg1.sigcont_all()

@@ -131,6 +131,7 @@ def test_promotion_falls_back_to_ssh_without_pg_promote_privilege(lab):
     assert w.ledger.check(w.pg2).lost == ()
 
 
+@pytest.mark.campaign
 def test_primary_that_recovers_before_threshold_is_not_fenced(lab):
     w = watched(lab)
     w.pg1.sigstop_all()
@@ -152,6 +153,7 @@ def test_primary_that_recovers_before_threshold_is_not_fenced(lab):
     assert "pg1: new connection: timeout" in report
 
 
+@pytest.mark.campaign
 def test_primary_is_not_fenced_without_candidate(lab):
     w = watched(lab, synchronous=False, failover={"restart": False})
     w.pg2.pg_ctl_stop("immediate")
@@ -170,6 +172,7 @@ def test_primary_is_not_fenced_without_candidate(lab):
     assert not w.pg2.in_recovery
 
 
+@pytest.mark.campaign
 def test_failover_starts_cooldown_and_ack_ends_it(lab):
     w = watched(lab, failover={"cooldown_mode": "strict"})
     w.pg1.kill9_postmaster()

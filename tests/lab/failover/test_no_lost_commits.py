@@ -121,6 +121,7 @@ def rounds_of(count: int) -> list[Round]:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.campaign
 def test_three_failovers_with_one_standby_lose_no_commits(lab):
     campaign(lab, 1, [(CRASH, ASYNC), (HANG, ASYNC), (STOP, SYNC)])
     assert lab.monitor.metric("failoverd_wal_salvaged_bytes_total") > 2 * LAG_MB * 1000 * 1000

@@ -22,6 +22,7 @@ def test_other_standbys_are_repointed_to_new_primary(lab):
     assert primary.sql("select timeline_id from pg_control_checkpoint()") == "2"
 
 
+@pytest.mark.campaign
 def test_standby_that_returns_after_failover_is_repointed(lab):
     pg1, _, (pg3,), ledger = watched_with(lab, 2)
     pg3.pg_ctl_stop("fast")

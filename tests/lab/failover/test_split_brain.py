@@ -134,6 +134,7 @@ def test_fence_policy_stops_superseded_primary_and_counts_its_commits(lab):
     assert f"pg1 has {len(only_there)} transactions" in text
 
 
+@pytest.mark.campaign
 def test_fence_policy_stops_neither_primary_without_journal_record(lab):
     """Rule 9: the timeline number alone never justifies fencing a primary."""
     w = watched(lab, synchronous=False, rate=50, failover={"on_split_brain": "fence"})

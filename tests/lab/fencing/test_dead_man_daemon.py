@@ -120,6 +120,7 @@ def test_new_primary_is_armed_once_it_has_a_candidate(lab):
     assert w.pg2.processes("postgres") == []
 
 
+@pytest.mark.campaign
 def test_unarmed_switch_is_no_fence_proof(lab):
     w = watched(lab, rate=100, postgres={"superuser": "nobody_of_that_name"})
     w.wait(

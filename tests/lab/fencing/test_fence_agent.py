@@ -55,6 +55,7 @@ def test_isolated_host_is_powered_off_before_promotion(lab):
     assert attempts == 1
 
 
+@pytest.mark.campaign
 def test_reachable_host_is_not_powered_off(lab):
     w, controller = with_controller(lab)
     w.pg1.kill9_postmaster()
@@ -141,6 +142,7 @@ def test_faulty_fence_agent_blocks_promotion(lab, kind):
     assert w.pg2.in_recovery
 
 
+@pytest.mark.campaign
 def test_host_powered_on_before_promotion_is_fenced_again(lab):
     """The second `status` call, just before the promotion, reports on, which voids the proof."""
     text = f"""{READ_ACTION}

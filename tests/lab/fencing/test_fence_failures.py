@@ -140,9 +140,17 @@ FAILURES = {
         another_user_who_may_sudo,
     ),
 }
+OTHER_SSH_FAILURES = ("the key is revoked", "the host key has changed")
+"""tests/cluster/transport classifies these, and they block like a refused connection."""
 
 
-@pytest.mark.parametrize("name", FAILURES)
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.campaign) if name in OTHER_SSH_FAILURES else name
+        for name in FAILURES
+    ],
+)
 def test_failed_fence_blocks_with_reason_and_manual_commands(lab, name):
     failure = FAILURES[name]
     w = watched(lab, rate=50, prepare=failure.prepare, dead_man=False, **failure.sections)

@@ -80,6 +80,7 @@ def test_always_restarting_unit_is_kept_down_across_reboot(lab, kind, how, enabl
     assert_pg2_has_all_commits(w)
 
 
+@pytest.mark.campaign
 def test_failover_completes_before_slow_systemd_restart(lab):
     w = watched(lab, rate=50, kind=SlowToRestart, nodes=BY_UNIT, rejoin="manual")
     w.pg1.kill9_all()

@@ -17,6 +17,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
 BYPASS = f"the role {APPLICATION_ROLE} (synchronous_commit = local)"
 
 
+@pytest.mark.campaign
 def test_check_and_report_name_role_that_bypasses_synchronous_replication(lab):
     can_be_turned_off(lab)
     pg1, pg2 = lab.pair(synchronous=True)

@@ -37,6 +37,7 @@ def checks(lab):
     return json.loads(failoverd(lab, "check", "--json").stdout)["clusters"][CLUSTER]["checks"]
 
 
+@pytest.mark.campaign
 def test_application_access_rules_and_other_differences_are_reported_but_do_not_disqualify(lab):
     servers = pg1, pg2 = lab.pair(synchronous=False)
     pg1.sql("create role shop login password 'word'; create database shop owner shop")

@@ -31,6 +31,7 @@ def set_access_rules(host, rules):
     host.pg_ctl("reload")
 
 
+@pytest.mark.campaign
 def test_virtual_ip_that_postgresql_does_not_listen_on_is_reported(lab):
     """PostgreSQL binds only those listen_addresses that existed on its host when it started."""
 

@@ -36,9 +36,8 @@ def assert_same_primary_serves(site, primary, within_s):
         site.assert_nothing_lost()
 
 
-@pytest.mark.parametrize(
-    "absence", [pytest.param("daemon_stopped", marks=pytest.mark.campaign), "monitor_off"]
-)
+@pytest.mark.campaign
+@pytest.mark.parametrize("absence", ["daemon_stopped", "monitor_off"])
 def test_primary_restarts_without_the_daemon(lab, absence):
     site = FailoverdSite.build(lab)
     primary = site.primary

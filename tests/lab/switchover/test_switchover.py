@@ -48,6 +48,7 @@ def test_switchover_loses_nothing_and_old_primary_rejoins(lab):
     assert history[0]["outcome"] == "succeeded"
 
 
+@pytest.mark.campaign
 def test_switchover_to_stopped_standby_is_refused_without_changes(lab):
     w = planned(lab)
     w.pg2.pg_ctl_stop("fast")
@@ -62,6 +63,7 @@ def test_switchover_to_stopped_standby_is_refused_without_changes(lab):
     assert not (w.pg1.data / "standby.signal").exists()
 
 
+@pytest.mark.campaign
 def test_switchover_reverts_if_no_standby_can_be_promoted_after_fence(lab):
     """A suspended WAL receiver prevents both a clean shutdown and freezing the standby."""
     w = planned(lab, rate=20)
