@@ -13,6 +13,8 @@ AGAIN := --reruns 1 --max-suite-reruns 5 --rerun-show-tracebacks \
 AT_ONCE ?= --numprocesses 2 --dist loadfile
 # Lab tests wait even more, for detection thresholds, timeouts and other hosts.
 AT_ONCE_IN_LAB ?= --numprocesses 3 --dist loadfile
+# The long tests, which only CI adds, mostly wait for leases to expire.
+AT_ONCE_IN_CI ?= --numprocesses 4 --dist loadfile
 
 .DEFAULT_GOAL := help
 .PHONY: help demo test unit lint types docs explore sim sim-long mutations lab bench bench-salvage bench-switchover bench-once lab-long versions detection redirect package system-packages lock ci clean
@@ -66,7 +68,7 @@ sim-long: .venv/ready ## simulate SEEDS seeds from FIRST for up to SECONDS_AT_MO
 	$(BIN)/python -m tests.sim.campaign --first $(or $(FIRST),1) --seeds $(or $(SEEDS),100000) \
 	  --workers $(or $(WORKERS),2) --seconds $(or $(SECONDS_AT_MOST),86400)
 
-mutations: .venv/ready ## inject one defect at a time into the core; fails if one is neither detected nor explained
+mutations: .venv/ready ## inject one defect at a time into decisions and effects; fails if one is neither detected nor explained
 	$(BIN)/python -m tests.sim.mutations.mutate --simulator --explore --unit --every 3 --seeds $(or $(SEEDS),60) --limit 12
 
 .PHONY: every-step
@@ -82,9 +84,9 @@ installations: .venv/ready ## test every pair of installation variants, or SEEDS
 	  --seconds $(or $(SECONDS),7200) $(ONLY)
 
 .PHONY: next-installations
-next-installations: .venv/ready ## test random installation variants for three minutes, seeded by the commit (root)
+next-installations: .venv/ready ## test random installation variants for four minutes, seeded by the commit (root)
 	$(BIN)/python -m tests.lab.harness.installations --seeds 100 --first $$(git log -1 --format=%ct) \
-	  --seconds 170 --at-hand
+	  --seconds 240 --at-hand
 
 lint: .venv/ready ## check formatting, lint rules, import rules and shell scripts
 	$(BIN)/ruff format --check .
@@ -253,11 +255,12 @@ lock: .venv/ready ## update the lock files to the newest releases
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header \
 	  --no-annotate --constraint requirements.lock --extra dns -o requirements-daemon.lock pyproject.toml
 
-ci: .venv/ready system-packages lint types ## run everything that CI runs (root)
-	PYTHONASYNCIODEBUG=1 $(BIN)/pytest $(AT_ONCE) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
-	$(MAKE) sim
+ci: .venv/ready ## run everything that CI runs (root)
+	$(MAKE) --jobs 2 --output-sync system-packages types
+	$(MAKE) lint
+	PYTHONASYNCIODEBUG=1 $(BIN)/pytest $(AT_ONCE_IN_CI) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
+	$(MAKE) --jobs 2 --output-sync sim next-installations
 	$(MAKE) lab AT_ONCE_IN_LAB="$(AT_ONCE_IN_LAB) $(AGAIN)"
-	$(MAKE) next-installations
 	$(MAKE) bench-once
 
 clean: ## remove the virtual environment and caches
