@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import replace
 from pathlib import Path
 
@@ -80,6 +81,16 @@ def test_score_fails_when_a_survivor_is_not_explained(capsys):
     assert printed(scores) == 1
     assert "not explained: no-cooldown" in capsys.readouterr().out
     assert printed({**scores, "no-cooldown": replace(lost, simulator="", explorer="")}) == 1
+
+
+def test_time_limit_is_no_detection_even_if_the_finder_catches_it():
+    def finder():
+        with contextlib.suppress(BaseException):
+            while True:
+                pass
+        return ["a test", "failed"]
+
+    assert forked(finder, 0.01) == "no end in 0 s"
 
 
 def rerun_with(mutation, run):

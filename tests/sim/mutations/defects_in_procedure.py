@@ -70,8 +70,8 @@ MACHINE = of(
     ),
     (
         "promotion-given-up",
-        "retires=None, attempt=state.attempt + 1)\n    return block(BlockReason.PROMOTION_PENDING, why, now, advice, retry,",
-        "retires=None, attempt=state.attempt + 1)\n    return block(BlockReason.PROMOTION_PENDING, why, now, advice, None,",
+        "failed.reason, machine, policy))\n    return block(BlockReason.PROMOTION_PENDING, why, now, advice, retry,",
+        "failed.reason, machine, policy))\n    return block(BlockReason.PROMOTION_PENDING, why, now, advice, None,",
         "A promotion whose outcome is unknown is given up.",
     ),
     (

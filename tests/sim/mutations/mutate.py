@@ -64,6 +64,8 @@ def forked(work: Callable[[], object], limit_s: float) -> object:
             signal.setitimer(signal.ITIMER_PROF, limit_s)
             with Path(os.devnull).open("w") as nowhere, contextlib.redirect_stdout(nowhere):
                 answer = work()
+            if not signal.setitimer(signal.ITIMER_PROF, 0)[0]:
+                time_is_up()  # pytest has taken the interruption for a failed test.
         except TooLong:
             answer = f"no end in {limit_s:.0f} s"
         except BaseException as bug:  # noqa: BLE001 - the defect may break an import
@@ -130,9 +132,11 @@ def try_defect(mutation: Mutation, before: Score, options: argparse.Namespace) -
         run, what = found if isinstance(found, list) else ("", "")
         score = replace(score, seed=run, simulator=what[:200])
         _print_result(mutation, "simulator", found, began)
-    if options.explore and not (options.missing and score.killed):
+    is_settled = options.simulator and score.simulator and not before.world
+    if options.explore and not is_settled and not (options.missing and score.killed):
         first = [before.world] if before.world else []
-        found = forked(lambda: in_explorer(mutation, first), options.limit)
+        # A search that is known to succeed must not be cut short on a slower machine.
+        found = forked(lambda: in_explorer(mutation, first), options.limit * (10 if first else 1))
         world, what = found if isinstance(found, list) else ("", "")
         score = replace(score, world=world, explorer=what[:200])
         _print_result(mutation, "explorer", found, began)

@@ -141,6 +141,12 @@ def test_late_reply_from_earlier_visit_is_dropped():
     assert isinstance(daemon.state, Blocked)
 
 
+def test_proof_from_an_earlier_visit_does_not_end_the_fence():
+    daemon = crashed()
+    daemon.happens(Replied(daemon.machine.visit - 1, daemon.asks[0], fence_proof(daemon)))
+    assert isinstance(daemon.state, Fencing)
+
+
 def test_writable_old_primary_voids_proof():
     for daemon in (electing(), salvaging(), promoting()):
         daemon.sees(healthy(), cut_off())
