@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import subprocess
 from dataclasses import replace
 
 import pytest
@@ -135,11 +136,19 @@ async def test_readiness_reports_a_file_that_the_server_cannot_read(primary):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="it changes the group")
 async def test_server_with_another_group_is_ignored_only_if_it_is_another_server(
-    primary, installation, work_dir, running
+    installation, work_dir, running
 ):
-    owner = primary.data_dir.stat()
-    become = ("setpriv", f"--reuid={owner.st_uid}", f"--regid={owner.st_gid - 1}", "--clear-groups")
-    other = running(servers.start_primary(replace(installation, become=become), work_dir, "other"))
+    def start(name, group):
+        """Use a user of its own: a concurrent demo's servers cannot be inspected either."""
+        become = ("setpriv", "--reuid=daemon", f"--regid={group}", "--clear-groups")
+        server = replace(installation, become=become).server(name, work_dir)
+        shutil.copytree(installation.template, server.data_dir)
+        postgres.write_settings(server)
+        subprocess.run(["chown", "-R", "daemon:daemon", server.directory], check=True, timeout=60)
+        postgres.start(running(server))
+        return server
+
+    primary, other = start("pg1", "daemon"), start("other", "bin")
 
     async def status(server):
         host = LocalHost(NodeName(server.name), servers.monotonic, primary.become)
