@@ -104,6 +104,8 @@ def decide(machine: Machine, event: events.Event, now: Now, policy: Policy) -> M
             machine, state = apply_command(machine, event, now, policy)
     machine, state = settle_power_off(machine, state, now, policy)
     machine = enter_state(machine, state, now)
+    if machine.is_redirecting:  # The daemon may be stopped before its next probe.
+        machine = update_keep_from(machine, policy)
     machine = note_switchover(before, machine, now)
     machine = update_dead_man(machine, event, now, policy)
     return update_primary_record(update_gates(machine, now, policy), policy)

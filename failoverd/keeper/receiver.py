@@ -172,8 +172,12 @@ class Keeper:
                     f"the primary has removed its WAL at {Lsn(store.end)}, which no standby has"
                 )
                 raise _NotStreaming(KeeperState.GAP, detail, REFUSED_RETRY_S) from None
+            # No standby could use that WAL. Under a new name, commits would wait for the daemon.
             with self._store_errors():
-                store.discard()
+                if server.layout.segment_of(server.flushed) > store.end:
+                    store.skip_to(server.flushed)
+                else:
+                    store.trim(server.flushed)
             raise _NotStreaming(KeeperState.CONNECTING, str(error)) from None
 
     def _receive(
@@ -308,7 +312,8 @@ class Keeper:
     def _tend_store(self, store: Store) -> None:
         """Verify the files, release the WAL that the standbys have, and measure the rest."""
         order = self._order
-        store.max_bytes, store.may_drop_oldest = order.max_bytes, order.keep_from is None
+        store.max_bytes = order.max_bytes
+        store.may_drop_oldest = order.source is not None and order.keep_from is None
         with self._store_errors():
             store.verify()
             if order.source is not None and _is_current(store, order.source):

@@ -222,11 +222,6 @@ class Store:
         """Set the stored WAL aside and give up the name, because the primary lacks that WAL."""
         self._give_up_name()
         self.directory.move_aside(self._held())
-        self.discard()
-
-    def discard(self) -> None:
-        """Delete the stored WAL and give up the name, because nothing can be appended to it."""
-        self._give_up_name()
         self.directory.remove([*self.directory.segments, IDENTITY])
         self.layout = self._identity = None
 
@@ -327,7 +322,7 @@ class Store:
         if self.layout is None or self.end % self.layout.segment_bytes:
             return
         segment_bytes = self.layout.segment_bytes
-        if self.room_bytes() >= segment_bytes:
+        if self._unused_bytes() >= segment_bytes:
             return
         if self.may_drop_oldest and self.start + segment_bytes < self.end:
             self.trim(self.start + segment_bytes)
@@ -362,7 +357,13 @@ class Store:
         self.directory.remove(self._spares()[kept:][:at_once])
 
     def room_bytes(self) -> int:
-        """Return how much more WAL fits, counting the segments that can be reused."""
+        """Return how much more WAL fits, counting the segments that may be dropped for it."""
+        if self.layout is None or not self.may_drop_oldest:
+            return self._unused_bytes()
+        return self._unused_bytes() + max(0, self.layout.segment_of(self.end - 1) - self.start)
+
+    def _unused_bytes(self) -> int:
+        """Return the free space, counting the segments that can be reused."""
         free = min(self.max_bytes - self.directory.used_bytes(), self.directory.free_bytes())
         reusable = 0 if self.layout is None else len(self._spares()) * self.layout.segment_bytes
         return max(0, free) + reusable

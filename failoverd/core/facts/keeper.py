@@ -1,8 +1,8 @@
 """Facts about the keeper, the process on failoverd's host that stores WAL and acknowledges commits.
 
 The keeper's `application_name` is a promise: it still has every byte that it acknowledged under
-that name, unless a standby has it. A keeper that has lost or discarded WAL takes a new name, so the
-old name is missing from the election like any unreachable standby (rule 27).
+that name, unless a standby has it or none could use it. A keeper that has lost other WAL takes a
+new name, so the old name is missing from the election like any unreachable standby (rule 27).
 """
 
 from __future__ import annotations

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.diagnosis.impostors import senders_named
+from failoverd.core.diagnosis.memory import has_missed_failover
 from failoverd.core.facts.cluster import (
     ControlState,
     Lsn,
@@ -21,6 +22,7 @@ from failoverd.core.facts.keeper import KEEPER, KeeperOrder
 from failoverd.core.failover.sync_setting import remote_receivers
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.nodes import streams_on
+from failoverd.core.state.jobs import RECORDED, Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import (
     Blocked,
@@ -80,23 +82,49 @@ def update_keep_from(machine: Machine, policy: Policy) -> Machine:
     """
     memory = machine.memory
     primary = machine.view.server(memory.primary)
-    if not policy.keeper:
+    if not (policy.keeper and standbys_served_by_keeper(machine, policy)):
         keep_from = None
     elif primary is None or primary.in_recovery or primary.timeline != memory.timeline:
         return machine
     else:
         positions = (_keep_from(machine, primary, group) for group in _groups(machine, policy))
         keep_from = min(filter(None, positions), default=None)
+        if memory.keep_from is None and keep_from and _would_fill_keeper(machine, keep_from):
+            return machine
     if keep_from == memory.keep_from:
         return machine
     return replace(machine, memory=replace(memory, keep_from=keep_from))
 
 
+def _would_fill_keeper(machine: Machine, position: Lsn) -> bool:
+    """Return whether the WAL from `position` on takes more than half of the keeper's room.
+
+    Without a standby, the keeper uses all its space. If it stopped dropping WAL as soon as one
+    appeared, commits would wait until that standby had caught up.
+    """
+    report = machine.keeper_seen
+    if report is None or report.wal is None or not report.used_bytes:
+        return False
+    return report.wal.end - max(position, report.wal.start) > report.room_bytes // 2
+
+
 def standbys_served_by_keeper(machine: Machine, policy: Policy) -> list[NodeName]:
     """Return the nodes to which the keeper's WAL could be appended, now or once they are back."""
     rebuilt = {node for node, job in machine.jobs.items() if job.rebuild is not None}
-    excluded = {machine.memory.primary, *machine.memory.forked, *rebuilt}
+    left_behind = {node for node in policy.nodes if _is_left_behind(machine, node)}
+    excluded = {machine.memory.primary, *machine.memory.forked, *rebuilt, *left_behind}
     return sorted(n for n, node in policy.nodes.items() if n not in excluded and not node.never)
+
+
+def _is_left_behind(machine: Machine, node: NodeName) -> bool:
+    """Return whether the node is a former primary, or a standby that was lost with one.
+
+    It cannot be promoted before it has streamed from the current primary (rule 2).
+    """
+    memory, job = machine.memory, machine.jobs.get(node)
+    if job is not None and job.job in RECORDED:
+        return memory.standby_timelines.get(node) != memory.timeline
+    return has_missed_failover(memory, node) and (job is None or job.job is not Job.REPOINTING)
 
 
 def _groups(machine: Machine, policy: Policy) -> list[list[NodeName]]:

@@ -419,11 +419,14 @@ class Machine:
         """Return from where the keeper holds WAL once a standby is promoted at `fork`.
 
         It keeps what it has for a standby that is behind, but fetches no earlier segment than the
-        fork's, because the new primary may have removed it.
+        fork's, because the new primary may have removed it. If no standby is left, it need hold
+        nothing.
         """
         wal = self.keeper_frozen
         if fork is None or wal is None or not wal.reaches_segment_of(fork):
             return fork
+        if self.saved.keys() <= self.promotion_requested:
+            return None
         others = (f.position for n, f in self.frozen.items() if n not in self.promotion_requested)
         return min([fork, *(position for position in others if position >= wal.start)])
 

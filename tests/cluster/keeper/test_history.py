@@ -121,7 +121,7 @@ async def test_removed_wal_is_a_gap_until_no_standby_needs_it(primary, keeper):
     await keeper.detach()
     write_wal(primary, 4 * MB)
     sql(primary, "checkpoint; checkpoint;")
-    assert await keeper.follow(primary, keep_from=None) != name
+    assert await keeper.follow(primary, keep_from=None) == name
 
 
 async def test_record_that_the_primary_lost_in_a_crash_is_skipped(primary, keeper):

@@ -38,6 +38,8 @@ class ReceiverChecks:
         """The commits that no promotion may lose."""
         self.longest_wait_s = 0.0
         """The longest time that a commit has waited on a running primary."""
+        self._caught_up: set[tuple[NodeName, int]] = set()
+        """Each standby and timeline on which the daemon has seen it with all the keeper's WAL."""
         self._waits_since: dict[tuple[str, int], float] = {}
 
     @property
@@ -51,6 +53,14 @@ class ReceiverChecks:
 
     def stepped(self, d: Daemon, due: StepDone) -> None:
         machine, promise = due.after, due.after.memory.promise
+        if not machine.in_procedure and (wal := machine.keeper_seen and machine.keeper_seen.wal):
+            self._caught_up.update(
+                (name, server.timeline)
+                for name in d.policy.nodes
+                if (server := machine.view.server(name)) and server.streams
+                if server.received_lsn and server.received_lsn >= wal.end
+                if machine.memory.primary in machine.writers
+            )
         if not d.policy.synchronous_strict or machine.memory.primary is None:
             return
         sync = self.world.server(machine.memory.primary).sync
@@ -133,11 +143,14 @@ class ReceiverChecks:
         d = self.daemons[0]
         jobs = d.machine.jobs if d.alive else {}
         rebuilt = {name for name, job in jobs.items() if job.rebuild is not None}
+        order = self.world.keeper and self.world.keeper.order
+        may_drop = bool(primary.history and order and order.keep_from is None)
         return {
             server.name: len(server.wal)
             for server in self.world.servers()
             if server.name not in (primary.name, *rebuilt) and not d.policy.nodes[server.name].never
             if primary.descends(server.timeline, len(server.wal))
+            if not may_drop or (server.name, primary.timeline) in self._caught_up
         }
 
     # Commits that wait.

@@ -187,7 +187,7 @@ class Keeper:
         if len(directory.wal) < server.oldest:
             if order.keep_from is not None:
                 return KeeperState.GAP
-            self.directory = None
+            self._follow(server, _segment_of(needed_from), may_skip=True)
             return KeeperState.CONNECTING
         self.stream = Stream(server.name, server.life, self.world.now)
         server.flushed[self.name] = len(directory.wal)
@@ -269,6 +269,8 @@ class Keeper:
             self.world.log(KEEPER, f"is {state}")
         used_bytes = 0 if wal is None else wal.end - wal.start
         room_bytes = max(0, self.max_records * RECORD_BYTES - used_bytes)
+        if self.order is not None and self.order.keep_from is None:
+            room_bytes += used_bytes
         detail = "timed out" if state is KeeperState.CONNECTING else ""
         self.report = KeeperReport(state, wal, detail, used_bytes, room_bytes)
 

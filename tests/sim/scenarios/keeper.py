@@ -74,6 +74,9 @@ def _lost_primaries(plan: Planned, every: int) -> Scenarios:
     ungated = {"agents": ("honest",) * 2, "gates": ("none",) * 2, "unattended": False}
     boots = Fault(AT, "power loss", "writer", 9.0)
     yield "the old primary boots during the promotion", plan(boots, promotes_in=8.0, **ungated)
+    small = {"keeper_records": 24, "failovers": 1, "longest_wait_s": 2.0}
+    yield "the successor writes more than max_size", plan(HOST_LOST, **small)
+    yield "the old primary returns after max_size", plan(replace(boots, lasts=20.0), **small)
     yield "a switchover", plan(Fault(AT, "order", "switchover"), failovers=1)
 
 

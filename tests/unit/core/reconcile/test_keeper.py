@@ -14,7 +14,7 @@ from failoverd.core.state.effects import Confirm, Fence, Promote, Salvage
 from failoverd.core.state.events import OperatorPause
 from failoverd.core.state.results import Promoted
 from failoverd.core.state.states import Starting
-from tests.support.builders import HERE, PG1, PG2, PG3, WORDS, dead, gone, healthy, says
+from tests.support.builders import HERE, PG1, PG2, PG3, TRIO, WORDS, dead, gone, healthy, says
 from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.keeper import (
     KEPT,
@@ -111,7 +111,43 @@ def test_new_primary_retains_wal_for_the_lost_one_and_thus_for_the_keeper():
     daemon.answered(Promote, Promoted(WORDS))
     daemon.answered(Confirm, replace(CONFIRMED, switch_point=Lsn(HERE + 8)))
     assert [slot.name for slot in daemon.machine.memory.slots_owed] == ["pg1"]
-    assert keeper_order(daemon.machine).keep_from == Lsn(HERE + 8)
+
+
+def promoted(wal=None):
+    daemon = with_keeper().powered_off().froze_keeper(wal or kept()).answered(Salvage, NOTHING)
+    return daemon.answered(Promote, Promoted(WORDS))
+
+
+def test_no_order_after_the_promotion_holds_wal_for_the_lost_primary():
+    daemon = promoted()
+    assert keeper_order(daemon.machine).keep_from is None
+    assert keeper_order(daemon.answered(Confirm, CONFIRMED).machine).keep_from is None
+    successor = healthy(timeline=2, slots=(Slot("pg1", False, "reserved", 700),))
+    assert keeper_order(daemon.keeps_seeing(gone(), successor).machine).keep_from is None
+
+
+def test_lagging_keeper_skips_to_the_fork_and_holds_nothing_after_the_confirmation():
+    daemon = promoted(kept(HERE - SEGMENT))
+    assert keeper_order(daemon.machine).keep_from == Lsn(HERE)
+    assert keeper_order(daemon.answered(Confirm, CONFIRMED).machine).keep_from is None
+
+
+def test_no_wal_is_held_for_a_standby_that_was_lost_with_the_primary():
+    daemon = promoted().answered(Confirm, CONFIRMED)
+    daemon.policy = replace(KEPT, nodes=TRIO.nodes)
+    memory = replace(daemon.machine.memory, standby_timelines={PG3: 1}, keep_from=Lsn(HERE))
+    daemon.machine = replace(daemon.machine, memory=memory)
+    assert keeper_order(daemon.sees(gone(), healthy(timeline=2), gone()).machine).keep_from is None
+
+
+@pytest.mark.parametrize(("segments", "is_held"), [(0, False), (13, False), (17, True)])
+def test_wal_is_held_for_a_returning_node_once_that_leaves_room(segments, is_held):
+    daemon, end = promoted().answered(Confirm, CONFIRMED), HERE + 20 * SEGMENT
+    wal = kept(end, start=end - 8 * SEGMENT, timeline=2)
+    daemon.report = KeeperReport(KeeperState.STREAMING, wal, "", 8 * SEGMENT, 7 * SEGMENT)
+    daemon.keeps_seeing(standby(-segments * SEGMENT, timeline=2), healthy(end, timeline=2))
+    expected = Lsn(HERE + segments * SEGMENT) if is_held else None
+    assert keeper_order(daemon.machine).keep_from == expected
 
 
 @pytest.mark.parametrize(
@@ -122,7 +158,9 @@ def test_promotion_releases_no_wal_that_another_standby_lacks(wal, expected):
     daemon = with_keeper().powered_off().froze_keeper(kept()).answered(Salvage, NOTHING)
     behind = replace(daemon.machine.frozen[PG2], node=PG3, position=Lsn(HERE - 900))
     frozen = {**daemon.machine.frozen, PG3: behind}
-    daemon.machine = replace(daemon.machine, frozen=frozen, keeper_frozen=wal)
+    saved = dict.fromkeys(frozen, daemon.machine.saved[PG2])
+    daemon.policy = replace(KEPT, nodes=TRIO.nodes)
+    daemon.machine = replace(daemon.machine, frozen=frozen, saved=saved, keeper_frozen=wal)
     daemon.answered(Promote, Promoted(WORDS))
     assert keeper_order(daemon.machine).keep_from == Lsn(expected)
     daemon.answered(Confirm, replace(CONFIRMED, switch_point=Lsn(HERE)))
