@@ -168,6 +168,11 @@ harsh-storms: .venv/ready ## storms with starved hosts, frozen disks, image rest
 	$(BIN)/python -m bench.storms --harsh --seeds $(or $(SEEDS),60) --first $(or $(FIRST),1) --labs $(or $(LABS),3) \
 	  $(if $(DIRECTORY),--directory $(DIRECTORY))
 
+.PHONY: keeper-storms
+keeper-storms: .venv/ready ## storms that stop, kill, pause and upgrade the daemon while commits need the keeper; resumable (root; SEEDS=50, FIRST, LABS=3)
+	$(BIN)/python -m bench.storms --waits --seeds $(or $(SEEDS),50) --first $(or $(FIRST),1) --labs $(or $(LABS),3) \
+	  $(if $(DIRECTORY),--directory $(DIRECTORY))
+
 .PHONY: bench-add
 bench-add: .venv/ready ## time `failoverd add` against a plain pg_basebackup; updates docs/performance.md (root)
 	$(BIN)/python -m bench.add --trials $(or $(TRIALS),5) --write $(PAGE)

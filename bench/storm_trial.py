@@ -54,9 +54,15 @@ class Outcome:
     false_figures: Sequence[str] = ()
     """The statements in failoverd's reports that the clients' records contradict."""
     violations: Sequence[str] = ()
-    """The other promises that a harsh storm found broken."""
+    """The other promises that a harsh storm or a keeper storm found broken."""
     commands: Sequence[str] = ()
     """The commands from `failoverd status` that were run after a harsh storm."""
+    needless_wait_s: float | None = None
+    """A keeper storm's longest wait of a commit while a receiver was usable."""
+    keeper_alone_s: float = 0.0
+    """For how long the keeper was the only usable receiver, without a daemon."""
+    daemon_faults: Sequence[str] = ()
+    """The faults of the daemon whose commands succeeded in a keeper storm."""
 
 
 class Trial:
@@ -129,6 +135,8 @@ class Trial:
                     self._record(fault, "BEGIN" if at_s == fault.start_s else "END")
                 if at_s == fault.start_s:
                     self._begin(fault)
+                if at_s == fault.end_s:
+                    self._end(fault)
             damage = storms.damage_at(self._faults, at_s, self._standbys)
             self._apply(before, damage)
             before = damage
@@ -138,6 +146,9 @@ class Trial:
         """Do the part of a fault that is an event rather than lasting damage."""
         if fault.kind is Kind.POSTMASTER_KILL:
             _kill_postmaster(self._hosts[fault.hosts[0]])
+
+    def _end(self, fault: Fault) -> None:
+        """Undo what `_begin` did. Subclasses override this."""
 
     def _record(self, fault: Fault, edge: str) -> None:
         names = " - ".join(self._hosts[role].name for role in fault.hosts)

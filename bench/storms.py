@@ -5,6 +5,7 @@
     python -m bench.storms --seeds 50 --keeper
     python -m bench.storms --sites
     python -m bench.storms --harsh --seeds 60
+    python -m bench.storms --waits --seeds 50
 
 tests/lab/unattended/storms.py defines a storm. Needs root. After each storm, the figures and node
 names in failoverd's reports are compared with the clients' records.
@@ -19,6 +20,8 @@ max_per_day. After a failover that lost commits, the verdict takes the 60 s of r
 
 bench/harsh_trial.py describes --harsh. It sets rejoin_delay to 0, and keeps the logs only of a
 storm that failed, recovered slowly or needed a command other than `setup`.
+
+bench/keeper_trial.py describes --waits, which plays keeper storms. It also sets rejoin_delay to 0.
 """
 
 from __future__ import annotations
@@ -42,6 +45,7 @@ from pathlib import Path
 
 from bench import patroni
 from bench.harsh_trial import HarshTrial
+from bench.keeper_trial import KeeperTrial
 from bench.page import medians, write
 from bench.patroni_site import PatroniSite
 from bench.storm_trial import Outcome, Trial
@@ -52,7 +56,7 @@ from tests.lab.harness.disk import NoLoopDevicesError, require_loop_devices
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.python_tree import CHECKOUT
 from tests.lab.unattended.scenarios import SHORTENED_SETTINGS
-from tests.lab.unattended.storms import STORM_S, harsh_schedule, schedule
+from tests.lab.unattended.storms import STORM_S, harsh_schedule, keeper_schedule, schedule
 
 MIX = ((1, False), (2, False), (1, True), (2, True))
 """The number of standbys and whether replication is synchronous, indexed by the seed modulo 4."""
@@ -69,6 +73,12 @@ class Cluster:
     has_keeper: bool = False
     has_sites: bool = False
     is_harsh: bool = False
+    judges_waits: bool = False
+
+    @property
+    def is_benchmark(self) -> bool:
+        """Whether the storms measure downtime, so that no setting or other lab may distort it."""
+        return not (self.is_harsh or self.judges_waits)
 
     @property
     def layout(self) -> str:
@@ -83,7 +93,7 @@ class Cluster:
         if self.has_sites:
             settings = {**sites.AUTOMATIC, "synchronous_from": "other_site"}
             return sites.in_sites(lab, sites.TWO_AND_TWO, sites.NORTH, settings, keeper=True)
-        settings = dict(SHORTENED_SETTINGS) if self.is_harsh else {}
+        settings = {} if self.is_benchmark else dict(SHORTENED_SETTINGS)
         if self.is_synchronous and not self.has_keeper:
             settings["synchronous"] = "managed"
         return FailoverdSite.build(
@@ -97,6 +107,11 @@ def harsh_cluster(seed: int) -> Cluster:
     return Cluster(FAILOVERD, standbys, has_keeper, has_keeper, is_harsh=True)
 
 
+def keeper_cluster(seed: int) -> Cluster:
+    """Return the cluster for a keeper storm. Odd seeds have a pair, and even ones three nodes."""
+    return Cluster(FAILOVERD, 2 - seed % 2, is_synchronous=True, has_keeper=True, judges_waits=True)
+
+
 @dataclass(frozen=True, slots=True)
 class Storm:
     seed: int
@@ -106,7 +121,10 @@ class Storm:
     @property
     def directory(self) -> Path:
         name = f"{self.seed:03}-{self.cluster.tool.lower()}-{self.cluster.layout}"
-        return self.run_directory / (f"harsh-{name}" if self.cluster.is_harsh else name)
+        prefix = (
+            "harsh-" if self.cluster.is_harsh else "waits-" if self.cluster.judges_waits else ""
+        )
+        return self.run_directory / (prefix + name)
 
     def saved_outcome(self) -> Outcome | None:
         file = self.directory / "result.json"
@@ -116,6 +134,8 @@ class Storm:
         self.directory.mkdir(parents=True, exist_ok=True)
         time.sleep(2 + random.uniform(0, POLL_PERIOD_S[self.cluster.tool]))
         kind, draw = (HarshTrial, harsh_schedule) if self.cluster.is_harsh else (Trial, schedule)
+        if self.cluster.judges_waits:
+            kind, draw = KeeperTrial, keeper_schedule
         trial, outcome = kind(site, draw(self.seed, self.cluster.standbys)), None
         try:
             outcome = trial.run()
@@ -142,6 +162,9 @@ class Storm:
             *(f"VIOLATION: {violation}" for violation in outcome.violations),
             *(f"ran `{command}`" for command in outcome.commands),
         ]
+        if outcome.needless_wait_s is not None:
+            facts.append(f"longest needless wait {outcome.needless_wait_s:.1f} s")
+            facts.append(f"keeper alone without a daemon {outcome.keeper_alone_s:.0f} s")
         return f"seed {self.seed:3} {self.cluster.tool:9} {self.cluster.layout}: {', '.join(facts)}"
 
     def is_notable(self, outcome: Outcome) -> bool:
@@ -164,7 +187,9 @@ class Storm:
 
 def is_reusable(site: Site, outcome: Outcome) -> bool:
     """Return whether the cluster is as good as new, and wait until it is ready for a fault."""
-    if outcome.streaming_after_s is None or outcome.stale or outcome.violations:
+    if outcome.streaming_after_s is None or outcome.stale:
+        return False
+    if outcome.violations and outcome.needless_wait_s is None:  # A wait leaves no damage.
         return False
     if isinstance(site, FailoverdSite) and site.monitor.failoverd("ack", check=False).returncode:
         return False
@@ -196,7 +221,7 @@ def run_lab(pending: MutableSequence[Storm], pending_lock, build_lock) -> None:
             ):
                 lab.allow_two_primaries("each outcome counts them")
                 # Building takes a whole core, which would distort the other labs' figures.
-                with contextlib.nullcontext() if storm.cluster.is_harsh else build_lock:
+                with build_lock if storm.cluster.is_benchmark else contextlib.nullcontext():
                     site = storm.cluster.build(lab)
                 while storm:
                     outcome = storm.play(site)
@@ -287,6 +312,27 @@ def harsh_summary(outcomes: Mapping[Storm, Outcome]) -> str:
     return "\n".join([*lines, *(f"FAILED: {storm.directory}" for storm in failed)])
 
 
+def keeper_summary(outcomes: Mapping[Storm, Outcome]) -> str:
+    """Return what the keeper storms covered and found, and where each failure's logs are."""
+    results = outcomes.values()
+    failed = [storm for storm, outcome in outcomes.items() if storm.has_failed(outcome)]
+    faults = Counter(kind for outcome in results for kind in outcome.daemon_faults)
+    counts = {
+        "storms": len(outcomes),
+        "passed": len(outcomes) - len(failed),
+        "faults": ", ".join(f"{kind} {count}" for kind, count in sorted(faults.items())),
+        "promotions": sum(outcome.promotions for outcome in results),
+        "did not recover": sum(outcome.streaming_after_s is None for outcome in results),
+        "with two primaries": sum(outcome.stale > 0 for outcome in results),
+        "with lost commits": sum(bool(o.lost or o.lost_by_second_client) for o in results),
+        "with too long a needless wait": sum(bool(outcome.violations) for outcome in results),
+        "longest needless wait": f"{max((o.needless_wait_s for o in results), default=0):.1f} s",
+        "keeper alone without a daemon": f"{sum(o.keeper_alone_s for o in results):.0f} s",
+    }
+    lines = [f"{name}: {count}" for name, count in counts.items()]
+    return "\n".join([*lines, *(f"FAILED: {storm.directory}" for storm in failed)])
+
+
 def default_directory() -> Path:
     digest = hashlib.sha256()
     for file in sorted((CHECKOUT / "failoverd").rglob("*")):
@@ -315,21 +361,25 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--harsh", action="store_true", help="failoverd alone, in harsh storms on varying clusters"
     )
+    parser.add_argument(
+        "--waits", action="store_true", help="failoverd alone, in keeper storms on varying clusters"
+    )
     parser.add_argument("--directory", type=Path, help="where to keep results and logs")
     parser.add_argument("--write", type=Path, help="the page whose section on storms to update")
     options = parser.parse_args()
     if min(options.seeds, options.labs) < 1:
         parser.error("--seeds and --labs must be at least 1")
-    if (options.mix or options.harsh) and (options.synchronous or options.standbys != 1):
-        parser.error("--mix and --harsh choose --standbys and --synchronous themselves")
+    varying = (options.mix, options.harsh, options.waits)
+    if any(varying) and (options.synchronous or options.standbys != 1):
+        parser.error("--mix, --harsh and --waits choose --standbys and --synchronous themselves")
     try:
         require_loop_devices()
     except NoLoopDevicesError as error:
         parser.error(str(error))
     options.keeper |= options.sites
-    if sum(map(bool, (options.keeper, options.mix, options.harsh, options.write))) > 1:
-        parser.error("--keeper, --mix, --harsh and --write cannot be combined")
-    options.without_patroni |= options.keeper or options.harsh
+    if sum(map(bool, (options.keeper, *varying, options.write))) > 1:
+        parser.error("--keeper, --mix, --harsh, --waits and --write cannot be combined")
+    options.without_patroni |= options.keeper or options.harsh or options.waits
     options.synchronous |= options.keeper
     if not options.without_patroni and not patroni.is_installed():
         parser.error("Patroni could not be installed. Pass --without-patroni to go on without it.")
@@ -342,11 +392,12 @@ def main() -> int:
     directory = (options.directory or default_directory()).resolve()
     layouts = MIX if options.mix else [(options.standbys, options.synchronous)]
     layouts = [(1, True), (3, True)] if options.sites else layouts
+    cluster_of = harsh_cluster if options.harsh else keeper_cluster if options.waits else None
     storms = [
         Storm(
             seed,
-            harsh_cluster(seed)
-            if options.harsh
+            cluster_of(seed)
+            if cluster_of
             else Cluster(tool, *layouts[seed % len(layouts)], options.keeper, options.sites),
             directory,
         )
@@ -360,7 +411,8 @@ def main() -> int:
     with contextlib.suppress(KeyboardInterrupt):
         run_storms([storm for storm in storms if not storm.saved_outcome()], options.labs)
     outcomes = {storm: outcome for storm in storms if (outcome := storm.saved_outcome())}
-    text = harsh_summary(outcomes) if options.harsh else summary(outcomes, tools, options.labs)
+    summarize = harsh_summary if options.harsh else keeper_summary if options.waits else None
+    text = summarize(outcomes) if summarize else summary(outcomes, tools, options.labs)
     print(text)
     if missing := len(storms) - len(outcomes):
         print(f"Storms without a result: {missing}. Repeat the command to play them.")

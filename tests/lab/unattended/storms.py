@@ -2,6 +2,7 @@
 
 Hosts are named after their role when the storm begins, so a seed means the same on every cluster
 of that size, whichever tool manages it. A harsh storm is half as long and has more kinds of fault.
+A keeper storm takes the daemon away while commits depend on the keeper.
 """
 
 from __future__ import annotations
@@ -37,6 +38,12 @@ class Kind(enum.StrEnum):
     """The host loses power, and boots from that image at the end."""
     REMOVED_SAFEGUARD = "removed safeguard"
     """This precedes the storm, because failoverd may take 30 s to notice. It is never undone."""
+    DAEMON_STOP = "daemon stop"
+    DAEMON_KILL = "daemon kill"
+    """The daemon gets SIGKILL, and stays down until the end."""
+    DAEMON_PAUSE = "daemon pause"
+    UPGRADE = "upgrade"
+    """The keeper's process is replaced and the daemon is restarted, as the package does it."""
 
 
 WEIGHTS = {
@@ -49,6 +56,11 @@ HARSH_STORM_S = 30
 HARSH_FAULTS_PER_STORM = 4
 """The primary's failure, an image restore and a removed safeguard come on top of these."""
 PRIMARY_FAILURES = (Kind.POWER_LOSS, Kind.POWER_LOSS, Kind.ISOLATION, Kind.POSTMASTER_KILL)
+DAEMON_FAULTS = (Kind.DAEMON_STOP, Kind.DAEMON_KILL, Kind.DAEMON_PAUSE, Kind.UPGRADE)
+KEEPER_STORM_S = 52
+ROUND_S = 10
+MONITOR_BOOT_S = 15
+"""The time that the monitor's host gets to boot, and its daemon to give the keeper an order."""
 UNITS = "/etc/systemd/system"
 REMOVALS = {
     "all units": f"find {UNITS} -name '*failoverd*' ! -type d -delete",
@@ -128,6 +140,41 @@ def harsh_schedule(seed: int, standbys: int) -> list[Fault]:
         server = generator.choice([host for host in hosts if host != MONITOR])
         faults.append(Fault(Kind.REMOVED_SAFEGUARD, (server,), 0, 0))
     faults = [replace(f, variant=generator.choice(VARIANTS.get(f.kind, [None]))) for f in faults]
+    return sorted(faults, key=lambda fault: fault.start_s)
+
+
+def keeper_schedule(seed: int, standbys: int) -> list[Fault]:
+    """Return a keeper storm's faults: a round for each fault of the daemon, and the usual ones.
+
+    In most rounds each standby is away, from shortly before or after the daemon's fault. The
+    primary fails in the last round, when the keeper often has commits that no standby has. Two
+    random faults come on top. The daemon is left alone while its host is off or booting.
+    """
+    generator = random.Random(seed)
+
+    def draw(kind: Kind, hosts: tuple[str, ...], from_s: int, to_s: int, length_s: int) -> Fault:
+        start_s = generator.randrange(from_s * 10, to_s * 10) / 10
+        end_s = start_s if kind is Kind.POSTMASTER_KILL else round(start_s + length_s, 1)
+        return Fault(kind, hosts, start_s, end_s)
+
+    faults = [
+        replace(fault, end_s=min(fault.end_s, round(fault.start_s + ROUND_S, 1)))
+        for fault in _draw(
+            generator, standbys, WEIGHTS | {Kind.DAEMON_RESTART: 0}, 2, KEEPER_STORM_S
+        )
+    ]
+    boots = [f for f in faults if f.kind is Kind.POWER_LOSS and f.hosts == (MONITOR,)]
+    for number, kind in enumerate(generator.sample(DAEMON_FAULTS, len(DAEMON_FAULTS))):
+        at_s = number * ROUND_S
+        fault = draw(kind, (MONITOR,), at_s + 2, at_s + 4, generator.choice((3, 5, 6)))
+        if not any(f.start_s <= fault.start_s < f.end_s + MONITOR_BOOT_S for f in boots):
+            faults.append(fault)
+        for standby in host_roles(standbys)[2:]:
+            absence = generator.choice((Kind.POWER_LOSS, Kind.ISOLATION, Kind.LINK_CUT))
+            hosts = (PRIMARY, standby) if absence is Kind.LINK_CUT else (standby,)
+            if generator.random() < 3 / 4:
+                faults.append(draw(absence, hosts, at_s, at_s + 4, generator.choice((3, 6))))
+    faults.append(draw(generator.choice(PRIMARY_FAILURES), (PRIMARY,), at_s + 5, at_s + 8, 14))
     return sorted(faults, key=lambda fault: fault.start_s)
 
 

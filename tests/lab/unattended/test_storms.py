@@ -7,8 +7,10 @@ from collections import Counter
 import pytest
 
 from tests.lab.unattended.storms import (
+    DAEMON_FAULTS,
     DURATIONS_S,
     HARSH_STORM_S,
+    KEEPER_STORM_S,
     STORM_S,
     Damage,
     Fault,
@@ -16,6 +18,7 @@ from tests.lab.unattended.storms import (
     damage_at,
     harsh_schedule,
     host_roles,
+    keeper_schedule,
     moments,
     schedule,
     seconds_without_write,
@@ -60,7 +63,22 @@ def test_harsh_storm_ends_repaired_and_restores_an_earlier_image_of_a_guarded_ho
 
 
 def test_sixty_harsh_storms_have_every_kind_of_fault():
-    assert {fault.kind for seed in range(60) for fault in harsh_schedule(seed, 1)} == set(Kind)
+    kinds = {fault.kind for seed in range(60) for fault in harsh_schedule(seed, 1)}
+    assert kinds == set(Kind) - set(DAEMON_FAULTS)
+
+
+@pytest.mark.parametrize("standbys", [1, 2])
+def test_keeper_storms_end_repaired_and_often_hit_the_daemon_without_any_standby(standbys):
+    hits = Counter()
+    for seed in range(100):
+        faults = keeper_schedule(seed, standbys)
+        assert faults == keeper_schedule(seed, standbys)
+        assert moments(faults, KEEPER_STORM_S)[-1] == KEEPER_STORM_S
+        for fault in faults:
+            damage = damage_at(faults, fault.start_s + 1, standbys)
+            away = damage.without_power | damage.unreachable_from("primary")
+            hits[fault.kind] += away - {"application"} == set(host_roles(standbys)[2:])
+    assert min(hits[kind] for kind in DAEMON_FAULTS) >= 20
 
 
 def test_overlapping_faults_last_until_the_last_one_ends():
