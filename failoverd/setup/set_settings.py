@@ -22,6 +22,8 @@ from pathlib import Path
 
 from failoverd.clock import monotonic
 from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.keeper import is_keeper
+from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.readiness.comparison.difference import HIDDEN
 from failoverd.core.readiness.comparison.setting_rules import (
     MUST_NOT_BE_LOWER,
@@ -95,6 +97,10 @@ class Preview:
     running: Mapping[str, Running]
     connections: int = 0
     """The number of connections that are open or reserved for superusers."""
+    synchronous: str = ""
+    """The primary's `synchronous_standby_names`. It is empty on a standby."""
+    receivers: int = 0
+    """The number of synchronous receivers that are connected."""
 
     def needs_restart(self, name: str) -> bool:
         setting = self.running.get(name, Running())
@@ -128,6 +134,22 @@ class Preview:
             return " (WARNING: applications can no longer write)"
         if name == "max_connections" and int(self.new[name]) <= self.connections:
             return f" (WARNING: {self.connections} connections are already open or reserved)"
+        reason = self._why_commits_would_wait(name)
+        return reason and f" (WARNING: commits will wait {reason})"
+
+    def _why_commits_would_wait(self, name: str) -> str:
+        required, value = parse_setting(self.synchronous), self.new.get(name, "")
+        if required is None or value == self.old.get(name):
+            return ""
+        if name == "max_wal_senders" and int(value) < len(required.names):
+            return "if a synchronous receiver finds no free WAL sender"
+        if name != "synchronous_commit" or value in ("off", "local"):
+            return ""
+        if self.receivers < required.count:
+            return "until enough synchronous receivers are connected"
+        if value == "remote_apply":
+            despite = ", even if the keeper has them" * any(map(is_keeper, required.names))
+            return f"until a standby has replayed them{despite}"
         return ""
 
 
@@ -156,7 +178,14 @@ def preview(server: Server, changes: Sequence[Change], *, is_up: bool) -> Previe
         for name, kind, unit, context, origin, value in rows
     }
     connections = answer.number("connections") or 0
-    effect = Preview(_values(answer, "old"), _values(answer, "new"), running, connections)
+    effect = Preview(
+        _values(answer, "old"),
+        _values(answer, "new"),
+        running,
+        connections,
+        answer.field("synchronous"),
+        answer.number("receivers") or 0,
+    )
     if reason := next(_server_objections(effect, answer, changes), ""):
         raise ChangeRefusedError(reason)
     return effect
@@ -219,7 +248,7 @@ def why_no_restart_order(
 def write_everywhere(servers: Sequence[Server], changes: Sequence[Change]) -> dict[str, str]:
     """Write the changes on all servers and reload them. Raises SetupError if they were undone.
 
-    Return the reason for each host that wrote the changes but did not confirm that it kept them.
+    Return the reason for each host that wrote the changes but did not show that they apply.
     """
     writes = [_Write(server, changes) for server in servers]
     is_written = False

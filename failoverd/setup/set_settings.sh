@@ -47,6 +47,8 @@ say_running() {
 		union all select 'used=max_wal_senders ' || count(*) from pg_stat_replication
 		union all select 'connections=' || count(*) + current_setting('superuser_reserved_connections')::int
 		  from pg_stat_activity where backend_type = 'client backend'
+		union all select 'synchronous=' || current_setting('synchronous_standby_names') where not pg_is_in_recovery()
+		union all select 'receivers=' || count(*) from pg_stat_replication where sync_state in ('sync', 'quorum')
 		union all select 'logical_slot=' || slot_name from pg_replication_slots where slot_type = 'logical';" | sql) || {
 		say not_running "$(complaint "$output")"
 		return 1
@@ -135,6 +137,25 @@ reload_if_running() {
 	! find_postmaster || kill_one HUP "$POSTMASTER"
 }
 
+# Reload a running server, and exit unless a new session shows that it has accepted the change.
+# A setting that needs a restart has an error in pg_file_settings until then.
+reload_and_verify() {
+	scan
+	find_postmaster || return 0
+	written_at=$(echo 'select extract(epoch from now())' | sql)
+	was_reached=$?
+	kill_one HUP "$POSTMASTER"
+	[ "$was_reached" = 0 ] || not_done unverified "$(complaint "$written_at")"
+	for pause_s in 0 0.1 0.2 0.7 1 1 2; do
+		sleep "$pause_s"
+		query unverified "select extract(epoch from pg_conf_load_time()) >= $written_at and not exists (
+			select from pg_file_settings f join pg_settings s on lower(s.name) = lower(f.name)
+			 where lower(s.name) = any(string_to_array('$FD_changed', ' ')) and error is not null and context <> 'postmaster')"
+		[ "$output" != t ] || return 0
+	done
+	not_done unverified "the server has not applied it. For the cause, see its log and pg_file_settings"
+}
+
 # Write the change, and keep it only if the line `commit` arrives on descriptor 3 within FD_seconds.
 # The change is therefore undone if the command is killed or the connection is lost.
 verb_write_settings() {
@@ -146,7 +167,7 @@ verb_write_settings() {
 	if write_locked 5 "$AFTER"; then
 		say written yes
 		decision=$(timeout -k 1 "$FD_seconds" head -n 1 <&3)
-		[ "$decision" != commit ] || { reload_if_running; finish 0 committed ""; }
+		[ "$decision" != commit ] || { reload_and_verify; finish 0 committed ""; }
 	else
 		written_before=$BEFORE
 		prepare_change

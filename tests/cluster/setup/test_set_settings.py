@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from failoverd.cli.context import Context
 from failoverd.cli.main import cli
 from failoverd.demo import postgres
 from failoverd.demo.narration import Daemon
@@ -261,3 +262,24 @@ def test_value_that_locks_applications_out_gets_a_warning(site):
     assert "connections are already open or reserved" in output
     assert "applications can no longer write" in output
     assert "WARNING" not in site.set("--dry-run", "max_connections=200")
+
+
+@pytest.mark.campaign
+def test_server_that_ignores_the_reload_makes_the_command_fail(site, monkeypatch):
+    file = site.pair.standby.data_dir / "postgresql.conf"
+    text = file.read_text()
+    # Someone breaks the file while the operator reads the plan.
+    monkeypatch.setattr(Context, "confirm", lambda *_: file.write_text(f"{text}not valid at all\n"))
+    try:
+        result = site.run("set", "work_mem=6MB")
+    finally:
+        file.write_text(text)
+    assert result.exit_code == 1
+    assert "Changed pg1.\npg2 has not confirmed the change: the server has not" in result.output
+
+
+@pytest.mark.campaign
+def test_remote_apply_with_an_absent_receiver_gets_a_warning(site):
+    postgres.sql(site.pair.primary, "alter system set synchronous_standby_names = absent")
+    postgres.sql(site.pair.primary, "select pg_reload_conf()")
+    assert "wait until enough" in site.set("--dry-run", "synchronous_commit=remote_apply")
