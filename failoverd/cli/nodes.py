@@ -32,11 +32,14 @@ AGAIN = "Then run the same command again. It continues where it stopped."
 
 @dataclass
 class Link:
-    """The connection through which `add` and `remove` use the daemon."""
+    """The connection through which `setup`, `add` and `remove` use the daemon."""
 
     obj: Context
     source: str | None = None
     max_rate_bytes: int | None = None
+
+    def select(self, cluster: str) -> None:
+        self.obj.cluster = cluster
 
     def status(self) -> Status | None:
         """Return the cluster's status, or None if no daemon monitors it."""
@@ -129,7 +132,6 @@ def _session(link: Link, command: str) -> Iterator[Session]:
         fail(f"{command} must run on the daemon's host and cannot be used with --url", EXIT_USAGE)
     try:
         with open_session(Path(obj.config).absolute(), obj.wanted, link, obj.confirm) as session:
-            obj.cluster = session.configuration.name
             yield session
     except SetupError as error:
         fail(str(error))

@@ -101,7 +101,8 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
             request = UndoRequest(file, wanted.hosts, wanted.cluster, wanted.to_print)
             sys.exit(undo_setup(request, agreed, functools.partial(_end_daemon, obj)))
         with reporting_daemon_failure(Shell("")):
-            status = set_up(wanted, agreed, functools.partial(add_host, Link(obj)))
+            link = Link(obj)
+            status = set_up(wanted, agreed, functools.partial(add_host, link), link)
         sys.exit(status)
     except PartialUndoError as error:
         fail(str(error), EXIT_USAGE)

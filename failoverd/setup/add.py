@@ -40,6 +40,7 @@ from failoverd.setup.session import (
     refuse_unless_leading,
     running_members,
 )
+from failoverd.setup.standby_slots import slot_steps
 from failoverd.setup.start_gate import reminders
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
@@ -196,10 +197,14 @@ def _adopt(addition: _Addition, standby: Member) -> None:
     plan = _access_steps(addition, edit.cluster, [*members, standby])
     plan += _health_steps(addition, edit.cluster, [*members, standby])
     pending = what_is_left(plan, addition.shells)
-    if pending or edit.after != edit.before:
+    slots = [*slot_steps([members[0], standby])] if edit.cluster.keeper is not None else []
+    slots = what_is_left(slots, addition.shells)
+    if pending or slots or edit.after != edit.before:
         introduction = f"\n{name} already runs a standby of this cluster, so nothing is copied."
-        _confirm_plan(addition, introduction, [*pending, *edit.steps])
+        _confirm_plan(addition, introduction, [*pending, *slots, *edit.steps])
     session.plan.carry_out_together(pending, addition.shells)
+    for step in slots:  # The slot must exist before the standby asks for it.
+        session.plan.carry_out_together([step], addition.shells)
     session.write_configuration(edit)
     _remind_of_start_script(addition, edit.cluster, standby)
     if addition.status is None:

@@ -14,6 +14,7 @@ import click
 
 from failoverd.config.models import Cluster
 from failoverd.config.policy import USUAL_PASSWORD_FILE
+from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.policy import Mode
 from failoverd.setup import (
     auto_recovery,
@@ -21,6 +22,7 @@ from failoverd.setup import (
     health_responder,
     keeper,
     logical_slots,
+    standby_slots,
     start_gate,
     steps,
 )
@@ -56,7 +58,7 @@ from failoverd.setup.plan import (
     with_recorded_rules,
 )
 from failoverd.setup.plan_text import hosts_of
-from failoverd.setup.record import Record, Unfinished
+from failoverd.setup.record import Record, Unfinished, read_file
 from failoverd.setup.record_scope import scope_of
 from failoverd.setup.reinstall import reinstall_safeguards
 from failoverd.setup.replacement import (
@@ -67,8 +69,10 @@ from failoverd.setup.replacement import (
     wait_until_disarmed,
 )
 from failoverd.setup.run_steps import look_at, read_password, read_secrets, what_is_left
+from failoverd.setup.session import DaemonLink
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
+from failoverd.setup.synchronous import possible_receivers
 from failoverd.setup.yaml_edit import with_additions, without
 from failoverd.text import listed, they
 
@@ -177,7 +181,9 @@ class Draft:
         return with_additions(self.text, {"clusters": {self.name: self.offer}})
 
 
-def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], None]) -> int:
+def set_up(
+    wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], None], daemon: DaemonLink
+) -> int:
     """Set up the cluster and return the exit status of `failoverd check`.
 
     The callback `confirm` shows the plan and exits the program if the operator declines. The
@@ -185,8 +191,11 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
     """
     existing = _existing_cluster(wanted)
     imported = [read_other(file.read_text(errors="replace"), str(file)) for file in wanted.before]
-    scope = scope_of(wanted.file, existing[0] if existing else wanted.cluster or "main")
-    record = Record(this_machine(wanted.file.parent), str(wanted.file.parent), scope)
+    name = existing[0] if existing else wanted.cluster or "main"
+    daemon.select(name)
+    record = Record(
+        this_machine(wanted.file.parent), str(wanted.file.parent), scope_of(wanted.file, name)
+    )
     managers: list[str] = []
     asks_for_keeper_later = False
     with logged_in() as logins:
@@ -213,7 +222,11 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
             draft = _with_requested_keeper(wanted, draft, servers, record.local)
             asks_for_keeper_later = _offers_keeper(wanted, draft) and wanted.asks and bool(to_add)
             first = replace(wanted, keeper=False) if asks_for_keeper_later else wanted
-            _set_up_servers(first, draft, servers, record, confirm)
+            before = read_file(record.local, str(wanted.file))
+            draft = _set_up_servers(first, draft, servers, record, confirm)
+            if not wanted.to_print:
+                _reload_if_edited(wanted.file, before, record.local, daemon)
+                _await_keeper(wanted, draft, servers[0], daemon)
             if draft.cluster.failover.mode is Mode.OBSERVE:
                 managers = _other_managers(servers)
     if wanted.to_print:
@@ -231,15 +244,10 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], 
             replace(wanted, hosts=(), before=(), auto_recovery=False, applications=None),
             confirm,
             add,
+            daemon,
         )
-    status = _run_check(record.local, wanted.file)
-    if status and managers:
-        wanted.say(
-            f"\nSetup is complete. Until failoverd has taken over from {listed(managers)}, the"
-            " readiness check failover_possible is expected to fail, because failoverd only"
-            f" observes. For that reason, this command exits with status {status}."
-        )
-    if not (to_add or _has_service(record.local)):
+    status = _run_check(record.local, wanted.file, managers)
+    if not (to_add or _has_service(record.local) or daemon.status()):
         click.echo(f"Start it: failoverd -c {shlex.quote(str(wanted.file))} run")
     return status
 
@@ -250,8 +258,11 @@ def _set_up_servers(
     servers: Sequence[Member],
     record: Record,
     confirm: Callable[[str], None],
-) -> None:
-    """Show the changes that these servers need, and make them once the operator has agreed."""
+) -> Draft:
+    """Show the changes that these servers need, and make them once the operator has agreed.
+
+    Return the draft with the offers that the operator has accepted.
+    """
     local = record.local
     cluster = with_found(draft.cluster, servers)
     secrets = _secrets(cluster, local, servers)
@@ -263,14 +274,15 @@ def _set_up_servers(
     extras = [*(gate.step() for gate in gates), *_health_steps(wanted, draft, local, gates)]
     shells = {"": local, **{member.name: member.host.machine for member in servers}}
 
-    def steps_for(cluster: Cluster) -> tuple[list[Step], list[Step], list[Step]]:
-        needed = [*_plan(with_found(cluster, servers), local, servers, secrets), *extras]
+    def steps_for(draft: Draft) -> tuple[list[Step], list[Step], list[Step]]:
+        needed = [*_plan(with_found(draft.cluster, servers), local, servers, secrets), *extras]
+        needed += standby_slots.slot_steps(servers) if _sets_up_keeper(wanted, draft) else []
         needed = replacement.added_to(needed, secrets.public_key)
         if len(servers) < len(cluster.nodes):
             needed = [with_recorded_rules(step, record.rules_on(step.node)) for step in needed]
         return _sorted_out(wanted, needed, shells)
 
-    done, pending, by_hand = steps_for(draft.cluster)
+    done, pending, by_hand = steps_for(draft)
     if any(step.kind is Kind.START_GATE for step in (*pending, *by_hand)):
         wanted.say(f"\n{start_gate.COST}")
     final = _final_steps(
@@ -286,33 +298,36 @@ def _set_up_servers(
     if offer := _accepted_keeper(wanted, draft, servers, local):
         draft = draft.with_keeper(offer)
     if (draft := _with_kept_slots(wanted, draft, servers[0])).keeps_slots or offer:
-        done, pending, by_hand = steps_for(draft.cluster)
+        done, pending, by_hand = steps_for(draft)
     pending += _final_steps(draft, local, pending, recovers=recovers, starts=not by_hand)
     record.add_missing([(step, shells[step.node].called) for step in done])
     if pending:
-        for step in plan.carry_out(pending, shells):
-            if wanted.verbose or not step.summary:
-                wanted.say(step.report)
-        wanted.say(f"\nChanged {hosts_of(pending)}.")
+        _carry_out(wanted, plan, pending, shells)
     elif not by_hand:
         wanted.say("Everything is already set up.")
     if by_hand:
         click.echo("\n".join(_to_paste(by_hand, shells)))
     for note in (
         *start_gate.reminders(gates), *balancer.advice([*pending, *by_hand]),
-        *_keeper_notes(draft, servers, local), *_mode_notes(wanted, draft, servers, local),
+        *_keeper_notes(wanted, draft, servers), *_mode_notes(wanted, draft, servers),
     ):  # fmt: skip
         wanted.say(note)
+    return draft
 
 
-def _mode_notes(
-    wanted: Wanted, draft: Draft, servers: Sequence[Member], local: Shell
-) -> Iterator[str]:
+def _carry_out(
+    wanted: Wanted, plan: ConfirmedPlan, pending: Sequence[Step], shells: Mapping[str, Shell]
+) -> None:
+    for step in plan.carry_out(pending, shells):
+        if wanted.verbose or not step.summary:
+            wanted.say(step.report)
+    wanted.say(f"\nChanged {hosts_of(pending)}.")
+
+
+def _mode_notes(wanted: Wanted, draft: Draft, servers: Sequence[Member]) -> Iterator[str]:
     """Yield what is left to do before a cluster behind a load balancer fails over by itself."""
-    if draft.drops_mode:
-        if not _has_service(local):
-            yield "If failoverd is running, apply the new mode: failoverd reload"
-    elif wanted.health_port and draft.is_held_back and not _other_managers(servers):
+    stays_held_back = draft.is_held_back and not draft.drops_mode
+    if wanted.health_port and stays_held_back and not _other_managers(servers):
         yield "To fail over automatically: failoverd setup --applications balancer"
 
 
@@ -611,7 +626,8 @@ def _should_recover(wanted: Wanted, draft: Draft) -> bool:
     """
     if not draft.offer or wanted.auto_recovery is False:
         return False
-    wanted.say(f"\n{auto_recovery.explanation(draft.offer)}")
+    is_strict = draft.cluster.synchronous == "strict"
+    wanted.say(f"\n{auto_recovery.explanation(draft.offer, is_strict=is_strict)}")
     if wanted.verbose or draft.exists:
         wanted.say("\n  ".join(["The settings:", *auto_recovery.as_lines(draft.offer)]))
     if draft.text_with_offer is None:
@@ -640,7 +656,11 @@ def _with_requested_keeper(
 ) -> Draft:
     """Add the keeper if `--keeper` was given, or if this host replaces one that ran a keeper."""
     inherited = "" if draft.exists or wanted.keeper is False else keeper.mode_in_use(servers)
-    if draft.cluster.keeper is not None or not (wanted.keeper or inherited):
+    if draft.cluster.keeper is not None:
+        for warning in keeper.commit_warnings(draft.cluster, servers):
+            wanted.say(warning)
+        return draft
+    if not (wanted.keeper or inherited):
         return draft
     if not wanted.keeper:
         wanted.say("\nThis cluster has a keeper, which moves here unless you pass --no-keeper.")
@@ -690,16 +710,37 @@ def _with_kept_slots(wanted: Wanted, draft: Draft, primary: Member) -> Draft:
     return replace(draft, text=text, cluster=cluster, stored=stored, keeps_slots=True)
 
 
-def _keeper_notes(draft: Draft, servers: Sequence[Member], local: Shell) -> Iterator[str]:
-    """Yield what is left for the operator to do about the keeper and the logical slots."""
-    if draft.exists and draft.keeps_slots and not _has_service(local):
-        yield "If failoverd is running, apply the change: failoverd reload"
-    if draft.cluster.keeper is None:
+def _sets_up_keeper(wanted: Wanted, draft: Draft) -> bool:
+    """Return whether this run adds the keeper, or was asked to complete its setup."""
+    return bool(wanted.keeper or draft.keeper_settings)
+
+
+def _keeper_notes(wanted: Wanted, draft: Draft, servers: Sequence[Member]) -> Iterator[str]:
+    """Yield what is left for the operator to do about the keeper."""
+    if draft.cluster.keeper is not None:
+        yield from (f"WARNING: {text}" for text in keeper.server_problems(draft.cluster, servers))
+        has_run_steps = _sets_up_keeper(wanted, draft)
+        yield from standby_slots.slot_warnings(servers, has_run_steps=has_run_steps)
+
+
+def _reload_if_edited(file: Path, before: str, local: Shell, daemon: DaemonLink) -> None:
+    """Apply an edit of the configuration to a daemon that setup has not restarted."""
+    is_edited = before not in ("", read_file(local, str(file)))
+    if is_edited and not _has_service(local) and daemon.status() is not None:
+        daemon.reload()
+
+
+def _await_keeper(wanted: Wanted, draft: Draft, primary: Member, daemon: DaemonLink) -> None:
+    """Wait until the primary shows that a newly set up keeper acknowledges commits."""
+    if not _sets_up_keeper(wanted, draft):
         return
-    yield from (f"WARNING: {text}" for text in keeper.server_problems(draft.cluster, servers))
-    yield from keeper.slot_warnings(servers)
-    if draft.exists and draft.keeper_settings and not _has_service(local):
-        yield "If failoverd is running, start the keeper: failoverd reload"
+    status = daemon.require("it starts the keeper")
+    if status.get("keeper") is None:
+        daemon.reload()  # The keeper was written by hand, or by a run that was interrupted.
+    is_receiver = KEEPER in possible_receivers(draft.cluster, load_text(draft.text).daemon, primary)
+    daemon.wait(lambda now: keeper.why_not_acknowledging(now, primary, is_receiver=is_receiver))
+    activity = "acknowledges commits on" if is_receiver else "streams from"
+    wanted.say(f"The keeper {activity} {primary.name}.")
 
 
 def _ask(wanted: Wanted, question: str, *, default: bool) -> bool:
@@ -878,8 +919,11 @@ def _has_service(local: Shell) -> bool:
     return local.run(script).status == 0
 
 
-def _run_check(local: Shell, file: Path) -> int:
-    """Run `failoverd check`, print its output and return its exit status."""
+def _run_check(local: Shell, file: Path, managers: Sequence[str]) -> int:
+    """Run `failoverd check`, print its output and return its exit status.
+
+    `managers` names the other failover managers because of which failoverd only observes.
+    """
     program = (
         [sys.argv[0]] if os.access(sys.argv[0], os.X_OK) else [sys.executable, "-m", "failoverd"]
     )
@@ -889,4 +933,10 @@ def _run_check(local: Shell, file: Path) -> int:
         # A daemon that has just started may not have probed the hosts yet.
         result = local.run(f"sleep 3; {command}")
     click.echo(f"\n{result.output}{result.errors}", nl=False)
+    if result.status and managers:
+        click.echo(
+            f"\nSetup is complete. Until failoverd has taken over from {listed(managers)}, the"
+            " readiness check failover_possible is expected to fail, because failoverd only"
+            f" observes. For that reason, this command exits with status {result.status}."
+        )
     return result.status

@@ -38,6 +38,7 @@ class Server:
     """The reason why the server cannot be set up, or "" if it can."""
     pid: str = ""
     """The process ID of the postmaster."""
+    wal_free_mb: str = "0"
 
     @property
     def major(self) -> int:
@@ -343,6 +344,12 @@ def not_named(cluster: Sequence[Member]) -> tuple[str, ...]:
 def known_addresses(host: Found) -> set[str]:
     """Return the host's IP addresses, including those that other hosts see because of NAT."""
     return {*host.addresses, *host.seen_as.values(), host.machine.address}
+
+
+def streams_from(standby: Member, upstream: Member) -> bool:
+    """Return whether `upstream` has a streaming connection from the standby's host."""
+    addresses = known_addresses(standby.host) - known_addresses(upstream.host)
+    return any(row["address"] in addresses for row in upstream.server.sql["standbys"])
 
 
 def replicates_from(member: Member, upstream: Member, cluster: Sequence[Member]) -> tuple[str, ...]:

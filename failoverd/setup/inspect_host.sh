@@ -49,6 +49,12 @@ select json_build_object(
   'logical_slots', array(select slot_name from pg_replication_slots where slot_type = 'logical' and not temporary order by 1),
   'slot_limit', coalesce((select setting from pg_file_settings
                            where name = 'max_slot_wal_keep_size' and sourcefile like '%auto.conf' limit 1), ''),
+  'free_slots', current_setting('max_replication_slots')::int - (select count(*) from pg_replication_slots),
+  'unlimited_slots_mb', (select (select coalesce(max(pg_current_wal_lsn() - restart_lsn), 0)::int8 >> 20 from pg_replication_slots)
+                           from pg_settings where name = 'max_slot_wal_keep_size' and source = 'default' and not pg_is_in_recovery()),
+  'apply_delay', nullif(current_setting('recovery_min_apply_delay'), '0'),
+  'replay_paused', case when pg_is_in_recovery() then pg_is_wal_replay_paused() else false end,
+  'synchronous_commit', current_setting('synchronous_commit'),
   'has_kept_wal', exists (select from pg_file_settings
                            where name = 'wal_keep_size' and setting = '1GB' and sourcefile like '%auto.conf'),
   'has_no_objects', (select max(oid) < 16384 from (select oid from pg_database union all select oid from pg_roles
@@ -63,6 +69,8 @@ select json_build_object(
                                    where slot_type = 'logical' and active_pid is not null)),
   'keepers', (select coalesce(json_agg(application_name), '[]') from pg_stat_replication
                where state = 'streaming' and application_name ~ '^failoverd_keeper_'),
+  'keeper_acknowledges', exists (select from pg_stat_replication where state = 'streaming'
+                                    and application_name ~ '^failoverd_keeper_' and sync_state in ('sync', 'quorum')),
   'senders', (select count(*) from pg_stat_replication where application_name !~ '^failoverd_keeper_'),
   'max_wal_senders', current_setting('max_wal_senders')::int,
   'hba_errors', (select coalesce(json_agg(format('line %s: %s', line_number, error)), '[]')
@@ -106,6 +114,7 @@ for process in /proc/[0-9]*; do
 	say socket_dir "$socket_dir"
 	owner=$(stat -L -c %U "$process/cwd")
 	say owner "$owner"
+	say wal_free_mb "$(($(stat -f -c '%a * %S' "$process/cwd/pg_wal/" || echo 0) / 1048576))"
 	say home "$(getent passwd "$owner" | cut -d : -f 6)"
 	# Use the unit only if the postmaster is its main process. A server started by hand runs in sshd's
 	# unit, which must not be stopped.

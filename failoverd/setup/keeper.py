@@ -14,13 +14,14 @@ from pathlib import Path
 from failoverd.config.document import ConfigurationErrors
 from failoverd.config.models import Cluster, Keeper
 from failoverd.config.policy import keeper_directory
-from failoverd.core.facts.cluster import slot_name
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.readiness.server_checks import SPARE_SENDERS
+from failoverd.observability.documents import Status
 from failoverd.setup.config_edit import load_text
-from failoverd.setup.findings import Member, known_addresses
+from failoverd.setup.findings import Member, known_addresses, streams_from
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.setup.plan import gets_application_name
+from failoverd.setup.run_steps import look_at
 from failoverd.setup.synchronous import names_keeper
 from failoverd.setup.yaml_edit import with_additions, without
 from failoverd.text import listed, size, typed_size
@@ -154,8 +155,11 @@ def offer_keeper(
     if problems := list(server_problems(cluster, servers)):
         raise SetupError("\n".join(problems))
     round_trip_s = measure_round_trip_s(cluster.nodes[primary.name].host, primary.server.port)
+    warnings = list(commit_warnings(cluster, servers))
+    condition = " and a usable standby" if warnings or len(cluster.nodes) == 1 else ""
     lines = [
-        "With the keeper, losing any one host loses no acknowledged commit (docs/keeper.md):",
+        f"With the keeper{condition}, losing any one host loses no acknowledged commit"
+        " (docs/keeper.md):",
         "  - Commits wait for a standby or for this host, and stall while both are away.",
         f"  - {latency_sentence(primary.name, round_trip_s, flush_s)}",
         f"  - This host may replicate, and holds up to {size(max_bytes)} of table data in"
@@ -165,7 +169,7 @@ def offer_keeper(
     if was_unmanaged and (current := primary.server.sql["synchronous"]):
         lines.append(f"  - failoverd replaces synchronous_standby_names = '{current}'.")
     lines.append(f"  - The settings are {listed(f'`{text}`' for text in settings)}.")
-    return Offer(edited, cluster, settings, "\n".join(lines))
+    return Offer(edited, cluster, settings, "\n".join([*lines, *warnings]))
 
 
 def server_problems(cluster: Cluster, servers: Sequence[Member]) -> Iterator[str]:
@@ -189,19 +193,80 @@ def server_problems(cluster: Cluster, servers: Sequence[Member]) -> Iterator[str
             )
 
 
-def slot_warnings(servers: Sequence[Member]) -> Iterator[str]:
-    """Yield a warning for each standby without a replication slot. The keeper relies on theirs."""
-    for member in servers[1:]:
-        if not member.server.sql["slot"]:
-            slot = slot_name(member.name)
-            yield (
-                f"WARNING: {member.name} has no replication slot. If it is away together with the"
-                " keeper, the primary may remove WAL that both lack. To give it one:\n"
-                f'  on {servers[0].name}: psql -c "select'
-                f" pg_create_physical_replication_slot('{slot}', true)\"\n"
-                f"  on {member.name}: psql -c \"alter system set primary_slot_name = '{slot}'\""
-                " -c 'select pg_reload_conf()'"
-            )
+def commit_warnings(cluster: Cluster, servers: Sequence[Member]) -> Iterator[str]:
+    """Yield a warning for whatever would make commits wait, or leave them unprotected."""
+    primary = servers[0]
+    reasons = {
+        n: "has `priority: never`" for n, k in cluster.nodes.items() if k.priority == "never"
+    }
+    for standby in servers[1:]:
+        if not streams_from(standby, primary):
+            reasons.setdefault(standby.name, f"does not stream from {primary.name}")
+        yield from _replay_warnings(cluster, standby, is_candidate=standby.name not in reasons)
+    reasons.pop(primary.name, None)
+    if reasons and len(cluster.nodes) - 1 - len(reasons) < cluster.synchronous_count:
+        yield (
+            f"WARNING: {listed(f'{node} {reason}' for node, reason in reasons.items())}, so commits"
+            " will depend on the keeper, and a failover may be impossible."
+            + " Commits will stall while this host is down."
+            * (cluster.synchronous == "strict")
+        )
+    if (level := primary.server.sql["synchronous_commit"]) not in ("on", "remote_write"):
+        effect = "commits wait for no receiver, and a failover can still lose them"
+        if level == "remote_apply":
+            effect = "commits will wait until a standby has replayed them, despite the keeper"
+        yield (
+            f"WARNING: synchronous_commit is {level} on {primary.name}, so {effect}.\n"
+            "To change that: failoverd set synchronous_commit=on"
+        )
+
+
+def _replay_warnings(cluster: Cluster, standby: Member, *, is_candidate: bool) -> Iterator[str]:
+    sql, effects = standby.server.sql, []
+    if is_candidate:
+        effects.append("Commits will wait for it, and a failover to it must replay its backlog.")
+    if cluster.sql.user not in sql["passwords"]:
+        effects.append("failoverd cannot log in to it until it has replayed the new roles.")
+    if effects and sql["apply_delay"]:
+        yield (
+            f"WARNING: {standby.name} is delayed (recovery_min_apply_delay = {sql['apply_delay']})."
+            f" {' '.join(effects)}\nTo end the delay, run there: psql -c"
+            " 'alter system set recovery_min_apply_delay = 0' -c 'select pg_reload_conf()'"
+        )
+    if effects and sql["replay_paused"]:
+        yield (
+            f"WARNING: replay is paused on {standby.name}. {' '.join(effects)}\n"
+            "To resume it, run there: psql -c 'select pg_wal_replay_resume()'"
+        )
+
+
+def why_not_acknowledging(status: Status, primary: Member, *, is_receiver: bool) -> str:
+    """Return what keeps the keeper from protecting commits, or "" if the primary shows it does.
+
+    `is_receiver` is false if the keeper's site excludes it, in which case it only has to stream.
+    Raises SetupError if waiting would not help.
+    """
+    report = status.get("keeper")
+    if report is None:
+        return "the daemon has not started the keeper"
+    servers = look_at(primary.host.machine, ()).servers
+    sql = next((s.sql for s in servers if s.data_dir == primary.server.data_dir), {})
+    if sql.get("keeper_acknowledges" if is_receiver else "keepers"):
+        in_force = status["synchronous"]["in_force"]
+        return "" if in_force else f"commits on {primary.name} are not known to be synchronous yet"
+    if status["mode"] == "observe":
+        raise SetupError(
+            "The keeper is set up, but acknowledges no commits while failoverd only observes.\n"
+            "Remove `mode: observe` from the configuration, then run: failoverd reload"
+        )
+    if status["paused_by"] is not None:
+        raise SetupError(
+            "The keeper is set up, but acknowledges no commits until the pause ends.\n"
+            "To end it: failoverd resume"
+        )
+    if not sql.get("keepers"):
+        return f"the keeper does not stream from {primary.name} ({report['sentence'].rstrip('.')})"
+    return f"synchronous_standby_names on {primary.name} does not name the keeper"
 
 
 def _application_name(servers: Sequence[Member], standby: Member) -> str:

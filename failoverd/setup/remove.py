@@ -17,7 +17,8 @@ from failoverd.core.facts.cluster import slot_name
 from failoverd.observability.documents import NodeStatus, Status
 from failoverd.setup import steps
 from failoverd.setup.addresses import resolved
-from failoverd.setup.findings import Found, Member, known_addresses
+from failoverd.setup.config_edit import load_text
+from failoverd.setup.findings import Found, Member, known_addresses, streams_from
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.setup.record import Notes
 from failoverd.setup.record_entry import Entry
@@ -31,6 +32,7 @@ from failoverd.setup.session import (
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 from failoverd.setup.synchronous import (
+    possible_receivers,
     refuse_if_commits_would_hang,
     refuse_if_strict_would_hang,
     synchronous_steps,
@@ -92,7 +94,9 @@ def remove_node(session: Session, name: str) -> int:
     _refuse_if_not_removable(status, name)
     removal, missing = _inspect(session, name, status)
     cluster, primary = session.configuration.cluster, removal.members[0]
-    refuse_if_strict_would_hang(cluster, primary, name, removal.notes["addresses"])
+    usable = possible_receivers(cluster, load_text(session.configuration.before).daemon, primary)
+    usable -= {other for other, node in status["nodes"].items() if node["maintenance"]}
+    refuse_if_strict_would_hang(cluster, primary, name, removal.notes["addresses"], usable)
     edit, shells = session.configuration.without_node(name), removal.shells
     release, stop = list(_release_steps(removal)), list(_stop_steps(removal))
     cleanup = [*_slot_steps(removal), *_rule_steps(removal)]
@@ -436,8 +440,11 @@ def _consequences(removal: _Removal) -> Iterator[str]:
             " that a commit waits for."
         )
         yield f"Commits will no longer wait for {name}.{lowers * (cluster.synchronous != 'strict')}"
-    if len(status["nodes"]) == 2 and cluster.keeper is not None:
-        yield "WARNING: commits will wait for the keeper alone, and stall while failoverd is down."
+    if cluster.keeper is not None and not any(
+        streams_from(member, removal.members[0]) and cluster.nodes[member.name].priority != "never"
+        for member in removal.members[1:]
+    ):
+        yield "WARNING: commits will wait for the keeper alone, and stall while this host is down."
     if len(status["nodes"]) == 2:
         yield f"WARNING: {status['primary']} will be the only node, so no failover is possible."
 

@@ -24,6 +24,9 @@ from failoverd.setup.run_steps import look_at
 class DaemonLink(Protocol):
     """The connection to the running daemon. Its methods exit the program if a request fails."""
 
+    def select(self, cluster: str) -> None:
+        """Choose the cluster to which the other methods apply."""
+
     def status(self) -> Status | None:
         """Return the cluster's status, or None if the daemon is not running."""
 
@@ -96,6 +99,7 @@ def open_session(
     connections that are opened through the session are closed when the context exits.
     """
     configuration, folder = read_configuration(file, cluster), str(file.parent)
+    daemon.select(configuration.name)
     local = this_machine(file.parent)
     record = Record(local, folder, scope_of(file, configuration.name))
     unfinished = Unfinished(local, folder, configuration.name)

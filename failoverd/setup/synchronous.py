@@ -10,9 +10,13 @@ import re
 import shlex
 from collections.abc import Collection, Iterator, Sequence
 
+from failoverd.config.daemon_section import Daemon
 from failoverd.config.models import Cluster
-from failoverd.core.facts.keeper import is_keeper
+from failoverd.config.policy import to_policy
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.keeper import KEEPER, is_keeper
 from failoverd.core.facts.sync_guarantee import parse_setting
+from failoverd.core.failover.sync_setting import strict_receivers
 from failoverd.setup.findings import Member
 from failoverd.setup.hosts import SetupError
 from failoverd.setup.step_kinds import Kind
@@ -81,7 +85,8 @@ def refuse_if_commits_would_hang(
         and standby["name"] not in names
         and standby["address"] not in addresses
     ]
-    staying += filter(requirement.covers, primary.server.sql["keepers"])
+    if not _waits_for_replay(primary):
+        staying += filter(requirement.covers, primary.server.sql["keepers"])
     if len(staying) < requirement.count:
         reset = shlex.quote(f"alter system set {SETTING} = ''")
         raise SetupError(
@@ -93,10 +98,27 @@ def refuse_if_commits_would_hang(
         )
 
 
+def possible_receivers(cluster: Cluster, daemon: Daemon, primary: Member) -> frozenset[str]:
+    """Return the nodes, and possibly KEEPER, that the configuration lets commits wait for."""
+    return strict_receivers(to_policy(cluster, daemon), NodeName(primary.name))
+
+
+def _waits_for_replay(primary: Member) -> bool:
+    """Return whether commits wait for replay, which the keeper never reports."""
+    return bool(primary.server.sql["synchronous_commit"] == "remote_apply")
+
+
 def refuse_if_strict_would_hang(
-    cluster: Cluster, primary: Member, node: str, addresses: Collection[str]
+    cluster: Cluster,
+    primary: Member,
+    node: str,
+    addresses: Collection[str],
+    usable: Collection[str],
 ) -> None:
-    """Raise SetupError if too few receivers would be left for `synchronous: strict`."""
+    """Raise SetupError if too few receivers would be left for `synchronous: strict`.
+
+    `usable` holds the result of `possible_receivers`, without the nodes in maintenance.
+    """
     if cluster.synchronous != "strict" or node not in cluster.nodes:
         return
     count, has_keeper = cluster.synchronous_count, cluster.keeper is not None
@@ -108,10 +130,16 @@ def refuse_if_strict_would_hang(
             f"refused: with `synchronous: strict`, commits would wait for ever without {node}."
             f"\nFirst add another standby, or {other}, or {relax}"
         )
-    never = {name for name, keys in cluster.nodes.items() if keys.priority == "never"}
-    streaming = [row for row in primary.server.sql["standbys"] if row["name"] not in never]
+    unusable = cluster.nodes.keys() - {node, *usable}
+    streaming = [row for row in primary.server.sql["standbys"] if row["name"] not in unusable]
     staying = [row for row in streaming if row["address"] not in addresses]
-    keepers = min(len(primary.server.sql["keepers"]), has_keeper)
+    keepers = min(len(primary.server.sql["keepers"]), KEEPER in usable)
+    if keepers and len(staying) < count and _waits_for_replay(primary):
+        raise SetupError(
+            f"refused: commits would wait without {node}, because the keeper cannot acknowledge"
+            " them with synchronous_commit = remote_apply.\n"
+            "To change that first: failoverd set synchronous_commit=on"
+        )
     if staying != streaming and len(staying) + keepers < count:
         raise SetupError(
             f"refused: with `synchronous: strict`, commits would wait without {node}, because too"

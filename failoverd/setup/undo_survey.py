@@ -232,7 +232,7 @@ def _settings_left(member: Member) -> Iterator[str]:
         )
     if limit := sql["slot_limit"]:
         yield (
-            f"max_slot_wal_keep_size = {limit}, which failoverd sets at a failover\n"
+            f"max_slot_wal_keep_size = {limit}, which failoverd may have set\n"
             "      To reset it: psql -c 'alter system reset max_slot_wal_keep_size'"
         )
     if setting := sql["synchronous"]:

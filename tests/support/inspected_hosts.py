@@ -26,7 +26,9 @@ def query_result(**overrides):
         "slot": "", "synchronous": "", "standbys": [], "passwords": {}, "conninfo": "",
         "conninfo_sum": "", "daemons": {}, "now": 0, "timeline": 1, "replication_user": "",
         "keepers": [], "senders": 0, "max_wal_senders": 10, "slots": [], "has_kept_wal": False,
-        "slot_limit": "", **overrides,
+        "slot_limit": "", "free_slots": 10, "unlimited_slots_mb": 0, "logical_slots": [],
+        "apply_delay": None, "replay_paused": False, "synchronous_commit": "on",
+        "keeper_acknowledges": False, **overrides,
     }  # fmt: skip
 
 
@@ -48,7 +50,7 @@ def host(name, text, address="192.0.2.11", more=""):
 
 def pair(primary=None, standby=None, **second):
     streams = [{"name": "pg2", "address": "192.0.2.12", "user": "replicator"}]
-    pg1 = host("pg1", lines(sql=query_result(standbys=streams, **(primary or {}))))
+    pg1 = host("pg1", lines(sql=query_result(**{"standbys": streams, **(primary or {})})))
     follows = {"in_recovery": True, "upstream": {"host": "192.0.2.11", "port": 5432}}
     standby_sql = query_result(**{**follows, "own_name": "pg2", **(standby or {})})
     pg2 = host("pg2.example.com", lines(sql=standby_sql, **second), "192.0.2.12")

@@ -26,6 +26,16 @@ run_sql() {
 	PGOPTIONS="${PGOPTIONS-} ${session_options-}" as_owner "$bin_dir/psql" -XAtq -v ON_ERROR_STOP=1 -v SHOW_CONTEXT=never -h "$socket_dir" -p "$port" -U "$superuser" -d postgres "$@"
 }
 
+# await_reload QUERY: wait until the query is true. A reload is asynchronous, and reports no error.
+await_reload() {
+	for pause in 0 0.1 0.2 0.7 1 1 2 5; do
+		sleep "$pause"
+		[ "$(printf '%s\n' "$1" | sql 2>/dev/null)" != t ] || return 0
+	done
+	echo "PostgreSQL has not applied the setting. For the cause, see its log and pg_file_settings" >&2
+	return 1
+}
+
 # is_unused DIRECTORY: succeed if the cluster has no database, table or large object that initdb did not
 # create. A running server is also asked for objects that have no file. NextOID cannot tell, because
 # ANALYZE advances it. Source: src/include/access/transam.h, FirstNormalObjectId.

@@ -8,6 +8,7 @@ is_done() {
 act() {
 	[ -z "${passfile-}" ] || printf '%s\n' "$secret" | write_as as_owner replace_file "$passfile" 600
 	printf '%s\n' "$statements" | run_sql
+	case $statements in *'alter system set'*) await_reload "$query" ;; esac
 }
 
 take_back() { printf '%s\n' "$opposite" | run_sql; }

@@ -9,6 +9,7 @@ take_back() {
 	edit_file "$path" '/^[[:space:]]*synchronous_standby_names[[:space:]=]/d' "$mask"
 	if [ -n "$is_up" ]; then
 		sql -c 'select pg_reload_conf()' >/dev/null
+		await_reload "select current_setting('synchronous_standby_names') = ''"
 	else
 		# A server that has no free connection slot still reloads.
 		as_owner "$bin_dir/pg_ctl" reload -D "$data_dir" >/dev/null 2>&1 || :

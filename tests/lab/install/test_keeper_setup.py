@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 import yaml
 
-from tests.lab.harness.booted_cluster import HAS_SYNCHRONOUS_KEEPER
+from tests.lab.harness.booted_cluster import HAS_SYNCHRONOUS_KEEPER, FailoverdSite
 from tests.lab.harness.growing import Growing, our_files
 from tests.lab.harness.host import UNPRIVILEGED
 from tests.lab.harness.package import PackagedSite, build
-from tests.lab.harness.powered import DebianServer
+from tests.lab.harness.powered import DebianServer, PgdgServer
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(900)]
 
@@ -107,3 +107,29 @@ def test_keeper_is_kept_through_add_and_remove(lab):
     operator.sees(lambda: '"pg2"' not in pg1.sql(SETTING), "commits no longer wait for pg2")
     pg1.sql("create table acknowledged_by_the_keeper ()")
     assert KEEPER_RULE in rules(pg1)
+
+
+@pytest.mark.systemd
+def test_setup_names_a_delay_first_and_leaves_nothing_to_do_by_hand(lab):
+    site = FailoverdSite(lab, 1, PgdgServer)
+    site.create_cluster()
+    pg1, pg2 = site.servers
+    pg2.sql("alter system set recovery_min_apply_delay = '1h'")
+    pg2.sql("select pg_reload_conf()")
+    site.prepare_login()
+    words = ("setup", "--applications", "direct", "--keeper", "pg1", "pg2")
+    asked = site.monitor.failoverd(*words, check=False, timeout_s=120)
+    assert "WARNING: pg2 is delayed" in asked.stdout
+    assert "needs confirmation" in asked.stderr
+    assert pg1.sql("select to_regrole('failoverd') is null") == "t"
+
+    advice = asked.stdout.partition("To end the delay, run there: ")[2].splitlines()[0]
+    pg2.run(["sh", "-c", advice], user="postgres")
+    site.repeat_setup("--keeper")
+    assert pg1.sql(HAS_SYNCHRONOUS_KEEPER) == "t"
+    assert "The keeper acknowledges commits on pg1." in site.setup_output
+    assert "WARNING" not in site.setup_output
+    slots = "select slot_name from pg_replication_slots where active and safe_wal_size > 0"
+    assert pg1.sql(slots) == "pg2"
+    site.repeat_setup("--keeper")
+    assert "Everything is already set up." in site.setup_output

@@ -191,10 +191,53 @@ def test_standbys_with_one_name_are_refused_unless_setup_names_them():
     assert "application_name=pg3" in problems({"synchronous": "*"}, own_name="")[1]
 
 
-def test_standby_without_a_slot_gets_a_warning():
-    (warning,) = keeper.slot_warnings(pair())
-    assert "primary_slot_name = 'pg2'" in warning
-    assert list(keeper.slot_warnings(pair({}, {"slot": "pg2"}))) == []
+@pytest.mark.parametrize(
+    ("text", "sql", "warning"),
+    [
+        (PAIR, ({}, {"apply_delay": "1h"}), "pg2 is delayed (recovery_min_apply_delay = 1h)"),
+        (WITH_KEEPER, ({}, {"apply_delay": "1h"}), "until it has replayed the new roles"),
+        (PAIR, ({}, {"replay_paused": True}), "replay is paused on pg2"),
+        (PAIR.replace("0.2}", "0.2, priority: never}"), (), "never`, so commits will depend on"),
+        (PAIR, ({"standbys": []},), "pg2 does not stream from pg1, so commits will depend on"),
+        (PAIR, ({"synchronous_commit": "remote_apply"},), "until a standby has replayed them"),
+        (PAIR, ({"synchronous_commit": "local"},), "a failover can still lose them"),
+        (THREE, ({"standbys": []},), ""),
+        (PAIR, (), ""),
+    ],
+)
+def test_unusable_standby_or_commit_level_is_named_first(decide, capsys, text, sql, warning):
+    decide(text, sql=sql, keeper=True)
+    output = capsys.readouterr().out
+    assert warning in output
+    assert ("WARNING" in output) == ("With the keeper, losing" not in output) == bool(warning)
+
+
+@pytest.mark.parametrize("has_keeper", [False, True])
+def test_asynchronous_loss_is_described_only_without_the_keeper(decide, capsys, has_keeper):
+    draft = decide(keeper=has_keeper)
+    command._should_recover(Wanted((), draft.file, yes=True), draft)
+    assert ("can lose its last" in capsys.readouterr().out) != has_keeper
+
+
+def test_keeper_counts_as_acknowledging_only_once_the_primary_shows_it(monkeypatch):
+    def obstacle(sql, *, is_receiver=True, **fields):
+        primary, _ = pair(sql)
+        monkeypatch.setattr(keeper, "look_at", lambda *_: primary.host)
+        status = {
+            "keeper": {"sentence": "it is full"}, "synchronous": {"in_force": True},
+            "mode": "automatic", "paused_by": None, **fields,
+        }  # fmt: skip
+        return keeper.why_not_acknowledging(status, primary, is_receiver=is_receiver)
+
+    streams, acknowledges = {"keepers": ["keeper"]}, {"keeper_acknowledges": True}
+    assert "it is full" in obstacle({})
+    assert "does not name the keeper" in obstacle(streams)
+    assert "not known to be synchronous" in obstacle(acknowledges, synchronous={"in_force": False})
+    assert obstacle(acknowledges) == obstacle(streams, is_receiver=False) == ""
+    with pytest.raises(SetupError, match="failoverd resume"):
+        obstacle(streams, paused_by="ann")
+    with pytest.raises(SetupError, match="only observes"):
+        obstacle(streams, mode="observe")
 
 
 def test_keeper_in_the_configuration_gets_its_rule_on_every_node_and_the_privileges():

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from failoverd.config.daemon_section import Daemon
 from failoverd.config.models import Cluster
 from failoverd.setup.hosts import SetupError
 from failoverd.setup.synchronous import (
+    possible_receivers,
     refuse_if_commits_would_hang,
     refuse_if_strict_would_hang,
     setting_without,
@@ -45,10 +47,27 @@ def strict(**keys):
     return Cluster.model_validate({"nodes": nodes, "synchronous": "strict", **keys})
 
 
-def test_last_standby_of_a_strict_cluster_is_removed_only_with_a_streaming_keeper():
-    def remove(cluster, *keepers, address="192.0.2.12"):
-        refuse_if_strict_would_hang(cluster, pair({"keepers": keepers})[0], "pg2", [address])
+def remove(cluster, *keepers, address="192.0.2.12", site=None, **sql):
+    primary, _ = pair({"keepers": keepers, **sql})
+    usable = possible_receivers(cluster, Daemon(site=site), primary)
+    refuse_if_strict_would_hang(cluster, primary, "pg2", [address], usable)
 
+
+def test_keeper_does_not_replace_the_last_standby_with_remote_apply():
+    with pytest.raises(SetupError, match="failoverd set synchronous_commit=on"):
+        remove(strict(keeper={}), KEEPER, synchronous_commit="remote_apply")
+
+
+def test_receiver_in_the_primarys_site_does_not_replace_one_in_another():
+    nodes = {f"pg{n}": {"host": f"192.0.2.1{n}", "site": s} for n, s in enumerate("abab", 1)}
+    cluster = strict(nodes=nodes, keeper={}, synchronous_from="other_site")
+    standbys = [{"name": name, "address": nodes[name]["host"]} for name in ("pg2", "pg3")]
+    with pytest.raises(SetupError, match="too few other receivers are streaming"):
+        remove(cluster, KEEPER, site="a", standbys=standbys)
+    remove(cluster, KEEPER, site="c", standbys=standbys)
+
+
+def test_last_standby_of_a_strict_cluster_is_removed_only_with_a_streaming_keeper():
     with pytest.raises(SetupError, match=r"wait for ever without pg2.\n.*setup --keeper"):
         remove(strict())
     with pytest.raises(SetupError, match="too few other receivers are streaming"):

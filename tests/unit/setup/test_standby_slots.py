@@ -1,0 +1,49 @@
+"""`setup --keeper` gives each standby a slot that cannot fill the primary's disk."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.setup.standby_slots import slot_steps, slot_warnings
+from tests.support.inspected_hosts import pair
+
+SLOT = [("pg1", "the replication slot pg2"), ("pg2", "primary_slot_name = pg2")]
+
+
+def plan(*sql):
+    primary, standby = pair(*sql)
+    primary = replace(primary, server=replace(primary.server, wal_free_mb="4096"))
+    return [(step.node, step.title.partition(":")[0]) for step in slot_steps([primary, standby])]
+
+
+def test_limit_comes_first_and_spares_the_backlog_of_other_slots():
+    assert plan({"unlimited_slots_mb": 100}) == [("pg1", "max_slot_wal_keep_size = 2149MB"), *SLOT]
+
+
+def test_operators_limit_and_slot_are_kept():
+    assert plan({"unlimited_slots_mb": None}) == SLOT
+    assert plan({}, {"slot": "mine"}) == []
+
+
+def test_last_slot_is_used_after_an_interrupted_run():
+    assert plan({"free_slots": 0, "slots": [{"name": "pg2", "active": False}]})[1:] == SLOT
+
+
+@pytest.mark.parametrize(
+    ("sql", "advice"),
+    [
+        ({"free_slots": 0}, "raise max_replication_slots"),
+        ({"slots": [{"name": "pg2", "active": True}]}, "move the consumer"),
+        ({"logical_slots": ["pg2"]}, "move the consumer"),
+        ({"standbys": []}, "make it stream from pg1"),
+    ],
+)
+def test_standby_that_could_not_use_the_slot_is_left_alone_with_a_warning(sql, advice):
+    (warning,) = slot_warnings(pair(sql), has_run_steps=True)
+    assert (plan(sql), advice in warning) == ([], True)
+
+
+def test_missing_slot_is_reported_unless_it_was_created():
+    assert [len([*slot_warnings(pair(), has_run_steps=ran)]) for ran in (False, True)] == [1, 0]
