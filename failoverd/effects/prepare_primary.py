@@ -52,6 +52,8 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
     returning = {slot_name(n) for n in stopped if context.nodes[n].replication} - names
     missing = sorted({s.name for s in absent if s.active} | returning)
     unused = sorted(s.name for s in absent if not s.active and s.name not in returning)
+    # This limits what slots retain, so it comes first: the daemon may stop at any point.
+    archive, retention = await _take_over_archive(attempt, stopped)
     if missing:
         created = await attempt.act_now("slots", context.limits.freeze_s, slots=" ".join(missing))
         if not created.done:
@@ -60,7 +62,6 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
                 f" ({failure_text(created)})"
             )
             raise attempt.not_done(why)
-    archive, retention = await _take_over_archive(attempt, stopped)
     checkpoint = await _checkpoint(attempt)
     notes = [
         f"replication slots created: {', '.join(missing)}" if missing else "",
