@@ -37,6 +37,7 @@ from failoverd.core.failover.sync_setting import has_fallen_back
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.survey import Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
+from failoverd.core.reconcile.keeper import is_left_behind
 from failoverd.core.reconcile.nodes import is_held_back
 from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
 from failoverd.core.reporting.rolling_restart import step_text
@@ -542,12 +543,26 @@ def _coverage_problems(
         short = "Some redirect targets do not point at the primary."
         yield replace(_fitted(Kind.COVERAGE, Level.DEGRADED, sentence, short), subject="redirect")
     if preview.obstacles:
-        yield Problem(Kind.COVERAGE, Level.DEGRADED, "No automatic failover is possible.")
+        sentence, detail = "No automatic failover is possible.", _only_copy_text(machine, policy)
+        yield Problem(Kind.COVERAGE, Level.DEGRADED, sentence, detail=detail)
     elif (
         is_configured(policy)["host_loss"]
         and coverage(machine, now, policy, preview).host_loss.node is None
     ):
         yield Problem(Kind.COVERAGE, Level.DEGRADED, "No failover would follow a host loss.")
+
+
+def _only_copy_text(machine: Machine, policy: Policy) -> str:
+    """Say that no standby is left although the keeper acknowledges commits, or return ""."""
+    primary = machine.memory.primary
+    others = [node for node in policy.nodes if node != primary]
+    if not (policy.keeper and all(is_left_behind(machine, node) for node in others)):
+        return ""
+    sentence = f"There is one usable copy of the data, on {primary}."
+    if any(machine.view.report(node).host.look.ok for node in others):
+        return sentence  # That node's note says how it comes back.
+    site = " --site SITE" if policy.site_of(primary) else ""
+    return f"{sentence} To add another: failoverd add HOST{site}"
 
 
 _REPEATED_BY = {"failover_possible": Kind.COVERAGE, "keeper": Kind.KEEPER}

@@ -111,12 +111,12 @@ def _would_fill_keeper(machine: Machine, position: Lsn) -> bool:
 def standbys_served_by_keeper(machine: Machine, policy: Policy) -> list[NodeName]:
     """Return the nodes to which the keeper's WAL could be appended, now or once they are back."""
     rebuilt = {node for node, job in machine.jobs.items() if job.rebuild is not None}
-    left_behind = {node for node in policy.nodes if _is_left_behind(machine, node)}
+    left_behind = {node for node in policy.nodes if is_left_behind(machine, node)}
     excluded = {machine.memory.primary, *machine.memory.forked, *rebuilt, *left_behind}
     return sorted(n for n, node in policy.nodes.items() if n not in excluded and not node.never)
 
 
-def _is_left_behind(machine: Machine, node: NodeName) -> bool:
+def is_left_behind(machine: Machine, node: NodeName) -> bool:
     """Return whether the node is a former primary, or a standby that was lost with one.
 
     It cannot be promoted before it has streamed from the current primary (rule 2).

@@ -13,6 +13,7 @@ from failoverd.core.facts.cluster import WallTime
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.policy import Mode
 from failoverd.core.state.events import DeadlinePassed, OperatorPause, OperatorRelaxes
+from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.observability.metrics import Metrics
 from tests.support.builders import HERE, PAIR, PG2, cut_off, hung, sender
 from tests.support.metrics import served
@@ -42,6 +43,14 @@ def test_cluster_without_keeper_shows_none():
     assert pair.status["keeper"] is None
     synchronous = pair.status["synchronous"]
     assert (synchronous["mode"], synchronous["in_force"]) == ("unmanaged", False)
+
+
+def test_lost_former_primary_leaves_one_copy_but_an_absent_standby_does_not():
+    pair = StrictPair().runs().runs(5, has_standby=False)
+    assert "usable copy" not in pair.screen
+    machine = pair.machine.with_job(PG2, NodeJob(Job.OWED_GUARD, pair.machine.epoch))
+    pair.machine = replace(machine, memory=replace(machine.memory, standby_timelines={}))
+    assert "one usable copy of the data, on pg1. To add another: failoverd add HOST" in pair.screen
 
 
 def test_wal_beyond_absent_standby_is_exclusive():

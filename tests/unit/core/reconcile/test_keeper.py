@@ -8,6 +8,7 @@ import pytest
 
 from failoverd.core.facts.cluster import ControlState, Lsn, Outcome, Slot
 from failoverd.core.facts.keeper import KeeperReport, KeeperState
+from failoverd.core.failover.preconditions import trial_election
 from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.reporting.journal_entry import durable_change
 from failoverd.core.state.effects import Confirm, Fence, Promote, Salvage
@@ -17,6 +18,7 @@ from failoverd.core.state.states import Starting
 from tests.support.builders import HERE, PG1, PG2, PG3, TRIO, WORDS, dead, gone, healthy, says
 from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.keeper import (
+    DORMANT,
     KEPT,
     SEGMENT,
     WITH_KEEPER,
@@ -140,12 +142,27 @@ def test_no_wal_is_held_for_a_standby_that_was_lost_with_the_primary():
     assert keeper_order(daemon.sees(gone(), healthy(timeline=2), gone()).machine).keep_from is None
 
 
-@pytest.mark.parametrize(("segments", "is_held"), [(0, False), (13, False), (17, True)])
-def test_wal_is_held_for_a_returning_node_once_that_leaves_room(segments, is_held):
+def returned(segments):
+    """Return a daemon whose old primary has this many of 20 segments. The keeper has the last 8."""
     daemon, end = promoted().answered(Confirm, CONFIRMED), HERE + 20 * SEGMENT
     wal = kept(end, start=end - 8 * SEGMENT, timeline=2)
     daemon.report = KeeperReport(KeeperState.STREAMING, wal, "", 8 * SEGMENT, 7 * SEGMENT)
-    daemon.keeps_seeing(standby(-segments * SEGMENT, timeline=2), healthy(end, timeline=2))
+    daemon.machine = daemon.machine.without_job(PG1)
+    successor = healthy(end, timeline=2, sync=DORMANT, senders=(keeper_row(end),))
+    return daemon.keeps_seeing(standby(-segments * SEGMENT, timeline=2), successor)
+
+
+def test_returning_node_is_no_candidate_until_the_keepers_wal_continues_its_own():
+    early, late = (
+        trial_election(None, returned(n).machine, KEPT, disk_is_lost=True) for n in (11, 13)
+    )
+    assert "the keeper's WAL begins only at" in early.refused[PG1]
+    assert late.candidate == PG1
+
+
+@pytest.mark.parametrize(("segments", "is_held"), [(0, False), (13, False), (17, True)])
+def test_wal_is_held_for_a_returning_node_once_that_leaves_room(segments, is_held):
+    daemon = returned(segments)
     expected = Lsn(HERE + segments * SEGMENT) if is_held else None
     assert keeper_order(daemon.machine).keep_from == expected
 
