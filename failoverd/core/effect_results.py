@@ -299,7 +299,7 @@ def _job_after(reply: Replied, job: NodeJob, now: Now) -> NodeJob | None:
         case effects.PreparePrimary(), Job.EQUIPPING, results.PrimaryPrepared():
             return None
         case effects.Quarantine(), Job.OWED_GUARD, results.Quarantined():
-            return NodeJob(Job.QUARANTINED, job.epoch)
+            return NodeJob(Job.QUARANTINED, job.epoch, timeline=job.timeline)
         case effects.Quarantine(), Job.OWED_GUARD, _:
             return _with_retry(job, now, URGENT_RETRY_S)
         case effects.KeepDown(), (Job.QUARANTINED | Job.OWED_FENCE), results.KeptDown():

@@ -43,9 +43,11 @@ from failoverd.core.facts.cluster import (
     Now,
     SavedSettings,
     ServerFacts,
+    Timeline,
     in_seconds,
     slot_name,
 )
+from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Mode, Policy, RejoinChoice
@@ -417,6 +419,8 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
             message = f"{node} was started as a primary while it was rejoining"
             fenced = NodeJob(Job.QUARANTINED, job.epoch, detail=message)
             machine = machine.with_job(node, after_failed_rejoin(fenced, job.failures + 1))
+        elif writes and job.timeline and machine.kept_out(node):
+            machine = machine.with_job(node, replace(job, timeline=Timeline(0)))
     if not machine.jobs or not is_calm(machine):
         return machine
     for node, job in machine.jobs.items():
@@ -467,13 +471,31 @@ def _may_skip_delay(machine: Machine, node: NodeName, policy: Policy) -> bool:
         measured = (divergence.against, divergence.timeline + 1)
         is_final = divergence.complete and not divergence.running
         is_current = measured == (primary, machine.memory.timeline)
-        has_no_commit = is_current and is_final and not divergence.commits
+        is_expendable = not divergence.commits or _were_unacknowledged(machine, divergence)
+        has_no_commit = is_current and is_final and is_expendable
     is_disk_needed = any(loss.node == node for loss in machine.losses_to_measure) or any(
         other.job is Job.EQUIPPING for other in machine.jobs.values()
     )
     # A KeepDown action that is still in progress would stop the rejoined server.
     is_kept_down = job.is_carried_out or not policy.nodes[node].has_service
     return has_no_commit and is_kept_down and not is_disk_needed
+
+
+def _were_unacknowledged(machine: Machine, divergence: Divergence) -> bool:
+    """Return whether an old primary's diverged commits were all still waiting for a receiver.
+
+    The failover's proof covers only the run that it ended, and a later run as a primary begins with
+    a checkpoint. A session waits for one commit at a time, so any further commits did not wait.
+    """
+    facts = machine.view.report(divergence.node).host.facts
+    checkpoint = None if facts is None else facts.checkpoint_lsn
+    sessions = dict(machine.memory.required).get("max_connections", divergence.commits)
+    return (
+        machine.jobs[divergence.node].timeline == divergence.timeline
+        and checkpoint is not None
+        and checkpoint < divergence.fork
+        and divergence.commits <= sessions
+    )
 
 
 def _has_followed_at_boot(report: NodeReport, memory: Memory) -> bool:

@@ -173,7 +173,11 @@ class NodeJob:
     keep_down_at: Instant | None = stored(None, on_restart=CLEAR, timer=RETRY)
     """When to retry a failed attempt to keep the node's service stopped."""
     timeline: Timeline = Timeline(0)
-    """The timeline that the node was on when it was replaced."""
+    """The timeline that the node was on when it was replaced.
+
+    A fenced node has one only while its successor is proved to have every synchronous commit of
+    that timeline (rule 24). An older daemon would reject a field of its own for this.
+    """
     begun: bool = False
     """Whether the rejoin process has been started on the host."""
     failures: int = 0

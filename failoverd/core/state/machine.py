@@ -28,7 +28,6 @@ from failoverd.core.facts.cluster import (
     FROZEN_SLOT,
     ClusterView,
     Epoch,
-    FenceProof,
     Frozen,
     Guard,
     Instant,
@@ -657,8 +656,8 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
             machine = machine.with_unsafe_slots(candidate, recorded)
             return replace(machine, state=replace(asking, unsafe_slots=unsafe))
         case Settling(primary=primary) if primary != machine.memory.primary:
-            proof = previous.proof if isinstance(previous, Confirming) else None
-            promoted = _after_promotion(machine, proof, state, now)
+            confirming = previous if isinstance(previous, Confirming) else None
+            promoted = _after_promotion(machine, confirming, state, now)
             return _with_slot_fates(promoted, replace(machine, state=previous), primary)
         case Starting():
             return incident_over(_after_foreign_promotion(machine))
@@ -686,7 +685,7 @@ def _with_doubt_about_disk(state: Promoting, machine: Machine) -> WalLoss:
 
 
 def _after_promotion(
-    machine: Machine, proof: FenceProof | None, state: Settling, now: Now
+    machine: Machine, confirming: Confirming | None, state: Settling, now: Now
 ) -> Machine:
     """Record a confirmed promotion, and schedule the follow-up work.
 
@@ -702,8 +701,11 @@ def _after_promotion(
                 Job.REPOINTING, machine.epoch, detail=_why_down(machine, standby)
             )
     if old is not None:
+        proof = None if confirming is None else confirming.proof
         old_job = job_after_proof(proof)
         jobs[old] = NodeJob(old_job, machine.epoch)
+        if confirming is not None and _kept_guarantee(machine, confirming.loss):
+            jobs[old] = replace(jobs[old], timeline=machine.memory.timeline)
         if trigger == "switchover" and old_job is Job.QUARANTINED:
             # If only the old primary can acknowledge commits, a comparison prolongs the outage.
             is_alone = machine.keeper_seen is None and len(machine.saved.keys() - {old}) < 2
@@ -741,6 +743,16 @@ def _after_promotion(
         last_confirmed=machine.last_confirmed if trigger == "switchover" else now.wall,
         failovers=(*recent, now.wall) if trigger == "automatic" else recent,
     )
+
+
+def _kept_guarantee(machine: Machine, loss: WalLoss) -> bool:
+    """Return whether the old primary's commits waited, and its successor verifiably has them."""
+    guarantee, incident = machine.memory.promise, machine.incident
+    if guarantee is None or guarantee.kept is None or incident is None:
+        return False
+    is_weakened = guarantee.void or guarantee.impostor or guarantee.bypasses
+    is_waived = machine.relaxed or incident.overrule_synchronous
+    return loss.proven and not (loss.unverified or is_weakened or is_waived)
 
 
 def _with_slot_fates(machine: Machine, before: Machine, node: NodeName) -> Machine:

@@ -337,6 +337,7 @@ class Invariants:
         self.recovery.stepped(d, due)
         self.receivers.stepped(d, due)
         self.slots.stepped(due)
+        self.losses.rejoins_early(d, due, is_excused=self.receivers.was_changed_by_hand)
         if isinstance(due.event, Observed):
             self.followers.saw(d, after, self.visibility.silent_at)
         if self.metrics is not None:

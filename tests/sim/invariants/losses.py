@@ -9,8 +9,11 @@ from failoverd.core.facts.cluster import NodeName, ProofKind, WalLoss
 from failoverd.core.facts.loss_statement import NOT_KNOWN
 from failoverd.core.failover.election import ACKNOWLEDGED_ARE_SAFE
 from failoverd.core.reporting.journal_entry import loss_of
+from failoverd.core.state.events import DeadlinePassed, Observed
+from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Confirming
+from failoverd.daemon.journaled_machine import StepDone
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.postgres import RECORD_BYTES, Server
 from tests.sim.model.world import Acknowledged, World
@@ -150,6 +153,25 @@ class Losses:
         times = [c.at for c in self.world.acknowledged if c.at > seen_at and c.number in lost]
         if times and times[-1] - times[0] > limit_s:
             self.fail(f"{times[-1] - times[0]:.1f} s of unseen writes are lost, of {limit_s} s")
+
+    def rejoins_early(self, d: Daemon, due: StepDone, *, is_excused: bool) -> None:
+        """Check that a node skips `rejoin_delay` only if the primary has what it acknowledged.
+
+        As in rule 5, a session that has opted out of synchronous replication is not covered.
+        """
+        world, primary = self.world, due.after.memory.primary
+        if is_excused or primary is None or not isinstance(due.event, Observed | DeadlinePassed):
+            return
+        for node, job in due.after.jobs.items():
+            before = due.before.jobs.get(node)
+            if job.job is not Job.REJOINING or before is None or before.job is not Job.QUARANTINED:
+                continue
+            if before.rejoin_at is not None and before.rejoin_at <= world.now + d.clock_offset:
+                continue
+            diverged = set(world.server(node).wal) - {*world.server(primary).wal, *world.erased}
+            commits = (c for c in world.acknowledged if c.number in diverged)
+            if lost := [c.number for c in commits if not (c.is_local and c.setting)]:
+                self.fail(f"{node} rejoins at once, and {primary} lacks its commits {lost}")
 
     def promises_kept(self, d: Daemon, m: Machine, server: Server) -> None:
         promise = m.memory.promise

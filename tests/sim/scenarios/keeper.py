@@ -113,6 +113,10 @@ def _absent_receivers(plan: Planned) -> Scenarios:
     yield "managed, a full disk, then the primary is lost", plan(
         replace(cut, lasts=15.0), full, lost, strict=False, failovers=1
     )  # fmt: skip
+    yield "managed, a full disk, then the primary is replaced and returns", plan(
+        replace(cut, lasts=15.0), full, Fault(22.99, "power loss", "writer", 14.0),
+        strict=False, failovers=1, trouble_ends=50.0,
+    )  # fmt: skip
     relax = Fault(14.0, "order", "relax")
     yield "relaxed while the keeper is full", plan(cut, full, relax, longest_wait_s=7.0)
     emptied = Fault(8.0, "synchronous changed", "writer")

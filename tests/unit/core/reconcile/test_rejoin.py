@@ -18,14 +18,26 @@ from failoverd.core.facts.cluster import (
     Evidence,
     Guard,
     Lsn,
+    ProofKind,
+    SyncBypass,
     Timeline,
+    WallTime,
     slot_name,
 )
 from failoverd.core.facts.divergence import DivergenceCount
+from failoverd.core.facts.sync_guarantee import Impostor, Relaxation
 from failoverd.core.policy import RejoinChoice, StepLimits
 from failoverd.core.reconcile.nodes import TRIES
 from failoverd.core.reporting.advice import way_back
-from failoverd.core.state.effects import Fence, Rejoin
+from failoverd.core.state.effects import (
+    Confirm,
+    Fence,
+    PreparePrimary,
+    Promote,
+    Quarantine,
+    Rejoin,
+    Salvage,
+)
 from failoverd.core.state.events import OperatorRejoins
 from failoverd.core.state.jobs import Job, LossToMeasure, NodeJob
 from failoverd.core.state.results import (
@@ -33,6 +45,9 @@ from failoverd.core.state.results import (
     ONLY_COPY,
     REJOIN_FAILED,
     EffectFailed,
+    PrimaryPrepared,
+    Promoted,
+    Quarantined,
     Rejoining,
 )
 from failoverd.core.state.states import Blocked, BlockReason, Fencing
@@ -48,11 +63,13 @@ from failoverd.transport.local import LocalHost
 from failoverd.transport.postgres import SqlAddress
 from tests.support.builders import (
     FAILED,
+    HERE,
     PAIR,
     PG1,
     PG2,
     PG3,
     TRIO,
+    WORDS,
     cut_off,
     dead,
     gone,
@@ -63,6 +80,8 @@ from tests.support.builders import (
     watching,
 )
 from tests.support.divergence import divergence
+from tests.support.failover_stages import CONFIRMED, NOTHING
+from tests.support.keeper import KEPT, kept, with_keeper
 
 AUTO = replace(PAIR, can_rejoin=True, rejoin_delay_s=60.0)
 REJOIN = OperatorRejoins("ann", PG2)
@@ -176,6 +195,80 @@ def test_quick_rejoin_waits_for_other_work_on_the_old_primary(pending):
 
 def test_quick_rejoin_does_not_wait_for_a_missing_standby():
     assert rejoins_at_once(replace(QUICK, nodes={**QUICK.nodes, PG3: TRIO.nodes[PG3]}))
+
+
+SUCCESSOR = healthy(timeline=2, limits=(("max_connections", 100),))
+
+
+def changed(value, path, new):
+    name, _, rest = path.partition(".")
+    return replace(value, **{name: changed(getattr(value, name), rest, new) if rest else new})
+
+
+def replaced_under_guarantee(*change):
+    """Return a daemon whose lost primary pg1 was replaced, and has come back and been guarded."""
+    daemon = with_keeper(replace(KEPT, can_rejoin=True, quick_rejoin=True)).powered_off()
+    daemon.froze_keeper(kept()).answered(Salvage, NOTHING).answered(Promote, Promoted(WORDS))
+    daemon.machine = changed(daemon.machine, *change) if change else daemon.machine
+    daemon.answered(Confirm, CONFIRMED).sees(gone(), SUCCESSOR, after=60)
+    daemon.machine = daemon.machine.without_freeze(PG2).with_losses_to_measure(())
+    daemon.sees(dead(), SUCCESSOR).answered(PreparePrimary, PrimaryPrepared(WORDS))
+    return daemon.answered(Quarantine, Quarantined(WORDS))
+
+
+def skips_delay(daemon, commits=3, successor=SUCCESSOR, **on_disk):
+    count = DivergenceCount(divergence(fork=Lsn(HERE), commits=commits))
+    daemon.keeps_seeing(dead(**on_disk), successor)
+    daemon.machine = replace(daemon.machine, divergences={PG1: count})
+    job = daemon.sees(dead(**on_disk), successor).machine.jobs[PG1]
+    assert job.job is Job.REJOINING or job.rejoin_at is not None
+    return job.job is Job.REJOINING
+
+
+def test_old_primary_whose_commits_were_still_waiting_rejoins_at_once():
+    assert skips_delay(replaced_under_guarantee())
+    assert skips_delay(replaced_under_guarantee().restarted())
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        ("memory.promise", None),
+        ("memory.promise.in_force", False),
+        ("memory.promise.void", True),
+        ("memory.promise.impostor", Impostor("pg2", (), is_ambiguous=False)),
+        ("memory.promise.bypasses", (SyncBypass("batch", "", "local"),)),
+        ("relaxed", Relaxation("ann", WallTime(4e9))),
+        ("incident.overrule_synchronous", "the keeper is lost"),
+        ("state.loss.proven", False),
+        ("state.loss.unverified", "pg2 may have been restored"),
+        ("state.proof.kind", ProofKind.VOUCHED),
+    ],
+    ids=lambda change: change[0],
+)
+def test_old_primary_waits_unless_the_failover_proved_the_guarantee(change):
+    assert not skips_delay(replaced_under_guarantee(*change))
+
+
+def test_old_primary_that_ran_again_after_the_fence_waits():
+    assert not skips_delay(replaced_under_guarantee().sees(healthy(), SUCCESSOR))
+    assert not skips_delay(replaced_under_guarantee(), checkpoint=HERE)
+
+
+def test_old_primary_with_more_diverged_commits_than_sessions_waits():
+    assert not skips_delay(replaced_under_guarantee(), commits=101)
+
+
+def test_guarantee_does_not_cover_a_later_failover():
+    daemon = replaced_under_guarantee()
+    daemon.machine = changed(daemon.machine, "memory.timeline", Timeline(3))
+    assert not skips_delay(daemon, successor=healthy(timeline=3))
+
+
+def test_guarantee_does_not_shorten_a_configured_delay():
+    daemon = replaced_under_guarantee()
+    daemon.policy = replace(daemon.policy, quick_rejoin=False)
+    assert not skips_delay(daemon)
 
 
 def test_automatic_rejoin_requires_policy_and_credentials():
