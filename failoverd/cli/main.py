@@ -33,7 +33,10 @@ SECTIONS = {
         "confirm-fenced", "rejoin", "rebuild", "relax", "fence", "unfence", "adopt", "accept",
     ),
     "Change the nodes": ("set", "add", "remove"),
-    "Set up": ("setup", "grants", "host-program", "start-gate", "schema", "reload", "run", "demo"),
+    "Set up": (
+        "setup", "grants", "host-program", "start-gate", "schema", "reload", "run", "keeper",
+        "demo",
+    ),
 }  # fmt: skip
 
 FORMER_NAMES = {"fenced": "confirm-fenced"}
@@ -148,6 +151,18 @@ def run(obj: Context) -> None:
     from failoverd.daemon.service import run as run_daemon
 
     sys.exit(run_daemon(Path(obj.config)))
+
+
+@cli.command()
+def keeper() -> None:
+    """Run the keepers, so that they outlive the daemon (normally started by systemd)."""
+    from failoverd.keeper.service import ServiceError, serve
+    from failoverd.keeper.standing_order import SERVICE_DIRECTORY
+
+    try:
+        serve(SERVICE_DIRECTORY)
+    except ServiceError as error:
+        fail(str(error))
 
 
 @cli.command()

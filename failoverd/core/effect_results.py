@@ -25,6 +25,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.facts.storage import RETRY, MarkedFields
+from failoverd.core.facts.sync_guarantee import after_overwriting
 from failoverd.core.failover.logical_slots import awaits_probe
 from failoverd.core.failover.power_off import record_power_off
 from failoverd.core.failover.preconditions import needs_newer_look, retry_at
@@ -237,6 +238,9 @@ def _record_synchronous(
     if change is None or (node, change.names) != (effect.node, effect.names):
         return machine
     is_set = isinstance(reply.result, results.SynchronousSet)
+    if is_set and change.standby is None and machine.memory.promise is not None:
+        promise = after_overwriting(machine.memory.promise, change.names)
+        machine = replace(machine, memory=replace(machine.memory, promise=promise))
     at = in_seconds(now, RETRY_S if is_set else URGENT_RETRY_S)
     return replace(machine, synchronous=replace(change, attempt=change.attempt + 1, retry_at=at))
 

@@ -28,7 +28,7 @@ from failoverd.core.reconcile.rebuilds import forget_old_results
 from failoverd.core.reconcile.rolling_restart import update_rolling_restart
 from failoverd.core.reconcile.split_brain import update_split_brain
 from failoverd.core.reconcile.start_gates import update_gates
-from failoverd.core.reconcile.sync_standbys import update_sync_standbys
+from failoverd.core.reconcile.sync_standbys import restore_receivers, update_sync_standbys
 from failoverd.core.state import events
 from failoverd.core.state.effects import Effect, Thaw
 from failoverd.core.state.machine import Machine, adapt, after_clock_was_set, enter_state
@@ -107,5 +107,6 @@ def decide(machine: Machine, event: events.Event, now: Now, policy: Policy) -> M
     if machine.is_redirecting:  # The daemon may be stopped before its next probe.
         machine = update_keep_from(machine, policy)
     machine = note_switchover(before, machine, now)
+    machine = restore_receivers(before, machine, event, policy)
     machine = update_dead_man(machine, event, now, policy)
     return update_primary_record(update_gates(machine, now, policy), policy)

@@ -3,9 +3,9 @@
 They depend only on the current cluster state, not on the event that led to it. A restarted daemon
 therefore resumes by requesting the same effects again.
 
-During a pause, monitoring goes on (rule 7). The daemon disarms the dead-man switch, opens the
-primary's start gate and keeps its record current. The watcher may still start a primary whose gate
-stays closed.
+During a pause, monitoring goes on (rule 7). The daemon disarms the dead-man switch, restores the
+list of receivers, opens the primary's start gate and keeps its record current. The watcher may
+still start a primary whose gate stays closed.
 """
 
 from __future__ import annotations
@@ -143,6 +143,8 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
             # The primary may still be alive, so let standbys and applications keep using it.
             thaws = thaw_all(machine, 0) if returns_standbys(again, machine) else ()
             return (*thaws, *redirect, *disarm)
+        case states.Paused() if machine.restores_receivers:
+            return (*synchronous_effects(machine), *disarm)
         case states.Starting() | states.Paused() | states.Blocked() | states.Reverting():
             return disarm
 
@@ -173,13 +175,17 @@ def effects_ahead(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...
     return tuple(effects.ReadSettings(n, machine.next_epoch) for n in standbys)
 
 
-def upkeep_effects(machine: Machine, policy: Policy) -> Iterator[effects.Effect]:
-    """Yield the background actions that are due, such as rejoining or repointing a node."""
-    yield from node_job_effects(machine)
+def synchronous_effects(machine: Machine) -> Iterator[effects.SetSynchronous]:
     primary, change = machine.memory.primary, machine.synchronous
     if primary is not None and change is not None and change.retry_at is None:
         node = change.standby or primary
         yield effects.SetSynchronous(node, change.names, machine.epoch, change.attempt)
+
+
+def upkeep_effects(machine: Machine, policy: Policy) -> Iterator[effects.Effect]:
+    """Yield the background actions that are due, such as rejoining or repointing a node."""
+    yield from node_job_effects(machine)
+    yield from synchronous_effects(machine)
     yield from thaw_effects(machine)
     for loss in machine.losses_to_measure:
         if loss.retry_at is None and machine.view.report(loss.node).host.look.ok:

@@ -83,6 +83,7 @@ from failoverd.daemon.supervisor import LET_GO_WITHIN_S, ClusterSetup, Superviso
 from failoverd.daemon.verdict_watch import VerdictWatch
 from failoverd.journal.schema import JournalError
 from failoverd.journal.store import Journal
+from failoverd.keeper.standing_order import order_file, withdraw_orders
 from failoverd.observability import log
 from failoverd.observability.differences import differences_document
 from failoverd.observability.documents import (
@@ -192,6 +193,7 @@ class Clusters:
     def _cluster_setup(self, name: str, section: Cluster, memory: Memory) -> ClusterSetup:
         daemon = self._configuration.daemon
         setup = cluster_setup(name, section, daemon, self._shared, memory)
+        setup = replace(setup, keeper_order_file=order_file(daemon.state_dir, name))
         if section.keeper is None:
             return setup
         directory = keeper_directory(daemon, name, section.keeper)
@@ -233,6 +235,7 @@ class Clusters:
     async def run(self) -> None:
         """Monitor all clusters, and return when the monitoring of every one has stopped."""
         self._log_pitfalls()
+        self._end_keepers_of_removed_clusters()
         async with asyncio.TaskGroup() as group:
             background = [
                 group.create_task(work)
@@ -275,6 +278,9 @@ class Clusters:
 
         return serve
 
+    def _end_keepers_of_removed_clusters(self) -> None:
+        withdraw_orders(self._configuration.daemon.state_dir, except_for=self.supervisors)
+
     def _forget_removed_cluster(self, name: str) -> None:
         """Forget a cluster that was removed from the configuration. Its journal is kept."""
         if name not in self._leaving:
@@ -287,6 +293,7 @@ class Clusters:
         del self._metrics.clusters[name]
         self.incidents.forget(name)
         self._watched.release(name)
+        self._end_keepers_of_removed_clusters()
         log.forget(name)
         unfinished = ", ".join(unfinished_jobs(machine))
         if unfinished:

@@ -1,9 +1,9 @@
-"""Turns the core's order for the keeper into an address and a login, and tests that login."""
+"""Turns the core's order for the keeper into addresses and logins."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from failoverd.core.facts.cluster import NodeName
@@ -21,10 +21,25 @@ class KeeperSetup:
 
 
 def order_for_process(
-    setup: KeeperSetup, order: KeeperOrder | None, nodes: Mapping[NodeName, Node]
+    setup: KeeperSetup,
+    order: KeeperOrder | None,
+    groups: Iterable[Iterable[NodeName]],
+    nodes: Mapping[NodeName, Node],
 ) -> Order:
-    node = None if order is None else nodes.get(order.node)
-    source = None if order is None or node is None else keeper_source(node, order)
-    keep_from = None if order is None or order.keep_from is None else order.keep_from.bytes
-    directories = str(setup.directory), str(setup.journal_directory)
-    return Order(directories[0], setup.max_bytes, directories[1], source, keep_from)
+    detached = Order(str(setup.directory), setup.max_bytes, str(setup.journal_directory))
+    if order is None or order.node not in nodes:
+        return detached
+    standbys = (tuple(keeper_source(nodes[name], order) for name in group) for group in groups)
+    return replace(
+        detached,
+        source=keeper_source(nodes[order.node], order),
+        keep_from=None if order.keep_from is None else order.keep_from.bytes,
+        standbys=tuple(filter(None, standbys)),
+    )
+
+
+def continuing(order: Order, earlier: Order | None) -> Order:
+    """Return `order` with the server and the position of an earlier order for its directory."""
+    if earlier is None or earlier.directory != order.directory:
+        return order
+    return replace(earlier, max_bytes=order.max_bytes)

@@ -12,6 +12,7 @@ import contextlib
 import functools
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Protocol
 
 from failoverd import clock
@@ -33,8 +34,10 @@ from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
 from failoverd.core.readiness.slot_survival import with_slot_obstacles
 from failoverd.core.readiness.survey import Findings
 from failoverd.core.reconcile.dead_man import stays_armed_on_stop
-from failoverd.core.reconcile.keeper import keeper_order
+from failoverd.core.reconcile.keeper import keeper_order, keeps_last_order, standby_groups
+from failoverd.core.reconcile.sync_standbys import unnamed_receivers
 from failoverd.core.state.daemon_restart import follower_machine, take_over_machine
+from failoverd.core.state.effects import SetSynchronous
 from failoverd.core.state.events import (
     Command,
     DaemonStops,
@@ -46,7 +49,7 @@ from failoverd.core.state.events import (
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.rolling_restart import NextStart
 from failoverd.core.state.states import Salvaging, Starting, Watching
-from failoverd.core.wanted_effects import effects_ahead
+from failoverd.core.wanted_effects import effects_ahead, wanted_effects
 from failoverd.daemon.dead_man_renewal import DeadManRenewal, RenewalResult
 from failoverd.daemon.effect_runner import EffectRunner
 from failoverd.daemon.end_to_end import ChangedResult, EndToEnd
@@ -58,7 +61,7 @@ from failoverd.daemon.journaled_machine import (
     JournalWritten,
     StepDone,
 )
-from failoverd.daemon.keeper_orders import KeeperSetup, order_for_process
+from failoverd.daemon.keeper_orders import KeeperSetup, continuing, order_for_process
 from failoverd.daemon.leadership import (
     Leadership,
     LeadershipChange,
@@ -122,6 +125,7 @@ class ClusterSetup:
     readers: Readers = field(default_factory=dict)
     application: Application | None = None
     keeper: KeeperSetup | None = None
+    keeper_order_file: Path | None = None
 
 
 _Queued = Event | _SubmittedCommand | ClusterSetup | LeadershipChange | ChangedResult | None
@@ -163,8 +167,8 @@ class Supervisor:
         self._renewals = DeadManRenewal(
             self, self._queue.put_nowait, functools.partial(observer.renewed, name)
         )
-        self._keeper, self._keeper_setup = KeeperProcess(), setup.keeper
-        self._keeper_order: KeeperOrder | None = None
+        self._keeper, self._keeper_setup = KeeperProcess(setup.keeper_order_file), setup.keeper
+        self._keeper_order: tuple[KeeperOrder | None, list[list[NodeName]], bool] | None = None
         self._keeper_order_due = 0.0
         self._wal: dict[NodeName, WalOnDisk] = {}
         self.surveyed_inventory: Callable[[], Inventory | None] = lambda: None
@@ -247,7 +251,7 @@ class Supervisor:
                 background.append(group.create_task(self._renewals.run()))
                 background.append(group.create_task(self.leadership.run(self._queue.put_nowait)))
                 await self._consume(group)
-                await self._disarm_on_stop(group)
+                await self._let_go(group)
                 for task in background:
                     task.cancel()
                 if not self._stopping:
@@ -339,20 +343,25 @@ class Supervisor:
             self.machine if shared is None else follower_machine(shared, self.machine, now)
         )
 
-    async def _disarm_on_stop(self, group: asyncio.TaskGroup) -> None:
-        """Disarm the dead-man switch on shutdown, because no daemon would renew it."""
-        if not (self._stopping and self._journaled.leads and self._disarm_pending):
+    async def _let_go(self, group: asyncio.TaskGroup) -> None:
+        """On shutdown, disarm the dead-man switch and restore the full list of receivers."""
+        if not (self._stopping and self._journaled.leads):
             return
-        if not await self._step(DaemonStops(), group):
+        has_work = self.machine.synchronous or unnamed_receivers(self.machine, self.policy)
+        if not (self._disarm_pending or has_work) or not await self._step(DaemonStops(), group):
             return
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LET_GO_WITHIN_S):
-                while self._disarm_pending:
+                while self._disarm_pending or self._is_setting_receivers:
                     event = await self._queue.get()
                     if isinstance(event, Replied):
                         await self._step(event, group)
                     elif isinstance(event, _SubmittedCommand):
                         event.answer.set_result("the daemon is shutting down")
+
+    @property
+    def _is_setting_receivers(self) -> bool:
+        return any(isinstance(e, SetSynchronous) for e in wanted_effects(self.machine, self.policy))
 
     @property
     def _disarm_pending(self) -> bool:
@@ -434,13 +443,20 @@ class Supervisor:
 
     def _order_keeper(self) -> None:
         """Pass a changed order to the keeper, and now and then a password that may be new."""
-        setup, now = self._keeper_setup, clock.monotonic()
-        order = None if setup is None else keeper_order(self.machine)
-        if order != self._keeper_order or now >= self._keeper_order_due:
-            self._keeper_order, self._keeper_order_due = order, now + LOGIN_STAMP_EVERY_S
-            self._keeper.order(
-                None if setup is None else order_for_process(setup, order, self.nodes)
-            )
+        setup, machine, now = self._keeper_setup, self.machine, clock.monotonic()
+        if setup is None:
+            if not self._keeper_order_due:  # The configuration is new.
+                self._keeper_order_due = now
+                self._keeper.order(None)
+            return
+        decision, groups = keeper_order(machine), standby_groups(machine, self.policy)
+        wanted = decision, groups, keeps_last_order(machine)
+        if wanted != self._keeper_order or now >= self._keeper_order_due:
+            self._keeper_order, self._keeper_order_due = wanted, now + LOGIN_STAMP_EVERY_S
+            order = order_for_process(setup, decision, groups, self.nodes)
+            if keeps_last_order(machine):
+                order = continuing(order, self._keeper.latest_order)
+            self._keeper.order(order)
 
     async def _write_records(self, records: tuple[Record, ...]) -> JournalWritten:
         failing = self._journaled.journal_failing

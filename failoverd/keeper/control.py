@@ -1,14 +1,15 @@
-"""The messages between the daemon and the keeper: one JSON object per line, over pipes.
+"""The messages between the daemon and the keeper: one JSON object per line.
 
 The daemon sends its whole order whenever any part of it changes. The keeper reports once a second
-and after each change, with the number of the order that it has carried out. It exits when the
-daemon's end of the pipe is closed.
+and after each change, with the number of the order that it has carried out. During an upgrade, the
+two are of different releases, so each ignores the fields that it does not know.
 """
 
 from __future__ import annotations
 
 import json
 from dataclasses import asdict, dataclass, field
+from typing import Any
 
 from failoverd.core.facts.cluster import Lsn
 from failoverd.core.facts.keeper import KeeperReport, KeeperState, KeptWal
@@ -44,6 +45,12 @@ class Order:
     source: Source | None = None
     keep_from: int | None = None
     number: int = 0
+    standbys: tuple[tuple[Source, ...], ...] = ()
+    """The groups of standbys whose positions advance `keep_from` while no daemon runs."""
+
+
+def _known(kind: Any, fields: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if name in kind.__dataclass_fields__}
 
 
 def encode_order(order: Order) -> bytes:
@@ -52,18 +59,24 @@ def encode_order(order: Order) -> bytes:
 
 def decode_order(line: bytes) -> Order:
     fields = json.loads(line)
-    source = fields.pop("source")
-    return Order(**fields, source=source and Source(**source))
+    source, groups = fields["source"], fields.get("standbys", ())
+    fields["source"] = source and Source(**_known(Source, source))
+    fields["standbys"] = tuple(
+        tuple(Source(**_known(Source, s)) for s in group) for group in groups
+    )
+    return Order(**_known(Order, fields))
 
 
 def encode_report(order_number: int, report: KeeperReport) -> bytes:
-    return json.dumps([order_number, asdict(report)]).encode() + b"\n"
+    fields = asdict(report)
+    del fields["lacks_service"]  # The daemon sets it, and an older one would reject it.
+    return json.dumps([order_number, fields]).encode() + b"\n"
 
 
 def decode_report(line: bytes) -> tuple[int, KeeperReport]:
     order_number, fields = json.loads(line)
     if wal := fields["wal"]:
         positions = {name: Lsn(**wal[name]) for name in ("start", "end", "last_record")}
-        fields["wal"] = KeptWal(**wal | positions)
+        fields["wal"] = KeptWal(**_known(KeptWal, wal | positions))
     fields |= {"state": KeeperState(fields["state"]), "set_aside": tuple(fields["set_aside"])}
-    return order_number, KeeperReport(**fields)
+    return order_number, KeeperReport(**_known(KeeperReport, fields))

@@ -71,10 +71,11 @@ class Keeper:
         self._retry_s = FIRST_RETRY_S
 
     def run(self) -> NoReturn:
-        """Work until the daemon closes its end of the pipe."""
+        """Work until the other end of the descriptor for orders is closed."""
         while True:
             try:
                 while not self._order.directory:
+                    select.select([self._orders], [], [])
                     self._read_orders()
                 self._pause(self._work())
             except _OrderChanged:
@@ -282,7 +283,10 @@ class Keeper:
                 return False
 
     def _read_orders(self) -> None:
-        data = os.read(self._orders, 1 << 16)
+        try:
+            data = os.read(self._orders, 1 << 16)
+        except ConnectionError:
+            data = b""
         if not data:
             raise SystemExit
         *lines, self._unparsed = (self._unparsed + data).split(b"\n")
@@ -294,6 +298,8 @@ class Keeper:
             raise _OrderChanged
         if old.source.server != new.source.server:
             raise _OrderChanged
+        if new.number > old.number + 1:
+            self._report_at = 0.0  # A daemon that has just connected waits for its first report.
 
     def _enter(self, state: KeeperState, detail: str = "") -> None:
         is_news = (state, detail) != (self._report.state, self._report.detail)
@@ -306,7 +312,7 @@ class Keeper:
         if self._store is not None:
             self._tend_store(self._store)
         # A daemon that is too busy to read must not hold up commits.
-        with contextlib.suppress(BlockingIOError, BrokenPipeError):
+        with contextlib.suppress(BlockingIOError, ConnectionError):
             os.write(self._reports, encode_report(self._order.number, self._report))
 
     def _tend_store(self, store: Store) -> None:

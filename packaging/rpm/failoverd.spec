@@ -72,6 +72,7 @@ install -d -m 700 -o failoverd -g failoverd /var/lib/failoverd
 %{private}/bin/python -m compileall -q -j 0 %{private}/lib || : # only speeds up startup
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload
+	systemctl try-reload-or-restart failoverd-keeper.service || :
 	# The daemon finishes any failover in progress before it restarts.
 	systemctl try-restart failoverd.service 'failoverd@*.service'
 fi
@@ -87,6 +88,11 @@ sh /usr/share/failoverd/removal-notice || :
 %{remove_bytecode} || :
 
 %postun
+# After a removal or a downgrade, no daemon would tell the keeper's service about a new primary.
+if [ -d /run/failoverd.keeper ] && ! grep -qs failoverd-keeper /usr/lib/systemd/system/failoverd.service; then
+	systemctl stop failoverd-keeper.service || :
+	rm -rf /run/failoverd.keeper || :
+fi
 [ ! -d /run/systemd/system ] || systemctl daemon-reload || :
 
 %files

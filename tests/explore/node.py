@@ -15,7 +15,7 @@ from failoverd.core.facts.cluster import (
     WallTime,
 )
 from failoverd.core.policy import Policy
-from failoverd.core.reconcile.keeper import keeper_order
+from failoverd.core.reconcile.keeper import keeper_order, keeps_last_order
 from failoverd.core.state.effect_traits import effect_queue
 from failoverd.core.state.effects import (
     Effect,
@@ -200,7 +200,7 @@ def happens(node: Node, event: Event, policy: Policy) -> Node:
         for e in decided.effects
         if (visit, e) not in asked and e not in going_on
     )
-    if node.world.keeper is not None:
+    if node.world.keeper is not None and not keeps_last_order(decided.machine):
         world = with_acknowledgments(obeyed(node.world, keeper_order(decided.machine)))
         node = replace(node, world=world)
     return replace(

@@ -8,9 +8,11 @@ new name, so the old name is missing from the election like any unreachable stan
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import Lsn, NodeName, SystemIdentifier, Timeline, WalEnd
+from failoverd.core.facts.storage import stored
 
 KEEPER = NodeName("the keeper")
 """Stands for the keeper where a node's name is expected. No node can have this name."""
@@ -85,6 +87,8 @@ class KeeperReport:
     """Directories with WAL that the primary lacks. Only an operator deletes them (rule 24)."""
     shares_disk: bool = False
     """Whether the keeper's directory is on the same file system as the journal."""
+    lacks_service: bool = stored(False, added=True)
+    """Whether failoverd-keeper.service should have taken over from the daemon's child by now."""
 
     @property
     def name(self) -> str:
@@ -121,3 +125,13 @@ class KeeperOrder:
 
     If it is None, no standby could use the WAL, and the oldest is deleted when space runs out.
     """
+
+
+def advance_keep_from(keep_from: int, groups: Iterable[Iterable[int]]) -> int:
+    """Return `keep_from` for a keeper without a daemon, given the positions of its standbys.
+
+    Each group must have the WAL. Within a group, the slowest standby that has advanced counts, so
+    one that has stopped holds WAL back only once.
+    """
+    slowest = (min((at for at in group if at > keep_from), default=keep_from) for group in groups)
+    return min(slowest, default=keep_from)

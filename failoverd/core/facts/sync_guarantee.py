@@ -140,6 +140,18 @@ def _superseded(guarantee: SyncGuarantee) -> SyncGuarantee | None:
     return chain
 
 
+def after_overwriting(guarantee: SyncGuarantee, names: str) -> SyncGuarantee:
+    """Return the guarantee after the setting was written, which ends any other pending value.
+
+    That value may have been in effect between two probes, so it counts as an earlier setting.
+    """
+    if not guarantee.pending or names != guarantee.standby_names:
+        return guarantee
+    current = replace(guarantee, pending="")
+    unseen = SyncGuarantee(guarantee.pending, guarantee.synchronous, earlier=current)
+    return replace(current, in_force=False, since=None, earlier=_superseded(unseen))
+
+
 def update_guarantee(
     guarantee: SyncGuarantee | None, names: str, senders: tuple[Sender, ...], written: Lsn | None
 ) -> SyncGuarantee | None:

@@ -1,9 +1,10 @@
 """Choose the value of `synchronous_standby_names` for `synchronous: managed` and `strict` (rule 5).
 
 The value is ANY k of the receivers that keep up. `managed` lowers k when too few do, and `strict`
-never does. A failover must hear from the named receivers, so one that is away is left out where
-possible. But the keeper is never named without the standbys: it disappears with the daemon, which
-could then not name a standby that has returned.
+never does. A failover must hear from the named receivers, so a standby that is away is left out
+where possible. But the keeper is never named without the standbys: it can be lost together with the
+daemon, which could then not name a standby that has returned. The keeper itself stays named while
+its WAL can be read, because it then blocks no failover.
 
 `synchronous_from: other_site` leaves out the receivers in the primary's site. `managed` names them
 again while too few others keep up.
@@ -16,7 +17,7 @@ from collections.abc import Collection, Sequence
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.keeper import KEEPER, KeeperState
 from failoverd.core.facts.sync_guarantee import parse_setting
-from failoverd.core.failover.kept_wal import keeper_name
+from failoverd.core.failover.kept_wal import keeper_name, observed_keeper
 from failoverd.core.policy import Policy
 from failoverd.core.state.machine import Machine
 from failoverd.text import sql_identifier
@@ -54,7 +55,7 @@ def sync_setting(
     if len(standbys) < count:
         standbys = promotable
     names = [machine.memory.name_on_primary(node) for node in standbys]
-    names += keeper if has_keeper or receivers < count else []
+    names += keeper if has_keeper or receivers < count or observed_keeper(machine) else []
     return format_setting(count, names or [NOBODY])
 
 

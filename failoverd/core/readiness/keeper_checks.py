@@ -44,7 +44,7 @@ def keeper(survey: Survey) -> Check | None:
         fixes = dict.fromkeys(fix for problem in problems for fix in problem.fixes)
         return verdict(visible("; ".join(problem.sentence for problem in problems)), *fixes)
     if report is None:
-        return not_known("the keeper runs only while the daemon does")
+        return not_known("only a running daemon knows the keeper's state")
     if report.state is not KeeperState.STREAMING:
         return not_known(keeper_state_text(report))
     return passes(_summary(survey, report))
@@ -89,6 +89,14 @@ def _own_problems(survey: Survey, report: KeeperReport) -> Iterator[Check]:
         is_connecting = report.state is KeeperState.CONNECTING
         if not is_connecting or survey.view.server(survey.primary) is not None:
             yield warns(keeper_state_text(report), here(survey.keeper_fix))
+    if report.lacks_service:
+        yield warns(
+            "the keeper would stop with the daemon: failoverd-keeper.service does not run it",
+            here(
+                "systemctl start failoverd-keeper && systemctl restart failoverd",
+                "that unit needs the daemon's user, keeper.directory and TLS files",
+            ),
+        )
     if report.set_aside:
         yield warns(set_aside_text(report.set_aside), here(SET_ASIDE_FIX))
 

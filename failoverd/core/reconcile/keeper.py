@@ -48,7 +48,7 @@ def keeper_order(machine: Machine) -> KeeperOrder | None:
         case Electing() | Salvaging() | Starting(resuming=True):
             return None
         case _ if machine.promotion_requested and not machine.is_redirecting:
-            node, timeline = _promoted_unseen(machine), Timeline(timeline + 1)
+            node, timeline = _promoted_candidate(machine), Timeline(timeline + 1)
             keep_from = machine.kept_across(machine.requested_position)
         case _ if machine.promoted_by_others:
             node, timeline = machine.only_writer, Timeline(timeline + 1)
@@ -61,15 +61,20 @@ def keeper_order(machine: Machine) -> KeeperOrder | None:
     return KeeperOrder(node, memory.system_identifier, timeline, keep_from)
 
 
-def _promoted_unseen(machine: Machine) -> NodeName | None:
-    """Return the candidate if only its host shows that it was promoted.
+def keeps_last_order(machine: Machine) -> bool:
+    """Return whether the keeper goes on as it is, because a starting daemon knows no better yet."""
+    return isinstance(machine.state, Starting) and keeper_order(machine) is None
+
+
+def _promoted_candidate(machine: Machine) -> NodeName | None:
+    """Return the candidate if it or its host shows that it was promoted, before the confirmation.
 
     Commits that wait for the keeper can use up its connections, so that it cannot be confirmed.
     """
     for report in map(machine.view.report, sorted(machine.promotion_requested)):
         facts = report.host.facts
         is_promoted = facts is not None and facts.control_state is ControlState.IN_PRODUCTION
-        if is_promoted and report.server is None:
+        if report.writable or (is_promoted and report.server is None):
             return report.name
     return None
 
@@ -87,7 +92,9 @@ def update_keep_from(machine: Machine, policy: Policy) -> Machine:
     elif primary is None or primary.in_recovery or primary.timeline != memory.timeline:
         return machine
     else:
-        positions = (_keep_from(machine, primary, group) for group in _groups(machine, policy))
+        positions = (
+            _keep_from(machine, primary, group) for group in standby_groups(machine, policy)
+        )
         keep_from = min(filter(None, positions), default=None)
         if memory.keep_from is None and keep_from and _would_fill_keeper(machine, keep_from):
             return machine
@@ -127,13 +134,14 @@ def is_left_behind(machine: Machine, node: NodeName) -> bool:
     return has_missed_failover(memory, node) and (job is None or job.job is not Job.REPOINTING)
 
 
-def _groups(machine: Machine, policy: Policy) -> list[list[NodeName]]:
+def standby_groups(machine: Machine, policy: Policy) -> list[list[NodeName]]:
     """Return the groups of standbys, each of which must have WAL before the keeper releases it.
 
     A keeper that acknowledges commits for another site cannot rely on the primary's neighbors.
     """
     standbys = standbys_served_by_keeper(machine, policy)
-    remote = remote_receivers(policy, machine.primary_report.name)
+    primary = machine.memory.primary
+    remote = frozenset[NodeName]() if primary is None else remote_receivers(policy, primary)
     if policy.synchronous_from_other_site and KEEPER in remote:
         return [standbys, [node for node in standbys if node in remote]]
     return [standbys]

@@ -4,6 +4,9 @@ A receiver is removed once it has failed to keep up for as long as the primary's
 and added as soon as it streams again. If commits may then be acknowledged that no receiver has, the
 journal first records that the synchronous guarantee has ended. Source: PostgreSQL documentation,
 "Synchronous Replication".
+
+Nobody adds a receiver during a pause or after the daemon has stopped, so both begin by putting all
+of them back. A pause does that once, and then leaves the setting to the operator.
 """
 
 from __future__ import annotations
@@ -22,10 +25,12 @@ from failoverd.core.facts.sync_guarantee import (
     parse_setting,
 )
 from failoverd.core.failover.kept_wal import keeper_name
-from failoverd.core.failover.sync_setting import format_setting, sync_setting
-from failoverd.core.policy import Policy
+from failoverd.core.failover.sync_setting import format_setting, strict_receivers, sync_setting
+from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.nodes import streams_on
-from failoverd.core.state.machine import Machine
+from failoverd.core.state.events import DaemonStops, Event
+from failoverd.core.state.machine import Machine, mode_of
+from failoverd.core.state.states import Paused, Starting
 
 
 def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
@@ -40,16 +45,87 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
     current = report.server.synchronous_standby_names
     if policy.synchronous_managed:
         machine = note_progress(machine, report.server, policy)
+        if machine.restores_receivers and isinstance(machine.state, Paused | Starting):
+            return machine
         wanted = sync_setting(
             machine, policy, report.name, _available(machine, report.server, policy)
         )
+        if isinstance(machine.state, Paused) and _only_removes_names(current, wanted):
+            wanted = current
     else:
         wanted = _without_keeper(current)
+    if _requirement(current) != _requirement(wanted):
+        return _request(machine, policy, current, wanted)
+    machine = _confirm_in_force(machine, report.server)
+    promise = machine.memory.promise
+    if promise and promise.pending and _manages_setting(machine, policy) and not machine.paused_by:
+        # A change that is no longer wanted may still take effect, unless it is overwritten.
+        return _with_change(machine, _change_to(machine, current, lowers=False))
+    return _with_change(machine, _dormant_change(machine, policy))
+
+
+def restore_receivers(before: Machine, machine: Machine, event: Event, policy: Policy) -> Machine:
+    """Request the full list of receivers when a pause begins or the last daemon stops."""
+    is_due = machine.paused_by is not None and _manages_setting(machine, policy)
+    is_due = is_due and (machine.restores_receivers or before.paused_by is None)
+    if is_due != machine.restores_receivers:
+        machine = replace(machine, restores_receivers=is_due)
+    is_paused = isinstance(machine.state, Paused)
+    is_last = isinstance(event, DaemonStops) and not machine.view.daemons
+    if not (is_due if is_paused else is_last and _manages_setting(machine, policy)):
+        return machine
+    server, change = machine.view.server(machine.memory.primary), machine.synchronous
+    if server is None or server.in_recovery or machine.in_procedure:
+        return _with_change(machine, None) if is_paused else machine
+    current = server.synchronous_standby_names
+    # The last probe does not show a change that is in flight.
+    is_new = not isinstance(before.state, Paused)
+    if change is not None and change.standby is None and (is_new or not change.attempt):
+        latest = change.names
+    elif unnamed_receivers(machine, policy):
+        latest = current
+    else:
+        return replace(machine, restores_receivers=is_due and not is_paused, synchronous=None)
+    required = parse_setting(latest)
+    if required is not None and (missing := _missing_from(latest, machine, policy)):
+        latest = format_setting(required.count, sorted([*required.names, *missing.values()]))
+    return _request(machine, policy, current, latest)
+
+
+def unnamed_receivers(machine: Machine, policy: Policy) -> list[NodeName]:
+    """Return the receivers that could not acknowledge a commit if they returned now."""
+    server = machine.view.server(machine.memory.primary)
+    if server is None or server.in_recovery or not _manages_setting(machine, policy):
+        return []
+    return sorted(_missing_from(server.synchronous_standby_names, machine, policy))
+
+
+def _only_removes_names(current: str, wanted: str) -> bool:
     (count, names), (wanted_count, wanted_names) = _requirement(current), _requirement(wanted)
-    if (count, names) == (wanted_count, wanted_names):
-        return _with_change(
-            _confirm_in_force(machine, report.server), _dormant_change(machine, policy)
-        )
+    return count == wanted_count and wanted_names <= names
+
+
+def _manages_setting(machine: Machine, policy: Policy) -> bool:
+    return policy.synchronous_managed and mode_of(machine, policy) is not Mode.OBSERVE
+
+
+def _missing_from(setting: str, machine: Machine, policy: Policy) -> dict[NodeName, str]:
+    """Return the name of each receiver that a setting lacks, if commits wait under it.
+
+    A lost former primary cannot return without the daemon, and would only block a failover.
+    """
+    required = parse_setting(setting)
+    names = {
+        node: keeper_name(machine) if node == KEEPER else machine.memory.name_on_primary(node)
+        for node in strict_receivers(policy, machine.primary_report.name)
+        if not machine.kept_out(node) or machine.view.report(node).heard
+    }
+    return {n: name for n, name in names.items() if name and required and not required.covers(name)}
+
+
+def _request(machine: Machine, policy: Policy, current: str, wanted: str) -> Machine:
+    """Request a new setting for the primary, and record what that means for the guarantee."""
+    (count, names), (wanted_count, wanted_names) = _requirement(current), _requirement(wanted)
     # After a name is removed, an earlier commit may be on none of the receivers that are left. A
     # failover then either honors both settings until they have caught up, or neither.
     honors_both = policy.synchronous_strict or policy.keeper or policy.synchronous_from_other_site
@@ -58,12 +134,17 @@ def update_sync_standbys(machine: Machine, policy: Policy) -> Machine:
     promise = machine.memory.promise
     if promise is not None and lowers:
         promise = replace(promise, void=True, earlier=None, pending="")
-    elif promise is not None:
+    elif promise is not None and wanted != current:
         promise = replace(promise, pending=wanted)
+    change = _change_to(machine, wanted, lowers=lowers)
+    return replace(machine, memory=replace(machine.memory, promise=promise), synchronous=change)
+
+
+def _change_to(machine: Machine, wanted: str, *, lowers: bool) -> SyncChange:
     change = machine.synchronous
     if change is None or (change.standby, change.names) != (None, wanted):
-        change = SyncChange(wanted, lowers)
-    return replace(machine, memory=replace(machine.memory, promise=promise), synchronous=change)
+        return SyncChange(wanted, lowers)
+    return change
 
 
 def _with_change(machine: Machine, change: SyncChange | None) -> Machine:

@@ -493,7 +493,7 @@ def _synchronous_text(before: Machine, after: Machine, policy: Policy) -> str:
     was, now = before.synchronous, after.synchronous
     if now is None or (was is not None and (was.standby, was.names) == (now.standby, now.names)):
         return ""
-    is_paused = isinstance(after.state, states.Paused)
+    is_paused = isinstance(after.state, states.Paused) and not after.restores_receivers
     if is_paused or mode_of(after, policy) is Mode.OBSERVE:
         when = "while paused" if is_paused else "in observe mode"
         return (

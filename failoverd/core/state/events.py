@@ -123,7 +123,7 @@ class DeadManLost:
 
 @dataclass(frozen=True, slots=True)
 class DaemonStops:
-    """The event that the daemon is shutting down cleanly, so it must disarm its dead-man switch."""
+    """The event that the daemon is shutting down cleanly, and must leave nothing that needs it."""
 
 
 @dataclass(frozen=True, slots=True)

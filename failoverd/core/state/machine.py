@@ -216,6 +216,8 @@ class Machine:
     keeper_frozen: KeptWal | None = stored(None, added=True)
     """The keeper's WAL, read after the old primary was last fenced in the current failover."""
     relaxed: Relaxation | None = stored(None, added=True)
+    restores_receivers: bool = stored(False, added=True)
+    """Whether a pause has yet to put the absent receivers back into `synchronous_standby_names`."""
     keeps_slots: bool = stored(False, added=True)
     """Whether `logical_slots` is `keep`."""
     slot_changes: Mapping[NodeName, SlotChange] = stored(

@@ -25,8 +25,8 @@ MB = 1 << 20
 
 
 class Driver:
-    def __init__(self, directory: Path, journal_directory: Path) -> None:
-        self.process = KeeperProcess()
+    def __init__(self, directory: Path, journal_directory: Path, order_file: Path | None) -> None:
+        self.process = KeeperProcess(order_file)
         self.order = Order(str(directory), 256 * MB, str(journal_directory))
 
     @property
@@ -39,7 +39,7 @@ class Driver:
 
     @property
     def pid(self) -> int:
-        return self.process._process.pid
+        return self.process.pid
 
     def send(self, **changes) -> None:
         self.order = replace(self.order, **changes)
@@ -104,18 +104,15 @@ class Driver:
 
 
 @contextlib.asynccontextmanager
-async def running_keeper(directory: Path, journal_directory: Path):
-    driver = Driver(directory, journal_directory)
+async def running_keeper(directory: Path, journal_directory: Path, order_file: Path | None = None):
+    driver = Driver(directory, journal_directory, order_file)
     task = asyncio.create_task(driver.process.run())
     try:
         yield driver
     finally:
-        child = driver.process._process
         task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await task
-        if child is not None:
-            await child.wait()
 
 
 def source_of(server: Server, **changes) -> Source:

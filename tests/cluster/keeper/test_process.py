@@ -26,7 +26,7 @@ async def main():
     keeper.order(Order(sys.argv[1] + "/wal", 1 << 30, sys.argv[1]))
     task = asyncio.create_task(keeper.run())
     await keeper.detach(60)
-    print(keeper._process.pid, flush=True)
+    print(keeper.pid, flush=True)
     await task
 
 asyncio.run(main())

@@ -84,6 +84,10 @@ class ServiceMonitor(Monitor, BootedHost):
         self._daemons.append(Unit(self))
         return self._daemons[-1]
 
+    def reload_keeper(self) -> None:
+        """Replace the keeper's process, as an upgrade of the package does."""
+        self.systemctl("reload", "failoverd-keeper")
+
     def failoverd(
         self, *words: str, check: bool = True, timeout_s: float = 30, config: str = CONFIG
     ) -> subprocess.CompletedProcess[str]:

@@ -26,14 +26,15 @@ def rules(server):
     return server.run(["cat", server.sql("show hba_file")]).stdout
 
 
-def assert_keeper_is_sandboxed(site, unit, directory):
+def assert_keeper_is_sandboxed(site, directory):
     """Check the keeper's process and files, and that it alone can acknowledge commits."""
     monitor, primary, (standby,) = site.monitor, site.primary, site.standbys
     site.wait(lambda: primary.sql(HAS_SYNCHRONOUS_KEEPER) == "t", "the keeper is synchronous")
     site.wait(lambda: "failoverd_keeper_" in standby.sql(SETTING), "the standby names the keeper")
-    pid = monitor.run(["pgrep", "-f", "python -P -m failoverd.keeper"]).stdout.strip()
+    pgrep = ["pgrep", "--newest", "-f", "python -P -m failoverd.keeper /run"]
+    pid = site.wait(lambda: monitor.run(pgrep, check=False).stdout, "the service has begun").strip()
     facts = monitor.run(["cat", *(f"/proc/{pid}/{n}" for n in ("cmdline", "cgroup", "status"))])
-    for expected in ("/usr/lib/failoverd/bin/python", f"/{unit}.service", "Seccomp:\t2"):
+    for expected in ("/usr/lib/failoverd/bin/python", "/failoverd-keeper.service", "Seccomp:\t2"):
         assert expected in facts.stdout
     listing = monitor.run(["find", directory, "-printf", "%u %m\n"]).stdout
     assert set(listing.splitlines()) == {"failoverd 700", "failoverd 600"}
@@ -60,7 +61,7 @@ def test_packaged_keeper_runs_under_both_units_and_undo_releases_commits(lab, tm
     site.wait_until_protected()
     assert [server.postmaster.pid for server in site.servers] == postmasters
     assert all(KEEPER_RULE in rules(server) for server in site.servers)
-    assert_keeper_is_sandboxed(site, "failoverd", "/var/lib/failoverd/wal/main")
+    assert_keeper_is_sandboxed(site, "/var/lib/failoverd/wal/main")
 
     pg2.systemctl("start", pg2.service)
     site.wait_until_protected()
@@ -74,7 +75,7 @@ def test_packaged_keeper_runs_under_both_units_and_undo_releases_commits(lab, tm
     copy = "install -m 600 password two.password; install -m 600 id_ed25519 two.key"
     monitor.run(["sh", "-ec", f"cd /etc/failoverd; {copy}; chmod 644 two.yaml"])
     monitor.systemctl("start", "failoverd@two")
-    assert_keeper_is_sandboxed(site, "failoverd@two", "/var/lib/failoverd/two/wal/main")
+    assert_keeper_is_sandboxed(site, "/var/lib/failoverd/two/wal/main")
 
     # The standby is stopped, so commits depend on the keeper that the undo stops.
     undo = monitor.failoverd(

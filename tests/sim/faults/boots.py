@@ -34,7 +34,7 @@ def _boot_monitor(s: Stage, d: Daemon) -> None:
 def _monitor_loses_power(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     """Kill every daemon. Each comes back with a monotonic clock that has started again."""
     for d in s.daemons:
-        d.die()
+        d.lose_host()
 
     def boot() -> None:
         for d in s.daemons:
@@ -47,7 +47,7 @@ def _power_cut(s: Stage, f: Fault, host: Host) -> None:
     """Cut the power everywhere. Hosts and monitors boot in random order within `lasts`."""
     rng, world = random.Random(f.number), s.world
     for d in s.daemons:
-        d.die()
+        d.lose_host()
         world.kernel.after(rng.uniform(0.1, 1.0) * f.lasts, _boot_monitor, s, d)
     for other in world.hosts.values():
         world.power_off(other)

@@ -13,6 +13,7 @@ def _daemon_dies(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     if f.number % 5 == 0:
         # The daemon's host reboots, which resets its monotonic clock.
         d.clock_offset = s.world.random.uniform(10.0, 500.0) - s.world.now
+        d.lose_host()
     d.die()
     return d.come_back
 

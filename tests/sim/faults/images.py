@@ -78,7 +78,7 @@ def _writes_dropped(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 
 def _monitor_restored(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     d, keeper = s.daemons[0], s.world.keeper
-    d.die()
+    d.lose_host()
     if s.monitor_image is not None:
         d.journal, d.journaled, d.journal_at, directory = s.monitor_image
         # What the daemon no longer knows cannot protect any commit.

@@ -20,6 +20,7 @@ from failoverd.core.state.effects import (
     Promote,
     Restart,
     SetGate,
+    SetSynchronous,
     StopMode,
     WriteRecord,
 )
@@ -376,6 +377,8 @@ class Invariants:
         # Measuring divergence only reads, so observe mode allows it.
         harmless = DisarmDeadMan | MeasureDivergence if observes else DisarmDeadMan
         allowed = harmless | SetGate if observes else harmless | SetGate | WriteRecord
+        if d.machine.restores_receivers and not observes:
+            allowed |= SetSynchronous
         acts = [e for e in ask.effects if not isinstance(e, allowed)]
         if acts and (observes or isinstance(d.machine.state, Paused)):
             self.fail(f"{d.name} acts although it may not: {ask.effects}")

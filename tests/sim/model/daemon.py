@@ -9,7 +9,7 @@ from dataclasses import replace
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import ClusterView, Instant, NodeName, Now, WallTime
 from failoverd.core.policy import Policy
-from failoverd.core.reconcile.keeper import keeper_order
+from failoverd.core.reconcile.keeper import keeper_order, keeps_last_order, standby_groups
 from failoverd.core.state.daemon_restart import restore_machine, take_over_machine
 from failoverd.core.state.events import Command, DaemonStops, DeadlinePassed, Event, Replied
 from failoverd.core.state.machine import Machine
@@ -38,7 +38,6 @@ class Life:
 
     def __init__(self, machine: Machine, d: Daemon) -> None:
         self.owner = Owner()
-        self.keeper_owner = Owner()
         self.effects = Effects(d, self.owner)
         self.course = JournaledMachine("main", machine, self.effects.known)
         self.queue: deque[Event] = deque()
@@ -135,7 +134,7 @@ class Daemon:
         self.life = life = Life(machine, self)
         life.rounds.begin(self.spawn)
         if self.world.keeper is not None:
-            self.world.keeper.begin(life.keeper_owner)
+            self.world.keeper.begin()
         for target in self.world.targets:
             life.looks.watchers[target] = self.spawn(life.looks.watches(target))
         self._start(life.course.resume(self.policy))
@@ -148,12 +147,23 @@ class Daemon:
             self.candidacy = None
         self._ends()
 
+    def lose_host(self) -> None:
+        self.die()
+        if self.world.keeper is not None:
+            self.world.keeper.end()
+
+    def _order_keeper(self) -> None:
+        keeper = self.world.keeper
+        if keeper is not None and not keeps_last_order(self.machine):
+            keeper.standbys = standby_groups(self.machine, self.policy)
+            keeper.obey(keeper_order(self.machine))
+
     def _ends(self) -> None:
         if self.life is not None:
-            self.life.owner.alive = self.life.keeper_owner.alive = False
+            self.life.owner.alive = False
             self.loop.close()
             if self.world.keeper is not None:
-                self.world.keeper.end()
+                self.world.keeper.has_daemon = False
             self.life = None
             self.restarts += 1
 
@@ -267,8 +277,8 @@ class Daemon:
                 case EffectsToStart():
                     self._check(self, due)
                     self._start(due)
-        if not done and self.world.keeper is not None:
-            self.world.keeper.obey(keeper_order(self.machine))
+        if not done:
+            self._order_keeper()
         if done and primary != self.machine.memory.primary:
             life.rounds.poll_all_nodes()
             life.looks.hasten()
@@ -355,8 +365,7 @@ class Daemon:
     def _start(self, ask: EffectsToStart) -> None:
         life = self.life
         assert life is not None
-        if self.world.keeper is not None:
-            self.world.keeper.obey(keeper_order(self.machine))
+        self._order_keeper()
         life.effects.start(ask)
 
     @property

@@ -1,4 +1,4 @@
-"""The keeper: keeper/receiver.py and transport/keeper.py in virtual time.
+"""The keeper: keeper/receiver.py, keeper/relay.py and transport/keeper.py in virtual time.
 
 It obeys the core's real order. Like the real one, it acknowledges its starting position, which
 releases commits that it never received.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from failoverd.core.facts.cluster import NodeName, SystemIdentifier, Timeline
+from failoverd.core.facts.cluster import Lsn, NodeName, SystemIdentifier, Timeline
 from failoverd.core.facts.keeper import (
     KEEPER,
     KEEPER_PREFIX,
@@ -17,6 +17,7 @@ from failoverd.core.facts.keeper import (
     KeeperReport,
     KeeperState,
     KeptWal,
+    advance_keep_from,
 )
 from failoverd.keeper.connection import SILENCE_S
 from failoverd.keeper.receiver import LONGEST_RETRY_S
@@ -67,16 +68,23 @@ class Keeper:
         """Since when its disk has not responded. Replacing the process does not help then."""
         self.starts_at = 0.0
         self._process: Process | None = None
+        self._owner = Owner()
         self._names = 0
+        self.has_daemon = False
+        self.standbys: list[list[NodeName]] = []
 
     # The daemon's side.
 
-    def begin(self, owner: Owner) -> None:
-        """Start the process of a new daemon. It does not stall with that daemon."""
-        self.report, self.starts_at = None, self.world.now + START_S
-        self._process = self.world.kernel.spawn(self._run(), owner)
+    def begin(self) -> None:
+        """Connect a new daemon, and start the process unless it has outlived the last one."""
+        self.has_daemon = True
+        if self._process is None:
+            self.report, self.starts_at, self._owner = None, self.world.now + START_S, Owner()
+            self._process = self.world.kernel.spawn(self._run(), self._owner)
 
     def end(self) -> None:
+        """Lose the process and the standing order, as a reboot does."""
+        self._owner.alive = False
         self.stream = None
         self.report = self.order = self._process = None
 
@@ -143,10 +151,25 @@ class Keeper:
         yield START_S
         while True:
             if self.is_responsive:
+                self._ask_standbys()
                 self._work()
             elif self.hung_since is not None and self.world.now - self.hung_since > SILENT_S:
                 self._report_failing()
             yield LONGEST_RETRY_S
+
+    def _ask_standbys(self) -> None:
+        order = self.order
+        if self.has_daemon or order is None or order.keep_from is None:
+            return
+
+        def position(name: NodeName) -> int:
+            server = self.world.server(name)
+            is_named = (server.system, server.timeline) == (order.system_identifier, order.timeline)
+            answers = self._reaches(server) and server.lets_in(self.world.now)
+            return lsn(len(server.wal)).bytes if answers and server.recovery and is_named else 0
+
+        groups = [map(position, group) for group in self.standbys if group]
+        self.order = replace(order, keep_from=Lsn(advance_keep_from(order.keep_from.bytes, groups)))
 
     def _work(self) -> None:
         order, stream = self.order, self.stream

@@ -44,6 +44,7 @@ def keeper_scenarios(plan: Planned, every: int) -> Scenarios:
     for name, scenario in (
         *_lost_primaries(planned, every),
         *_absent_receivers(planned),
+        *_without_daemon(planned),
         *_lost_wal(planned),
         *_without_keeper(planned),
     ):
@@ -122,6 +123,39 @@ def _absent_receivers(plan: Planned) -> Scenarios:
     emptied = Fault(8.0, "synchronous changed", "writer")
     yield "the setting is emptied by hand", plan(emptied, failovers=0)
     yield "a rolling restart", plan(Fault(8.0, "order", "restart"), trouble_ends=60.0)
+
+
+def _without_daemon(plan: Planned) -> Scenarios:
+    no_pause = {"failovers": 0, "longest_wait_s": NO_PAUSE_S}
+    for kind in ("daemon dies", "daemon stops"):
+        away = Fault(9.0, kind, "writer", 8.0, 1)
+        yield f"no pause: the standby is away, the {kind}", plan(
+            replace(STANDBY_CUT, lasts=20.0), away, **no_pause
+        )  # fmt: skip
+    down, dies = (
+        Fault(4.0, "power loss", "a standby", 22.0),
+        Fault(14.0, "daemon dies", "writer", 2.0, 1),
+    )
+    yield "no pause: the daemon starts while the standby is down", plan(down, dies, **no_pause)
+    gone = Fault(6.0, "daemon dies", "writer", 24.0, 1)
+    late_cut = replace(STANDBY_CUT, at=24.0)
+    yield "it releases WAL without the daemon", plan(gone, late_cut, keeper_records=40, **no_pause)
+    yield "it acknowledges without the daemon, the disk is lost", plan(
+        gone, late_cut, replace(DISK_LOST, at=27.99), keeper_records=40, failovers=1
+    )  # fmt: skip
+    third = Fault(4.0, "one link", "the first node", 9.0, 1)
+    second = Fault(22.0, "one link", "the first node", 5.0, 0)
+    for word, leaves in (
+        ("pause", Fault(11.0, "order", "pause", 18.0)),
+        ("stop", Fault(11.0, "daemon stops", "writer", 18.0)),
+    ):
+        yield f"none, a standby that returns after a {word} counts", plan(
+            third, leaves, second, nodes=3, keeper=False, **no_pause
+        )  # fmt: skip
+        dead = Fault(4.0, "power loss", "a standby", 60.0)
+        yield f"a dead third node does not block the failover after a {word}", plan(
+            dead, replace(leaves, lasts=4.0), replace(DISK_LOST, at=23.0), nodes=3, failovers=1
+        )  # fmt: skip
 
 
 def _lost_wal(plan: Planned) -> Scenarios:

@@ -132,8 +132,18 @@ def test_absent_standby_stays_named_beside_the_keeper(policy):
 
 
 @pytest.mark.parametrize("policy", [KEPT, MANAGED])
-def test_absent_keeper_is_dropped_without_weakening_the_guarantee(policy):
+def test_absent_keeper_stays_named_and_blocks_no_failover(policy):
     daemon = with_keeper(policy)
+    daemon.report = KeeperReport(KeeperState.FULL, kept(HERE - 1000))
+    daemon.keeps_seeing(healthy(sync=WITH_KEEPER, senders=(standby_row(),)), standby())
+    assert daemon.settings == {}
+    assert trial_election(None, daemon.machine, policy, disk_is_lost=True).candidate == PG2
+
+
+@pytest.mark.parametrize("policy", [KEPT, MANAGED])
+def test_failing_keeper_is_dropped_without_weakening_the_guarantee(policy):
+    daemon = with_keeper(policy)
+    daemon.report = KeeperReport(KeeperState.FAILING, kept())
     daemon.keeps_seeing(healthy(sync=WITH_KEEPER, senders=(standby_row(),)), standby())
     assert daemon.settings == {PG1: ONLY_PG2}
     assert not daemon.machine.memory.promise.void

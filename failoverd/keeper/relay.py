@@ -1,0 +1,148 @@
+"""Gives a keeper of the service its orders: from the daemon, or else from the standing order.
+
+Without the daemon, the keeper never changes its server. It only releases the WAL that the standbys
+themselves say they have, so that it does not fill up. The relay is a thread of the keeper's
+process, and talks to the receiver as the daemon talks to a child (control.py).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import select
+import socket
+from dataclasses import replace
+from pathlib import Path
+
+from failoverd import clock
+from failoverd.core.facts.cluster import TRIAL_LOGIN_NAME
+from failoverd.core.facts.keeper import (
+    DEFAULT_SEGMENT_BYTES,
+    KeeperReport,
+    KeeperState,
+    advance_keep_from,
+)
+from failoverd.keeper.authentication import LoginError
+from failoverd.keeper.connection import connect
+from failoverd.keeper.control import Order, Source, decode_order, decode_report, encode_order
+from failoverd.keeper.protocol import ProtocolError, ServerError
+from failoverd.keeper.service import kill_keeper
+from failoverd.keeper.standing_order import SOCKET, connect_to_keeper, is_feasible, read_order
+
+READ_EVERY_S = 0.5
+ASK_EVERY_S = 1.0
+LONGEST_MESSAGE_BYTES = 1 << 16
+
+
+class Relay:
+    def __init__(self, file: Path, receiver: socket.socket) -> None:
+        """Prepare to pass orders to `receiver`, a socket that keeps each message separate."""
+        self._file, self._receiver = file, receiver
+        self._listener = socket.socket(socket.AF_UNIX)
+        self._order: Order | None = None
+        self._report = KeeperReport(KeeperState.CONNECTING)
+
+    def run(self) -> None:
+        """Relay until there is no order that this process can follow, then end the receiver."""
+        with self._receiver, self._listener:
+            self._take_over()
+            while self._follow_file():
+                with self._listener.accept()[0] as daemon, contextlib.suppress(ConnectionError):
+                    if not self._follow_daemon(daemon):
+                        return
+
+    def _take_over(self) -> None:
+        """Take the socket, and wait for the previous keeper to release its directory."""
+        predecessor, path = connect_to_keeper(self._file), self._file.with_suffix(SOCKET)
+        path.unlink(missing_ok=True)
+        self._listener.bind(str(path))
+        self._listener.listen()
+        if predecessor is None:
+            self._has_daemon(READ_EVERY_S)  # A daemon ends its own child before it sends an order.
+            return
+        connection, pid = predecessor
+        kill_keeper(pid)
+        with connection:
+            poll = select.poll()
+            poll.register(connection, select.POLLHUP)
+            poll.poll(READ_EVERY_S * 1000)
+        self._pass_on(read_order(self._file))
+
+    def _has_daemon(self, within_s: float = 0.0) -> bool:
+        return bool(select.select([self._listener], [], [], within_s)[0])
+
+    def _pass_on(self, order: Order | None) -> bool:
+        """Give the receiver an order. Return False if it is withdrawn or cannot be followed."""
+        old = self._order
+        if order is None:
+            return False
+        is_new = old is None or (old.directory, old.source) != (order.directory, order.source)
+        if is_new and not is_feasible(order):
+            return False
+        if order != old:
+            self._order = order
+            self._receiver.send(encode_order(order))
+        return True
+
+    def _follow_daemon(self, daemon: socket.socket) -> bool:
+        """Relay orders and reports. Return True when the daemon has disconnected."""
+        unparsed = b""
+        while True:
+            ready = select.select([daemon, self._receiver], [], [])[0]
+            if self._receiver in ready:
+                daemon.sendall(self._receiver.recv(LONGEST_MESSAGE_BYTES))
+            if daemon in ready:
+                if not (data := daemon.recv(LONGEST_MESSAGE_BYTES)):
+                    return True
+                *lines, unparsed = (unparsed + data).split(b"\n")
+                if lines and not self._pass_on(decode_order(lines[-1])):
+                    return False
+
+    def _follow_file(self) -> bool:
+        """Follow the standing order. Return True when a daemon connects."""
+        standing = order = None
+        ask_at = 0.0
+        while not self._has_daemon():
+            if (latest := read_order(self._file)) != standing:
+                standing = order = latest
+            elif order is not None and clock.monotonic() >= ask_at and self._holds_much(order):
+                order, ask_at = self._ask_standbys(order), clock.monotonic() + ASK_EVERY_S
+            if not self._pass_on(order):
+                return False
+            self._has_daemon(READ_EVERY_S)
+        return True
+
+    def _holds_much(self, order: Order) -> bool:
+        """Return whether a later `keep_from` would help. An idle cluster gets no logins."""
+        while select.select([self._receiver], [], [], 0)[0]:
+            self._report = decode_report(self._receiver.recv(LONGEST_MESSAGE_BYTES))[1]
+        if order.keep_from is None:
+            return False
+        wal, much = self._report.wal, min(DEFAULT_SEGMENT_BYTES, order.max_bytes // 8)
+        is_stuck = self._report.state in (KeeperState.FULL, KeeperState.GAP)
+        return is_stuck or (wal is not None and wal.end.bytes - order.keep_from > much)
+
+    def _ask_standbys(self, order: Order) -> Order:
+        assert order.keep_from is not None
+        groups = [[self._position_of(standby) for standby in group] for group in order.standbys]
+        return replace(order, keep_from=advance_keep_from(order.keep_from, groups))
+
+    def _position_of(self, standby: Source) -> int:
+        """Return how much of the primary's WAL a standby has flushed, or 0 if that is unknown."""
+        try:
+            with contextlib.closing(connect(standby, TRIAL_LOGIN_NAME, self._wait)) as connection:
+                server = connection.identify()
+        except (OSError, LoginError, ProtocolError, ServerError):
+            return 0
+        history = server.layout.system_identifier, server.layout.timeline
+        is_follower = server.in_recovery and history == (
+            standby.system_identifier,
+            standby.timeline,
+        )
+        return server.flushed if is_follower else 0
+
+    def _wait(self, descriptor: int, events: int, deadline: float) -> bool:
+        """Wait for a standby, but let no daemon wait for it."""
+        poll = select.poll()
+        poll.register(descriptor, events)
+        poll.register(self._listener, select.POLLIN)
+        return descriptor in dict(poll.poll(max(0.0, deadline - clock.monotonic()) * 1000))
