@@ -43,6 +43,7 @@ class ServerIdentity:
 class ReplicationConnection:
     def __init__(self, stream: socket.socket, wait: Wait) -> None:
         self._socket, self._wait = stream, wait
+        self._is_encrypted = False
         self._reader = protocol.MessageReader()
         self._arrivals = select.poll()
         self._arrivals.register(stream.fileno(), select.POLLIN)
@@ -62,6 +63,7 @@ class ReplicationConnection:
         stream = self._socket = _tls_context(source).wrap_socket(
             self._socket, server_hostname=source.host, do_handshake_on_connect=False
         )
+        self._is_encrypted = True
         while True:
             try:
                 stream.do_handshake()
@@ -165,7 +167,7 @@ class ReplicationConnection:
             return True
         if not count:
             raise ConnectionError("the server closed the connection")
-        if isinstance(stream, ssl.SSLSocket):
+        if self._is_encrypted:
             count = self._read_more_records(space, count)
         self._reader.commit(count)
         return True

@@ -66,6 +66,9 @@ class MessageReader:
         self._begin = self._end = 0
 
     def space(self) -> memoryview:
+        if self._begin == self._end:
+            self._begin = self._end = 0
+            return self._buffer
         if self._begin:
             rest = self._end - self._begin
             self._buffer[:rest] = self._buffer[self._begin : self._end]

@@ -190,7 +190,7 @@ class Keeper:
         """
         begin = flushed = position
         heard_at = clock.monotonic()
-        is_silent = wants_reply = True
+        is_new = is_silent = wants_reply = True
         while True:
             try:
                 while (message := connection.receive()) is not None:
@@ -211,9 +211,8 @@ class Keeper:
                 # Until the repeated WAL has matched, the stored WAL may be of another history.
                 acknowledged = flushed if flushed >= store.end else 0
                 connection.send(status_update(acknowledged, clock.wall(), wants_reply=is_silent))
-                is_new = self._report.state is not KeeperState.STREAMING
                 if is_new and acknowledged and (position > begin or position >= server_end):
-                    self._retry_s = FIRST_RETRY_S
+                    self._retry_s, is_new = FIRST_RETRY_S, False
                     self._enter(KeeperState.STREAMING)
             now = clock.monotonic()
             if not is_silent:
@@ -274,7 +273,10 @@ class Keeper:
             if now >= self._report_at:
                 self._send_report()
             until = min(deadline, self._report_at)
-            ready = dict(self._poll.poll((until - now) * 1000 if until > now else 0))
+            occurred = self._poll.poll((until - now) * 1000 if until > now else 0)
+            if len(occurred) == 1 and occurred[0][0] == descriptor:
+                return True
+            ready = dict(occurred)
             if self._orders in ready:
                 self._read_orders()
             if descriptor in ready:

@@ -29,6 +29,7 @@ from failoverd.keeper.wal_format import WalLayout, WalTail, find_tail
 from failoverd.text import size
 
 IDENTITY, POSITION = "identity", "position"
+INCOMPLETE_WRITE = "a write to a segment was incomplete"
 
 SPARE_SEGMENTS = 8
 """How many old segments are kept for reuse. Overwriting a file is quicker than creating one."""
@@ -91,12 +92,16 @@ class Store:
         self._records = WalTail(0, 0, 0)
         self._segment, self._segment_begins = -1, -1
         """The descriptor and the position of the segment that is being written."""
+        self._segment_link = b""
+        """The name of that descriptor in /proc/self/fd."""
         self._cleared_until = 0
         with contextlib.ExitStack() as opened:
             self.directory = WalDirectory(directory, journal_directory)
             opened.callback(self.directory.close)
             self._position = os.open(directory / POSITION, os.O_RDWR | os.O_CREAT, 0o600)
             opened.callback(os.close, self._position)
+            self._links = os.open("/proc/self/fd", os.O_PATH)
+            opened.callback(os.close, self._links)
             self._identity, self._noted = read_identity(directory), self._read_position()
             self._recover()
             opened.callback(self._close_segment)
@@ -137,8 +142,6 @@ class Store:
         if self.end > flushed:  # A keeper that was killed may have left WAL in the page cache.
             for file_name in self._held(layout.segment_of(flushed)):
                 sync_path(self.directory.path / file_name)
-            if self.name:  # The search takes seconds, so a failover must not have to repeat it.
-                self._note_position()
             self._note_position()  # The next attempt need not verify these records again.
 
     def _read_position(self) -> bytes:
@@ -252,6 +255,12 @@ class Store:
 
     def write(self, position: int, data: memoryview, server_end: int) -> None:
         """Write WAL at or before the end. Raises Diverged if it differs from the stored WAL."""
+        end = position + len(data)
+        if position == self.end and end < self._cleared_until:  # Most commits fit in the last page.
+            if os.pwrite(self._segment, data, position - self._segment_begins) < len(data):
+                raise StoreError(INCOMPLETE_WRITE)
+            self.end = end
+            return
         layout = self.layout
         assert layout is not None
         while data:
@@ -271,7 +280,7 @@ class Store:
                 padding = -position % layout.block_bytes
                 self._cleared_until = position + padding
             if os.pwritev(self._segment, (piece, ZEROS[:padding]), offset) < len(piece) + padding:
-                raise StoreError("a write to a segment was incomplete")
+                raise StoreError(INCOMPLETE_WRITE)
             self.end = max(self.end, position)
 
     def flush(self) -> None:
@@ -287,8 +296,10 @@ class Store:
             raise
         took_s = clock.monotonic() - began
         self.flush_s += (took_s - self.flush_s) / 16 if self.flush_s else took_s
-        status = os.fstat(self._segment)
-        if not status.st_nlink or status.st_size != self.layout.segment_bytes:
+        # After `fstat`, Linux 6.13 and later give the next write a new timestamp, which can add a
+        # write of the inode to every flush.
+        is_removed = os.readlink(self._segment_link, dir_fd=self._links).endswith(b" (deleted)")
+        if is_removed or os.lseek(self._segment, 0, os.SEEK_END) != self.layout.segment_bytes:
             raise StoreError("the current segment was removed or truncated")
         self.flushed = self.end
         self._note_position()
@@ -309,9 +320,11 @@ class Store:
                 is_backlog = server_end >= begins + segment_bytes
                 self.directory.create(name, segment_bytes, with_zeros=not is_backlog)
         self._segment, self._segment_begins = os.open(self.directory.path / name, os.O_RDWR), begins
+        self._segment_link = b"%d" % self._segment
 
     def _close_segment(self) -> None:
         descriptor, self._segment, self._segment_begins = self._segment, -1, -1
+        self._cleared_until = 0
         if descriptor >= 0:
             os.close(descriptor)
 

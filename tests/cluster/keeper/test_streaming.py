@@ -16,7 +16,7 @@ from failoverd.core.facts.cluster import Lsn
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.demo import postgres
 from failoverd.demo.postgres import sql
-from failoverd.keeper.store import SPARE_SEGMENTS
+from failoverd.keeper.store import POSITION, SPARE_SEGMENTS
 from tests.cluster.harness import servers
 from tests.cluster.harness.keeper import (
     MB,
@@ -134,7 +134,7 @@ async def test_keeper_on_a_full_disk_resumes_when_space_is_freed(shared, keeper,
 async def test_wal_is_flushed_before_it_is_acknowledged(primary, keeper, work_dir):
     wait_for_keeper(primary, await keeper.follow(primary))
     trace = work_dir / "trace"
-    command = ["strace", "-y", "-o", trace, "-e", "pwritev,pwritev2,fdatasync,sendto"]
+    command = ["strace", "-y", "-o", trace, "-e", "/pwrite,fsync,fdatasync,sendto"]
     tracer = await asyncio.create_subprocess_exec(
         *command, "-p", str(keeper.pid), stderr=subprocess.PIPE
     )
@@ -145,17 +145,18 @@ async def test_wal_is_flushed_before_it_is_acknowledged(primary, keeper, work_di
     tracer.terminate()
     await tracer.communicate()
 
-    unflushed, acknowledgments = set(), 0
+    unflushed, acknowledgments, writes = set(), 0, 0
     for call, file in re.findall(r"^(\w+)\(\d+<([^>]*)>", trace.read_text(), re.MULTILINE):
         if call == "sendto":
             assert not unflushed
             acknowledgments += 1
-        elif call == "fdatasync":
+        elif call.endswith("sync"):
             unflushed.discard(file)
-        else:
+        elif Path(file).name != POSITION:
             unflushed.add(file)
+            writes += Path(file).name.startswith("0")
     assert acknowledgments >= 20
-    assert trace.read_text().count("pwritev") >= 20
+    assert writes >= 20
 
 
 @pytest.mark.long

@@ -5,6 +5,7 @@ import errno
 import itertools
 import os
 import random
+import shutil
 from dataclasses import replace
 
 import pytest
@@ -171,6 +172,39 @@ def test_hole_after_a_truncation_costs_the_name(place):
             store.flush()
     with opened(place / "wal") as store:
         assert (store.name, store.end) == ("", WAL.records[0][1])
+
+
+@pytest.mark.parametrize("fault", ["removed", "replaced", "truncated"])
+def test_flush_fails_once_the_current_segment_is_lost(place, fault):
+    segment, flushed = place / "wal" / LAYOUT.file_name(0), WAL.records[3][2]
+    fill(place / "wal", flushed)
+    with opened(place / "wal") as store:
+        store.resume(OLD)
+        append(store, WAL, flushed)
+        if fault == "removed":
+            segment.unlink()
+        elif fault == "replaced":
+            shutil.copy(segment, place / "copy").replace(segment)
+        else:
+            os.truncate(segment, 0)
+        store.write(flushed, memoryview(WAL.data)[flushed : flushed + 8], END)
+        with pytest.raises(StoreError, match="removed or truncated"):
+            store.flush()
+        assert store.flushed == flushed
+
+
+def test_short_writes_to_recycled_segments_leave_only_zeros_in_the_last_page(place):
+    chance, data = random.Random(2), memoryview(WAL.data)
+    with opened(place / "wal", max_bytes=2 * SEGMENT) as store:
+        store.begin(LAYOUT, 0, 0)
+        store.resume(OLD)
+        while (end := store.end + chance.choice([8, 64, 256])) <= END:
+            store.write(store.end, data[store.end : end], END)
+            store.flush()
+            page = LAYOUT.page_of(end - 1)
+            stored = read_wal(place / "wal", LAYOUT, page, PAGE)
+            assert stored == WAL.data[page:end].ljust(PAGE, b"\0")
+            store.trim(page)
 
 
 def test_different_wal_at_a_stored_position_is_not_written(place):
