@@ -14,6 +14,7 @@ import contextlib
 import errno
 import os
 import select
+import signal
 import ssl
 from collections.abc import Iterator
 from dataclasses import replace
@@ -69,9 +70,11 @@ class Keeper:
         self._report = KeeperReport(KeeperState.CONNECTING)
         self._report_at: float = clock.monotonic() + REPORT_EVERY_S  # The first order comes sooner.
         self._retry_s = FIRST_RETRY_S
+        self._is_terminating = False
 
     def run(self) -> NoReturn:
         """Work until the other end of the descriptor for orders is closed."""
+        signal.signal(signal.SIGTERM, self._terminate)
         while True:
             try:
                 while not self._order.directory:
@@ -81,6 +84,17 @@ class Keeper:
             except _OrderChanged:
                 self._retry_s = FIRST_RETRY_S
                 self._report = replace(self._report, state=KeeperState.CONNECTING, detail="")
+
+    def _terminate(self, *_: object) -> None:
+        """Handle SIGTERM by ending the process, but only after a pending flush.
+
+        The next keeper would need up to seconds to verify unflushed records, while commits wait.
+        """
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        if self._store is None or self._store.flushed == self._store.end:
+            signal.raise_signal(signal.SIGTERM)
+        self._is_terminating = True
+        signal.alarm(1)  # This ends the process if an error prevents the flush.
 
     def _work(self) -> float:
         """Carry out the current order until that fails, and return the delay before a retry."""
@@ -237,6 +251,8 @@ class Keeper:
             store.flush()
         except (OSError, StoreError) as error:
             raise self._store_failure(error) from None
+        if self._is_terminating:
+            signal.raise_signal(signal.SIGTERM)
 
     @contextlib.contextmanager
     def _store_errors(self) -> Iterator[None]:

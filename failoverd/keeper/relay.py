@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import select
+import signal
 import socket
 from dataclasses import replace
 from pathlib import Path
@@ -30,6 +31,7 @@ from failoverd.keeper.standing_order import SOCKET, connect_to_keeper, is_feasib
 
 READ_EVERY_S = 0.5
 ASK_EVERY_S = 1.0
+EXIT_WITHIN_S = 0.4
 LONGEST_MESSAGE_BYTES = 1 << 16
 
 
@@ -60,11 +62,13 @@ class Relay:
             self._has_daemon(READ_EVERY_S)  # A daemon ends its own child before it sends an order.
             return
         connection, pid = predecessor
-        kill_keeper(pid)
         with connection:
             poll = select.poll()
             poll.register(connection, select.POLLHUP)
-            poll.poll(READ_EVERY_S * 1000)
+            for number in (signal.SIGTERM, signal.SIGKILL):
+                kill_keeper(pid, number)
+                if poll.poll(EXIT_WITHIN_S * 1000):
+                    break
         self._pass_on(read_order(self._file))
 
     def _has_daemon(self, within_s: float = 0.0) -> bool:

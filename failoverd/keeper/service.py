@@ -30,11 +30,11 @@ def keeper_environment() -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])}
 
 
-def kill_keeper(pid: int) -> None:
+def kill_keeper(pid: int, number: signal.Signals = signal.SIGKILL) -> None:
     """Kill a keeper. Its WAL is safe, because it acknowledges nothing before the flush."""
     if pid > 0:  # A process in another PID namespace shows as 0.
         with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.kill(pid, signal.SIGKILL)
+            os.kill(pid, number)
 
 
 def serve(directory: Path) -> None:

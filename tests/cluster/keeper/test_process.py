@@ -73,11 +73,12 @@ async def test_process_ignores_the_operator_signals_and_ends_without_an_order(id
     assert idle.process.report is None
 
 
-async def test_killed_process_is_reported_and_restarted(idle):
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+async def test_killed_process_is_reported_and_restarted(idle, number):
     pid = idle.pid
-    idle.signal(signal.SIGKILL)
+    idle.signal(number)
 
-    await idle.until(lambda: "ended (status -9)" in idle.report.detail, "the end is reported")
+    await idle.until(lambda: f"ended (status -{number})" in idle.report.detail, "it is reported")
     await idle.reaches(KeeperState.DETACHED)
     assert idle.pid != pid
 

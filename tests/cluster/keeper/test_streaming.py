@@ -129,18 +129,37 @@ async def test_keeper_on_a_full_disk_resumes_when_space_is_freed(shared, keeper,
         assert name in (None, (await keeper.assert_holds(shared, begin)).name)
 
 
-@pytest.mark.long
-@pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
-async def test_wal_is_flushed_before_it_is_acknowledged(primary, keeper, work_dir):
-    wait_for_keeper(primary, await keeper.follow(primary))
-    trace = work_dir / "trace"
-    command = ["strace", "-y", "-o", trace, "-e", "/pwrite,fsync,fdatasync,sendto"]
+async def attach_strace(pid, trace, expression):
+    if not shutil.which("strace"):
+        pytest.skip("strace is not installed")
     tracer = await asyncio.create_subprocess_exec(
-        *command, "-p", str(keeper.pid), stderr=subprocess.PIPE
+        "strace", "-y", "-o", trace, "-e", expression, "-p", str(pid), stderr=subprocess.PIPE
     )
     if b"attached" not in await tracer.stderr.readline():
         await tracer.communicate()
         pytest.skip("this machine does not allow tracing")
+    return tracer
+
+
+@pytest.mark.long
+async def test_sigterm_during_a_flush_leaves_no_wal_to_verify(primary, keeper, work_dir):
+    await keeper.follow(primary)
+    trace = work_dir / "trace"
+    tracer = await attach_strace(keeper.pid, trace, "inject=fdatasync:signal=SIGTERM:when=1")
+
+    sql(primary, message(100))
+
+    await asyncio.wait_for(tracer.communicate(), 30)
+    after_signal = trace.read_text().partition("--- SIGTERM")[2]
+    assert re.search(rf"pwrite64\(\d+<\S+/{POSITION}>", after_signal)
+    assert "killed by SIGTERM" in after_signal
+
+
+@pytest.mark.long
+async def test_wal_is_flushed_before_it_is_acknowledged(primary, keeper, work_dir):
+    wait_for_keeper(primary, await keeper.follow(primary))
+    trace = work_dir / "trace"
+    tracer = await attach_strace(keeper.pid, trace, "/pwrite,fsync,fdatasync,sendto")
     sql(primary, message(100) * 20 + message(3 * MB))
     tracer.terminate()
     await tracer.communicate()
