@@ -6,10 +6,11 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from failoverd.config.files import SecretMissing
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.keeper import KeeperOrder
 from failoverd.effects.context import Node
-from failoverd.keeper.control import Order
+from failoverd.keeper.control import Order, Source
 from failoverd.survey.keeper_login import keeper_source
 
 
@@ -35,7 +36,22 @@ def order_for_process(
         source=keeper_source(nodes[order.node], order),
         keep_from=None if order.keep_from is None else order.keep_from.bytes,
         standbys=tuple(filter(None, standbys)),
+        lease=order.lease,
+        lease_login=_monitoring_login(nodes[order.node], order) if order.lease else None,
     )
+
+
+def _monitoring_login(node: Node, order: KeeperOrder) -> Source | None:
+    address = node.address
+    try:
+        password = address.password()
+    except SecretMissing:
+        return None
+    return Source(
+        address.host, address.port, address.user, password, order.system_identifier,
+        order.timeline, address.sslmode, str(address.sslrootcert or ""),
+        str(address.sslcert or ""), str(address.sslkey or ""), address.database,
+    )  # fmt: skip
 
 
 def continuing(order: Order, earlier: Order | None) -> Order:

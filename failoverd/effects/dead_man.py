@@ -9,6 +9,7 @@ import asyncio
 
 from failoverd.core.facts.cluster import MARKER_SLOT, Outcome
 from failoverd.core.facts.dead_man import FIRED, HOLD_S, HostClockReading, ServerRun
+from failoverd.core.facts.watcher_report import RELEASED
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan
 from failoverd.core.state.results import STALE_EPOCH, DeadManArmed, DeadManDisarmed
 from failoverd.effects import lease_session
@@ -119,7 +120,7 @@ async def _release_over_sql(attempt: Attempt) -> bool:
     try:
         while context.monotonic() < deadline and context.may_act():
             _, report = await lease_session.read_watcher(session, DISARM_LIMIT_S)
-            if report is None or report.name == lease_session.RELEASED:
+            if report is None or report.name == RELEASED:
                 return report is not None
             await lease_session.request_release(session, attempt.epoch, report, DISARM_LIMIT_S)
             await asyncio.sleep(0.1)

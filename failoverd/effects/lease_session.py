@@ -5,54 +5,11 @@ Each side writes to the application_name of its own session, and reads that of t
 
 from __future__ import annotations
 
-import re
-from dataclasses import dataclass
-
 from failoverd.core.facts.cluster import Epoch
+from failoverd.core.facts.watcher_report import READ_WATCHER, WatcherReport, parse_report
 from failoverd.transport.postgres import SqlSession
 
-READ_WATCHER = """
-select application_name as name, extract(epoch from clock_timestamp() - query_start)::float8 as age
-  from pg_stat_get_activity(null)
- where starts_with(application_name, 'failoverd_wa')
-   and pg_has_role(usesysid, 10::oid, 'usage')
- order by query_start desc limit 1
-"""
-"""Only a superuser's session counts, because any client can choose its application_name.
-
-Role 10 is the bootstrap superuser. Unlike pg_roles, the function works while pg_authid is locked.
-"""
-
 SET_NAME = "select set_config('application_name', $1, false)"
-_WATCHER = re.compile(r"failoverd_(watcher|waiting) ([0-9a-z]{1,32}) ([0-9]{1,15})")
-
-RELEASED = "released"
-STALLED_AFTER_S = 2.5
-MOST_AGE_S = 1.0
-"""The most that is added to the watcher's timestamp. The age is measured on the server's wall
-clock, so this limits the effect of setting that clock."""
-
-
-@dataclass(frozen=True, slots=True)
-class WatcherReport:
-    """What the watcher shows in its session."""
-
-    name: str
-    """The ID of its lease, or RELEASED."""
-    uptime_cs: int
-    """A time on the host's clock that is not later than the reading of this report."""
-    is_stalled: bool
-    is_renewed: bool
-
-
-def parse_report(name: str, age_s: float | None) -> WatcherReport | None:
-    """Parse the watcher's application_name, or return None if it is not one."""
-    match = _WATCHER.fullmatch(name)
-    if match is None:
-        return None
-    age_s = max(0.0, age_s or 0.0)
-    uptime_cs = int(match[3]) + int(min(age_s, MOST_AGE_S) * 100)
-    return WatcherReport(match[2], uptime_cs, age_s > STALLED_AFTER_S, match[1] == "watcher")
 
 
 async def read_watcher(session: SqlSession, timeout_s: float) -> tuple[bool, WatcherReport | None]:

@@ -71,7 +71,7 @@ run_main_loop() {
 	ASKED=0 PASSED=0 LEFTOVER='' LEFTOVER_ON='' CLEANED=0 RELEASED=0 BASE_LSN=0 LAST_LSN=0 SAMPLES='' COVERED=0
 	WITNESS_PSQL='' SESSION_WITNESS='' BEST_WITNESS='' QUESTION=0 WITHDRAWN=0 WITHDRAWS=no HELD=0 HOLD_CHECKED=0
 	LOGGED_IN=0 VERIFIED=0 UNITS_SUM=0 ENDED_JOBS='' TICKER='' TICKER_STARTED=0 BEAT_DUE=0
-	LATE_TICK=0 STARVED_SINCE=0 STALLED=0 LAST_REFUSED=0 SUSPENDED_PIDS='' BACKEND='' RENEWER=''
+	LATE_TICK=0 STARVED_SINCE=0 STALLED=0 LAST_REFUSED=0 SUSPENDED_PIDS='' BACKEND='' RENEWER='' RETAINED=0
 	SERVER='' SEARCHED=0 GONE=0 EXITED=no CRASH_STARTS=0 CRASH_STARTED=0
 	read_started "$$" && BEGAN=$STARTED && become_only_watcher && open_run || exit 1
 	# Where the kernel schedules each session as a group, the unit's Nice counts only within it.
@@ -161,7 +161,7 @@ load() {
 	case " $WITNESSES " in *" $SESSION_WITNESS "*) ;; *) close_witness_session ;; esac
 	if [ "$ARMED_ID" != "$ID" ]; then
 		ID=$ARMED_ID EPOCH=$ARMED_EPOCH PHASE=armed RENEWED=0 DEADLINE=0 LEFTOVER_ON='' ASKED=$NOW VOUCHED=$NOW COVERED=$NOW
-		VERIFIED=$NOW WITHDRAWS=no
+		VERIFIED=$NOW WITHDRAWS=no RETAINED=0
 		scan
 		[ -z "$PROCESSES" ] || KILLED=0 DEADLINE=$((NOW + WITNESS_GRANT))
 		close_session
@@ -178,6 +178,7 @@ handle_event() {
 	beat) [ -z "$TICKER" ] || { note_lateness "$BEAT_DUE" && BEAT_DUE=$((NOW + 100)); } ;;
 	load) load "$first" ;;
 	renews) RENEWER=${third:-$RENEWER} && renew "$first" "$second" ;;
+	retains) retain "$first" "$second" "$third" ;;
 	unanimous) [ "$first $PHASE" != "$ID expired" ] || ! is_suspended || extend "$((second + WITNESS_GRANT))" ;;
 	releases) [ "$second" != "$ID" ] || [ "$first" -lt "$EPOCH" ] || ! is_armed_phase "$PHASE" || release "on request" ;;
 	sample) note_sample "$first" "$second" "$third" ;;
@@ -216,6 +217,17 @@ renew() {
 	[ "$2" -le "$COVERED" ] || COVERED=$2
 	extend "$(($2 + GRANT))"
 }
+
+# retain ID TIME BACKEND: the keeper saw after that time that no daemon ran (keeper/lease.py). That
+# grants as much time as a renewal, but the daemon still counts as missing.
+retain() {
+	[ "$1 $PHASE" = "$ID armed" ] && [ "$2" -gt "$RETAINED" ] && [ "$2" -le "$NOW" ] || return 0
+	RETAINED=$2 RENEWER=$3
+	extend "$(($2 + GRANT))"
+}
+
+# Succeed if the daemon or the keeper has just granted the full time.
+is_granted() { [ "$((NOW - RENEWED))" -lt "$MISSED_AFTER" ] || [ "$((NOW - RETAINED))" -lt "$MISSED_AFTER" ]; }
 
 is_missed() { [ "$((NOW - RENEWED))" -ge "$MISSED_AFTER" ] || [ "$STOPPING" = yes ] || is_suspended; }
 

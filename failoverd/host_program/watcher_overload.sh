@@ -49,7 +49,7 @@ discount_stall() {
 # as systemd does when it stops a unit.
 keep_suspended() {
 	is_suspended && is_armed_phase "$PHASE" || return 1
-	[ "$((NOW - RENEWED))" -ge "$MISSED_AFTER" ] || [ "$((NOW - SUSPENDED))" -lt "$RELEASE_WITHIN" ] || return 1
+	! is_granted || [ "$((NOW - SUSPENDED))" -lt "$RELEASE_WITHIN" ] || return 1
 	# If the lease is extended but cannot be released, the server must not stay suspended for good.
 	if [ "$((NOW - SUSPENDED))" -ge "$SUSPEND_LIMIT" ]; then
 		[ "$PHASE" = armed ] || return 1

@@ -21,7 +21,7 @@ select 'sample ' || \$1 || ' ' || (case
 union all
 select substr(application_name, 11) || ' ' || pid from pg_stat_get_activity(null)
  where starts_with(application_name, 'failoverd_re') and pg_get_userbyid(usesysid) = :'role'
-   and application_name ~ '^failoverd_(renews [0-9]{1,15} [0-9]{1,15}|releases [0-9]{1,15} [0-9a-z]{1,32})\$';"
+   and application_name ~ '^failoverd_(renews [0-9]{1,15} [0-9]{1,15}|retains [0-9a-z]{1,32} [0-9]{1,15}|releases [0-9]{1,15} [0-9a-z]{1,32})\$';"
 
 # Query the server once a second, or twice while a renewal is missing.
 keep_session() {

@@ -76,7 +76,11 @@ class ReplicationConnection:
 
     def log_in(self, source: Source, application_name: str) -> None:
         parameters = {"user": source.user, "application_name": application_name}
-        self.send(protocol.startup_message(parameters | {"replication": "on", "options": OPTIONS}))
+        if source.database:
+            parameters |= {"database": source.database}
+        else:
+            parameters |= {"replication": "on", "options": OPTIONS}
+        self.send(protocol.startup_message(parameters))
         authentication = Authentication(source.user, source.password)
         is_logged_in = False
         while (message := self._message()).kind != b"Z":
@@ -88,14 +92,14 @@ class ReplicationConnection:
             raise ProtocolError("the server skipped the authentication")
 
     def identify(self) -> ServerIdentity:
-        in_recovery = self._row("SHOW transaction_read_only", 1)[0] != "off"
-        system_identifier, timeline_text, flushed = self._row("IDENTIFY_SYSTEM", 3)
+        in_recovery = self.row("SHOW transaction_read_only", 1)[0] != "off"
+        system_identifier, timeline_text, flushed = self.row("IDENTIFY_SYSTEM", 3)
         timeline = protocol.parse_number(timeline_text)
-        history = self._row(f"TIMELINE_HISTORY {timeline}", 2)[1] if timeline > 1 else ""
+        history = self.row(f"TIMELINE_HISTORY {timeline}", 2)[1] if timeline > 1 else ""
         layout = WalLayout(
             str(protocol.parse_number(system_identifier)),
-            protocol.parse_size(self._row("SHOW wal_segment_size", 1)[0], 1 << 20, 1 << 30),
-            protocol.parse_size(self._row("SHOW wal_block_size", 1)[0], 1 << 10, 1 << 16),
+            protocol.parse_size(self.row("SHOW wal_segment_size", 1)[0], 1 << 20, 1 << 30),
+            protocol.parse_size(self.row("SHOW wal_block_size", 1)[0], 1 << 10, 1 << 16),
             protocol.parse_history(history, timeline),
         )
         return ServerIdentity(layout, protocol.parse_position(flushed), in_recovery)
@@ -138,7 +142,7 @@ class ReplicationConnection:
     def _query(self, command: str) -> None:
         self.send(protocol.encode(b"Q", command.encode() + b"\0"))
 
-    def _row(self, command: str, columns: int) -> tuple[str, ...]:
+    def row(self, command: str, columns: int) -> tuple[str, ...]:
         self._query(command)
         row: tuple[str, ...] = ()
         while (message := self._message()).kind != b"Z":

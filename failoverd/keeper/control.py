@@ -30,6 +30,8 @@ class Source:
     sslrootcert: str = ""
     sslcert: str = ""
     sslkey: str = ""
+    database: str = ""
+    """Set for an ordinary session instead of a replication connection."""
 
     @property
     def server(self) -> tuple[str, int, str]:
@@ -47,6 +49,9 @@ class Order:
     number: int = 0
     standbys: tuple[tuple[Source, ...], ...] = ()
     """The groups of standbys whose positions advance `keep_from` while no daemon runs."""
+    lease: str = ""
+    """The ID of the primary's lease, which the keeper extends while no daemon runs."""
+    lease_login: Source | None = None
 
 
 def _known(kind: Any, fields: dict[str, Any]) -> dict[str, Any]:
@@ -59,8 +64,9 @@ def encode_order(order: Order) -> bytes:
 
 def decode_order(line: bytes) -> Order:
     fields = json.loads(line)
-    source, groups = fields["source"], fields.get("standbys", ())
-    fields["source"] = source and Source(**_known(Source, source))
+    for name in ("source", "lease_login"):
+        fields[name] = fields.get(name) and Source(**_known(Source, fields[name]))
+    groups = fields.get("standbys", ())
     fields["standbys"] = tuple(
         tuple(Source(**_known(Source, s)) for s in group) for group in groups
     )

@@ -13,6 +13,7 @@ import signal
 import socket
 from dataclasses import replace
 from pathlib import Path
+from threading import Thread
 
 from failoverd import clock
 from failoverd.core.facts.cluster import TRIAL_LOGIN_NAME
@@ -25,6 +26,7 @@ from failoverd.core.facts.keeper import (
 from failoverd.keeper.authentication import LoginError
 from failoverd.keeper.connection import connect
 from failoverd.keeper.control import Order, Source, decode_order, decode_report, encode_order
+from failoverd.keeper.lease import extend_leases
 from failoverd.keeper.protocol import ProtocolError, ServerError
 from failoverd.keeper.service import kill_keeper
 from failoverd.keeper.standing_order import SOCKET, connect_to_keeper, is_feasible, read_order
@@ -42,12 +44,16 @@ class Relay:
         self._listener = socket.socket(socket.AF_UNIX)
         self._order: Order | None = None
         self._report = KeeperReport(KeeperState.CONNECTING)
+        self._standing: Order | None = None
+        """The order in the file, or None while a daemon is connected."""
 
     def run(self) -> None:
         """Relay until there is no order that this process can follow, then end the receiver."""
         with self._receiver, self._listener:
             self._take_over()
+            Thread(target=extend_leases, args=(lambda: self._standing,), daemon=True).start()
             while self._follow_file():
+                self._standing = None
                 with self._listener.accept()[0] as daemon, contextlib.suppress(ConnectionError):
                     if not self._follow_daemon(daemon):
                         return
@@ -103,11 +109,10 @@ class Relay:
 
     def _follow_file(self) -> bool:
         """Follow the standing order. Return True when a daemon connects."""
-        standing = order = None
-        ask_at = 0.0
+        order, ask_at = None, 0.0
         while not self._has_daemon():
-            if (latest := read_order(self._file)) != standing:
-                standing = order = latest
+            if (latest := read_order(self._file)) != self._standing:
+                self._standing = order = latest
             elif order is not None and clock.monotonic() >= ask_at and self._holds_much(order):
                 order, ask_at = self._ask_standbys(order), clock.monotonic() + ASK_EVERY_S
             if not self._pass_on(order):

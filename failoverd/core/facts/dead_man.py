@@ -5,7 +5,8 @@ daemon renews it, and a witness can extend it briefly. Each grant counts from a 
 clock that precedes the answer, so it ends no later than its length after the daemon sent it, or
 after the witness was frozen. A renewal grants the TTL plus 2 s, and a witness 3 s. A witness
 answers in a new or an open session, and a freeze ends such sessions. The proof is that every
-possible grant ended 2 s ago.
+possible grant ended 2 s ago. While no daemon runs, the keeper can grant as much as a renewal, from
+a time before the next daemon's start (keeper/lease.py).
 
 The watcher may release the lease, but drops its marker from a witness first. So every witness must
 show the marker after it was frozen. The watcher does that in these cases:

@@ -125,6 +125,8 @@ class KeeperOrder:
 
     If it is None, no standby could use the WAL, and the oldest is deleted when space runs out.
     """
+    lease: str = ""
+    """The ID of that server's lease, if the daemon renews it."""
 
 
 def advance_keep_from(keep_from: int, groups: Iterable[Iterable[int]]) -> int:

@@ -21,6 +21,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.keeper import KEEPER, KeeperOrder
 from failoverd.core.failover.sync_setting import remote_receivers
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.dead_man import arming_to_renew
 from failoverd.core.reconcile.nodes import streams_on
 from failoverd.core.state.jobs import RECORDED, Job
 from failoverd.core.state.machine import Machine
@@ -58,7 +59,9 @@ def keeper_order(machine: Machine) -> KeeperOrder | None:
             pass
     if node is None or memory.system_identifier is None:
         return None
-    return KeeperOrder(node, memory.system_identifier, timeline, keep_from)
+    arming = arming_to_renew(machine)
+    lease = (arming.name or arming.marker) if arming is not None and arming.node == node else ""
+    return KeeperOrder(node, memory.system_identifier, timeline, keep_from, lease)
 
 
 def keeps_last_order(machine: Machine) -> bool:

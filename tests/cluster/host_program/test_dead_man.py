@@ -1,6 +1,7 @@
 """The primary's lease and its watcher, with real servers (rule 21)."""
 
 import contextlib
+import fcntl
 import os
 import signal
 import subprocess
@@ -16,8 +17,12 @@ from failoverd.demo import postgres
 from failoverd.effects import dead_man, lease_session
 from failoverd.effects.context import Attempt
 from failoverd.effects.dead_man_proof import dead_man_expired
+from failoverd.keeper import lease
+from failoverd.keeper.connection import connect
+from failoverd.keeper.control import Order
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
+from tests.cluster.harness.keeper import running_keeper, source_of
 from tests.cluster.harness.lease import (
     DAEMON_ROLE,
     EPOCH,
@@ -83,6 +88,44 @@ async def test_other_role_and_older_epoch_can_neither_renew_nor_release(gated, s
         assert (gated.watcher().phase, gated.watcher().renewed) == ("armed", renewed)
         await other.run("set application_name = 'failoverd_watcher forged 1'", timeout_s=LIMIT_S)
         assert (await lease_session.read_watcher(daemon, LIMIT_S))[1].name == name
+
+
+@pytest.mark.long
+async def test_keeper_extends_only_its_own_lease_while_no_daemon_runs(gated, standby, work_dir):
+    primary = gated.server
+    name = (await gated.arm(standby, ttl="3000")).field("arming")
+    armed = gated.watcher()
+    postgres.sql(primary, f"create role {DAEMON_ROLE} login in role pg_monitor;")
+    login = source_of(primary, user=DAEMON_ROLE, database="postgres")
+    order = Order("", 0, str(work_dir), lease=name)
+    async with running_keeper(work_dir / "wal", work_dir) as keeper:
+        await keeper.follow(primary)
+        with (
+            contextlib.closing(connect(login, "unchanged", lease._wait)) as session,
+            (work_dir / "lock").open("w") as daemon,
+        ):
+
+            def extends(order):
+                lease.extend_lease(session, order)
+                return session.row("show application_name", 1) != ("unchanged",)
+
+            assert not extends(order), "the keeper acknowledges no commits"
+            postgres.sql(primary, "alter system set synchronous_standby_names = 'ANY 1 (*)'")
+            postgres.sql(primary, "select pg_reload_conf()")
+            wait_until(lambda: session.row(lease.READ_LEASE, 3)[2] == "t", "the keeper is named")
+            assert not extends(replace(order, lease="another"))
+            fcntl.flock(daemon, fcntl.LOCK_EX)
+            assert not extends(order), "a daemon has locked the journal"
+            fcntl.flock(daemon, fcntl.LOCK_UN)
+            session.row(f"set application_name = 'failoverd_retains another {uptime_cs()}'", 0)
+            gated.wait_for_beat(uptime_cs() + 200)
+            assert gated.watcher().deadline == armed.deadline
+
+            lease.extend_lease(session, order)
+            latest = uptime_cs() + 3200
+            wait_until(lambda: gated.watcher().deadline > armed.deadline, "the lease is extended")
+            assert gated.watcher().deadline <= latest
+            assert gated.watcher().renewed == armed.renewed
 
 
 @pytest.mark.long

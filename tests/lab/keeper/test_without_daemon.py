@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from failoverd.core.facts.dead_man import FIRES_WITHIN_S, TTL_S
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.keeper import IS_KEEPER
 
@@ -14,20 +15,21 @@ SETTING = "show synchronous_standby_names"
 KEEPERS_SENDER = f"select pid from pg_stat_replication where {IS_KEEPER} and state = 'streaming'"
 
 
-def wait_for_new_commits(site):
-    since = time.time() + 1
+def wait_for_new_commits(site, after_s=1.0):
+    since = time.time() + after_s
     site.wait(lambda: site.application.commits_since(since), "commits continue", 20)
 
 
 def test_keeper_acknowledges_while_the_daemon_is_killed_paused_stopped_and_started(lab):
     site = FailoverdSite.build(lab, keeper=True)
     monitor, primary, (standby,) = site.monitor, site.primary, site.standbys
-    standby.systemctl("stop", standby.service)
-    site.wait(lambda: not monitor.status()["dead_man"]["armed"], "the switch is disarmed")
     sender = site.wait(lambda: primary.sql(KEEPERS_SENDER), "the keeper streams")
 
-    monitor.systemctl("kill", "-s", "KILL", "failoverd")
-    wait_for_new_commits(site)
+    assert monitor.status()["dead_man"]["armed"]
+    monitor.run(["sh", "-c", "systemctl kill -s KILL failoverd; systemctl stop failoverd"])
+    standby.systemctl("stop", standby.service)
+    wait_for_new_commits(site, after_s=TTL_S + FIRES_WITHIN_S)
+    monitor.systemctl("start", "failoverd")
     monitor.wait_for_state("watching", 60)
     monitor.failoverd("pause")
     wait_for_new_commits(site)

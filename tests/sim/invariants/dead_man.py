@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import NodeName, Outcome
+from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.policy import Mode
 from failoverd.core.state.states import Blocked, Paused, Watching
 from tests.sim.model.connections import connect_outcome
@@ -92,12 +93,17 @@ class DeadManChecks:
                 self.fail(f"the watcher of {host.name} kills it, although it reaches {name}")
 
     def _vouchers(self, host: Host) -> Iterator[str]:
-        """Yield the attached witnesses, and the daemons that are not fencing, within reach."""
+        """Yield the attached witnesses, the daemons that are not fencing, or else the keeper."""
         world, watcher = self.world, host.watcher
         if watcher is None or watcher.lease is None or not host.runs or world.slow:
             return
         if host.server.processes and not host.late_answers_s:
             yield from (name for name in watcher.lease.witnesses if vouches(world, host, name))
+        keeper, journaled = world.keeper, self.daemons[0].journaled
+        arming = None if journaled is None or journaled.incident else journaled.dead_man
+        is_known = arming is not None and watcher.name in arming.names
+        if keeper is not None and is_known and keeper.serves_alone(host.server):
+            yield KEEPER
         for d in self.daemons:
             if d.life is None or d.life.owner.stalled_until > world.now or not d.may_act:
                 continue

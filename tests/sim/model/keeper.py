@@ -90,7 +90,7 @@ class Keeper:
 
     def obey(self, order: KeeperOrder | None) -> None:
         old, self.order = self.order, order
-        if (old and replace(old, keep_from=None)) == (order and replace(order, keep_from=None)):
+        if (old and (old.node, old.timeline)) == (order and (order.node, order.timeline)):
             return
         if self.is_responsive:
             self.stream = None
@@ -139,6 +139,12 @@ class Keeper:
         stream = self.stream
         return stream is not None and (stream.upstream, stream.life) == (server.name, server.life)
 
+    def serves_alone(self, server: Server) -> bool:
+        """Return whether it can acknowledge the server's commits, and no daemon runs."""
+        is_named = server.sync is not None and self.name in server.sync.names
+        answers = self._reaches(server) and server.lets_in(self.world.now)
+        return not self.has_daemon and is_named and answers and self.is_connected(server)
+
     def deliver_soon(self, server: Server) -> None:
         if self.is_connected(server):
             self.world.kernel.after(
@@ -150,12 +156,22 @@ class Keeper:
     def _run(self) -> Steps:
         yield START_S
         while True:
+            self._extend_lease()
             if self.is_responsive:
                 self._ask_standbys()
                 self._work()
             elif self.hung_since is not None and self.world.now - self.hung_since > SILENT_S:
                 self._report_failing()
             yield LONGEST_RETRY_S
+
+    def _extend_lease(self) -> None:
+        order, world = self.order, self.world
+        if order is None or not order.lease:
+            return
+        server, watcher = world.server(order.node), world.hosts[order.node].watcher
+        if watcher is not None and self.serves_alone(server):
+            delay_s = world.delay(self.place, server.name)
+            world.kernel.after(delay_s, watcher.retain, order.lease, world.now)
 
     def _ask_standbys(self) -> None:
         order = self.order

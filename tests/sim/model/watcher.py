@@ -196,6 +196,11 @@ class Watcher:
             self._covered = max(self._covered, at)
             self._extend(at + self.lease.grant_s)
 
+    def retain(self, name: str, at: float) -> None:
+        is_heard = self.is_running and self.host.server.lets_in(self.world.now)
+        if is_heard and self.lease is not None and (name, self.phase) == (self.name, "armed"):
+            self._extend(at + self.lease.grant_s)
+
     def _extend(self, until: float) -> None:
         if until > self.deadline:
             self.deadline, self._is_spared = until, False

@@ -19,7 +19,6 @@ WITHOUT_DEFECT = {
     "freeze": 2,
     "guard": 12,
     "keeper": 4,
-    "lease_session": 1,
     "maintain_slots": 3,
     "measure_loss": 3,
     "prepare_primary": 10,

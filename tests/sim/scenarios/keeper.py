@@ -138,6 +138,15 @@ def _without_daemon(plan: Planned) -> Scenarios:
     )
     yield "no pause: the daemon starts while the standby is down", plan(down, dies, **no_pause)
     gone = Fault(6.0, "daemon dies", "writer", 24.0, 1)
+    for lasts in (8.0, 12.1, 20.0):
+        # The keeper extends the lease until the link is cut, just before or after a daemon starts.
+        yield f"the daemon returns after {lasts} s to an isolated primary", plan(
+            replace(gone, lasts=lasts), replace(STANDBY_CUT, at=6.0, lasts=12.0),
+            Fault(17.9, "isolated", "writer", 25.0), unattended=False,
+        )  # fmt: skip
+    yield "it keeps the lease when the daemon dies and the standby leaves", plan(
+        gone, replace(down, at=6.0), **no_pause
+    )  # fmt: skip
     late_cut = replace(STANDBY_CUT, at=24.0)
     yield "it releases WAL without the daemon", plan(gone, late_cut, keeper_records=40, **no_pause)
     yield "it acknowledges without the daemon, the disk is lost", plan(

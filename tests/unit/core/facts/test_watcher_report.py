@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from failoverd.effects.lease_session import RELEASED, WatcherReport, parse_report
+from failoverd.core.facts.watcher_report import RELEASED, WatcherReport, parse_report
 
 NAMES = st.text("0123456789abcdefghijklmnopqrstuvwxyz", min_size=1, max_size=32)
 UPTIMES = st.integers(0, 10**15 - 1)
