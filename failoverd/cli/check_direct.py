@@ -21,6 +21,7 @@ from failoverd.core.facts.cluster import ClusterView, Installation, NodeName, No
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.survey import Survey
+from failoverd.core.reporting.outage import STALLED_S, lacks_synchronous_standbys
 from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.machine import Machine
 from failoverd.daemon.connections import nodes_of, redirect_targets
@@ -90,6 +91,33 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
     return replace(survey, accepted_differences=tuple(cluster.accept_differences))
 
 
+async def hanging_primaries(
+    names: Collection[str], configuration: Configuration
+) -> dict[str, NodeName]:
+    """Return the primary of each of these clusters whose commits hang."""
+    primaries = await asyncio.gather(*(_hanging_primary(name, configuration) for name in names))
+    return {name: primary for name, primary in zip(names, primaries, strict=True) if primary}
+
+
+async def _hanging_primary(name: str, configuration: Configuration) -> NodeName | None:
+    cluster = configuration.clusters[name]
+    nodes = nodes_of(name, with_installations(cluster, await find_installations(name, cluster)))
+    try:
+        probes = (_probe_node(*item, commits_may_wait=True) for item in nodes.items())
+        view = ClusterView({report.name: report for report in await asyncio.gather(*probes)})
+        primary = Machine(view=view).only_writer
+        if lacks_synchronous_standbys(Machine(memory=Memory(primary=primary), view=view)):
+            return primary
+        server = view.server(primary)
+        if primary is None or server is None or server.waiting_xid is None:
+            return None
+        await asyncio.sleep(STALLED_S)
+        later = (await _probe_node(primary, nodes[primary], commits_may_wait=True)).server
+        return primary if later and later.waiting_xid == server.waiting_xid else None
+    finally:
+        await asyncio.gather(*(node.host.close() for node in nodes.values()))
+
+
 def with_found_server(name: str, cluster: Cluster, node: NodeName) -> Cluster | str:
     """Return the cluster's configuration with a node's PostgreSQL directories filled in.
 
@@ -144,7 +172,7 @@ def _machine_after_probes(
     return Machine(memory=memory, view=view)
 
 
-async def _probe_node(name: NodeName, node: Node) -> NodeReport:
+async def _probe_node(name: NodeName, node: Node, *, commits_may_wait: bool = False) -> NodeReport:
     probe = NodeProbe(
         name, node.address, node.host, node.arguments, clock.monotonic, lambda: None, node.addresses
     )
@@ -156,6 +184,7 @@ async def _probe_node(name: NodeName, node: Node) -> NodeReport:
         write_check=False,
         primary_address=None,
         timeout_s=NODES_S,
+        commits_may_wait=commits_may_wait,
     )
     try:
         return await probe.round(look, lambda: None, lambda _: 0.0)

@@ -156,15 +156,19 @@ class Context:
         if not click.confirm("Continue?", err=err):
             fail("Nothing was done.")
 
-    def confirm_resuming(self, status: Status) -> None:
-        """Warn if resuming automatic failover may start a failover right away.
-
-        On a terminal, also ask for confirmation, unless --yes was given.
-        """
-        if warning := status.get("resume_warning"):
-            click.echo(f"{warning}.")
+    def confirm_on_terminal(self, *warnings: str | None) -> None:
+        """Print any warnings. On a terminal, then ask for confirmation, unless --yes was given."""
+        if text := "\n".join(f"{warning}." for warning in warnings if warning):
+            click.echo(text)
             if not self.yes and sys.stdin.isatty() and not click.confirm("Continue?"):
                 fail("Nothing was done.")
+
+    def confirm_resuming(self, status: Status) -> None:
+        """Warn if ending the pause may start a failover right away, or makes commits wait."""
+        synchronous, hang = status.get("synchronous"), None
+        if synchronous and status["paused_by"] and not synchronous["relaxed_by"]:
+            hang = synchronous.get("strict_warning")
+        self.confirm_on_terminal(status.get("resume_warning"), hang)
 
     def follow(self, over: Callable[[Status], bool], timeout_s: float | None = None) -> Status:
         """Poll the cluster's status and print progress until `over(status)` is true.

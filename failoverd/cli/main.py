@@ -14,15 +14,17 @@ from failoverd.cli.check import check
 from failoverd.cli.client import remote
 from failoverd.cli.context import EXIT_USAGE, Context, duration_s, fail, with_global_options
 from failoverd.cli.diff import diff
-from failoverd.cli.following import yes_option
+from failoverd.cli.following import SERVES, follows, result, yes_option
 from failoverd.cli.incidents import COMMANDS as OF_INCIDENTS
-from failoverd.cli.maintenance import maintenance
+from failoverd.cli.maintenance import maintenance, verify_pause
 from failoverd.cli.nodes import add, remove
 from failoverd.cli.operator_commands import COMMANDS
 from failoverd.cli.rebuild import rebuild
 from failoverd.cli.rolling_restart import restart
 from failoverd.cli.set import set_settings
 from failoverd.cli.setup import setup, start_gate
+from failoverd.cli.verification import VERIFY_S, pending, verify
+from failoverd.cli.waiting_commits import reload_warning, report_hang_without_daemon
 from failoverd.observability.headline import clock_time, pause_warning
 
 SECTIONS = {
@@ -178,6 +180,8 @@ def status(obj: Context, *, watch: bool, as_json: bool) -> None:
         return
     from failoverd.cli.status import status_screen
 
+    if not as_json:
+        report_hang_without_daemon(obj)
     statuses = obj.statuses()
     if as_json:
         click.echo(json.dumps(statuses[0] if len(statuses) == 1 else statuses, indent=1))
@@ -196,13 +200,14 @@ def list_nodes(obj: Context) -> None:
 
 @cli.command()
 @click.option("--for", "duration", help="Resume automatically after this time, such as 30min.")
+@follows(VERIFY_S)
 @click.pass_obj
 def pause(obj: Context, duration: str | None) -> None:
     """Suspend failovers until `resume` or for a set time. A running failover finishes first."""
     obj.act("pause", {} if duration is None else {"for_s": duration_s(duration)})
-    now = obj.status()
+    now = verify_pause(obj)
     if now["state"] != "paused":
-        click.echo("A failover is in progress. failoverd will pause when it has finished.")
+        click.echo("The pause has already ended.")
     elif now["paused_until"] is None:
         click.echo("Failovers are paused. To resume: failoverd resume")
     else:
@@ -212,24 +217,35 @@ def pause(obj: Context, duration: str | None) -> None:
 
 
 @cli.command()
+@follows(VERIFY_S)
 @yes_option
 @click.pass_obj
 def resume(obj: Context) -> None:
-    """End a pause. In a terminal, ask first if that may start a failover."""
+    """End a pause. In a terminal, ask first if that may start a failover or stop commits."""
     obj.confirm_resuming(obj.status())
-    obj.act("resume", {}, "Resumed.")
+    obj.act("resume", {})
+    after = verify(obj, pending("resume"))
+    if after["paused_by"]:
+        fail(f"{after['paused_by']} has paused failoverd again.")
+    click.echo("Resumed.")
+    if after["diagnosis"] not in SERVES or after.get("commits_hang"):
+        click.echo(result(after))
 
 
 @cli.command("reload")
+@yes_option
 @click.pass_obj
 def reload_configuration(obj: Context) -> None:
     """Reload the configuration file. If it has any error, nothing changes."""
+    # If this user cannot read the file, the pitfalls are still in the daemon's log.
+    if configuration := obj.local_configuration():
+        statuses = obj.ask("GET", "/api/v1/clusters")[1]["clusters"]
+        obj.confirm_on_terminal(*(reload_warning(status, configuration) for status in statuses))
     _, answer = obj.ask("POST", "/api/v1/reload")
     if not answer["ok"]:
         fail(f"The configuration was not reloaded, so nothing has changed:\n{answer['message']}")
     click.echo("Reloaded. Any failover in progress finishes with the old configuration.")
-    # If this user cannot read the file, the warnings are still in the daemon's log.
-    if configuration := obj.local_configuration():
+    if configuration:
         obj.warn_of_pitfalls(configuration)
 
 

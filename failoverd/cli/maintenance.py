@@ -13,18 +13,13 @@ from failoverd.cli.context import (
     require_node,
 )
 from failoverd.cli.following import (
+    follows,
     yes_option,
 )
 from failoverd.cli.operator_commands import switch_over, warn_of_unreplicated_data
+from failoverd.cli.verification import VERIFY_S, pending, verify
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time, pause_warning
-
-READY_S = 30.0
-"""How long `maintenance on` waits until the node can be stopped safely.
-
-A node can be stopped once commits no longer wait for it, and the primary's dead-man switch no
-longer relies on it.
-"""
 
 
 @click.command()
@@ -39,6 +34,7 @@ longer relies on it.
 )
 @click.option("--reason", default="", help="Reason to record in the log.")
 @click.option("--switchover", is_flag=True, help="If NODE is the primary, switch over first.")
+@follows(VERIFY_S)
 @yes_option
 @click.pass_obj
 def maintenance(
@@ -55,20 +51,40 @@ def maintenance(
         _end_maintenance(obj, status, node)
         return
     body = {"on": True, "for_s": duration_s(duration), "reason": reason}
+    may_hang = False
     if node is not None and node == status["primary"]:
         if switchover:
             warn_of_unreplicated_data(obj)
         if switchover or _wants_switchover(obj, status):
+            may_hang = _confirm_hang(obj, status, node)
             switch_over(obj, node)
         else:
             click.echo(f"{node} stays the primary. Writes will be unavailable while it is down.")
             node = None
+    elif node is not None:
+        may_hang = _confirm_hang(obj, status, node)
     if node is None:
         obj.act("maintenance", body)
-        _print_pause(obj.status())
+        _print_pause(verify_pause(obj))
         return
     obj.act("maintenance", {**body, "node": node})
-    _wait_until_it_may_stop(obj, node)
+    _wait_until_it_may_stop(obj, node, may_hang=may_hang)
+
+
+def _confirm_hang(obj: Context, status: Status, node: str) -> bool:
+    """Ask first if commits would wait without the node. Return whether that was accepted."""
+    if warning := status["nodes"][node].get("stop_warning"):
+        obj.confirm(f"Warning: {warning}")
+    return bool(warning)
+
+
+def verify_pause(obj: Context) -> Status:
+    """Wait until a pause is in effect, and warn of what it could not do on a lost host."""
+    status = verify(obj, pending("pause"))
+    dead_man = status["dead_man"]
+    if status["paused_by"] and dead_man and dead_man["node"]:
+        click.echo(f"The dead-man switch on {dead_man['node']} is not disarmed yet.", err=True)
+    return status
 
 
 def _wants_switchover(obj: Context, status: Status) -> bool:
@@ -90,7 +106,7 @@ def _wants_switchover(obj: Context, status: Status) -> bool:
 
 
 def _print_pause(status: Status) -> None:
-    if status["paused_until"] is None:  # The pause has ended, or waits for a running failover.
+    if status["paused_until"] is None:  # The pause has already ended.
         click.echo(status["sentence"])
         return
     until = clock_time(status["paused_until"])
@@ -100,23 +116,31 @@ def _print_pause(status: Status) -> None:
         click.echo(warning, err=True)
 
 
-def _wait_until_it_may_stop(obj: Context, node: str) -> None:
-    """Wait until the node can be stopped safely. Exit with 1 if that needs an operator."""
+def _wait_until_it_may_stop(obj: Context, node: str, *, may_hang: bool) -> None:
+    """Wait until the node can be stopped. Exit with 1 if commits would hang without consent."""
 
-    def is_decided(status: Status) -> bool:
-        return not _reason_to_wait(status, node) or _commits_would_hang(status, node)
+    def missing(status: Status) -> list[str]:
+        window = status["nodes"][node]["maintenance"]
+        if window is None:
+            return []
+        if window.get("commits_would_hang") and not may_hang:
+            fail(f"{node} is in maintenance, but do not stop it yet: {window['wait']}")
+        reads = [
+            f"{name} still sends reads to {node}"
+            for name, pool in status.get("readers", {}).items()
+            if pool["wanted"] is not None and node in set(pool["nodes"]) - set(pool["wanted"])
+        ]
+        return [*filter(None, window.get("pending", [window["wait"]])), *reads]
 
-    before = obj.status()
-    if not is_decided(before):
-        click.echo(f"Do not stop {node} yet: {_reason_to_wait(before, node)}. Waiting.")
-    after = before if is_decided(before) else obj.follow(is_decided, READY_S)
-    if _commits_would_hang(after, node):
-        fail(f"{node} is in maintenance, but do not stop it yet: {_reason_to_wait(after, node)}")
+    after = verify(obj, missing)
     window = after["nodes"][node]["maintenance"]
     if window is None:
         fail(f"The maintenance of {node} has already ended.")
     until = clock_time(window["until"])
-    click.echo(f"{node} may be stopped or rebooted now. Its maintenance ends at {until}.")
+    if window.get("commits_would_hang"):
+        click.echo(f"{node} is in maintenance until {until}. Commits wait while it is stopped.")
+    else:
+        click.echo(f"{node} may be stopped or rebooted now. Its maintenance ends at {until}.")
     if after["nodes"][node]["up"]:
         click.echo(
             f"If a load balancer asks {node} itself for /replica, first run there:"
@@ -124,17 +148,6 @@ def _wait_until_it_may_stop(obj: Context, node: str) -> None:
         )
     click.echo(after["headline"][1])
     click.echo(f"To end the maintenance sooner: failoverd maintenance off {node}")
-
-
-def _commits_would_hang(status: Status, node: str) -> bool:
-    """Return whether commits would hang if the node stopped. Older daemons do not report this."""
-    window = status["nodes"][node]["maintenance"]
-    return window is not None and window.get("commits_would_hang", False)
-
-
-def _reason_to_wait(status: Status, node: str) -> str:
-    window = status["nodes"][node]["maintenance"]
-    return str(window["wait"]) if window else ""
 
 
 def _end_maintenance(obj: Context, status: Status, node: str | None) -> None:
@@ -150,4 +163,4 @@ def _end_maintenance(obj: Context, status: Status, node: str | None) -> None:
     for name in nodes:
         obj.act("maintenance", {"on": False, "node": name})
     if status["paused_by"] is not None or nodes:
-        click.echo("\n".join(obj.status()["headline"]))
+        click.echo("\n".join(verify(obj, pending("resume"))["headline"]))

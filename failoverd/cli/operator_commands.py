@@ -40,6 +40,7 @@ from failoverd.cli.following import (
     was_reverted,
     yes_option,
 )
+from failoverd.cli.verification import VERIFY_S, pending, verify
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time
 from failoverd.observability.node_table import node_state
@@ -90,8 +91,9 @@ def confirm_fenced(
     )
     if not obj.yes:
         require_terminal()
-        if click.prompt(f"Type the {kind}'s name to confirm") != name:
-            fail("The name does not match. Nothing was done.")
+    _warn_of_waiting_successor(obj.status())
+    if not obj.yes and click.prompt(f"Type the {kind}'s name to confirm") != name:
+        fail("The name does not match. Nothing was done.")
     message = f"Accepted: continuing without {subject}, which you have confirmed to be off."
     before = obj.status()
     accepted_at = _act_between_attempts(obj, "fenced", body, message)
@@ -169,9 +171,14 @@ def fence(obj: Context, node: str) -> None:
         to_be_stopped = now["nodes"][node]["job"] in ("owed_fence", "owed_guard")
         return now["state"] != "fencing" and not is_retrying(now) and not to_be_stopped
 
-    if obj.follow(over)["nodes"][node]["job"] != "quarantined":
-        click.echo(f"failoverd has not verified that {node} is stopped. Check: failoverd status")
+    after = obj.follow(over)["nodes"][node]
+    if after["job"] == "rejoining" or (
+        after["job"] != "quarantined" and after["role"] == "standby"
+    ):
+        click.echo(f"{node} accepts no writes, and is already returning as a standby.")
         return
+    if after["job"] != "quarantined":
+        fail(f"failoverd has not verified that {node} is stopped. Check: failoverd status")
     click.echo(f"{node} is stopped. To bring it back as a standby: failoverd rejoin {node}")
 
 
@@ -195,6 +202,7 @@ def unfence(obj: Context, node: str) -> None:
 
 @click.command()
 @click.argument("node")
+@follows(120.0)
 @yes_option
 @click.pass_obj
 def adopt(obj: Context, node: str) -> None:
@@ -204,8 +212,12 @@ def adopt(obj: Context, node: str) -> None:
         f" another server will be lost.\nIf {node} was reinitialized or upgraded, failoverd stops"
         " monitoring the previous cluster."
     )
-    message = f"{node} is now the primary."
-    _act_between_attempts(obj, "adopt", {"node": node}, message)
+    _act_between_attempts(obj, "adopt", {"node": node}, f"Accepted: adopting {node}.")
+    after = verify(obj, lambda now: [] if now["primary"] == node else [f"{node} is not adopted"])
+    if after["nodes"][node]["role"] == "primary":
+        click.echo(f"{node} is now the primary.")
+    else:
+        click.echo(f"{node} is adopted, but is not running as the primary yet. {result(after)}")
 
 
 @click.command()
@@ -273,6 +285,7 @@ def _say_what_would_be_done(status: Status, to: str | None, *, accepts_loss: boo
         click.echo(f"A failover would {outlook['would']}: {as_sentence(outlook['why'])}")
     for obstacle in outlook["obstacles"]:
         click.echo(f"  A failover would not start automatically: {as_sentence(obstacle)}")
+    _warn_of_waiting_successor(status)
     if to is None:
         return
     _require_standby(status, to)
@@ -282,6 +295,12 @@ def _say_what_would_be_done(status: Status, to: str | None, *, accepts_loss: boo
             f"  {to} is not the best candidate for promotion. failoverd will check that it is"
             " eligible."
         )
+
+
+def _warn_of_waiting_successor(status: Status) -> None:
+    primary = status["nodes"].get(status["primary"] or "")
+    if primary and (warning := primary.get("stop_warning")):
+        click.echo(f"Warning: {warning}")
 
 
 def _require_standby(status: Status, to: str) -> None:
@@ -351,6 +370,7 @@ def switchover(
     target = to or f"the best standby{f' in site {site}' if site else ''}"
     when = "" if at is None else f", starting at {at}"
     warn_of_unreplicated_data(obj)
+    _warn_of_waiting_successor(before)
     obj.confirm(f"About to stop {old} of cluster {obj.cluster} and promote {target}{when}.")
     if at is not None:
         obj.act("switchover", body, "Scheduled. To cancel it: failoverd switchover --cancel")
@@ -369,6 +389,7 @@ def drill(obj: Context, *, to: str | None, lose_slots: bool) -> None:
     """Switch over and back, and report how long writes were unavailable."""
     before, home = obj.with_primary()
     warn_of_unreplicated_data(obj)
+    _warn_of_waiting_successor(before)
     obj.confirm(
         f"About to switch cluster {obj.cluster} over from {home} to a standby, and back again."
     )
@@ -382,6 +403,8 @@ def drill(obj: Context, *, to: str | None, lose_slots: bool) -> None:
         _print_incident_result(obj, number)
     if after["primary"] != home:
         fail(f"{after['primary']} is the primary, not {home}: {after['plan_ended']}")
+    if after["timeline"] == before["timeline"]:
+        fail(f"No standby was promoted: {after['plan_ended']}")
     click.echo(after["plan_ended"])
 
 
@@ -502,16 +525,23 @@ def tell_dry_run(obj: Context, request: dict[str, Any]) -> NoReturn:
 @click.command()
 @click.option("--for", "duration", help="How long, such as 1h. Required, except with --cancel.")
 @click.option("--cancel", is_flag=True, help="Make `synchronous` strict again now.")
+@follows(VERIFY_S)
+@yes_option
 @click.pass_obj
 def relax(obj: Context, *, duration: str | None, cancel: bool) -> None:
     """Allow asynchronous commits for a set time, despite `synchronous: strict`."""
     if cancel == (duration is not None):
         fail("pass either --for DURATION, such as --for 1h, or --cancel", EXIT_USAGE)
     if duration is None:
-        obj.act("relax", {"cancel": True}, "synchronous is strict again.")
+        if (before := obj.status().get("synchronous")) and before["relaxed_by"]:
+            obj.confirm_on_terminal(before.get("strict_warning"))
+        obj.act("relax", {"cancel": True})
+        if by := verify(obj, pending("relax"))["synchronous"]["relaxed_by"]:
+            fail(f"{by} has allowed asynchronous commits again.")
+        click.echo("synchronous is strict again.")
         return
     obj.act("relax", {"for_s": duration_s(duration)})
-    until = obj.status()["synchronous"]["relaxed_until"]
+    until = verify(obj, pending("relax"))["synchronous"]["relaxed_until"]
     if until is None:
         fail("That period has already ended.")
     click.echo(

@@ -43,7 +43,8 @@ def status_screen(status: Status) -> str:
     lines = [f"{status['cluster']}: {now}", *([then] if then else [])]
     if advice := advice_for_hanging_commits(status):
         lines.append(f"To do: {advice}.")
-    if command := command_for_hanging_commits(status):
+    # An older daemon does not put the command into the first line.
+    if (command := command_for_hanging_commits(status)) not in now:
         lines.append(f"{ALLOW_ASYNCHRONOUS}: {command}")
     lines += [*status.get("details", ()), "", *(f"  {line}" for line in nodes)]
     lines += [
@@ -194,6 +195,7 @@ VOLATILE_KEYS = frozenset(
         "flush_s",
         "headline",
         "details",
+        "pending",
         "problems",
     }
 )

@@ -564,10 +564,13 @@ class Clusters:
         for keeper_notice in keeper_notices(cluster, step.after, watch, clock.wall(), policy):
             log_keeper_notice(keeper_notice)
             self._notifications.note(keeper_notice)
+        notices, now = self._notices[cluster], clock.now()
+        for document in notices.relaxation.of(step.before, step.after, step.entry, now, policy):
+            self._notifications.note(document)
         if step.entry is not None and step.entry.is_news:
-            notices, last = self._notices[cluster], self.incidents.latest_known(cluster)
+            last = self.incidents.latest_known(cluster)
             notices.comparisons = self.readiness[cluster].findings().comparisons
-            for document in notices.of(step, ongoing, clock.now(), policy, last):
+            for document in notices.of(step, ongoing, now, policy, last):
                 self._notifications.note(document)
 
     def _update_reports(self, cluster: str, step: StepDone) -> None:

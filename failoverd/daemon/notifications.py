@@ -36,6 +36,7 @@ from failoverd.core.reconcile.logical_slots import released_standbys_text
 from failoverd.core.reconcile.rebuilds import finds_new_damage
 from failoverd.core.reporting.advice import advice_to_unblock, command_by_hand
 from failoverd.core.reporting.journal_entry import JournalEntry, incident_of_step, integrity_text
+from failoverd.core.reporting.pending_effects import pending_relax
 from failoverd.core.reporting.synchronous import keeper_fix
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.machine import Machine
@@ -45,7 +46,12 @@ from failoverd.durable_file import create_directory, write_file
 from failoverd.journal.records import TimedEntry
 from failoverd.observability import log
 from failoverd.observability.documents import IncidentSummary, Status
-from failoverd.observability.headline import account, outage_sentence, verdict_sentences
+from failoverd.observability.headline import (
+    account,
+    command_for_hanging_commits,
+    outage_sentence,
+    verdict_sentences,
+)
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.metrics import Metrics
 from failoverd.observability.ongoing_problems import KeeperWatch, Ongoing
@@ -167,6 +173,7 @@ class StepNotices:
 
     def __init__(self, cluster: str) -> None:
         self._cluster = cluster
+        self.relaxation = RelaxationNotices(cluster)
         self._losses: set[int | None] = set()
         """The incidents whose confirmed loss has been notified."""
         self._records: list[TimedEntry] = []
@@ -208,7 +215,6 @@ class StepNotices:
         )
         ended = "" if ended_s is None else f"Writes were down for at most {ended_s:.1f} s."
         yield from (_led_by(ended, n) for n in restart_notices(cluster, after, entry, number, at))
-        yield from relaxation_notices(cluster, before, after, entry, at)
         if released := released_standbys_text(before, after):
             message = _message(NoticeKind.CONSUMERS_RELEASED, released, "")
             yield message | _context(cluster, after, entry, None, at)
@@ -264,6 +270,7 @@ def verdict_notice(
     outage = outage_sentence(status["writes_down_s"], status["diagnosis"])
     sentence = " ".join([outage, *verdict_sentences(status), *details])
     advice = status["blocked"]["advice"] if status["blocked"] else command_by_hand(machine, policy)
+    advice = advice or command_for_hanging_commits(status)
     if not advice and problems:
         lacks_safeguard = problems[0]["kind"] == Kind.SAFEGUARD
         command = reinstall_command(machine) if lacks_safeguard else "failoverd check"
@@ -315,14 +322,30 @@ def restart_notices(
             yield _message(kind, result.sentence, advice) | context
 
 
-def relaxation_notices(
-    cluster: str, before: Machine, after: Machine, entry: JournalEntry, at: WallTime
-) -> Iterator[dict[str, Any]]:
-    """Yield a notification if a period of `failoverd relax` has begun or ended."""
-    if (before.relaxed is None) != (after.relaxed is None):
+@dataclass(slots=True)
+class RelaxationNotices:
+    """Notifies that `failoverd relax` has begun or ended, once a later probe shows its effect."""
+
+    cluster: str
+    _request: tuple[JournalEntry, float] | None = None
+
+    def of(
+        self, before: Machine, after: Machine, entry: JournalEntry | None, now: Now, policy: Policy
+    ) -> Iterator[dict[str, Any]]:
+        if entry is not None and (before.relaxed is None) != (after.relaxed is None):
+            self._request = entry, now.monotonic
+        if self._request is None or not after.looked_at:
+            return
+        request, requested_at = self._request
+        if after.primary_report.began_at <= requested_at or any(pending_relax(after, policy)):
+            return
+        self._request = None
         kind = NoticeKind.RELAXATION_ENDED if after.relaxed is None else NoticeKind.RELAXED
-        advice = "" if after.relaxed is None else f"failoverd relax --cancel --cluster {cluster}"
-        yield _message(kind, entry.sentence, advice) | _context(cluster, after, entry, None, at)
+        advice = (
+            "" if after.relaxed is None else f"failoverd relax --cancel --cluster {self.cluster}"
+        )
+        message = _message(kind, f"{request.sentence} That is now in effect.", advice)
+        yield message | _context(self.cluster, after, request, None, now.wall)
 
 
 def keeper_notices(

@@ -174,6 +174,8 @@ class PollSchedule:
             write_check=write,
             primary_address=primary_address,
             timeout_s=policy.timeout_s,
+            commits_may_wait=is_primary
+            and bool(policy.synchronous_managed or machine.memory.promise),
             explains_stall=host and any(is_stalled(r.server) for r in machine.view.nodes.values()),
         )
 

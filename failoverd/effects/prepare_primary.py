@@ -196,8 +196,11 @@ async def set_synchronous(effect: SetSynchronous, context: EffectContext) -> Syn
     async with attempt.session() as (opened, session):
         if session is None:
             runs.add_sql(node.name, "connect", opened)
-            raise attempt.not_done(f"{node.name} is not responding", "no_answer")
-        failed = await alter_system(effect.names, attempt, session)
+            if opened.outcome is not Outcome.TOO_MANY_CONNECTIONS:
+                raise attempt.not_done(f"{node.name} is not responding", "no_answer")
+            failed = await _set_on_host(effect.names, attempt)
+        else:
+            failed = await alter_system(effect.names, attempt, session)
     if failed is not None:
         raise attempt.not_done(failed)
     return SynchronousSet(runs.evidence(f"{node.name} now has {SETTING} = '{effect.names}'"))
@@ -216,6 +219,10 @@ async def alter_system(names: str, attempt: Attempt, session: SqlSession) -> str
         runs.add_sql(node.name, "select pg_reload_conf()", reload.look, "done")
         if reload.ok:
             return None
-    encoded = base64.b64encode(names.encode()).decode()
-    answer = await attempt.act_now("synchronous", context.limits.freeze_s, names_b64=encoded)
+    return await _set_on_host(names, attempt)
+
+
+async def _set_on_host(names: str, attempt: Attempt) -> str | None:
+    encoded, limit_s = base64.b64encode(names.encode()).decode(), attempt.context.limits.freeze_s
+    answer = await attempt.act_now("synchronous", limit_s, names_b64=encoded)
     return None if answer.done else failure_text(answer)

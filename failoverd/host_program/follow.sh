@@ -75,6 +75,7 @@ verb_synchronous() {
 	need base64
 	may_act
 	names=$(printf '%s' "$FD_names_b64" | base64 -d 2>/dev/null) || cannot "internal error: the daemon's request has no value for synchronous_standby_names"
+	find_free_connection
 	before=synchronous_standby_names
 	! read_own_setting "$before" || before=$(set_to "$before" "$OWN_SETTING")
 	write_settings "$(set_to synchronous_standby_names "$names")" ||

@@ -17,6 +17,8 @@ import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from failoverd.host_program.status_query import STATUS
+
 _FIRST = (
     "prologue",
     "arguments",
@@ -149,6 +151,7 @@ def _pieces() -> tuple[Sequence[tuple[str, str]], Mapping[str, frozenset[str]]]:
 def _texts() -> tuple[str, ...]:
     texts = {file.stem: file.read_text() for file in sorted(Path(__file__).parent.glob("*.sh"))}
     del texts["installed"], texts["standalone_gate"]
+    texts["full_server"] = texts["full_server"].replace("@STATUS@", STATUS)
     first = [texts.pop(name) for name in (*_FIRST, "dispatch_probes")]
     last = texts.pop("dispatch")
     return (*first, *texts.values(), last)

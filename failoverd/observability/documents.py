@@ -270,7 +270,9 @@ class SynchronousStatus(TypedDict):
     relaxed_until: float | None
     why_commits_wait: str
     command: str
-    """While `strict` makes commits wait, the command that allows asynchronous commits."""
+    """While commits wait, the command that allows asynchronous commits."""
+    strict_warning: NotRequired[str]
+    """That commits will begin to wait once `strict` is enforced again. Empty if they will not."""
 
 
 class KeeperStatus(TypedDict):
@@ -321,6 +323,8 @@ class MaintenanceStatus(TypedDict):
     wait: str
     """Why the node must not be stopped yet; empty if it may be."""
     commits_would_hang: NotRequired[bool]
+    pending: NotRequired[list[str]]
+    """The effects of the maintenance that no probe has shown yet."""
 
 
 class ProgressStatus(TypedDict):
@@ -401,6 +405,8 @@ class NodeStatus(TypedDict):
     last_rebuild: RebuildStatus | None
     divergence: DivergenceStatus | None
     maintenance: MaintenanceStatus | None
+    stop_warning: NotRequired[str]
+    """Why commits would wait if this node were stopped, or replaced as the primary, or ""."""
     restart: RestartStatus | None
     start_gate: str | None
     """The last known state of the script that prevents an unauthorized start as a primary.
@@ -552,6 +558,8 @@ class Status(TypedDict):
     resume_warning: str
     """Why ending the pause may start a failover. Empty if it would not."""
     paused_until: float | None
+    pending: NotRequired[Mapping[str, list[str]]]
+    """For `pause`, `resume` and `relax`, the effects that no probe has shown yet."""
     cooldown_remaining_s: float
     blocked: BlockedStatus | None
     incident: ActiveIncident | None

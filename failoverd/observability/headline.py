@@ -31,13 +31,26 @@ def headline(status: Status, now: WallTime) -> tuple[tuple[str, str], list[str]]
     opening, *rest = verdict_sentences(status)
     first, left_over = [opening], list[str]()
     outage = outage_sentence(status["writes_down_s"], status["diagnosis"])
-    for sentence in filter(None, (outage, *rest)):
+    hang = next((p["sentence"] for p in verdict["problems"] if p["kind"] == "commits_hang"), "")
+    others = [sentence for sentence in (outage, *rest) if sentence and sentence != hang]
+    if command := command_for_hanging_commits(status):
+        lead = opening if hang in opening else hang
+        first, others = [release_line(f"{lead} {outage}".rstrip(), command)], []
+        left_over = [sentence for sentence in (opening, *rest) if sentence != lead]
+    elif hang not in opening:
+        first.append(hang)
+    for sentence in others:
         fits = not left_over and len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
         (first if fits else left_over).append(sentence)
     details = [problem["detail"] for problem in verdict["problems"]]
     last = "" if status["split_brain"] else _last_failover(status, now)
     lines = filter(None, (*details, " ".join(left_over), last))
     return (" ".join(first), _forecast(status)), list(lines)
+
+
+def release_line(hang: str, command: str) -> str:
+    """Append the way out to the sentence that commits hang. It comes last, to be pasted."""
+    return f"{hang} To allow commits that a failover can lose: {command}"
 
 
 def verdict_sentences(status: Status) -> list[str]:
@@ -95,7 +108,7 @@ def advice_for_hanging_commits(status: Status) -> str:
 
 
 def command_for_hanging_commits(status: Status) -> str:
-    """Return the command that lets commits continue despite `synchronous: strict`, or ""."""
+    """Return the command that lets hanging commits continue, or ""."""
     return status["synchronous"]["command"] if "synchronous" in status else ""
 
 

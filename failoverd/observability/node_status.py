@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.commands.stopping_standby import commits_would_hang, why_not_to_stop_yet
+from failoverd.core.commands.stopping_standby import (
+    commits_would_hang,
+    stop_warning,
+    why_not_to_stop_yet,
+)
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.diagnosis.memory import backlog_bytes, backlog_sentence, changed_identity
 from failoverd.core.facts.cluster import (
@@ -21,6 +25,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.reporting.advice import (
     way_back,
 )
+from failoverd.core.reporting.pending_effects import pending_maintenance
 from failoverd.core.reporting.recovery import Hold, hold_of, hold_text
 from failoverd.core.routing.health import is_synchronous
 from failoverd.core.state.jobs import Job, NodeJob
@@ -116,6 +121,7 @@ def node_status(
         "last_rebuild": _last_rebuild(name, machine),
         "divergence": _divergence(machine, name),
         "maintenance": _maintenance(name, machine, policy),
+        "stop_warning": stop_warning(machine, name, policy),
         "restart": _restart(name, machine, policy),
         "start_gate": _start_gate(name, machine),
         "fence_confirmed": job is not None and job.is_confirmed_off,
@@ -234,6 +240,7 @@ def _maintenance(node: NodeName, machine: Machine, policy: Policy) -> Maintenanc
         "until": window.until,
         "wait": why_not_to_stop_yet(machine, node, policy),
         "commits_would_hang": commits_would_hang(machine, node, policy),
+        "pending": list(pending_maintenance(machine, node, policy)),
     }
 
 

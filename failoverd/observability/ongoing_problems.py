@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field
 
+from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.diagnosis.outage import accepts_no_writes
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Now
 from failoverd.core.facts.keeper import KeeperState
@@ -170,7 +171,7 @@ class Ongoing:
         primary, waiting = machine.view.server(machine.memory.primary), self._waiting
         if primary is not None and waiting and primary.seen_at - waiting[1] >= STALLED_S:
             return True
-        return lacks_synchronous_standbys(machine)
+        return machine.diagnosis is Diagnosis.SYNC_BLOCKED or lacks_synchronous_standbys(machine)
 
     def writes_down_s(self, machine: Machine, now: Now) -> float | None:
         """Return for how long writes have been failing or hanging, or None if they are not."""

@@ -32,6 +32,7 @@ from failoverd.core.reporting.advice import (
     effect_of_unblocking,
     expectation,
 )
+from failoverd.core.reporting.pending_effects import pending_pause, pending_relax, pending_resume
 from failoverd.core.reporting.sentences import primary_message, state_sentence
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, Suspect, name_of
@@ -151,6 +152,11 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "paused_by": machine.paused_by,
         "resume_warning": resume_warning(machine, policy),
         "paused_until": machine.paused_until,
+        "pending": {
+            "pause": list(pending_pause(machine, policy)),
+            "resume": list(pending_resume(machine, now, policy)),
+            "relax": list(pending_relax(machine, policy)),
+        },
         "cooldown_remaining_s": round(cooldown_remaining_s(machine, now, policy), 1),
         "blocked": _blocked(
             as_blocked, now, policy, leads=leads, retrying=block is not machine.state

@@ -16,7 +16,7 @@ def synchronous_status(machine: Machine, policy: Policy, ongoing: Ongoing) -> Sy
     is_weakened = guarantee is None or guarantee.void or guarantee.impostor is not None
     mode = "managed" if policy.synchronous_managed else "unmanaged"
     waits = ongoing.commits_hang(machine)
-    release = synchronous.way_to_release_commits(machine, policy) if waits else ""
+    release = synchronous.command_for_waiting_commits(machine, policy) if waits else ""
     return {
         "mode": "strict" if policy.synchronous_strict else mode,
         "in_force": guarantee is not None and guarantee.kept is not None and not is_weakened,
@@ -25,6 +25,7 @@ def synchronous_status(machine: Machine, policy: Policy, ongoing: Ongoing) -> Sy
         "relaxed_until": None if relaxed is None else relaxed.until,
         "why_commits_wait": synchronous.why_commits_wait(machine, policy) if waits else "",
         "command": release,
+        "strict_warning": synchronous.strict_warning(machine, policy),
     }
 
 

@@ -30,7 +30,7 @@ from failoverd.core.facts.cluster import BECOME, HOST_KEY, NO_CANDIDATE_TEXT, No
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.safeguards import GATE_PARTS, REINSTALL, Safeguard, missing_text
-from failoverd.core.facts.sync_guarantee import parse_setting
+from failoverd.core.facts.sync_guarantee import clear_setting_command, parse_setting
 from failoverd.core.failover.preconditions import FailoverPreview
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.failover.sync_setting import has_fallen_back
@@ -50,7 +50,7 @@ from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.rolling_restart import RollingStep
 from failoverd.core.state.states import Blocked, BlockReason
-from failoverd.observability.headline import clock_time
+from failoverd.observability.headline import clock_time, release_line
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.synchronous_status import keeper_status
 from failoverd.text import as_sentence, listed, size, span, they
@@ -241,7 +241,13 @@ def _primary_problem(machine: Machine, diagnosis: Diagnosis) -> Problem:
     primary, is_suspect = machine.primary_report.name, isinstance(machine.state, states.Suspect)
     full = state_sentence(machine) if is_suspect else diagnosis_text(machine)
     shorter = f"{describe(primary, diagnosis)}.", f"{primary} {ROW_OF[diagnosis].summary}."
-    return _fitted(Kind.PRIMARY, Level.CRITICAL, full, *shorter)
+    problem, report = _fitted(Kind.PRIMARY, Level.CRITICAL, full, *shorter), machine.primary_report
+    is_full = report.server is None and report.fresh.outcome is Outcome.TOO_MANY_CONNECTIONS
+    if not is_full or machine.memory.promise is None:
+        return problem
+    guess = "Commits that wait for a standby may have taken its connections."
+    hint = release_line(guess, clear_setting_command(primary))
+    return replace(problem, detail=f"{problem.detail} {hint}".lstrip())
 
 
 _BLOCKS = {
@@ -315,7 +321,7 @@ def _pause_text(machine: Machine, now: Now, policy: Policy) -> str:
 # The primary.
 def _write_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> Iterator[Problem]:
     primary = machine.memory.primary
-    if ongoing.commits_hang(machine) or machine.diagnosis is Diagnosis.SYNC_BLOCKED:
+    if ongoing.commits_hang(machine):
         why = why_commits_wait(machine, policy) or "too few synchronous standbys acknowledge them"
         full = f"Commits hang: {primary} is the primary, but {why}."
         fits = len(full.split()) <= SENTENCE_WORDS

@@ -163,11 +163,15 @@ class Attention:
     timeout_s: float
     explains_stall: bool = False
     """Whether a routine host probe also looks for the reason why a standby does not stream."""
+    commits_may_wait: bool = False
+    """Whether commits that wait for a standby can take all of the server's connections."""
 
 
 FIND_S = 3.0
 """The minimum timeout for detecting a server's installation on its host."""
 
+FULL_SERVER_S = 4.0
+"""The minimum timeout for querying a server on its host, which is probably busy."""
 
 BUSY_HOST_S = 10.0
 """Timeout for a routine host probe. Polling rounds continue while it is pending."""
@@ -271,7 +275,7 @@ class NodeProbe:
     ) -> NodeReport:
         """Run one polling round. Failures are recorded in the report rather than raised.
 
-        A round takes at most about twice the timeout.
+        A round takes at most about twice the timeout, unless the server has no connection left.
         """
         began = self._monotonic()
         self._round += 1
@@ -297,6 +301,9 @@ class NodeProbe:
         installation, host = await self._detect_installation(
             result.server, host, attention.timeout_s
         )
+        if attention.commits_may_wait and result.server is None:
+            facts = None if host is None else host.facts
+            result = await self._query_on_host(result, facts, attention.timeout_s)
         if result.server is not None:
             self._last_server = result.server
         if result.held.ok:
@@ -325,6 +332,24 @@ class NodeProbe:
             or result.fresh.outcome is Outcome.OUR_FAULT,
             installation=installation,
         )
+
+    async def _query_on_host(
+        self, result: SqlRound, facts: HostFacts | None, timeout_s: float
+    ) -> SqlRound:
+        """Add the facts of a server that has no connection left for us, as its host reads them.
+
+        Without them, nothing would change the setting for which its sessions may be waiting.
+        """
+        if result.fresh.outcome is not Outcome.TOO_MANY_CONNECTIONS:
+            return result
+        sent_at, limit_s = self._monotonic(), max(timeout_s, FULL_SERVER_S)
+        answer = await self._host.call("server_status", self._arguments, timeout_s=limit_s)
+        server = self._sql.parse_host_row(answer.field("row"), sent_at) if answer.done else None
+        if server is None:
+            return result
+        if facts is not None:
+            self._started = (server.postmaster_started, facts.postmaster_started)
+        return self._with_host_facts(replace(result, server=server), None)
 
     async def _detect_installation(
         self, server: ServerFacts | None, host: HostReport | None, timeout_s: float

@@ -34,117 +34,10 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS
 from failoverd.fast_replace import replace
+from failoverd.host_program.status_query import STATUS
 from failoverd.probe.commit_wait import sees_commit_wait
 from failoverd.probe.new_session import open_session
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
-
-STATUS = r"""
-select (select system_identifier::text from pg_control_system()) as system_identifier,
-       r.in_recovery,
-       current_setting('server_version_num')::int as version,
-       floor(extract(epoch from pg_postmaster_start_time()))::bigint::text as started,
-       pg_backend_pid() as backend_pid,
-       pg_conf_load_time()::text as settings_loaded,
-       case when r.reads_settings then current_setting('data_directory') end as data_directory,
-       case when r.in_recovery then null else pg_current_wal_lsn() end::text as written_lsn,
-       case when not r.in_recovery then pg_current_wal_flush_lsn() end::text as flushed_lsn,
-       case when r.in_recovery
-            then (select received_tli from pg_stat_wal_receiver)
-            else ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int
-       end as timeline,
-       greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())::text as received_lsn,
-       pg_last_wal_replay_lsn()::text as replayed_lsn,
-       case when r.in_recovery then pg_is_wal_replay_paused() else false end as replay_paused,
-       r.in_recovery and not exists (select from pg_stat_wal_receiver)
-         and coalesce(pg_last_wal_receive_lsn() < pg_last_wal_replay_lsn(), true)
-         as position_unknown,
-       r.in_recovery and not exists (select from pg_stat_wal_receiver)
-         and not exists (select from pg_stat_get_activity(null) where wait_event
-                           in ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream'))
-         as is_replaying,
-       jsonb_build_object(
-         'max_connections', current_setting('max_connections')::int,
-         'max_worker_processes', current_setting('max_worker_processes')::int,
-         'max_wal_senders', current_setting('max_wal_senders')::int,
-         'max_prepared_transactions', current_setting('max_prepared_transactions')::int,
-         'max_locks_per_transaction', current_setting('max_locks_per_transaction')::int
-       )::text as limits,
-       current_setting('default_transaction_read_only') = 'on' as read_only,
-       case when not r.in_recovery then
-       (select array_agg(datname::text order by datname)
-          from pg_db_role_setting join pg_database on oid = setdatabase
-         where setrole = 0 and array_to_string(setconfig, ' ')
-               ~* '(^| )default_transaction_read_only=(on|t|y|1)') end as read_only_databases,
-       (select row_to_json(w)::text
-          from (select status, sender_host, sender_port,
-                       extract(epoch from clock_timestamp() - last_msg_receipt_time)::float8 as age
-                  from pg_stat_wal_receiver) w) as receiver,
-       (select coalesce(json_agg(s), '[]')::text
-          from (select a.application_name, host(a.client_addr) as client_address, w.state,
-                       w.sync_state, w.flush_lsn::text as flush_lsn,
-                       a.datid is not null as is_logical
-                  from pg_stat_get_wal_senders() w, pg_stat_get_activity(w.pid) a) s) as senders,
-       (select coalesce(json_agg(l), '[]')::text
-          from (select slot_name, active, wal_status,
-                       (case when r.in_recovery then pg_last_wal_receive_lsn()
-                             else pg_current_wal_lsn() end - restart_lsn)::int8 as retained,
-                       slot_type = 'logical' as logical, temporary, plugin,
-                       coalesce(to_jsonb(s) ->> 'failover', 'false')::bool as failover,
-                       coalesce(to_jsonb(s) ->> 'synced', 'false')::bool as synced
-                  from pg_get_replication_slots() s order by slot_name) l) as slots,
-       current_setting('synchronous_standby_names') as synchronous_standby_names,
-       waiting.sessions as sync_waiters, waiting.xid as waiting_xid,
-       case when not r.in_recovery and current_setting('synchronous_standby_names') <> '' then
-       (select json_agg(b order by b.role, b.database)::text
-          from (select case when setrole = 0 then '' else pg_get_userbyid(setrole) end as role,
-                       coalesce((select datname from pg_database where oid = setdatabase), '')
-                         as database,
-                       lower(split_part(setting, '=', 2)) as value
-                  from pg_db_role_setting, unnest(setconfig) as setting
-                 where setting like 'synchronous_commit=%'
-                union all
-                select '', '', current_setting('synchronous_commit')
-                 where not exists (
-                   select from pg_db_role_setting, unnest(setconfig) as setting
-                    where setting like 'synchronous_commit=%'
-                      and (setrole = 0 or pg_get_userbyid(setrole) = session_user)
-                      and setdatabase in
-                          (0, (select oid from pg_database where datname = current_database())))) b
-         where b.value not in ('on', 'true', 'yes', '1', 'remote_apply')) end as sync_bypasses,
-       current_setting('primary_slot_name') as primary_slot_name,
-       (extract(epoch from current_setting('recovery_min_apply_delay')::interval) * 1000)::int
-         as apply_delay,
-       concat(current_setting('recovery_target'), current_setting('recovery_target_time'),
-              current_setting('recovery_target_xid'), current_setting('recovery_target_lsn'),
-              current_setting('recovery_target_name')) <> '' as recovery_target,
-       (select jsonb_build_object(
-                 'host', coalesce(substring(c from '(?:^|.*[\s?&])host\s*=\s*''?([^''\s&]+)'),
-                                  substring(c from '^postgres(?:ql)?://(?:[^@/]*@)?\[([^]]+)'),
-                                  substring(c from '^postgres(?:ql)?://(?:[^@/]*@)?([^/:?]+)'),
-                                  substring(c from '(?:^|\s)hostaddr\s*=\s*''?([^''\s]+)')),
-                 'port', coalesce(substring(c from '(?:^|.*[\s?&])port\s*=\s*''?(\d+)(?![,\d])'),
-                                  substring(c from '^postgres(?:ql)?://[^/?]*:(\d+)(?:[/?]|$)')))::text
-          from (select current_setting('primary_conninfo') as c where r.reads_settings) s
-       ) as upstream,
-       case when r.in_recovery
-            then extract(epoch from clock_timestamp() - pg_last_xact_replay_timestamp())::float8
-       end as replay_lag
-  from (select pg_is_in_recovery() as in_recovery,
-               pg_has_role('pg_read_all_settings', 'usage') as reads_settings) r,
-       (select count(*)::int as sessions, min(backend_xid::text::int8) as xid
-          from pg_stat_get_activity(null)
-         where wait_event = 'SyncRep' and not pg_is_in_recovery()
-           and current_setting('synchronous_standby_names') <> '') waiting
-"""
-"""The status query, which is run on every poll and is written to be cheap.
-
-It reads settings with `current_setting`, because each scan of pg_settings costs the server a third
-of a millisecond. A setting that the role may not read is returned as null.
-
-It calls the functions behind pg_stat_replication, pg_stat_activity and pg_replication_slots. They
-hide the same data from a role as the views do, but skip the joins for role and database names.
-Waiting commits are counted only if synchronous standbys are configured.
-"""
 
 COLLATIONS = """
 select string_agg(collname || ' ' || pg_collation_actual_version(oid), ', ' order by collname)
@@ -412,6 +305,14 @@ class SqlProbe:
         self._note_waiting_commit(server)
         _, later = await self._query_held(timeout_s)
         return later or server
+
+    def parse_host_row(self, text: str, sent_at: Instant) -> ServerFacts | None:
+        """Parse the status row that the host sent as JSON. Return None if it is invalid."""
+        try:
+            server = server_facts(json.loads(text), sent_at)
+        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+            return None
+        return replace(self._with_session(server), session_since=sent_at)
 
     def _note_waiting_commit(self, server: ServerFacts) -> None:
         self._commits_wait_in = (self._held_since, server.settings_loaded)

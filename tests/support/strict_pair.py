@@ -10,7 +10,7 @@ from failoverd.core.facts.keeper import KeeperReport, KeeperState, KeptWal
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.journal_entry import JournalEntry, journal_entry
 from failoverd.core.state.events import Event
-from failoverd.daemon.notifications import keeper_notices, relaxation_notices
+from failoverd.daemon.notifications import RelaxationNotices, keeper_notices
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.status_document import status_document
 from tests.support.builders import HERE, PAIR, PG2, SYSTEM, gone, healthy, sender, streaming
@@ -37,6 +37,7 @@ class StrictPair(KeeperDaemon):
     ongoing: Ongoing = field(default_factory=Ongoing)
     entries: list[JournalEntry] = field(default_factory=list)
     notices: list[dict] = field(default_factory=list)
+    relaxation: RelaxationNotices = field(default_factory=lambda: RelaxationNotices("main"))
 
     def happens(self, event: Event) -> StrictPair:
         before, at = self.machine, self.now.wall
@@ -46,7 +47,7 @@ class StrictPair(KeeperDaemon):
         self.notices += keeper_notices("main", after, self.ongoing.keeper, at, self.policy)
         if (entry := journal_entry(before, event, after, self.policy)) is not None:
             self.entries.append(entry)
-            self.notices += relaxation_notices("main", before, after, entry, at)
+        self.notices += self.relaxation.of(before, after, entry, self.now, self.policy)
         return self
 
     def runs(self, seconds=3, report=None, *, has_standby=True, **of_primary) -> StrictPair:

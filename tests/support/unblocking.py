@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import shlex
+import sys
+from collections.abc import Callable
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 
+from failoverd import clock
 from failoverd.api.commands import COMMANDS
-from failoverd.cli import context
+from failoverd.cli import context, verification
 from failoverd.cli.main import cli
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import Frozen, Lsn, Timeline
@@ -39,6 +43,36 @@ from tests.support.builders import (
     healthy,
 )
 from tests.support.failover_stages import NEW_PRIMARY
+
+
+@dataclass
+class ScriptedTime:
+    """The command line's clock. While a command sleeps, `poll` moves the cluster on."""
+
+    daemon: Daemon
+    poll: Callable[[], object]
+
+    def monotonic(self):
+        return self.daemon.now.monotonic
+
+    def sleep(self, _):
+        self.poll()
+
+
+def run_command(daemon, words, poll, *, answer=None, without=()):
+    """Run a command. `answer` is typed on a terminal, and `without` hides fields of the status."""
+
+    def ask(*request):
+        code, document = Cluster(daemon, None, None).asked(*request)
+        return code, {key: value for key, value in document.items() if key not in without}
+
+    terminal = SimpleNamespace(isatty=lambda: answer is not None)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(context, "ask", ask)
+        patch.setattr(context, "sys", SimpleNamespace(stdin=terminal, exit=sys.exit))
+        patch.setattr(clock, "wall", lambda: daemon.now.wall)
+        patch.setattr(verification, "time", ScriptedTime(daemon, poll))
+        return CliRunner().invoke(cli, words, input=answer)
 
 
 @dataclass
@@ -81,6 +115,7 @@ class Cluster:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(context, "ask", self.asked)
             patch.setattr(context.Context, "follow", self.followed)
+            patch.setattr(verification, "time", ScriptedTime(self.daemon, self.goes_on))
             run = CliRunner().invoke(cli, words if words == ["ack"] else [*words, "--yes"])
         return run.output, run.exit_code
 

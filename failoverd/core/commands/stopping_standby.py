@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.sync_guarantee import NAMED, parse_setting
-from failoverd.core.failover.sync_setting import may_lower_setting
-from failoverd.core.policy import Policy
+from failoverd.core.failover.sync_setting import may_lower_setting, would_wait_without
+from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.jobs import Job
-from failoverd.core.state.machine import Machine
+from failoverd.core.state.machine import Machine, mode_of
 
 
 def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str:
@@ -15,12 +15,54 @@ def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str
 
     If there are several reasons, one that needs an operator is preferred to a temporary one.
     """
+    return _hang_text(machine, node, policy) or why_still_needed(machine, node, policy)
+
+
+def stop_warning(machine: Machine, node: NodeName, policy: Policy) -> str:
+    """Say why commits would wait without a standby, or without the present primary, or ""."""
+    if node != machine.memory.primary:
+        return _hang_text(machine, node, policy)
+    standbys = [r.name for r in machine.view.others(node) if r.is_standby]
+    successors = (
+        name for name in standbys if name in policy.nodes and not policy.nodes[name].never
+    )
+    waiting = [name for name in successors if _would_wait_as_primary(machine, name, policy)]
+    if not waiting:
+        return ""
+    hang = f"if {' or '.join(waiting)} takes over, its commits wait while {node} is down"
+    return f"{hang}. {how_to_avoid_waiting(policy)}"
+
+
+def _would_wait_as_primary(machine: Machine, node: NodeName, policy: Policy) -> bool:
+    if policy.synchronous_managed:
+        return would_wait_without(machine, policy, node, [machine.primary_report.name])
+    server = machine.view.server(node)
+    required = None if server is None else parse_setting(server.synchronous_standby_names)
+    others = (
+        machine.memory.name_on_primary(r.name) for r in machine.view.others(node) if r.is_standby
+    )
+    return required is not None and sum(map(required.covers, others)) < required.count
+
+
+def _hang_text(machine: Machine, node: NodeName, policy: Policy) -> str:
+    primary, server = machine.memory.primary, machine.view.server(machine.memory.primary)
+    if server is None or not commits_would_hang(machine, node, policy):
+        return ""
+    setting = f"synchronous_standby_names = '{server.synchronous_standby_names}'"
+    advice = how_to_avoid_waiting(policy)
+    if policy.synchronous_managed and _is_passive(machine, policy):
+        advice = "Change that setting first: failoverd does not while it is paused or observes"
+    return f"commits on {primary} wait for {node} ({setting}) and would hang. {advice}"
+
+
+def _is_passive(machine: Machine, policy: Policy) -> bool:
+    return machine.paused_by is not None or mode_of(machine, policy) is Mode.OBSERVE
+
+
+def why_still_needed(machine: Machine, node: NodeName, policy: Policy) -> str:
+    """Return what failoverd has yet to do before a node in maintenance is stopped, or ""."""
     job, primary = machine.jobs.get(node), machine.memory.primary
     server = machine.view.server(primary)
-    if server is not None and commits_would_hang(machine, node, policy):
-        setting = f"synchronous_standby_names = '{server.synchronous_standby_names}'"
-        advice = how_to_avoid_waiting(policy)
-        return f"commits on {primary} wait for {node} ({setting}) and would hang. {advice}"
     if job is not None and job.job is Job.REJOINING:
         return f"{node} is rejoining as a standby"
     if server is None:
@@ -28,7 +70,8 @@ def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str
     dead_man = machine.dead_man
     if dead_man is not None and node in dead_man.standbys:
         return f"the dead-man switch on {primary} still relies on {node}"
-    if is_awaited_alone(machine, node, policy):
+    is_adapted = not (_is_passive(machine, policy) or commits_would_hang(machine, node, policy))
+    if is_adapted and is_awaited_alone(machine, node, policy):
         return f"{node} is being taken out of synchronous_standby_names"
     return ""
 
@@ -61,7 +104,7 @@ def commits_would_hang(machine: Machine, node: NodeName, policy: Policy) -> bool
 
     With `synchronous: managed` it would not, because failoverd changes the setting itself.
     """
-    adapts = may_lower_setting(machine, policy)
+    adapts = may_lower_setting(machine, policy) and not _is_passive(machine, policy)
     return (
         not adapts and _is_synchronous_candidate(machine, node) and _lacks_receivers(machine, node)
     )

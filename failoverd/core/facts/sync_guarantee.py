@@ -50,10 +50,13 @@ def parse_setting(setting: str) -> Requirement | None:
 
 
 def clear_setting_command(primary: str) -> str:
-    """Return the command that allows asynchronous commits without failoverd's help."""
+    """Return the command that allows asynchronous commits without failoverd's help.
+
+    It connects as a WAL sender, because waiting sessions may have taken every other connection.
+    """
     return (
-        "psql -c \"alter system set synchronous_standby_names = ''\" -c 'select pg_reload_conf()'"
-        f"   # on {primary} as postgres"
+        "psql replication=database -c \"alter system set synchronous_standby_names = ''\""
+        f" -c 'select pg_reload_conf()'   # on {primary} as postgres"
     )
 
 

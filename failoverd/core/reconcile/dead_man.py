@@ -476,6 +476,8 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
             return "no standby would take over now"
         case Suspect() if _is_lag_unknown(machine, policy):
             return "the replication lag cannot be measured"
+        case Suspect(since=since) if _is_seen_only_on_host(machine, since, policy):
+            return f"{primary} has no connection left for failoverd"
         case _:
             return ""
 
@@ -488,6 +490,17 @@ def _must_keep_marked_switch(machine: Machine) -> bool:
     """
     marked = machine.dead_man is not None and bool(machine.dead_man.marker)
     return marked and not machine.primary_report.host.look.ok
+
+
+def _is_seen_only_on_host(machine: Machine, since: Instant, policy: Policy) -> bool:
+    """Return whether a primary that has long been suspect can be queried only on its host.
+
+    Its witnesses are not kept up to date in that state, so the switch might stop it needlessly.
+    """
+    report = machine.primary_report
+    is_full = report.server is not None and not report.held.ok
+    has_lasted = report.began_at - since > policy.threshold_s
+    return policy.max_unseen_writes_s is not None and is_full and has_lasted
 
 
 def _is_lag_unknown(machine: Machine, policy: Policy) -> bool:

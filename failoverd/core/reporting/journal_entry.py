@@ -504,7 +504,7 @@ def _synchronous_text(before: Machine, after: Machine, policy: Policy) -> str:
         return (
             f"If {now.standby} is promoted, its commits will wait for {now.names or 'no standby'}."
         )
-    change = f"Commits now wait for {now.names or 'no standby'}"
+    change = f"Commits will wait for {now.names or 'no standby'}"
     if now.names and not (now.lowers or (before.memory.promise and before.memory.promise.kept)):
         change = f"Commits will wait for {now.names} once the server has applied that setting"
     if has_fallen_back(after, policy, now.names):

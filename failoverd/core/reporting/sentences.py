@@ -135,7 +135,7 @@ def _period_command_text(command: events.OperatorMaintains | events.OperatorRela
     by, has_ended = command.by, command.until is None
     if isinstance(command, events.OperatorRelaxes):
         allowed = f"{by} allowed asynchronous commits while no standby can acknowledge them."
-        return f"{by} restored synchronous: strict." if has_ended else allowed
+        return f"{by} requested that synchronous be strict again." if has_ended else allowed
     if has_ended:
         return f"{by} ended the maintenance of {command.node}."
     reason = f": {command.reason}" if command.reason else ""

@@ -7,12 +7,12 @@ from failoverd.core.facts.cluster import NodeName, ServerFacts
 from failoverd.core.facts.keeper import KEEPER, KeeperReport, KeeperState, is_keeper
 from failoverd.core.facts.keeper_text import keeper_state_text
 from failoverd.core.facts.sync_guarantee import clear_setting_command, parse_setting
-from failoverd.core.failover.kept_wal import observed_keeper
+from failoverd.core.failover.kept_wal import keeper_name, observed_keeper
 from failoverd.core.failover.salvage import ATTEMPTS
-from failoverd.core.failover.sync_setting import is_strict
+from failoverd.core.failover.sync_setting import is_strict, strict_receivers
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.keeper import standbys_served_by_keeper
-from failoverd.core.reporting.outage import acknowledging_senders
+from failoverd.core.reporting.outage import acknowledging_senders, lacks_synchronous_standbys
 from failoverd.core.state.effects import Salvage
 from failoverd.core.state.events import Event, Replied
 from failoverd.core.state.machine import Machine, mode_of
@@ -121,9 +121,39 @@ def way_to_release_commits(machine: Machine, policy: Policy) -> str:
     primary = machine.memory.primary
     if primary is None or not policy.synchronous_strict:
         return ""
-    if machine.paused_by is not None or mode_of(machine, policy) is Mode.OBSERVE:
+    is_passive = machine.paused_by is not None or mode_of(machine, policy) is Mode.OBSERVE
+    if is_passive or machine.view.journal_failing:
         return clear_setting_command(primary)
     return "failoverd relax --for 1h" if is_strict(machine, policy) else ""
+
+
+def command_for_waiting_commits(machine: Machine, policy: Policy) -> str:
+    """Return the command that releases waiting commits, whatever makes them wait.
+
+    There is none while the primary may be replaced, because the released commits would be lost.
+    """
+    primary = machine.memory.primary
+    if primary is None or machine.in_procedure or machine.other_writers:
+        return ""
+    return way_to_release_commits(machine, policy) or clear_setting_command(primary)
+
+
+def strict_warning(machine: Machine, policy: Policy) -> str:
+    """Say that commits, which do not wait now, will once `strict` is enforced, or return ""."""
+    primary = machine.memory.primary
+    if primary is None or not policy.synchronous_strict:
+        return ""
+    server = machine.primary_report.server or machine.primary_report.last_server
+    if server is None:
+        return ""
+    names = {
+        keeper_name(machine) if node == KEEPER else machine.memory.name_on_primary(node).lower()
+        for node in strict_receivers(policy, primary)
+    }
+    count = sum(s.streams and s.application_name.lower() in names for s in server.senders)
+    if count >= policy.synchronous_count or lacks_synchronous_standbys(machine):
+        return ""
+    return f"Commits on {primary} will wait, because too few receivers are streaming"
 
 
 def relaxation_end_text(before: Machine, after: Machine, policy: Policy) -> str:
@@ -131,4 +161,4 @@ def relaxation_end_text(before: Machine, after: Machine, policy: Policy) -> str:
     if before.relaxed is None or after.relaxed is not None:
         return ""
     ended = f"The period in which {before.relaxed.by} allowed asynchronous commits has ended"
-    return f"{ended}: synchronous is strict again." if policy.synchronous_strict else f"{ended}."
+    return f"{ended}: restoring synchronous: strict." if policy.synchronous_strict else f"{ended}."

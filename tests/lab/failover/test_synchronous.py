@@ -30,7 +30,7 @@ def test_lost_standby_is_removed_and_restored_and_later_crash_loses_nothing(lab)
     pg3.pg_ctl_stop("immediate")
     pg1.wait_for_sql(NAMES, 'ANY 1 ("pg2")', 20)
     decided, done = (
-        'Commits now wait for ANY 1 ("pg2"), because',
+        'Commits will wait for ANY 1 ("pg2"), because',
         "pg1 now has synchronous_standby_names = 'ANY 1 (\"pg2\")'.",
     )
     lab.monitor.wait_until(lambda: done in journaled(lab), 10, "the answer is journaled")

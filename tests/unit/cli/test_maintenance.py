@@ -2,40 +2,56 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
-from click.testing import CliRunner
 
-from failoverd.cli import context
-from failoverd.cli.main import cli
-from tests.support.builders import PG2, healthy, sender, streaming
+from failoverd.core.state.events import OperatorPause
+from tests.support.builders import PAIR, PG2, healthy, sender, streaming
 from tests.support.dead_man import armed
-from tests.support.unblocking import Cluster
+from tests.support.strict_pair import FULL, StrictPair
+from tests.support.unblocking import run_command
+
+ON = ["maintenance", "on", "pg2"]
 
 
-@pytest.mark.parametrize(
-    ("synchronous_standby_names", "commits_would_hang"), [("pg2", True), ("", False)]
-)
-def test_hanging_commits_are_reported_without_waiting_for_dead_man_switch(
-    synchronous_standby_names, commits_would_hang, monkeypatch
-):
-    """Disarming the switch would not make it safe to stop the only synchronous standby."""
-    sync_state = "sync" if synchronous_standby_names else "async"
-    primary = healthy(sync=synchronous_standby_names, senders=(sender(PG2, sync_state),))
-    cluster = Cluster(armed().sees(primary, streaming()), primary, streaming())
-    assert cluster.status["dead_man"]["armed"]
-    waits = []
+@pytest.mark.parametrize(("names", "options"), [("", []), ("pg2", ["--yes"])])
+def test_maintenance_fails_while_the_dead_man_switch_relies_on_the_node(names, options):
+    primary = healthy(sync=names, senders=(sender(PG2, "sync" if names else "async"),))
+    daemon = armed().sees(primary, streaming())
+    result = run_command(daemon, [*ON, *options], lambda: daemon.sees(primary, streaming()))
+    assert (result.exit_code, "on pg1 still relies on pg2" in result.stderr) == (4, True)
+    assert ("would hang" in result.stdout) is bool(names)
 
-    def follow(*_):
-        waits.append(cluster.status["nodes"][PG2]["maintenance"]["wait"])
-        return cluster.status
 
-    monkeypatch.setattr(context, "ask", cluster.asked)
-    monkeypatch.setattr(context.Context, "follow", follow)
-    result = CliRunner().invoke(cli, ["maintenance", "on", "pg2", "--for", "1h"])
-    assert PG2 in cluster.daemon.machine.dead_man.standbys
-    if commits_would_hang:
-        assert (result.exit_code, waits) == (1, [])
-        assert "(synchronous_standby_names = 'pg2') and would hang" in result.output
-    else:
-        assert waits == ["the dead-man switch on pg1 still relies on pg2"]
-        assert "would hang" not in result.output
+@pytest.mark.parametrize(("answer", "exit_code"), [(None, 1), ("n", 1), ("y", 0)])
+def test_maintenance_of_the_last_receiver_needs_consent(answer, exit_code):
+    pair = StrictPair().runs().runs(5, FULL)
+    result = run_command(pair, ON, pair.runs, answer=answer)
+    assert result.stdout.startswith("Warning: commits on pg1 wait for pg2")
+    assert (result.exit_code, PG2 in pair.machine.memory.maintenance) == (exit_code, not exit_code)
+    assert "may be stopped" not in result.stdout
+
+
+def test_maintenance_does_not_ask_while_the_keeper_streams():
+    pair = StrictPair().runs()
+    assert run_command(pair, ON, pair.runs).stdout.startswith("pg2 may be stopped")
+
+
+def test_maintenance_fails_if_the_other_receiver_is_lost_meanwhile():
+    pair = StrictPair().runs()
+    result = run_command(pair, ON, lambda: pair.runs(1, FULL))
+    assert (result.exit_code, "do not stop it yet" in result.stderr) == (1, True)
+
+
+def test_managed_standby_is_the_last_receiver_during_a_pause():
+    pair = StrictPair(replace(PAIR, synchronous_managed=True)).runs(sync='ANY 1 ("pg2")')
+    result = run_command(pair.told(OperatorPause("ann")), ON, pair.runs)
+    assert (result.exit_code, "would hang" in result.stdout) == (1, True)
+
+
+def test_failover_says_first_that_commits_of_the_successor_would_wait():
+    pair = StrictPair().runs()
+    assert "commits wait" not in run_command(pair, ["failover"], pair.runs).stdout
+    result = run_command(pair.runs(5, FULL), ["failover"], pair.runs)
+    assert "if pg2 takes over, its commits wait while pg1 is down" in result.stdout

@@ -5,26 +5,25 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from click.testing import CliRunner
 
-from failoverd import clock
-from failoverd.cli import context
-from failoverd.cli.main import cli
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.state.events import OperatorRelaxes
-from tests.support.builders import PAIR
-from tests.support.strict_pair import STRICT, StrictPair
-from tests.support.unblocking import Cluster
+from tests.support.builders import PAIR, PG1, PG2
+from tests.support.strict_pair import FULL, STRICT, StrictPair
+from tests.support.unblocking import run_command
 
 MANAGED = replace(PAIR, synchronous_managed=True)
 EACH_COMMAND = pytest.mark.parametrize("command", [["pause"], ["maintenance", "on"]])
 
 
 def warning_of(command, pair):
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(context, "ask", Cluster(pair, None, None).asked)
-        patch.setattr(clock, "wall", lambda: pair.now.wall)
-        result = CliRunner().invoke(cli, command)
+    seen = pair.machine.view
+
+    def poll():
+        names = seen.server(PG1).synchronous_standby_names
+        pair.runs(1, has_standby=seen.report(PG2).heard, sync=names)
+
+    result = run_command(pair, command, poll)
     assert (result.exit_code, pair.status["state"]) == (0, "paused")
     return result.stderr
 
@@ -56,4 +55,4 @@ def test_pause_does_not_warn_while_commits_are_asynchronous(command, policy):
 def test_pause_does_not_warn_after_relax():
     pair = StrictPair().runs()
     pair.told(OperatorRelaxes("ann", WallTime(pair.now.wall + 3600)))
-    assert warning_of(["pause"], pair.runs(sync="", has_standby=False)) == ""
+    assert warning_of(["pause"], pair.runs(3, FULL, sync="", has_standby=False)) == ""

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from failoverd.core.facts.cluster import ControlState, Guard, Instant, Lsn, NodeName, Outcome
 from failoverd.host_program import program as program_module
+from failoverd.host_program import status_query
 from failoverd.host_program.program import program, source, source_for, verbs
 from failoverd.transport.host import OUTPUT_LIMIT, Call, host_facts
 
@@ -81,10 +82,10 @@ def test_value_with_nul_is_rejected():
 
 
 def test_program_includes_every_shell_file():
-    text = source()
+    text = source().replace(status_query.STATUS, "@STATUS@")
     files = set(FOLDER.glob("*.sh")) - {FOLDER / "installed.sh", FOLDER / "standalone_gate.sh"}
     assert all(file.read_text() in text for file in files)
-    assert text.isascii()
+    assert source().isascii()
 
 
 @pytest.mark.parametrize("verb", ["", "nonsense", "sh"])

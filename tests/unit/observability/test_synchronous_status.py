@@ -61,7 +61,10 @@ def test_wal_beyond_absent_standby_is_exclusive():
 
 def test_waiting_commits_come_first_with_causes_and_relax_command():
     pair = StrictPair().runs().runs(5, FULL, has_standby=False)
-    assert pair.screen.startswith("main: Commits hang on pg1. Writes have been down for 4 s.")
+    first_line = pair.screen.splitlines()[0]
+    assert first_line.startswith("main: Commits hang on pg1.")
+    assert first_line.endswith("failoverd relax --for 1h")
+    assert "Writes have been down for 4 s." in pair.screen
     assert "Why: pg2 is down, and the keeper is full (it has reached keeper.max_size" in pair.screen
     assert "can lose: failoverd relax --for 1h\n" in pair.screen
     assert "raise keeper.max_size" in pair.screen
@@ -100,7 +103,7 @@ def test_passive_daemon_does_not_log_that_it_restored_the_setting(passive):
     pair = passive().runs(sync="")
     log = " ".join(entry.sentence for entry in pair.entries)
     assert f"""on pg1 should be 'ANY 1 ("pg2", "{NAME}")', but failoverd does not change""" in log
-    assert "Commits now wait" not in log
+    assert "Commits will wait" not in log
 
 
 def test_managed_cluster_is_not_told_to_relax():
@@ -163,7 +166,7 @@ def test_relaxation_is_shown_and_its_end_is_journaled_and_notified():
     assert pair.screen.startswith("main: pg1 is the primary. ann has allowed asynchronous commits")
     assert pair.runs(6).noticed == ["relaxed", "relaxation_ended"]
     assert pair.entries[-1].is_news
-    assert pair.entries[-1].sentence.endswith("has ended: synchronous is strict again.")
+    assert pair.entries[-1].sentence.endswith("has ended: restoring synchronous: strict.")
     assert pair.screen.startswith("main: All is well")
 
 

@@ -1,0 +1,76 @@
+"""Wait until a probe that was made after a command shows the command's effect."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Sequence
+
+import click
+
+from failoverd.cli.context import EXIT_TIMED_OUT, POLL_S, Context, fail
+from failoverd.cli.following import SERVES
+from failoverd.observability.documents import Status
+
+VERIFY_S = 30.0
+QUIET_S = 3.0
+"""How long a command waits before it says what for."""
+
+Missing = Callable[[Status], Sequence[str]]
+"""A function that returns the effects of a command that a status does not show."""
+
+
+def pending(command: str) -> Missing:
+    """Return a function that reads a command's pending effects from the status."""
+
+    def missing(status: Status) -> Sequence[str]:
+        if "pending" in status:
+            return status["pending"][command]
+        # An older daemon does not list them, but shows the most important ones.
+        if command == "pause" and status["paused_by"] and status["state"] != "paused":
+            return ["a failover is in progress"]
+        if command != "relax":
+            return []
+        if status["synchronous"]["relaxed_by"] is None:
+            is_strict = status["synchronous"]["in_force"] or status["commits_hang"]
+            return [] if is_strict else ["synchronous replication is not in force"]
+        is_released = status["diagnosis"] in SERVES and not status["commits_hang"]
+        return [] if is_released else ["commits are not seen to complete"]
+
+    return missing
+
+
+def verify(obj: Context, missing: Missing) -> Status:
+    """Return the first status that shows all effects of the command that was just accepted.
+
+    After --timeout, exit with status 4 and say what is missing. --no-wait exits immediately.
+    """
+    if not obj.wait:
+        click.echo("Accepted. To see the effect: failoverd status")
+        sys.exit(0)
+    accepted_at, announced = time.monotonic(), ""  # noqa: TID251 - CLI timing
+    while True:
+        waited_s = time.monotonic() - accepted_at  # noqa: TID251
+        status = obj.status()
+        reasons = "; ".join(missing(status) or _missing_probe(status, waited_s))
+        if not reasons:
+            return status
+        if waited_s >= obj.timeout_s:
+            fail(
+                f"Accepted, but not in effect: {reasons}\n"
+                "The request still stands. To follow it: failoverd status --watch",
+                EXIT_TIMED_OUT,
+            )
+        if waited_s >= QUIET_S and reasons != announced:
+            click.echo(f"Waiting: {reasons}")
+            announced = reasons
+        time.sleep(POLL_S)
+
+
+def _missing_probe(status: Status, waited_s: float) -> list[str]:
+    primary = status["primary"]
+    if primary is None or primary not in status["nodes"]:
+        return []
+    age_s = status["nodes"][primary]["seen_s_ago"]
+    is_later = age_s is not None and age_s < waited_s
+    return [] if is_later else [f"{primary} has not been probed since the command"]

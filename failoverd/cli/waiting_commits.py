@@ -1,0 +1,68 @@
+"""Tell from the configuration file that commits wait or will wait, where no daemon can."""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
+from failoverd.cli.context import Context
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.keeper import KEEPER
+from failoverd.core.facts.sync_guarantee import clear_setting_command
+from failoverd.observability.documents import Status
+from failoverd.observability.headline import WELL, release_line
+
+if TYPE_CHECKING:
+    from failoverd.config.models import Configuration
+
+DAEMON_S = 3.0
+
+
+def report_hang_without_daemon(obj: Context) -> None:
+    """If the daemon does not answer, print a line for each managed primary whose commits hang."""
+    if isinstance(obj.daemon, Remote):
+        return
+    with contextlib.suppress(Unreachable, TimedOut):
+        ask(obj.daemon, "GET", "/healthz", timeout_s=DAEMON_S)
+        return
+    configuration = obj.local_configuration()
+    if configuration is None or Path(obj.daemon) != configuration.daemon.control_socket:
+        return
+    names = [
+        name
+        for name, cluster in configuration.clusters.items()
+        if obj.wanted in (None, name) and cluster.synchronous != "unmanaged"
+    ]
+    if not names:
+        return
+    import asyncio
+
+    from failoverd.cli.check_direct import hanging_primaries
+
+    for name, primary in asyncio.run(hanging_primaries(names, configuration)).items():
+        hang = f"Commits hang on {primary}, and failoverd does not answer."
+        click.echo(f"{name}: {release_line(hang, clear_setting_command(primary))}")
+
+
+def reload_warning(status: Status, configuration: Configuration) -> str:
+    """Say that a configuration requires more receivers than are streaming, or return ""."""
+    from failoverd.config.policy import to_policy
+    from failoverd.core.failover.sync_setting import strict_receivers
+
+    cluster, primary = configuration.clusters.get(status["cluster"]), status["primary"]
+    if cluster is None or cluster.synchronous != "strict" or primary not in cluster.nodes:
+        return ""
+    is_relaxed = "synchronous" in status and status["synchronous"]["relaxed_by"]
+    if is_relaxed or status.get("commits_hang") or status["diagnosis"] != WELL:
+        return ""
+    absent = {name for name, node in status["nodes"].items() if not node.get("sync_state")}
+    if (keeper := status.get("keeper")) and keeper["stopped"]:
+        absent.add(KEEPER)
+    receivers = strict_receivers(to_policy(cluster, configuration.daemon), NodeName(primary))
+    if len(receivers - absent) >= cluster.synchronous_count:
+        return ""
+    return f"Commits on {primary} will wait, because too few receivers are streaming for `strict`"
