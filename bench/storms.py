@@ -226,7 +226,7 @@ def run_lab(pending: MutableSequence[Storm], pending_lock, build_lock) -> None:
                 while storm:
                     outcome = storm.play(site)
                     print(storm.describe(outcome), flush=True)
-                    if not is_reusable(site, outcome):
+                    if not pending or not is_reusable(site, outcome):
                         break
                     storm = take_storm(pending, pending_lock, storm.cluster)
         except Exception:  # noqa: BLE001 - the other storms are still worth playing

@@ -18,6 +18,7 @@ receiver is *usable* as follows:
 
 A *needless wait* is the time for which one commit waited while one receiver was usable without
 interruption. It is evaluated at each sample, so it can be too short by the time between two.
+A primary that is down, also by its dead-man switch, refuses commits. That is not a wait.
 """
 
 from __future__ import annotations
