@@ -1,7 +1,8 @@
 """Plays one storm in which the daemon is stopped, killed, paused and upgraded beside the keeper.
 
 The storm passes if no commit is lost, there were never two primaries, all nodes stream at the end,
-and no needless wait exceeds 2 s. tests/lab/unattended/waits.py defines such a wait.
+and there is no needless stop, nor a needless wait of more than 2 s. tests/lab/unattended/waits.py
+defines both.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ class KeeperTrial(Trial):
         super().__init__(site, faults)
         self._samples_file = site.lab.directory / "samples.jsonl"
         self._history: list[tuple[float, Damage]] = []
+        self._kills: list[tuple[float, str]] = []
         # Commands take seconds. They run one after another, without delaying the other faults.
         self._operator = ThreadPoolExecutor(1)
         self._commands: list[Future[bool]] = []
@@ -51,13 +53,16 @@ class KeeperTrial(Trial):
     def run(self) -> Outcome:
         with self._sampling(), self._operator:
             outcome = super().run()
+            ended_at = time.time()
         injected = [kind for kind, command in self._injections if command.result()]
-        return self._judge_waits(replace(outcome, daemon_faults=injected))
+        return self._judge_waits(replace(outcome, daemon_faults=injected), ended_at)
 
     # Faults
 
     def _begin(self, fault: Fault) -> None:
         super()._begin(fault)
+        if fault.kind is Kind.POSTMASTER_KILL:
+            self._kills.append((time.time(), fault.hosts[0]))
         if fault.kind in COMMANDS:
             command = self._operator.submit(self._run, COMMANDS[fault.kind][0])
             self._injections.append((fault.kind, command))
@@ -112,7 +117,7 @@ class KeeperTrial(Trial):
             yield
         assert process.returncode == 0, "the sampler has crashed"
 
-    def _judge_waits(self, outcome: Outcome) -> Outcome:
+    def _judge_waits(self, outcome: Outcome, ended_at: float) -> Outcome:
         roles = {key: role for role, h in self._hosts.items() for key in (h.name, h.address)}
         samples = [
             waits.Sample(**row | {"replies": {roles[a]: at for a, at in row["replies"].items()}})
@@ -122,7 +127,13 @@ class KeeperTrial(Trial):
             commit._replace(node=roles[commit.node])
             for commit in self._site.second_client.commits_since(self._began)
         ]
-        outcome = replace(outcome, keeper_alone_s=waits.keeper_alone_s(samples, self._history))
+        violations = [
+            f"{self._hosts[last.node].name} stopped answering at {last.at - self._began:.1f} s,"
+            " while the keeper was usable"
+            for last in waits.needless_stops(samples, commits, self._history, self._kills, ended_at)
+        ]
+        alone_s = waits.keeper_alone_s(samples, self._history)
+        outcome = replace(outcome, keeper_alone_s=alone_s, violations=violations)
         wait = waits.longest_needless_wait(samples, commits, self._history)
         if wait is None:
             return replace(outcome, needless_wait_s=0.0)
@@ -132,7 +143,7 @@ class KeeperTrial(Trial):
             f" {wait.until - self._began:.1f} s, while {receiver} was usable"
         )
         self._events.append((wait.until, "LONGEST WAIT", text))
-        violations = [text] if wait.seconds > waits.LONGEST_WAIT_S else []
+        violations += [text] if wait.seconds > waits.LONGEST_WAIT_S else []
         return replace(outcome, needless_wait_s=wait.seconds, violations=violations)
 
     def _false_figures(self) -> list[str]:

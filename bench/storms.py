@@ -325,7 +325,9 @@ def keeper_summary(outcomes: Mapping[Storm, Outcome]) -> str:
         "did not recover": sum(outcome.streaming_after_s is None for outcome in results),
         "with two primaries": sum(outcome.stale > 0 for outcome in results),
         "with lost commits": sum(bool(o.lost or o.lost_by_second_client) for o in results),
-        "with too long a needless wait": sum(bool(outcome.violations) for outcome in results),
+        "with a needless stop or too long a wait": sum(
+            bool(outcome.violations) for outcome in results
+        ),
         "longest needless wait": f"{max((o.needless_wait_s for o in results), default=0):.1f} s",
         "keeper alone without a daemon": f"{sum(o.keeper_alone_s for o in results):.0f} s",
     }

@@ -6,7 +6,13 @@ import pytest
 
 from tests.lab.harness.commits import Commit
 from tests.lab.unattended.storms import MONITOR, MONITOR_BOOT_S, PRIMARY, Damage
-from tests.lab.unattended.waits import Sample, Wait, keeper_alone_s, longest_needless_wait
+from tests.lab.unattended.waits import (
+    Sample,
+    Wait,
+    keeper_alone_s,
+    longest_needless_wait,
+    needless_stops,
+)
 
 STANDBY = "standby1"
 MONITOR_OFF = Damage(without_power=frozenset({MONITOR}))
@@ -63,6 +69,31 @@ def test_successive_short_waits_do_not_add_up():
 def test_wait_that_only_the_client_saw_counts_on_its_own_node():
     commits = [Commit(1, 4.5, PRIMARY, 1, sent_at=1), Commit(2, 9, STANDBY, 2, sent_at=0)]
     assert longest_needless_wait(sampled(0, 9, waiting_since=None), commits, []).seconds == 3
+
+
+@pytest.mark.parametrize(
+    ("change", "stops"),
+    [
+        ({}, [10]),
+        ({"kills": [(10, STANDBY)]}, [10]),
+        ({"commits": [Commit(1, 10.1, PRIMARY, 1, 10)]}, [10]),
+        ({"commits": [Commit(1, 12, PRIMARY, 1, 12)]}, []),
+        ({"kills": [(10, PRIMARY)]}, []),
+        ({"history": [(10.1, Damage(frozenset({PRIMARY})))]}, []),
+        ({"history": [(0, cut(MONITOR)), (8, Damage())]}, []),
+        ({"samples": sampled(0, 10, has_daemon=True)}, []),
+        ({"ended_at": 11}, []),
+    ],
+)
+def test_silence_of_the_primary_is_a_needless_stop_unless_it_is_explained(change, stops):
+    evidence = {
+        "samples": sampled(0, 10),
+        "commits": [],
+        "history": [],
+        "kills": [],
+        "ended_at": 20,
+    }
+    assert [sample.at for sample in needless_stops(**evidence | change)] == stops
 
 
 def test_keeper_is_alone_only_while_sampled_without_a_standby_and_a_daemon():

@@ -18,7 +18,10 @@ receiver is *usable* as follows:
 
 A *needless wait* is the time for which one commit waited while one receiver was usable without
 interruption. It is evaluated at each sample, so it can be too short by the time between two.
-A primary that is down, also by its dead-man switch, refuses commits. That is not a wait.
+
+A primary that its dead-man switch stops refuses commits instead. In a *needless stop*, a primary
+answers neither the sampler nor the client for more than 2 s, although no fault hit it, no daemon
+was connected, and the keeper had been usable for the length of a lease and stayed reachable.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ from tests.lab.harness.commits import Commit
 from tests.lab.unattended.storms import MONITOR, MONITOR_BOOT_S, Damage
 
 LONGEST_WAIT_S = 2.0
+LEASE_S = 5.0
 SAMPLE_GAP_S = 1.0
 """A longer time between two samples does not count as observed."""
 History = Sequence[tuple[float, Damage]]
@@ -72,6 +76,31 @@ def longest_needless_wait(
         for receiver, since in usable.items() if sent else ():
             waits.append(Wait(sample.at - max(min(sent), since), sample.at, sample.node, receiver))
     return max(waits, default=None)
+
+
+def needless_stops(
+    samples: Sequence[Sample],
+    commits: Sequence[Commit],
+    history: History,
+    kills: Sequence[tuple[float, str]],
+    ended_at: float,
+) -> Iterator[Sample]:
+    """Yield the last sample before each needless stop. `kills` are those of postmasters."""
+    answers = [(answer.at, answer.node) for answer in (*samples, *commits)]
+    for sample, usable in _usable_receivers(samples, history):
+        if sample.has_daemon or usable.get(MONITOR, math.inf) > sample.at - LEASE_S:
+            continue
+        # The client's last commit usually follows the last sample.
+        start = sample.at + SAMPLE_GAP_S
+        end = start + LONGEST_WAIT_S
+        if (
+            end < ended_at
+            and not any(s.node == sample.node and sample.at < s.at <= start for s in samples)
+            and not any(node == sample.node and start < at <= end for at, node in answers)
+            and not any(node == sample.node and abs(at - sample.at) < LEASE_S for at, node in kills)
+            and _reachable_since(history, sample._replace(at=end), MONITOR) < sample.at
+        ):
+            yield sample
 
 
 def keeper_alone_s(samples: Sequence[Sample], history: History) -> float:
