@@ -146,9 +146,11 @@ def harsh_schedule(seed: int, standbys: int) -> list[Fault]:
 def keeper_schedule(seed: int, standbys: int) -> list[Fault]:
     """Return a keeper storm's faults: a round for each fault of the daemon, and the usual ones.
 
-    In most rounds each standby is away, from shortly before or after the daemon's fault. The
-    primary fails in the last round, when the keeper often has commits that no standby has. Two
+    In most rounds each standby is away, from shortly before or after the daemon's fault. Two
     random faults come on top. The daemon is left alone while its host is off or booting.
+
+    In half of the storms, the primary fails in the last round. That seldom leads to a failover, so
+    in the others it fails before the first round, with commits that only the keeper has.
     """
     generator = random.Random(seed)
 
@@ -163,18 +165,26 @@ def keeper_schedule(seed: int, standbys: int) -> list[Fault]:
             generator, standbys, WEIGHTS | {Kind.DAEMON_RESTART: 0}, 2, KEEPER_STORM_S
         )
     ]
+    fails_first, standby_roles = seed % 4 >= 2, host_roles(standbys)[2:]
     boots = [f for f in faults if f.kind is Kind.POWER_LOSS and f.hosts == (MONITOR,)]
     for number, kind in enumerate(generator.sample(DAEMON_FAULTS, len(DAEMON_FAULTS))):
-        at_s = number * ROUND_S
+        at_s = number * ROUND_S + (12 if fails_first else 0)
         fault = draw(kind, (MONITOR,), at_s + 2, at_s + 4, generator.choice((3, 5, 6)))
         if not any(f.start_s <= fault.start_s < f.end_s + MONITOR_BOOT_S for f in boots):
             faults.append(fault)
-        for standby in host_roles(standbys)[2:]:
+        for standby in standby_roles:
             absence = generator.choice((Kind.POWER_LOSS, Kind.ISOLATION, Kind.LINK_CUT))
             hosts = (PRIMARY, standby) if absence is Kind.LINK_CUT else (standby,)
+            if fails_first and standby != standby_roles[0]:  # Either may be the primary by now.
+                absence, hosts = Kind.LINK_CUT, (standby_roles[0], standby)
+            elif fails_first and absence is not Kind.LINK_CUT:
+                hosts = (PRIMARY,)
             if generator.random() < 3 / 4:
                 faults.append(draw(absence, hosts, at_s, at_s + 4, generator.choice((3, 6))))
-    faults.append(draw(generator.choice(PRIMARY_FAILURES), (PRIMARY,), at_s + 5, at_s + 8, 14))
+    if fails_first:
+        faults += [Fault(Kind.LINK_CUT, (PRIMARY, standby), 0, 4) for standby in standby_roles]
+    from_s = 1 if fails_first else at_s + 5
+    faults.append(draw(generator.choice(PRIMARY_FAILURES), (PRIMARY,), from_s, from_s + 3, 14))
     return sorted(faults, key=lambda fault: fault.start_s)
 
 

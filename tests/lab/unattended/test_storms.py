@@ -74,10 +74,11 @@ def test_keeper_storms_end_repaired_and_often_hit_the_daemon_without_any_standby
         faults = keeper_schedule(seed, standbys)
         assert faults == keeper_schedule(seed, standbys)
         assert moments(faults, KEEPER_STORM_S)[-1] == KEEPER_STORM_S
+        primary = "standby1" if seed % 4 >= 2 else "primary"
         for fault in faults:
             damage = damage_at(faults, fault.start_s + 1, standbys)
-            away = damage.without_power | damage.unreachable_from("primary")
-            hits[fault.kind] += away - {"application"} == set(host_roles(standbys)[2:])
+            away = damage.without_power | damage.unreachable_from(primary)
+            hits[fault.kind] += away - {"application"} == set(host_roles(standbys)[1:]) - {primary}
     assert min(hits[kind] for kind in DAEMON_FAULTS) >= 20
 
 
