@@ -22,30 +22,28 @@ RECENT_S = 7 * 86400.0
 
 
 FIRST_LINE_WORDS = 24
-"""The most words in the headline. `failoverd status` puts the cluster's name before them."""
+"""The most words in the headline, between the cluster's name and any way to release commits."""
 
 
 def headline(status: Status, now: WallTime) -> tuple[tuple[str, str], list[str]]:
     """Return the verdict and what would happen if the primary failed now, and then the details."""
     verdict = status["verdict"]
     opening, *rest = verdict_sentences(status)
-    first, left_over = [opening], list[str]()
-    outage = outage_sentence(status["writes_down_s"], status["diagnosis"])
     hang = next((p["sentence"] for p in verdict["problems"] if p["kind"] == "commits_hang"), "")
-    others = [sentence for sentence in (outage, *rest) if sentence and sentence != hang]
-    if command := command_for_hanging_commits(status):
-        lead = opening if hang in opening else hang
-        first, others = [release_line(f"{lead} {outage}".rstrip(), command)], []
-        left_over = [sentence for sentence in (opening, *rest) if sentence != lead]
-    elif hang not in opening:
-        first.append(hang)
-    for sentence in others:
+    command = command_for_hanging_commits(status)
+    first, left_over = [opening], list[str]()
+    if hang not in opening:
+        rest.remove(hang)
+        first, rest = ([hang], [opening, *rest]) if command else ([opening, "Commits hang."], rest)
+    outage = outage_sentence(status["writes_down_s"], status["diagnosis"])
+    for sentence in filter(None, (outage, *rest)):
         fits = not left_over and len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
         (first if fits else left_over).append(sentence)
     details = [problem["detail"] for problem in verdict["problems"]]
     last = "" if status["split_brain"] else _last_failover(status, now)
     lines = filter(None, (*details, " ".join(left_over), last))
-    return (" ".join(first), _forecast(status)), list(lines)
+    line = release_line(" ".join(first), command) if command else " ".join(first)
+    return (line, _forecast(status)), list(lines)
 
 
 def release_line(hang: str, command: str) -> str:

@@ -1,4 +1,4 @@
-"""In every simulated situation, the first line of the status is short."""
+"""In every simulated situation, the first line of the status is short, apart from a way out."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import pytest
 
 from failoverd.daemon.journaled_machine import StepDone
 from failoverd.daemon.notifications import StepNotices
+from failoverd.observability.headline import release_line
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.status_document import status_document
 from tests.sim.scenarios.catalog import scenarios
@@ -31,7 +32,10 @@ class Reporting(Simulation):
             assert "Needs you" not in notice["sentence"]
             assert "None" not in notice["sentence"]
         status = status_document("main", due.after, d.now(), d.policy, ongoing=ongoing)
-        self.lines.add(f"main: {status['headline'][0]}")
+        line, command = status["headline"][0], status["synchronous"]["command"]
+        assert "Commits hang" in line or not status["commits_hang"]
+        assert line.endswith(command)
+        self.lines.add(f"main: {line.removesuffix(release_line('', command))}")
 
 
 @pytest.mark.parametrize(
