@@ -1,7 +1,10 @@
 """Measure what the keeper costs, each time alternating with what PostgreSQL alone would do.
 
-    python -m bench.keeper [--parts commits,failover] [--rounds 5] [--seconds 4]
+    python -m bench.keeper [--parts commits,failover] [--rounds 55] [--seconds 0.15]
                            [--megabytes 256] [--failovers 5] [--write docs/performance.md]
+
+For the commits, the benchmark starts the keeper itself, and the daemon only probes. Like
+pg_receivewal, that keeper recycles no segments.
 
 The labs are in TMPDIR, which must be on a real disk. Needs root.
 """
@@ -11,28 +14,30 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import re
+import signal
 import statistics
 import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from pathlib import Path
+from random import sample
+from typing import NamedTuple
 
-from bench.page import medians, write
+from bench.page import write
 from failoverd.core.facts.cluster import Lsn
 from failoverd.keeper.control import Order, Source, encode_order
 from tests.lab.harness import python_tree
 from tests.lab.harness.cluster import Watched
 from tests.lab.harness.held_back import fill
-from tests.lab.harness.host import UNPRIVILEGED
+from tests.lab.harness.host import UNPRIVILEGED, Host
 from tests.lab.harness.keeper import IS_KEEPER, KEEPER_DIR, kept, wait_for_receivers
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.machine import run
 from tests.lab.harness.monitor import STATE_DIR
-from tests.lab.harness.planned import REPLICATION, planned
+from tests.lab.harness.planned import planned
 from tests.lab.harness.server import (
     DATA_DIR,
     HOME,
@@ -45,13 +50,22 @@ from tests.lab.harness.server import (
 MEGABYTE = 1 << 20
 LIMIT_S = 900
 CLIENTS = (1, 16)
-STANDBY, BOTH, KEEPER = "one synchronous standby", "standby and keeper", "keeper alone"
-BACKLOG_DIR, SEGMENTS_DIR = f"{STATE_DIR}/backlog", f"{STATE_DIR}/segments"
-LATENESS = "failoverd_round_late_seconds"
-NOT_ON_PAGE = re.compile("standby away|lateness|storing")
+STANDBY, KEEPER, RECEIVEWAL = "standby", "keeper", "pg_receivewal"
+LINEUPS = ((STANDBY,), (STANDBY, KEEPER), (STANDBY, RECEIVEWAL), (KEEPER,), (RECEIVEWAL,))
+"""The sets of receivers that take turns. A commit waits for any one receiver of the set."""
+
+BOTH = f"{STANDBY}+{KEEPER}"
+COMPARED = ((BOTH, STANDBY), (BOTH, f"{STANDBY}+{RECEIVEWAL}"), (KEEPER, RECEIVEWAL))
+SEGMENTS_DIR = f"{STATE_DIR}/segments"
 
 Samples = defaultdict[tuple[str, str], list[float]]
 """The measured values by quantity and contender."""
+
+
+class Receiver(NamedTuple):
+    pid: int
+    sender_pid: int
+    catch_up_s: float
 
 
 @contextmanager
@@ -73,31 +87,137 @@ def record(samples: Samples, quantity: str, contender: str, value: float) -> Non
     print(f"{quantity}, {contender}: {value:.2f}", flush=True)
 
 
+@contextmanager
+def receiver(w: Watched, name: str, slot: str | None = None) -> Iterator[Receiver]:
+    """Run a keeper or pg_receivewal on failoverd's host, and wait until it has flushed all WAL.
+
+    Both begin with an empty directory, at the slot's segment or else at the current one.
+    """
+    monitor, directory = w.lab.monitor, f"{STATE_DIR}/bench-{name}"
+    identifier = w.pg1.sql("select system_identifier from pg_control_system()")
+    source = Source(w.pg1.address, PORT, REPLICATION_ROLE, REPLICATION_PASSWORD, identifier, 1)
+    start = slot_position(w.pg1, slot) if slot else None
+    order = encode_order(Order(directory, 1 << 40, STATE_DIR, source, start)).decode()
+    others = w.pg1.sql("select array(select pid from pg_stat_replication)")
+    is_new = f"pid <> all ('{others}')"
+    script = f'mkdir {directory}; echo $$; exec "$@"'
+    began = time.monotonic()
+    command = ["sh", "-ec", script, "sh", *command_of(w, name, directory, slot)]
+    process = monitor.spawn(command, user=UNPRIVILEGED)
+    process.stdin.write(order)
+    process.stdin.flush()
+    wait_until_caught_up(w.pg1, is_new)
+    catch_up_s = time.monotonic() - began
+    pid = outer_pid(monitor, process.stdout.readline())
+    yield Receiver(pid, sender_pid(w.pg1, is_new), catch_up_s)
+    os.kill(pid, signal.SIGKILL)
+    process.communicate()
+    w.pg1.wait_for_sql(f"select count(*) from pg_stat_replication where {is_new}", "0")
+    monitor.run(["rm", "-r", directory])
+
+
+def command_of(w: Watched, name: str, directory: str, slot: str | None) -> list[str]:
+    if name == KEEPER:
+        environment = [f"{key}={value}" for key, value in python_tree.ENVIRONMENT.items()]
+        return ["env", *environment, str(python_tree.PYTHON), "-m", "failoverd.keeper"]
+    return [
+        "env", f"PGPASSWORD={REPLICATION_PASSWORD}", f"{w.pg1.bin_dir}/pg_receivewal",
+        "--synchronous", "--no-loop", *([f"--slot={slot}"] if slot else []),
+        "-D", directory, "-h", w.pg1.address, "-U", REPLICATION_ROLE,
+    ]  # fmt: skip
+
+
+def outer_pid(host: Host, pid: str) -> int:
+    return next(process.outer_pid for process in host.processes() if process.pid == int(pid))
+
+
+def sender_pid(primary: DatabaseHost, condition: str) -> int:
+    return outer_pid(primary, primary.sql(f"select pid from pg_stat_replication where {condition}"))
+
+
+def slot_position(primary: DatabaseHost, slot: str) -> int:
+    query = f"select restart_lsn from pg_replication_slots where slot_name = '{slot}'"
+    return Lsn.parse(primary.sql(query)).bytes
+
+
 # Commits.
 
 
-def measure_commits(samples: Samples, rounds: int, seconds: int) -> None:
-    with new_lab() as lab:
-        servers = lab.pair(synchronous=False)
-        for server in reversed(servers):
-            server.configure({"shared_buffers": "512MB", "max_wal_size": "20GB"})
-            server.configure({"checkpoint_timeout": "1h"})
-            server.pg_ctl_stop()
-            server.start()
-        pgbench(servers[0], "--initialize", f"--scale={max(CLIENTS)}", "--init-steps=dtGvp")
-        w = planned(lab, servers=servers, auto_recovery=False)
-        w.ledger.stop()
-        for number in range(rounds):
-            for contender in in_turn((STANDBY, BOTH, KEEPER), number):
-                choose_receivers(w, contender)
-                late_s, polls = lateness(w)
-                for clients in CLIENTS:
-                    options = f"--client={clients}", f"--time={seconds}", "--protocol=prepared"
-                    tps = re.search(r"tps = ([\d.]+)", pgbench(w.pg1, "--no-vacuum", *options))
-                    record(samples, f"tps {clients}", contender, float(tps[1]) if tps else 0.0)
-                total_late_s, total_polls = lateness(w)
-                late_ms = 1000 * (total_late_s - late_s) / (total_polls - polls)
-                record(samples, "late ms", contender, late_ms)
+def measure_commits(samples: Samples, rounds: int, seconds: float) -> None:
+    """Compare the lineups in short turns, because the speed of a machine drifts within seconds.
+
+    The WAL senders of the other receivers are stopped during a turn, and catch up after it.
+    """
+    with new_lab() as lab, ExitStack() as stack:
+        w = pgbench_pair(lab)
+        senders = {STANDBY: sender_pid(w.pg1, "true")}
+        receivers = {name: stack.enter_context(receiver(w, name)) for name in (KEEPER, RECEIVEWAL)}
+        senders |= {name: process.sender_pid for name, process in receivers.items()}
+        wait_for_receivers(w.pg1, len(senders))
+        for clients in CLIENTS:
+            with stopped_pgbench(w.pg1, clients) as load:
+                total = wait_until_caught_up(w.pg1, "true")
+                for lineup in (x for _ in range(rounds) for x in sample(LINEUPS, len(LINEUPS))):
+                    absent = [pid for name, pid in senders.items() if name not in lineup]
+                    measured = [receivers[name].pid for name in lineup if name != STANDBY]
+                    used_us = cpu_us(measured)
+                    took_s = take_turn(load, absent, seconds)
+                    before, total = total, wait_until_caught_up(w.pg1, "true")
+                    commits, contender = total - before, "+".join(lineup)
+                    used_us = cpu_us(measured) - used_us
+                    record(samples, f"tps {clients}", contender, commits / took_s)
+                    record(samples, f"CPU {clients}", contender, used_us / max(1, commits))
+
+
+def pgbench_pair(lab: Lab) -> Watched:
+    """Start a pair whose commits wait for any one receiver. The daemon only probes it."""
+    servers = lab.pair(synchronous=False)
+    for server in reversed(servers):
+        server.configure({"shared_buffers": "512MB", "max_wal_size": "20GB"})
+        server.configure({"checkpoint_timeout": "1h"})
+        server.pg_ctl_stop()
+        server.start()
+    pgbench(servers[0], "--initialize", f"--scale={max(CLIENTS)}", "--init-steps=dtGvp")
+    w = planned(lab, servers=servers, auto_recovery=False)
+    w.ledger.stop()
+    w.pg1.sql("alter system set synchronous_standby_names = 'ANY 1 (*)'; select pg_reload_conf()")
+    wait_until_caught_up(w.pg1, "true")
+    os.sync()
+    return w
+
+
+@contextmanager
+def stopped_pgbench(primary: DatabaseHost, clients: int) -> Iterator[int]:
+    """Yield the pid of a pgbench that has warmed up, and runs only when it is continued."""
+    options = f"--client={clients}", "--time=86400", "--protocol=prepared", "--no-vacuum"
+    # The shell stays in between, because nsenter would stop and continue along with its child.
+    command = ["sh", "-c", '"$@"; exit', "sh", f"{primary.bin_dir}/pgbench", *options]
+    process = primary.spawn(command, user="postgres")
+    sessions = "select count(*) from pg_stat_activity where application_name = 'pgbench'"
+    primary.wait_for_sql(sessions, str(clients))
+    pid = primary.processes("pgbench")[0].outer_pid
+    take_turn(pid, [], 1)
+    yield pid
+    os.kill(pid, signal.SIGKILL)
+    process.communicate()
+
+
+def take_turn(load: int, absent: Sequence[int], seconds: float) -> float:
+    """Run the process `load` while the `absent` ones are stopped, and return for how long."""
+    for pid in absent:
+        os.kill(pid, signal.SIGSTOP)
+    began = time.monotonic()
+    os.kill(load, signal.SIGCONT)
+    time.sleep(seconds)
+    took_s = time.monotonic() - began
+    os.kill(load, signal.SIGSTOP)
+    for pid in absent:
+        os.kill(pid, signal.SIGCONT)
+    return took_s
+
+
+def cpu_us(pids: Sequence[int]) -> float:
+    return sum(int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) for pid in pids) / 1000
 
 
 def pgbench(primary: DatabaseHost, *options: str) -> str:
@@ -105,37 +225,20 @@ def pgbench(primary: DatabaseHost, *options: str) -> str:
     return primary.run(command, user="postgres", timeout_s=LIMIT_S).stdout
 
 
-def lateness(w: Watched) -> tuple[float, float]:
-    return w.lab.monitor.metric(f"{LATENESS}_sum"), w.lab.monitor.metric(f"{LATENESS}_count")
+def wait_until_caught_up(primary: DatabaseHost, receivers: str) -> int:
+    """Wait until the matching receivers have flushed, and if they can, replayed the current WAL.
 
-
-def choose_receivers(w: Watched, contender: str) -> None:
-    """Make commits wait for these receivers, and wait until they and the disk are idle."""
-    sections = {"synchronous": "strict", "replication": REPLICATION, "failover": {"restart": False}}
-    keeper = {} if contender == STANDBY else {"keeper": {}}
-    w.lab.monitor.write_config(w.lab.servers, auto_recovery=False, **sections, **keeper)
-    w.lab.monitor.failoverd("reload")
-    if w.pg2.postmaster is None and contender != KEEPER:
-        w.pg2.start()
-    elif w.pg2.postmaster is not None and contender == KEEPER:
-        w.pg2.pg_ctl_stop("fast", LIMIT_S)
-    count = 2 if contender == BOTH else 1
-    w.pg1.wait_for_sql("select count(*) from pg_stat_replication", str(count), LIMIT_S)
-    wait_for_receivers(w.pg1, count)
-    wait_until_caught_up(w.pg1, "true")
-    os.sync()
-
-
-def wait_until_caught_up(primary: DatabaseHost, receivers: str) -> None:
-    """Wait until the matching receivers have flushed, and if they can, replayed the current WAL."""
-    primary.sql(
+    Return the ID after that of the latest finished transaction, which serves to count commits.
+    """
+    next_id = primary.sql(
         f"""do $$ declare goal pg_lsn := pg_current_wal_flush_lsn(); begin
           while (select bool_and(coalesce(least(flush_lsn, replay_lsn) >= goal, false))
                  from pg_stat_replication where {receivers}) is not true loop
             perform pg_sleep(0.02), pg_stat_clear_snapshot();
-          end loop; end $$""",
+          end loop; end $$; select txid_snapshot_xmax(txid_current_snapshot())""",
         timeout_s=LIMIT_S,
     )
+    return int(next_id)
 
 
 # A backlog of WAL, and a failover that needs it.
@@ -177,45 +280,18 @@ def detached_standby(w: Watched) -> DatabaseHost:
 
 def measure_backlog(samples: Samples, w: Watched, rounds: int) -> None:
     """Time a second keeper and pg_receivewal from their start until they have flushed all WAL."""
-    monitor = w.lab.monitor
-    slot = "select restart_lsn from pg_replication_slots where slot_name = 'backlog'"
-    start = Lsn.parse(w.pg1.sql(slot)).bytes
-    megabytes = (Lsn.parse(w.pg1.sql("select pg_current_wal_lsn()")).bytes - start) / MEGABYTE
-    identifier = w.pg1.sql("select system_identifier from pg_control_system()")
-    source = Source(w.pg1.address, PORT, REPLICATION_ROLE, REPLICATION_PASSWORD, identifier, 1)
-    order = encode_order(Order(BACKLOG_DIR, 1 << 40, STATE_DIR, source, start)).decode()
-    login = f"host={w.pg1.address} user={REPLICATION_ROLE} passfile=/etc/failoverd/pgpass"
-    monitor.private_file("pgpass", f"*:*:*:*:{REPLICATION_PASSWORD}\n")
-    environment = [f"{name}={value}" for name, value in python_tree.ENVIRONMENT.items()]
-    commands = {
-        KEEPER: ["env", *environment, python_tree.PYTHON, "-m", "failoverd.keeper"],
-        "pg_receivewal": [
-            f"{w.pg1.bin_dir}/pg_receivewal", "--synchronous", "--no-loop", "--slot=copy",
-            "-D", BACKLOG_DIR, "-d", login,
-        ],
-    }  # fmt: skip
-    others = w.pg1.sql("select string_agg(pid::text, ',') from pg_stat_replication")
-    is_new = f"pid not in ({others})"
+    end = Lsn.parse(w.pg1.sql("select pg_current_wal_lsn()")).bytes
+    megabytes = (end - slot_position(w.pg1, "backlog")) / MEGABYTE
     for number in range(rounds):
-        for name in in_turn(list(commands), number):
-            monitor.run(["mkdir", BACKLOG_DIR], user=UNPRIVILEGED)
+        for name in in_turn((KEEPER, RECEIVEWAL), number):
             w.pg1.sql("select pg_copy_physical_replication_slot('backlog', 'copy')")
             os.sync()
-            began = time.monotonic()
-            command = ["sh", "-c", 'echo $$; exec "$@"', "sh", *commands[name]]
-            process = monitor.spawn(command, user=UNPRIVILEGED)
-            process.stdin.write(order)
-            process.stdin.flush()
-            wait_until_caught_up(w.pg1, is_new)
-            record(samples, "MB/s", name, megabytes / (time.monotonic() - began))
-            pid = process.stdout.readline().strip()
-            status = monitor.run(["cat", f"/proc/{pid}/status"]).stdout
-            record(samples, "peak MB", name, int(status.partition("VmHWM:")[2].split()[0]) / 1024)
-            monitor.run(["sh", "-c", f"kill -KILL {pid}"])
-            process.communicate()
-            w.pg1.wait_for_sql(f"select count(*) from pg_stat_replication where {is_new}", "0")
+            with receiver(w, name, "copy") as process:
+                record(samples, "MB/s", name, megabytes / process.catch_up_s)
+                status = Path(f"/proc/{process.pid}/status").read_text()
+                peak_kb = int(status.partition("VmHWM:")[2].split()[0])
+                record(samples, "peak MB", name, peak_kb / 1024)
             w.pg1.sql("select pg_drop_replication_slot('copy')")
-            monitor.run(["rm", "-r", BACKLOG_DIR])
 
 
 def failover_s(w: Watched) -> float:
@@ -258,32 +334,53 @@ def table(samples: Samples, options: argparse.Namespace) -> str:
     wal = f"{options.megabytes} MB"
     comparisons = [
         *(
-            (f"`pgbench -c {clients}`{away}, commits/s", f"tps {clients}", contender, STANDBY)
-            for contender, away in ((BOTH, ""), (KEEPER, ", standby away"))
+            (f"`pgbench -c {clients}`, {contender}, commits/s", f"tps {clients}", contender, other)
+            for contender, other in COMPARED
             for clients in CLIENTS
         ),
-        ("mean lateness of probes during `pgbench`, ms", "late ms", BOTH, STANDBY),
-        (f"storing a backlog of {wal}, MB/s", "MB/s", KEEPER, "pg_receivewal"),
-        ("peak memory while storing it, MB", "peak MB", KEEPER, "pg_receivewal"),
+        *(
+            (f"`pgbench -c {clients}`, CPU µs/commit", f"CPU {clients}", KEEPER, RECEIVEWAL)
+            for clients in CLIENTS
+        ),
+        (f"storing a backlog of {wal}, MB/s", "MB/s", KEEPER, RECEIVEWAL),
+        ("peak memory while storing it, MB", "peak MB", KEEPER, RECEIVEWAL),
         (f"failover that needs {wal} from the keeper, s", "failover s", KEEPER, "ssh"),
     ]
-    names = {"pg_receivewal": "`pg_receivewal --synchronous`", "ssh": "`ssh`, then replay"}
-    lines = [
-        "| measurement | keeper | baseline | ratio | the baseline is |",
-        "|---|---|---|---|---|",
-    ]
+    lines = ["| measurement | keeper | baseline | ratio | the baseline is |", "|---" * 5 + "|"]
     for title, quantity, contender, baseline in comparisons:
         ours, theirs = samples[quantity, contender], samples[quantity, baseline]
         if ours:
-            ratio = f"{statistics.median(ours) / statistics.median(theirs):.2f}"
-            cells = title, figures(ours), figures(theirs), ratio, names.get(baseline, baseline)
+            cells = title, figures(ours), figures(theirs), ratio(ours, theirs), baseline
             lines.append(f"| {' | '.join(cells)} |")
     method = (
-        f"Median (range) of {options.rounds} rounds, or of {options.failovers} failovers. Each"
-        f" `pgbench` run takes {options.seconds} s. All hosts share {os.cpu_count()} cores and one"
-        " disk."
+        f"Median (range) of {options.rounds} turns of {options.seconds} s,"
+        f" or of {options.failovers} failovers and backlogs. Ratios are of the means, with two"
+        f" standard errors. All hosts share {os.cpu_count()} cores and one disk."
     )
     return "\n".join([*lines, "", method])
+
+
+def page_section(samples: Samples, options: argparse.Namespace) -> str:
+    lines = ["| receivers | baseline | 1 client | 16 clients |", "|---" * 4 + "|"]
+    for pair in COMPARED:
+        ratios = (ratio(*(samples[f"tps {n}", name] for name in pair)) for n in CLIENTS)
+        lines.append(f"| {' | '.join((*pair, *ratios))} |")
+    ours, theirs = (statistics.median(samples["failover s", name]) for name in (KEEPER, "ssh"))
+    failover = (
+        f"A failover that needs {options.megabytes} MB takes {ours:.1f} s, against"
+        f" {theirs:.1f} s with `ssh` ({options.failovers} trials)."
+    )
+    return "\n".join([*lines, "", f"Trials: {options.rounds}. {failover}"])
+
+
+def ratio(ours: Sequence[float], theirs: Sequence[float]) -> str:
+    """Compare the means, because medians would hide rare stalls such as a new segment."""
+    estimate = sum(ours) / sum(theirs)
+    if len(ours) == 1:
+        return f"{estimate:.2f}"
+    residuals = [value - estimate * baseline for value, baseline in zip(ours, theirs, strict=True)]
+    error = statistics.stdev(residuals) / len(ours) ** 0.5 / statistics.mean(theirs)
+    return f"{estimate:.2f}±{2 * error:.2f}"
 
 
 def figures(values: Sequence[float]) -> str:
@@ -297,29 +394,30 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--parts", default="commits,failover", help="failover includes the backlog")
-    parser.add_argument("--rounds", type=int, default=5, help="of pgbench and of the backlog")
-    parser.add_argument("--seconds", type=int, default=4, help="of each pgbench run")
+    parser.add_argument("--rounds", type=int, default=55, help="of pgbench")
+    parser.add_argument("--seconds", type=float, default=0.15, help="of each turn, at most 2")
     parser.add_argument("--megabytes", type=int, default=256, help="of WAL in the backlog")
-    parser.add_argument("--failovers", type=int, default=5)
+    parser.add_argument("--failovers", type=int, default=5, help="and backlogs")
     parser.add_argument("--write", type=Path)
     options = parser.parse_args()
     parts = set(options.parts.split(","))
     if not parts <= {"commits", "failover"}:
         parser.error("--parts takes commits, failover or both")
+    if options.write is not None and len(parts) == 1:
+        parser.error("--write needs both parts")
+    if options.seconds > 2:
+        parser.error("--seconds must be at most 2, or an absent keeper would reconnect")
     if run(["stat", "-f", "-c", "%T", tempfile.gettempdir()]).stdout.strip() in ("tmpfs", "ramfs"):
         parser.error("a flush costs nothing in memory: set TMPDIR to a directory on a real disk")
     samples: Samples = defaultdict(list)
     if "commits" in parts:
         measure_commits(samples, options.rounds, options.seconds)
     for number in range(options.failovers if "failover" in parts else 0):
-        measure_failover(samples, options.megabytes, number, 0 if number else options.rounds)
+        measure_failover(samples, options.megabytes, number, 0 if number else options.failovers)
     text = table(samples, options)
     print(text)
     if options.write is not None:
-        shown = [line for line in text.splitlines() if not NOT_ON_PAGE.search(line)]
-        brief = medians(shown, {0: "measurement", 1: "keeper", 2: "baseline"})
-        counts = f"Trials: {min(options.rounds, options.failovers)}."
-        write(options.write, f"{brief}\n\n{counts}", "keeper")
+        write(options.write, page_section(samples, options), "keeper")
 
 
 if __name__ == "__main__":
