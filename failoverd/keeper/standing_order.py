@@ -26,7 +26,12 @@ _CREDENTIALS = struct.Struct("3i")
 
 
 def order_file(state_dir: Path, cluster: str) -> Path:
-    return SERVICE_DIRECTORY / f"{_digest(state_dir)}-{_digest(cluster)}{ORDER}"
+    return SERVICE_DIRECTORY / f"{order_prefix(state_dir)}{_digest(cluster)}{ORDER}"
+
+
+def order_prefix(state_dir: Path) -> str:
+    """Return how the names of one daemon's orders and sockets begin."""
+    return f"{_digest(state_dir)}-"
 
 
 def _digest(name: str | Path) -> str:
@@ -56,7 +61,7 @@ def withdraw_orders(state_dir: Path, *, except_for: Iterable[str] = ()) -> None:
     """Let the keepers of a daemon's clusters end, once that daemon is not connected to them."""
     kept = {order_file(state_dir, cluster) for cluster in except_for}
     with contextlib.suppress(OSError):
-        for file in set(SERVICE_DIRECTORY.glob(f"{_digest(state_dir)}-*{ORDER}")) - kept:
+        for file in set(SERVICE_DIRECTORY.glob(f"{order_prefix(state_dir)}*{ORDER}")) - kept:
             write_order(file, None)
 
 

@@ -21,6 +21,7 @@ from failoverd.setup import (
     balancer,
     health_responder,
     keeper,
+    keeper_service,
     logical_slots,
     standby_slots,
     start_gate,
@@ -785,8 +786,9 @@ def _final_steps(
             final.append(_mode_step(draft, text))
     changes_locally = any(step.node == "" for step in (*earlier, *final))
     is_stopped = local.run("systemctl is-active failoverd").status != 0
+    is_stopped |= draft.cluster.keeper is not None and keeper_service.is_stopped(local)
     if starts and _has_service(local) and (changes_locally or is_stopped):
-        title = "enable and start failoverd.service"
+        title = "enable and start failoverd.service"  # That also starts the keeper's unit.
         final.append(Step("", title, Kind.SERVICE, summary="failoverd.service"))
     return final
 

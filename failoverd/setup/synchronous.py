@@ -32,6 +32,15 @@ def names_keeper(setting: str) -> bool:
     return requirement is not None and any(map(is_keeper, requirement.names))
 
 
+def depends_on_keeper(member: Member) -> bool:
+    """Return whether a running server's commits would wait without the keeper."""
+    sql = member.server.sql
+    requirement = parse_setting(sql["synchronous"])
+    if requirement is None or not (member.is_primary and names_keeper(sql["synchronous"])):
+        return False
+    return sum(requirement.covers(row["name"]) for row in sql["standbys"]) < requirement.count
+
+
 def is_only_the_daemons(setting: str) -> bool:
     """Return whether a value has a name that nobody but failoverd writes."""
     return names_keeper(setting) or '"failoverd_no_standby"' in setting
@@ -44,7 +53,8 @@ def clearing_step(member: Member, setting: str, *, is_managed: bool) -> Step | N
     arguments = {
         **server_arguments(member), "path": f"{member.server.data_dir}/postgresql.auto.conf",
     }  # fmt: skip
-    title = f"{SETTING} = '{setting}', so commits become asynchronous"
+    # The title omits the value, which the daemon may change after the operator has confirmed.
+    title = f"{SETTING}, so commits become asynchronous"
     return Step(member.name, title, Kind.SYNCHRONOUS, arguments)
 
 

@@ -2,8 +2,8 @@
 
 The record says what this host has changed, and installed.py finds the rest on the hosts. The order
 keeps the primary safe: stop the daemon, let commits stop waiting for its keeper, open the primary's
-start gate and stop its watcher, verify that, and only then remove the roles and rules on which the
-watcher depends.
+start gate and stop its watcher, and verify that. Only then end the keeper, which may be extending
+the lease, and remove the roles and rules on which the watcher depends.
 """
 
 from __future__ import annotations
@@ -20,19 +20,20 @@ from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
 from failoverd.config.models import Configuration, Keeper
 from failoverd.config.policy import keeper_directory
-from failoverd.setup import steps
+from failoverd.setup import keeper_service, steps
 from failoverd.setup.confirmed_plan import ConfirmedPlan
 from failoverd.setup.hosts import SetupError, Shell, logged_in, this_machine
 from failoverd.setup.installed import live_daemons
 from failoverd.setup.plan import REPLICATION
 from failoverd.setup.record import Record
 from failoverd.setup.record_entry import Entry, entry_of
-from failoverd.setup.synchronous import SETTING
+from failoverd.setup.synchronous import SETTING, depends_on_keeper
 from failoverd.setup.undo_steps import Result, Undone, label, undo_script
 from failoverd.setup.undo_survey import Survey, nodes_to_survey, survey_nodes
 from failoverd.text import listed, they
 
 _STOPS_DAEMON = "A daemon that runs here is stopped and disabled, and its sessions are ended."
+_GO_BACK = "Fix the error and try again, or go back: systemctl enable --now failoverd"
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,10 +83,11 @@ def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon:
             click.echo("\n".join(undo.to_paste()))
             return 0
         _refuse_live_daemons(survey, but_own=True)
-        nothing = [] if undo.to_remove else ["Nothing was found to remove."]
-        plan.propose((), {}, to_undo=undo.to_remove, after=[*nothing, _STOPS_DAEMON])
+        plan.propose((), {}, to_undo=undo.to_remove, after=list(undo.remarks()))
         has_stopped = bool(record.made) and all(e.daemon_stopped for e in record.made)
         end_daemon(local, None if has_stopped or survey.is_settled else state_dir)
+        if undo.stalling_primaries:
+            undo.release_commits(plan)
         record.mark_daemon_stopped()
         # The daemon may have changed the roles while the operator read the list.
         survey = survey_nodes(logins, nodes)
@@ -100,10 +102,15 @@ def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon:
             after = survey_nodes(logins, nodes)
         for where, note in (*after.leftovers(), *_keepers_left(survey, local, configuration)):
             click.echo(f"left  {where}: {note}")
-    listing = f"find {shlex.join(map(str, (file.parent, state_dir)))} -maxdepth 1 -type f"
-    if is_complete and (files := sorted(local.run(listing).output.splitlines())):
-        click.echo(f"left  this machine: {listed(files)}")
+    if is_complete:
+        _list_local_files(local, file.parent, state_dir)
     return int(not is_complete)
+
+
+def _list_local_files(local: Shell, *directories: Path) -> None:
+    listing = f"find {shlex.join(map(str, directories))} -maxdepth 1 -type f"
+    if files := sorted(local.run(listing).output.splitlines()):
+        click.echo(f"left  this machine: {listed(files)}")
 
 
 def _clear_again(plan: ConfirmedPlan, entries: Sequence[Entry], survey: Survey) -> bool:
@@ -208,8 +215,11 @@ class _Undo:
         self._found = [entry_of(step, target) for step, target in survey.steps()]
         locations = set(map(_location, self._found))
         recorded = [entry for entry in reversed(record.made) if _location(entry) not in locations]
-        first = [entry_of(step, target) for step, target in survey.synchronous_steps()]
-        self.entries = [*first, *sorted([*self._found, *recorded], key=self._rank)]
+        self._settings = [entry_of(step, target) for step, target in survey.synchronous_steps()]
+        self.entries = sorted([*self._found, *recorded], key=self._rank)
+        self._primary_gates = [entry for entry in self.entries if self._rank(entry) == 0]
+        self._state_dir = (configuration.daemon if configuration else Daemon()).state_dir
+        self._has_lasting_keeper = keeper_service.runs_keeper(record.local, self._state_dir)
 
     def _rank(self, entry: Entry) -> int:
         if entry.is_gate:
@@ -218,7 +228,34 @@ class _Undo:
 
     @property
     def to_remove(self) -> list[Entry]:
-        return [entry for entry in self.entries if not self.reason_to_stay(entry)]
+        return [*self._settings, *(e for e in self.entries if not self.reason_to_stay(e))]
+
+    @property
+    def stalling_primaries(self) -> list[str]:
+        """Return the primaries whose commits depend on a keeper that ends with the daemon."""
+        running = [] if self._has_lasting_keeper else self._survey.running
+        return [member.name for member in running if depends_on_keeper(member)]
+
+    def remarks(self) -> Iterator[str]:
+        """Yield what the plan says besides the removals."""
+        if not self.to_remove:
+            yield "Nothing was found to remove."
+        yield _STOPS_DAEMON
+        if self._has_lasting_keeper:
+            yield "Its keeper is stopped once commits no longer wait for it."
+        yield from self._warnings()
+
+    def _warnings(self) -> Iterator[str]:
+        for node in self.stalling_primaries:
+            yield (
+                f"WARNING: too few standbys stream from {node}, so its commits wait from the"
+                f" daemon's stop until {SETTING} is cleared."
+            )
+        if self._survey.managed and self._survey.may_miss_primary:
+            yield (
+                f"WARNING: the primary was not reached, so its {SETTING} stays, and its commits"
+                " wait whenever the receivers that it names are away."
+            )
 
     def reason_to_stay(self, entry: Entry) -> Undone | None:
         """Return the result for a change that must not or cannot be undone, and otherwise None."""
@@ -244,7 +281,13 @@ class _Undo:
 
     def to_paste(self) -> Iterator[str]:
         yield "# Stop failoverd first. Then run these commands in order, as root."
-        for entry in self.entries:
+        yield from (f"# {warning}" for warning in self._warnings())
+        for entry in (*self._settings, *self._primary_gates):
+            yield f"\n# On {label(entry)}\n(\n{undo_script(entry)})"
+        if self._has_lasting_keeper and not self._survey.may_miss_primary:
+            script = keeper_service.ending_script(self._state_dir)
+            yield f"\n# On this machine, if that has succeeded: stop the keeper\n(\n{script})"
+        for entry in self.entries[len(self._primary_gates) :]:
             stays = self.reason_to_stay(entry)
             if stays and (entry.is_gate or stays.result is Result.LEFT):
                 yield "\n# " + str(stays).replace("\n", "\n# ")
@@ -255,11 +298,37 @@ class _Undo:
     def _kept_role(self) -> str:
         return self._role if self._in_use else ""
 
+    def release_commits(self, plan: ConfirmedPlan) -> list[Result]:
+        """Clear synchronous_standby_names. Raises SetupError if a primary keeps its value."""
+        results = []
+        for entry in self._settings:
+            results.append(self._undo(plan, entry))
+            if results[-1] is Result.KEPT and entry.target in self._survey.primaries:
+                raise SetupError(
+                    f"commits on {entry.node} are still synchronous, so nothing else was"
+                    f" removed.\n{_GO_BACK}"
+                )
+        return results
+
+    def _end_keeper(self) -> Result:
+        reason = ""
+        if self._survey.may_miss_primary:
+            reason = "commits may wait for it, because the primary was not reached"
+        elif self._record.local.run(keeper_service.ending_script(self._state_dir)).status != 0:
+            reason = f"it has not stopped. See: systemctl status {keeper_service.UNIT}"
+        result = Result.KEPT if reason else Result.UNDONE
+        if self._has_lasting_keeper:
+            click.echo(f"{result}  this machine: the keeper's process\n      {reason}".rstrip())
+        return result
+
     def run(self, plan: ConfirmedPlan) -> bool:
         """Undo the changes and print the result of each. Return whether none had to be kept."""
+        results = self.release_commits(plan)
+        results += [self._undo(plan, entry) for entry in self._primary_gates]
+        results.append(self._end_keeper())
         _end_daemon_sessions(self._survey)
         on_hosts = [entry for entry in self.entries if entry.node]
-        results = [self._undo(plan, entry) for entry in on_hosts]
+        results += [self._undo(plan, entry) for entry in on_hosts[len(self._primary_gates) :]]
         for target, error in self._survey.failures.items():
             click.echo(f"kept  {target}: whatever is installed there\n      {error}")
             if self._survey.managed or any(self._survey.synchronous_steps()):
@@ -287,8 +356,7 @@ class _Undo:
         if self._rank(entry) == 0 and self._survey.is_gate_still_closed(entry.target):
             raise SetupError(
                 f"the start gate of the primary {entry.node} is still closed, so nothing else"
-                " was removed.\nFix the error and try again, or go back:"
-                " systemctl enable --now failoverd"
+                f" was removed.\n{_GO_BACK}"
             )
         return undone.result
 

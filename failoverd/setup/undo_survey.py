@@ -120,6 +120,11 @@ class Survey:
         return [target for target in self.hosts if self._primary_for(target) == target]
 
     @property
+    def may_miss_primary(self) -> bool:
+        """Return whether a host that could not be inspected may run its cluster's primary."""
+        return not all(map(self._primary_for, self.failures))
+
+    @property
     def is_settled(self) -> bool:
         """Return whether every cluster has a primary, and no failover has detached a standby."""
         is_frozen = any(map(_is_frozen, self.running))
@@ -163,7 +168,7 @@ class Survey:
 
     def synchronous_steps(self) -> Iterator[tuple[Step, str]]:
         """Yield a step for each synchronous_standby_names that failoverd wrote, primaries first."""
-        values = {target: host.value("synchronous") for target, host in self.hosts.items()}
+        values = {target: _synchronous_value(host) for target, host in self.hosts.items()}
         marked = {self.clusters.get(t) for t, value in values.items() if is_only_the_daemons(value)}
         for target in sorted(self.hosts, key=lambda target: target not in self.primaries):
             is_managed = self.clusters.get(target) in self.managed | marked
@@ -190,6 +195,12 @@ class Survey:
         for address in not_named(self.running) if self.running else ():
             if not self.failures:
                 yield address, "anything on this host, which replicates but is not a known node"
+
+
+def _synchronous_value(host: Installed) -> str:
+    """Return the value in postgresql.auto.conf, or failoverd's if only the reload is missing."""
+    active = host.member.server.sql.get("synchronous", "")
+    return host.value("synchronous") or (active if is_only_the_daemons(active) else "")
 
 
 def _is_frozen(member: Member) -> bool:

@@ -12,14 +12,16 @@ it also reaches an isolated primary, and any old primary that comes back.
 from __future__ import annotations
 
 import bisect
+import contextlib
 import functools
+import itertools
 import json
 import os
 import re
 import signal
 import subprocess
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from pathlib import Path
@@ -293,6 +295,17 @@ class Site:
     def lost_commits(self, client: Ledger, since: float = 0) -> Lost:
         """Return the client's acknowledged commits that the current primary does not have."""
         return client.lost_on(self.primary, since)
+
+    @contextlib.contextmanager
+    def commits_flowing(self, during: str, longest_wait_s: float = 1.0) -> Iterator[None]:
+        """Fail if the application goes that long without a commit while the block runs."""
+        began = time.time()
+        yield
+        self.wait_for_writes(10)
+        times = [began, *(commit.at for commit in self.application.commits_since(began))]
+        wait_s, at = max((later - at, at) for at, later in itertools.pairwise(times))
+        print(f"{during}: {wait_s:.2f} s without a commit, after {at - began:.1f} s")  # noqa: T201
+        assert wait_s <= longest_wait_s, f"commits waited for {wait_s:.2f} s during {during}"
 
     def assert_nothing_lost(self) -> None:
         lost = Lost(self.lost_commits(self.application) + self.lost_commits(self.second_client))

@@ -66,6 +66,7 @@ def test_packaged_keeper_runs_under_both_units_and_undo_releases_commits(lab, tm
     pg2.systemctl("start", pg2.service)
     site.wait_until_protected()
     monitor.systemctl("disable", "--now", "failoverd")
+    monitor.run(["sh", "-c", "rm /run/failoverd.keeper/*.order"])  # This daemon is gone for good.
     document = yaml.safe_load((monitor.etc / "config.yaml").read_text())
     document["clusters"]["main"] |= {
         "sql": {"password_file": "/etc/failoverd/two.password"},
@@ -134,3 +135,23 @@ def test_setup_names_a_delay_first_and_leaves_nothing_to_do_by_hand(lab):
     assert pg1.sql(slots) == "pg2"
     site.repeat_setup("--keeper")
     assert "Everything is already set up." in site.setup_output
+
+
+@pytest.mark.systemd
+@pytest.mark.parametrize("daemon", ["running", "crashed"])
+def test_rerun_starts_the_keepers_unit_and_undo_ends_it_without_making_commits_wait(lab, daemon):
+    site = FailoverdSite.build(lab, kind=PgdgServer, keeper=True)
+    monitor, (_, pg2) = site.monitor, site.servers
+    monitor.systemctl("stop", "failoverd-keeper")
+    site.repeat_setup("--keeper")
+    pgrep = ["pgrep", "-f", "failoverd.keeper /run"]
+    site.wait(lambda: monitor.run(pgrep, check=False).stdout, "the unit runs the keeper", 20)
+    if daemon == "crashed":  # The lease stays armed, and soon only the keeper extends it.
+        site.wait_until_protected()
+        monitor.run(["sh", "-c", "systemctl kill -s KILL failoverd; systemctl stop failoverd"])
+    pg2.systemctl("stop", pg2.service)
+    site.wait_for_writes()
+    with site.commits_flowing("the undo"):
+        undo = monitor.failoverd("setup", "--undo", "--yes", timeout_s=200)
+    assert "undone  this machine: the keeper's process" in undo.stdout
+    assert monitor.run(["pgrep", "-a", "-u", "failoverd"], check=False).stdout == ""

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
+import subprocess
 from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
 
 from failoverd.cli.main import cli
+from failoverd.keeper import standing_order
 from failoverd.setup import steps
 from failoverd.setup.hosts import Shell
+from failoverd.setup.installed import Installed
 from failoverd.setup.record import Record
 from failoverd.setup.undo_steps import Result, undo_entry
 from failoverd.setup.undo_survey import Survey
@@ -21,7 +24,8 @@ CONFIG = "daemon: {{state_dir: {0}/state}}\nclusters: {{main: {{nodes: {{pg1: {{
 
 
 @pytest.fixture(autouse=True)
-def _without_hosts(monkeypatch):
+def _without_hosts(monkeypatch, tmp_path):
+    monkeypatch.setattr(standing_order, "SERVICE_DIRECTORY", tmp_path / "run")
     monkeypatch.setattr("failoverd.setup.undo.survey_nodes", lambda *_: Survey())
 
 
@@ -126,3 +130,51 @@ def test_keepers_directory_is_named_and_not_deleted(tmp_path):
     (directory := tmp_path / "state/wal/main").mkdir(parents=True)
     assert f"{directory}, the keeper's WAL, which holds table data" in undo(tmp_path).output
     assert directory.exists()
+
+
+@pytest.fixture
+def order(tmp_path):
+    """Provide a standing order, with a process that follows it, next to another daemon's order."""
+    own, other = (standing_order.order_file(tmp_path / name, "main") for name in ("state", "other"))
+    own.parent.mkdir()
+    own.touch()
+    other.touch()
+    with subprocess.Popen(["sh", "-c", 'while [ -e "$0" ]; do sleep 0.05; done', own]) as process:
+        yield own
+        process.kill()
+    assert other.exists()
+
+
+def test_undo_ends_only_its_own_keeper(tmp_path, order):
+    make(tmp_path, config_step(tmp_path))
+    result = undo(tmp_path)
+    assert "undone  this machine: the keeper's process" in result.output
+    assert (result.exit_code, order.exists()) == (0, False)
+
+
+def survey_of_unwritable_primary(folder, **sql):
+    """Return a survey of a primary that names the keeper, and whose files are missing."""
+    primary, _ = pair({"synchronous": 'ANY 1 ("pg2", "failoverd_keeper_0123abcd")', **sql})
+    gone = str(folder / "gone")
+    server = replace(primary.server, data_dir=gone, bin_dir=gone, owner=folder.owner())
+    primary = replace(primary, host=replace(primary.host, machine=Shell("pg1")), server=server)
+    return Survey({"pg1": Installed(primary, {})})
+
+
+@pytest.mark.parametrize("is_reached", [False, True])
+def test_keeper_stays_while_commits_may_wait_for_it(tmp_path, order, monkeypatch, is_reached):
+    survey = survey_of_unwritable_primary(tmp_path, standbys=[])
+    survey = survey if is_reached else Survey(failures={"pg1": "no route"})
+    monkeypatch.setattr("failoverd.setup.undo.survey_nodes", lambda *_: survey)
+    make(tmp_path, config_step(tmp_path))
+    result = undo(tmp_path)
+    assert ("still synchronous" if is_reached else "commits may wait for it") in result.output
+    assert (result.exit_code, order.exists(), "WARNING" in result.output) == (1, True, False)
+
+
+@pytest.mark.parametrize("sql", [{}, {"standbys": []}])
+def test_plan_warns_if_commits_depend_on_the_daemons_own_keeper(tmp_path, monkeypatch, sql):
+    survey = survey_of_unwritable_primary(tmp_path, **sql)
+    monkeypatch.setattr("failoverd.setup.undo.survey_nodes", lambda *_: survey)
+    make(tmp_path, config_step(tmp_path))
+    assert ("its commits wait from the daemon's stop" in undo(tmp_path).output) == bool(sql)
