@@ -26,11 +26,11 @@ from tests.lab.unattended import waits
 from tests.lab.unattended.storms import KEEPER_STORM_S, MONITOR, Damage, Fault, Kind
 
 START, STOP = "systemctl start failoverd", "systemctl stop failoverd"
-RESUME = "failoverd resume --yes"
+RESUME = "failoverd resume --yes --no-wait"
 COMMANDS = {
     Kind.DAEMON_STOP: (STOP, START),
     Kind.DAEMON_KILL: (f"systemctl kill --kill-whom=main -s KILL failoverd && {STOP}", START),
-    Kind.DAEMON_PAUSE: ("failoverd pause", RESUME),
+    Kind.DAEMON_PAUSE: ("failoverd pause --no-wait", RESUME),
     Kind.UPGRADE: ("systemctl reload failoverd-keeper && systemctl restart failoverd", START),
 }
 """The commands on the monitor's host that begin and end each fault of the daemon."""
