@@ -6,15 +6,18 @@ import functools
 import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from typing import Self
 
+from failoverd.durable_file import write_file
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.debian_13 import Debian13Server, OnDebian13
 from tests.lab.harness.lab import Lab
-from tests.lab.harness.machine import own_directory
+from tests.lab.harness.machine import own_directory, run
 from tests.lab.harness.powered import DebianServer, PoweredMonitor
 from tests.lab.harness.python_tree import CHECKOUT
+from tests.support.releases import package_before
 
 INSTALLED_FROM = "/root/failoverd.deb"
 
@@ -60,11 +63,25 @@ def debian_package() -> Path:
     return directory / name
 
 
-def build(to: Path) -> dict[str, bytes]:
+def debian_package_of(commit: str) -> Path:
+    """Return the Debian package of an earlier commit. It is built once and cached."""
+    cached = package_before(commit) / "failoverd.deb"
+    if not cached.exists():
+        with tempfile.TemporaryDirectory() as directory:
+            source = Path(directory)
+            run(["git", "clone", "--quiet", "--shared", "--no-checkout", CHECKOUT, source])
+            run(["git", "-C", source, "checkout", "--quiet", commit])
+            files = build(source / "dist", source)
+        (content,) = (files[name] for name in files if name.endswith(".deb"))
+        write_file(cached, content)
+    return cached
+
+
+def build(to: Path, source: Path = CHECKOUT) -> dict[str, bytes]:
     """Build into that directory, and return the content of each file by name."""
     environment = {**os.environ, "PYTHON": sys.executable}
     result = subprocess.run(
-        [CHECKOUT / "packaging/build", to],
+        [source / "packaging/build", to],
         env=environment, capture_output=True, text=True, timeout=600, check=False,
     )  # fmt: skip
     assert result.returncode == 0, result.stderr
