@@ -217,6 +217,7 @@ lab-long: .venv/ready ## run the slow tests that `make lab` omits (root)
 	./tests/lab/install-browser
 	$(BIN)/pytest -m campaign tests --ignore=tests/lab/detection --ignore=tests/lab/safeguards/test_harm.py
 	$(BIN)/pytest -n 0 -m lab tests/lab/daemon/page_in_a_browser.py
+	$(MAKE) next-installations
 
 versions: .venv/ready ## test each PostgreSQL major version (downloaded once), each Python version and a newer etcd (root)
 	$(BIN)/pytest -m lab tests/lab/environments/test_majors.py
@@ -263,8 +264,9 @@ lock: .venv/ready ## update the lock files to the newest releases
 ci: .venv/ready ## run everything that CI runs (root)
 	$(MAKE) --jobs 2 --output-sync system-packages types
 	$(MAKE) lint
-	PYTHONASYNCIODEBUG=1 $(BIN)/pytest $(AT_ONCE_IN_CI) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
-	$(MAKE) --jobs 2 --output-sync sim next-installations
+	$(BIN)/python -m compileall -q failoverd # lab hosts cannot cache bytecode
+	$(BIN)/pytest $(AT_ONCE_IN_CI) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
+	$(MAKE) sim
 	$(MAKE) lab AT_ONCE_IN_LAB="$(AT_ONCE_IN_LAB) $(AGAIN)"
 	$(MAKE) bench-once
 

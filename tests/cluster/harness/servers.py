@@ -174,7 +174,7 @@ def follow(primary: Server, server: Server, place: Path) -> None:
 def cluster(installation: Installation, *standbys: str, **settings: str) -> Iterator[Cluster]:
     """Run a primary pg1 and the named standbys. Tests share it by each using one standby."""
     settings = {"max_wal_senders": "30", "wal_keep_size": "256MB", **settings}
-    with short_directory() as place, contextlib.ExitStack() as cleanup:
+    with short_directory(fast_directory()) as place, contextlib.ExitStack() as cleanup:
         pg1 = start_primary(installation, place, **settings)
         cleanup.callback(end, pg1)
         by_name = {name: installation.server(name, place, **settings) for name in standbys}
