@@ -36,6 +36,7 @@ def assert_refused(user, *problems):
     assert [(host.data / "pg_hba.conf").read_text() for host in (pg1, pg2)] == before
 
 
+@pytest.mark.campaign
 def test_obstacles_are_reported_before_any_change_and_hardened_sshd_is_accepted(lab):
     user = Newcomer(lab, hosts=FreshHost)
     pg1, pg2 = lab.servers

@@ -38,6 +38,7 @@ def test_changed_replication_password_fails_the_check(lab):
     assert w.pg1.sql("select count(*) from pg_stat_replication where state = 'streaming'") == "2"
 
 
+@pytest.mark.campaign
 def test_standby_whose_password_file_names_only_the_old_primary_gets_the_replication_role(lab):
     servers = pg1, pg2, pg3 = lab.trio()
     pg1.sql(f"create role streamer login replication password {quoted(OWN_PASSWORD)}")

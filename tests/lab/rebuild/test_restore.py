@@ -57,6 +57,7 @@ def remove_old_wal(primary):
     raise AssertionError(f"{needed} is still there")
 
 
+@pytest.mark.campaign
 def test_new_node_is_restored_by_pgbackrest_with_a_restricted_key(lab):
     pg1 = lab.database_host("pg1", "192.0.2.11")
     pg2 = lab.database_host("pg2", "192.0.2.12")
