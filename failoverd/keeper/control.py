@@ -75,7 +75,8 @@ def decode_order(line: bytes) -> Order:
 
 def encode_report(order_number: int, report: KeeperReport) -> bytes:
     fields = asdict(report)
-    del fields["lacks_service"]  # The daemon sets it, and an older one would reject it.
+    # The daemon sets these, and an older one would reject them.
+    del fields["outlives_daemon"], fields["lacks_service"]
     return json.dumps([order_number, fields]).encode() + b"\n"
 
 

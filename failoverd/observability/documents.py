@@ -286,6 +286,7 @@ class KeeperStatus(TypedDict):
     fix: str
     start: str | None
     end: str | None
+    outlives_daemon: NotRequired[bool]
     exclusive_bytes: int
     """The WAL that the keeper has and no standby is known to have."""
     used_bytes: int

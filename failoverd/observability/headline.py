@@ -126,6 +126,10 @@ def pause_warning(status: Status) -> str:
         return ""
     if status["keeper"] is None:
         warning = "During the pause, commits wait if too few synchronous standbys are streaming."
+    elif status["keeper"].get("outlives_daemon"):
+        if status["keeper"]["state"] == "streaming":
+            return ""
+        warning = "The keeper is not streaming, so commits wait unless a standby streams."
     elif any(node["synchronous"] and node["sync_state"] for node in status["nodes"].values()):
         warning = "The keeper stops with failoverd. Commits then wait unless a standby streams."
     else:

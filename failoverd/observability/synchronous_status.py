@@ -44,6 +44,7 @@ def keeper_status(machine: Machine, policy: Policy, ongoing: Ongoing) -> KeeperS
         "sentence": keeper_state_text(report),
         "stopped": is_stopped,
         "fix": fix,
+        "outlives_daemon": report.outlives_daemon,
         "start": None if report.wal is None else str(report.wal.start),
         "end": None if report.wal is None else str(report.wal.end),
         "exclusive_bytes": synchronous.exclusive_bytes(machine, policy),

@@ -140,9 +140,7 @@ class KeeperProcess:
         assert process.stdout is not None
         handover = asyncio.create_task(self._yield_to_service())
         try:
-            # Only systemd sets this variable, and only its units start the service.
-            expects_service = "RUNTIME_DIRECTORY" in os.environ
-            await self._talk(process.pid, process.stdout, process.stdin, is_interim=expects_service)
+            await self._talk(process.pid, process.stdout, process.stdin, is_child=True)
         finally:
             handover.cancel()
             if process.returncode is None:
@@ -166,18 +164,22 @@ class KeeperProcess:
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
         *,
-        is_interim: bool = False,
+        is_child: bool = False,
     ) -> None:
         """Send the order, and read reports until the keeper ends or must be killed."""
         self.pid, self._writer = pid, writer
         try:
             first_number = 0 if self._order is None else self._send(self._order)
+            # Only systemd sets this variable, and only its units start the service.
+            is_interim = is_child and "RUNTIME_DIRECTORY" in os.environ
             service_due_at = clock.monotonic() + SERVICE_DUE_S
             while self._order is not None and (message := await self._next_report(reader)):
                 if message[0] >= first_number:
                     lacks_service = is_interim and clock.monotonic() > service_due_at
                     self._done = message[0]
-                    self.report = replace(message[1], lacks_service=lacks_service)
+                    self.report = replace(
+                        message[1], outlives_daemon=not is_child, lacks_service=lacks_service
+                    )
                     self._is_urgent &= self._done < self._last_number
                     self._notify()
         finally:

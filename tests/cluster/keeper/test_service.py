@@ -1,13 +1,11 @@
 """The service's keeper takes over from the daemon's child, and outlives the daemon."""
 
 import asyncio
-import contextlib
 import os
 import signal
 import subprocess
 import sys
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -47,11 +45,7 @@ class Service:
         return await until(lambda: (new := self.keeper_pid()) != pid and new, "a new keeper runs")
 
     async def takes_over(self, driver):
-        def is_ours():
-            with contextlib.suppress(OSError):
-                return str(self.file) in Path(f"/proc/{driver.pid}/cmdline").read_text()
-
-        await driver.until(is_ours, "the service has taken over")
+        await driver.until(lambda: driver.report.outlives_daemon, "the service has taken over")
 
     def daemon(self):
         return running_keeper(self.work_dir / "wal", self.work_dir, self.file)

@@ -31,7 +31,7 @@ def test_keeper_acknowledges_while_the_daemon_is_killed_paused_stopped_and_start
     wait_for_new_commits(site, after_s=TTL_S + FIRES_WITHIN_S)
     monitor.systemctl("start", "failoverd")
     monitor.wait_for_state("watching", 60)
-    monitor.failoverd("pause")
+    assert "wait" not in monitor.failoverd("pause").stderr
     wait_for_new_commits(site)
     monitor.systemctl("stop", "failoverd")
     wait_for_new_commits(site)
