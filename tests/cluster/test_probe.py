@@ -23,6 +23,8 @@ from tests.cluster.harness import servers
 from tests.cluster.harness.nodes import node
 from tests.support.waiting import until, wait_until
 
+pytestmark = pytest.mark.long
+
 TIMEOUT_S = 3.0
 """A timeout long enough for any responsive server."""
 
@@ -72,7 +74,6 @@ async def test_poll_reports_the_state_of_primary_and_standby(pair):
     await asyncio.gather(primary.close(), standby.close())
 
 
-@pytest.mark.long
 async def test_leftover_recovery_target_on_a_standby_is_reported(pair):
     _, standby = pair.servers
     postgres.sql(standby, "alter system set recovery_target_time = '2040-01-01';")
@@ -84,7 +85,6 @@ async def test_leftover_recovery_target_on_a_standby_is_reported(pair):
     await node_probe.close()
 
 
-@pytest.mark.long
 async def test_slow_host_is_not_reported_as_timed_out_while_its_server_answers(pair):
     """A host reported as timed out would block fencing and switchovers."""
 
@@ -110,7 +110,6 @@ async def test_slow_host_is_not_reported_as_timed_out_while_its_server_answers(p
     await node_probe.close()
 
 
-@pytest.mark.long
 async def test_poll_uses_only_the_open_session_between_new_connections(pair):
     primary = probe(node(pair, pair.primary))
     first = await poll(primary)
@@ -123,7 +122,6 @@ async def test_poll_uses_only_the_open_session_between_new_connections(pair):
     await primary.close()
 
 
-@pytest.mark.long
 async def test_terminated_session_is_reopened(pair):
     primary = probe(node(pair, pair.primary))
     await poll(primary)
@@ -136,7 +134,6 @@ async def test_terminated_session_is_reopened(pair):
     await primary.close()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("host", [False, True])
 async def test_new_connection_is_tried_early_while_the_open_session_hangs(pair, host):
     primary = probe(node(pair, pair.primary))
@@ -149,7 +146,6 @@ async def test_new_connection_is_tried_early_while_the_open_session_hangs(pair, 
     await primary.close()
 
 
-@pytest.mark.long
 async def test_killed_server_refuses_and_hung_server_times_out(pair):
     primary = probe(node(pair, pair.primary))
     await poll(primary)
@@ -168,7 +164,6 @@ async def test_killed_server_refuses_and_hung_server_times_out(pair):
     await primary.close()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("in_passing", [False, True])
 async def test_timeout_caused_by_event_loop_lag_triggers_no_extra_probes(pair, in_passing):
     """Extra probes would add to the load of an event loop that is already behind."""
@@ -190,8 +185,6 @@ async def test_timeout_caused_by_event_loop_lag_triggers_no_extra_probes(pair, i
     await primary.close()
 
 
-@pytest.mark.long
-@pytest.mark.long
 async def test_safeguards_are_verified_although_the_primary_is_always_in_doubt(pair, monkeypatch):
     monkeypatch.setattr("failoverd.probe.node.PRIMARY_OVERDUE_S", 1.0)
     node_probe, facts = probe(node(pair, pair.primary)), None
@@ -220,7 +213,6 @@ async def test_routine_poll_creates_no_reference_cycles(pair):
     await primary.close()
 
 
-@pytest.mark.long
 async def test_thousand_connection_attempts_to_a_hung_server_leak_nothing(pair):
     target = node(pair, pair.primary)
     loop_tasks, open_before = len(asyncio.all_tasks()), descriptors()
@@ -235,7 +227,6 @@ async def test_thousand_connection_attempts_to_a_hung_server_leak_nothing(pair):
     postgres.signal_all(pair.primary, signal.SIGCONT)
 
 
-@pytest.mark.long
 async def test_session_timeouts_leak_nothing(pair):
     target = node(pair, pair.primary)
     loop_tasks, open_before = len(asyncio.all_tasks()), descriptors()
@@ -252,7 +243,6 @@ async def test_session_timeouts_leak_nothing(pair):
     await until(lambda: descriptors() <= open_before + 2, "every descriptor is closed")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("listens", "expected"), [(True, Outcome.TIMED_OUT), (False, Outcome.REFUSED)]
 )
@@ -306,7 +296,6 @@ def refuses_connections(server) -> bool:
     return False
 
 
-@pytest.mark.long
 async def test_shutdown_is_recognized_with_translated_server_messages(german):
     """A probe learns of it through its open session or, without one, from postmaster.pid."""
     connected, unconnected = probe_of(german), probe_of(german)
@@ -330,7 +319,6 @@ def make_slow_to_start(server) -> None:
     servers.start(server)
 
 
-@pytest.mark.long
 async def test_sql_and_host_agree_on_the_start_time_after_a_slow_start(primary):
     make_slow_to_start(primary)
     started = "select floor(extract(epoch from pg_postmaster_start_time()))"

@@ -17,7 +17,7 @@ from tests.cluster.harness import servers
 from tests.cluster.harness.demo_pair import demo_pair
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
 
 class Checked:
@@ -116,7 +116,6 @@ def test_healthy_pair_has_no_failures(checked):
     assert "no automatic failover if the primary's host fails" in result.stdout
 
 
-@pytest.mark.long
 def test_demo_configuration_ignores_other_managers_on_this_machine(checked, tmp_path):
     manager = shutil.copy(shutil.which("sleep"), tmp_path / "repmgrd")
     with subprocess.Popen([manager, "600"]) as process:
@@ -126,14 +125,12 @@ def test_demo_configuration_ignores_other_managers_on_this_machine(checked, tmp_
             process.kill()
 
 
-@pytest.mark.long
 def test_missing_grant_is_detected_and_fixed_by_the_printed_sql(checked):
     checked.sql("pg1", "revoke pg_monitor from failoverd;")
     finding = checked.detect_and_fix("privileges", "pg1")
     assert "pg_monitor (to see replication" in finding["sentence"]
 
 
-@pytest.mark.long
 def test_wrong_application_name_is_detected_and_fixed(checked):
     conninfo = postgres.sql(checked.servers["pg2"], "show primary_conninfo;").strip()
     other = conninfo + " application_name=walreceiver"
@@ -146,7 +143,6 @@ def test_wrong_application_name_is_detected_and_fixed(checked):
     assert "this standby's application_name is walreceiver" in finding["sentence"]
 
 
-@pytest.mark.long
 def test_slot_missing_on_the_primary_fails_the_streaming_check(checked):
     checked.sql("pg2", "alter system set primary_slot_name = 'pg2';", "select pg_reload_conf();")
     # The standby notices the missing slot only when it reconnects.
@@ -157,7 +153,6 @@ def test_slot_missing_on_the_primary_fails_the_streaming_check(checked):
     assert checked.verdict("slots", "pg2") == "pass"
 
 
-@pytest.mark.long
 def test_standby_left_frozen_is_detected_and_fixed(checked):
     checked.sql(
         "pg2",
@@ -168,7 +163,6 @@ def test_standby_left_frozen_is_detected_and_fixed(checked):
     assert "an earlier failover left it detached" in finding["sentence"]
 
 
-@pytest.mark.long
 def test_rejected_local_superuser_connection_is_detected(checked):
     hba = checked.servers["pg2"].data_dir / "pg_hba.conf"
     before = hba.read_text()
@@ -181,7 +175,6 @@ def test_rejected_local_superuser_connection_is_detected(checked):
     checked.becomes("pass", "local_sql", "pg2")
 
 
-@pytest.mark.long
 def test_synchronous_setting_that_would_block_commits_after_failover_is_detected(checked):
     checked.sql(
         "pg2", "alter system set synchronous_standby_names = 'pg1';", "select pg_reload_conf();"
@@ -189,7 +182,6 @@ def test_synchronous_setting_that_would_block_commits_after_failover_is_detected
     checked.detect_and_fix("synchronous", "pg2", verdict="warn")
 
 
-@pytest.mark.long
 def test_standby_setting_lower_than_the_primarys_is_detected_and_fixed(checked):
     """PostgreSQL pauses replay on such a standby. The printed fix lets it continue."""
     standby = checked.servers["pg2"]
@@ -205,7 +197,6 @@ def test_standby_setting_lower_than_the_primarys_is_detected_and_fixed(checked):
     checked.becomes("pass", "equal_settings", "pg2")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("section", "key", "value", "check"),
     [
@@ -227,7 +218,6 @@ def test_configuration_mistake_fails_the_check(checked, section, key, value, che
         checked.config.write_text(before)
 
 
-@pytest.mark.long
 def test_swapped_data_directories_are_detected(checked):
     before = checked.config.read_text()
     pg1_dir, pg2_dir = (str(server.data_dir) for server in checked.pair.servers)

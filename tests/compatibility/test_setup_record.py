@@ -19,6 +19,8 @@ from tests.compatibility import setup_record
 from tests.compatibility.setup_record import LOCAL, ORIGINAL_FILES, all_steps
 from tests.support.releases import BEFORE_LEASE, BEFORE_SCHEMA_7, FIRST_SETUP, package_before
 
+pytestmark = pytest.mark.long
+
 each_release = pytest.mark.parametrize("release", [FIRST_SETUP, BEFORE_LEASE, BEFORE_SCHEMA_7])
 
 

@@ -45,6 +45,8 @@ from failoverd.transport.etcd import (
 )
 from tests.cluster.harness.etcd import at
 
+pytestmark = pytest.mark.long
+
 BOUNDED = settings(
     max_examples=150, deadline=None, suppress_health_check=list(HealthCheck), derandomize=True
 )
@@ -164,7 +166,6 @@ def assert_valid(answers: list[object]) -> None:
                 pytest.fail(f"nothing that a client answers: {item!r}")
 
 
-@pytest.mark.long
 @BOUNDED
 @given(
     body=st.binary(max_size=80) | ANYTHING.map(lambda v: json.dumps(v).encode()),
@@ -179,7 +180,6 @@ def test_arbitrary_reply_body_fails_cleanly_or_gives_valid_result(member, body, 
     assert_valid(asyncio.run(send_all_requests(member.url, user)))
 
 
-@pytest.mark.long
 @BOUNDED
 @given(
     changed=st.dictionaries(st.sampled_from(sorted(WHOLE)), ANYTHING, max_size=4),
@@ -202,7 +202,6 @@ def test_mutated_reply_fails_cleanly_or_gives_valid_result(member, changed, left
     assert_valid(asyncio.run(send_all_requests(member.url, user)))
 
 
-@pytest.mark.long
 @BOUNDED
 @given(spoilt=st.sampled_from(sorted(LEADER)), value=ANYTHING)
 def test_mutated_key_fails_cleanly_or_gives_valid_result(member, spoilt, value):

@@ -12,6 +12,8 @@ from failoverd.api import health_checks
 from failoverd.setup.health_responder import responder_program
 from tests.support.health_checks import request, status_of
 
+pytestmark = pytest.mark.long
+
 PIECES = [
     *(b"$(touch x)", b"`touch x`", b"';touch x;'", b'"', b"\\", b"%s%n", b"*", b"[a-z]", b"${IFS}"),
     *(b" ", b"\t", b"\r", b"\n", b"\r\n\r\n", b"\xff", b"\x81", b"\x01", b"?", b"&", b"=", b"/"),

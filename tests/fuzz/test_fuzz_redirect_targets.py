@@ -27,10 +27,13 @@ from tests.fuzz.odd_peers import LOGGED_IN, ODD, OddHost, OddServer, message
 from tests.support.builders import PG1, PG2
 from tests.support.fake_targets import COLUMNS, HOSTS, WAY, world
 
-pytestmark = pytest.mark.filterwarnings(
-    # Raised by asyncpg for half-open connections.
-    "ignore::pytest.PytestUnraisableExceptionWarning"
-)
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.filterwarnings(
+        # Raised by asyncpg for half-open connections.
+        "ignore::pytest.PytestUnraisableExceptionWarning"
+    ),
+]
 BOUNDED = settings(
     max_examples=120, deadline=None, suppress_health_check=list(HealthCheck), derandomize=True
 )
@@ -118,7 +121,6 @@ def pooler(port: int, limit: str = "100ms") -> PgBouncer:
     return PgBouncer(config, PLACES, OddHost({}, 0))
 
 
-@pytest.mark.long
 @settings(BOUNDED, max_examples=40)
 @given(said=ODD)
 @example(said=SHOWN)
@@ -140,7 +142,6 @@ def test_arbitrary_pgbouncer_reply_gives_a_result(console, said):
     assert said == SHOWN or not report.points_at
 
 
-@pytest.mark.long
 def test_valid_pgbouncer_reply_is_parsed(console):
     console.says = SHOWN
     assert exercise(pooler(console.port, "5s")).points_at == {PG2}

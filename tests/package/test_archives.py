@@ -13,6 +13,8 @@ import pytest
 
 from failoverd import __version__
 
+pytestmark = pytest.mark.long
+
 CHECKOUT = Path(__file__).parents[2]
 EPOCH = "1700000000"
 

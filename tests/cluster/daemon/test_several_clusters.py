@@ -19,6 +19,8 @@ from tests.cluster.harness.demo_pair import demo_daemon
 from tests.support.monitored import samples
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 HELD = "failoverd_probe_duration_seconds_count"
 
 
@@ -126,7 +128,6 @@ def running():
         yield Running(pair, daemon, config)
 
 
-@pytest.mark.long
 def test_reload_adds_changes_and_removes_clusters_without_disturbing_the_others(running):
     reload_beside_healthy_cluster(running)
     reload_during_failover(running)

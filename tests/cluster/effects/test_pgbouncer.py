@@ -22,7 +22,10 @@ from tests.cluster.harness.servers import monotonic
 from tests.support.builders import PG1, PG2
 from tests.support.fake_targets import WAY, led, world
 
-pytestmark = pytest.mark.skipif(not PROGRAM.exists(), reason="no PgBouncer here")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(not PROGRAM.exists(), reason="no PgBouncer here"),
+]
 
 
 @pytest.fixture

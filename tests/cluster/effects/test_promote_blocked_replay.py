@@ -26,6 +26,8 @@ from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 from tests.lab.harness.majors import from_conda
 
+pytestmark = pytest.mark.long
+
 PG1 = NodeName("pg1")
 EPOCH = Epoch(7)
 READERS = {"pg2": "watcher", "pg3": "postgres"}
@@ -127,14 +129,12 @@ async def test_query_blocking_replay_is_terminated_and_reported(blocked_standbys
     assert f"({READERS[name]}, psql, for" in transcript
 
 
-@pytest.mark.long
 async def test_promotion_ends_a_replay_pause_without_losing_rows(blocked_standbys):
     cluster, _ = blocked_standbys
     await promote(cluster, PAUSED)
     assert postgres.sql(cluster[PAUSED], "select count(*) from while_paused;") == "1000"
 
 
-@pytest.mark.long
 async def test_promotion_is_noticed_although_it_ended_the_requesting_session(installations):
     with servers.cluster(installations(servers.binaries_by_major()[0]), "pg2") as cluster:
         pg1, pg2 = cluster.pg1, cluster["pg2"]

@@ -40,6 +40,8 @@ from failoverd.probe.server import STATUS
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 
+pytestmark = pytest.mark.long
+
 PG1, PG2 = NodeName("pg1"), NodeName("pg2")
 EPOCH = Epoch(7)
 FROZEN, OFFLINE, IN_CONF, FROZEN_BY_OTHER, AHEAD = STANDBYS = ("pg3", "pg4", "pg5", "pg6", "pg7")
@@ -127,7 +129,6 @@ def wait_until_following(primary, standby, slot=""):
     postgres.wait_until_streaming(primary, standby)
 
 
-@pytest.mark.long
 async def test_frozen_standby_follows_the_new_primary_with_its_own_slot_and_name(failed_over):
     pg3 = failed_over.standbys[FROZEN]
     for _ in range(2):
@@ -139,7 +140,6 @@ async def test_frozen_standby_follows_the_new_primary_with_its_own_slot_and_name
     assert "password" not in str(result)
 
 
-@pytest.mark.long
 async def test_standby_offline_during_failover_keeps_its_settings_except_the_host(failed_over):
     result = await failed_over.repoint(OFFLINE)
     assert isinstance(result, Repointed), result
@@ -168,7 +168,6 @@ async def test_standby_ahead_of_the_fork_point_waits_on_its_old_timeline(failed_
     )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("archive", ["", "cp /nowhere/%f %p"], ids=["none", "without it"])
 async def test_repoint_advises_rebuild_if_upstream_no_longer_has_the_needed_wal(
     installations, archive
@@ -218,7 +217,6 @@ async def test_delayed_standby_lacks_wal_only_once_it_has_replayed_its_own(insta
         assert "no longer has the WAL" in await missing_wal(attempt, PG1)
 
 
-@pytest.mark.long
 async def test_repoint_replaces_an_invalidated_slot(installations):
     installation = installations(servers.binaries_by_major()[0])
     with servers.cluster(
@@ -239,7 +237,6 @@ async def test_repoint_replaces_an_invalidated_slot(installations):
 CHECKPOINT = "select timeline_id, checkpoint_lsn from pg_control_checkpoint();"
 
 
-@pytest.mark.long
 async def test_new_primary_gets_the_active_slots_and_a_checkpoint(failed_over):
     before = postgres.sql(failed_over.pg2, CHECKPOINT)
     slots = (

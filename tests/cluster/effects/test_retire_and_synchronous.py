@@ -18,6 +18,8 @@ from failoverd.effects.perform import perform
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 
+pytestmark = pytest.mark.long
+
 HANGS, PROMOTED, HEALTHY, UNREADABLE = "pg2", "pg3", "pg4", "pg5"
 EPOCH = Epoch(7)
 NAMES = "select setting from pg_settings where name = 'synchronous_standby_names';"
@@ -49,7 +51,6 @@ async def calibrated(context, server):
     )
 
 
-@pytest.mark.long
 async def test_hung_standby_with_pending_promotion_is_stopped_and_restarts_as_standby(
     cluster,
 ):
@@ -71,7 +72,6 @@ async def test_hung_standby_with_pending_promotion_is_stopped_and_restarts_as_st
     postgres.wait_until_streaming(primary, standby)
 
 
-@pytest.mark.long
 async def test_retiring_an_already_promoted_standby_stops_it_and_reports_the_promotion(cluster):
     primary, standby = cluster.pg1, cluster[PROMOTED]
     context = await calibrated(effect_context(primary, standby), standby)
@@ -92,7 +92,6 @@ async def test_retiring_an_already_promoted_standby_stops_it_and_reports_the_pro
     servers.wait_until(lambda: not servers.in_recovery(standby), "the second promotion")
 
 
-@pytest.mark.long
 async def test_unreadable_pg_wal_does_not_prove_that_no_promotion_happened(cluster):
     """A promoted node may have acknowledged commits even though its WAL is now missing."""
     primary, standby = cluster.pg1, cluster[UNREADABLE]
@@ -120,7 +119,6 @@ async def test_retire_fails_on_an_uncalibrated_host(cluster):
     assert servers.in_recovery(standby)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("managed", [True, False], ids=["by its role", "by its host"])
 async def test_synchronous_standby_names_are_set_on_primary_and_hot_standby(cluster, managed):
     primary, standby = cluster.pg1, cluster[HEALTHY]

@@ -27,6 +27,8 @@ from tests.cluster.harness.salvage import (
     write,
 )
 
+pytestmark = pytest.mark.long
+
 
 async def lag_and_salvage(s: Scene, megabytes: float) -> Salvaged:
     return await salvage_and_promote(s.lag(megabytes))
@@ -115,7 +117,6 @@ def to_the_middle_of_a_segment(cluster):
     wait_until_caught_up(cluster.pg1, cluster["page"])
 
 
-@pytest.mark.long
 async def test_standby_in_the_same_segment_gets_only_the_missing_pages(dead):
     segment = received(dead["page"].standby).bytes // (16 * MEGABYTE)
     result = await salvage_and_promote(dead["page"])
@@ -124,7 +125,6 @@ async def test_standby_in_the_same_segment_gets_only_the_missing_pages(dead):
     assert "copied from pg1" in result.evidence.sentence
 
 
-@pytest.mark.long
 async def test_large_lag_is_copied_by_segment_and_complete_segments_are_marked_done(dead):
     s = dead["whole"]
     with servers.foreign_history_file(s.standby):
@@ -147,7 +147,6 @@ async def test_wal_is_compressed_with_a_program_that_both_hosts_have(dead):
     assert 1024 < host.passed < result.carried_bytes / 4
 
 
-@pytest.mark.long
 async def test_wal_is_sent_uncompressed_without_a_common_compression_program(dead):
     s = dead["unpacked"]
     s.hosts = {name: TamperingHost(local(name), packers="none") for name in ("pg1", "unpacked")}
@@ -155,7 +154,6 @@ async def test_wal_is_sent_uncompressed_without_a_common_compression_program(dea
     assert s.hosts["unpacked"].passed > result.carried_bytes
 
 
-@pytest.mark.long
 async def test_wal_is_sent_uncompressed_if_compression_fails_on_the_old_primary(dead, monkeypatch):
     s = dead["unsent"]
     s.hosts = {name: TamperingHost(local(name), packers="gzip") for name in ("pg1", "unsent")}
@@ -168,7 +166,6 @@ async def test_wal_is_sent_uncompressed_if_compression_fails_on_the_old_primary(
     assert s.hosts["unsent"].passed > result.carried_bytes
 
 
-@pytest.mark.long
 async def test_salvage_works_with_the_previous_release_of_the_host_program(dead):
     s = dead["before"]
     s.hosts = {server.name: previous_release_host(server) for server in (s.primary, s.standby)}
@@ -287,12 +284,10 @@ async def test_salvage_with_a_table_in_another_tablespace(installation, work_dir
     await lag_and_salvage(s, 3)
 
 
-@pytest.mark.long
 async def test_salvage_to_a_standby_that_only_reads_an_archive(dead):
     await salvage_and_promote(dead["archived"])
 
 
-@pytest.mark.long
 async def test_salvage_on_a_timeline_that_began_in_the_current_segment(
     installation, work_dir, running
 ):
@@ -315,7 +310,6 @@ async def test_salvage_on_a_timeline_that_began_in_the_current_segment(
     await lag_and_salvage(later, 0.4)
 
 
-@pytest.mark.long
 async def test_most_advanced_standby_is_the_source_if_the_primary_disk_is_unreadable(dead):
     s = dead["blind"]
     wal = s.primary.data_dir / "pg_wal"
@@ -355,7 +349,6 @@ async def one_bit_wrong(blocks):
         first = False
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "tamper", "why"),
     [
@@ -426,7 +419,6 @@ def wait_until_segment_removed(standby, position):
     servers.wait_until(removed, "the segment in which it stood is gone")
 
 
-@pytest.mark.long
 async def test_retry_skips_segments_that_the_standby_has_replayed_and_removed(
     installation, work_dir, running
 ):

@@ -14,6 +14,8 @@ from failoverd.transport.local import LocalHost
 from tests.cluster.harness import servers
 from tests.cluster.harness.servers import host_client
 
+pytestmark = pytest.mark.long
+
 LEFT_BY_A_RESTORE = """
 recovery_target_time = '2020-01-01'
 recovery_target_action = 'promote'
@@ -71,7 +73,6 @@ LAYOUTS = (
 )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("layout", LAYOUTS, ids=lambda layout: layout.__name__)
 async def test_fenced_server_pauses_at_a_leftover_recovery_target(primary, layout):
     """Otherwise it would promote itself when started and become a second primary."""

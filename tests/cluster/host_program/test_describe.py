@@ -23,6 +23,8 @@ from tests.cluster.harness.comparison import (
 )
 from tests.lab.harness.majors import programs_of_conda
 
+pytestmark = pytest.mark.long
+
 SECRET = "hunter2"
 MAJORS = [None, *(pytest.param(major, marks=pytest.mark.campaign) for major in range(13, 19))]
 
@@ -104,7 +106,6 @@ async def test_differences_in_settings_and_access_are_found_without_secrets(prim
     assert SECRET not in repr(broken)
 
 
-@pytest.mark.long
 async def test_differences_in_files_are_found(installation, work_dir, running, primary, standby):
     space = primary.directory / "space"
     space.mkdir(mode=0o700)

@@ -9,6 +9,8 @@ from failoverd.demo import postgres
 from tests.cluster.harness import servers
 from tests.cluster.harness.servers import host_client
 
+pytestmark = pytest.mark.long
+
 
 def split_brain(installation, work_dir, running):
     """Return two primaries of one cluster, by promoting pg2 while pg1 is running."""
@@ -122,7 +124,6 @@ async def test_removed_wal_makes_the_count_incomplete(diverged):
     assert (answer.field("commits"), answer.field("complete")) == ("4", "no"), answer.run
 
 
-@pytest.mark.long
 async def test_count_works_with_a_non_default_segment_size(installations, work_dir, running):
     installation = installations(servers.binaries_by_major()[-1])
     server = installation.server("pg1", work_dir, autovacuum="off")

@@ -12,6 +12,8 @@ from failoverd.demo import postgres
 from tests.cluster.harness import servers
 from tests.cluster.harness.servers import A_MINUTE_EACH, host_client
 
+pytestmark = pytest.mark.long
+
 
 def script(server, name, text):
     """Write an operator's script and return its path."""
@@ -53,7 +55,6 @@ def in_a_transaction(server):
     return client
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("mode", "state"), [("fast", "shut down"), ("immediate", "in production")])
 async def test_long_transactions_do_not_delay_a_stop(primary, mode, state):
     client = in_a_transaction(primary)
@@ -74,7 +75,6 @@ async def test_stopped_standby_does_not_delay_a_clean_stop(primary, standby):
     assert answer.field("control_state") == "shut down"
 
 
-@pytest.mark.long
 async def test_hung_standby_delays_a_clean_stop_only_until_its_timeout(primary, standby):
     """A walsender would wait up to wal_sender_timeout (60 s) for the standby to flush."""
     postgres.signal_all(standby, signal.SIGSTOP)
@@ -108,7 +108,6 @@ async def test_stop_works_without_pg_ctl(primary, work_dir):
     assert postgres.processes(primary) == ()
 
 
-@pytest.mark.long
 async def test_custom_stop_and_start_commands_are_used(primary):
     client = host_client(primary)
     stop = script(
@@ -134,7 +133,6 @@ async def test_processes_left_by_the_stop_command_are_signalled(primary):
     assert answer.field("control_state") == "shut down"
 
 
-@pytest.mark.long
 async def test_hung_stop_command_is_killed_at_its_timeout_and_signals_follow(primary):
     stop = script(primary, "stop", "exec sleep 600")
     answer = await host_client(primary).act(

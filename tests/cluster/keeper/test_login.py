@@ -8,6 +8,8 @@ from tests.cluster.harness import servers
 from tests.cluster.harness.keeper import MB, flushed, source_of, write_wal
 from tests.support.certificates import issue, written
 
+pytestmark = pytest.mark.long
+
 PASSWORDS = {
     "scram": "s3cret",
     "normalized": "pä\u00a0ss\u00adwörd\u2168",

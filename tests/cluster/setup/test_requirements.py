@@ -11,6 +11,8 @@ from failoverd.setup.requirements import inspect_empty_host, read_requirements
 from failoverd.setup.steps import access_rules
 from tests.cluster.harness import servers
 
+pytestmark = pytest.mark.long
+
 
 def member_of(primary):
     server = Server(

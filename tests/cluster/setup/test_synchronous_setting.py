@@ -10,6 +10,8 @@ from failoverd.setup.hosts import Shell
 from failoverd.setup.synchronous import SETTING, clearing_step, synchronous_steps
 from tests.cluster.harness import servers
 
+pytestmark = pytest.mark.long
+
 VALUE = 'ANY 1 ("pg2", "failoverd_keeper_0123abcd")'
 
 

@@ -23,6 +23,8 @@ from failoverd.text import sql_literal
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 
+pytestmark = pytest.mark.long
+
 PASSWORD = 'it\'s \\ a: "$(word)"'
 ROLES = "host replication,postgres copier,streamer 127.0.0.1/32 scram-sha-256\n"
 HAS_ROLES = "select count(*) from pg_roles where rolname = 'streamer';"
@@ -155,7 +157,6 @@ async def test_wrong_password_and_missing_privileges_are_told_apart(cluster, tmp
     assert outcomes(rehearsal)[LoginPurpose.REWIND, "pg2"] is LoginOutcome.NO_PRIVILEGE
 
 
-@pytest.mark.long
 async def test_login_uses_the_environment_of_the_running_server(cluster):
     pg3 = cluster["pg3"]
     postgres.stop(pg3)
@@ -166,7 +167,6 @@ async def test_login_uses_the_environment_of_the_running_server(cluster):
     servers.start(pg3)
 
 
-@pytest.mark.long
 async def test_login_uses_the_client_certificate_with_its_passphrase(cluster):
     pg2, pg3 = cluster["pg2"], cluster["pg3"]
     servers.install_certificate(pg2)
@@ -229,7 +229,6 @@ async def test_predicted_start_failure_really_happens(cluster, file, text, probl
     assert problem in problems[0]
 
 
-@pytest.mark.long
 async def test_valid_changes_and_preloaded_libraries_are_no_start_problem(cluster):
     pg2 = cluster["pg2"]
     changes = "shared_preload_libraries = 'pg_stat_statements'\nmax_connections = 60"
@@ -240,7 +239,6 @@ async def test_valid_changes_and_preloaded_libraries_are_no_start_problem(cluste
         assert_clean(await rehearsal_of(cluster, "pg2"))
 
 
-@pytest.mark.long
 async def test_shared_memory_beyond_the_hosts_is_a_start_problem(cluster):
     if cluster.pg1.binaries.major < 15:
         pytest.skip("older versions cannot compute the size without allocating it")

@@ -10,6 +10,8 @@ from failoverd.text import sql_literal
 from failoverd.transport.postgres import SqlAddress, connect
 from tests.cluster.harness.servers import monotonic
 
+pytestmark = pytest.mark.long
+
 PASSWORDS = {
     "quotes": 'it\'s "q" \\ %s:@/?# trailing ',
     "umlauts": "pässwörd",

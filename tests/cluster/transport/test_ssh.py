@@ -29,6 +29,8 @@ from failoverd.transport.ssh import SshAddress, SshHost
 from tests.cluster.harness import servers
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 SSHD = shutil.which("sshd", path="/usr/sbin:/usr/local/sbin:/usr/bin")
 HANG = "#!/bin/sh\necho $$ >{file}\nexec sleep 600\n"
 
@@ -404,7 +406,6 @@ async def test_unreadable_key_files_are_not_reported_as_a_host_failure(sshd, key
         assert answer.outcome in {Outcome.OUR_FAULT, Outcome.MISCONFIGURED}, answer
 
 
-@pytest.mark.long
 @needs_sshd
 @pytest.mark.parametrize("most", [1, 2])
 async def test_low_max_sessions_is_handled_with_more_connections(keys, connect, most):
@@ -456,7 +457,6 @@ async def test_malformed_known_hosts_lines_are_skipped(sshd, keys, connect):
     assert answer.outcome is Outcome.OK, answer.run.output
 
 
-@pytest.mark.long
 @needs_sshd
 async def test_large_output_before_the_answer_uses_bounded_memory(keys, connect):
     noise = "head -c 100000000 /dev/zero | tr '\\0' R; echo"
@@ -598,7 +598,6 @@ async def test_hung_host_times_out_and_is_reconnected_after_it_recovers(sshd, ke
     assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
 
 
-@pytest.mark.long
 @needs_sshd
 async def test_timeout_of_one_call_does_not_abort_other_calls(sshd, keys, connect):
     host = connect(keys.address(sshd.port))

@@ -9,6 +9,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.long
+
 AFTER_A_START = """
 import json, sys
 from failoverd.__main__ import main
