@@ -179,7 +179,7 @@ bench-add: .venv/ready ## time `failoverd add` against a plain pg_basebackup; up
 
 .PHONY: bench-keeper
 bench-keeper: .venv/ready ## compare the keeper with a synchronous standby, pg_receivewal and ssh; updates docs/performance.md (root)
-	$(BIN)/python -m bench.keeper --rounds $(or $(TRIALS),5) --failovers $(or $(TRIALS),5) --write $(PAGE)
+	$(BIN)/python -m bench.keeper --failovers $(or $(TRIALS),5) --write $(PAGE)
 
 .PHONY: bench-restart
 bench-restart: .venv/ready ## compare the write outage of `failoverd restart` with a switchover's; updates docs/performance.md (root)

@@ -83,7 +83,7 @@ def test_root_only_secrets_are_readable_at_documented_paths(started):
 
 LATER_THAN_239 = (
     "LoadCredential", "ProtectClock", "ProtectHostname", "ProtectKernelLogs", "ProtectProc",
-    "RestrictSUIDSGID", "TimeoutAbortSec",
+    "RestrictSUIDSGID", "TimeoutAbortSec", "OOMPolicy",
 )  # fmt: skip
 """Source: systemd's NEWS. The specifier %d came with 251."""
 
@@ -96,12 +96,13 @@ KNOWN_TO_239 = """
     RestrictRealtime RuntimeDirectory RuntimeDirectoryMode StartLimitIntervalSec
     StateDirectory StateDirectoryMode SystemCallArchitectures SystemCallErrorNumber
     SystemCallFilter TasksMax TimeoutStopSec Type UMask User WantedBy Wants WatchdogSec
+    ExecStartPre ReadWritePaths RuntimeDirectoryPreserve
 """
 """Source: `load-fragment-gperf.gperf.m4` of systemd 239, as Red Hat Enterprise Linux 8 has it."""
 
 
 def test_every_setting_is_known_to_systemd_239_or_can_be_ignored():
-    text = (CHECKOUT / "systemd/failoverd.service").read_text()
+    text = "".join(unit.read_text() for unit in CHECKOUT.glob("systemd/*.service"))
     settings = set(re.findall(r"^([A-Z]\w+)=", text, re.MULTILINE))
     assert settings == {*KNOWN_TO_239.split(), *LATER_THAN_239}
 

@@ -42,7 +42,7 @@ def test_other_priorities_do_not_warn(tmp_path, priority):
 
 def test_reload_prints_the_warning(tmp_path, monkeypatch):
     file, _ = written(tmp_path, 0)
-    monkeypatch.setattr(context, "ask", lambda *_: (200, {"ok": True}))
+    monkeypatch.setattr(context, "ask", lambda *_: (200, {"ok": True, "clusters": []}))
     run = CliRunner().invoke(cli, ["-c", str(file), "--socket", str(tmp_path / "s"), "reload"])
     assert run.exit_code == 0
     assert f"WARNING: {file}:7:" in run.stderr
