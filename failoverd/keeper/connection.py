@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import os
 import select
 import socket
 import ssl
+import termios
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -22,6 +24,9 @@ from failoverd.keeper.wal_format import WalLayout
 CONNECT_S = 2.0
 SILENCE_S = 5.0
 """How long the server may stay silent. An idle server is asked for a reply once a second."""
+
+CUT_S = 2.5
+"""The same if its host acknowledges no packets. TCP would by then retry only every few seconds."""
 
 TLS_RECORD_BYTES = 16 * 1024
 NO_RULE = "28000"
@@ -138,6 +143,10 @@ class ReplicationConnection:
                 data = data[self._socket.send(data) :]
             except (BlockingIOError, ssl.SSLWantWriteError):
                 self._await(select.POLLOUT)
+
+    def has_unacknowledged_data(self) -> bool:
+        """Return whether the server's host lacks what was sent. Source: tcp(7), SIOCOUTQ."""
+        return any(fcntl.ioctl(self._socket, termios.TIOCOUTQ, bytes(4)))
 
     def _query(self, command: str) -> None:
         self.send(protocol.encode(b"Q", command.encode() + b"\0"))

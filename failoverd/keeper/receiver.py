@@ -25,7 +25,13 @@ from failoverd import clock
 from failoverd.core.facts.cluster import Lsn
 from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.keeper.authentication import LoginError
-from failoverd.keeper.connection import SILENCE_S, ReplicationConnection, ServerIdentity, connect
+from failoverd.keeper.connection import (
+    CUT_S,
+    SILENCE_S,
+    ReplicationConnection,
+    ServerIdentity,
+    connect,
+)
 from failoverd.keeper.control import Order, Source, decode_order, encode_report
 from failoverd.keeper.directory import StoreError
 from failoverd.keeper.protocol import Keepalive, ProtocolError, ServerError, WalData, status_update
@@ -144,7 +150,9 @@ class Keeper:
             detail = f"the server's certificate is not trusted: {error.verify_message}"
             raise _NotStreaming(KeeperState.CONNECTING, detail, REFUSED_RETRY_S) from None
         except OSError as error:
-            raise _NotStreaming(KeeperState.CONNECTING, error.strerror or str(error)) from None
+            retry_s = FIRST_RETRY_S if isinstance(error, TimeoutError) else 0
+            detail = error.strerror or str(error)
+            raise _NotStreaming(KeeperState.CONNECTING, detail, retry_s) from None
         self._enter(KeeperState.CONNECTING)
 
     def _align_store(self, store: Store, server: ServerIdentity, name: str) -> bool:
@@ -231,9 +239,9 @@ class Keeper:
             now = clock.monotonic()
             if not is_silent:
                 heard_at = now
-            elif now - heard_at > SILENCE_S:
-                raise TimeoutError("the server does not answer")
             is_silent = not connection.read(now + (BACKLOG_WAIT_S if is_batching else 1.0))
+            if is_silent:
+                _check_silence(connection, clock.monotonic() - heard_at)
 
     def _write(self, message: WalData, expected: int, store: Store) -> tuple[int, int]:
         """Write a message's WAL, and return where it ends and where the server's WAL ends."""
@@ -351,6 +359,11 @@ class Keeper:
                 set_aside=tuple(map(str, store.directory.set_aside[-MOST_SET_ASIDE_NAMED:])),
                 shares_disk=store.directory.shares_disk,
             )
+
+
+def _check_silence(connection: ReplicationConnection, silent_s: float) -> None:
+    if silent_s > (CUT_S if connection.has_unacknowledged_data() else SILENCE_S):
+        raise TimeoutError("the server does not answer")
 
 
 def _check_server(server: ServerIdentity, source: Source) -> None:

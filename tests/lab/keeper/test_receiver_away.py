@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 
 from tests.lab.harness.held_back import fill
 from tests.lab.harness.keeper import (
+    IS_KEEPER,
     KeeperDisk,
     assert_commits_wait,
     assert_failover_loses_nothing,
@@ -123,3 +126,15 @@ def test_command_that_pause_prints_releases_the_commits_of_a_stopped_keeper(lab)
     command = advice.partition(": ")[2]
     w.pg1.run(["sh", "-c", command], user="postgres", env={"PGHOST": SOCKET_DIR})
     w.ledger.wait_for(20, 30)
+
+
+@pytest.mark.campaign
+def test_keeper_reconnects_after_a_short_cut_instead_of_waiting_for_tcp(lab):
+    w = kept(lab, failover={"restart": False}, dead_man=False)
+    newest = f"select pid from pg_stat_replication where {IS_KEEPER} order by backend_start desc"
+    before = w.pg1.sql(newest)
+    lab.part(lab.monitor, w.pg1)
+    time.sleep(3.5)
+    lab.heal()
+    w.wait(lambda: w.pg1.sql(f"{newest} limit 1") not in ("", before), 10, "it has reconnected")
+    assert_guarantee_held(w, w.pg1)
