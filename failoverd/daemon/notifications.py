@@ -48,6 +48,7 @@ from failoverd.observability import log
 from failoverd.observability.documents import IncidentSummary, Status
 from failoverd.observability.headline import (
     account,
+    clock_time,
     command_for_hanging_commits,
     outage_sentence,
     verdict_sentences,
@@ -344,7 +345,10 @@ class RelaxationNotices:
         advice = (
             "" if after.relaxed is None else f"failoverd relax --cancel --cluster {self.cluster}"
         )
-        message = _message(kind, f"{request.sentence} That is now in effect.", advice)
+        sentence = "synchronous is strict again." if policy.synchronous_strict else request.sentence
+        if after.relaxed is not None:
+            sentence = f"{request.sentence} That lasts until {clock_time(after.relaxed.until)}."
+        message = _message(kind, sentence, advice)
         yield message | _context(self.cluster, after, request, None, now.wall)
 
 

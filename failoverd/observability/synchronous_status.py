@@ -6,6 +6,7 @@ from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.facts.keeper_text import keeper_state_text
 from failoverd.core.policy import Policy
 from failoverd.core.reporting import synchronous
+from failoverd.core.reporting.outage import may_hang_unseen
 from failoverd.core.state.machine import Machine
 from failoverd.observability.documents import KeeperStatus, SynchronousStatus
 from failoverd.observability.ongoing_problems import Ongoing
@@ -16,7 +17,8 @@ def synchronous_status(machine: Machine, policy: Policy, ongoing: Ongoing) -> Sy
     is_weakened = guarantee is None or guarantee.void or guarantee.impostor is not None
     mode = "managed" if policy.synchronous_managed else "unmanaged"
     waits = ongoing.commits_hang(machine)
-    release = synchronous.command_for_waiting_commits(machine, policy) if waits else ""
+    may_wait = waits or may_hang_unseen(machine)
+    release = synchronous.command_for_waiting_commits(machine, policy) if may_wait else ""
     return {
         "mode": "strict" if policy.synchronous_strict else mode,
         "in_force": guarantee is not None and guarantee.kept is not None and not is_weakened,

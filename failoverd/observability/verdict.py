@@ -30,7 +30,7 @@ from failoverd.core.facts.cluster import BECOME, HOST_KEY, NO_CANDIDATE_TEXT, No
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.safeguards import GATE_PARTS, REINSTALL, Safeguard, missing_text
-from failoverd.core.facts.sync_guarantee import clear_setting_command, parse_setting
+from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.failover.preconditions import FailoverPreview
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.failover.sync_setting import has_fallen_back
@@ -40,6 +40,7 @@ from failoverd.core.reconcile.coverage import coverage, is_configured
 from failoverd.core.reconcile.keeper import is_left_behind
 from failoverd.core.reconcile.nodes import is_held_back
 from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
+from failoverd.core.reporting.outage import may_hang_unseen
 from failoverd.core.reporting.rolling_restart import step_text
 from failoverd.core.reporting.sentences import diagnosis_text, state_sentence
 from failoverd.core.reporting.synchronous import awaited_standbys, why_commits_wait
@@ -50,7 +51,7 @@ from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.rolling_restart import RollingStep
 from failoverd.core.state.states import Blocked, BlockReason
-from failoverd.observability.headline import clock_time, release_line
+from failoverd.observability.headline import clock_time
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.synchronous_status import keeper_status
 from failoverd.text import as_sentence, listed, size, span, they
@@ -241,13 +242,9 @@ def _primary_problem(machine: Machine, diagnosis: Diagnosis) -> Problem:
     primary, is_suspect = machine.primary_report.name, isinstance(machine.state, states.Suspect)
     full = state_sentence(machine) if is_suspect else diagnosis_text(machine)
     shorter = f"{describe(primary, diagnosis)}.", f"{primary} {ROW_OF[diagnosis].summary}."
-    problem, report = _fitted(Kind.PRIMARY, Level.CRITICAL, full, *shorter), machine.primary_report
-    is_full = report.server is None and report.fresh.outcome is Outcome.TOO_MANY_CONNECTIONS
-    if not is_full or machine.memory.promise is None:
-        return problem
-    guess = "Commits that wait for a standby may have taken its connections."
-    hint = release_line(guess, clear_setting_command(primary))
-    return replace(problem, detail=f"{problem.detail} {hint}".lstrip())
+    if may_hang_unseen(machine):
+        full = f"{primary} has no free connection, and its commits may be waiting for a standby."
+    return _fitted(Kind.PRIMARY, Level.CRITICAL, full, *shorter)
 
 
 _BLOCKS = {

@@ -288,6 +288,9 @@ def _refuse_relax(machine: Machine, command: events.OperatorRelaxes, policy: Pol
         return "synchronous is not strict, so there is nothing to relax"
     if command.until is None:
         return None if machine.relaxed is not None else "synchronous: strict is already in force"
+    server = machine.view.server(machine.memory.primary)
+    if isinstance(machine.state, Paused) and server and not server.synchronous_standby_names:
+        return None  # Commits were released by hand, and would wait again when the pause ends.
     return _refuse_action(machine, policy)
 
 
@@ -791,7 +794,9 @@ def _maintain(machine: Machine, command: events.OperatorMaintains, now: Now, _: 
 
 def _relax(machine: Machine, command: events.OperatorRelaxes, *_: object) -> Applied:
     relaxed = None if command.until is None else Relaxation(command.by, command.until)
-    return replace(machine, relaxed=relaxed), machine.state
+    # A change that a pause has put off was chosen under the other rule.
+    change = None if isinstance(machine.state, Paused) else machine.synchronous
+    return replace(machine, relaxed=relaxed, synchronous=change), machine.state
 
 
 def _adopt_promoted(

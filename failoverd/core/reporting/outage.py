@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from failoverd.core.facts.cluster import Sender, ServerFacts
+from failoverd.core.facts.cluster import Outcome, Sender, ServerFacts
 from failoverd.core.facts.keeper import KEEPER, is_keeper
 from failoverd.core.facts.sync_guarantee import SYNCHRONOUS, parse_setting
 from failoverd.core.state.machine import Machine
@@ -20,6 +20,14 @@ def lacks_synchronous_standbys(machine: Machine) -> bool:
     if required is None or not all(sender.sync_state for sender in server.senders):
         return False  # A role without pg_monitor cannot see the state.
     return len(acknowledging_senders(machine, server)) < required.count
+
+
+def may_hang_unseen(machine: Machine) -> bool:
+    """Return whether waiting commits may have taken the connection that would show them."""
+    if machine.memory.primary is None or machine.memory.promise is None:
+        return False
+    report = machine.primary_report
+    return report.server is None and report.fresh.outcome is Outcome.TOO_MANY_CONNECTIONS
 
 
 STALLED_S = 3.0

@@ -11,7 +11,13 @@ from failoverd.core.commands.rolling_restart import why_commits_would_hang
 from failoverd.core.facts.cluster import WallTime
 from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.core.failover.preconditions import trial_election
-from failoverd.core.state.events import ClockSet, OperatorMaintains, OperatorPause, OperatorRelaxes
+from failoverd.core.state.events import (
+    ClockSet,
+    OperatorMaintains,
+    OperatorPause,
+    OperatorRelaxes,
+    OperatorResume,
+)
 from tests.support.builders import (
     HERE,
     HOSTS,
@@ -115,6 +121,14 @@ def test_relaxing_is_refused_where_it_could_not_take_effect():
     assert command_refusal(daemon.machine, command, STRICT) is None
     assert "not strict" in command_refusal(daemon.machine, command, PAIR)
     assert "paused" in command_refusal(daemon.told(OperatorPause("bob")).machine, command, STRICT)
+
+
+def test_commits_that_were_released_by_hand_can_stay_so_after_the_pause():
+    daemon = strict_pair().told(OperatorPause("bob")).keeps_seeing(healthy(), gone())
+    command = OperatorRelaxes("ann", WallTime(daemon.now.wall + 60))
+    assert command_refusal(daemon.machine, command, STRICT) is None
+    assert daemon.told(command).told(OperatorResume("bob")).settings == {}
+    assert daemon.sees(healthy(), gone()).settings == {}
 
 
 def test_strict_standby_may_stop_only_with_a_keeper_or_when_relaxed():
