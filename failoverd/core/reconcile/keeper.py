@@ -99,7 +99,12 @@ def update_keep_from(machine: Machine, policy: Policy) -> Machine:
             _keep_from(machine, primary, group) for group in standby_groups(machine, policy)
         )
         keep_from = min(filter(None, positions), default=None)
-        if memory.keep_from is None and keep_from and _would_fill_keeper(machine, keep_from):
+        if (
+            memory.keep_from is None
+            and keep_from
+            and _would_fill_keeper(machine, keep_from)
+            and not _completes_absent_standby(machine, primary, keep_from, policy)
+        ):
             return machine
     if keep_from == memory.keep_from:
         return machine
@@ -116,6 +121,19 @@ def _would_fill_keeper(machine: Machine, position: Lsn) -> bool:
     if report is None or report.wal is None or not report.used_bytes:
         return False
     return report.wal.end - max(position, report.wal.start) > report.room_bytes // 2
+
+
+def _completes_absent_standby(
+    machine: Machine, primary: ServerFacts, position: Lsn, policy: Policy
+) -> bool:
+    """Return whether no standby is catching up, and the keeper has all WAL from `position` on.
+
+    A daemon with an empty journal does not know that the keeper has been holding that WAL.
+    """
+    report, standbys = machine.keeper_seen, standbys_served_by_keeper(machine, policy)
+    if any(_streamed_position(machine, primary, node) for node in standbys):
+        return False
+    return report is not None and report.wal is not None and report.wal.start <= position
 
 
 def standbys_served_by_keeper(machine: Machine, policy: Policy) -> list[NodeName]:

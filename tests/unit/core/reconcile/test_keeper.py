@@ -167,6 +167,16 @@ def test_wal_is_held_for_a_returning_node_once_that_leaves_room(segments, is_hel
     assert keeper_order(daemon.machine).keep_from == expected
 
 
+@pytest.mark.parametrize(("lag", "expected"), [(6, Lsn(HERE + 4 * SEGMENT)), (9, None)])
+def test_empty_journal_keeps_the_wal_that_completes_an_absent_standby(lag, expected):
+    daemon, end = KeeperDaemon(KEPT), HERE + 10 * SEGMENT
+    wal = kept(end, start=end - 7 * SEGMENT)
+    daemon.report = KeeperReport(KeeperState.STREAMING, wal, "", 7 * SEGMENT, 7 * SEGMENT)
+    slots = (Slot("pg2", False, "reserved", lag * SEGMENT),)
+    primary = healthy(end, sync=WITH_KEEPER, senders=(keeper_row(end),), slots=slots)
+    assert keeper_order(daemon.keeps_seeing(primary, gone()).machine).keep_from == expected
+
+
 @pytest.mark.parametrize(
     ("wal", "expected"),
     [(kept(), HERE - 900), (kept(start=HERE - 100), HERE), (kept(HERE - SEGMENT), HERE)],
