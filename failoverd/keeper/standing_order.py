@@ -17,6 +17,7 @@ from pathlib import Path
 
 from failoverd.durable_file import write_file
 from failoverd.keeper.control import Order, decode_order, encode_order
+from failoverd.keeper.store import read_identity
 
 SERVICE_DIRECTORY = Path("/run/failoverd.keeper")
 """The runtime directory of failoverd-keeper.service, which all daemons on a host share."""
@@ -63,6 +64,27 @@ def withdraw_orders(state_dir: Path, *, except_for: Iterable[str] = ()) -> None:
     with contextlib.suppress(OSError):
         for file in set(SERVICE_DIRECTORY.glob(f"{order_prefix(state_dir)}*{ORDER}")) - kept:
             write_order(file, None)
+
+
+def withdraw_former_orders(file: Path, directory: Path) -> None:
+    """Let a keeper end that was left behind when the daemon moved to another `state_dir`.
+
+    It would lock the directory, or acknowledge commits under the same name into the original of a
+    copy, where no failover finds them.
+    """
+    own_prefix = file.name.partition("-")[0]
+    with contextlib.suppress(OSError):
+        for other in file.parent.glob(f"*{ORDER}"):
+            order = None if other.name.startswith(own_prefix) else read_order(other)
+            if order and (name := _name_in(directory)) and name == _name_in(Path(order.directory)):
+                write_order(other, None)
+
+
+def _name_in(directory: Path) -> str:
+    with contextlib.suppress(OSError):
+        if identity := read_identity(directory):
+            return identity[0]
+    return ""
 
 
 def is_feasible(order: Order) -> bool:

@@ -17,7 +17,12 @@ from failoverd import clock
 from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.keeper.control import Order, decode_report, encode_order
 from failoverd.keeper.service import KEEPER_COMMAND, keeper_environment, kill_keeper
-from failoverd.keeper.standing_order import connect_to_keeper, read_order, write_order
+from failoverd.keeper.standing_order import (
+    connect_to_keeper,
+    read_order,
+    withdraw_former_orders,
+    write_order,
+)
 
 SILENT_S = 4.0
 """How long the keeper may send no report before it counts as failing."""
@@ -70,6 +75,8 @@ class KeeperProcess:
             kill_keeper(self.pid)
             self._notify()
         elif old is None or replace(order, number=old.number) != old:
+            if old is None and self._order_file is not None:
+                withdraw_former_orders(self._order_file, Path(order.directory))
             self._is_urgent |= old is None or old.source != order.source
             self._send(order)
 

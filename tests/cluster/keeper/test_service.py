@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -158,6 +159,23 @@ async def test_service_leaves_an_order_whose_files_it_cannot_read_to_the_daemon(
         await driver.reaches(KeeperState.CONNECTING, "TLS")
 
         assert not service.keeper_pid()
+
+
+@pytest.mark.parametrize("directory", ["wal", "copy"])
+async def test_daemon_with_another_state_dir_ends_its_former_keeper(service, shared, directory):
+    first, state_dir = await service.leave_following(shared), service.work_dir / "copy"
+    former = sql(shared, SENDER)
+    shutil.copytree(first.directory, state_dir)
+    unrelated = service.file.with_stem("unrelated")
+    write_order(unrelated, replace(first.order, directory=str(service.work_dir / "other")))
+
+    file = service.file.with_stem("moved")
+    async with running_keeper(service.work_dir / directory, state_dir, file) as second:
+        second.send(source=source_of(shared))
+
+        assert (await second.reaches(KeeperState.STREAMING)).name == first.report.name
+        await until(lambda: former not in sql(shared, SENDER).split(), "the former keeper ends")
+    assert unrelated.exists()
 
 
 async def test_second_service_is_refused(service, shared):
