@@ -122,7 +122,8 @@ def _item(item: tuple[object, object]) -> str:
 
 def _fields(kind: type) -> Writer:
     tag = _item((TAG, stored_class(kind)))
-    fields = [(f, f.name, _quoted(stored_field(f))) for f in dataclasses.fields(kind)]
+    kept = (f for f in dataclasses.fields(kind) if not marks_of(f).get("omitted"))
+    fields = [(f, f.name, _quoted(stored_field(f))) for f in kept]
     always = [(name, key) for f, name, key in fields if not marks_of(f).get("added")]
     added = [(name, key, default_of(f)) for f, name, key in fields if marks_of(f).get("added")]
 

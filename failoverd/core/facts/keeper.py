@@ -87,9 +87,9 @@ class KeeperReport:
     """Directories with WAL that the primary lacks. Only an operator deletes them (rule 24)."""
     shares_disk: bool = False
     """Whether the keeper's directory is on the same file system as the journal."""
-    outlives_daemon: bool = stored(False, added=True)
+    outlives_daemon: bool = stored(False, added=True, omitted=True, compare=False)
     """Whether this report comes from failoverd-keeper.service."""
-    lacks_service: bool = stored(False, added=True)
+    lacks_service: bool = stored(False, added=True, omitted=True, compare=False)
     """Whether failoverd-keeper.service should have taken over from the daemon's child by now."""
 
     @property

@@ -55,6 +55,8 @@ class Marks(typing.TypedDict, total=False):
     It is then written only if it differs from its default, because an older daemon rejects a record
     with an unknown field.
     """
+    omitted: bool
+    """Whether the field is never written, because it is only displayed and decides nothing."""
     lazy: bool
     """Whether this field of `Machine` or `Memory` is journaled only along with other changes."""
     on_restart: OnRestart

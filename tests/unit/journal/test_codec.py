@@ -10,6 +10,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from failoverd.core.facts.cluster import Look, Lsn, Outcome, SavedSettings
+from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.core.reporting.journal_entry import JournalEntry
 from failoverd.core.state.events import Event
 from failoverd.core.state.machine import Machine
@@ -63,6 +64,12 @@ def test_unset_setting_is_distinct_from_masked_setting():
     assert encode(saved, secrets=False)["values"] == [
         ["primary_slot_name", None], ["primary_conninfo", "***"]
     ]  # fmt: skip
+
+
+def test_keepers_service_adds_no_field_that_an_older_daemon_would_reject():
+    plain = KeeperReport(KeeperState.STREAMING)
+    marked = dataclasses.replace(plain, outlives_daemon=True, lacks_service=True)
+    assert dumps(marked) == dumps(plain)
 
 
 def test_missing_optional_field_takes_its_default():
