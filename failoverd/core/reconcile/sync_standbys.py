@@ -79,10 +79,10 @@ def restore_receivers(before: Machine, machine: Machine, event: Event, policy: P
         return _with_change(machine, None) if is_paused else machine
     current = server.synchronous_standby_names
     # The last probe does not show a change that is in flight.
-    is_new = not isinstance(before.state, Paused)
+    is_new, promise = not isinstance(before.state, Paused), machine.memory.promise
     if change is not None and change.standby is None and (is_new or not change.attempt):
         latest = change.names
-    elif unnamed_receivers(machine, policy):
+    elif unnamed_receivers(machine, policy) or (change and promise and promise.pending):
         latest = current
     else:
         return replace(machine, restores_receivers=is_due and not is_paused, synchronous=None)

@@ -10,7 +10,7 @@ from failoverd.core.policy import Mode
 from failoverd.core.reconcile.sync_standbys import unnamed_receivers
 from failoverd.core.state.effects import SetSynchronous
 from failoverd.core.state.events import DaemonStops, OperatorPause, OperatorResume
-from failoverd.core.state.results import SynchronousSet
+from failoverd.core.state.results import EffectFailed, SynchronousSet
 from tests.support.builders import PG1, PG2, PG3, TRIO, WORDS, gone, healthy, streaming
 from tests.support.keeper import STRICT, KeeperDaemon, standby_row
 
@@ -52,6 +52,13 @@ def test_removal_that_is_in_flight_is_overwritten(event):
     daemon = watching(BOTH)
     assert daemon.settings == {PG1: ONLY_PG2}
     assert daemon.happens(event).settings == {PG1: BOTH}
+
+
+def test_pause_retries_if_it_fails_to_overwrite_a_removal_that_no_probe_has_seen():
+    daemon = is_set(watching(BOTH)).told(OperatorPause("ann"))
+    daemon.answered(SetSynchronous, EffectFailed("no_answer", WORDS))
+    assert sees(daemon, ONLY_PG2, 6).settings == {PG1: BOTH}
+    assert not sees(is_set(daemon), BOTH).machine.restores_receivers
 
 
 @LEAVING
