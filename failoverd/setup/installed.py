@@ -40,7 +40,7 @@ Facts = Mapping[str, Sequence[str]]
 
 @dataclass(frozen=True, slots=True)
 class Installed:
-    """What is installed for one node. If its server does not run, `member.server.sql` is empty."""
+    """What is installed for one node. Unless its server answers, `member.server.sql` is empty."""
 
     member: Member
     facts: Facts
@@ -51,6 +51,12 @@ class Installed:
     def has_file(self, name: str) -> bool:
         """Return whether the data directory contains this file."""
         return name in self.facts.get("data_file", ())
+
+    @property
+    def query_error(self) -> str:
+        """Return why the server could not be queried although it runs, or ""."""
+        own = (s for s in self.member.host.servers if s.data_dir == self.member.server.data_dir)
+        return "" if self.member.server.sql else next((server.trouble for server in own), "")
 
     @property
     def is_gate_closed(self) -> bool:

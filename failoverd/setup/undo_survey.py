@@ -137,7 +137,15 @@ class Survey:
         return target not in self.primaries and not self.hosts[target].has_file("standby.signal")
 
     def refuse_without_primary(self) -> None:
-        """Raise SetupError if it is unknown which closed start gate may be opened."""
+        """Raise SetupError if a running primary may be missed, or the gate to open is unknown."""
+        for target, host in self.hosts.items():
+            is_candidate = self._primary_for(target) is None and not host.has_file("standby.signal")
+            if is_candidate and host.query_error:
+                raise SetupError(
+                    f"{host.member.name} is running and may be the primary, but {host.query_error}"
+                    "\nNothing was removed. Do not start another node. Try again once"
+                    f" {host.member.name} accepts connections. For advice: failoverd status"
+                )
         for target, host in self.hosts.items():
             if host.is_gate_closed and self._primary_for(target) is None:
                 writable = [member.name for member in self.running if member.is_primary]

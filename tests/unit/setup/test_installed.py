@@ -12,7 +12,7 @@ import pytest
 
 from failoverd.config.grants import verifier
 from failoverd.setup import command, installed, steps
-from failoverd.setup.findings import Member
+from failoverd.setup.findings import Member, Server
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.setup.installed import Installed, live_daemons
 from failoverd.setup.plan import REPLICATION, cluster_of, configuration_text
@@ -256,3 +256,13 @@ def test_silent_monitor_is_revoked_only_if_the_operator_says_it_is_gone(
     assert (replacement.addresses, replacement.roles) == (revoked, ())
     assert ("192.0.2.9 has access" in capsys.readouterr().out) == (not live)
     assert len(replacement.added_to([], KEY)) == 4 * len(revoked)
+
+
+@pytest.mark.parametrize("gate", [GATE, {}], ids=["closed gate", "open gate"])
+def test_undo_does_not_take_a_full_server_for_a_stopped_one(gate):
+    found = host("pg2", "server=7\ndata_dir=/data\nsql_error=sorry, too many clients already\n")
+    full = Installed(Member("pg2", found, Server("/data")), gate)
+    with pytest.raises(SetupError, match=r"pg2 is running .* too many clients") as refusal:
+        survey(node("pg1", runs=False), full).refuse_without_primary()
+    assert "Start the primary" not in str(refusal.value)
+    survey(node("pg1"), replace(full, facts={**gate, **STANDBY})).refuse_without_primary()
