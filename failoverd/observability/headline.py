@@ -331,13 +331,23 @@ _ENDED = {
 }
 
 
+def outage_without_failover(incident: IncidentSummary) -> str:
+    """Describe a `false_alarm` in which the primary was seen to turn clients away, or return ""."""
+    if incident["outcome"] != "false_alarm" or incident["diagnosis"] != "busy":
+        return ""
+    primary = incident["old_primary"] or "the primary"
+    if incident.get("outage_min_s"):
+        return f"writes were down on {primary}"
+    return f"{primary} did not accept new sessions"
+
+
 def history_row(incident: IncidentSummary) -> tuple[str, ...]:
     """Return an incident's row for the columns in `HISTORY`."""
     new = incident["new_primary"]
     old = incident["old_primary"] or ("the old primary" if new else "the primary")
     ended = _ENDED.get(str(incident["outcome"]), str(incident["outcome"]))
     ended = "blocked: {cause}" if incident.get("blocked") else ended
-    happened = ended.format(
+    happened = outage_without_failover(incident) or ended.format(
         old=old, cause=cause(incident), nodes=listed(incident.get("restarted", ()))
     )
     if incident["trigger"] == "switchover":

@@ -27,6 +27,7 @@ from failoverd.observability.documents import (
 from failoverd.observability.headline import (
     lost_text,
     outage_text,
+    outage_without_failover,
     what_happened,
 )
 from failoverd.observability.incident_advice import next_steps
@@ -172,6 +173,8 @@ def document(cluster: str, number: Number, records: TimedEntries) -> dict[str, A
 def title(cluster: str, number: Number, records: TimedEntries) -> str:
     """Return the title of the report."""
     head = summary(cluster, number, records)
+    if outage_without_failover(head):
+        return f"Outage {number} of cluster {cluster}"
     if head["outcome"] in _TITLES:
         return f"{_TITLES[head['outcome']]} {number} of cluster {cluster}"
     called = _TITLES.get(head["trigger"], "Incident")

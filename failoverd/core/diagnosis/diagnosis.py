@@ -143,8 +143,13 @@ def read_only(view: PrimaryView) -> bool:
 
 
 def sync_blocked(view: PrimaryView) -> bool:
-    server = view.primary.server
-    if not view.primary.serves or server is None or not server.sync_waiters:
+    return view.primary.serves and waits_without_receiver(view.primary)
+
+
+def waits_without_receiver(primary: NodeReport) -> bool:
+    """Return whether commits are seen waiting while no synchronous receiver is connected."""
+    server = primary.server
+    if server is None or not server.sync_waiters:
         return False
     return not any(sender.sync_state in SYNCHRONOUS for sender in server.senders)
 

@@ -6,7 +6,7 @@ first that failed. Both times are kept. They are only reported, and affect no de
 
 from __future__ import annotations
 
-from failoverd.core.diagnosis.diagnosis import FINE, GONE, Diagnosis
+from failoverd.core.diagnosis.diagnosis import FINE, GONE, Diagnosis, waits_without_receiver
 from failoverd.core.diagnosis.memory import Memory, Outage
 from failoverd.core.facts.cluster import Instant, NodeReport
 from failoverd.core.policy import Policy
@@ -45,6 +45,8 @@ def track_outage(
     if diagnosis in FINE:
         return None
     if not accepts_no_writes(diagnosis, memory):
+        if diagnosis is Diagnosis.BUSY and waits_without_receiver(primary):
+            return _hang_on_full_server(before, primary.began_at, policy)
         return known or Outage(before.primary_lsn_at)
     if known is not None and not is_gap(known.last_failed, primary.began_at, policy):
         return replace(known, last_failed=primary.began_at)
@@ -63,6 +65,21 @@ def track_outage(
     if known is not None and known.hangs_since is not None and not has_gap:
         last_worked, failed_by = known.last_worked, known.hangs_since
     return Outage(last_worked, failed_by, primary.began_at, has_gap)
+
+
+def _hang_on_full_server(before: Memory, now: Instant, policy: Policy) -> Outage:
+    """Return the outage of a primary whose commits hang and which refuses new sessions."""
+    known = before.outage or Outage(None)
+    if known.failed_by is not None:
+        if is_gap(known.last_failed, now, policy):  # Commits may have worked in between.
+            return replace(known, failed_by=now, last_failed=now, has_gap=True)
+        return replace(known, last_failed=now)
+    last_worked, failed_by = before.primary_lsn_at, now
+    if known.hangs_since is not None:
+        last_worked, failed_by = known.last_worked, known.hangs_since
+    # Commits may already have hung at the last query before a gap, so that gives no bound.
+    has_gap = is_gap(last_worked, failed_by, policy)
+    return Outage(None if has_gap else last_worked, failed_by, now, has_gap)
 
 
 def _start(

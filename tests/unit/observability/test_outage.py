@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from failoverd.core.facts.cluster import GateState, Outcome
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.state.effects import Redirect
@@ -11,7 +13,7 @@ from failoverd.core.state.events import Observed, OperatorAcknowledges, Operator
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase, ServerRestart
 from failoverd.core.state.states import Blocked
-from failoverd.observability.headline import account, cause, outage_text
+from failoverd.observability.headline import account, cause, history_row, outage_text
 from failoverd.observability.history import Incidents
 from failoverd.observability.incident_report import markdown
 from failoverd.observability.incident_summary import summary
@@ -180,3 +182,38 @@ def test_measured_loss_that_is_not_verified_is_a_lower_bound():
     row = summary_of(crashed(reported(NO_RESTARTS, GateState.NONE)).promotes_pg2())
     row |= {"lost_bytes": 8, "loss_proven": False, "loss_unverified": "pg1 has rebooted"}
     assert account(row).endswith("and at least 8 bytes of WAL were lost.")
+
+
+HANGING = healthy(sync="pg2", sync_waiters=1)
+
+
+def full(node):
+    """Describe a primary that answers only in the session that failoverd already has."""
+    refusing = says(Outcome.TOO_MANY_CONNECTIONS)
+    return lambda name, at: replace(node(name, at), fresh=refusing(name, at).fresh)
+
+
+@pytest.mark.parametrize(
+    ("first", "then", "happened", "outage"),
+    [
+        (HANGING, full(HANGING), "writes were down on pg1", "40.0 s"),
+        (full(healthy()), full(HANGING), "writes were down on pg1", "20.0 s"),
+        (
+            says(Outcome.TOO_MANY_CONNECTIONS),
+            full(HANGING),
+            "writes were down on pg1",
+            "at least 19.0 s",
+        ),
+        (healthy(), full(healthy()), "pg1 did not accept new sessions", ""),
+    ],
+)
+async def test_full_server_is_not_called_a_false_alarm(first, then, happened, outage, tmp_path):
+    cluster = reported(NO_RESTARTS, GateState.NONE)
+    for node in [first] * 20 + [then] * 20:
+        cluster.sees(node, cut_off())
+    journal = await cluster.sees(healthy(), streaming()).written_to(tmp_path)
+    (row,) = Incidents(journal).listed("main")
+    report = Incidents(journal).text("main", row["id"], "markdown")
+    journal.close()
+    assert history_row(row)[1:5] == (happened, "", "", outage)
+    assert report.startswith("# Outage s")
