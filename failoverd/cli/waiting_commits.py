@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -26,8 +25,11 @@ def report_hang_without_daemon(obj: Context) -> None:
     """If the daemon does not answer, print a line for each managed primary whose commits hang."""
     if isinstance(obj.daemon, Remote):
         return
-    with contextlib.suppress(Unreachable, TimedOut):
+    try:
         ask(obj.daemon, "GET", "/healthz", timeout_s=DAEMON_S)
+    except (Unreachable, TimedOut) as error:
+        verb = "restart" if isinstance(error, TimedOut) else "start"
+    else:
         return
     configuration = obj.local_configuration()
     if configuration is None or Path(obj.daemon) != configuration.daemon.control_socket:
@@ -44,7 +46,10 @@ def report_hang_without_daemon(obj: Context) -> None:
     from failoverd.cli.check_direct import hanging_primaries
 
     for name, primary in asyncio.run(hanging_primaries(names, configuration)).items():
-        hang = f"Commits hang on {primary}, and failoverd does not answer."
+        hang = (
+            f"Commits hang on {primary}, and failoverd does not answer."
+            f" First try `systemctl {verb} failoverd`."
+        )
         click.echo(f"{name}: {release_line(hang, clear_setting_command(primary))}")
 
 
