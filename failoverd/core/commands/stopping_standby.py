@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from failoverd.core.diagnosis.diagnosis import SEEN_DEAD
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.sync_guarantee import NAMED, parse_setting
 from failoverd.core.failover.sync_setting import may_lower_setting, would_wait_without
@@ -21,7 +22,7 @@ def why_not_to_stop_yet(machine: Machine, node: NodeName, policy: Policy) -> str
 def stop_warning(machine: Machine, node: NodeName, policy: Policy) -> str:
     """Say why commits would wait without a standby, or without the present primary, or ""."""
     if node != machine.memory.primary:
-        return _hang_text(machine, node, policy)
+        return _hang_text(machine, node, policy) or _unknown_receivers_text(machine, node)
     standbys = [r.name for r in machine.view.others(node) if r.is_standby]
     successors = (
         name for name in standbys if name in policy.nodes and not policy.nodes[name].never
@@ -53,6 +54,15 @@ def _hang_text(machine: Machine, node: NodeName, policy: Policy) -> str:
     if policy.synchronous_managed and _is_passive(machine, policy):
         advice = "Change that setting first: failoverd does not while it is paused or observes"
     return f"commits on {primary} wait for {node} ({setting}) and would hang. {advice}"
+
+
+def _unknown_receivers_text(machine: Machine, node: NodeName) -> str:
+    """Warn if a synchronous primary may be committing, but its receivers cannot be seen."""
+    primary = machine.memory.primary
+    is_unseen = machine.view.server(primary) is None and machine.diagnosis not in SEEN_DEAD
+    if machine.memory.promise is None or not is_unseen:
+        return ""
+    return f"{primary} cannot be queried. If {node} is its last receiver, commits would hang"
 
 
 def _is_passive(machine: Machine, policy: Policy) -> bool:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.state.events import OperatorPause
-from tests.support.builders import PAIR, PG2, healthy, sender, streaming
+from tests.support.builders import PAIR, PG2, gone, healthy, sender, streaming
 from tests.support.dead_man import armed
 from tests.support.strict_pair import FULL, StrictPair
 from tests.support.unblocking import run_command
@@ -55,3 +55,13 @@ def test_failover_says_first_that_commits_of_the_successor_would_wait():
     assert "commits wait" not in run_command(pair, ["failover"], pair.runs).stdout
     result = run_command(pair.runs(5, FULL), ["failover"], pair.runs)
     assert "if pg2 takes over, its commits wait while pg1 is down" in result.stdout
+
+
+@pytest.mark.parametrize("polls", [1, 10])
+@pytest.mark.parametrize("is_synchronous", [True, False])
+def test_maintenance_asks_if_a_synchronous_primary_cannot_be_queried(is_synchronous, polls):
+    pair = StrictPair().runs() if is_synchronous else StrictPair(PAIR).runs(sync="")
+    pair.keeps_seeing(gone(), streaming(), polls=polls)
+    result = run_command(pair, ON, lambda: pair.sees(gone(), streaming()), answer="n")
+    assert result.stdout.startswith("Warning: pg1 cannot be queried") is is_synchronous
+    assert (PG2 in pair.machine.memory.maintenance) is not is_synchronous
