@@ -224,7 +224,8 @@ def commit_warnings(cluster: Cluster, servers: Sequence[Member]) -> Iterator[str
 def _replay_warnings(cluster: Cluster, standby: Member, *, is_candidate: bool) -> Iterator[str]:
     sql, effects = standby.server.sql, []
     if is_candidate:
-        effects.append("Commits will wait for it, and a failover to it must replay its backlog.")
+        effects.append("A failover to it must first replay its backlog.")
+        effects.append("Commits wait for its replay only with remote_apply.")
     if cluster.sql.user not in sql["passwords"]:
         effects.append("failoverd cannot log in to it until it has replayed the new roles.")
     if effects and sql["apply_delay"]:

@@ -195,6 +195,7 @@ def test_standbys_with_one_name_are_refused_unless_setup_names_them():
     ("text", "sql", "warning"),
     [
         (PAIR, ({}, {"apply_delay": "1h"}), "pg2 is delayed (recovery_min_apply_delay = 1h)"),
+        (PAIR, ({}, {"apply_delay": "1h"}), "wait for its replay only with remote_apply"),
         (WITH_KEEPER, ({}, {"apply_delay": "1h"}), "until it has replayed the new roles"),
         (PAIR, ({}, {"replay_paused": True}), "replay is paused on pg2"),
         (PAIR.replace("0.2}", "0.2, priority: never}"), (), "never`, so commits will depend on"),
