@@ -408,6 +408,8 @@ class NodeStatus(TypedDict):
     maintenance: MaintenanceStatus | None
     stop_warning: NotRequired[str]
     """Why commits would wait if this node were stopped, or replaced as the primary, or ""."""
+    rebuild_refusal: NotRequired[str]
+    """The refusal that `rebuild` would get because commits depend on this node, or ""."""
     restart: RestartStatus | None
     start_gate: str | None
     """The last known state of the script that prevents an unauthorized start as a primary.

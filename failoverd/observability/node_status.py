@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from failoverd.core.commands.rebuild import why_copy_blocks_commits
 from failoverd.core.commands.stopping_standby import (
     commits_would_hang,
     stop_warning,
@@ -122,6 +123,7 @@ def node_status(
         "divergence": _divergence(machine, name),
         "maintenance": _maintenance(name, machine, policy),
         "stop_warning": stop_warning(machine, name, policy),
+        "rebuild_refusal": why_copy_blocks_commits(machine, name, policy) or "",
         "restart": _restart(name, machine, policy),
         "start_gate": _start_gate(name, machine),
         "fence_confirmed": job is not None and job.is_confirmed_off,

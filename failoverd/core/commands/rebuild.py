@@ -58,7 +58,7 @@ def why_not_to_rebuild(
             f"the data of {node} may be the only copy of some commits, so it is not deleted."
             " Rebuild it without --in-place"
         )
-    return _why_invalid_source(machine, command, policy) or _why_commits_would_hang(
+    return _why_invalid_source(machine, command, policy) or why_copy_blocks_commits(
         machine, node, policy
     )
 
@@ -91,7 +91,7 @@ def _why_invalid_source(
     return None
 
 
-def _why_commits_would_hang(machine: Machine, node: NodeName, policy: Policy) -> str | None:
+def why_copy_blocks_commits(machine: Machine, node: NodeName, policy: Policy) -> str | None:
     """Return a refusal if stopping this standby for a rebuild would make commits hang.
 
     That happens if the primary has just enough synchronous standbys, and this is one of them.

@@ -8,7 +8,8 @@ from click.testing import CliRunner
 from failoverd.cli import context
 from failoverd.cli.main import cli
 from tests.support.builders import healthy, streaming, watching
-from tests.support.unblocking import Cluster
+from tests.support.strict_pair import FULL, StrictPair
+from tests.support.unblocking import Cluster, run_command
 
 
 @pytest.mark.parametrize(
@@ -27,3 +28,16 @@ def test_refusal_comes_before_the_question(words, refusal, monkeypatch):
     result = CliRunner().invoke(cli, words.split())
     assert result.exit_code == 1
     assert result.output.startswith(f"refused: {refusal}")
+
+
+@pytest.mark.parametrize(
+    ("report", "has_standby", "start"),
+    [
+        (FULL, True, "refused: commits on pg1 wait for pg2"),
+        (FULL, False, "About to stop pg2"),
+        (None, True, "About to stop pg2"),
+    ],
+)
+def test_rebuild_of_the_last_receiver_is_refused_before_the_question(report, has_standby, start):
+    pair = StrictPair().runs().runs(5, report, has_standby=has_standby)
+    assert run_command(pair, ["rebuild", "pg2"], pair.runs, answer="n").output.startswith(start)
