@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import click
@@ -27,6 +27,7 @@ from failoverd.setup.installed import live_daemons
 from failoverd.setup.plan import REPLICATION
 from failoverd.setup.record import Record
 from failoverd.setup.record_entry import Entry, entry_of
+from failoverd.setup.step_kinds import Kind
 from failoverd.setup.synchronous import SETTING, depends_on_keeper
 from failoverd.setup.undo_steps import Result, Undone, label, undo_script
 from failoverd.setup.undo_survey import Survey, nodes_to_survey, survey_nodes
@@ -191,6 +192,24 @@ def _location(entry: Entry) -> tuple[str, ...]:
     return entry.target, *(entry.arguments.get(name, "") for name in ("path", "from", "key"))
 
 
+def _parts_of(entry: Entry, entries: Sequence[Entry]) -> list[Entry]:
+    """Return all additions of lines to the entry's file, or else the entry alone."""
+    if entry.kind != Kind.LINES:
+        return [entry]
+    return [e for e in entries if e.kind == Kind.LINES and _location(e) == _location(entry)]
+
+
+def _merge_lines(entries: Sequence[Entry]) -> Iterator[Entry]:
+    """Yield the entries, with one for all the lines that `setup` and `add` put into a file."""
+    for entry in entries:
+        parts = _parts_of(entry, entries)
+        if len(parts) == 1:
+            yield entry
+        elif entry is parts[-1]:
+            text = "\n".join(part.arguments["text"] for part in parts)
+            yield replace(entry, arguments={**entry.arguments, "text": text})
+
+
 class _Undo:
     """Decides what to remove and in which order, and removes it."""
 
@@ -216,7 +235,7 @@ class _Undo:
         locations = set(map(_location, self._found))
         recorded = [entry for entry in reversed(record.made) if _location(entry) not in locations]
         self._settings = [entry_of(step, target) for step, target in survey.synchronous_steps()]
-        self.entries = sorted([*self._found, *recorded], key=self._rank)
+        self.entries = sorted([*self._found, *_merge_lines(recorded)], key=self._rank)
         self._primary_gates = [entry for entry in self.entries if self._rank(entry) == 0]
         self._state_dir = (configuration.daemon if configuration else Daemon()).state_dir
         self._has_lasting_keeper = keeper_service.runs_keeper(record.local, self._state_dir)
@@ -341,7 +360,7 @@ class _Undo:
             if are_hosts_done or entry.path != self._file:
                 results.append(self._undo(plan, entry))
                 if results[-1] is not Result.KEPT:
-                    self._record.forget(entry)
+                    self._record.forget(*_parts_of(entry, self._record.made))
         if not are_hosts_done and self._record.made:
             click.echo(f"kept  this machine: {self._file} and the record, for the next run")
         return are_hosts_done and Result.KEPT not in results

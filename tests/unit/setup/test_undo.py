@@ -178,3 +178,14 @@ def test_plan_warns_if_commits_depend_on_the_daemons_own_keeper(tmp_path, monkey
     monkeypatch.setattr("failoverd.setup.undo.survey_nodes", lambda *_: survey)
     make(tmp_path, config_step(tmp_path))
     assert ("its commits wait from the daemon's stop" in undo(tmp_path).output) == bool(sql)
+
+
+def test_host_keys_of_setup_and_add_are_listed_and_removed_as_one_change(tmp_path):
+    file = tmp_path / "known_hosts"
+    file.write_text("mine 0\n")
+    keys = [steps.known_hosts(str(file), lines, "the keys") for lines in (["a 1", "b 2"], ["c 3"])]
+    make(tmp_path, keys[0], config_step(tmp_path), keys[1])
+    output = undo(tmp_path).output
+    assert output.count("- this machine: the keys") == 1
+    assert output.count("undone  this machine: the keys") == 1
+    assert (list(tmp_path.iterdir()), file.read_text()) == ([file], "mine 0\n")
