@@ -30,7 +30,10 @@ def order_for_process(
     detached = Order(str(setup.directory), setup.max_bytes, str(setup.journal_directory))
     if order is None or order.node not in nodes:
         return detached
-    standbys = (tuple(keeper_source(nodes[name], order) for name in group) for group in groups)
+    standbys = (
+        tuple(keeper_source(nodes[name], order) for name in group if name != order.node)
+        for group in groups
+    )
     return replace(
         detached,
         source=keeper_source(nodes[order.node], order),

@@ -1,8 +1,8 @@
 """Gives a keeper of the service its orders: from the daemon, or else from the standing order.
 
 Without the daemon, the keeper never changes its server. It only releases the WAL that the standbys
-themselves say they have, so that it does not fill up. The relay is a thread of the keeper's
-process, and talks to the receiver as the daemon talks to a child (control.py).
+themselves say they have, so that it does not fill up, and detaches if one of them was promoted. The
+relay is a thread of the keeper's process, and talks to the receiver as the daemon talks to a child.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import contextlib
 import select
 import signal
 import socket
+import sys
 from dataclasses import replace
 from pathlib import Path
 from threading import Thread
@@ -24,7 +25,7 @@ from failoverd.core.facts.keeper import (
     advance_keep_from,
 )
 from failoverd.keeper.authentication import LoginError
-from failoverd.keeper.connection import connect
+from failoverd.keeper.connection import ServerIdentity, connect
 from failoverd.keeper.control import Order, Source, decode_order, decode_report, encode_order
 from failoverd.keeper.lease import extend_leases
 from failoverd.keeper.protocol import ProtocolError, ServerError
@@ -32,7 +33,8 @@ from failoverd.keeper.service import kill_keeper
 from failoverd.keeper.standing_order import SOCKET, connect_to_keeper, is_feasible, read_order
 
 READ_EVERY_S = 0.5
-ASK_EVERY_S = 1.0
+ASK_EVERY_S, ASK_IDLE_EVERY_S = 1.0, 5.0
+"""How often the standbys are asked, with and without WAL to release. Each time costs a login."""
 EXIT_WITHIN_S = 0.4
 LONGEST_MESSAGE_BYTES = 1 << 16
 
@@ -44,16 +46,16 @@ class Relay:
         self._listener = socket.socket(socket.AF_UNIX)
         self._order: Order | None = None
         self._report = KeeperReport(KeeperState.CONNECTING)
-        self._standing: Order | None = None
-        """The order in the file, or None while a daemon is connected."""
+        self._unattended: Order | None = None
+        """The order whose lease is extended. There is none while a daemon is connected."""
 
     def run(self) -> None:
         """Relay until there is no order that this process can follow, then end the receiver."""
         with self._receiver, self._listener:
             self._take_over()
-            Thread(target=extend_leases, args=(lambda: self._standing,), daemon=True).start()
+            Thread(target=extend_leases, args=(lambda: self._unattended,), daemon=True).start()
             while self._follow_file():
-                self._standing = None
+                self._unattended = None
                 with self._listener.accept()[0] as daemon, contextlib.suppress(ConnectionError):
                     if not self._follow_daemon(daemon):
                         return
@@ -109,19 +111,22 @@ class Relay:
 
     def _follow_file(self) -> bool:
         """Follow the standing order. Return True when a daemon connects."""
-        order, ask_at = None, 0.0
+        standing = order = None
+        asked_at = 0.0
         while not self._has_daemon():
-            if (latest := read_order(self._file)) != self._standing:
-                self._standing = order = latest
-            elif order is not None and clock.monotonic() >= ask_at and self._holds_much(order):
-                order, ask_at = self._ask_standbys(order), clock.monotonic() + ASK_EVERY_S
+            if (latest := read_order(self._file)) != standing:
+                self._unattended = standing = order = latest
+            elif order is not None:
+                interval_s = ASK_EVERY_S if self._holds_much(order) else ASK_IDLE_EVERY_S
+                if clock.monotonic() >= asked_at + interval_s:
+                    order, asked_at = self._ask_standbys(order), clock.monotonic()
             if not self._pass_on(order):
                 return False
             self._has_daemon(READ_EVERY_S)
         return True
 
     def _holds_much(self, order: Order) -> bool:
-        """Return whether a later `keep_from` would help. An idle cluster gets no logins."""
+        """Return whether a later `keep_from` would help."""
         while select.select([self._receiver], [], [], 0)[0]:
             self._report = decode_report(self._receiver.recv(LONGEST_MESSAGE_BYTES))[1]
         if order.keep_from is None:
@@ -131,23 +136,31 @@ class Relay:
         return is_stuck or (wal is not None and wal.end.bytes - order.keep_from > much)
 
     def _ask_standbys(self, order: Order) -> Order:
-        assert order.keep_from is not None
-        groups = [[self._position_of(standby) for standby in group] for group in order.standbys]
+        """Return the order as the standbys' own answers change it."""
+        positions: dict[Source, int] = {}
+        followed = 0 if self._report.wal is None else self._report.wal.timeline
+        for standby in {standby for group in order.standbys for standby in group}:
+            if (server := self._identify(standby)) is None:
+                continue
+            if server.layout.timeline > max(standby.timeline, followed):
+                sys.stderr.write(f"Detaching, because {standby.host} is on a later timeline.\n")
+                self._unattended = None
+                return replace(order, source=None, standbys=())
+            if server.in_recovery and server.layout.timeline == standby.timeline:
+                positions[standby] = server.flushed
+        if order.keep_from is None:
+            return order
+        groups = ([positions.get(standby, 0) for standby in group] for group in order.standbys)
         return replace(order, keep_from=advance_keep_from(order.keep_from, groups))
 
-    def _position_of(self, standby: Source) -> int:
-        """Return how much of the primary's WAL a standby has flushed, or 0 if that is unknown."""
+    def _identify(self, standby: Source) -> ServerIdentity | None:
+        """Return a standby's history and position, or None unless it answers for this cluster."""
         try:
             with contextlib.closing(connect(standby, TRIAL_LOGIN_NAME, self._wait)) as connection:
                 server = connection.identify()
         except (OSError, LoginError, ProtocolError, ServerError):
-            return 0
-        history = server.layout.system_identifier, server.layout.timeline
-        is_follower = server.in_recovery and history == (
-            standby.system_identifier,
-            standby.timeline,
-        )
-        return server.flushed if is_follower else 0
+            return None
+        return server if server.layout.system_identifier == standby.system_identifier else None
 
     def _wait(self, descriptor: int, events: int, deadline: float) -> bool:
         """Wait for a standby, but let no daemon wait for it."""

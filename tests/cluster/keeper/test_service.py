@@ -149,6 +149,21 @@ async def test_keeper_without_a_daemon_releases_only_what_a_standby_has(service,
     assert await driver.catch_up(primary) == driver.report.name
 
 
+async def test_keeper_without_a_daemon_detaches_when_a_standby_is_promoted(
+    service, primary, copy_of
+):
+    standby = copy_of(primary, "pg2")
+    (standby.data_dir / "standby.signal").touch(0o644)
+    servers.start(standby)
+    await service.leave_following(primary, standbys=((source_of(primary, port=standby.port),),))
+    assert sql(primary, SENDER)
+
+    sql(standby, "select pg_promote()")
+
+    await until(lambda: not sql(primary, SENDER), "the keeper has detached")
+    assert service.keeper_pid()
+
+
 async def test_service_leaves_an_order_whose_files_it_cannot_read_to_the_daemon(service, shared):
     driver = await service.leave_following(shared)
     unused = source_of(shared, sslrootcert=str(service.work_dir / "hidden.crt"))

@@ -175,7 +175,15 @@ class Keeper:
 
     def _ask_standbys(self) -> None:
         order = self.order
-        if self.has_daemon or order is None or order.keep_from is None:
+        if self.has_daemon or order is None:
+            return
+        followed = max(order.timeline, 0 if self.directory is None else self.directory.timeline)
+        for name in sorted({name for group in self.standbys for name in group} - {order.node}):
+            server = self.world.server(name)
+            answers = self._reaches(server) and server.lets_in(self.world.now)
+            if answers and server.system == order.system_identifier and server.timeline > followed:
+                self.order = None
+        if self.order is None or order.keep_from is None:
             return
 
         def position(name: NodeName) -> int:
