@@ -12,11 +12,11 @@ from tests.sim.mutations.planting import plant
 
 LIMIT_S = 120.0
 CATALOG = {mutation.name: mutation for mutation in MUTATIONS}
-FAILED_REJOIN_FORGOTTEN = Mutation(
-    "failed-rejoin-forgotten",
-    "excluded = {machine.memory.primary, *machine.memory.forked, *rebuilt}\n",
-    "excluded = {machine.memory.primary, *(n for n, j in machine.jobs.items() if j.failures)}\n",
-    "A full keeper drops the WAL that a node needs once its rejoin has failed.",
+REJOINED_NODE_FORGOTTEN = Mutation(
+    "rejoined-node-forgotten",
+    "*rebuilt, *left_behind}\n",
+    "*rebuilt, *left_behind, *(n for n in policy.nodes if not machine.view.report(n).heard)}\n",
+    "A full keeper drops the WAL that a former primary needs, although that node had caught up.",
 )
 SECOND_PROBE_AT_ONCE = Mutation(
     "second-probe-at-once",
@@ -26,11 +26,14 @@ SECOND_PROBE_AT_ONCE = Mutation(
 )
 
 
-def failing_rejoin_with_a_full_keeper():
+def rejoined_node_leaves_again():
     from tests.sim.scenarios.catalog import Fault, plan
     from tests.sim.scenarios.keeper import keeper_plan
 
-    return keeper_plan(plan, Fault(8.0, "starts fail", "writer", 20.0), keeper_records=24)
+    leaves = Fault(22.0, "power loss", "a standby", 15.0)
+    return keeper_plan(
+        plan, Fault(8.0, "crash", "writer"), leaves, keeper_records=24, trouble_ends=40.0
+    )
 
 
 def freeze_by_a_daemon_that_dies():
@@ -58,7 +61,7 @@ def violation(scenario, defect=None):
 @pytest.mark.parametrize(
     ("scenario", "defect", "message"),
     [
-        (failing_rejoin_with_a_full_keeper, FAILED_REJOIN_FORGOTTEN, "beyond every standby's"),
+        (rejoined_node_leaves_again, REJOINED_NODE_FORGOTTEN, "beyond every standby's"),
         (freeze_by_a_daemon_that_dies, CATALOG["beside-another-daemon"], "frozen by others"),
         (crash_with_a_threshold_of_two_rounds, SECOND_PROBE_AT_ONCE, "after one look"),
     ],

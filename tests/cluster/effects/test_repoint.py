@@ -225,7 +225,11 @@ async def test_repoint_replaces_an_invalidated_slot(installations):
         pg1, pg2 = cluster.pg1, cluster["pg2"]
         postgres.sql(pg1, "select pg_create_physical_replication_slot('spare', true);")
         for number in range(3):
-            postgres.sql(pg1, f"create table later{number} (); select pg_switch_wal(); checkpoint;")
+            postgres.sql(pg1, f"create table later{number} (); select pg_switch_wal();")
+        postgres.sql(pg1, "create table last ();")
+        has_all = "select to_regclass('last') is not null;"
+        servers.wait_until(lambda: postgres.sql(pg2, has_all) == "t", "pg2 has left the old WAL")
+        postgres.sql(pg1, "checkpoint;")
         status = "select wal_status from pg_replication_slots where slot_name = 'spare';"
         assert postgres.sql(pg1, status) == "lost"
         postgres.sql(pg2, "alter system set primary_slot_name = 'spare';")

@@ -26,16 +26,12 @@ async def fill_connection_slots(pair: Pair):
     """Hold every connection slot of the standby, as applications leaving the primary would."""
     server = pair.standby
     async with contextlib.AsyncExitStack() as stack:
-        for _ in range(SLOTS):
+        # The daemon keeps one. A count on the server could include its brief sessions.
+        for _ in range(SLOTS - RESERVED - 1):
             connection = await asyncpg.connect(
                 host=str(server.socket_dir), port=server.port, user=SUPERUSER, database="postgres"
             )
             stack.push_async_callback(connection.close)
-            taken = await connection.fetchval(
-                "select count(*) from pg_stat_activity where backend_type = 'client backend'"
-            )
-            if taken >= SLOTS - RESERVED:
-                break
         yield
 
 
