@@ -12,7 +12,6 @@ from bench.storms import Storm, harsh_cluster
 @pytest.mark.systemd
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", [1])
-@pytest.mark.campaign
 def test_cluster_keeps_its_promises_in_a_harsh_storm(lab, seed):
     storm = Storm(seed, harsh_cluster(seed), lab.directory)
     outcome = storm.play(storm.cluster.build(lab))
