@@ -83,7 +83,7 @@ def test_root_only_secrets_are_readable_at_documented_paths(started):
 
 LATER_THAN_239 = (
     "LoadCredential", "ProtectClock", "ProtectHostname", "ProtectKernelLogs", "ProtectProc",
-    "RestrictSUIDSGID", "TimeoutAbortSec", "OOMPolicy",
+    "RestrictSUIDSGID", "TimeoutAbortSec",
 )  # fmt: skip
 """Source: systemd's NEWS. The specifier %d came with 251."""
 
@@ -104,7 +104,7 @@ KNOWN_TO_239 = """
 def test_every_setting_is_known_to_systemd_239_or_can_be_ignored():
     text = "".join(unit.read_text() for unit in CHECKOUT.glob("systemd/*.service"))
     settings = set(re.findall(r"^([A-Z]\w+)=", text, re.MULTILINE))
-    assert settings == {*KNOWN_TO_239.split(), *LATER_THAN_239}
+    assert settings == {*KNOWN_TO_239.split(), *LATER_THAN_239, "OOMPolicy"}
 
 
 @pytest.mark.systemd
