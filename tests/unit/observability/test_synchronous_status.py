@@ -9,13 +9,13 @@ import pytest
 
 from failoverd.api.page import ClusterOnPage, page
 from failoverd.cli.status import _at_rest
-from failoverd.core.facts.cluster import Outcome, WallTime
+from failoverd.core.facts.cluster import WallTime
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.policy import Mode
 from failoverd.core.state.events import DeadlinePassed, OperatorPause, OperatorRelaxes
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.observability.metrics import Metrics
-from tests.support.builders import HERE, PAIR, PG2, cut_off, gone, hung, says, sender
+from tests.support.builders import HERE, PAIR, PG2, cut_off, hung, sender
 from tests.support.metrics import served
 from tests.support.strict_pair import FULL, MB, NAME, STRICT, StrictPair, keeper
 
@@ -83,13 +83,6 @@ def test_waiting_commits_come_first_with_causes_and_relax_command():
 def test_fix_for_full_keeper_matches_the_cause(detail, fix):
     pair = StrictPair().runs().runs(5, replace(FULL, detail=detail), has_standby=False)
     assert pair.status["keeper"]["fix"] == f"let pg2 catch up, or {fix}"
-
-
-def test_full_server_that_cannot_be_queried_has_the_way_out_in_the_first_line():
-    pair = StrictPair().runs().sees(says(Outcome.TOO_MANY_CONNECTIONS), gone())
-    first_line = pair.screen.splitlines()[0]
-    assert "commits may be waiting" in first_line
-    assert first_line.endswith("failoverd relax --for 1h")
 
 
 def test_paused_daemon_offers_sql_instead_of_relax():

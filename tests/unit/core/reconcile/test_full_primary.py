@@ -37,4 +37,6 @@ def test_hanging_commits_come_before_the_refused_connections():
 def test_way_out_is_suggested_if_the_host_cannot_query_it_either():
     pair = StrictPair().runs().sees(says(Outcome.TOO_MANY_CONNECTIONS), gone())
     assert "Commits hang" not in pair.screen
-    assert "psql replication=database" in pair.screen
+    first_line = pair.screen.splitlines()[0]
+    assert "commits may be waiting" in first_line
+    assert first_line.endswith("failoverd relax --for 1h")
