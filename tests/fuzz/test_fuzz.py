@@ -25,6 +25,8 @@ from failoverd.probe.server import server_facts
 from failoverd.transport.host import Call, host_facts
 from tests.fuzz.journals import journaled
 
+pytestmark = pytest.mark.long
+
 __all__ = ["journaled"]  # fixtures
 
 ROOT = Path(__file__).parents[2]
@@ -72,7 +74,6 @@ def test_mutated_journal_record_is_rejected_or_round_trips(journaled, data):
     assert loads(Machine, again) == machine
 
 
-@pytest.mark.long
 def test_deeply_nested_input_is_rejected_with_short_error():
     for text in ("[" * 100_000, '{"a":' * 100_000):
         with pytest.raises(RecordError) as refused:
@@ -102,7 +103,6 @@ def test_arbitrary_configuration_text_raises_only_configuration_errors(text):
     refused_or_read(text)
 
 
-@pytest.mark.long
 @BOUNDED
 @given(data=st.data())
 def test_mutated_example_configuration_raises_only_configuration_errors(data):
@@ -216,7 +216,6 @@ def test_server_row_with_nulls_is_parsed_and_encodable(row):
 # Metrics.
 
 
-@pytest.mark.long
 @BOUNDED
 @given(st.text(max_size=20), st.lists(st.text(min_size=1, max_size=20), min_size=1, max_size=3))
 def test_arbitrary_names_survive_metrics_exposition(cluster, names):

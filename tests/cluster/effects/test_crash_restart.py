@@ -14,6 +14,8 @@ from failoverd.effects.perform import perform
 from tests.cluster.harness.effect_context import effect_context
 from tests.cluster.harness.servers import wait_until
 
+pytestmark = pytest.mark.long
+
 PG1, PG2 = NodeName("pg1"), NodeName("pg2")
 START_PRIMARY = Restart(PG1, Epoch(1), Timeline(1), as_primary=True)
 START_STANDBY = Restart(PG2, Epoch(1), Timeline(1))
@@ -51,7 +53,6 @@ async def test_killed_servers_come_back_in_their_roles_and_repeating_is_harmless
     assert postgres.sql(primary, "select count(*) from kept;") == "1"
 
 
-@pytest.mark.long
 async def test_primary_is_not_started_beside_a_node_that_was_promoted_and_crashed(primary, standby):
     context = effect_context(primary, standby)
     crash(primary)
@@ -63,7 +64,6 @@ async def test_primary_is_not_started_beside_a_node_that_was_promoted_and_crashe
     assert_refused(await perform(START_PRIMARY, context), primary, "later timeline 2")
 
 
-@pytest.mark.long
 async def test_primary_that_was_restored_from_a_snapshot_is_not_started(primary, standby):
     context, snapshot = effect_context(primary, standby), primary.directory / "snapshot"
     shutil.copytree(primary.data_dir / "pg_wal", snapshot)
@@ -74,7 +74,6 @@ async def test_primary_that_was_restored_from_a_snapshot_is_not_started(primary,
     assert_refused(await perform(START_PRIMARY, context), primary, "restored from a snapshot")
 
 
-@pytest.mark.long
 async def test_primary_is_not_started_beside_a_silent_node_unless_that_is_allowed(primary, standby):
     context = effect_context(primary, standby)
     crash(primary)
@@ -85,7 +84,6 @@ async def test_primary_is_not_started_beside_a_silent_node_unless_that_is_allowe
     assert isinstance(await perform(excused, context), Restarted)
 
 
-@pytest.mark.long
 async def test_standby_with_a_recovery_target_is_not_started(primary, standby):
     context = effect_context(primary, standby)
     postgres.sql(standby, "alter system set recovery_target = 'immediate';")
@@ -93,7 +91,6 @@ async def test_standby_with_a_recovery_target_is_not_started(primary, standby):
     assert_refused(await perform(START_STANDBY, context), standby, "recovery_target is set")
 
 
-@pytest.mark.long
 async def test_failed_start_quotes_the_servers_log(primary, standby):
     context = effect_context(primary, standby)
     postgres.sql(standby, "alter system set shared_preload_libraries = 'missing_library';")

@@ -31,6 +31,8 @@ from tests.cluster.harness.servers import chown_to_server_user, host_client
 from tests.lab.harness.majors import programs_of_conda
 from tests.support.waiting import in_vain, wait_until
 
+pytestmark = pytest.mark.long
+
 FINAL_PHASES = ("started", "failed")
 ROLE = "replicator"
 """A role with only the privileges from `replication_grants`."""
@@ -187,7 +189,6 @@ async def fence(server):
     assert answer.done, answer.run.output
 
 
-@pytest.mark.long
 async def test_cleanly_stopped_primary_without_extra_wal_just_follows(pair):
     postgres.stop(pair.old)
     await fence(pair.old)
@@ -201,7 +202,6 @@ def restored_to_a_point_in_time(server):
     postgres.sql(server, "alter system set recovery_target_action = 'promote';")
 
 
-@pytest.mark.long
 async def test_rejoined_server_with_a_leftover_recovery_target_does_not_promote_itself(pair):
     restored_to_a_point_in_time(pair.old)
     postgres.stop(pair.old)
@@ -211,7 +211,6 @@ async def test_rejoined_server_with_a_leftover_recovery_target_does_not_promote_
     assert servers.in_recovery(pair.old)
 
 
-@pytest.mark.long
 async def test_guarded_server_with_a_leftover_recovery_target_pauses_instead_of_promoting(pair):
     restored_to_a_point_in_time(pair.old)
     conninfo = f"host=127.0.0.1 port={pair.new.port} user=postgres"
@@ -224,7 +223,6 @@ async def test_guarded_server_with_a_leftover_recovery_target_pauses_instead_of_
     assert (await host_client(pair.old).act("stop", mode="dead_only")).done
 
 
-@pytest.mark.long
 async def test_manually_replaced_primary_rejoins_without_an_incident(pair):
     postgres.stop(pair.old)
     pair.promote()
@@ -232,7 +230,6 @@ async def test_manually_replaced_primary_rejoins_without_an_incident(pair):
     assert finished.field("method") == "follow"
 
 
-@pytest.mark.long
 async def test_crashed_primary_without_extra_wal_just_follows(pair):
     postgres.kill(pair.old)
     await fence(pair.old)
@@ -240,7 +237,6 @@ async def test_crashed_primary_without_extra_wal_just_follows(pair):
     assert (await pair.rejoin()).field("method") == "follow"
 
 
-@pytest.mark.long
 async def test_zombie_postmaster_does_not_block_the_rejoin(pair):
     postgres.kill(pair.old)
     await fence(pair.old)
@@ -266,7 +262,6 @@ async def test_diverged_primary_is_rewound(each_installation, work_dir, running)
     assert (pair.old.data_dir / "own.conf").exists()
 
 
-@pytest.mark.long
 async def test_rejoin_by_copy_keeps_the_old_data_directory(newest_installation, work_dir, running):
     pair = Pair(newest_installation, work_dir, running)
     pair.diverge()
@@ -296,7 +291,6 @@ def with_files_of_its_own(server):
         (server.data_dir / name).chmod(mode)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("method", ["auto", "copy"])
 async def test_rejoin_preserves_node_specific_files(pair, method):
     for server in (pair.old, pair.new):
@@ -316,7 +310,6 @@ async def test_rejoin_preserves_node_specific_files(pair, method):
     assert (data / "postgresql.conf").stat().st_mode & 0o777 == 0o444
 
 
-@pytest.mark.long
 async def test_old_primary_that_has_streamed_from_its_successor_just_follows(pair):
     postgres.stop(pair.old)
     await fence(pair.old)
@@ -334,7 +327,6 @@ async def test_old_primary_that_has_streamed_from_its_successor_just_follows(pai
     assert (await pair.rejoin()).field("method") == "follow"
 
 
-@pytest.mark.long
 async def test_repeated_copy_keeps_only_the_original_data(pair):
     postgres.kill(pair.old)
     await fence(pair.old)
@@ -345,7 +337,6 @@ async def test_repeated_copy_keeps_only_the_original_data(pair):
     assert len(list((pair.old.directory / "data.failoverd").glob("old-*"))) == 1
 
 
-@pytest.mark.long
 async def test_failed_start_is_reported_with_the_server_error(pair):
     pair.diverge()
     postgres.kill(pair.old)
@@ -361,7 +352,6 @@ async def test_failed_start_is_reported_with_the_server_error(pair):
     assert "max_connections = 30 is a lower setting" in state.field("failure"), state.run.output
 
 
-@pytest.mark.long
 async def test_copy_without_enough_disk_space_fails_and_the_node_stays_fenced(pair):
     postgres.kill(pair.old)
     await fence(pair.old)
@@ -449,7 +439,6 @@ PHASES = (
 )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("phase", "method"), PHASES)
 async def test_killed_rejoin_leaves_the_node_unwritable_and_can_be_resumed(pair, phase, method):
     await killed_in(pair, phase, method)
@@ -518,7 +507,6 @@ async def test_copy_that_fails_halfway_into_place_is_completed_without_a_second_
     assert {"PG_VERSION", "base", "pg_serial", "pg_wal"} <= set(os.listdir(work / "old-7"))  # noqa: PTH208
 
 
-@pytest.mark.long
 async def test_rejoin_does_not_delete_the_data_saved_by_an_earlier_rejoin(pair):
     postgres.stop(pair.old)
     await fence(pair.old)
@@ -591,7 +579,6 @@ async def resume_without_data_directory(pair):
     assert "started from a new base backup" in sentence
 
 
-@pytest.mark.long
 async def test_standby_that_crashes_before_its_rejoin_is_finished_is_started_again(pair):
     postgres.stop(pair.old)
     await fence(pair.old)
@@ -619,7 +606,6 @@ def behind_a_link(context, server):
     return replace(context, nodes={**context.nodes, node.name: node})
 
 
-@pytest.mark.long
 async def test_rejoin_interrupted_during_the_directory_swap_is_completed(pair):
     postgres.stop(pair.old)
     await fence(pair.old)
@@ -637,7 +623,6 @@ async def test_rejoin_interrupted_during_the_directory_swap_is_completed(pair):
     assert (pair.old.directory / "link").is_symlink()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("copied", [False, True])
 async def test_rejoin_of_an_already_streaming_node_finishes_without_a_restart(pair, copied):
     """This happens if the daemon died before the rejoin ended, or an operator rejoined the node."""
@@ -665,7 +650,6 @@ async def test_rejoin_refuses_a_writable_server(installation, work_dir, running)
     assert postgres.sql(pair.old, "select pg_is_in_recovery();") == "f"
 
 
-@pytest.mark.long
 async def test_rejoin_does_not_print_or_leave_the_password(installation, work_dir, running):
     pair = Pair(installation, work_dir, running)
     postgres.kill(pair.old)
@@ -685,7 +669,6 @@ async def test_rejoin_does_not_print_or_leave_the_password(installation, work_di
     assert passfile.stat().st_mode & 0o777 == 0o600
 
 
-@pytest.mark.long
 async def test_rejoin_that_makes_no_progress_quotes_the_servers_log(
     installation, work_dir, running
 ):
@@ -727,7 +710,6 @@ def start_as_a_service_does(server):
     postgres.run([*server.become, *service, *pg_ctl, "-o", options, "start"])
 
 
-@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("gcc"), reason="it builds a library")
 async def test_rewind_and_start_repeat_the_services_start_despite_torn_lock_files(pair):
     old = pair.old
@@ -749,7 +731,6 @@ async def test_rewind_and_start_repeat_the_services_start_despite_torn_lock_file
     assert "a secret" not in remembered.read_text()
 
 
-@pytest.mark.long
 async def test_crash_recovery_needs_nothing_outside_the_data_directory(
     each_installation, work_dir, running
 ):

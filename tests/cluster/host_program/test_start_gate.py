@@ -18,6 +18,8 @@ from tests.cluster.harness.lease import markers, uptime_cs
 from tests.cluster.harness.servers import host_client, wait_until
 from tests.cluster.harness.start_gate import install_gate
 
+pytestmark = pytest.mark.long
+
 
 async def closed_gate(server):
     gate = install_gate(server)
@@ -59,7 +61,6 @@ async def test_gate_holds_a_primary_only_while_it_is_closed(primary):
     assert not is_held(gate)
 
 
-@pytest.mark.long
 async def test_closed_gate_lets_a_standby_pass(standby):
     assert not is_held(await closed_gate(standby))
 
@@ -130,14 +131,12 @@ async def test_gate_that_is_open_for_this_boot_is_closed_in_another_boot(gated):
     assert ((await gated.host.facts()).start_gate, is_held(gated.gate)) == (GateState.CLOSED, True)
 
 
-@pytest.mark.long
 async def test_opening_the_gate_releases_the_lease(gated, standby):
     await gated.arm(standby)
     assert (await gated.host.act("gate", mode="open_this_boot")).done
     assert await gated.switch_state() == "disarmed"
 
 
-@pytest.mark.long
 async def test_release_opens_the_gate_durably_and_ends_the_lease(gated, standby):
     await gated.arm(standby)
     assert gated.gate.run("--release") == 0
@@ -171,21 +170,18 @@ def refusal(gated):
     return reason
 
 
-@pytest.mark.long
 async def test_primary_without_peers_is_not_started_by_the_watcher(gated):
     await gated.record()
     postgres.stop(gated.server)
     assert "there is no other node to ask" in refusal(gated)
 
 
-@pytest.mark.long
 async def test_primary_is_held_unless_every_peer_answers(gated, standby, installation, work_dir):
     await gated.record(standby, installation.server("pg3", work_dir))
     postgres.stop(gated.server)
     assert "pg3 does not answer" in refusal(gated)
 
 
-@pytest.mark.long
 async def test_primary_is_held_if_its_peer_is_frozen_or_promoted(gated, standby):
     await gated.record(standby)
     postgres.stop(gated.server)
@@ -199,7 +195,6 @@ async def test_primary_is_held_if_its_peer_is_frozen_or_promoted(gated, standby)
     assert "pg2 is on the later timeline 2" in refusal(gated)
 
 
-@pytest.mark.long
 async def test_primary_is_held_if_its_peer_belongs_to_another_cluster(
     gated, installation, work_dir, running
 ):
@@ -215,7 +210,6 @@ async def test_primary_is_held_if_its_peer_belongs_to_another_cluster(
     assert "pg2 belongs to another cluster" in refusal(gated)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("rows", [1, 100_000])
 async def test_restored_primary_is_held_if_its_wal_ends_before_its_peers(gated, standby, rows):
     primary, image = gated.server, gated.server.directory / "image"
@@ -233,7 +227,6 @@ async def test_restored_primary_is_held_if_its_wal_ends_before_its_peers(gated, 
     assert "had written" in refusal(gated)
 
 
-@pytest.mark.long
 async def test_server_that_starts_as_a_standby_is_unconfirmed_until_its_next_record(gated, standby):
     await gated.record(standby)
     (record,) = (gated.server.directory / "host-state").rglob("record")

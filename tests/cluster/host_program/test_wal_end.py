@@ -13,6 +13,8 @@ from failoverd.demo.postgres import Server
 from tests.cluster.harness import servers
 from tests.cluster.harness.servers import Installation, host_client
 
+pytestmark = pytest.mark.long
+
 
 def lsn(server, function="pg_current_wal_flush_lsn"):
     return Lsn.parse(postgres.sql(server, f"select {function}();"))

@@ -16,6 +16,8 @@ from tests.support.journal_records import keep
 from tests.support.releases import BEFORE, BEFORE_LEASE, BEFORE_SCHEMA_7, package_before
 from tests.support.scripted_failover import failover
 
+pytestmark = pytest.mark.long
+
 READ_JOURNAL = """
 import sys
 from pathlib import Path

@@ -24,6 +24,8 @@ from tests.support.journal_records import all_upkeep, keep, records_of, without_
 from tests.support.large_journal import MANY, fill
 from tests.support.scripted_failover import Story, evidence, failover
 
+pytestmark = pytest.mark.long
+
 MB = 1 << 20
 
 
@@ -89,7 +91,6 @@ async def test_startup_does_not_read_history(tmp_path):
     again.close()
 
 
-@pytest.mark.long
 async def test_oldest_records_are_pruned_in_small_steps_down_to_size_limit(tmp_path):
     journal = Journal(tmp_path)
     await keep(journal, failover())
@@ -135,7 +136,6 @@ async def test_latest_incidents_are_kept_regardless_of_size_limit(tmp_path):
     journal.close()
 
 
-@pytest.mark.long
 async def test_very_long_incident_keeps_its_first_and_last_records(tmp_path):
     """The journal also stays within its size limit throughout."""
     journal = Journal(tmp_path, Bounds(16 * MB))
@@ -301,7 +301,6 @@ asyncio.run(go_on())
 """
 
 
-@pytest.mark.long
 def test_reserved_space_lets_failovers_be_journaled_on_full_disk(tmp_path):
     output = in_a_file_system('mount -t tmpfs -o size=24m tmpfs "$2"', FULL, tmp_path)
     assert "No space left on device" in output
