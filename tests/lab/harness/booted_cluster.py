@@ -21,7 +21,7 @@ import re
 import signal
 import subprocess
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from pathlib import Path
@@ -117,12 +117,15 @@ class Site:
     def server(self, name: str) -> PoweredServer:
         return next(server for server in self.servers if server.name == name)
 
-    def create_cluster(self, *, with_standbys: bool = True) -> None:
-        """Start pg1 and its asynchronous standbys. Root on the monitor may log in to all."""
-        primary, *standbys = self.servers
+    def start_sshds(self) -> None:
         for server in self.servers:
             server.start_sshd(self.monitor.public_key)
             self.monitor.trust(server)
+
+    def create_cluster(self, *, with_standbys: bool = True) -> None:
+        """Start pg1 and its asynchronous standbys. Root on the monitor may log in to all."""
+        primary, *standbys = self.servers
+        self.start_sshds()
         primary.initdb_primary(primary.log_settings)
         primary.sql(f"drop owned by {MONITOR_ROLE}; drop role {MONITOR_ROLE}")
         for hba in {primary.data / "pg_hba.conf", self._outside(primary, "hba_file")}:
@@ -368,14 +371,15 @@ class FailoverdSite(Site):
         settings: Mapping[str, Any] | None = None,
         setup_options: Sequence[str] = (),
         keeper: bool = False,
+        create: Callable[[Site], None] = Site.create_cluster,
     ) -> Self:
         """Return a protected cluster with running clients.
 
         `settings` are merged into the cluster's section of the configuration that setup wrote.
-        With `keeper`, setup adds the keeper and `synchronous: strict`.
+        With `keeper`, setup adds the keeper and `synchronous: strict`. `create` starts the servers.
         """
         site = cls(lab, standbys, kind)
-        site.create_cluster()
+        create(site)
         site.run_setup(*setup_options, *(["--keeper"] if keeper else []))
         if settings:
             site.reconfigure(settings)

@@ -54,15 +54,19 @@ def unmount(place: Path) -> None:
 class Disk:
     """A new file system that is mounted at `place`, with its image next to that directory."""
 
-    def __init__(self, place: Path, file_system: str) -> None:
+    def __init__(self, place: Path, file_system: str, image: Path | None = None) -> None:
+        """Create an empty file system, or a copy of `image`."""
         self.place, self.file_system = place, file_system
         self._image = place.with_suffix(".img")
         self._is_frozen = False
         place.mkdir()
-        with self._image.open("wb") as image:
-            image.truncate(SIZE_BYTES)
-        run([*FORMAT[file_system], self._image])
-        run(["fallocate", "--dig-holes", self._image])
+        if image:
+            run(["cp", "--sparse=always", image, self._image], timeout_s=600)
+        else:
+            with self._image.open("wb") as empty:
+                empty.truncate(SIZE_BYTES)
+            run([*FORMAT[file_system], self._image])
+            run(["fallocate", "--dig-holes", self._image])
         self._mount()
 
     def _mount(self) -> None:

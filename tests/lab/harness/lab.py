@@ -117,6 +117,10 @@ class Lab:
         self._hosts.callback(resource.stop)
         return resource
 
+    def hold(self, context: contextlib.AbstractContextManager[None]) -> None:
+        """Enter `context`, and leave it once everything that is added later has stopped."""
+        self._hosts.enter_context(context)
+
     # Clients
 
     def start_local_ledger(self, server: DatabaseHost) -> Ledger:
@@ -194,6 +198,7 @@ class Lab:
             if log.exists():
                 shutil.copyfile(log, self.directory / f"{server.name}.log")
             shutil.rmtree(server.home, ignore_errors=True)
+        shutil.rmtree(self.directory / "shared", ignore_errors=True)
         self.servers.clear()
 
     def __enter__(self) -> Self:

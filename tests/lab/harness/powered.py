@@ -28,7 +28,7 @@ from tests.lab.harness.host import start_init, stop_init
 from tests.lab.harness.machine import BIN_DIR, run
 from tests.lab.harness.network import Network
 from tests.lab.harness.newcomer import FreshHost
-from tests.lab.harness.server import DATA_DIR, HOME
+from tests.lab.harness.server import DATA_DIR, HOME, SHARED
 from tests.lab.harness.service_monitor import ServiceMonitor
 from tests.lab.harness.systemd_host import SystemdHost
 from tests.support.waiting import wait_until
@@ -66,6 +66,8 @@ class PoweredHost(BootedHost):
     container_options: tuple[str, ...] = ()
     file_system = ""
     """Either xfs or ext4. By default, pg2 has ext4 and the others XFS, which loses more."""
+    data_image: Path | None = None
+    """The initial contents of the data disk, from `Disk.save`."""
     _network: Network | None = None
 
     @classmethod
@@ -77,10 +79,12 @@ class PoweredHost(BootedHost):
         require_loop_devices()
         file_system = self.file_system or ("ext4" if self.name == "pg2" else "xfs")
         self.system_disk = Disk(self._place / "system", file_system)
-        self.data_disk = Disk(self._place / "data", file_system)
+        self.data_disk = Disk(self._place / "data", file_system, self.data_image)
         self.disks = (self.system_disk, self.data_disk)
         self._on_disk: dict[Path, Path] = {}
         for inside, outside in writable.items():
+            if inside == SHARED:
+                continue
             disk = self.data_disk if inside == HOME else self.system_disk
             self._on_disk[outside] = disk.place / outside.name
             run(["cp", "-a", outside, disk.place])

@@ -31,6 +31,8 @@ DATA_DIR = f"{HOME}/15/main"
 SOCKET_DIR = "/run/postgresql"
 SERVER_LOG = f"{DATA_DIR}/log/postgresql.log"
 START_LOG = f"{HOME}/start.log"
+SHARED = "/mnt/shared"
+"""Network storage that all database hosts of a lab have mounted."""
 
 MONITOR_ROLE, MONITOR_PASSWORD = "failoverd", "the monitor's word"
 REPLICATION_ROLE, REPLICATION_PASSWORD = "replicator", "the replicator's word"
@@ -150,7 +152,9 @@ class DatabaseHost(Host):
         for path in (self.home, self.ssh):
             path.mkdir(parents=True)
         give_to_postgres(self.home)
-        writable = {HOME: self.home, "/etc/ssh": self.ssh}
+        shared = directory.parent / "shared"
+        shared.mkdir(exist_ok=True)
+        writable = {HOME: self.home, "/etc/ssh": self.ssh, SHARED: shared}
         super().__init__(
             name, address, directory, read_only=self.read_only, writable=writable, tree=self.tree
         )
