@@ -182,6 +182,8 @@ class Policy:
     """The longest time that a power-off can take: the timeouts of all fence agents and commands."""
     synchronous_strict: bool = stored(False, added=True)
     keeper: bool = stored(False, added=True)
+    keeper_host: str = stored("", added=True)
+    """An ID of the host that runs this daemon and its keeper, or "" without a keeper."""
     keeps_slots: bool = stored(False, added=True)
     """Whether `logical_slots` is `keep`."""
     leaves_site: bool = stored(False, added=True)

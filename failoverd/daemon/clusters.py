@@ -64,7 +64,7 @@ from failoverd.daemon.dead_man_renewal import RenewalResult
 from failoverd.daemon.dry_run import check_warnings, dry_run_document
 from failoverd.daemon.end_to_end import ChangedResult
 from failoverd.daemon.journaled_machine import StepDone
-from failoverd.daemon.keeper_orders import KeeperSetup
+from failoverd.daemon.keeper_orders import KeeperSetup, host_id
 from failoverd.daemon.leadership import LeadershipSetup, leadership_document
 from failoverd.daemon.notifications import (
     Notifications,
@@ -198,7 +198,9 @@ class Clusters:
             return setup
         directory = keeper_directory(daemon, name, section.keeper)
         return replace(
-            setup, keeper=KeeperSetup(directory, section.keeper.max_size, daemon.state_dir)
+            setup,
+            policy=replace(setup.policy, keeper_host=host_id()),
+            keeper=KeeperSetup(directory, section.keeper.max_size, daemon.state_dir),
         )
 
     def _readiness_monitor(self, watched: Supervisor) -> ReadinessMonitor:

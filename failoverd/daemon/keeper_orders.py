@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
+import os
+import socket
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -19,6 +22,15 @@ class KeeperSetup:
     directory: Path
     max_bytes: int
     journal_directory: Path
+
+
+def host_id() -> str:
+    """Identify this host across reboots. Hosts from one template may differ only in their name."""
+    try:
+        machine_id = Path("/etc/machine-id").read_bytes()
+    except OSError:
+        machine_id = b""
+    return hashlib.sha256(machine_id + os.fsencode(socket.gethostname())).hexdigest()[:16]
 
 
 def order_for_process(

@@ -233,6 +233,8 @@ class Arming:
     """The standbys that should be witnesses, but did not answer the primary's host."""
     since: Instant = stored(Instant(0.0), added=True, on_restart=CUSTOM, timer=None)
     """When the host confirmed the switch. Earlier probes may lack its markers."""
+    keeper_host: str = stored("", added=True)
+    """The host whose keeper may extend the lease while that host runs no daemon."""
 
     @property
     def names(self) -> frozenset[str]:

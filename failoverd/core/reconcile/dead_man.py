@@ -79,6 +79,9 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
             return disarm_dead_man(machine, "failoverd is shutting down")
         case DeadManLost(name=name, why=why) if arming is not None and name in arming.names:
             machine = lose_dead_man(machine, arming.node, why, now)
+        case _ if arming is not None and _has_left_keeper(arming, policy):
+            why = "the keeper on failoverd's former host may still extend it"
+            machine = lose_dead_man(machine, arming.node, why, now)
         case Observed() if arming is not None and _booted_since(machine, arming):
             machine = lose_dead_man(
                 machine, arming.node, f"the host of {arming.node} was rebooted", now
@@ -527,6 +530,11 @@ def _booted_since(machine: Machine, arming: Arming) -> bool:
     return facts.boot_id not in ("", arming.armed_for.boot_id)
 
 
+def _has_left_keeper(arming: Arming, policy: Policy) -> bool:
+    """Return whether the journal was moved here from a host whose keeper cannot see this daemon."""
+    return arming.phase is Phase.INHERITED and arming.keeper_host not in ("", policy.keeper_host)
+
+
 def _unmarked_witness(machine: Machine, arming: Arming) -> NodeName | None:
     """Return a witness that was seen without the lease's marker, which may have been released."""
     for name in sorted(arming.standbys) if arming.lease and arming.can_prove else ():
@@ -587,18 +595,18 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
     if arming is None:
         if isinstance(wanted, str) or not machine.can_choose_epoch:
             return machine
-        return _request_arming(machine, wanted, dead_man)
+        return _request_arming(machine, wanted, dead_man, policy)
     if arming.phase is Phase.DISARMING:
         return machine
-    if _must_arm_again(machine, arming, dead_man):
+    if _must_arm_again(machine, arming, dead_man) or arming.keeper_host != policy.keeper_host:
         if isinstance(wanted, str):
             return disarm_dead_man(machine, wanted)
-        return _request_arming(machine, wanted, dead_man)
+        return _request_arming(machine, wanted, dead_man, policy)
     if arming.phase is Phase.INHERITED:
         return replace(machine, dead_man=replace(arming, phase=Phase.ARMED, name=arming.marker))
     asked = arming.standbys | arming.refused
     if arming.lease and arming.can_prove and not isinstance(wanted, str) and wanted > asked:
-        return _request_arming(machine, wanted, dead_man)
+        return _request_arming(machine, wanted, dead_man, policy)
     if wanted in (arming.standbys, asked):
         return replace(machine, dead_man_unlike_since=None)
     since = machine.dead_man_unlike_since
@@ -615,7 +623,7 @@ def _arm_or_disarm(machine: Machine, dead_man: DeadManPolicy, now: Now, policy: 
         return machine
     if isinstance(wanted, str):
         return disarm_dead_man(machine, wanted)
-    return _request_arming(machine, wanted, dead_man)
+    return _request_arming(machine, wanted, dead_man, policy)
 
 
 def _must_arm_again(machine: Machine, arming: Arming, dead_man: DeadManPolicy) -> bool:
@@ -648,7 +656,7 @@ def _is_gated(machine: Machine) -> bool:
 
 
 def _request_arming(
-    machine: Machine, standbys: frozenset[NodeName], dead_man: DeadManPolicy
+    machine: Machine, standbys: frozenset[NodeName], dead_man: DeadManPolicy, policy: Policy
 ) -> Machine:
     """Request that the dead-man switch be armed on the primary's host.
 
@@ -657,7 +665,12 @@ def _request_arming(
     assert machine.memory.primary is not None
     epoch = machine.epoch or machine.next_epoch
     arming = Arming(machine.memory.primary, standbys, dead_man.ttl_s, epoch, Phase.ASKED, 0)
-    arming = replace(arming, gated=_is_gated(machine), lease=_keeps_lease(machine))
+    arming = replace(
+        arming,
+        gated=_is_gated(machine),
+        lease=_keeps_lease(machine),
+        keeper_host=policy.keeper_host,
+    )
     return request_anew(replace(machine, epoch=epoch), arming)
 
 

@@ -120,6 +120,20 @@ def test_probe_from_before_the_arming_may_lack_the_marker():
     assert cluster.sees(primary(), witness("none"), after=-0.1).machine.dead_man.can_prove
 
 
+@pytest.mark.parametrize(("host", "can_prove"), [("old", True), ("new", False), ("", False)])
+def test_lease_that_a_keeper_may_extend_is_inherited_only_on_its_host(host, can_prove):
+    cluster = leased_cluster(replace(UNATTENDED, keeper_host="old")).restarted(10)
+    cluster.policy = replace(UNATTENDED, keeper_host=host)
+    assert cluster.sees(gone(), witness()).machine.dead_man.can_prove is can_prove
+
+
+def test_lease_is_armed_again_when_a_keeper_is_added():
+    cluster = leased_cluster()
+    cluster.policy = replace(UNATTENDED, keeper_host="here")
+    assert cluster.sees(primary(), witness()).asked(ArmDeadMan)
+    assert cluster.machine.dead_man.keeper_host == "here"
+
+
 def test_new_daemon_continues_a_supervised_lease_without_arming_it_again():
     cluster = leased_cluster().restarted(10)
     assert cluster.machine.dead_man.phase is Phase.INHERITED
