@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.diagnosis.outage import accepts_no_writes
+from failoverd.core.diagnosis.standby_condition import BEHIND_S
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Now
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.reporting.outage import (
@@ -68,6 +69,12 @@ class Progress:
     seen_at: Instant
     goals: deque[tuple[Lsn, Instant]] = field(default_factory=deque[tuple[Lsn, Instant]])
     """The positions that the standby has yet to reach, oldest first, and when each was seen."""
+    lag_s: float = 0.0
+    """The lag that the verdict judges. It is `behind_s` with hysteresis.
+
+    It reaches the limit only if two polls in a row do, and stays there until the standby has made
+    up half of `BEHIND_S`.
+    """
 
     @property
     def goal_at(self) -> Instant:
@@ -90,6 +97,7 @@ def _follow(
     position: Lsn | None,
     goal: Lsn | None,
     at: Instant,
+    limit_s: float = BEHIND_S,
 ) -> None:
     if position is None or goal is None:
         return  # A lost probe does not show that the standby has caught up.
@@ -97,6 +105,7 @@ def _follow(
         progress.pop(node, None)
         return
     known = progress.setdefault(node, Progress(position, at, at))
+    previous_s, is_new_poll = known.behind_s, at > known.seen_at
     known.moved_at = known.moved_at if position == known.position else at
     known.position, known.seen_at, goals = position, at, known.goals
     while goals and goals[0][0] <= position:
@@ -106,6 +115,9 @@ def _follow(
     # The longer the lag, the wider the spacing, so that the list stays short.
     if not goals or (goal > goals[-1][0] and at - goals[-1][1] >= known.behind_s / 1000):
         goals.append((goal, at))
+    is_still_late = known.lag_s >= limit_s and known.behind_s >= limit_s - BEHIND_S / 2
+    if is_new_poll and not is_still_late:
+        known.lag_s = min(previous_s, known.behind_s)
 
 
 @dataclass(slots=True)
@@ -156,7 +168,8 @@ class Ongoing:
             received = None if server is None else server.received_lsn
             replayed = None if server is None else server.replayed_lsn
             _follow(self.receiving, node, received, written, report.began_at)
-            _follow(self.replaying, node, replayed, received, report.began_at)
+            limit_s = BEHIND_S + (server.apply_delay_ms / 1000 if server else 0.0)
+            _follow(self.replaying, node, replayed, received, report.began_at, limit_s)
             if node != name:
                 self.free_bytes.pop(node, None)
             elif facts is not None and facts.free_bytes is not None:

@@ -396,8 +396,8 @@ def replication_of(machine: Machine, node: NodeName, policy: Policy, ongoing: On
     is_awaited = ongoing.commits_hang(machine) and node in awaited_standbys(machine, policy)
     lag = Lag(
         is_silent=is_awaited or (receiving is not None and receiving.stalled_s >= SILENT_S),
-        receive_s=receiving.behind_s if receiving else 0.0,
-        replay_s=replaying.behind_s if replaying else 0.0,
+        receive_s=receiving.lag_s if receiving else 0.0,
+        replay_s=replaying.lag_s if replaying else 0.0,
     )
     server = machine.view.server(node)
     faults = [condition for condition in abnormal_conditions(server, lag) if condition.value.fault]

@@ -87,6 +87,15 @@ def test_standby_with_a_steady_lag_stays_late_until_it_catches_up(is_probe_lost)
     assert "All is well" in verdict(cluster.sees(healthy(HERE + 150 * MB), standby))
 
 
+def test_lag_around_the_limit_does_not_change_the_verdict_back_and_forth():
+    cluster, late = pair(), []
+    for second, lag_s in enumerate([*range(1, 32), *range(25, 34), 20, 21, 10, 11], start=1):
+        standby = streaming(-second * MB, replayed_lsn=Lsn(HERE + (second - lag_s) * MB))
+        if "late" in verdict(cluster.sees(healthy(HERE + second * MB), standby)):
+            late.append(lag_s)
+    assert late == [32, 33, 20, 21]
+
+
 @pytest.mark.parametrize(("delay_ms", "is_late"), [(0, True), (60_000, False)])
 def test_replay_that_stands_still_is_late_unless_it_is_delayed_on_purpose(delay_ms, is_late):
     def stuck(second):

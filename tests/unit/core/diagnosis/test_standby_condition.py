@@ -64,7 +64,11 @@ def test_fault_in_the_status_has_a_sentence_in_the_verdict(condition):
 
 
 def progress(behind_s, *, is_silent=False):
-    return {PG2: Progress(Lsn(0), 0 if is_silent else behind_s, behind_s, deque([(Lsn(1), 0)]))}
+    return {
+        PG2: Progress(
+            Lsn(0), 0 if is_silent else behind_s, behind_s, deque([(Lsn(1), 0)]), behind_s
+        )
+    }
 
 
 @pytest.mark.parametrize(("condition", "facts", "lag", "answers"), TABLE)
