@@ -25,7 +25,7 @@ LARGEST_BYTES = 64 * 1024
 A_SECOND = 200.0
 AT_ONCE = 400.0
 ANSWERED_WITHIN_S = 10.0
-CHECKED_WITHIN_S = 120.0
+CHECKED_WITHIN_S = 180.0
 """Timeout for a readiness check, which probes every node and queries every fence agent."""
 
 ADDRESSES = 1024

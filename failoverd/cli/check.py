@@ -18,10 +18,10 @@ from failoverd.cli.context import EXIT_REFUSED, HTTP_FAILED, Context, fail
 from failoverd.observability.documents import CheckResult, Readiness, Status
 from failoverd.text import they
 
-CHECK_S = 30.0
+CHECK_S = 180.0
 """How long to wait for the daemon to run the readiness checks.
 
-They take at most 10 s unless the daemon is short of CPU.
+They usually take seconds. This allows for every step to time out.
 """
 
 UNMONITORED = (

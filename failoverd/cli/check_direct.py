@@ -64,11 +64,11 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
             files = certificate_files(own, cluster)
             own_host = daemon_host_readiness(own.state_dir, files, in_daemon=False)
             scope = Scope(probed=nodes, rehearsed=nodes)
-            descriptions = await findings.collect(nodes, policy, own_host, scope)
+            await findings.collect(nodes, policy, own_host, scope)
         machine = _machine_after_probes(
             {look.result().name: look.result() for look in probes}, policy, memory
         )
-        findings.comparisons = await compare_nodes(descriptions, nodes, findings, machine)
+        await compare_nodes(nodes, findings, machine)
         context = EffectContext(
             nodes=nodes, memory=machine.memory, view=machine.view, limits=policy.limits,
             monotonic=clock.monotonic, boottime=clock.boottime, poll_timeout_s=policy.timeout_s,

@@ -23,6 +23,7 @@ from failoverd.core.readiness.end_to_end import (
     RedirectProblem,
     Verification,
 )
+from failoverd.core.readiness.timeouts import with_kept_problems
 from failoverd.core.reporting.journal_entry import EntryKind, JournalEntry
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.machine import Machine
@@ -163,6 +164,8 @@ class EndToEnd:
         self._application: Application | None = None
         self._subjects: dict[TargetName, _Subject] = {}
         self._problems: dict[TargetName, tuple[RedirectProblem, ...]] = {}
+        self._completed: dict[TargetName, tuple[object, float, tuple[RedirectProblem, ...]]] = {}
+        """The primary, the time and the result of each target's last completed rehearsal."""
         self._login_errors: dict[NodeName, str] = {}
         self._incident: Epoch | None = None
         self.on_findings: Callable[[], None] = lambda: None
@@ -178,6 +181,7 @@ class EndToEnd:
         names = [*self._context().targets, *([APPLICATION] if application else [])]
         records_left = {name: subject.records_left for name, subject in self._subjects.items()}
         self._application, self._problems, self._login_errors = application, {}, {}
+        self._completed = {}
         self._subjects = {
             name: _Subject(name, records_left=records_left.get(name, 0)) for name in names
         }
@@ -258,7 +262,9 @@ class EndToEnd:
         )
         if situations != {name: subject.situation for name, subject in self._subjects.items()}:
             return
-        self._problems, self._login_errors = dict(findings.problems), dict(findings.login_errors)
+        self._login_errors = dict(findings.login_errors)
+        for name, problems in findings.problems.items():
+            self._store_problems(name, problems)
         for name, result in {**findings.targets, APPLICATION: findings.application}.items():
             if (
                 result is not None
@@ -347,6 +353,14 @@ class EndToEnd:
             self.on_findings()
         return is_new
 
+    def _store_problems(self, name: TargetName, problems: tuple[RedirectProblem, ...]) -> None:
+        primary, now = self._watched.machine.memory.primary, clock.monotonic()
+        if not any(problem.timed_out for problem in problems):
+            self._completed[name] = primary, now, problems
+        its_primary, at, earlier = self._completed.get(name, (None, now, ()))
+        kept = earlier if its_primary == primary else ()
+        self._problems = {**self._problems, name: with_kept_problems(problems, kept, now - at)}
+
     async def _rehearse(self, subject: _Subject, primary: NodeName) -> float:
         """Check that clients could reach each standby if it were promoted.
 
@@ -359,7 +373,8 @@ class EndToEnd:
             is_ready = len(errors) == len(nodes) and (errors[primary] or not any(errors.values()))
         else:
             problems = await rehearse_redirect(subject.name, nodes, self._context())
-            self._problems, is_ready = {**self._problems, subject.name: problems}, not problems
+            self._store_problems(subject.name, problems)
+            is_ready = not problems
         if self.findings != before:
             self.on_findings()
         return REHEARSE_EVERY_S if is_ready else REHEARSE_AGAIN_S

@@ -40,15 +40,10 @@ from failoverd.effects.context import Node
 from failoverd.observability.verdict import Symptoms
 from failoverd.survey.assemble import survey_of
 from failoverd.survey.comparison import ComparisonUpdater
-from failoverd.survey.findings import (
-    ASKED_S,
-    BACKGROUND_TIMEOUT_S,
-    HOST_S,
-    ReadinessFindings,
-    Scope,
-    probe_until,
-)
-from failoverd.survey.probes import look_at_host_readiness
+from failoverd.survey.completions import basis_of
+from failoverd.survey.findings import ReadinessFindings, Scope
+from failoverd.survey.probes import inspect_databases
+from failoverd.transport.inventory import parse_inventory
 
 INVENTORY_S = 5.0
 """The timeout for listing the primary's unreplicated data, such as unlogged tables, in a dry run.
@@ -205,14 +200,8 @@ class ReadinessMonitor:
         node = self._watched.nodes.get(report.name)
         if node is None or report.server is None or not report.host.look.ok:
             return None
-        arguments = {**node.arguments, "address": ""}
-        _, host = await probe_until(
-            lambda: look_at_host_readiness(
-                node.host, arguments, clock.monotonic, clock.wall, HOST_S
-            ),
-            Instant(clock.monotonic() + INVENTORY_S),
-        )
-        return None if host is None else host.inventory
+        answer = await inspect_databases(node.host, node.arguments, INVENTORY_S)
+        return None if answer.timed_out else parse_inventory(answer.fields)
 
     def _situation(self) -> Situation:
         situation = situation_of(self._watched.machine, clock.now(), self._watched.policy)
@@ -246,23 +235,23 @@ class ReadinessMonitor:
         if nodes is not self._nodes:
             await self._pace.survey_turn(len(nodes))
             self._reset_if_reconfigured()
-            await self._probe(nodes.values(), BACKGROUND_TIMEOUT_S, again_if_outdated=True)
-            await self._try_rungs(BACKGROUND_TIMEOUT_S)
+            await self._probe(nodes.values(), again_if_outdated=True)
+            await self._try_rungs()
         elif not self.is_of_now:
             if self.judged_at is not None:
                 await asyncio.sleep(self.judged_at + AGAIN_AFTER_CHANGE_S - clock.monotonic())
             await self._pace.survey_turn(len(nodes))
-            await self._probe(nodes.values(), BACKGROUND_TIMEOUT_S, again_if_outdated=True)
+            await self._probe(nodes.values(), again_if_outdated=True)
         for node in list(nodes.values()):
             ready = not any(check.in_verdict for check in self.checks)
             await self._wait_between_probes(self._pace.survey_every_s(ready=ready) / len(nodes))
             await self._pace.survey_turn(1)
             if self._must_wait() or nodes is not self._watched.nodes or not self.is_of_now:
                 return
-            await self._probe([node], BACKGROUND_TIMEOUT_S)
+            await self._probe([node])
             # Management controllers are slow, so query them less often.
             if clock.monotonic() - self._rungs_at >= RUNGS_EVERY_S:
-                await self._try_rungs(BACKGROUND_TIMEOUT_S)
+                await self._try_rungs()
 
     async def _wait_between_probes(self, seconds: float) -> None:
         """Wait for the given number of seconds, or until the cluster changes.
@@ -278,7 +267,7 @@ class ReadinessMonitor:
                     await self._outdated.wait()
             if not left or not self.is_of_now or self._must_wait():
                 return
-            await self._probe((), BACKGROUND_TIMEOUT_S)
+            await self._probe(())
 
     def stepped(self) -> None:
         """Trigger new readiness probes if a change of cluster state has outdated the last ones."""
@@ -286,7 +275,10 @@ class ReadinessMonitor:
             self._outdated.set()
 
     async def look_now(self) -> tuple[Check, ...]:
-        """Probe everything now and return the checks. Concurrent callers share one run."""
+        """Run a whole round now, with the usual timeouts. Concurrent callers share it.
+
+        A background round in progress would not do, because it may predate the operator's fix.
+        """
         if self._requested_run is None or self._requested_run.done():
             self._requested_run = asyncio.create_task(self._probe_everything())
         await asyncio.shield(self._requested_run)
@@ -296,8 +288,8 @@ class ReadinessMonitor:
         self._rehearsed_at.clear()
         self._reset_if_reconfigured()
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._probe(self._nodes.values(), ASKED_S, describing=True))
-            group.create_task(self._try_rungs(ASKED_S, then_judge=False))
+            group.create_task(self._probe(self._nodes.values(), is_requested=True))
+            group.create_task(self._try_rungs(then_judge=False))
         self.judge()
 
     def _reset_if_reconfigured(self) -> None:
@@ -328,37 +320,35 @@ class ReadinessMonitor:
     async def _probe(
         self,
         nodes: Collection[Node],
-        within_s: float,
         *,
         again_if_outdated: bool = False,
-        describing: bool = False,
+        is_requested: bool = False,
     ) -> None:
         """Run the readiness probes on the given nodes, and evaluate the checks.
 
         With `again_if_outdated`, the probes are repeated once if the cluster changed while they
-        ran, so that a fault that has ended is not logged as a failed check. With `describing`, the
-        standbys are compared with the primary even if that is not due yet; `nodes` must then be all
-        nodes.
+        ran, so that a fault that has ended is not logged as a failed check. With `is_requested`,
+        everything is probed, whether or not it is due; `nodes` must then be all nodes.
         """
         findings, probed, situation = self._findings, asyncio.Event(), self._situation()
-        comparisons, began_at = self._comparisons, clock.monotonic()
+        comparisons = self._comparisons
         names = [node.name for node in nodes]
-        scope = Scope(names, set(filter(self._take_rehearsal_turn, names)), within_s, describing)
+        bases = {name: basis_of(self._watched.machine, name) for name in names}
+        rehearsed = set(filter(self._take_rehearsal_turn, names))
+        scope = Scope(names, rehearsed, self.is_of_now and not is_requested, bases)
         # A reload may have replaced the nodes while this round was waiting for its turn.
         cluster = {**self._nodes, **{node.name: node for node in nodes}}
         async with asyncio.TaskGroup() as background:
             background.create_task(self._wait_until_stable(probed))
-            descriptions = await findings.collect(
-                cluster, self._watched.policy, self._probe_own_host(), scope
-            )
+            await findings.collect(cluster, self._watched.policy, self._probe_own_host(), scope)
             probed.set()
-        if self.checks and self._must_wait() and not describing:
+        if self.checks and self._must_wait() and not is_requested:
             return  # The checks would take the steps of the failover for faults.
         if again_if_outdated and not situation.is_still(self._situation()):
-            await self._probe(nodes, within_s)
+            await self._probe(nodes)
             return
-        if describing:
-            await comparisons.update(descriptions, self._watched.machine, began_at)
+        if is_requested:
+            await comparisons.update(self._watched.machine)
         elif not self._must_wait():
             is_failing = any(c.failed and c.name in NOT_IN_ELECTION for c in self.checks)
             await comparisons.update_if_due(self._watched.machine, is_failing=is_failing)
@@ -387,13 +377,13 @@ class ReadinessMonitor:
                 return
             await asyncio.sleep(AGAIN_S)
 
-    async def _try_rungs(self, within_s: float, *, then_judge: bool = True) -> None:
+    async def _try_rungs(self, *, then_judge: bool = True) -> None:
         """Test the configured fencing methods of all nodes, and then evaluate the checks.
 
         Pass `then_judge=False` to skip the evaluation while other probes are still running.
         """
         self._rungs_at = clock.monotonic()
-        await self._findings.try_rungs(self._nodes.values(), within_s)
+        await self._findings.try_rungs(self._nodes.values())
         if then_judge and not self._must_wait():
             self.judge()
 

@@ -43,8 +43,9 @@ _PAGE = re.compile(r"(\S+) +([0-9]{1,10}) +([0-9]{1,10}) *")
 class NotCompared(Exception):  # noqa: N818  # named after the outcome
     """Raised with the reason why the data of two servers could not be compared."""
 
-    def __init__(self, reason: str, *, is_transient: bool = False) -> None:
+    def __init__(self, reason: str, *, is_transient: bool = False, timed_out: bool = False) -> None:
         super().__init__(reason)
+        self.timed_out = timed_out
         self.is_transient = is_transient
         """Whether a host or server did not answer, so that another attempt may succeed."""
 
@@ -63,10 +64,13 @@ async def missing_on_either(
 ) -> tuple[tuple[MissingData, ...], tuple[MissingData, ...]]:
     """Return the data that the standby lacks, and the data that the primary lacks."""
     lists = await _list(primary, standby, limit_s)
-    return (
-        await _missing_in_copy(primary, standby, lists, limit_s),
-        await _missing_on_primary(primary, standby, lists, limit_s),
-    )
+    on_standby = await _missing_in_copy(primary, standby, lists, limit_s)
+    try:
+        return on_standby, await _missing_on_primary(primary, standby, lists, limit_s)
+    except NotCompared:
+        if not on_standby:
+            raise
+        return on_standby, ()
 
 
 async def _list(original: Node, copy: Node, limit_s: float) -> Lists:
@@ -90,9 +94,13 @@ async def _missing_in_copy(
     shorter = await asyncio.to_thread(_shorter_files, *lists)
     paths = await _with_replayed_pages(original, shorter, position, limit_s)
     missing, _ = await _confirmed(copy, {path: shorter[path] for path in paths}, limit_s)
+    _require_conclusive(missing, shorter)
+    return missing
+
+
+def _require_conclusive(missing: Sequence[MissingData], shorter: Sizes) -> None:
     if not missing and len(shorter) > MOST_FILES:
         raise NotCompared(f"{len(shorter)} files differ in size, and {MOST_FILES} were examined")
-    return missing
 
 
 async def _missing_on_primary(
@@ -103,13 +111,14 @@ async def _missing_on_primary(
     paths = await _with_replayed_pages(standby, shorter, _position(lists[1]) or 0, limit_s)
     suspects = {path: shorter[path] for path in paths}
     missing, flushed = await _confirmed(primary, suspects, limit_s, mode="position")
+    _require_conclusive(missing, shorter)
     if not missing or flushed is None:
         return ()
     again = await _call(standby, "relation_sizes", limit_s, mode="position")
     _require_done(standby, again)
     if (_position(again) or 0) < flushed:
         return ()
-    sizes = await asyncio.to_thread(lambda: dict(_sizes(again.fields)))
+    sizes = await asyncio.to_thread(_sizes_of, suspects, again)
     return tuple(item for item in missing if sizes.get(item.path, 0) << 10 == item.expected_bytes)
 
 
@@ -147,7 +156,7 @@ async def _confirmed(
         return (), None
     again = await _call(copy, "relation_sizes", limit_s, **mode)
     _require_done(copy, again)
-    sizes = await asyncio.to_thread(lambda: dict(_sizes(again.fields)))
+    sizes = await asyncio.to_thread(_sizes_of, suspects, again)
     names = dict(line.partition(" ")[::2] for line in named.fields.get("relation", ()))
     missing = tuple(
         MissingData(names.get(path, path), path, suspects[path][0] << 10, suspects[path][1] << 10)
@@ -168,7 +177,8 @@ def _require_done(node: Node, answer: HostAnswer) -> None:
     if not answer.done:
         # A new primary may be too busy to name the suspect files, or have no free connection.
         is_transient = answer.outcome is not Outcome.OK or answer.field("verdict") == "not_named"
-        raise NotCompared(f"on {node.name}, {failure_text(answer)}", is_transient=is_transient)
+        reason = f"on {node.name}, {failure_text(answer)}"
+        raise NotCompared(reason, is_transient=is_transient, timed_out=answer.timed_out)
 
 
 def _shared_position(originals: HostAnswer, copies: HostAnswer) -> int | None:
@@ -192,16 +202,34 @@ def _position(answer: HostAnswer, field: str = "position") -> int | None:
 
 def _shorter_files(originals: HostAnswer, copies: HostAnswer) -> Sizes:
     """Return the files that are shorter in the copy. Those that lack the most come first."""
-    expected, actual = dict(_sizes(originals.fields)), dict(_sizes(copies.fields))
-    if (len(expected), len(actual)) != (originals.number("files"), copies.number("files")):
+    shorter: dict[str, tuple[int, int]] = {}
+    lists = _directories(originals), _directories(copies)
+    expected_count = actual_count = 0
+    # Parsing one directory at a time keeps the daemon small.
+    for directory in lists[0] | lists[1]:
+        expected, actual = (dict(_sizes(directory, files.get(directory, ""))) for files in lists)
+        expected_count, actual_count = expected_count + len(expected), actual_count + len(actual)
+        for path, kilobytes in expected.items():
+            if actual.get(path, 0) < kilobytes:
+                shorter[path] = kilobytes, actual.get(path, 0)
+    if (expected_count, actual_count) != (originals.number("files"), copies.number("files")):
         raise NotCompared("a list of files is incomplete")
-    paths = [path for path, kilobytes in expected.items() if actual.get(path, 0) < kilobytes]
-    paths.sort(key=lambda path: actual.get(path, 0) - expected[path])
-    return {path: (expected[path], actual.get(path, 0)) for path in paths}
+    return dict(sorted(shorter.items(), key=lambda item: item[1][1] - item[1][0]))
 
 
-def _sizes(fields: Mapping[str, Sequence[str]]) -> Iterator[tuple[str, int]]:
-    for line in fields.get("secret_sizes", ()):
+def _sizes_of(paths: Sizes, answer: HostAnswer) -> dict[str, int]:
+    sizes = (size for item in _directories(answer).items() for size in _sizes(*item))
+    return {path: kilobytes for path, kilobytes in sizes if path in paths}
+
+
+def _directories(answer: HostAnswer) -> dict[str, str]:
+    """Return the unparsed list of the files in each directory."""
+    directories: dict[str, str] = {}
+    for line in answer.fields.get("secret_sizes", ()):
         directory, _, files = line.partition(" ")
-        for file in _FILE.finditer(files):
-            yield f"{directory}/{file[1]}", int(file[2])
+        directories[directory] = f"{directories.get(directory, '')} {files}"
+    return directories
+
+
+def _sizes(directory: str, files: str) -> Iterator[tuple[str, int]]:
+    return ((f"{directory}/{file[1]}", int(file[2])) for file in _FILE.finditer(files))

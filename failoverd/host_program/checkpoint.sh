@@ -19,7 +19,7 @@ verb_checkpoint_now() {
 		[ "$left" -ge "$least" ] || least=$left patience=$((NOW + 1500))
 	done
 	say unarchived "$left"
-	say_databases
+	say_databases 5
 	finish 0 made ""
 }
 

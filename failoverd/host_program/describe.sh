@@ -3,6 +3,7 @@
 # secret_PART=HEX   one part of the description as JSON, which may contain bytes of any encoding;
 #                   a part is missing if its query failed
 # secret_trial=LINE something that was tried: `?KEY`, followed by `=ANSWER` or `!ERROR`
+# sample=LIMIT COUNT KIND  at most LIMIT of COUNT such objects were tried
 # locale=NAME       a locale of this host
 # limit=LINE        a line of the postmaster's /proc/PID/limits
 # unit_limit=NAME=VALUE
@@ -15,12 +16,12 @@ DESCRIBED_UNIT_LIMITS=$DESCRIBED_UNIT_LIMITS,TimeoutStartUSec,TimeoutStopUSec,OO
 print_session_settings() {
 	printf '%s\n' "set default_transaction_isolation = 'read committed';" 'set search_path = pg_catalog, pg_temp;' \
 		'set standard_conforming_strings = on; set client_encoding = SQL_ASCII; set exit_on_error = off;' \
-		"set statement_timeout = '3s'; set jit = off; set log_min_error_statement = panic;" "$SET_SESSION"
+		"set statement_timeout = '10s'; set jit = off; set log_min_error_statement = panic;" "$SET_SESSION"
 }
 
 # run_describing_queries SECONDS: run the queries on standard input, continuing after errors.
 run_describing_queries() {
-	run_psql "timeout -k 1 $1" 3 -d 'dbname=postgres connect_timeout=2' -v VERBOSITY=terse -f - 2>&1
+	run_psql "timeout -k 1 $1" 3 -d 'dbname=postgres connect_timeout=10' -v VERBOSITY=terse -f - 2>&1
 }
 
 print_server_queries() {
@@ -133,7 +134,7 @@ select 'database_count=' || count(*) from pg_database where datallowconn and dat
 select 'connect=' || format('\connect -reuse-previous=on "dbname=''%s''"',
                             replace(regexp_replace(datname, '[\\'']', '\\\&', 'g'), '"', '""'))
   from pg_database
- where datallowconn and datconnlimit <> -2 and datname !~ '[[:cntrl:]]' order by oid limit 50;
+ where datallowconn and datconnlimit <> -2 and datname !~ '[[:cntrl:]]' order by oid limit 200;
 END
 }
 
@@ -161,7 +162,13 @@ with options(owner, name, value) as (
 select 'resolve=' || unnest(string_to_array(value, ',')) from options
  where name = 'host' and value !~ '[[:cntrl:]]' and owner not in (select owner from options where name = 'hostaddr');
 
-select format('select %L', 'secret_trial=?' || key), format($$select 'secret_trial==' || (%s)$$, question) from (
+-- All databases share one allowance of files.
+select least(5000, 20000 / count(*)) as most_files from pg_database \gset
+select format('sample=%s %s empty or unlogged relations', :most_files, count(*)) from pg_class
+ where (relpersistence = 'u' or relpersistence = 'p' and relpages = 0) and relkind in ('r', 'i', 'S', 't', 'm');
+
+select case row_number() over (order by key) when 1 then format($$select 'sample=200 %s collations and files'$$, count(*) over ()) end,
+       format('select %L', 'secret_trial=?' || key), format($$select 'secret_trial==' || (%s)$$, question) from (
   select 'collation:' || current_database() || '.' || collname,
          format($$select string_agg(word, ' ' order by word collate %s)
                     from unnest('{1-1,11,a-b,ab,aa,A,b,B,_a,ch,d,z}'::text[]) word$$, oid::regcollation)
@@ -176,8 +183,9 @@ select format('select %L', 'secret_trial=?' || key), format($$select 'secret_tri
   -- An empty file has no size to compare. A promotion copies an unlogged relation's init fork.
   select 'empty_files:' || current_database(),
          $$select left(count(pg_stat_file(pg_relation_filepath(oid) || case relpersistence when 'u' then '_init' else '' end))::text, 0)
-             from (select oid, relpersistence from pg_class where relpersistence = 'u' or relpersistence = 'p' and relpages = 0
-                    order by relpersistence desc, oid desc limit 5000) empty$$
+             from (select oid, relpersistence from pg_class
+                    where (relpersistence = 'u' or relpersistence = 'p' and relpages = 0) and relkind in ('r', 'i', 'S', 't', 'm')
+                    order by relpersistence desc, oid desc limit $$ || :most_files || ') empty'
   union
   -- Opening a named pipe, whose size is 0, would block.
   select 'file:' || option_value,
@@ -238,9 +246,11 @@ say_library_trials() {
 
 # Resolve the host names that `described` lists, all at once. No connection to those hosts is opened.
 say_host_name_trials() {
-	for name in $(printf '%s\n' "$described" | sed -n -E 's/^resolve=([A-Za-z0-9][A-Za-z0-9_.-]*)$/\1/p' | sort -u | head -n 20); do
+	names=$(printf '%s\n' "$described" | sed -n -E 's/^resolve=([A-Za-z0-9][A-Za-z0-9_.-]*)$/\1/p' | sort -u)
+	say sample "20 $(printf '%s' "$names" | grep -c .) host names"
+	for name in $(printf '%s\n' "$names" | head -n 20); do
 		{
-			timeout -k 1 1 getent ahosts "$name" >/dev/null 2>&1
+			timeout -k 1 3 getent ahosts "$name" >/dev/null 2>&1
 			case $? in
 			0) say secret_trial "?host:$name" secret_trial = ;;
 			2) say secret_trial "?host:$name" secret_trial '!a subscription or foreign server uses it, and it cannot be resolved' ;;
@@ -250,23 +260,31 @@ say_host_name_trials() {
 	wait
 }
 
+# The databases share FD_seconds, and the server's own queries get a third of that in addition.
 verb_describe() {
-	described=$({ print_session_settings && print_server_queries; } | run_describing_queries 4)
+	is_number "$FD_seconds" || cannot "the argument seconds is not a number"
+	begin_step comparison
+	described=$({ print_session_settings && print_server_queries; } | run_describing_queries "$((FD_seconds / 3 + 4))")
+	say_if_interrupted "$described"
 	case $described in *secret_settings=*) ;; *) not_done not_described "PostgreSQL did not answer over the Unix socket" ;; esac
+	begin_step objects
 	database_query=$(print_database_query)
 	described=$described$LINE_END$(printf '%s\n' "$described" | sed -n 's/^connect=//p' | while IFS= read -r line; do
 		printf '%s\n' "$line" "$database_query"
-	done | run_describing_queries 2)
+	done | run_describing_queries "$((FD_seconds + 1))")
+	say_if_interrupted "$described"
 	# Only the error of a trial is passed on, because another may quote a configuration file.
 	printf '%s\n' "$described" | awk 'is_asked && sub(/^psql:[^ ]* ERROR: +/, "") { print "secret_trial=!" $0 }
-		{ is_asked = /^secret_trial=[?]/ } /^(secret_[a-z_]+|tls_files|database_count)=/'
+		{ is_asked = /^secret_trial=[?]/ } /^(secret_[a-z_]+|tls_files|database_count|sample)=/'
 	{
 		SCRATCH=
 		say_library_trials
 		[ -z "$SCRATCH" ] || rm -rf "$SCRATCH" # bash 4 runs no exit trap in a pipeline
 	} | grep -a '^secret_trial='
-	(say_host_name_trials)
 	timeout -k 1 2 locale -a 2>/dev/null | sed 's/^/locale=/'
+	begin_step host_names
+	(say_host_name_trials)
+	begin_step limits
 	say_limits
 	{ read -r name </proc/sys/kernel/hostname && say host_name "$name"; } 2>/dev/null
 	finish 0 described ""

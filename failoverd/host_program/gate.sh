@@ -88,6 +88,7 @@ is_watcher_supervised() {
 
 # Report whether the gate is installed and on the start path. Changes nothing.
 verb_gate_status() {
+	begin_step gate
 	find_data_dir
 	read_boot
 	scan

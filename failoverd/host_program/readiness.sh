@@ -97,6 +97,7 @@ say_epoch_kept() {
 }
 
 say_local_sql() {
+	say_if_interrupted "$output" # that of say_settings
 	output=$(echo 'select 1' | sql)
 	[ "$output" = 1 ] || say local_sql "$(complaint "$output")"
 }
@@ -112,6 +113,7 @@ say_settings() {
 		output=$(printf '%s\n' "$output" | sed 1,2d)
 		;;
 	esac
+	STEP=
 	try_restore_command "$output"
 }
 
@@ -163,7 +165,14 @@ say_container() {
 	set -f
 }
 
+# Inspecting the databases takes longer the more relations they have. The mode `databases` does only
+# that, and the mode `routine` does everything else.
 verb_readiness() {
+	if [ "$FD_mode" = databases ]; then
+		begin_step databases
+		say_databases "$FD_seconds"
+		finish 0 seen ""
+	fi
 	read_now
 	began=$NOW
 	DATA=$FD_data_dir
@@ -172,26 +181,32 @@ verb_readiness() {
 	say user "$(id -un)"
 	say program "$DIGEST"
 	say knows_gate yes knows_describe yes knows_rehearsal yes knows_relations yes knows_slots yes
+	say_utilities # before begin_step replaces `timeout`
+	begin_step tools
 	say_tools
 	if [ "$ME" = 0 ] || [ "$ME" = "$identity" ]; then
 		say owns_data yes
 		{ read -r major <"$FD_data_dir/PG_VERSION"; } 2>/dev/null ||
 			finish "$EXIT_NO_DATA_DIR" no_data_dir "no data directory at $FD_data_dir"
 		say major "$major"
+		begin_step disk
 		say_free
-		say_settings || say_local_sql
-		say_databases
 		say_unreadable
+		begin_step local_sql
+		say_settings || say_local_sql
+		[ "$FD_mode" = routine ] || { begin_step databases && say_databases 5; }
 		say unarchived "$(count_unarchived)"
 		say_epoch_kept
 	else
 		say owns_data no
 	fi
+	begin_step unit
 	say_unit
+	begin_step logind
 	say_shared_memory
 	say_killed_at_logout
+	begin_step address
 	say_address
-	say_utilities
 	say_container
 	say clock "$(date +%s)"
 	read_now

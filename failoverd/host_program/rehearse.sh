@@ -272,7 +272,7 @@ print_archive_check() {
 }
 
 # Test a standby's archive_command without archiving anything: its programs and local directories
-# must exist, and the tool's own check must pass. A check that times out shows nothing.
+# must exist, and the tool's own check must pass.
 say_archiving() {
 	next_setting archive_mode
 	case $VALUE in off | false | no | 0) return 0 ;; esac
@@ -306,20 +306,24 @@ say_archiving() {
 
 verb_rehearse() {
 	need mkdir cp mv rm ln tail
+	begin_step rehearsal
 	find_data_dir
-	NEXT_SETTINGS=$(say_next_settings)
+	NEXT_SETTINGS=$(say_next_settings) || say_if_interrupted "$NEXT_SETTINGS"
 	next_setting in_recovery
 	[ -n "$VALUE" ] || not_done not_read "$(complaint "$NEXT_SETTINGS")"
 	say in_recovery "$VALUE" data_dir "$DATA"
 	# Try the command that only the other role runs. It may wait for a network, so it runs alongside.
 	if [ "$VALUE" = true ]; then
+		begin_step archiving
 		say_archiving &
 	else
+		begin_step ''
 		next_setting restore_command
 		try_restore_command "$VALUE" &
 	fi
 	next_setting saved_conninfo_b64
 	say saved_conninfo_b64 "$VALUE"
+	begin_step start
 	if make_scratch; then
 		say unwritable "$(why_settings_are_unwritable)"
 		! say_trial_start || say start_tried yes
@@ -328,6 +332,7 @@ verb_rehearse() {
 	next_setting in_recovery
 	[ "$VALUE" != true ] || say_lowered_limits
 	say_start_timeout
+	begin_step role
 	say_role_files
 	wait
 	finish 0 rehearsed ""

@@ -20,6 +20,7 @@ say_complete_until() {
 # run, unless FD_mode is `position`. Source: PostgreSQL documentation, "Database File Layout".
 verb_relation_sizes() {
 	need find awk
+	begin_step data
 	find_data_dir
 	[ "$FD_mode" != position ] || say_complete_until
 	say timeline "$CONTROL_TIMELINE"
@@ -51,7 +52,7 @@ verb_relation_sizes() {
 				listed++
 			}
 			printf "\nfiles=%d\n", listed
-		}' || not_done not_listed "there are too many files to list in $FD_seconds s"
+		}' || not_done not_listed "there are over 300,000 files, or listing them took over $FD_seconds s"
 	finish 0 listed ""
 }
 
@@ -59,6 +60,7 @@ verb_relation_sizes() {
 # change to the page at that offset. Source: PostgreSQL documentation, "Database Page Layout".
 verb_page_positions() {
 	need od
+	begin_step data
 	find_data_dir
 	block=${CONTROL_OUTPUT#*'Database block size:'}
 	block=${block%%"$LINE_END"*}
@@ -76,6 +78,7 @@ verb_page_positions() {
 # If a crash has erased the times of vacuums, a file of exactly the size in pg_class counts as vacuumed.
 # A path whose database is too damaged to be queried gets neither.
 verb_relation_names() {
+	begin_step data
 	find_data_dir
 	script=$(
 		{
@@ -107,6 +110,7 @@ END
 	) || not_done not_named "$(complaint "$script")"
 	output=$(printf '%s\n' "$script" | sql "$FD_seconds")
 	case $? in 124 | 137) not_done not_named "the server did not answer within $FD_seconds s" ;; esac
+	say_if_interrupted "$output"
 	case $LINE_END$output in
 	*"${LINE_END}relation="*) ;;
 	*pg_hba.conf* | *authentication* | *password* | *'too many '* | *'database system is'* | *'canceling statement'* | \

@@ -5,8 +5,10 @@ from __future__ import annotations
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.readiness.comparison.difference import Consequence, Difference
 from failoverd.core.readiness.difference_checks import comparison_of, differences_of
+from failoverd.core.readiness.steps import COMPARISON, OF_COMPARISON
 from failoverd.core.readiness.survey import Survey
 from failoverd.observability.documents import Differences, NodeDifference, StandbyDifferences
+from failoverd.text import span
 
 
 def differences_document(survey: Survey) -> Differences:
@@ -20,10 +22,16 @@ def differences_document(survey: Survey) -> Differences:
 def _standby(survey: Survey, node: NodeName) -> StandbyDifferences:
     comparison = comparison_of(survey, node)
     gaps = [_why_not_compared(survey, node)] if comparison is None else comparison.not_compared
+    timeouts = [
+        f"the latest changes ({step.activity} timed out"
+        + (")" if age_s is None else f"; the last result is {span(age_s)} old)")
+        for (name, step), age_s in survey.timeouts.items()
+        if name == node and step in (COMPARISON, *OF_COMPARISON)
+    ]
     return {
         "candidate": not survey.policy.nodes[node].never,
-        "compared": comparison is not None,
-        "not_compared": list(gaps),
+        "compared": comparison is not None and (node, COMPARISON) not in survey.timeouts,
+        "not_compared": [*gaps, *timeouts],
         "differences": [_difference(survey, item) for item in differences_of(survey, node)],
     }
 

@@ -21,6 +21,8 @@ class CheckResult(TypedDict):
     """Whether the check's message is shown as a note to the operator although the check passed."""
     in_verdict: bool
     """Whether this result keeps the cluster's verdict from being "All is well"."""
+    overdue: NotRequired[bool]
+    """Whether it does so only because timeouts have left it without a recent result."""
 
 
 class NodeDifference(TypedDict):

@@ -55,6 +55,7 @@ from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.rolling_restart import rolling_restart_status
 from failoverd.observability.synchronous_status import keeper_status, synchronous_status
 from failoverd.observability.verdict import (
+    OVERDUE,
     ClusterVerdict,
     FailedChecks,
     judge,
@@ -77,6 +78,7 @@ def readiness_document(
                 "fix": item.fix,
                 "note": item.is_note,
                 "in_verdict": item.in_verdict,
+                "overdue": item.is_overdue,
             }
             for item in checks
         ],
@@ -245,7 +247,11 @@ def _failed_checks(readiness: Readiness | None) -> FailedChecks | None:
     if readiness is not None and readiness["ready"] is None:
         return None
     checks = [] if readiness is None else readiness["checks"]
-    return [(c["check"], c["node"], c["verdict"]) for c in checks if c["in_verdict"]]
+    return [
+        (c["check"], c["node"], OVERDUE if c.get("overdue") else c["verdict"])
+        for c in checks
+        if c["in_verdict"]
+    ]
 
 
 def _incident(machine: Machine) -> ActiveIncident | None:

@@ -140,6 +140,9 @@ class ClusterVerdict:
 FailedChecks = Sequence[tuple[str, str | None, str]]
 """The name, the node and the verdict of each readiness check that counts as a problem."""
 
+OVERDUE = "overdue"
+"""Takes the place of the verdict of a check that has no recent result because it times out."""
+
 
 def judge(
     machine: Machine,
@@ -573,6 +576,7 @@ _REPEATED_BY = {"failover_possible": Kind.COVERAGE, "keeper": Kind.KEEPER}
 
 
 _CHECKS = {
+    OVERDUE: "Some checks time out: see `failoverd check`.",
     "archiver": "The primary's WAL is not being archived.",
     "breaking_differences": "A standby differs from the primary: see `failoverd diff`.",
     "slot_survival": "A failover would lose a logical slot.",
@@ -586,6 +590,9 @@ def _check_problems(failed: FailedChecks | None, known: Sequence[Problem]) -> li
     running = Problem(Kind.STARTING, Level.PENDING, "The checks are running.", "checks")
     if failed is None:
         return [running]
+    failed = [
+        (OVERDUE if result == OVERDUE else name, node, result) for name, node, result in failed
+    ]
     kinds = {problem.kind for problem in known}
     of_node = (Kind.NODE, Kind.REPLICATION, Kind.DISK_FULL, Kind.SAFEGUARD)
     broken = {p.subject for p in known if p.kind in of_node and p.subject}

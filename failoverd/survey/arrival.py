@@ -49,13 +49,13 @@ def arrival(
         if result.outcome in NOT_SERVED and direct.ok:
             return Verification(Reach.FAILED, f"{subject} reaches no server: {result.error}")
         detail = f"{subject} from failoverd's host fails: {result.error}"
-        return Verification(Reach.UNVERIFIED, detail)
+        return Verification(Reach.UNVERIFIED, detail, result.outcome is Outcome.TIMED_OUT)
     if not direct.ok:
         detail = (
             f"{subject} reaches a server, but {node} does not answer directly, so it is unknown"
             f" whether that server is {node}"
         )
-        return Verification(Reach.UNVERIFIED, detail)
+        return Verification(Reach.UNVERIFIED, detail, direct.outcome is Outcome.TIMED_OUT)
     if result.started_us == direct.started_us:
         return Verification(Reach.VERIFIED, f"{subject} reaches {node}")
     started = str(result.started_us // 1_000_000)

@@ -47,6 +47,7 @@ def survey_of(
         memory=machine.memory,
         policy=policy,
         found=findings,
+        timeouts=findings.completions.timeouts(now.monotonic),
         targets={
             name: report
             for name, report in machine.targets_seen.items()

@@ -10,9 +10,9 @@ show false differences.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 
 from failoverd import clock
 from failoverd.core.facts.cluster import Instant, NodeName
@@ -20,66 +20,118 @@ from failoverd.core.readiness.comparison.compare import compare
 from failoverd.core.readiness.comparison.description import Description, Pair
 from failoverd.core.readiness.comparison.difference import Comparison
 from failoverd.core.readiness.comparison.missing_data import MissingData, with_data
+from failoverd.core.readiness.steps import COMPARISON, DATA, HOST, OF_COMPARISON, Step
 from failoverd.core.readiness.survey import Findings
 from failoverd.core.state.machine import Machine
 from failoverd.effects.compare_data import OUTDATED_PROGRAM, NotCompared, missing_on_either
 from failoverd.effects.context import Node
+from failoverd.survey.completions import Turn, basis_of
 from failoverd.survey.description import describe_over_sql, description_from_host
+from failoverd.survey.findings import (
+    SCAN_AFTER_PROBLEM_S,
+    SCAN_EVERY_S,
+    SCAN_S,
+    SQL_S,
+    ReadinessFindings,
+)
 
-EVERY_S = 3600.0
-"""The interval between routine comparisons of the standbys with the primary.
-
-It limits how long a change that needs no reload, such as a removed library, can go unnoticed.
-"""
-AFTER_PROBLEM_S = 300.0
-"""The shorter interval between comparisons of the standbys with the primary after a problem.
-
-It applies while a difference fails a readiness check, or if a node's settings could not be read.
-"""
-HOST_S, SQL_S, DATA_S = 8.0, 3.0, 4.0
-RESERVED_FOR_SQL_S = 0.5
+DESCRIBE_S, COMPARE_DATA_S = 45.0, 45.0
 
 
-async def describe(node: Node, findings: Findings, until: Instant) -> Description | None:
-    """Collect a node's settings, access rules and libraries, to compare it with other nodes.
+async def describe(
+    node: Node, findings: ReadinessFindings
+) -> tuple[Description | None, frozenset[str]]:
+    """Collect a node's settings, access rules and libraries, and name the steps that timed out.
 
     They are read on the node's host if possible. Otherwise, only what SQL shows is collected.
-    Returns None if the server is down. `findings` must contain the results of the node's other
-    readiness probes.
+    There is no description if the server is down. `findings` must contain the results of the node's
+    other readiness probes.
     """
     if node.name not in findings.servers:
-        return None
+        return None, frozenset()
     host = findings.hosts.get(node.name)
-    left_s = until - clock.monotonic() - RESERVED_FOR_SQL_S
+    timed_out = findings.completions.has_timed_out(node.name, HOST)
     if host is None or not host.owns_data:
         problem = "failoverd cannot log in as the owner of the data directory"
     elif not host.can_describe:
         problem = OUTDATED_PROGRAM
-    elif left_s <= 0:
+    elif timed_out:
         problem = "the host did not answer in time"
     else:
-        answer = await node.host.call("describe", node.arguments, timeout_s=min(HOST_S, left_s))
+        arguments = {**node.arguments, "seconds": f"{SCAN_S:.0f}"}
+        answer = await node.host.call("describe", arguments, timeout_s=DESCRIBE_S)
         result = description_from_host(answer)
         if isinstance(result, Description):
-            return result
-        problem = result
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(max(RESERVED_FOR_SQL_S, until - clock.monotonic())):
-            return await describe_over_sql(node.address, clock.monotonic, SQL_S, problem)
-    return None
+            return result, result.timed_out
+        problem, timed_out = result, answer.timed_out
+    description = await describe_over_sql(node.address, clock.monotonic, SQL_S, problem)
+    return description, frozenset([COMPARISON.name] if timed_out else [])
 
 
 async def compare_nodes(
-    descriptions: Mapping[NodeName, Description | None],
+    nodes: Mapping[NodeName, Node], findings: ReadinessFindings, machine: Machine
+) -> None:
+    """Compare each standby's settings, files and data with the primary's, and store the results."""
+    began_at, primary = clock.monotonic(), machine.memory.primary
+    results = await asyncio.gather(*(describe(node, findings) for node in nodes.values()))
+    described = {name: item for name, (item, _) in zip(nodes, results, strict=True) if item}
+    late = {name: steps for name, (_, steps) in zip(nodes, results, strict=True)}
+    comparisons = await _compare_descriptions(described, nodes, findings, machine)
+
+    async def complete(name: NodeName) -> None:
+        comparison, timed_out, basis = comparisons.get(name), set[str](), None
+        if primary and primary != name and {primary, name} <= findings.servers.keys():
+            timed_out = {*late[primary], *late[name]}
+            bases = basis_of(machine, primary), basis_of(machine, name)
+            basis = None if None in bases else bases
+            if comparison is not None and not comparison.is_partial:
+                try:
+                    missing = await _missing_data(nodes[primary], nodes[name], findings, machine)
+                    comparison = with_data(comparison, name, missing)
+                except NotCompared as error:
+                    comparison = with_data(comparison, name, str(error))
+                    timed_out |= {DATA.name} if error.timed_out else set()
+        _store(findings, Turn(name, began_at, basis), comparison, timed_out)
+
+    await asyncio.gather(*map(complete, nodes))
+
+
+def _store(
+    findings: ReadinessFindings, turn: Turn, comparison: Comparison | None, timed_out: set[str]
+) -> None:
+    completions, comparisons = findings.completions, dict(findings.comparisons)
+    if comparison is None and COMPARISON.name not in timed_out:
+        turn = replace(turn, basis=None)  # A later timeout has nothing to keep.
+    if completions.record(turn, COMPARISON, timed_out=COMPARISON.name in timed_out):
+        return
+    earlier = comparisons.pop(turn.node, None)
+    if comparison is None or comparison.is_partial:
+        completions.forget(turn.node, *OF_COMPARISON)
+    else:
+        for step in OF_COMPARISON:
+            if completions.record(turn, step, timed_out=step.name in timed_out) and earlier:
+                comparison = _with_differences_of(step, comparison, earlier)
+    findings.comparisons = comparisons | ({turn.node: comparison} if comparison else {})
+
+
+def _with_differences_of(step: Step, comparison: Comparison, earlier: Comparison) -> Comparison:
+    """Add the differences that a step found earlier, and had no time to find again."""
+    keys = {item.key for item in comparison.differences}
+    kept = (
+        item
+        for item in earlier.differences
+        if item.key not in keys and item.key.partition(":")[0] in step.results
+    )
+    missing = (earlier if step is DATA else comparison).missing_data
+    return replace(comparison, differences=(*kept, *comparison.differences), missing_data=missing)
+
+
+async def _compare_descriptions(
+    described: Mapping[NodeName, Description],
     nodes: Mapping[NodeName, Node],
     findings: Findings,
     machine: Machine,
 ) -> dict[NodeName, Comparison]:
-    """Compare the settings, files and data of each standby with those of the primary.
-
-    A standby whose description is None is skipped. If the primary's is None, the result is empty.
-    """
-    described = {name: item for name, item in descriptions.items() if item is not None}
     primary = machine.memory.primary
     if primary is None or primary not in described:
         return {}
@@ -98,20 +150,16 @@ async def compare_nodes(
         if name != primary
     }
     # Two long and different pg_hba.conf files can take seconds, which must not delay the polls.
-    comparisons = await asyncio.to_thread(lambda: {n: compare(pair) for n, pair in pairs.items()})
-    standbys = [name for name in pairs if not comparisons[name].is_partial]
-    results = await asyncio.gather(
-        *(_missing_data(nodes[primary], nodes[name], findings, machine) for name in standbys)
-    )
-    for name, missing in zip(standbys, results, strict=True):
-        comparisons[name] = with_data(comparisons[name], name, missing)
-    return comparisons
+    return await asyncio.to_thread(lambda: {n: compare(pair) for n, pair in pairs.items()})
 
 
 async def _missing_data(
-    primary: Node, standby: Node, findings: Findings, machine: Machine
+    primary: Node, standby: Node, findings: ReadinessFindings, machine: Machine
 ) -> tuple[Sequence[MissingData], Sequence[MissingData]] | str:
-    """Return the data that a standby and the primary lack, or the reason why that is not known."""
+    """Return the data that a standby and the primary lack, or why it cannot be compared.
+
+    Raises NotCompared if the comparison fails.
+    """
     for node in (primary, standby):
         host = findings.hosts.get(node.name)
         if host is not None and not host.can_list_relations:
@@ -121,9 +169,10 @@ async def _missing_data(
     if server is None or not server.in_recovery or server.timeline != machine.memory.timeline:
         return f"{standby.name} is not known to be on the primary's timeline"
     try:
-        return await missing_on_either(primary, standby, DATA_S)
-    except NotCompared as error:
-        return str(error)
+        async with asyncio.timeout(COMPARE_DATA_S), findings.data_turns:
+            return await missing_on_either(primary, standby, SCAN_S)
+    except TimeoutError:
+        raise NotCompared(f"it took over {COMPARE_DATA_S:g} s", timed_out=True) from None
 
 
 def _addresses(
@@ -146,7 +195,7 @@ def _addresses(
 class ComparisonUpdater:
     """Repeats the comparison of standbys with the primary, and stores it for readiness checks."""
 
-    def __init__(self, findings: Findings, nodes: Mapping[NodeName, Node]) -> None:
+    def __init__(self, findings: ReadinessFindings, nodes: Mapping[NodeName, Node]) -> None:
         self._findings, self._nodes = findings, nodes
         self._fingerprint: object = None
         self._described_at = Instant(-math.inf)
@@ -155,37 +204,33 @@ class ComparisonUpdater:
     async def update_if_due(self, machine: Machine, *, is_failing: bool) -> None:
         """Compare the standbys with the primary again if a server changed or the result is old."""
         now = clock.monotonic()
-        interval_s = AFTER_PROBLEM_S if is_failing or self._was_incomplete else EVERY_S
+        interval_s = SCAN_AFTER_PROBLEM_S if is_failing or self._was_incomplete else SCAN_EVERY_S
         is_unchanged = self._fingerprint == _fingerprint(self._findings, machine)
         if len(self._nodes) == 1 or (is_unchanged and now - self._described_at < interval_s):
             return
-        until = Instant(now + HOST_S + SQL_S)
-        results = await asyncio.gather(
-            *(describe(node, self._findings, until) for node in self._nodes.values())
-        )
-        await self.update(dict(zip(self._nodes, results, strict=True)), machine, now)
+        await self.update(machine)
 
-    async def update(
-        self,
-        descriptions: Mapping[NodeName, Description | None],
-        machine: Machine,
-        described_at: Instant,
-    ) -> None:
-        """Compare the standbys with the primary, using these descriptions, and store the result.
-
-        The result is discarded if the stored one is based on newer descriptions.
-        """
-        comparisons = await compare_nodes(descriptions, self._nodes, self._findings, machine)
-        if described_at < self._described_at:
+    async def update(self, machine: Machine) -> None:
+        """Compare the standbys with the primary now."""
+        findings, began_at = self._findings, clock.monotonic()
+        fingerprint = _fingerprint(findings, machine)
+        await compare_nodes(self._nodes, findings, machine)
+        if began_at < self._described_at:
             return
-        self._findings.comparisons = comparisons
-        self._fingerprint, self._described_at = _fingerprint(self._findings, machine), described_at
-        # A server that is down needs no early retry, because its return changes the fingerprint.
-        running = [item for name, item in descriptions.items() if name in self._findings.servers]
+        self._fingerprint, self._described_at = fingerprint, began_at
+        can_describe = all(host.can_describe for host in findings.hosts.values())
         self._was_incomplete = any(
-            item and item.host_problem not in ("", OUTDATED_PROGRAM) for item in running
+            (comparison.is_partial and can_describe)
+            or findings.completions.has_timed_out(name, COMPARISON, *OF_COMPARISON)
+            for name, comparison in findings.comparisons.items()
         )
-        if None in running:
+        # A server that is down needs no early retry, because its return changes the fingerprint.
+        running, primary = self._nodes.keys() & findings.servers.keys(), machine.memory.primary
+        timeouts = findings.completions.timeouts(began_at)
+        if primary in running and any(
+            name not in findings.comparisons or timeouts.get((name, COMPARISON), 0.0) is None
+            for name in running - {primary}
+        ):
             self._fingerprint = None  # The verdict waits for a result.
 
 
@@ -200,8 +245,8 @@ def _fingerprint(findings: Findings, machine: Machine) -> object:
         {name: server.started_us for name, server in findings.servers.items()},
         {n: (host.can_describe, host.can_list_relations) for n, host in findings.hosts.items()},
         {
-            name: (report.server.settings_loaded, report.server.timeline)
+            name: (server.settings_loaded, server.timeline)
             for name, report in machine.view.nodes.items()
-            if report.server is not None
+            if (server := report.server or report.last_server) is not None
         },
     )

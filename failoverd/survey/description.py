@@ -6,6 +6,7 @@ import json
 from dataclasses import replace
 
 from failoverd.core.readiness.comparison.description import Description
+from failoverd.core.readiness.steps import COMPARISON
 from failoverd.survey.probes import NAMED
 from failoverd.transport.description import parse_description
 from failoverd.transport.host import HostAnswer
@@ -26,6 +27,8 @@ be missing.
 
 def description_from_host(answer: HostAnswer) -> Description | str:
     """Parse a host's report of its server's settings and files, or return why there is none."""
+    if COMPARISON.name in answer.fields.get("timed_out", ()):
+        return "the server did not answer in time"
     if not answer.done:
         return answer.field("reason") or "the host did not answer in time"
     return parse_description(answer.fields) or "the host's reply could not be parsed"

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from failoverd import clock
 from failoverd.config.models import Agent, AnyRung, Stop
 from failoverd.core.facts.cluster import Instant, Look, NodeName, Outcome
 from failoverd.core.policy import Policy
-from failoverd.core.readiness.comparison.description import Description
+from failoverd.core.readiness import steps
 from failoverd.core.readiness.host_checks import SLOW_LOGIN_S
 from failoverd.core.readiness.survey import (
     DaemonHostReadiness,
@@ -21,9 +21,15 @@ from failoverd.core.readiness.survey import (
     ServerReadiness,
 )
 from failoverd.effects.context import Node
-from failoverd.survey.comparison import describe
+from failoverd.survey.completions import Completions, Turn, with_results_of
 from failoverd.survey.keeper_login import try_keeper_login
-from failoverd.survey.probes import look_at_host_readiness, look_at_server_readiness
+from failoverd.survey.probes import (
+    inspect_databases,
+    look_at_host_readiness,
+    look_at_server_readiness,
+    measure_databases,
+    with_databases,
+)
 from failoverd.survey.rehearse import rehearse
 from failoverd.transport.addresses import resolve
 from failoverd.transport.fence_agent import PowerState, power
@@ -31,8 +37,13 @@ from failoverd.transport.fence_agent import PowerState, power
 SQL_S, HOST_S = 3.0, 8.0
 
 LOOK_AGAIN_S = 2.0
-ASKED_S, BACKGROUND_TIMEOUT_S = 7.0, 60.0
-"""The timeout for all readiness probes of one node: on an operator's request, and otherwise."""
+REACH_S, ROUND_S = 30.0, 60.0
+"""The time for all attempts to reach a node that is known to be up, and for all of its probes."""
+
+SCAN_S = 20.0
+"""The timeout for a step that takes longer the more relations there are."""
+SCAN_EVERY_S, SCAN_AFTER_PROBLEM_S = 3600.0, 300.0
+"""The interval between such steps, unless the cluster changes or an operator asks."""
 
 TRIES, TRIES_IN_SILENCE = 2, 3
 """How often a failing readiness probe is attempted: normally, and if it gets no response.
@@ -51,13 +62,20 @@ class Scope:
     probed: Collection[NodeName]
     rehearsed: Collection[NodeName]
     """The nodes whose hosts also test the steps of a failover, without performing them."""
-    within_s: float = ASKED_S
-    describes: bool = True
-    """Whether each node's settings are read, for a comparison with the other nodes."""
+    reuses_scans: bool = False
+    """Whether a recent inspection of the databases is good enough."""
+    bases: Mapping[NodeName, object] = field(default_factory=dict)
+    """The value of `basis_of` for each node that has been polled."""
 
 
+@dataclass(slots=True)
 class ReadinessFindings(Findings):
     """Probes servers, hosts and fencing methods, and stores the results for readiness checks."""
+
+    completions: Completions = field(default_factory=Completions)
+    data_turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(2))
+    """Limits the comparisons of data, which must leave SSH sessions to the primary for a fence."""
+    _scans: dict[NodeName, Turn] = field(default_factory=dict)
 
     async def collect(
         self,
@@ -65,50 +83,110 @@ class ReadinessFindings(Findings):
         policy: Policy,
         own_host: Awaitable[DaemonHostReadiness],
         scope: Scope,
-    ) -> dict[NodeName, Description | None]:
-        """Probe the nodes and this host concurrently, and return the nodes' descriptions."""
+    ) -> None:
+        """Probe the nodes and this host concurrently."""
         async with asyncio.TaskGroup() as group:
-            probes = {n: group.create_task(self._node(n, nodes, scope)) for n in scope.probed}
             for name in scope.probed:
-                group.create_task(self._keeper(nodes[name], policy))
+                group.create_task(self._node(name, nodes, policy, scope))
             own = await own_host
         self.own = own
-        return {name: probe.result() for name, probe in probes.items()}
 
     async def _node(
-        self, name: NodeName, cluster: Mapping[NodeName, Node], scope: Scope
-    ) -> Description | None:
+        self, name: NodeName, cluster: Mapping[NodeName, Node], policy: Policy, scope: Scope
+    ) -> None:
         node, is_rehearsed = cluster[name], name in scope.rehearsed
-        self.run_by[node.name] = node.arguments
-        until = Instant(clock.monotonic() + scope.within_s)
+        self.run_by[name] = node.arguments
+        turn = Turn(name, clock.monotonic(), scope.bases.get(name))
+        until = Instant(turn.began_at + (HOST_S if turn.basis is None else REACH_S))
         async with asyncio.TaskGroup() as group:
-            server = group.create_task(self._server(node, until))
-            await self._host(node, until, None if is_rehearsed else self.hosts.get(name))
+            server = group.create_task(self._server(node, turn, until))
+            await self._host(node, turn, until, None if is_rehearsed else self.hosts.get(name))
             if is_rehearsed:
-                group.create_task(self._rehearse(node, cluster, until))
+                group.create_task(self._rehearse(node, turn, cluster))
             await server
-            return await describe(node, self, until) if scope.describes else None
+            is_scanned = not scope.reuses_scans or self._is_scan_due(turn)
+            if is_scanned:
+                self._scans[name] = turn
+                group.create_task(self._databases(node, turn))
+                group.create_task(self._size(node, turn))
+            if is_scanned or self.keeper_logins.get(name) != "":
+                group.create_task(self._keeper(node, turn, policy))
+        if name not in self.servers or name not in self.hosts:
+            self._scans.pop(name, None)
 
-    async def _rehearse(self, node: Node, cluster: Mapping[NodeName, Node], until: Instant) -> None:
-        host, rehearsal = self.hosts.get(node.name), None
-        if host is not None and host.knows_rehearsal and host.owns_data and not host.local_sql:
-            rehearsal = await rehearse(node, cluster, clock.monotonic, until)
+    def _is_scan_due(self, turn: Turn) -> bool:
+        last, host = self._scans.get(turn.node), self.hosts.get(turn.node)
+        if last is None or host is None or last.basis != turn.basis:
+            return True
+        is_late = self.completions.has_timed_out(
+            turn.node, steps.DATABASES, steps.SIZE, steps.KEEPER_LOGIN
+        )
+        has_failed = host.database_count is None and not host.program_outdated
+        has_problem = is_late or has_failed or host.missing_extensions
+        interval_s = SCAN_AFTER_PROBLEM_S if has_problem else SCAN_EVERY_S
+        return turn.began_at - last.began_at >= interval_s
+
+    def _can_query_on_host(self, name: NodeName) -> bool:
+        host = self.hosts.get(name)
+        return host is not None and host.owns_data and not host.local_sql
+
+    async def _databases(self, node: Node, turn: Turn) -> None:
+        if not self._can_query_on_host(node.name):
+            self._scans.pop(node.name, None)
+            self.completions.forget(node.name, steps.DATABASES)
+            if host := self.hosts.get(node.name):
+                self.hosts[node.name] = with_results_of(steps.DATABASES, host, None)
+            return
+        answer = await inspect_databases(node.host, node.arguments, SCAN_S)
+        host = self.hosts.get(node.name)
+        if host and not self.completions.record(turn, steps.DATABASES, timed_out=answer.timed_out):
+            self.hosts[node.name] = with_databases(host, answer)
+
+    async def _size(self, node: Node, turn: Turn) -> None:
+        if not self.server_looks[node.name].ok:
+            return
+        look, size = await measure_databases(node.address, clock.monotonic, SCAN_S)
+        server, timed_out = self.servers.get(node.name), look.outcome is Outcome.TIMED_OUT
+        if server and not self.completions.record(turn, steps.SIZE, timed_out=timed_out):
+            self.servers[node.name] = replace(server, databases_bytes=size)
+
+    async def _rehearse(self, node: Node, turn: Turn, cluster: Mapping[NodeName, Node]) -> None:
+        rehearsal, timed_out = None, False
+        if self._can_query_on_host(node.name) and self.hosts[node.name].knows_rehearsal:
+            until = Instant(turn.began_at + ROUND_S)
+            try:
+                rehearsal = await rehearse(node, cluster, clock.monotonic, until)
+            except TimeoutError:
+                timed_out = True
+        if rehearsal is None and not timed_out:
+            self.completions.forget(node.name, steps.REHEARSAL)
+        elif self.completions.record(turn, steps.REHEARSAL, timed_out=timed_out):
+            return
+        earlier = self.rehearsals.pop(node.name, None)
         if rehearsal is None:
-            self.rehearsals.pop(node.name, None)
-        else:
-            self.rehearsals[node.name] = rehearsal
+            self.completions.forget(node.name, *steps.OF_REHEARSAL)
+            return
+        late = rehearsal.timed_out | ({steps.LOGINS.name} if rehearsal.logins is None else set())
+        self.rehearsals[node.name] = self.completions.merge(
+            turn, steps.OF_REHEARSAL, late, rehearsal, earlier
+        )
 
-    async def _server(self, node: Node, until: Instant) -> None:
+    async def _server(self, node: Node, turn: Turn, until: Instant) -> None:
         look, result = await _probe_with_retries(
             lambda: look_at_server_readiness(node.address, clock.monotonic, SQL_S), until
         )
         self.server_looks[node.name] = look
+        if self.completions.record(turn, steps.SERVER, timed_out=look.outcome is Outcome.TIMED_OUT):
+            return
+        earlier = self.servers.pop(node.name, None)
         if result is None:
-            self.servers.pop(node.name, None)
+            self.completions.forget(node.name, steps.SERVER, steps.SIZE)
         else:
-            self.servers[node.name] = result
+            self.servers[node.name] = with_results_of(steps.SIZE, result, earlier)
 
-    async def _host(self, node: Node, until: Instant, previous: HostReadiness | None) -> None:
+    async def _host(
+        self, node: Node, turn: Turn, until: Instant, previous: HostReadiness | None
+    ) -> None:
         async def probe() -> tuple[Look, HostReadiness | None]:
             arguments = {**node.arguments, "address": await _ipv4(node.address.host)}
             return await look_at_host_readiness(
@@ -116,38 +194,46 @@ class ReadinessFindings(Findings):
             )
 
         look, result = await _probe_with_retries(probe, until)
-        if result is not None and result.login_s > SLOW_LOGIN_S:
+        if result is not None and (result.timed_out or result.login_s > SLOW_LOGIN_S):
             # Measure again: the first probe includes connecting, or the host was briefly busy.
-            _, again = await probe_until(probe, until)
-            result = result if again is None or again.login_s > result.login_s else again
+            _, again = await _probe_until(probe, until)
+            result = min(again or result, result, key=lambda r: (len(r.timed_out), r.login_s))
         self.host_looks[node.name] = look
         if node.login is not None:
             self.logins[node.name] = await asyncio.to_thread(node.login)
+        if self.completions.record(turn, steps.HOST, timed_out=look.outcome is Outcome.TIMED_OUT):
+            return
+        earlier = self.hosts.pop(node.name, None)
         if result is None:
-            self.hosts.pop(node.name, None)
+            self.completions.forget(node.name, steps.HOST, steps.DATABASES, *steps.OF_HOST)
         else:
-            self.hosts[node.name] = result
+            result = self.completions.merge(turn, steps.OF_HOST, result.timed_out, result, earlier)
+            self.hosts[node.name] = with_results_of(steps.DATABASES, result, earlier)
 
-    async def _keeper(self, node: Node, policy: Policy) -> None:
+    async def _keeper(self, node: Node, turn: Turn, policy: Policy) -> None:
         """Test the keeper's login, if the node may ever be the primary."""
         is_wanted = (
             policy.keeper and node.name in policy.nodes and not policy.nodes[node.name].never
         )
-        refusal = await try_keeper_login(node, SQL_S) if is_wanted else None
+        until, is_up = clock.monotonic() + SQL_S, node.name in self.servers
+        refusal = await try_keeper_login(node, SQL_S) if is_wanted and is_up else None
+        timed_out = refusal is None and clock.monotonic() >= until
+        if self.completions.record(turn, steps.KEEPER_LOGIN, timed_out=timed_out):
+            return
         if refusal is None:
             self.keeper_logins.pop(node.name, None)
         else:
             self.keeper_logins[node.name] = refusal
 
-    async def try_rungs(self, nodes: Iterable[Node], within_s: float = ASKED_S) -> None:
+    async def try_rungs(self, nodes: Iterable[Node]) -> None:
         """Test each configured fencing method, without actually fencing a node."""
         async with asyncio.TaskGroup() as group:
             for node in nodes:
-                group.create_task(self._rungs(node, within_s))
+                group.create_task(self._rungs(node))
 
-    async def _rungs(self, node: Node, within_s: float) -> None:
+    async def _rungs(self, node: Node) -> None:
         rungs = [rung for rung in node.rungs if not isinstance(rung, Stop)]
-        trials = await asyncio.gather(*(_trial(node, rung, within_s) for rung in rungs))
+        trials = await asyncio.gather(*(_trial(node, rung) for rung in rungs))
         self.rungs[node.name] = tuple(trials)
 
 
@@ -163,7 +249,7 @@ async def _ipv4(host: str) -> str:
     return next((address for address in result if ":" not in address), "")
 
 
-async def probe_until(
+async def _probe_until(
     probe: Callable[[], Awaitable[tuple[Look, AnyReadiness | None]]], until: Instant
 ) -> tuple[Look, AnyReadiness | None]:
     """Run a probe, and report a timeout if it has not finished by the deadline `until`."""
@@ -181,7 +267,7 @@ async def _probe_with_retries(
     """Run a probe, retrying a few times until it succeeds, and return the last attempt."""
     tries = 1
     while True:
-        look, result = await probe_until(probe, until)
+        look, result = await _probe_until(probe, until)
         wanted = TRIES_IN_SILENCE if look.outcome in SILENCE else TRIES
         if result is not None or tries >= wanted or clock.monotonic() + LOOK_AGAIN_S >= until:
             return look, result
@@ -189,10 +275,10 @@ async def _probe_with_retries(
         await asyncio.sleep(LOOK_AGAIN_S)
 
 
-async def _trial(node: Node, rung: AnyRung, within_s: float) -> RungTrial:
+async def _trial(node: Node, rung: AnyRung) -> RungTrial:
     if not isinstance(rung, Agent):
         return RungTrial(rung.name, None, _WHY_NOT_TESTED[rung.name])
-    agent = rung.model_copy(update={"timeout": min(within_s, rung.timeout)})
+    agent = rung.model_copy(update={"timeout": min(ROUND_S, rung.timeout)})
     state, run, _ = await power(agent, node.name, clock.monotonic)
     if state is PowerState.UNKNOWN:
         last_line = run.output.strip().rsplit("\n", 1)[-1] or "no output"

@@ -16,6 +16,7 @@ from typing import Any
 from failoverd.config.certificates import CertificateFile, certificate_ends
 from failoverd.core.facts.cluster import HOST_PROGRAM, NO_DATA_DIR, Look, Outcome, WallTime
 from failoverd.core.readiness.server_checks import SETTINGS
+from failoverd.core.readiness.steps import GATE
 from failoverd.core.readiness.survey import (
     DaemonHostReadiness,
     GateStatus,
@@ -46,7 +47,8 @@ async def look_at_host_readiness(
     It runs the host program's operations `readiness` and `gate_status`. If the `previous` result is
     given, the host does not run unchanged PostgreSQL programs again to learn their versions.
     """
-    if previous is not None and previous.tools_stamp and all(previous.tools.values()):
+    arguments = {**arguments, "mode": "routine"}
+    if previous and previous.tools_stamp and previous.tools and all(previous.tools.values()):
         arguments = {**arguments, "tools_stamp": previous.tools_stamp}
     began, began_at = monotonic(), wall()
     answer = await host.call("readiness", arguments, timeout_s=timeout_s)
@@ -69,8 +71,28 @@ async def look_at_host_readiness(
         readiness = replace(readiness, tools=previous.tools)
     gate: GateStatus | None = GateStatus()
     if answer.field("knows_gate"):  # An older installed program would refuse this operation.
-        gate = gate_status(await host.call("gate_status", arguments, timeout_s=timeout_s))
+        answer = await host.call("gate_status", arguments, timeout_s=timeout_s)
+        gate = gate_status(answer)
+        if answer.timed_out:
+            readiness = replace(readiness, timed_out=readiness.timed_out | {GATE.name})
     return Look(Outcome.OK, began, ended), replace(readiness, start_gate=gate)
+
+
+async def inspect_databases(host: Host, arguments: Mapping[str, str], limit_s: float) -> HostAnswer:
+    """Have a host list each database's unreplicated objects and missing extensions."""
+    arguments = {**arguments, "address": "", "mode": "databases", "seconds": f"{limit_s:.0f}"}
+    return await host.call("readiness", arguments, timeout_s=limit_s)
+
+
+def with_databases(readiness: HostReadiness, answer: HostAnswer) -> HostReadiness:
+    """Add the reply of `inspect_databases` to a host's facts."""
+    return replace(
+        readiness,
+        inventory=parse_inventory(answer.fields),
+        missing_extensions=answer.fields.get("missing_extension", ()),
+        inspected_databases=len(answer.fields.get("inspected", ())),
+        database_count=answer.number("database_count"),
+    )
 
 
 def gate_status(answer: HostAnswer) -> GateStatus | None:
@@ -105,8 +127,7 @@ def host_readiness(
         mistake=answer.field("mistake"),
         mistake_at=answer.field("mistake_at"),
         unarchived=answer.number("unarchived") or 0,
-        missing_extensions=answer.fields.get("missing_extension", ()),
-        inventory=parse_inventory(answer.fields),
+        timed_out=frozenset(answer.fields.get("timed_out", ())),
         unreadable=answer.fields.get("unreadable", ()),
         restore_command_ends=answer.number("restore_command_ends"),
         unit=answer.field("unit"),
@@ -242,7 +263,21 @@ select case when not pg_is_in_recovery() and pg_has_role('pg_read_all_stats', 'u
 It makes the server stat every file, which is slow if there are many tables.
 """
 
-SIZE_LIMIT = "set statement_timeout = '1s'"
+
+async def measure_databases(
+    address: SqlAddress, monotonic: Monotonic, limit_s: float
+) -> tuple[Look, int | None]:
+    """Return the total size of a primary's databases."""
+    look, session = await connect(replace(address, application_name=NAMED), monotonic, limit_s)
+    if session is None:
+        return look, None
+    try:
+        # The server would go on after we have given up.
+        await session.run(f"set statement_timeout = '{limit_s + 1:.0f}s'", timeout_s=limit_s)
+        answer = await session.row(SIZE, timeout_s=limit_s)
+    finally:
+        await session.close()
+    return answer.look, answer.row["databases_bytes"] if answer.ok else None
 
 
 async def look_at_server_readiness(
@@ -250,7 +285,7 @@ async def look_at_server_readiness(
 ) -> tuple[Look, ServerReadiness | None]:
     """Connect, collect a server's readiness facts and disconnect.
 
-    This takes at most about five times the timeout.
+    This takes at most about three times the timeout.
     """
     look, session = await connect(replace(address, application_name=NAMED), monotonic, timeout_s)
     if session is None:
@@ -270,13 +305,11 @@ async def _query_readiness(
     readiness = replace(
         server_readiness(answer.row), certificate_ends_at=session.certificate_ends_at()
     )
-    await session.run(SIZE_LIMIT, timeout_s=timeout_s)
-    size = await session.row(SIZE, timeout_s=timeout_s)
-    if size.ok:
-        readiness = replace(readiness, databases_bytes=size.row["databases_bytes"])
     if readiness.version < ON_PARAMETER_SINCE:
         return answer.look, readiness
     granted = await session.row(MAY_SET_SYNCHRONOUS, timeout_s=timeout_s)
+    if granted.look.outcome is Outcome.TIMED_OUT:
+        return granted.look, None
     if granted.ok and granted.row["granted"]:
         privileges = readiness.privileges | {"synchronous_standby_names"}
         readiness = replace(readiness, privileges=privileges)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Collection, Iterator, Mapping
 
 from failoverd.core.facts.addresses import canonical_address, is_name
 from failoverd.core.facts.cluster import NodeName, TargetName
 from failoverd.core.readiness.end_to_end import Reach, RedirectProblem
 from failoverd.core.readiness.fixes import alter_system, as_root, here
+from failoverd.core.readiness.timeouts import TIMEOUT_FIX
 from failoverd.effects.context import EffectContext, RedirectAttempt, RedirectFailed
 from failoverd.effects.redirect.dns import DnsName
 from failoverd.effects.redirect.haproxy import Haproxy
@@ -34,7 +34,7 @@ async def rehearse_redirect(
 ) -> tuple[RedirectProblem, ...]:
     """Return the problems that would keep a redirect target from sending clients to these nodes.
 
-    A redirect target is a proxy, a virtual IP or a DNS name. A target or host that does not answer
+    A redirect target is a proxy, a virtual IP or a DNS name. A target or host that is unreachable
     is not reported here, because other checks do that.
     """
     target = context.targets[name]
@@ -60,10 +60,18 @@ async def rehearse_redirect(
 
 
 async def _ignore_unreachable(step: Awaitable[Problems]) -> Problems:
-    with contextlib.suppress(OSError, RedirectFailed, dns.DnsFailed):
+    try:
         async with asyncio.timeout(LIMIT_S):
             return await step
-    return []
+    except TimeoutError:
+        return [_timed_out(None)]
+    except (OSError, RedirectFailed, dns.DnsFailed):
+        return []
+
+
+def _timed_out(node: NodeName | None) -> RedirectProblem:
+    sentence = "a test of a future redirect timed out"
+    return RedirectProblem(sentence, (TIMEOUT_FIX,), node, is_certain=False, timed_out=True)
 
 
 async def _address_problems(
@@ -75,7 +83,7 @@ async def _address_problems(
         return []  # Every poll tests this address.
     result = await connect_through(endpoint, [monitoring_login(node, context)], node, context)
     if result.reach is not Reach.FAILED:
-        return []
+        return [_timed_out(node)] if result.timed_out else []
     fix = here(f"correct the target's `addresses`, or listen_addresses on {node}")
     return [RedirectProblem(result.detail, (fix,), node)]
 
@@ -84,7 +92,9 @@ async def _virtual_ip_problems_on(
     node: NodeName, target: VirtualIp, attempt: RedirectAttempt
 ) -> Problems:
     answer = await target.inspect(node, attempt)
-    return list(virtual_ip_problems(node, target, answer))
+    return (
+        [_timed_out(node)] if answer.timed_out else list(virtual_ip_problems(node, target, answer))
+    )
 
 
 def virtual_ip_problems(

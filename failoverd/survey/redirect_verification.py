@@ -48,7 +48,9 @@ async def verify_target(
         async with asyncio.timeout(LIMIT_S):
             return await _verify(name, primary, application, context)
     except TimeoutError:
-        return Verification(Reach.UNVERIFIED, f"there was no answer within {LIMIT_S:g} s")
+        return Verification(
+            Reach.UNVERIFIED, f"there was no answer within {LIMIT_S:g} s", timed_out=True
+        )
 
 
 async def _verify(

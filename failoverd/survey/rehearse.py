@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from failoverd.config.conninfo import parse_conninfo
 from failoverd.config.files import SecretMissing
-from failoverd.core.facts.cluster import Instant, NodeName
+from failoverd.core.facts.cluster import Instant, NodeName, Outcome
 from failoverd.core.readiness.rehearsal_results import (
     LoginOutcome,
     LoginPurpose,
@@ -21,6 +21,7 @@ from failoverd.core.readiness.rehearsal_results import (
     RoleFacts,
     WriteObstacle,
 )
+from failoverd.core.readiness.steps import REHEARSAL
 from failoverd.effects.context import Node
 from failoverd.effects.logins import (
     LOGINS_S,
@@ -33,7 +34,7 @@ from failoverd.effects.logins import (
 from failoverd.transport.host import HostAnswer
 from failoverd.transport.postgres import Monotonic
 
-REHEARSE_S = 10.0
+REHEARSE_S = 20.0
 TRANSIENT = frozenset({LoginOutcome.UNREACHABLE, LoginOutcome.BUSY})
 
 
@@ -42,13 +43,15 @@ async def rehearse(
 ) -> NodeRehearsal | None:
     """Test whether a node could change its settings, start, and log in to the other nodes.
 
-    The tests run on the node's host and change nothing. Return None if the host reports nothing
-    before the deadline `until`.
+    The tests run on the node's host and change nothing. Return None if the host reports an error.
+    Raise TimeoutError if it has no result in time, at the latest by `until`.
     """
     if monotonic() >= until:
-        return None
+        raise TimeoutError
     timeout_s = min(REHEARSE_S, until - monotonic())
     answer = await node.host.call("rehearse", node.arguments, timeout_s=timeout_s)
+    if answer.outcome is Outcome.TIMED_OUT or REHEARSAL.name in answer.fields.get("timed_out", ()):
+        raise TimeoutError
     if not answer.done:
         return None
     rehearsal = _parse_rehearsal(answer)
@@ -98,6 +101,7 @@ def _parse_rehearsal(answer: HostAnswer) -> NodeRehearsal:
         in_recovery=answer.field("in_recovery") == "true",
         write_obstacle=obstacles.get(code, WriteObstacle.FAILED) if code else None,
         write_error=error,
+        timed_out=frozenset(answer.fields.get("timed_out", ())),
         start_tried=answer.field("start_tried") == "yes",
         start_problems=answer.fields.get("start_problem", ()),
         start_timeout=answer.field("start_timeout"),

@@ -71,8 +71,18 @@ def parse_description(fields: Fields) -> Description | None:
         in_use=frozenset(_in_use(fields)),
         trials=dict(_trials(fields.get("secret_trial", ()))),
         uninspected_databases=max(0, database_count - len(fields.get("secret_in_use", ()))),
+        samples=_optional(_samples, fields) or {},
+        timed_out=frozenset(fields.get("timed_out", ())),
         limits=_limits(fields),
     )
+
+
+def _samples(fields: Fields) -> dict[str, tuple[int, int]]:
+    samples: dict[str, tuple[int, int]] = {}
+    for limit, count, kind in (line.split(" ", 2) for line in fields["sample"]):
+        tried, total = samples.get(kind, (0, 0))
+        samples[kind] = tried + min(int(limit), int(count)), total + int(count)
+    return samples
 
 
 def _optional(parse: Callable[[Fields], Part], fields: Fields) -> Part | None:

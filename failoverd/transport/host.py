@@ -290,6 +290,11 @@ class HostAnswer:
         return value
 
     @property
+    def timed_out(self) -> bool:
+        """Whether the call ran out of time, or the host reports that one of its steps did."""
+        return self.outcome is Outcome.TIMED_OUT or "timed_out" in self.fields
+
+    @property
     def done(self) -> bool:
         """Whether the script on the host exited with status 0 and its whole reply arrived."""
         return self.outcome is Outcome.OK and self.exit_status == 0

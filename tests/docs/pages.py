@@ -87,7 +87,12 @@ without a daemon, and exits with 1 if a check fails. The daemon runs the same ch
 minutes (every 45 s while one fails) and right after a role change, but never during a failover; the
 result is `failoverd_ready`. A failure on a standby is only a warning if another standby could take
 over. `?` means that the result is unknown because something else failed first.
-Checks that [rehearse](rehearsals.md) the steps of a failover are repeated every hour.
+[Rehearsals](rehearsals.md), and steps that grow with the number of relations, run hourly.
+
+A check that times out never passes. It warns, and shows its last completed result with its age. A
+failure stays a failure. A stop, restart, reload or role change discards the result. The verdict is
+degraded if a rehearsal, a comparison, or the test of a host's programs, disks or configuration has
+no result from the last two hours (`overdue` in JSON).
 
 | check | passes if |
 |---|---|

@@ -103,6 +103,8 @@ def host() -> HostReadiness:
         start_gate=GateStatus("closed", is_attached=True),
         login_s=0.03,
         inventory=Inventory(),
+        inspected_databases=2,
+        database_count=2,
     )
 
 

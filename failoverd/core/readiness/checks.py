@@ -24,6 +24,7 @@ from failoverd.core.readiness import site_checks, slot_survival
 from failoverd.core.readiness import standby_checks as standby
 from failoverd.core.readiness import unreplicated_checks as unreplicated
 from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdict, not_known
+from failoverd.core.readiness.timeouts import with_timeouts
 
 ROWS: tuple[Row, ...] = (
     *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS, *difference.ROWS,
@@ -45,7 +46,7 @@ def _results(row: Row, survey: Survey) -> Iterator[Check]:
     if isinstance(row, OfCluster):
         result = row.judge(survey)
         if result is not None:
-            yield replace(result, name=name)
+            yield with_timeouts(replace(result, name=name), row, survey)
         return
     for node in sorted(survey.policy.nodes):
         result = row.judged(survey, node)
@@ -55,7 +56,9 @@ def _results(row: Row, survey: Survey) -> Iterator[Check]:
         if row not in host.REACH_ROWS and not is_full and _is_out_of_service(survey, node):
             # The reachability checks report that it is fenced, and other advice could do harm.
             result = not_known("this node is out of service until it has rejoined as a standby")
-        yield replace(result, name=name, node=node)
+            yield replace(result, name=name, node=node)
+        else:
+            yield with_timeouts(replace(result, name=name, node=node), row, survey)
 
 
 def _is_out_of_service(survey: Survey, node: NodeName) -> bool:

@@ -52,6 +52,8 @@ def end_to_end(survey: Survey) -> Check | None:
     if problems:
         return _judge(problems)
     summary = "; ".join(f"{name} is {result.sentence}" for name, result in results)
+    if any(result.timed_out for _, result in results):
+        return warns(summary, TARGET_FIX)
     return passes(summary) if summary else None
 
 

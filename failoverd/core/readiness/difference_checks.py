@@ -186,9 +186,14 @@ def collations(survey: Survey, node: NodeName, _: ServerReadiness) -> Check | No
     return report(node, harmful_differences(survey, node, "collations")) or same
 
 
-def extensions(survey: Survey, node: NodeName, _: HostReadiness) -> Check | None:
+def extensions(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """Each node has the files of every extension in use."""
     complete = passes("this node has the files of every extension that is in use")
+    if host.database_count is None and not host.program_outdated:
+        complete = not_known("the host program did not inspect the databases")
+    elif host.inspected_databases < (host.database_count or 0):
+        share = f"in the {host.inspected_databases} of {host.database_count} databases inspected"
+        complete = replace(passes(f"{complete.sentence} {share}"), is_note=True)
     return report(node, harmful_differences(survey, node, "extensions")) or complete
 
 
@@ -225,11 +230,12 @@ def _by_consequence(
     result = report(node, [item for item in harmful if item.consequence is consequence])
     if result is None and comparison.is_partial:
         return not_known("only the standby's running settings could be compared with the primary's")
-    return result or passes(f"no difference from the primary is known to {harm}")
+    gaps = "".join(f"; not compared: {gap}" for gap in comparison.not_compared)
+    return result or passes(visible(f"no difference from the primary is known to {harm}{gaps}"))
 
 
 def other_differences(survey: Survey, node: NodeName) -> Check | None:
-    """This check always passes. It names the harmless differences, and what was not compared."""
+    """This check never fails. It names the harmless differences, and what was not compared."""
     comparison, is_candidate = comparison_of(survey, node), _is_candidate(survey, node)
     if comparison is None:
         return _NOT_COMPARED if is_candidate else None

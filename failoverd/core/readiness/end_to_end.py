@@ -66,6 +66,7 @@ class Verification:
 
     reach: Reach
     detail: str
+    timed_out: bool = False
 
     @property
     def sentence(self) -> str:
@@ -76,7 +77,7 @@ def worst_of(paths: Sequence[Verification]) -> Verification:
     """Combine several connection test results, such as one per name server, into the worst one."""
     reach = min((path.reach for path in paths), key=list(Reach).index)
     details = dict.fromkeys(path.detail for path in paths if path.reach is reach)
-    return Verification(reach, "; ".join(details))
+    return Verification(reach, "; ".join(details), any(path.timed_out for path in paths))
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +89,8 @@ class RedirectProblem:
     node: NodeName | None = None
     """The node to which a redirect would fail, or None if it would fail for every node."""
     is_certain: bool = True
+    timed_out: bool = False
+    """Whether this only says that a test did not finish."""
 
 
 @dataclass(frozen=True, slots=True)

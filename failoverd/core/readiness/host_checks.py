@@ -60,6 +60,8 @@ def server_tools(survey: Survey, node: NodeName, host: HostReadiness) -> Check |
 
     Copying missing WAL from an old primary needs `pg_waldump`.
     """
+    if host.tools is None:
+        return not_known("the programs' versions could not be read")
     for tool in _required_tools(survey.policy):
         version = host.tools.get(tool, "")
         major = _MAJOR.search(version)
@@ -191,9 +193,9 @@ def configuration(survey: Survey, node: NodeName, host: HostReadiness) -> Check 
 
 
 def readable_files(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The server can read every file in its data directory."""
+    """The server can read every top-level entry of its data directory."""
     if not host.unreadable:
-        return passes("the server can read every file in its data directory")
+        return passes("the server can read every top-level entry of its data directory")
     files = " ".join(map(shell_word, host.unreadable))
     return warns(
         f"the server cannot read {files}: while it is the primary, base backups fail and an old"
@@ -227,7 +229,9 @@ def disk_space(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
             " would be no room for a new base backup after a failover",
             here(f"enlarge the file system of the data directory on {node}"),
         )
-    return passes(f"{size(free)} free for WAL") if free is not None else None
+    if free is None:
+        return not_known("the free space could not be read")
+    return passes(f"{size(free)} free for WAL")
 
 
 _LOW_WAL_SPACE = "only {} free for WAL; PostgreSQL shuts down when the disk is full"

@@ -52,7 +52,7 @@ def rehearsal_of(survey: Survey, node: NodeName) -> NodeRehearsal | Check:
         return TOO_OLD
     if host.local_sql or not host.owns_data:
         return not_known("failoverd cannot query the server on its host")
-    return rehearsal or unfinished("the node's host did not finish this test in time")
+    return rehearsal or unfinished("the node's host has not completed this test")
 
 
 TOO_OLD = not_known("the host program is too old for this test; failoverd setup updates it")

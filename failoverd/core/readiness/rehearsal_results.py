@@ -93,6 +93,8 @@ class NodeRehearsal:
     """The systemd unit's `TimeoutStartSec`, if it could interrupt a long crash recovery, or ""."""
     logins: tuple[LoginTrial, ...] | None = None
     """The results of the node's test logins to other servers, or None if they timed out."""
+    timed_out: frozenset[str] = frozenset()
+    """The names of the steps that did not finish."""
     role: RoleFacts | None = None
     """This is None if the host program is from a release that does not report it."""
     archive_problem: str = ""

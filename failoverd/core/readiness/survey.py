@@ -28,6 +28,7 @@ from failoverd.core.readiness.end_to_end import EndToEndFindings
 from failoverd.core.readiness.fixes import Fix
 from failoverd.core.readiness.recovery_time import FailoverTiming, Objective
 from failoverd.core.readiness.rehearsal_results import NodeRehearsal
+from failoverd.core.readiness.steps import Step
 from failoverd.core.reconcile.site_coverage import SiteLoss
 from failoverd.core.state.jobs import TargetReport
 
@@ -59,6 +60,8 @@ class Check:
     """Whether a standby's failure would also do harm if another standby took over."""
     is_problem: bool = False
     """Whether the cluster's verdict counts this result although it is not a failure."""
+    is_overdue: bool = False
+    """Whether it counts only because timeouts have left it without a recent result."""
 
     @property
     def fix(self) -> str:
@@ -92,7 +95,7 @@ def not_known(sentence: str) -> Check:
 
 
 def unfinished(sentence: str) -> Check:
-    """Return the result of a check that ran out of time. The verdict waits for the next one."""
+    """Return the result of a check whose probe failed. The verdict waits for the next one."""
     return Check(Verdict.UNKNOWN, sentence, is_problem=True)
 
 
@@ -171,7 +174,7 @@ class HostReadiness:
     """Whether the host program runs as the owner of the data directory or as root."""
     major: int
     """The major version in the data directory's PG_VERSION."""
-    tools: Mapping[str, str] = field(default_factory=dict[str, str])
+    tools: Mapping[str, str] | None = None
     """The version string of each program, by name. Empty if the program is missing."""
     tools_stamp: str = ""
     """A value that changes whenever the host's PostgreSQL programs or libraries change.
@@ -192,6 +195,9 @@ class HostReadiness:
     """The number of WAL files waiting to be archived."""
     missing_extensions: tuple[str, ...] = ()
     """The extensions in use whose files this host lacks, as DATABASE.EXTENSION."""
+    inspected_databases: int = 0
+    database_count: int | None = None
+    """The number of databases, or None if the host did not report it."""
     inventory: Inventory | None = None
     """The primary's unreplicated objects, such as unlogged tables.
 
@@ -249,6 +255,8 @@ class HostReadiness:
     """The seconds that the network and the login shell add to each SSH command on this host."""
     clock_ahead_s: float = 0.0
     """How far the host's clock is ahead of ours. Negative if it is behind."""
+    timed_out: frozenset[str] = frozenset()
+    """The names of the steps that did not finish."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -392,6 +400,10 @@ class Survey:
     """The nodes that are not rejoined, because they may have the only copy of some data."""
     silent: frozenset[NodeName] = frozenset()
     """The standbys that receive no WAL, although their WAL receiver may report that it streams."""
+    timeouts: Mapping[tuple[NodeName, Step], float | None] = field(
+        default_factory=dict[tuple[NodeName, Step], float | None]
+    )
+    """The steps that have timed out, each with the age in seconds of its kept result, if any."""
 
     def server_look(self, node: NodeName) -> Look:
         return self.found.server_looks.get(node, NOT_TRIED)

@@ -235,7 +235,7 @@ def test_silent_endpoints_delay_neither_the_failover_nor_the_check(lab):
     way = Way("proxy", balancer.ADDRESS)
     w = coming_by(lab, way, [target], prepare=prepare, application=section)
     # The command line gives up on a check that takes too long.
-    assert complaints(lab).keys() == {("application", "")}
+    assert complaints(lab).keys() == {("application", ""), ("end_to_end", "")}
     w.pg1.kill9_postmaster()
     w.wait(lambda: all_lead_to(lab, "pg2"), 60, "HAProxy points at pg2")
     wait_for_new_primary(w)

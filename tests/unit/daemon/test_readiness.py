@@ -168,7 +168,7 @@ async def test_probes_that_end_during_a_failover_are_not_judged():
     watched = SimpleNamespace(machine=daemon.machine, policy=daemon.policy, nodes={})
     readiness = ReadinessMonitor(watched, FailoverTiming, own_host, None, None, PollBudget())
     readiness.checks, readiness.judge = (passes("earlier"),), lambda: judged.append(True)
-    await readiness._probe((), 1.0)
+    await readiness._probe(())
     assert judged == []
 
 

@@ -34,6 +34,10 @@ def compare(pair: Pair) -> Comparison:
         if missing := list(_missing_parts(server)):
             reason = server.host_problem or "where the data could not be read"
             nodes_by_gap.setdefault((listed(missing), reason), []).append(node)
+        for kind, (tried, total) in server.samples.items():
+            if tried < total:
+                gap = f"{total - tried} {kind}", f"{tried} of {total} were examined"
+                nodes_by_gap.setdefault(gap, []).append(node)
     return Comparison(
         pair.primary_name,
         tuple(difference for part in _PARTS for difference in part(pair)),

@@ -146,6 +146,10 @@ class Description:
     """The results of the trials by their keys, such as `library:llvmjit`."""
     uninspected_databases: int = 0
     """The number of databases that could not be searched for the files they use."""
+    samples: Mapping[str, tuple[int, int]] = field(default_factory=dict[str, tuple[int, int]])
+    """For each kind of object of which only some are tried, how many were, and how many exist."""
+    timed_out: frozenset[str] = frozenset()
+    """The names of the steps that did not finish."""
     limits: Mapping[str, str] | None = None
     """The resource limits of the postmaster and of its systemd unit."""
 

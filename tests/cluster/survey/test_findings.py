@@ -1,0 +1,71 @@
+"""Readiness probes of a real server report timeouts and samples, and rarely scan its relations."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.readiness.survey import DaemonHostReadiness
+from failoverd.demo import postgres
+from failoverd.survey.findings import ReadinessFindings, Scope
+from failoverd.transport.postgres import connect
+from tests.cluster.harness import servers
+from tests.cluster.harness.comparison import comparison_of
+from tests.cluster.harness.effect_context import effect_context
+from tests.support.scripted_failover import POLICY
+
+pytestmark = pytest.mark.long
+
+
+async def collect(findings, node, basis="unchanged", rehearsed=()):
+    scope = Scope(["pg1"], rehearsed, reuses_scans=True, bases={"pg1": basis})
+    await findings.collect({"pg1": node}, POLICY, asyncio.sleep(0, DaemonHostReadiness()), scope)
+    timeouts = findings.completions.timeouts(servers.monotonic())
+    return {step.name: age_s for (_, step), age_s in timeouts.items()}
+
+
+async def test_routine_round_reads_neither_relations_nor_their_files(primary):
+    findings, node = ReadinessFindings(), effect_context(primary).nodes["pg1"]
+    await collect(findings, node)
+    size = findings.servers["pg1"].databases_bytes
+    postgres.sql(primary, "create unlogged table baskets as select 1")
+    await collect(findings, node)
+    assert findings.servers["pg1"].databases_bytes == size
+    assert findings.hosts["pg1"].inventory.objects == ()
+    await collect(findings, node, "reloaded")
+    assert findings.servers["pg1"].databases_bytes > size
+    host = findings.hosts["pg1"]
+    assert (len(host.inventory.objects), host.inspected_databases, host.database_count) == (1, 2, 2)
+
+
+async def test_trial_that_hangs_on_the_host_keeps_the_problem_that_it_found_before(primary):
+    findings, node = ReadinessFindings(), effect_context(primary).nodes["pg1"]
+    postgres.sql(primary, "alter system set shared_preload_libraries = absent")
+    assert await collect(findings, node, rehearsed=["pg1"]) == {}
+    folder = primary.directory / "bin"
+    folder.mkdir()
+    for program in primary.binaries.directory.glob("p[gs]*"):
+        (folder / program.name).symlink_to(program)
+    (folder / "postgres").write_text("#!/bin/sh\nexec sleep 30\n")
+    (folder / "postgres").chmod(0o755)
+    node = replace(node, arguments={**node.arguments, "bin_dir": str(folder)})
+    assert (await collect(findings, node, rehearsed=["pg1"]))["start"] > 3
+    assert "absent" in findings.rehearsals["pg1"].start_problems[0]
+
+
+async def test_database_that_does_not_answer_is_reported_as_a_timeout(primary):
+    _, session = await connect(effect_context(primary).nodes["pg1"].address, servers.monotonic, 10)
+    assert (await session.run("begin; lock pg_extension, pg_ts_dict", timeout_s=10)).ok
+    client = servers.host_client(primary)
+    answers = [await client.call("describe"), await client.call("readiness", mode="databases")]
+    await session.close()
+    assert [answer.field("timed_out") for answer in answers] == ["objects", "databases"]
+
+
+async def test_comparison_of_a_sample_says_how_much_it_saw(primary):
+    create = """create collation c{0} from "C"; create domain d{0} text collate c{0};"""
+    postgres.sql(primary, f"begin; {''.join(map(create.format, range(210)))} commit")
+    gaps = (await comparison_of(primary, primary)).not_compared
+    assert "12 collations and files (on pg1 and pg2, 202 of 214 were examined)" in gaps
