@@ -57,16 +57,20 @@ async def survey_without_daemon(name: str, configuration: Configuration) -> Surv
     findings = ReadinessFindings()
     try:
         async with asyncio.TaskGroup() as group:
-            probes = [group.create_task(_probe_node(key, node)) for key, node in nodes.items()]
+            probes = {key: group.create_task(_probe_node(key, node)) for key, node in nodes.items()}
             group.create_task(findings.try_rungs(nodes.values()))
             own = configuration.daemon
             shared = group.create_task(seen_in_etcd(own, name))
             files = certificate_files(own, cluster)
             own_host = daemon_host_readiness(own.state_dir, files, in_daemon=False)
-            scope = Scope(probed=nodes, rehearsed=nodes)
+            scope = Scope(
+                probed=nodes,
+                rehearsed=nodes,
+                has_answered=lambda key: probes[key].done() and probes[key].result().host.look.ok,
+            )
             await findings.collect(nodes, policy, own_host, scope)
         machine = _machine_after_probes(
-            {look.result().name: look.result() for look in probes}, policy, memory
+            {key: probe.result() for key, probe in probes.items()}, policy, memory
         )
         await compare_nodes(nodes, findings, machine)
         context = EffectContext(

@@ -66,6 +66,8 @@ class Scope:
     """Whether a recent inspection of the databases is good enough."""
     bases: Mapping[NodeName, object] = field(default_factory=dict)
     """The value of `basis_of` for each node that has been polled."""
+    has_answered: Callable[[NodeName], bool] = lambda _: False
+    """Returns whether another probe has reached the node's host, which is then only slow."""
 
 
 @dataclass(slots=True)
@@ -100,7 +102,7 @@ class ReadinessFindings(Findings):
         until = Instant(turn.began_at + (HOST_S if turn.basis is None else REACH_S))
         async with asyncio.TaskGroup() as group:
             server = group.create_task(self._server(node, turn, until))
-            await self._host(node, turn, until, None if is_rehearsed else self.hosts.get(name))
+            await self._host(node, turn, scope)
             if is_rehearsed:
                 group.create_task(self._rehearse(node, turn, cluster))
             await server
@@ -184,17 +186,20 @@ class ReadinessFindings(Findings):
         else:
             self.servers[node.name] = with_results_of(steps.SIZE, result, earlier)
 
-    async def _host(
-        self, node: Node, turn: Turn, until: Instant, previous: HostReadiness | None
-    ) -> None:
+    async def _host(self, node: Node, turn: Turn, scope: Scope) -> None:
+        previous = None if node.name in scope.rehearsed else self.hosts.get(node.name)
+
         async def probe() -> tuple[Look, HostReadiness | None]:
             arguments = {**node.arguments, "address": await _ipv4(node.address.host)}
             return await look_at_host_readiness(
-                node.host, arguments, clock.monotonic, clock.wall, HOST_S, previous
+                node.host, arguments, clock.monotonic, clock.wall, REACH_S, previous
             )
 
-        look, result = await _probe_with_retries(probe, until)
-        if result is not None and (result.timed_out or result.login_s > SLOW_LOGIN_S):
+        look, result = await _probe_with_retries(probe, Instant(turn.began_at + HOST_S))
+        until = Instant(turn.began_at + REACH_S)
+        if look.outcome is Outcome.TIMED_OUT and (turn.basis or scope.has_answered(node.name)):
+            look, result = await _probe_with_retries(probe, until)
+        elif result is not None and (result.timed_out or result.login_s > SLOW_LOGIN_S):
             # Measure again: the first probe includes connecting, or the host was briefly busy.
             _, again = await _probe_until(probe, until)
             result = min(again or result, result, key=lambda r: (len(r.timed_out), r.login_s))
