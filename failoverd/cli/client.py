@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from failoverd.config.certificates import verifying_context
 from failoverd.config.default_paths import CONTROL_SOCKET, own_socket
 
 DEFAULT_CONFIG = "/etc/failoverd/config.yaml"
@@ -114,6 +113,8 @@ def ask(
     connection = http.client.HTTPConnection("localhost")
     try:
         if isinstance(daemon, Remote):
+            from failoverd.config.certificates import verifying_context
+
             url, tls = urlsplit(daemon.url), verifying_context(daemon.ca_file)
             connection = http.client.HTTPSConnection(
                 url.hostname or "", url.port, timeout=timeout_s, context=tls

@@ -296,7 +296,8 @@ def test_mistyped_command_is_a_usage_error_with_a_hint():
 def test_cli_does_not_import_slow_libraries_at_startup():
     program = (
         "import sys; from failoverd.cli.main import cli\n"
-        "slow = {'asyncpg', 'asyncssh', 'aiohttp', 'pydantic', 'prometheus_client'}\n"
+        "slow = {'asyncpg', 'asyncssh', 'aiohttp', 'pydantic', 'prometheus_client',"
+        " 'cryptography'}\n"
         "print(sorted(slow & set(sys.modules)))"
     )
     result = subprocess.run(
