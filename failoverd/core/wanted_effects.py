@@ -22,7 +22,7 @@ from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.crash_restarts import restart_effects
 from failoverd.core.reconcile.dead_man import arm_effects, disarm_effects, standbys_counted_on
-from failoverd.core.reconcile.logical_slots import slot_effects
+from failoverd.core.reconcile.logical_slots import is_dropping_held_slots, slot_effects
 from failoverd.core.reconcile.nodes import (
     node_job_effects,
     pending_thaws,
@@ -120,6 +120,7 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
                 *thaw_effects(machine),
                 *node_job_effects(machine),
             )
+            redirect = () if is_dropping_held_slots(machine, primary) else redirect
             redirects = redirect if machine.targets else (effects.Redirect(primary),)
             return (
                 *redirects,

@@ -8,8 +8,8 @@ import pytest
 
 from failoverd.core.facts.cluster import SlotSettings
 from failoverd.core.facts.logical_slots import HOLD_SLOT
-from failoverd.core.policy import Mode
-from failoverd.core.state.effects import MaintainSlots, Promote, Salvage
+from failoverd.core.policy import Mode, TargetPolicy
+from failoverd.core.state.effects import MaintainSlots, Promote, Redirect, Salvage
 from failoverd.core.state.events import OperatorPause
 from failoverd.core.state.results import SlotsMaintained
 from tests.support.builders import (
@@ -167,8 +167,8 @@ def test_advancing_a_slot_does_not_delay_a_change_of_the_setting():
 HOLDING = replace(SET_UP, awaited=(HOLD_SLOT,))
 
 
-def promoting_with_a_gap(copy=COPY):
-    daemon = Publishing(KEEP).watches(publisher(), follower(copy)).crashes()
+def promoting_with_a_gap(copy=COPY, policy=KEEP):
+    daemon = Publishing(policy).watches(publisher(), follower(copy)).crashes()
     return daemon.fenced_at(None).froze({PG2: HERE}).answered(Salvage, NOTHING)
 
 
@@ -181,6 +181,15 @@ def test_held_slot_is_dropped_if_the_promoted_standby_is_adopted():
     daemon.watches(follower(upstream=HOSTS[PG2], timeline=2), holding(COPY), polls=4)
     assert daemon.machine.memory.primary == PG2
     assert asked(daemon)[PG2].drop == ("cdc",)
+
+
+@pytest.mark.parametrize("result", [DONE, FAILED])
+def test_redirect_waits_for_one_attempt_to_drop_a_held_slot(result):
+    policy = replace(KEEP, targets={"haproxy": TargetPolicy()})
+    daemon = promoting_with_a_gap(policy=policy).confirmed()
+    assert not daemon.asked(Redirect)
+    daemon.answered(MaintainSlots, result)
+    assert [effect.primary for effect in daemon.asked(Redirect)] == [PG2]
 
 
 def test_hold_ends_although_the_unsafe_copy_has_vanished():
