@@ -98,7 +98,8 @@ def repair(item: Unreplicated, primary: str) -> tuple[str, str]:
             return (
                 f"{label} does not exist on {primary}. First stop its consumer, which would"
                 " otherwise resume with a gap. Then create the slot, and replace the consumer's"
-                " data with a new copy. For a subscription, drop and create that instead.",
+                " data with a new copy. For a subscription, drop and create that instead. For"
+                " Debezium, delete its offsets instead, so that it creates the slot and the copy.",
                 psql_in(item.database, create) if item.plugin else "",
             )
         case UnreplicatedKind.SLOT_AT_RISK:

@@ -50,6 +50,7 @@ def test_switchover_qualifies_every_claim_and_lists_the_repairs():
     assert all("not counting the rows of the unlogged table public.baskets" in c for c in claims)
     assert "- Lost: unreplicated data only" in report
     assert """-d shop -c "select pg_create_logical_replication_slot('reports', 'pgo""" in report
+    assert "For Debezium, delete its offsets instead" in report
     assert "prices" not in report
 
 
