@@ -20,6 +20,7 @@ from tests.lab.harness.server import (
 
 SLOTS = ("feed", "warehouse")
 LOGICAL_SLOTS = "select count(*) from pg_replication_slots where slot_type = 'logical'"
+CONFIRM = ("confirm-fenced", "pg1", "--reason", "it is off", "--accept-loss", "10GB", "--yes")
 # The lab creates its ledger in single-user mode, and such a table cannot be published.
 TABLES = f"""
 drop table ledger;
@@ -39,9 +40,10 @@ LOOP = 'exec >>"/tmp/$0.log" 2>&1; while :; do [ -e "/tmp/$0.off" ] || "$@"; sle
 
 
 @dataclass
-class Feeding:
+class SlotCluster:
+    """A cluster with logical slots, whatever consumes them."""
+
     w: Watched
-    reader: DatabaseHost
 
     @property
     def primary(self) -> DatabaseHost:
@@ -68,6 +70,26 @@ class Feeding:
 
         self.w.wait(is_replaced, 90, f"{old.name} is replaced")
 
+    def cut_power(self) -> None:
+        """Lose pg1's host in a cluster that has no dead-man switch."""
+        w = self.w
+        w.lab.network.link_down(w.pg1)
+        w.pg1.kill9_all()
+        w.wait(lambda: w.status()["state"] == "blocked", 60, "the failover waits for a fence")
+
+    def confirm_lost_host(self) -> None:
+        w, monitor = self.w, self.w.lab.monitor
+        w.wait(lambda: not monitor.failoverd(*CONFIRM, check=False).returncode, 60, "confirmed")
+        self.wait_until_replaced(w.pg1)
+
+    def report(self) -> str:
+        return self.w.lab.monitor.failoverd("report").stdout
+
+
+@dataclass
+class Feeding(SlotCluster):
+    reader: DatabaseHost
+
     def switch(self, program: str, *, on: bool) -> None:
         self.reader.run(
             ["rm", "-f", f"/tmp/{program}.off"] if on else ["touch", f"/tmp/{program}.off"]
@@ -78,9 +100,6 @@ class Feeding:
     def switch_consumers(self, *, on: bool) -> None:
         self.reader.sql(f"alter subscription warehouse {'enable' if on else 'disable'}")
         self.switch("pg_recvlogical", on=on)
-
-    def report(self) -> str:
-        return self.w.lab.monitor.failoverd("report").stdout
 
     def feed_errors(self) -> str:
         return self.reader.run(["cat", "/tmp/pg_recvlogical.log"]).stdout
@@ -113,6 +132,16 @@ class Feeding:
         return set(re.findall(rf"table public\.{table}: INSERT: id\[bigint\]:(-?\d+)", text))
 
 
+def start_publishers(lab: Lab, kind: type[DatabaseHost], nodes: int = 2) -> list[DatabaseHost]:
+    """Start a primary and its standbys, with the publication `everything` for both tables."""
+    servers = [lab.database_host(f"pg{n}", f"192.0.2.1{n}", kind) for n in range(1, nodes + 1)]
+    servers[0].initdb_primary({"wal_level": "logical", "wal_keep_size": "0"})
+    servers[0].sql(f"{TABLES} create publication everything for table ledger, overlap")
+    for standby in servers[1:]:
+        standby.clone_from(servers[0], slot=standby.name)
+    return servers
+
+
 def feeding(
     lab: Lab, major: int, *, nodes: int = 2, kind: type[DatabaseHost] | None = None, **sections: Any
 ) -> Feeding:
@@ -123,11 +152,7 @@ def feeding(
     reader.initdb_primary(
         {"wal_retrieve_retry_interval": "500ms", "wal_receiver_status_interval": "1s"}
     )
-    servers = [lab.database_host(f"pg{n}", f"192.0.2.1{n}", kind) for n in range(1, nodes + 1)]
-    servers[0].initdb_primary({"wal_level": "logical", "wal_keep_size": "0"})
-    servers[0].sql(f"{TABLES} create publication everything for table ledger, overlap")
-    for standby in servers[1:]:
-        standby.clone_from(servers[0], slot=standby.name)
+    servers = start_publishers(lab, kind, nodes)
     password = REPLICATION_PASSWORD.replace("\\", "\\\\").replace("'", "\\'")
     conninfo = (
         f"host={','.join(server.address for server in servers)} target_session_attrs=read-write"

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.lab.harness.consumers import LOGICAL_SLOTS, SLOTS, feeding
+from tests.lab.harness.consumers import CONFIRM, LOGICAL_SLOTS, SLOTS, feeding
 from tests.lab.harness.held_back import hold_back
 from tests.lab.harness.majors import OF_THE_LAB
 from tests.lab.harness.planned import wait_until_all_stream
@@ -39,24 +39,9 @@ def switch_over(f, major):
     f.w.assert_outage_was_reported()
 
 
-CONFIRM = ("confirm-fenced", "pg1", "--reason", "it is off", "--accept-loss", "10GB", "--yes")
-
-
 def lose_host(f):
-    cut_power(f)
-    confirm_lost_host(f)
-
-
-def cut_power(f):
-    f.w.lab.network.link_down(f.w.pg1)
-    f.w.pg1.kill9_all()
-    f.w.wait(lambda: f.w.status()["state"] == "blocked", 60, "the failover waits for a fence")
-
-
-def confirm_lost_host(f):
-    monitor = f.w.lab.monitor
-    f.w.wait(lambda: not monitor.failoverd(*CONFIRM, check=False).returncode, 60, "confirmed")
-    f.wait_until_replaced(f.w.pg1)
+    f.cut_power()
+    f.confirm_lost_host()
 
 
 def assert_consumers_fail_visibly(f):
@@ -166,7 +151,7 @@ def test_slot_with_a_gap_serves_nothing_while_the_daemon_is_down(lab, major):
     # The promotion waits for this command, so the daemon is killed before it can drop the slots.
     pg2.configure({"recovery_end_command": "touch /tmp/promoting; sleep 3"})
     pg2.reload()
-    cut_power(f)
+    f.cut_power()
     with ThreadPoolExecutor() as pool:
         pool.submit(lab.monitor.failoverd, *CONFIRM, check=False)
         is_promoting = ["test", "-e", "/tmp/promoting"]
@@ -179,7 +164,7 @@ def test_slot_with_a_gap_serves_nothing_while_the_daemon_is_down(lab, major):
     pg2.wait_for_sql(waiting, "2", 30)
     assert f.reader.sql("select count(*) from overlap where id < -2") == "0"
     f.w.restart()
-    confirm_lost_host(f)
+    f.confirm_lost_host()
     assert_consumers_fail_visibly(f)
     pg2.wait_for_sql("show synchronized_standby_slots", "")
     pg2.wait_for_sql("select count(*) from pg_replication_slots where slot_name ~ 'hold'", "0")
