@@ -64,13 +64,10 @@ async def missing_on_either(
 ) -> tuple[tuple[MissingData, ...], tuple[MissingData, ...]]:
     """Return the data that the standby lacks, and the data that the primary lacks."""
     lists = await _list(primary, standby, limit_s)
-    on_standby = await _missing_in_copy(primary, standby, lists, limit_s)
-    try:
-        return on_standby, await _missing_on_primary(primary, standby, lists, limit_s)
-    except NotCompared:
-        if not on_standby:
-            raise
-        return on_standby, ()
+    return (
+        await _missing_in_copy(primary, standby, lists, limit_s),
+        await _missing_on_primary(primary, standby, lists, limit_s),
+    )
 
 
 async def _list(original: Node, copy: Node, limit_s: float) -> Lists:
