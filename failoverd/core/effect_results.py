@@ -280,13 +280,8 @@ def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now)
     remaining = None if job is None else _job_after(reply, job, now)
     if remaining is job:
         return machine
-    match reply.result:
-        case results.Repointed():
-            machine = _mark_attached(machine, node, now)
-        case results.PrimaryPrepared():
-            machine = replace(machine, memory=replace(machine.memory, slots_owed=()))
-        case _:
-            pass
+    if isinstance(reply.result, results.Repointed):
+        machine = _mark_attached(machine, node, now)
     return machine.without_job(node) if remaining is None else machine.with_job(node, remaining)
 
 

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 
+from failoverd.core.diagnosis.consumer_slots import awaited_consumers, consumer_slots
 from failoverd.core.facts.cluster import Epoch, NodeName, Outcome, Slot, TargetName, slot_name
 from failoverd.core.facts.logical_slots import SlotFate, SlotOutcome
 from failoverd.core.readiness.comparison.missing_data import missing_text
@@ -31,6 +32,8 @@ POLL_S, RETRY_S, LIST_S = 1.0, 10.0, 30.0
 ARCHIVE_DELAYS_S = (0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 30.0, 60.0, 150.0, 0.0)
 ARCHIVER_RETRIES_S = 3.0
 """How long PostgreSQL's archiver keeps retrying a file before it pauses."""
+RESUME_S = 90.0
+"""How long a WAL consumer may take to resume. A cron job restarts one within a minute."""
 
 # A promotion queues the new timeline's history file and the old timeline's last segment.
 ARCHIVING = """
@@ -117,7 +120,7 @@ class Handover:
             incident.epoch,
             replaced[0],
             new,
-            _inherited_slots(machine, new),
+            _inherited_slots(machine, new, self._watched.nodes),
             archived=server is not None and server.settings.get("archive_mode", "off") != "off",
             missing_data="" if comparison is None else comparison.missing_data,
             fates=() if entry is None else entry.slot_fates,
@@ -205,7 +208,26 @@ class Handover:
             reach, text = Reach.UNVERIFIED, f"did not list its slots ({answer.look.outcome.words})"
         elif faults := slot_faults(change.old, change.slots, change.fates, answer.row["names"]):
             reach, text = Reach.FAILED, faults
-        self._report(change, Duty.SLOTS, reach, f"{change.new} {text}")
+        waited_s, missed = 0.0, set[str]()
+        while (memory := self._watched.machine.memory).primary == change.new:
+            owed = consumer_slots(memory.slots_owed, memory, self._watched.nodes)
+            if not owed:
+                if dropped := sorted(missed - {slot.name for slot in memory.slots}):
+                    text += f". The slot {listed(dropped)} was dropped before its consumer resumed"
+                self._report(change, Duty.SLOTS, reach, f"{change.new} {text}")
+                return
+            if awaited := awaited_consumers(memory, self._watched.nodes):
+                missed.update(awaited)
+                is_late = reach is Reach.FAILED or waited_s >= RESUME_S
+                self._report(
+                    change,
+                    Duty.SLOTS,
+                    Reach.FAILED if is_late else Reach.UNVERIFIED,
+                    f"{change.new} {text}. The consumer of {listed(awaited)} has not resumed, so"
+                    " its WAL may have a gap",
+                )
+            await asyncio.sleep(POLL_S)
+            waited_s += POLL_S
 
     async def _data(self, change: _Change) -> None:
         """Compare the data with the old primary's disk, as soon as its host responds."""
@@ -271,13 +293,16 @@ def slot_faults(
     return ", and ".join(faults)
 
 
-def _inherited_slots(machine: Machine, new: NodeName) -> tuple[Slot, ...]:
+def _inherited_slots(
+    machine: Machine, new: NodeName, nodes: Collection[NodeName]
+) -> tuple[Slot, ...]:
     """Return the old primary's logical slots, and the physical ones that other clients used."""
     own = {slot_name(new), machine.memory.custom_slots.get(new)}
+    of_consumers = consumer_slots(machine.memory.slots_owed, machine.memory, nodes)
     return tuple(
         slot
         for slot in machine.memory.slots_owed
-        if slot.logical or (slot.active and slot.name not in own)
+        if slot.logical or slot in of_consumers or (slot.active and slot.name not in own)
     )
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 
+from failoverd.core.diagnosis.consumer_slots import consumer_slots, slots_to_inherit
 from failoverd.core.facts.cluster import SLOT_NAME, NodeName, Outcome, slot_name
 from failoverd.core.state.effects import PreparePrimary, SetSynchronous
 from failoverd.core.state.results import PrimaryPrepared, SynchronousSet
@@ -33,6 +34,22 @@ it would only retain WAL.
 """
 
 
+RESERVE_S = 1.0
+"""How long a promotion may wait for the slots of WAL consumers."""
+
+
+async def reserve_wal_for_consumers(attempt: Attempt) -> None:
+    """Create the slots of WAL consumers on a standby that is about to be promoted.
+
+    There they retain WAL from the last restartpoint, which the promotion's checkpoint would remove.
+    If this fails, `prepare_primary` creates them. Source: ReplicationSlotReserveWal in
+    src/backend/replication/slot.c.
+    """
+    memory = attempt.context.memory
+    if slots := consumer_slots(slots_to_inherit(memory), memory, attempt.context.nodes):
+        await attempt.act_now("slots", RESERVE_S, slots=" ".join(slot.name for slot in slots))
+
+
 async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> PrimaryPrepared:
     """Create the missing slots, take over WAL archiving and run a checkpoint. Safe to repeat."""
     attempt = Attempt(context, effect.node, "not_equipped", effect.epoch)
@@ -50,8 +67,9 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
     absent = {s for s in physical if s.name not in (*names, existing.row["own"])}
     # Nodes that will rejoin also need a slot, to retain the WAL written since the promotion.
     returning = {slot_name(n) for n in stopped if context.nodes[n].replication} - names
-    missing = sorted({s.name for s in absent if s.active} | returning)
-    unused = sorted(s.name for s in absent if not s.active and s.name not in returning)
+    of_consumers = consumer_slots(absent, context.memory, context.nodes)
+    missing = sorted({s.name for s in absent if s.active or s in of_consumers} | returning)
+    unused = sorted(s.name for s in absent if s.name not in missing)
     # This limits what slots retain, so it comes first: the daemon may stop at any point.
     archive, retention = await _take_over_archive(attempt, stopped)
     if missing:

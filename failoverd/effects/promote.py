@@ -37,7 +37,7 @@ from failoverd.effects.context import (
 from failoverd.effects.fence import still_off
 from failoverd.effects.maintain_slots import disable_slots
 from failoverd.effects.own_primary import accepts_our_writes
-from failoverd.effects.prepare_primary import SETTING, alter_system
+from failoverd.effects.prepare_primary import SETTING, alter_system, reserve_wal_for_consumers
 from failoverd.text import size, span
 from failoverd.transport.postgres import SqlSession
 
@@ -152,6 +152,7 @@ async def promote(effect: Promote, context: EffectContext) -> Promoted:
         raise attempt.not_done(why, "stale_proof")
     if effect.unsafe_slots:
         await disable_slots(attempt, effect.unsafe_slots)
+    await reserve_wal_for_consumers(attempt)
     async with attempt.session(at_hand=True) as (opened, session):
         if session is None:
             await _check_proof(effect, attempt)

@@ -51,7 +51,7 @@ def next_steps(records: TimedEntries) -> list[str]:
 
 _ADVICE = {
     Duty.DATA: "Save that data first: docs/recovery.md#data-that-the-new-primary-lacks.",
-    Duty.SLOTS: "The clients of a missing slot cannot resume where they stopped.",
+    Duty.SLOTS: "A consumer that cannot resume where it stopped needs a new copy or base backup.",
     Duty.ARCHIVE: "Its server log gives the cause. Take a new base backup after the repair.",
 }
 

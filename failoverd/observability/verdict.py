@@ -10,6 +10,8 @@ import enum
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from failoverd.core.readiness.fixes import psql
+from failoverd.core.diagnosis.consumer_slots import awaited_consumers
 from failoverd.core.diagnosis.diagnosis import (
     FINE,
     ROW_OF,
@@ -165,6 +167,7 @@ def judge(
         problems += _safeguard_problems(machine, policy)
         problems += _coverage_problems(machine, now, policy, preview)
         problems += _check_problems(failed_checks, problems)
+        problems += _consumer_problems(machine, policy)
     elif any(problem.needs_operator for problem in problems):
         problems += _safeguard_problems(machine, policy)  # They can keep the primary from starting.
     else:
@@ -507,6 +510,24 @@ def _why_node_does_not_work(machine: Machine, node: NodeName, now: Now, policy: 
     if condition_of(report.server) in (Condition.DOWN, Condition.UNREADABLE):
         return f"The standby {node} cannot be queried."
     return "" if job is None and report.is_standby else f"{node} does not follow the primary yet."
+
+
+def _consumer_problems(machine: Machine, policy: Policy) -> Iterator[Problem]:
+    """Yield a problem for each WAL consumer that has not resumed since the primary changed."""
+    primary, present = machine.memory.primary, {slot.name for slot in machine.memory.slots}
+    for name in awaited_consumers(machine.memory, policy.nodes):
+        if name in present:
+            sentence = f"The consumer of the slot {name} has not resumed on {primary}."
+            drop = psql(f"select pg_drop_replication_slot('{name}')")
+            detail = (
+                f"If it cannot get its next WAL from {primary}, reset it and take a new base"
+                f" backup. If it is gone for good, run on {primary}: {drop}"
+            )
+        else:
+            sentence = f"{primary} lacks the old primary's slot {name}."
+            create = psql(f"select pg_create_physical_replication_slot('{name}', true)")
+            detail = f"If this lasts, run on {primary}: {create}"
+        yield Problem(Kind.REPLICATION, Level.DEGRADED, sentence, name, detail)
 
 
 # Readiness.

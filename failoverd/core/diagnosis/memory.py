@@ -287,7 +287,7 @@ class Memory:
     custom_slots: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
     """The `primary_slot_name` of each standby whose slot is not simply named after the node."""
     slots_owed: tuple[Slot, ...] = ()
-    """The previous primary's slots, which still have to be created on the current one."""
+    """The previous primary's slots, which the current one lacks or whose consumers it awaits."""
     slots_wait_for: Mapping[NodeName, Lsn] = stored(factory=dict[NodeName, Lsn], added=True)
     """The standbys that failover slots wait for, each with the primary's position when that began.
 
@@ -554,7 +554,8 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
 
 
 def _lasting_part(slot: Slot) -> Slot:
-    status = LOST if slot.logical and slot.wal_status == LOST else ""
+    retains_nothing = not (slot.logical or slot.active) and slot.retained_bytes is None
+    status = LOST if slot.wal_status == LOST or retains_nothing else ""
     return replace(slot, wal_status=status, retained_bytes=None, plugin="")
 
 

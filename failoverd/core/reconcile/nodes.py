@@ -24,6 +24,7 @@ from dataclasses import replace
 
 from failoverd.core.commands.rebuild import needs_full_copy
 from failoverd.core.commands.stopping_standby import is_awaited_alone
+from failoverd.core.diagnosis.consumer_slots import still_owed
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.diagnosis.memory import (
     Memory,
@@ -178,7 +179,7 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
             done = done and not follows_old_primary(report, machine, policy)
         if done:
             machine = machine.without_job(node).without_freeze(node)
-    machine = _remember_custom_slots(machine, policy)
+    machine = _remember_custom_slots(_update_owed_slots(machine, primary, policy), policy)
     for node in sorted(policy.nodes.keys() - {primary, *machine.jobs, *machine.saved}):
         if node not in machine.memory.forked and (repoint := _repoint_job(machine, node, policy)):
             machine = machine.with_job(node, repoint)
@@ -210,6 +211,14 @@ def _repoint_job(machine: Machine, node: NodeName, policy: Policy) -> NodeJob | 
 
 def is_calm(machine: Machine) -> bool:
     return isinstance(machine.state, Watching) and machine.diagnosis in FINE
+
+
+def _update_owed_slots(machine: Machine, primary: NodeName, policy: Policy) -> Machine:
+    memory, server = machine.memory, machine.view.server(primary)
+    if not memory.slots_owed or server is None or primary in machine.jobs:
+        return machine
+    owed = still_owed(memory, server, policy.nodes)
+    return replace(machine, memory=replace(memory, slots_owed=owed))
 
 
 def _remember_custom_slots(machine: Machine, policy: Policy) -> Machine:

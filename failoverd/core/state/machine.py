@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
+from failoverd.core.diagnosis.consumer_slots import consumer_slots, slots_to_inherit
 from failoverd.core.diagnosis.diagnosis import Diagnosis, diagnose
 from failoverd.core.diagnosis.impostors import detect_impostor
 from failoverd.core.diagnosis.memory import (
@@ -726,7 +727,7 @@ def _after_promotion(
         primary_boot_id="",
         slots=(),
         slots_wait_for={},
-        slots_owed=(*machine.memory.slots, *_slot_for_keeper(machine)),
+        slots_owed=(*slots_to_inherit(machine.memory), *_slot_for_keeper(machine)),
         keep_from=machine.memory.keep_from
         and machine.kept_across(state.confirmed.switch_point or machine.requested_position),
         inventory=machine.memory.inventory.without(UnreplicatedKind.LOGICAL_SLOT),
@@ -879,7 +880,10 @@ def with_primary(machine: Machine, name: NodeName, timeline: Timeline, since: In
     )
     others = {*machine.writers, machine.memory.primary} - {name, None}
     superseded = {n: _superseded_job(machine, n) for n in others if n is not None}
-    jobs = {n: j for n, j in {**superseded, **machine.jobs}.items() if n != name}
+    jobs = {n: j for n, j in {**machine.jobs, **superseded}.items() if n != name}
+    slots = previous.slots_owed if name == previous.primary else slots_to_inherit(previous)
+    if owed := consumer_slots(slots, previous, {name, *jobs, *machine.view.nodes}):
+        memory, jobs[name] = replace(memory, slots_owed=owed), NodeJob(Job.EQUIPPING, machine.epoch)
     return replace(machine, view=seen_since(machine.view, since), memory=memory, jobs=jobs)
 
 
@@ -887,11 +891,13 @@ def _superseded_job(machine: Machine, node: NodeName) -> NodeJob:
     """Return a background job that marks a former primary as replaced.
 
     The job records the node's timeline at this moment. If the node already has a background job,
-    that one is returned instead.
+    that one is returned instead, unless it would prepare the node as the primary.
     """
+    if (job := machine.jobs.get(node)) and job.job is not Job.EQUIPPING:
+        return job
     server = machine.view.server(node)
     timeline = machine.memory.timeline if server is None or server.in_recovery else server.timeline
-    return machine.jobs.get(node) or NodeJob(Job.SUPERSEDED, machine.epoch, timeline=timeline)
+    return NodeJob(Job.SUPERSEDED, machine.epoch, timeline=timeline)
 
 
 def seen_since(view: ClusterView, instant: Instant) -> ClusterView:

@@ -241,24 +241,25 @@ async def test_repoint_replaces_an_invalidated_slot(installations):
 CHECKPOINT = "select timeline_id, checkpoint_lsn from pg_control_checkpoint();"
 
 
-async def test_new_primary_gets_the_active_slots_and_a_checkpoint(failed_over):
+async def test_new_primary_gets_the_usable_slots_and_a_checkpoint(failed_over):
     before = postgres.sql(failed_over.pg2, CHECKPOINT)
     slots = (
         Slot("streams", True, "", None),
-        Slot("idle", False, "", None),
+        Slot("away", False, "", None),
+        Slot("idle", False, "lost", None),
         Slot("reports", True, "", None, logical=True),
     )
     result = await perform(
         PreparePrimary(PG2, EPOCH, slots), effect_context(failed_over.pg2, failed_over.pg1)
     )
     assert isinstance(result, PrimaryPrepared), result
-    assert "slots created: streams" in result.evidence.sentence
+    assert "slots created: away, streams" in result.evidence.sentence
     assert "inactive slots not created: idle" in result.evidence.sentence
     assert "reports" not in result.evidence.sentence
     slot_names = postgres.sql(
         failed_over.pg2, "select slot_name from pg_replication_slots;"
     ).split()
-    assert set(slot_names) - set(WITH_SLOTS) == {"streams"}
+    assert set(slot_names) - set(WITH_SLOTS) == {"away", "streams"}
     after = postgres.sql(failed_over.pg2, CHECKPOINT)
     assert after.startswith("2|")
     assert after != before

@@ -217,6 +217,7 @@ def test_old_primarys_slots_are_prepared_on_new_primary():
     daemon.answered(PreparePrimary, FAILED)
     assert not daemon.asked(PreparePrimary)
     daemon.wakes(10).answered(PreparePrimary, PrimaryPrepared(WORDS))
+    daemon.sees(gone(), healthy(timeline=2), cut_off())
     assert daemon.machine.memory.slots_owed == ()
 
 

@@ -1,0 +1,61 @@
+"""Follow the physical slots of WAL consumers, such as backup servers, across a change of primary.
+
+Only a consumer knows where it must resume. The new primary may have removed that WAL, or may never
+have received it. A slot therefore stays in `Memory.slots_owed` until its consumer streams again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+
+from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.facts.cluster import SLOT_NAME, NodeName, ServerFacts, Slot, slot_name
+from failoverd.core.facts.logical_slots import LOST
+
+CREATED = "reserved"
+"""The `wal_status` of an owed slot that has been seen on the new primary."""
+
+
+def consumer_slots(
+    slots: Iterable[Slot], memory: Memory, nodes: Collection[NodeName]
+) -> tuple[Slot, ...]:
+    """Return the physical slots that retain WAL for something other than a node."""
+    of_nodes = {*map(slot_name, nodes), *memory.custom_slots.values()}
+    return tuple(
+        slot
+        for slot in slots
+        if not (slot.logical or slot.wal_status == LOST or slot.name in of_nodes)
+        and SLOT_NAME.fullmatch(slot.name)
+    )
+
+
+def slots_to_inherit(memory: Memory) -> tuple[Slot, ...]:
+    """Return the primary's slots, and the physical ones that it should have inherited itself."""
+    usable = (slot for slot in memory.slots_owed if not (slot.logical or slot.wal_status == LOST))
+    owed = {slot.name: replace(slot, wal_status="") for slot in usable}
+    return (*(slot for slot in memory.slots if slot.name not in owed), *owed.values())
+
+
+def still_owed(
+    memory: Memory, primary: ServerFacts, nodes: Collection[NodeName]
+) -> tuple[Slot, ...]:
+    """Return the owed slots, without those that are used again or that an operator has dropped."""
+    is_active = {slot.name: slot.active for slot in primary.slots}
+    # A consumer that is refused holds its slot for a moment too, but never gets to stream.
+    is_settled = all(s.is_logical or s.state not in ("startup", "catchup") for s in primary.senders)
+    owed: list[Slot] = []
+    for slot in consumer_slots(memory.slots_owed, memory, nodes):
+        if slot.name not in is_active:
+            if slot.wal_status != CREATED:
+                owed.append(slot)
+        elif not (is_active[slot.name] and is_settled):
+            owed.append(replace(slot, wal_status=CREATED))
+    return tuple(owed)
+
+
+def awaited_consumers(memory: Memory, nodes: Collection[NodeName]) -> list[str]:
+    """Return the inherited slots whose consumers have not resumed and are not connected."""
+    active = {slot.name for slot in memory.slots if slot.active}
+    owed = consumer_slots(memory.slots_owed, memory, nodes)
+    return [slot.name for slot in owed if slot.name not in active]
