@@ -20,7 +20,7 @@ verb_unarchived() {
 # unless the same segment exists on a later timeline.
 verb_take_over() {
 	may_act
-	bound_slots
+	bound_slots "$(cat "$DATA/$LIMIT_RECORD" 2>/dev/null)"
 	there=$(ls "$DATA/pg_wal") || cannot "pg_wal cannot be read"
 	for segment in $FD_segments; do
 		status=$DATA/pg_wal/archive_status/$segment
@@ -33,18 +33,24 @@ verb_take_over() {
 	finish 0 taken_over ""
 }
 
-# Limit the WAL that slots retain to half of the free space, so that standbys that never return
-# cannot fill the disk. Add the backlog of the logical slots, which is on the disk already. Keep an
-# explicit max_slot_wal_keep_size, even if it is unlimited. The limit is an odd number of megabytes, by
-# which the comparison of nodes tells it from an operator's.
+# This file holds the megabytes of the last limit that failoverd set. Its name makes a rewind or a
+# copy treat it like postgresql.auto.conf (is_of_this_node).
+LIMIT_RECORD=max_slot_wal_keep_size.failoverd
+
+# bound_slots MEGABYTES: limit the WAL that slots retain to half of the free space, so that consumers
+# that never return cannot fill the disk. Add the slots' backlog, which is on the disk already. Keep an
+# explicit max_slot_wal_keep_size, even if it is unlimited, unless it equals MEGABYTES.
 bound_slots() {
+	is_number "$1" || set -- none
 	backlog=$(echo "select (select coalesce(max(pg_current_wal_lsn() - restart_lsn), 0)::int8 >> 20
-		from pg_replication_slots where slot_type = 'logical' and wal_status <> 'lost')
-		from pg_settings where name = 'max_slot_wal_keep_size' and source = 'default'" | sql)
+		from pg_replication_slots where wal_status <> 'lost')
+		from pg_settings where name = 'max_slot_wal_keep_size'
+		 and (source = 'default' or setting = '$1' and sourcefile like '%/postgresql.auto.conf')" | sql)
 	free=$(say_free)
 	{ is_number "$backlog" && [ -n "$free" ]; } || return 0
 	kept=$((${free##*=} / 2097152)) # the last value is for the WAL file system
 	[ "$kept" -ge 64 ] || kept=64
-	kept=$(((kept + backlog) | 1))
+	kept=$((kept + backlog))
+	echo "$kept" | replace_owned "$DATA/$LIMIT_RECORD" || :
 	write_settings "$(set_to max_slot_wal_keep_size "${kept}MB")" && reload true >/dev/null && say slots_keep_mb "$kept"
 }

@@ -12,6 +12,7 @@ from typing import Any
 import yaml
 from pydantic import ValidationError
 
+from failoverd.setup.standby_slots import earlier_limit_steps
 from failoverd.config.conninfo import NotUnderstood, parse_conninfo
 from failoverd.config.grants import NEWEST_MAJOR, OLDEST_MAJOR, has_password, verifier
 from failoverd.config.models import Cluster, Configuration, Node, Postgres
@@ -172,6 +173,7 @@ def steps_of(cluster: Cluster, members: Sequence[Member], secrets: Secrets) -> I
     primary = members[0]
     yield from _role_steps(cluster, primary, secrets)
     for member in members:
+        yield from earlier_limit_steps(member)
         yield from login_steps(cluster, member, secrets.public_key)
         yield steps.access_rules(member, _hba_rules(cluster, member, members))
         yield from sudo_steps(cluster, member)

@@ -6,14 +6,16 @@ primary from removing WAL that both lack.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 
 from failoverd.core.facts.cluster import slot_name
 from failoverd.setup.findings import Member, streams_from
 from failoverd.setup.steps import RELOAD, Step, sql_step
-from failoverd.text import sql_literal
+from failoverd.text import sql_literal, typed_size
 
 SMALLEST_LIMIT_MB = 64
+LIMIT_RECORD = "max_slot_wal_keep_size.failoverd"
 
 
 def slot_steps(servers: Sequence[Member]) -> Iterator[Step]:
@@ -25,7 +27,8 @@ def slot_steps(servers: Sequence[Member]) -> Iterator[Step]:
         # This is the limit that a failover sets (bound_slots in host_program/archive.sh).
         limit_mb = max(SMALLEST_LIMIT_MB, int(primary.server.wal_free_mb) // 2) + backlog_mb
         purpose = "a slot is invalidated before it fills the disk"
-        yield _setting_step(primary, "max_slot_wal_keep_size", f"{limit_mb | 1}MB", purpose)
+        yield _record_step(primary, limit_mb)
+        yield _setting_step(primary, "max_slot_wal_keep_size", typed_size(limit_mb << 20), purpose)
     for standby in standbys:
         slot = slot_name(standby.name)
         existing = f"from pg_replication_slots where slot_name = {sql_literal(slot)}"
@@ -37,6 +40,23 @@ def slot_steps(servers: Sequence[Member]) -> Iterator[Step]:
             f"select pg_create_physical_replication_slot({sql_literal(slot)}, true);",
         )
         yield _setting_step(standby, "primary_slot_name", slot, "its WAL receiver reconnects")
+
+
+def earlier_limit_steps(member: Member) -> Iterator[Step]:
+    """Yield the step that records an earlier release's limit, before its script is replaced."""
+    odd = re.fullmatch(r"(\d*[13579])MB", member.server.sql["slot_limit"])
+    if odd and member.host.sets_odd_limits:
+        yield _record_step(member, int(odd[1]))
+
+
+def _record_step(member: Member, limit_mb: int) -> Step:
+    path = f"{member.server.data_dir}/{LIMIT_RECORD}"
+    return sql_step(
+        member,
+        f"{path}: records that the limit of {limit_mb}MB is failoverd's",
+        f"select pg_read_file('{LIMIT_RECORD}', 0, 20, true) = '{limit_mb}' || chr(10)",
+        f"copy (select {limit_mb}) to {sql_literal(path)};",
+    )
 
 
 def slot_warnings(servers: Sequence[Member], *, has_run_steps: bool) -> Iterator[str]:

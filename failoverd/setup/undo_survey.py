@@ -15,6 +15,7 @@ from failoverd.setup.installed import ROLES, Installed, find_on, installed_on
 from failoverd.setup.record import Record
 from failoverd.setup.record_scope import scope_of
 from failoverd.setup.run_steps import look_at
+from failoverd.setup.standby_slots import LIMIT_RECORD
 from failoverd.setup.steps import KEEPER_RULE, PASSFILE, Step
 from failoverd.setup.synchronous import SETTING, clearing_step, is_only_the_daemons
 from failoverd.text import listed, sql_literal
@@ -249,6 +250,8 @@ def _settings_left(member: Member) -> Iterator[str]:
             "wal_keep_size = 1GB, which another setup may have set\n"
             "      To reset it: psql -c 'alter system reset wal_keep_size'"
         )
+    if own_mb := sql["own_slot_limit"]:
+        yield f"{member.server.data_dir}/{LIMIT_RECORD}, the record that failoverd set {own_mb}MB"
     if limit := sql["slot_limit"]:
         yield (
             f"max_slot_wal_keep_size = {limit}, which failoverd may have set\n"

@@ -6,10 +6,12 @@ All tests share one failover. Each test uses its own standby, set up differently
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 
+from failoverd.config.conninfo import parse_conninfo
+from failoverd.config.models import Replication
 from failoverd.core.facts.cluster import (
     ControlState,
     Epoch,
@@ -33,6 +35,7 @@ from failoverd.core.state.results import (
 from failoverd.demo import postgres
 from failoverd.demo.postgres import Server
 from failoverd.effects.context import Attempt
+from failoverd.effects.credentials import try_credentials
 from failoverd.effects.freeze import SETTINGS, _saved
 from failoverd.effects.perform import perform
 from failoverd.effects.repoint import missing_wal
@@ -294,6 +297,14 @@ async def test_new_primary_limits_slot_wal_size_only_if_no_limit_is_set(failed_o
     megabytes, source = postgres.sql(failed_over.pg2, limit).split("|")
     assert int(megabytes) >= 64
     assert source == "configuration file"
+    record = failed_over.pg2.data_dir / "max_slot_wal_keep_size.failoverd"
+    assert record.read_text() == f"{megabytes}\n"
+    for recorded, is_kept in (("7", True), ("99999999", False)):
+        record.write_text(f"{recorded}\n")
+        postgres.sql(failed_over.pg2, "alter system set max_slot_wal_keep_size = 99999999;")
+        postgres.sql(failed_over.pg2, "select pg_reload_conf();")
+        await perform(PreparePrimary(PG2, EPOCH, ()), effect_context(failed_over.pg2))
+        assert postgres.sql(failed_over.pg2, limit).startswith("99999999|") is is_kept
     postgres.sql(failed_over.pg2, "alter system set max_slot_wal_keep_size = -1;")
     postgres.sql(failed_over.pg2, "select pg_reload_conf();")
     await perform(PreparePrimary(PG2, EPOCH, ()), effect_context(failed_over.pg2, failed_over.pg1))
@@ -342,3 +353,17 @@ async def test_promote_prepare_and_repoint_work_on_other_major_versions(installa
         postgres.sql(pg2, "create table after ();")
         waits = "select sync_state from pg_stat_replication;"
         servers.wait_until(lambda: postgres.sql(pg2, waits) == "quorum", "commits to wait for pg3")
+
+
+@pytest.mark.parametrize(("sslmode", "falls_back"), [("prefer", True), ("verify-ca", False)])
+async def test_fallback_to_the_replication_role_never_verifies_less(
+    failed_over, sslmode, falls_back
+):
+    context = effect_context(failed_over.pg2)
+    node = context.nodes[PG2]
+    conninfo = postgres.sql(failed_over.standbys[IN_CONF], "show primary_conninfo;")
+    own = parse_conninfo(conninfo)
+    node = replace(node, replication=Replication(user=own["user"]))
+    attempt = Attempt(replace(context, nodes={PG2: node}), PG2, "")
+    credentials = await try_credentials(attempt, f"user=unknown sslmode={sslmode}", node)
+    assert bool(credentials.fallback) is falls_back, credentials.note

@@ -7,8 +7,9 @@ from dataclasses import replace
 import pytest
 
 from failoverd.setup.standby_slots import slot_steps, slot_warnings
-from tests.support.inspected_hosts import pair
+from tests.support.inspected_hosts import pair, steps_for
 
+RECORD = "/data/max_slot_wal_keep_size.failoverd"
 SLOT = [("pg1", "the replication slot pg2"), ("pg2", "primary_slot_name = pg2")]
 
 
@@ -19,7 +20,18 @@ def plan(*sql):
 
 
 def test_limit_comes_first_and_spares_the_backlog_of_other_slots():
-    assert plan({"unlimited_slots_mb": 100}) == [("pg1", "max_slot_wal_keep_size = 2149MB"), *SLOT]
+    limit = [("pg1", RECORD), ("pg1", "max_slot_wal_keep_size = 2148MB")]
+    assert plan({"unlimited_slots_mb": 100}) == [*limit, *SLOT]
+
+
+@pytest.mark.parametrize(
+    ("limit", "script", "is_recorded"),
+    [("2149MB", {"sets_odd_limits": "yes"}, True), ("2149MB", {}, False),
+     ("5GB", {"sets_odd_limits": "yes"}, False)],
+)  # fmt: skip
+def test_odd_limit_is_recorded_only_while_an_earlier_script_is_replaced(limit, script, is_recorded):
+    steps = steps_for(pair({}, {"slot_limit": limit}, **script))
+    assert any(RECORD in step.title for step in steps) is is_recorded
 
 
 def test_operators_limit_and_slot_are_kept():
@@ -28,7 +40,7 @@ def test_operators_limit_and_slot_are_kept():
 
 
 def test_last_slot_is_used_after_an_interrupted_run():
-    assert plan({"free_slots": 0, "slots": [{"name": "pg2", "active": False}]})[1:] == SLOT
+    assert plan({"free_slots": 0, "slots": [{"name": "pg2", "active": False}]})[2:] == SLOT
 
 
 @pytest.mark.parametrize(

@@ -34,6 +34,8 @@ class Setting:
     """Whether this is a custom setting, such as `app.region`, that no loaded library defines."""
     is_altered: bool = False
     """Whether it is in postgresql.auto.conf, where `failoverd set` and ALTER SYSTEM write it."""
+    own_value: str | None = None
+    """The value that failoverd has derived for this host, if any."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -90,12 +90,7 @@ def _stricter(unlimited: str) -> Condition:
 
 
 def _retains_much_less(primary: str, standby: str) -> bool:
-    """Return whether an operator has given the standby's slots a much lower limit.
-
-    failoverd's own limits are odd numbers of megabytes (host_program/archive.sh).
-    """
-    is_lower = primary == "-1" or _number(standby) < _number(primary) / 2
-    return is_lower and _number(standby) % 2 == 0
+    return standby != "-1" and (primary == "-1" or _number(standby) < _number(primary) / 2)
 
 
 def _standby_has(value: str) -> Condition:
@@ -208,9 +203,6 @@ _TABLE: tuple[tuple[str, Rule], ...] = (
     ("wal_keep_size", _warning("less WAL would be kept for standbys and backups", _lower)),
     ("max_slot_wal_keep_size",
      _warning("replication slots would be invalidated sooner", _retains_much_less)),
-    ("max_slot_wal_keep_size",
-     Rule(Consequence.EXPECTED, "failoverd derives this limit from each host's free space",
-          lambda primary, _: _number(primary) % 2 == 1)),
     ("idle_replication_slot_timeout",
      _warning("replication slots would be invalidated sooner", _stricter("0"))),
 )  # fmt: skip
@@ -221,6 +213,7 @@ _RULES: Mapping[str, tuple[Rule, ...]] = {
     for name in names.split()
 }
 UNREMARKABLE = Rule(Consequence.OTHER)
+OWN_LIMIT = Rule(Consequence.EXPECTED, "failoverd derives this limit from each host's free space")
 
 
 def rule_for(name: str, primary: str, standby: str) -> Rule:

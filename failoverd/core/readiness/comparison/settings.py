@@ -9,6 +9,7 @@ from failoverd.core.readiness.comparison.description import Pair, Setting
 from failoverd.core.readiness.comparison.difference import ABSENT, HIDDEN, Difference
 from failoverd.core.readiness.comparison.setting_rules import (
     MUST_NOT_BE_LOWER,
+    OWN_LIMIT,
     UNREMARKABLE,
     Rule,
     list_items,
@@ -71,6 +72,8 @@ def _difference(
         return
     is_custom = primary.is_custom and standby.is_custom
     rule = rule_for_custom(name, wanted, actual) if is_custom else _rule(pair, name, wanted, actual)
+    if actual == standby.own_value or (wanted == primary.own_value and rule is UNREMARKABLE):
+        rule = OWN_LIMIT
     yield Difference(
         name,
         _shown(primary, wanted),
