@@ -23,6 +23,7 @@ from failoverd.config.redirect_section import Target
 from failoverd.config.section import NODE_OVERRIDE, OneOf, Secret, Section, Ssh
 from failoverd.config.values import (
     AbsolutePath,
+    AuthorityPath,
     DebianCluster,
     Duration,
     Host,
@@ -439,8 +440,8 @@ class Replication(Section):
     """The database that pg_rewind connects to."""
     sslmode: Literal["disable", "prefer", "require", "verify-ca", "verify-full"] = "prefer"
     """TLS mode for replication connections, as in libpq."""
-    sslrootcert: MaybePath = ""
-    """Path of the CA certificates on the database hosts."""
+    sslrootcert: AuthorityPath = ""
+    """Path of the CA certificates on the database hosts, or `system`."""
     sslcert: MaybePath = ""
     """Path of the role's client certificate on the database hosts, if one is required."""
     sslkey: MaybePath = ""

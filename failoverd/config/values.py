@@ -413,6 +413,9 @@ AbsolutePath = Annotated[Path, BeforeValidator(_path)]
 MaybePath = Annotated[str, AfterValidator(_maybe_path)]
 """An absolute path or the empty string."""
 
+AuthorityPath = Annotated[str, AfterValidator(lambda t: t if t == "system" else _maybe_path(t))]
+"""A value of libpq's `sslrootcert`: an absolute path, `system` or the empty string."""
+
 SocketPath = Annotated[AbsolutePath, AfterValidator(_socket)]
 Host = Annotated[str, AfterValidator(_host)]
 ZoneName = Annotated[str, AfterValidator(_zone)]

@@ -12,12 +12,29 @@ from collections.abc import Mapping
 from failoverd.config.conninfo import parse_conninfo
 from failoverd.config.models import Replication
 
+REVOCATION_LISTS = ("sslcrl", "sslcrldir")
+
 
 def replication_options(role: Replication, host: str, port: int) -> dict[str, str]:
     """Return the options for connecting to a server as `role`, without the password."""
     options = {"host": host, "port": str(port), "user": role.user, "sslmode": role.sslmode}
     files = {"sslrootcert": role.sslrootcert, "sslcert": role.sslcert, "sslkey": role.sslkey}
     return {**options, **{name: file for name, file in files.items() if file}}
+
+
+def tls_level(options: Mapping[str, str]) -> int:
+    """Rank what libpq's options demand: nothing (0), TLS, a trusted issuer, or the host's name."""
+    authority = options.get("sslrootcert")
+    mode = options.get("sslmode", "verify-full" if authority == "system" else "prefer")
+    return {"require": 2 if authority else 1, "verify-ca": 2, "verify-full": 3}.get(mode, 0)
+
+
+def stricter_tls(options: Mapping[str, str], role: Replication) -> dict[str, str]:
+    """Return the `sslmode` and `sslrootcert` of these options, if they demand more than `role`."""
+    if tls_level(options) <= tls_level(replication_options(role, "", 0)):
+        return {}
+    names = ("sslmode", "sslrootcert")
+    return {"sslmode": "verify-full"} | {name: options[name] for name in names if options.get(name)}
 
 
 def setting(name: str, value: str) -> str:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from failoverd.config.conninfo import parse_conninfo
 from failoverd.config.files import SecretMissing
 from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginTrial
-from failoverd.effects.conninfo import write_conninfo
+from failoverd.effects.conninfo import REVOCATION_LISTS, stricter_tls, write_conninfo
 from failoverd.effects.context import Attempt, Node
 from failoverd.effects.logins import (
     LOGINS_S,
@@ -64,6 +64,9 @@ async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Cr
         as_role, _ = role_logins(role, upstream)
     except SecretMissing:
         return cannot
+    # The failure may be a certificate that the standby rejects, so the fallback must verify too.
+    tls = stricter_tls(own, role) | {name: own[name] for name in REVOCATION_LISTS if name in own}
+    as_role = replace(as_role, options={**as_role.options, **tls})
     second = await _try_login(attempt, as_role)
     if second is None or second.outcome is not LoginOutcome.OK:
         return cannot

@@ -342,6 +342,19 @@ keep_segment() {
 
 link_or_duplicate() { ln -f "$@" 2>/dev/null || cp -p "$@"; }
 
+# use_saved_files PREFIX: make the source's connection string name the certificates that were put
+# aside from the data directory. PREFIX is what precedes a path there.
+use_saved_files() {
+	rest=$FD_source_conninfo FD_source_conninfo=
+	while [ "${rest#*"$1$FD_data_dir/"}" != "$rest" ]; do
+		FD_source_conninfo=$FD_source_conninfo${rest%%"$1$FD_data_dir/"*}$1
+		rest=${rest#*"$1$FD_data_dir/"}
+		is_of_this_node "${rest%%[/ ]*}" && folder=$WORK/saved || folder=$FD_data_dir
+		FD_source_conninfo=$FD_source_conninfo$folder/
+	done
+	FD_source_conninfo=$FD_source_conninfo$rest
+}
+
 rewind() {
 	METHOD=rewind
 	read_control
@@ -351,6 +364,7 @@ rewind() {
 	{ replace_file "$WORK/spoiled" 600 </dev/null && chmod o+x "$DATA" && sync "$DATA"; } ||
 		rejoin_failed "cannot write to $WORK"
 	exec 9<&-
+	use_saved_files "=" && use_saved_files "='"
 	run_rewind || rejoin_failed "pg_rewind failed partway through: $(complaint_of_log)"
 	{ true >>"$DATA/standby.signal" && owned "$DATA/standby.signal" && sync "$DATA/standby.signal" "$DATA"; } ||
 		rejoin_failed "standby.signal could not be written in $DATA"

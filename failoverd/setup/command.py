@@ -69,6 +69,7 @@ from failoverd.setup.replacement import (
     unknown_passwords,
     wait_until_disarmed,
 )
+from failoverd.setup.replication_tls import tls_notes
 from failoverd.setup.run_steps import look_at, read_password, read_secrets, what_is_left
 from failoverd.setup.session import DaemonLink
 from failoverd.setup.step_kinds import Kind
@@ -592,6 +593,8 @@ def _draft(
             " applications can be redirected. Set that up (docs/redirect.md), then remove"
             f" `mode: {mode}` from the `failover` section."
         )
+    for note in tls_notes(servers):
+        wanted.say(note)
     text = configuration_text(servers, folder, name, observe=observe, manual=manual)
     return Draft(wanted.file, text, name, cluster_of(text), exists=False)
 

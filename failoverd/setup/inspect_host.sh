@@ -61,7 +61,7 @@ select json_build_object(
   'has_no_objects', (select max(oid) < 16384 from (select oid from pg_database union all select oid from pg_roles
                                                    union all select max(oid) from pg_class) objects),
   'synchronous', current_setting('synchronous_standby_names'),
-  'upstream', (select json_build_object('host', sender_host, 'port', sender_port)
+  'upstream', (select json_build_object('host', sender_host, 'port', sender_port, 'conninfo', conninfo)
                  from pg_stat_wal_receiver),
   'standbys', (select coalesce(json_agg(json_build_object('name', application_name, 'address', host(client_addr), 'user', usename)), '[]')
                  from pg_stat_replication where state = 'streaming' and client_addr is not null

@@ -152,6 +152,14 @@ def offer_keeper(
             f"only {size(free_bytes or 0)} are free for {directory}.\n"
             f"Make room, or mount a disk at {directory.parent}."
         )
+    role = cluster.replication
+    if role.sslrootcert not in ("", "system") and role.sslmode not in ("disable", "prefer"):
+        authority = str(cluster.sql.sslrootcert or role.sslrootcert)
+        if local.run(f"test -e {shlex.quote(authority)}").status != 0:
+            raise SetupError(
+                f"this host lacks {authority}, with which the keeper verifies the servers.\n"
+                f"Copy it from {primary.name}, and make it readable for everyone."
+            )
     if problems := list(server_problems(cluster, servers)):
         raise SetupError("\n".join(problems))
     round_trip_s = measure_round_trip_s(cluster.nodes[primary.name].host, primary.server.port)

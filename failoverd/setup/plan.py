@@ -12,7 +12,6 @@ from typing import Any
 import yaml
 from pydantic import ValidationError
 
-from failoverd.setup.standby_slots import earlier_limit_steps
 from failoverd.config.conninfo import NotUnderstood, parse_conninfo
 from failoverd.config.grants import NEWEST_MAJOR, OLDEST_MAJOR, has_password, verifier
 from failoverd.config.models import Cluster, Configuration, Node, Postgres
@@ -25,6 +24,8 @@ from failoverd.daemon.connections import installed_program
 from failoverd.setup import steps
 from failoverd.setup.findings import Member, replicates_from
 from failoverd.setup.hosts import SetupError
+from failoverd.setup.replication_tls import tls_keys
+from failoverd.setup.standby_slots import earlier_limit_steps
 from failoverd.setup.start_gate import StartGate
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
@@ -66,7 +67,11 @@ def configuration_text(
     cluster: dict[str, Any] = {
         "nodes": nodes,
         **shared,
-        "replication": {"user": REPLICATION, "password_file": f"{folder}/replication"},
+        "replication": {
+            "user": REPLICATION,
+            "password_file": f"{folder}/replication",
+            **tls_keys(members),
+        },
         # A login costs ten times as much as a poll, and any failed poll tests one at once.
         "detection": {"fresh_interval": "10s"},
     }

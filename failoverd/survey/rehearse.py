@@ -22,6 +22,7 @@ from failoverd.core.readiness.rehearsal_results import (
     WriteObstacle,
 )
 from failoverd.core.readiness.steps import REHEARSAL
+from failoverd.effects.conninfo import stricter_tls
 from failoverd.effects.context import Node
 from failoverd.effects.logins import (
     LOGINS_S,
@@ -59,6 +60,8 @@ async def rehearse(
     logins = list(_own_logins(answer, others)) if rehearsal.in_recovery else []
     untried: tuple[LoginTrial, ...] = ()
     if (role := node.replication) is not None:
+        own = logins[0].options if logins else {}
+        rehearsal = replace(rehearsal, stricter_tls=tuple(stricter_tls(own, role).items()))
         try:
             logins += [login for other in others for login in role_logins(role, other)]
         except SecretMissing as error:

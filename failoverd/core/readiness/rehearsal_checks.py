@@ -243,6 +243,13 @@ def rejoin_login(survey: Survey, node: NodeName) -> Check | None:
     if isinstance(trials, Check):
         return trials
     failed = [trial for trial in trials if trial.failed]
+    if not failed and (tls := dict(survey.found.rehearsals[node].stricter_tls)):
+        keys = listed(f"`{name}: {value}`" for name, value in tls.items())
+        return warns(
+            f"this standby replicates with sslmode={tls['sslmode']}, but a node that rejoins would"
+            " verify less",
+            here("failoverd reload", f"first set {keys} in the `replication` section"),
+        )
     if not failed:
         return _passed(
             survey, node, trials, "as the replication role, for streaming and for pg_rewind"

@@ -95,6 +95,8 @@ class NodeRehearsal:
     """The results of the node's test logins to other servers, or None if they timed out."""
     timed_out: frozenset[str] = frozenset()
     """The names of the steps that did not finish."""
+    stricter_tls: tuple[tuple[str, str], ...] = ()
+    """The standby's own TLS options, if they demand more than the `replication` section does."""
     role: RoleFacts | None = None
     """This is None if the host program is from a release that does not report it."""
     archive_problem: str = ""
