@@ -99,31 +99,44 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
     """Group journal entries into false alarms: suspected failures that led to no failover.
 
     Each input is a record ID, whether the record is part of an incident, and its entry. Refused
-    failovers and restarts are listed in the same way. The result is oldest first. A suspicion that
-    led to an incident belongs to that incident and is skipped.
+    failovers, restarts and promotions by hand are listed in the same way. The result is oldest
+    first. A suspicion that led to an incident belongs to that incident and is skipped.
     """
     alarms: list[FalseAlarm] = []
     first, suspected = 0, tuple[TimedEntry, ...]()
     for number, in_incident, timed in records:
         if in_incident:
             suspected = ()
+            if timed.entry.adopted and timed.entry.split:  # The incident is about the split brain.
+                promotion = TimedEntry(timed.at, replace(timed.entry, split=False))
+                alarms.append(FalseAlarm(number, (promotion,)))
             continue
+        if timed.entry.adopted and any(entry.outcome for _, entry in suspected):
+            alarms.append(FalseAlarm(first, suspected))  # It says what failoverd would have done.
+            suspected = ()
         first = first if suspected else number
         if timed.entry.to_state is StateName.SUSPECT:
             suspected = (*suspected, timed)
-        elif suspected or timed.entry.outcome is not None or timed.entry.restarts:
+        elif suspected or timed.entry.outcome or timed.entry.restarts or timed.entry.adopted:
             alarms.append(FalseAlarm(first, (*suspected, timed)))
             suspected = ()
-        elif alarms and _ends_outage_of(alarms[-1], timed.entry):
-            alarms[-1] = replace(alarms[-1], told=(*alarms[-1].told, timed))
+        elif (index := _alarm_ended_by(timed, alarms)) is not None:
+            alarms[index] = replace(alarms[index], told=(*alarms[index].told, timed))
     return (*alarms, *([FalseAlarm(first, suspected)] if suspected else []))
 
 
-def _ends_outage_of(alarm: FalseAlarm, entry: JournalEntry) -> bool:
-    """Return whether writes resume after a refused failover, or after a return that hung."""
-    last = alarm.told[-1].entry
-    was_open = last.to_state is StateName.BLOCKED or (last.ends_outage and last.commits_hang)
-    return entry.ends_outage and was_open and entry.from_state is last.to_state
+def _alarm_ended_by(end: TimedEntry, alarms: Sequence[FalseAlarm]) -> int | None:
+    """Return the index of the alarm whose outage ends with this entry, whatever has ended it."""
+    for index in reversed(range(len(alarms) if end.entry.ends_outage else 0)):
+        at, last = alarms[index].told[-1]
+        if last.ends_outage:
+            return index if last.commits_hang and end.entry.from_state is last.to_state else None
+        if last.restarts and not any(restart.as_primary for restart in last.restarts):
+            continue
+        is_same_block = last.to_state is end.entry.from_state is StateName.BLOCKED
+        age_s = end.entry.last_worked_s_ago or end.entry.failed_s_ago or 0.0
+        return index if not last.adopted and (is_same_block or at >= end.at - age_s) else None
+    return None
 
 
 @dataclass(frozen=True, slots=True)

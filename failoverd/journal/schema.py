@@ -24,7 +24,7 @@ from typing import Any, TypeVar, cast
 
 from failoverd.core.facts.cluster import ClusterView, Epoch, Now, WallTime
 from failoverd.core.policy import Policy
-from failoverd.core.reporting.journal_entry import EntryKind, IncidentOutcome, JournalEntry
+from failoverd.core.reporting.journal_entry import ADOPTED, EntryKind, IncidentOutcome, JournalEntry
 from failoverd.core.state.events import Event
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import StateName
@@ -598,7 +598,7 @@ def insert_taken(db: sqlite3.Connection, items: Sequence[Encoded]) -> MachineRow
 
 def _is_suspicion(entry: JournalEntry) -> bool:
     """Return whether an entry is about a suspected failure, a refused failover or a restart."""
-    is_result = entry.outcome is not None or bool(entry.restarts)
+    is_result = entry.outcome is not None or bool(entry.restarts or entry.adopted)
     return is_result or StateName.SUSPECT in (entry.from_state, entry.to_state)
 
 
@@ -786,5 +786,6 @@ _SELECT_ENTRIES = "SELECT id, version, at, epoch, entry FROM records WHERE clust
 _IS_SUSPICION = (
     "(json_extract(entry, '$.from_state') = 'suspect' OR json_extract(entry, '$.to_state') ="
     " 'suspect' OR (epoch = 0 AND coalesce(json_extract(entry, '$.outcome'),"
-    " json_extract(entry, '$.restarts'), json_extract(entry, '$.last_failed_s_ago')) IS NOT NULL))"
+    " json_extract(entry, '$.restarts'), json_extract(entry, '$.last_failed_s_ago')) IS NOT NULL)"
+    f" OR json_extract(entry, '$.answer') = '{ADOPTED}')"
 )

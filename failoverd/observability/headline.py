@@ -250,6 +250,11 @@ def _seconds(seconds: float) -> str:
 
 def what_happened(incident: IncidentSummary) -> str:
     """Summarize an incident in a sentence or two."""
+    if incident["outcome"] == "promoted_by_hand":
+        return (
+            f"{incident['new_primary']} was promoted by hand or by another program, and replaced"
+            f" {incident['old_primary']}."
+        )
     if incident["new_primary"]:
         begins_with_node = incident["trigger"] == "switchover" or incident["diagnosis"] != WELL
         return account(incident) if begins_with_node else capital(account(incident))
@@ -323,6 +328,7 @@ _ENDED = {
     "reverted": "no standby could replace {old}",
     "refused": "no failover was possible: {cause}",
     "observed": "only observed: {cause}",
+    "promoted_by_hand": "promotion by hand or by another program",
     "false_alarm": "false alarm about {old}",
     "restarted": "{nodes} restarted as the primary",
     "standby_restarted": "{nodes} restarted as a standby",
@@ -350,7 +356,7 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
     happened = outage_without_failover(incident) or ended.format(
         old=old, cause=cause(incident), nodes=listed(incident.get("restarted", ()))
     )
-    if incident["trigger"] == "switchover":
+    if incident["trigger"] == "switchover" and incident["outcome"] != "promoted_by_hand":
         happened = "switchover" if new else f"switchover: {happened}"
     return (
         incident["began"][:19].replace("T", " "),
@@ -382,7 +388,7 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
     if incident["new_primary"] is None:
         return ""
     if lost is None:
-        return "not known yet"
+        return "unknown" if incident["outcome"] == "promoted_by_hand" else "not known yet"
     if incident.get("synchronous_only"):
         if proven:
             return "no synchronous commit"

@@ -133,9 +133,11 @@ class Incidents(IncidentReader):
     ) -> None:
         """Rewrite an incident's report if a state transition adds to the incident or ends it."""
         self.changed(cluster)
+        if entry.adopted and entry.split:
+            self.write_soon(cluster, None, say=True)
         if number is None:
             doubted = isinstance(before.state, Suspect) and not isinstance(after.state, Suspect)
-            if doubted or entry.outcome is not None or entry.restarts:
+            if doubted or entry.outcome is not None or entry.restarts or entry.adopted:
                 self.write_soon(cluster, None, say=True)
             elif entry.ends_outage:
                 self.write_soon(cluster, None, say=False)

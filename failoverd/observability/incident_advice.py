@@ -33,6 +33,7 @@ from failoverd.observability.incident_records import (
 )
 from failoverd.observability.incident_summary import (
     FALSE_ALARM,
+    PROMOTED_BY_HAND,
     RESTART_FAILED,
     RESTARTS,
     SPLIT_BRAIN,
@@ -82,6 +83,11 @@ def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
             return [f"No action is needed: all changes were undone, and {old} was not replaced."]
         case IncidentOutcome.REVERTED | IncidentOutcome.REFUSED | IncidentOutcome.OBSERVED:
             return [f"If {old} is still down, run `failoverd status` for the command to use."]
+        case outcome if outcome == PROMOTED_BY_HAND:
+            return [
+                f"{old} may have commits that {new} lacks, and must not start as a primary. Run"
+                " `failoverd status` for the way to bring it back."
+            ]
         case outcome if outcome == RESTART_FAILED:
             return ["Fix the cause that the server logged. To try again, run `failoverd ack`."]
         case outcome if outcome in RESTARTS:

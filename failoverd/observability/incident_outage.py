@@ -12,7 +12,7 @@ from failoverd.core.state.events import Trigger
 from failoverd.core.state.results import ANSWERS
 from failoverd.core.state.states import StateName
 from failoverd.journal.records import COMMITS_RESUMED, TimedEntries
-from failoverd.observability.incident_records import decision_record
+from failoverd.observability.incident_records import adoption_of, decision_record
 
 
 class OutageLength(NamedTuple):
@@ -44,6 +44,11 @@ def outage(records: TimedEntries) -> OutageLength:
     """
     if any(entry.to_state is StateName.SETTLING for _, entry in records):
         return _length(_start_of_failover(records), _end_of_failover(records))
+    if adoption := adoption_of(records):
+        at, entry = adoption
+        if entry.last_worked_s_ago is None:
+            return OutageLength()
+        return OutageLength(entry.last_worked_s_ago, 0.0, entry.last_worked_s_ago)
     recoveries = [record for record in records if record[1].ends_outage]
     if not recoveries:
         return OutageLength()

@@ -57,6 +57,11 @@ def is_split(records: TimedEntries) -> bool:
     return any(entry.split for _, entry in records)
 
 
+def adoption_of(records: TimedEntries) -> tuple[WallTime, JournalEntry] | None:
+    """Return the record of the promotion by someone else that ended the incident, or None."""
+    return next(((at, entry) for at, entry in records if entry.adopted and not entry.split), None)
+
+
 def is_still_split(records: TimedEntries) -> bool:
     """Return whether the incident is a split brain that has not ended."""
     return is_split(records) and records[-1][1].to_state in (StateName.BLOCKED, StateName.PAUSED)

@@ -53,6 +53,7 @@ from failoverd.observability.incident_records import (
 )
 from failoverd.observability.incident_summary import (
     FALSE_ALARM,
+    PROMOTED_BY_HAND,
     RESTART_FAILED,
     RESTARTED,
     RESTARTS,
@@ -101,7 +102,9 @@ def _stale_nodes(records: TimedEntries) -> list[str]:
     ]
 
 
-WITHOUT_PROCEDURE = frozenset({FALSE_ALARM, SPLIT_BRAIN, "observed", "refused", *RESTARTS})
+WITHOUT_PROCEDURE = frozenset(
+    {FALSE_ALARM, SPLIT_BRAIN, PROMOTED_BY_HAND, "observed", "refused", *RESTARTS}
+)
 
 
 COMMANDS = 50
@@ -112,6 +115,7 @@ _TITLES = {
     "switchover": "Switchover",
     "false_alarm": "False alarm",
     "refused": "Refusal",
+    PROMOTED_BY_HAND: "Promotion",
     RESTARTED: "Restart",
     STANDBY_RESTARTED: "Restart",
     RESTART_FAILED: "Failed restart",
@@ -211,7 +215,10 @@ def _figures(head: IncidentSummary, records: TimedEntries) -> Iterator[str]:
     began = head["suspected"][:19].replace("T", " ")
     is_over = head["outcome"] != UNDER_WAY and not is_still_split(records)
     took = f"took {head['duration_s']:.1f} s" if is_over else "has not ended"
-    yield f"- Began {began} UTC and {took}; {head['trigger']}"
+    if head["outcome"] == PROMOTED_BY_HAND:
+        yield f"- Recorded {head['ended'][:19].replace('T', ' ')} UTC"
+    else:
+        yield f"- Began {began} UTC and {took}; {head['trigger']}"
     if outage := outage_text(head):
         if head.get("outage_open"):
             outage += " (commits then still waited for a synchronous standby)"

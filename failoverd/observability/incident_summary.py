@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from failoverd.clock import iso_time
-from failoverd.core.facts.cluster import WallTime
+from failoverd.core.facts.cluster import NodeName, WallTime
 from failoverd.core.facts.unreplicated_text import exceptions_text
 from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.reporting.recovery import RestartResult
@@ -18,6 +18,7 @@ from failoverd.observability.end_to_end_report import missing_data, with_missing
 from failoverd.observability.incident_outage import outage
 from failoverd.observability.incident_records import (
     Number,
+    adoption_of,
     bypasses_of,
     decision_record,
     is_split,
@@ -41,6 +42,9 @@ FALSE_ALARM = "false_alarm"
 UNDER_WAY = "under_way"
 
 
+PROMOTED_BY_HAND = "promoted_by_hand"
+
+
 RESTARTED, STANDBY_RESTARTED, RESTART_FAILED = "restarted", "standby_restarted", "restart_failed"
 
 
@@ -53,11 +57,14 @@ def outcome(records: TimedEntries) -> str:
     The result is a value of `IncidentOutcome`, or one of these:
 
     - `split_brain`: there were two primaries, and no failover of ours caused that.
+    - `promoted_by_hand`: an operator or another program has replaced the primary.
     - A value in `RESTARTS`: failoverd restarted a server, or tried to.
     - `false_alarm`: the primary was suspected of failing, but recovered.
     """
     if is_split(records):
         return SPLIT_BRAIN
+    if adoption_of(records):
+        return PROMOTED_BY_HAND
     ends = [entry.outcome for _, entry in records if entry.outcome is not None]
     if ends:
         return str(ends[-1])
@@ -79,6 +86,10 @@ def _restarts(records: TimedEntries) -> list[RestartResult]:
     """
     steps = [entry.restarts for _, entry in records if entry.restarts]
     of_primary = [result for step in steps for result in step if result.as_primary]
+    is_unfenced = any(entry.to_state is StateName.REVERTING for _, entry in records)
+    if is_unfenced and records[-1][1].ends_outage and (old := old_primary_of(records)):
+        why = "an operator ran failoverd unfence"
+        return [RestartResult(NodeName(old), as_primary=True, gave_up=False, why=why)]
     return of_primary[-1:] or list(steps[-1] if steps else ())
 
 
@@ -154,9 +165,11 @@ def _takeover(records: TimedEntries) -> Takeover:
     old = old_primary_of(records) or next((runs[0].node for runs in fenced), None)
     counts = (d.commits for d in latest(records) if d.node == old and d.complete and not d.running)
     commits = next(counts, None)  # If the loss is not verified, this is a lower bound.
+    new = election.candidate if election and confirmed is not None else None
+    adoption = adoption_of(records)
     return {
         "old_primary": old,
-        "new_primary": election.candidate if election and confirmed is not None else None,
+        "new_primary": adoption[1].adopted if adoption else new,
         "outage_s": length.measured_s,
         "outage_min_s": length.min_s,
         "outage_max_s": length.max_s,

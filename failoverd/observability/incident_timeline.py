@@ -58,7 +58,9 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
     moved = entry.from_state is not entry.to_state
     if entry.command and not first:
         yield on_one_line(entry.command)
-    if entry.restarts:
+    if entry.adopted:
+        yield f"{entry.adopted} is recognized as the primary"
+    elif entry.restarts:
         yield from (on_one_line(result.sentence) for result in entry.restarts)
     elif first and entry.to_state is StateName.SUSPECT:
         yield f"{old} does not respond normally"

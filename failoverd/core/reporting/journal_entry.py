@@ -76,6 +76,10 @@ Incident records are kept for a long time, and such work may be retried for week
 """
 
 
+ADOPTED = "Adopted"
+"""The `answer` of an entry whose `target` has become the primary without a failover of ours."""
+
+
 def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Epoch | None:
     """Return the number of the failover or split brain that an event belongs to, or None."""
     earlier = earlier_incident(event)
@@ -251,6 +255,11 @@ class JournalEntry:
         return self.sentence.partition(ADVICE_SEPARATOR)[0]
 
     @property
+    def adopted(self) -> str:
+        """The node that someone else has made the primary, if this entry records that."""
+        return self.target if self.answer == ADOPTED else ""
+
+    @property
     def ends_outage(self) -> bool:
         """Whether the primary was down, and now works again without having been replaced."""
         return self.last_failed_s_ago is not None
@@ -329,6 +338,9 @@ def journal_entry(
         else "",
         commits_hang=confirmed.sync_blocked if confirmed else lacks_synchronous_standbys(after),
     )
+    old, new = before.memory.primary, after.memory.primary or after.only_writer
+    if old and new and new != old and not succeeded:
+        entry = replace(entry, answer=ADOPTED, target=new, old_primary=old)
     return _with_outage(entry, before, after, policy)
 
 
@@ -430,6 +442,9 @@ def _with_outage(
     elif before.incident is None and after.incident and (outage := after.memory.outage):
         now, has_gap = after.entered_at, outage.has_gap
         outage = replace(outage, last_failed=None)
+    elif entry.adopted and (outage := before.memory.outage):
+        seen = (m.view.report(NodeName(entry.adopted)).held.ended_at for m in (before, after))
+        now, has_gap, outage = max(seen), True, replace(outage, last_failed=None)
     else:
         return entry
     worked, failed, last_failed = (

@@ -8,17 +8,37 @@ import pytest
 
 from failoverd.core.facts.cluster import GateState, Outcome
 from failoverd.core.facts.dead_man import FIRED
-from failoverd.core.state.effects import Redirect
-from failoverd.core.state.events import Observed, OperatorAcknowledges, OperatorFailover, Trigger
+from failoverd.core.state.effects import Redirect, Unfence
+from failoverd.core.state.events import (
+    Observed,
+    OperatorAcknowledges,
+    OperatorAdopts,
+    OperatorFailover,
+    OperatorPause,
+    OperatorUnfences,
+    Trigger,
+)
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase, ServerRestart
+from failoverd.core.state.results import Unfenced
 from failoverd.core.state.states import Blocked
 from failoverd.observability.headline import account, cause, history_row, outage_text
 from failoverd.observability.history import Incidents
 from failoverd.observability.incident_report import markdown
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.ongoing_problems import Ongoing
-from tests.support.builders import PAIR, PG1, cut_off, dead, healthy, says, sender, streaming
+from tests.support.builders import (
+    PAIR,
+    PG1,
+    PG2,
+    WORDS,
+    cut_off,
+    dead,
+    healthy,
+    says,
+    sender,
+    streaming,
+)
 from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.reported import reported
 from tests.support.unattended import detached_standby, down_primary, primary, standby
@@ -217,3 +237,49 @@ async def test_full_server_is_not_called_a_false_alarm(first, then, happened, ou
     journal.close()
     assert history_row(row)[1:5] == (happened, "", "", outage)
     assert report.startswith("# Outage s")
+
+
+def after_crash(situation):
+    """Return a cluster whose primary is down and has not been replaced."""
+    cluster = reported(NO_RESTARTS, GateState.NONE)
+    if situation == "refused":
+        cluster.machine = replace(cluster.machine, last_confirmed=cluster.now.wall)
+    if situation == "paused":
+        cluster.told(OperatorPause("ann"))
+    return crashed(cluster, 1 if situation == "suspected" else 3)
+
+
+@pytest.mark.parametrize(
+    ("situation", "row"),
+    [("suspected", ("restarted", "1.0 s", 1)), ("refused", ("refused", "3.0 s", 3))],
+)
+async def test_outage_that_unfence_ends_is_listed(situation, row, tmp_path):
+    cluster = after_crash(situation).told(OperatorUnfences("ann", PG1))
+    cluster.answered(Unfence, Unfenced(WORDS)).sees(healthy(), streaming())
+    assert await history_of(cluster, tmp_path) == [row]
+
+
+@pytest.mark.parametrize(
+    "situation", ["suspected", "refused", "paused", "fencing", "away", "split"]
+)
+async def test_promotion_by_hand_is_listed_once_and_has_a_report(situation, tmp_path):
+    if situation in ("away", "split"):
+        cluster = reported(NO_RESTARTS, GateState.NONE).restarted(away_s=60)
+    else:
+        cluster = after_crash(situation)
+    for _ in range(4):
+        cluster.sees(healthy() if situation == "split" else dead(), healthy(timeline=2))
+    if situation in ("paused", "split"):
+        cluster.told(OperatorAdopts("ann", PG2))
+    assert cluster.machine.memory.primary == PG2
+    journal = await cluster.written_to(tmp_path)
+    rows = Incidents(journal).listed("main")
+    (row,) = [row for row in rows if row["outcome"] not in ("refused", "split_brain")]
+    report = Incidents(journal).text("main", row["id"], "full")
+    assert Incidents(journal).text("main", row["id"], "svg")
+    journal.close()
+    _, happened, old, new, outage, lost, _ = history_row(row)
+    assert happened.startswith("promotion by hand")
+    assert (old, new, lost) == ("pg1", "pg2", "unknown")
+    assert situation == "split" or outage.startswith("at most")
+    assert "pg2 was promoted by hand or by another program, and replaced pg1." in report
