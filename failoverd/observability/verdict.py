@@ -10,7 +10,6 @@ import enum
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from failoverd.core.readiness.fixes import psql
 from failoverd.core.diagnosis.consumer_slots import awaited_consumers
 from failoverd.core.diagnosis.diagnosis import (
     FINE,
@@ -33,15 +32,17 @@ from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.safeguards import GATE_PARTS, REINSTALL, Safeguard, missing_text
 from failoverd.core.facts.sync_guarantee import parse_setting
-from failoverd.core.failover.preconditions import FailoverPreview
+from failoverd.core.failover.preconditions import FailoverPreview, why_nobody_is_promoted
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.failover.sync_setting import has_fallen_back
 from failoverd.core.policy import Policy
+from failoverd.core.readiness.fixes import psql
 from failoverd.core.readiness.survey import Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
 from failoverd.core.reconcile.keeper import is_left_behind
 from failoverd.core.reconcile.nodes import is_held_back
 from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
+from failoverd.core.reporting.advice import needs_confirmation
 from failoverd.core.reporting.outage import may_hang_unseen
 from failoverd.core.reporting.rolling_restart import step_text
 from failoverd.core.reporting.sentences import diagnosis_text, state_sentence
@@ -216,7 +217,7 @@ def _state_problems(
 ) -> Iterator[Problem]:
     state, plan = machine.state, machine.rolling_restart
     if (block := ongoing.block_of(machine)) is not None:
-        yield _block_problem(block, machine, now, ongoing)
+        yield _block_problem(_real_obstacle(block, machine, policy), machine, now, ongoing)
     elif machine.in_procedure or machine.is_redirecting:
         is_planned = machine.incident is not None and machine.incident.trigger is Trigger.SWITCHOVER
         level = Level.PENDING if is_planned or machine.is_redirecting else Level.CRITICAL
@@ -265,6 +266,18 @@ _BLOCKS = {
     BlockReason.PROMOTION_PENDING: "the promotion has not finished",
     BlockReason.UNCONFIRMED: "the new primary is not confirmed",
 }
+
+
+def _real_obstacle(block: Blocked, machine: Machine, policy: Policy) -> Blocked:
+    """Replace a rate limit by whatever would still block the failover once that has ended."""
+    if block.reason not in (BlockReason.COOLDOWN, BlockReason.TOO_MANY_FAILOVERS):
+        return block
+    if obstacle := why_nobody_is_promoted(machine):
+        return replace(block, reason=BlockReason.NO_CANDIDATE, why=obstacle[0])
+    if needs_confirmation(machine, policy):
+        reason = BlockReason.NO_FENCE_PROOF
+        return replace(block, reason=reason, why=_BLOCKS[reason])
+    return block
 
 
 def _block_problem(block: Blocked, machine: Machine, now: Now, ongoing: Ongoing) -> Problem:

@@ -506,6 +506,8 @@ def preview_failover(machine: Machine, now: Now, policy: Policy) -> FailoverPrev
         loss = election.loss
         lost = "the possible data loss is unknown" if loss is None else loss.sentence
         why = f"{election.sentence}; {lost}"
+    if machine.incident is None and (obstacle := why_nobody_is_promoted(machine)):
+        observed = (obstacle[0], *observed)
     # List observed obstacles first: lifting a rule does not help if no standby can take over.
     obstacles = (*observed, *rules)
     return FailoverPreview(would, why, obstacles, observed, election.candidate, commands)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import NodeName, Now
 from failoverd.core.facts.safeguards import Safeguard
@@ -11,13 +11,14 @@ from failoverd.core.failover.crash_restart_safety import why_not_restart_if_down
 from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import (
     FailoverPreview,
+    blocking_rules,
     preview_failover,
     trial_election,
     why_restart_instead,
 )
 from failoverd.core.failover.sync_setting import would_wait_without
 from failoverd.core.policy import Mode, OnCrash, Policy
-from failoverd.core.reconcile.dead_man import why_no_proof
+from failoverd.core.reconcile.dead_man import why_no_proof, why_not_to_count_on
 from failoverd.core.state.machine import Machine
 
 
@@ -77,6 +78,8 @@ def coverage(
     if primary is None:
         return Coverage(failover, failover)
     host_loss = _on_host_loss(machine, now, policy) if failover.is_covered else failover
+    if preview.obstacles and not preview.by_looks:
+        host_loss = _despite_acknowledgement(machine, now, policy) or host_loss
     crash = failover
     if not (machine.in_procedure or why_not_restart_if_down(machine, primary, policy)):
         why = why_restart_instead(machine, now, policy)
@@ -109,6 +112,19 @@ def why_journal_is_unreliable(machine: Machine) -> str:
     if machine.view.journal_failing:
         return "failoverd cannot write its journal"
     return "the disk of failoverd's journal is full" if machine.view.is_journal_disk_full else ""
+
+
+def _despite_acknowledgement(machine: Machine, now: Now, policy: Policy) -> Response | None:
+    """Return what would block the replacement of a lost host even without the rate limits."""
+    machine = replace(machine, last_confirmed=None, failovers=())
+    if any(blocking_rules(machine, now, policy)):
+        return None
+    # The limits themselves disarm the switch.
+    machine = replace(machine, dead_man=None)
+    if policy.dead_man is not None and not why_not_to_count_on(machine, now, policy):
+        return None
+    response = _on_host_loss(machine, now, policy)
+    return None if response.is_covered else response
 
 
 def _on_host_loss(machine: Machine, now: Now, policy: Policy) -> Response:

@@ -292,7 +292,7 @@ def _candidate_commands(
         yield from _confirmations(primary, machine, policy)
     match state:
         case Blocked(reason=BlockReason.COOLDOWN | BlockReason.TOO_MANY_FAILOVERS) if (
-            not _needs_confirmation(machine, policy)
+            not needs_confirmation(machine, policy)
         ):
             yield events.OperatorAcknowledges("")
         case Blocked(reason=BlockReason.SPLIT_BRAIN):
@@ -338,7 +338,7 @@ def _commands_before_failover(machine: Machine, policy: Policy) -> Iterator[even
     for node in sorted(machine.memory.maintenance):
         if _could_take_over(machine, node, policy):
             yield events.OperatorMaintains("", node, None)
-    if _needs_confirmation(machine, policy):
+    if needs_confirmation(machine, policy):
         yield from _confirmations(machine.memory.primary, machine, policy)
         return
     yield from _failovers(machine, policy, overrule="")
@@ -374,7 +374,7 @@ def _confirmations(node: NodeName, machine: Machine, policy: Policy) -> Iterator
         yield replace(confirmation, accept_loss_bytes=accepted)
 
 
-def _needs_confirmation(machine: Machine, policy: Policy) -> bool:
+def needs_confirmation(machine: Machine, policy: Policy) -> bool:
     """Return whether a failover needs an operator to confirm that the primary is off.
 
     It does if the primary is unreachable and cannot be fenced, or if a different cluster answers at
