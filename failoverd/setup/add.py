@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import click
@@ -309,11 +309,19 @@ def _check_host(addition: _Addition) -> tuple[requirements.Requirements, require
     """
     session, source, host = addition.session, addition.source, addition.request.host
     needs = requirements.read_requirements(source)
+    authority = session.configuration.cluster.replication.sslrootcert
+    if not needs.is_in_data_dir(authority):
+        needs = replace(needs, sql={**needs.sql, "tls_files": [*needs.sql["tls_files"], authority]})
     node = session.configuration.cluster.nodes[source.name]
     upstream = (node.replication_host or node.host, source.server.port)
     empty = requirements.inspect_empty_host(addition.host, needs, upstream)
     is_resumed = "add" in session.unfinished.of(addition.name)
     problems = requirements.problems(needs, empty, is_resumed=is_resumed)
+    if authority.startswith(f"{source.server.data_dir}/"):
+        problems.append(
+            f"The copy needs {authority}, which is inside the data directory. Put it elsewhere on"
+            " every host, and change replication.sslrootcert."
+        )
     warnings = list(requirements.version_warnings(needs, empty))
     for difference in requirements.collation_differences(needs, empty):
         if addition.request.allows_other_collation:
