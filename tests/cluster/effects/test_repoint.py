@@ -356,14 +356,11 @@ async def test_promote_prepare_and_repoint_work_on_other_major_versions(installa
 
 
 @pytest.mark.parametrize(("sslmode", "falls_back"), [("prefer", True), ("verify-ca", False)])
-async def test_fallback_to_the_replication_role_never_verifies_less(
-    failed_over, sslmode, falls_back
-):
+async def test_fallback_login_never_verifies_less(failed_over, sslmode, falls_back):
     context = effect_context(failed_over.pg2)
     node = context.nodes[PG2]
-    conninfo = postgres.sql(failed_over.standbys[IN_CONF], "show primary_conninfo;")
-    own = parse_conninfo(conninfo)
-    node = replace(node, replication=Replication(user=own["user"]))
+    user = parse_conninfo(dict(failed_over.saved[FROZEN].values)["primary_conninfo"])["user"]
+    node = replace(node, replication=Replication(user=user))
     attempt = Attempt(replace(context, nodes={PG2: node}), PG2, "")
     credentials = await try_credentials(attempt, f"user=unknown sslmode={sslmode}", node)
     assert bool(credentials.fallback) is falls_back, credentials.note

@@ -1,8 +1,10 @@
 """A rewind keeps the node's own settings and certificates in subdirectories of its data."""
 
+import subprocess
+
 import pytest
 
-from tests.lab.harness.planned import planned, wait_until_all_stream
+from tests.lab.harness.planned import REPLICATION, planned, wait_until_all_stream
 from tests.lab.harness.server import DATA_DIR
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(300)]
@@ -20,7 +22,7 @@ printf "ssl_key_file = 'tls/server.key'\n" >>postgresql.conf
 """
 
 
-def rewound(lab, script):
+def rewound(lab, script, **sections):
     """Run the script on each node to create its own files, then rewind pg1 and return it."""
     servers = lab.pair(synchronous=False)
     for host in servers:
@@ -28,7 +30,7 @@ def rewound(lab, script):
         host.pg_ctl_stop()
         host.start()
     servers[1].wait_until_streaming()
-    w = planned(lab, servers=servers, failover={"salvage": False})
+    w = planned(lab, servers=servers, failover={"salvage": False}, **sections)
     lab.part(w.pg1, w.pg2)
     w.pg1.sql("create table never_seen as select generate_series(1, 1000) n")
     w.pg1.kill9_postmaster()
@@ -48,3 +50,11 @@ def test_rewound_node_keeps_its_certificate(lab):
     pg1 = rewound(lab, CERTIFICATE)
     command = ["openssl", "x509", "-noout", "-subject", "-in", f"{DATA_DIR}/tls/server.crt"]
     assert pg1.run(command).stdout.strip().endswith("pg1")
+
+
+def test_rewind_verifies_its_source_with_a_file_from_the_data_directory(lab, tmp_path):
+    subprocess.run(["sh", "-ec", CERTIFICATE, "sh", tmp_path, "both"], check=True)
+    shared = (f"echo '{file.read_text()}' >tls/{file.name}\n" for file in tmp_path.glob("tls/*"))
+    tls = {"sslmode": "verify-ca", "sslrootcert": f"{DATA_DIR}/tls/server.crt"}
+    pg1 = rewound(lab, CERTIFICATE + "".join(shared), replication=REPLICATION | tls)
+    assert f"sslmode=verify-ca sslrootcert={DATA_DIR}/tls/" in pg1.sql("show primary_conninfo")

@@ -76,3 +76,13 @@ def test_damaged_reply_is_parsed_and_compared_without_an_exception():
 )
 def test_value_is_converted_to_the_form_of_pg_settings(written, value_type, unit, expected):
     assert canonical("name", written, value_type, unit) == expected
+
+
+@pytest.mark.parametrize(
+    ("record", "own"),
+    [({"own_slot_limit": "64"}, "64"), ({"own_slot_limit": None}, None), ({}, "1025")],
+)
+def test_odd_slot_limit_counts_as_ours_only_with_a_script_that_keeps_no_record(record, own):
+    row = ["max_slot_wal_keep_size", "1025", "-1", "integer", "MB", "sighup", "configuration file"]
+    parts = {"settings": {**PARTS["settings"], "running": [row], **record}}
+    assert parse_description(fields_of(parts)).settings[row[0]].own_value == own

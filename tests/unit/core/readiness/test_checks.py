@@ -253,6 +253,8 @@ BROKEN = [
      "would need a new base backup", "failoverd grants --replication replicator"),
     ("rejoin_login", login_fails(PG1, LoginPurpose.REWIND, outcome=LoginOutcome.BUSY), UNKNOWN,
      "no free connection", ""),
+    ("rejoin_login", rehearsed(PG2, stricter_tls=(("sslmode", "verify-ca"),)), WARN, "verify less",
+     "sslmode: verify-ca"),
     ("durability", setting(PG1, "fsync", "off"), WARN, "fsync is off", "fsync = on"),
     ("durability", setting(PG1, "synchronous_commit", "off"), WARN, "before they are", "= on"),
     ("restore_command", of_server(PG2, restore_command="scp postgres@192.0.2.11:/a/%f %p"), WARN,

@@ -1,0 +1,71 @@
+"""The status names a backup server's slot from a change of primary until it streams again."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import GateState, Sender, Slot
+from failoverd.core.state.effects import PreparePrimary, Redirect, Thaw
+from failoverd.core.state.jobs import Job
+from failoverd.core.state.results import PrimaryPrepared, Thawed
+from tests.support.builders import PAIR, PG2, WORDS, cut_off, dead, healthy, streaming
+from tests.support.failover_stages import NOTHING
+from tests.support.reported import reported
+
+AWAY, IN_USE = Slot("vault", False, "reserved", 100), Slot("vault", True, "reserved", 100)
+AWAITED = ["The consumer of the slot vault has not resumed on pg2."]
+
+
+def with_slot(slot):
+    cluster = reported(replace(PAIR, restart=False), GateState.NONE)
+    return cluster.sees(healthy(slots=(slot,)), streaming())
+
+
+def failed_over(slot):
+    cluster = with_slot(slot).sees(dead(), cut_off()).sees(dead(), cut_off()).promotes_pg2()
+    cluster.answered(Redirect, NOTHING).answered(Thaw, Thawed(WORDS))
+    return cluster.answered(PreparePrimary, PrimaryPrepared(WORDS))
+
+
+def problems_with(cluster, *slots, state=""):
+    senders = (Sender("pg_receivewal", "192.0.2.4", state, "async", None),) if state else ()
+    for _ in range(3):
+        cluster.sees(dead(), healthy(timeline=2, slots=slots, senders=senders))
+    problems = cluster.status()["verdict"]["problems"]
+    return [problem["sentence"] for problem in problems if problem["subject"] == "vault"]
+
+
+@pytest.mark.parametrize("slot", [AWAY, IN_USE])
+def test_consumer_is_awaited_until_it_streams_even_across_a_restart(slot):
+    cluster = failed_over(slot)
+    assert problems_with(cluster) == ["pg2 lacks the old primary's slot vault."]
+    assert problems_with(cluster, AWAY) == AWAITED
+    problems_with(cluster, IN_USE, state="catchup")  # It connects, and is refused.
+    cluster = cluster.restarted(away_s=60)
+    assert problems_with(cluster, AWAY) == AWAITED
+    problems_with(cluster, IN_USE, state="streaming")
+    assert problems_with(cluster, AWAY) == []
+
+
+def test_dropping_the_slot_ends_the_wait():
+    cluster = failed_over(AWAY)
+    assert problems_with(cluster, AWAY) == AWAITED
+    assert problems_with(cluster) == []
+
+
+@pytest.mark.parametrize("status", ["lost", ""])
+def test_slot_that_retained_no_wal_is_not_inherited(status):
+    assert problems_with(failed_over(Slot("vault", False, status, None))) == []
+
+
+def test_each_node_that_is_promoted_by_hand_gets_the_slot():
+    cluster = with_slot(IN_USE)
+    problems_with(cluster)
+    assert [slot.name for slot in cluster.asked(PreparePrimary)[0].slots] == ["vault"]
+    for _ in range(3):
+        cluster.sees(healthy(timeline=3), dead())
+    (effect,) = cluster.asked(PreparePrimary)
+    assert (effect.node, effect.slots[0].name) == ("pg1", "vault")
+    assert cluster.machine.jobs[PG2].job is Job.SUPERSEDED
