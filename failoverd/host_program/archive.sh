@@ -35,7 +35,7 @@ verb_take_over() {
 
 # This file holds the megabytes of the last limit that failoverd set. Its name makes a rewind or a
 # copy treat it like postgresql.auto.conf (is_of_this_node).
-LIMIT_RECORD=max_slot_wal_keep_size.failoverd
+LIMIT_RECORD=max_slot_wal_keep_size.record
 
 # bound_slots MEGABYTES: limit the WAL that slots retain to half of the free space, so that consumers
 # that never return cannot fill the disk. Add the slots' backlog, which is on the disk already. Keep an

@@ -32,7 +32,7 @@ select 'secret_settings=' || encode(textsend(json_build_object(
   'overridden', array(select split_part(unnest(setconfig), '=', 1) from pg_db_role_setting
                        where setrole in (0, (select oid from pg_roles where rolname = session_user))
                          and setdatabase in (0, (select oid from pg_database where datname = current_database()))),
-  'own_slot_limit', btrim(pg_read_file('max_slot_wal_keep_size.failoverd', 0, 20, true), chr(10)),
+  'own_slot_limit', btrim(pg_read_file('max_slot_wal_keep_size.record', 0, 20, true), chr(10)),
   'altered', array(select name from pg_file_settings where sourcefile like '%/postgresql.auto.conf' and name is not null),
   'files', (select json_agg(json_build_array(name, setting, applied, error is not null,
                      case when name like '%.%' then current_setting(name, true) end) order by seqno)

@@ -49,7 +49,7 @@ select json_build_object(
   'logical_slots', array(select slot_name from pg_replication_slots where slot_type = 'logical' and not temporary order by 1),
   'slot_limit', coalesce((select setting from pg_file_settings
                            where name = 'max_slot_wal_keep_size' and sourcefile like '%auto.conf' limit 1), ''),
-  'own_slot_limit', btrim(pg_read_file('max_slot_wal_keep_size.failoverd', 0, 20, true), chr(10)),
+  'own_slot_limit', btrim(pg_read_file('max_slot_wal_keep_size.record', 0, 20, true), chr(10)),
   'free_slots', current_setting('max_replication_slots')::int - (select count(*) from pg_replication_slots),
   'unlimited_slots_mb', (select (select coalesce(max(pg_current_wal_lsn() - restart_lsn), 0)::int8 >> 20 from pg_replication_slots)
                            from pg_settings where name = 'max_slot_wal_keep_size' and source = 'default' and not pg_is_in_recovery()),

@@ -15,7 +15,7 @@ from failoverd.setup.steps import RELOAD, Step, sql_step
 from failoverd.text import sql_literal, typed_size
 
 SMALLEST_LIMIT_MB = 64
-LIMIT_RECORD = "max_slot_wal_keep_size.failoverd"
+LIMIT_RECORD = "max_slot_wal_keep_size.record"
 
 
 def slot_steps(servers: Sequence[Member]) -> Iterator[Step]:

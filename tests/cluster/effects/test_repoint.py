@@ -297,7 +297,7 @@ async def test_new_primary_limits_slot_wal_size_only_if_no_limit_is_set(failed_o
     megabytes, source = postgres.sql(failed_over.pg2, limit).split("|")
     assert int(megabytes) >= 64
     assert source == "configuration file"
-    record = failed_over.pg2.data_dir / "max_slot_wal_keep_size.failoverd"
+    record = failed_over.pg2.data_dir / "max_slot_wal_keep_size.record"
     assert record.read_text() == f"{megabytes}\n"
     for recorded, is_kept in (("7", True), ("99999999", False)):
         record.write_text(f"{recorded}\n")

@@ -9,7 +9,7 @@ import pytest
 from failoverd.setup.standby_slots import slot_steps, slot_warnings
 from tests.support.inspected_hosts import pair, steps_for
 
-RECORD = "/data/max_slot_wal_keep_size.failoverd"
+RECORD = "/data/max_slot_wal_keep_size.record"
 SLOT = [("pg1", "the replication slot pg2"), ("pg2", "primary_slot_name = pg2")]
 
 
