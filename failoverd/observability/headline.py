@@ -339,12 +339,13 @@ _ENDED = {
 
 def outage_without_failover(incident: IncidentSummary) -> str:
     """Describe a `false_alarm` in which the primary was seen to turn clients away, or return ""."""
-    if incident["outcome"] != "false_alarm" or incident["diagnosis"] != "busy":
+    is_refusing = incident["diagnosis"] in ("busy", "crashed", "stopped", "recovering")
+    if incident["outcome"] != "false_alarm" or not is_refusing:
         return ""
     primary = incident["old_primary"] or "the primary"
     if incident.get("outage_min_s"):
         return f"writes were down on {primary}"
-    return f"{primary} did not accept new sessions"
+    return f"{primary} did not accept new sessions" if incident["diagnosis"] == "busy" else ""
 
 
 def history_row(incident: IncidentSummary) -> tuple[str, ...]:

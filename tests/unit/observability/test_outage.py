@@ -283,3 +283,12 @@ async def test_promotion_by_hand_is_listed_once_and_has_a_report(situation, tmp_
     assert (old, new, lost) == ("pg1", "pg2", "unknown")
     assert situation == "split" or outage.startswith("at most")
     assert "pg2 was promoted by hand or by another program, and replaced pg1." in report
+
+
+async def test_outage_is_no_false_alarm_if_the_primary_starts_slowly_after_unfence(tmp_path):
+    cluster = after_crash("refused").told(OperatorUnfences("ann", PG1))
+    crashed(cluster.answered(Unfence, Unfenced(WORDS)), 1).sees(healthy(), streaming())
+    journal = await cluster.written_to(tmp_path)
+    row = Incidents(journal).listed("main")[0]
+    journal.close()
+    assert history_row(row)[1:5] == ("writes were down on pg1", "", "", "4.0 s")
