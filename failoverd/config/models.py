@@ -140,7 +140,7 @@ class Detection(Section):
     """How often a new connection is tested in addition to the persistent session.
 
     A standby is tested no more often than its host is probed. When a failure is suspected, every
-    round tests one.
+    round tests one. On an idle server, most tests end at the password prompt.
     """
     timeout: Span = duration("1s")
     """Timeout for each probe."""
@@ -152,7 +152,7 @@ class Detection(Section):
     The test runs periodically and whenever a failure is suspected.
     """
     write_check_interval: Span = duration("10s")
-    """Interval between periodic write checks."""
+    """Interval between periodic write checks. They write nothing while the primary is idle."""
     fast_path: bool = True
     """Fail over once two rounds prove the primary dead, without waiting for `failures` rounds."""
     busy_limit: Duration = duration("60s")

@@ -176,6 +176,7 @@ class PollSchedule:
             timeout_s=policy.timeout_s,
             commits_may_wait=is_primary
             and bool(policy.synchronous_managed or machine.memory.promise),
+            is_wal_needed=write and bool(machine.jobs),
             explains_stall=host and any(is_stalled(r.server) for r in machine.view.nodes.values()),
         )
 

@@ -186,7 +186,7 @@ SET_SESSION="select count(set_config(name, value, false)) as own from (values ('
 # run_psql PREFIX SECONDS ARGUMENT...: run psql as the data directory's owner over the Unix socket.
 # PREFIX is a wrapper command such as `timeout`. SECONDS is the statement timeout; 0 disables it.
 run_psql() {
-	words=$1 session="dbname=postgres connect_timeout=2 options='$SESSION -c statement_timeout=${2}s'"
+	words=$1 session="dbname=postgres application_name=failoverd-host connect_timeout=2 options='$SESSION -c statement_timeout=${2}s'"
 	shift 2
 	# shellcheck disable=SC2086 # split the command prefix into words
 	$words $FD_become "$FD_bin_dir/psql" -X -q -A -t -h "$FD_socket_dir" -p "$FD_port" -U "$FD_superuser" -d "$session" "$@"

@@ -10,6 +10,10 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        case when r.reads_settings then current_setting('data_directory') end as data_directory,
        case when r.in_recovery then null else pg_current_wal_lsn() end::text as written_lsn,
        case when not r.in_recovery then pg_current_wal_flush_lsn() end::text as flushed_lsn,
+       case when not r.in_recovery then pg_current_wal_insert_lsn() end::text as inserted_lsn,
+       (select count(*) from pg_stat_get_backend_idset() as id
+         where pg_get_userbyid(nullif(pg_stat_get_backend_userid(id), 0)) <> session_user)
+         as other_sessions,
        case when r.in_recovery
             then (select received_tli from pg_stat_wal_receiver)
             else ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int

@@ -4,7 +4,7 @@
 # a restart, so a frozen standby that has it shows that the lease was not released.
 
 MARKER=failoverd_armed_ HOLD_SUFFIX=_held
-ASK_SECONDS=2.5 ASK_OPTIONS='' ASK_PREFIX=''
+ASK_SECONDS=2.5 ASK_OPTIONS='' ASK_PREFIX='' ASK_PASSFILE=pgpass
 
 # on_peer NAME ARGUMENT...: run psql on a replication connection to that peer. It uses a WAL sender,
 # so it works even if all ordinary connections are taken.
@@ -16,7 +16,7 @@ peer_psql() {
 	case $conninfo in *"$LINE_END$2 "*) conninfo=${conninfo#*"$LINE_END$2 "} ;; *) return 2 ;; esac
 	shift 2
 	passfile=PGAPPNAME=failoverd
-	! read -r password_line <"$LEASE/pgpass" || [ -z "$password_line" ] || passfile=PGPASSFILE=$LEASE/pgpass
+	! read -r password_line <"$LEASE/pgpass" || [ -z "$password_line" ] || passfile=PGPASSFILE=$LEASE/$ASK_PASSFILE
 	# shellcheck disable=SC2086 # split the command prefix into words
 	$words $AS_WATCHER env "$passfile" PGGSSENCMODE=disable "$FD_bin_dir/psql" -X -w -q -A -t -v VERBOSITY=sqlstate \
 		-d "${conninfo%%"$LINE_END"*} replication=true $ASK_OPTIONS options='-c default_transaction_read_only=off'" "$@"

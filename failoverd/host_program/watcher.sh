@@ -12,6 +12,7 @@
 MISSED_AFTER=250   # without a renewal for this long, the witnesses are asked
 ASK_EVERY=50
 REHEARSE_EVERY=3000 # how often the witnesses are asked while the daemon renews
+LOG_IN_EVERY=60000 # how often that includes a login while the server writes no WAL
 WITNESS_GRANT=300
 OVERSLEPT_GRACE=180 # less than the 2 s that the daemon adds to every grant
 WITHDRAW_EVERY=300
@@ -147,7 +148,7 @@ resume() {
 
 # load SENT: read the record and the lease. SENT is the time of a new lease's first renewal, or 0.
 load() {
-	HAS_RECORD=no RESTARTS=no NEEDED=$NOW known_peers=$FD_peers
+	HAS_RECORD=no RESTARTS=no NEEDED=$NOW known_peers=$FD_peers LOGIN_LSN='' LOGIN_AT=0
 	# shellcheck disable=SC1091 # written by write_record
 	[ ! -r "$LEASE/record" ] || { . "$LEASE/record" && is_same_cluster && HAS_RECORD=yes; }
 	[ "$FD_peers" = "$known_peers" ] || close_witness_session
@@ -182,7 +183,9 @@ handle_event() {
 	unanimous) [ "$first $PHASE" != "$ID expired" ] || ! is_suspended || extend "$((second + WITNESS_GRANT))" ;;
 	releases) [ "$second" != "$ID" ] || [ "$first" -lt "$EPOCH" ] || ! is_armed_phase "$PHASE" || release "on request" ;;
 	sample) note_sample "$first" "$second" "$third" ;;
+	logged_in) LOGIN_AT=$first LOGIN_LSN=$second ;;
 	vouched) [ "$first $PHASE" != "$ID armed" ] || note_witness "$second" "$third" "$fourth" ;;
+	prompted) [ "$first $PHASE" != "$ID armed" ] || VOUCHED=$NOW ;;
 	answered) [ "$first $PHASE" != "$QUESTION armed" ] || note_answer "$second" "$third" "$fourth" ;;
 	withdrew) case $first:$second in "$QUESTION:00000" | "$QUESTION:42704") [ "$WITHDRAWS" != sent ] || WITHDRAWS=dropped ;; esac ;;
 	protected) UNITS_SUM=$first GATE_SCRIPT="$second${third:+ $third}${fourth:+ $fourth}" ;;
@@ -302,12 +305,24 @@ is_serving() {
 # replication saturates, a grant that included the login would have ended before it arrived.
 ask_witness() {
 	ASK_SECONDS=6 ASK_OPTIONS=connect_timeout=5
+	needs_login || ASK_PASSFILE=no-password
 	# shellcheck disable=SC2016 # psql's shell expands it
-	vouches "$1" -c '\! read -r seconds _ </proc/uptime && echo "logged_in=${seconds%.*}${seconds#*.};"' || return
+	vouches "$1" -c '\! read -r seconds _ </proc/uptime && echo "logged_in=${seconds%.*}${seconds#*.};"' || {
+		case $ASK_PASSFILE:$reply in no-password:*fe_sendauth:*) emit prompted "$ID" ;; esac
+		return
+	}
 	logged_in=${reply#*logged_in=}
 	logged_in=${logged_in%%;*}
 	! is_number "$logged_in" || [ "$logged_in" -le "$ASKED" ] || ASKED=$logged_in
 	emit vouched "$ID" "$ASKED" "$1" "$PEER_BYTES"
+	is_missed || emit logged_in "$NOW" "$LAST_LSN"
+}
+
+# Fail if a rehearsal may end at the password prompt, for which log_connections writes one line
+# instead of three. A prompt grants no time. The role cannot change without WAL.
+needs_login() {
+	is_missed || [ "$LOGIN_LSN" != "$LAST_LSN" ] || [ "$LAST_LSN" = 0 ] ||
+		[ "$((NOW - SAMPLED))" -ge "$MISSED_AFTER" ] || [ "$((NOW - LOGIN_AT))" -ge "$LOG_IN_EVERY" ]
 }
 
 # note_witness ASKED NAME BYTES

@@ -35,7 +35,8 @@ class RecentHours:
         self._series: dict[str, array[float]] = {}
 
     def probed(self, report: NodeReport, machine: Machine) -> None:
-        if report.write.outcome is Outcome.OK:
+        # A report repeats the last test write, which on an idle primary may be days old.
+        if report.write.outcome is Outcome.OK and report.began_at - report.write.ended_at < EVERY_S:
             self.note(
                 WRITE, (report.write.ended_at - report.write.began_at) * 1000, report.began_at
             )

@@ -11,7 +11,12 @@ from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, conn
 
 
 async def open_session(
-    address: SqlAddress, monotonic: Monotonic, timeout_s: float, like: SqlSession | None = None
+    address: SqlAddress,
+    monotonic: Monotonic,
+    timeout_s: float,
+    like: SqlSession | None = None,
+    *,
+    logs_in: bool = True,
 ) -> tuple[Look, SqlSession | None]:
     """Connect like `connect`, and mark a timeout as UNANSWERED if the host accepts connections.
 
@@ -19,7 +24,7 @@ async def open_session(
     """
     accepted = asyncio.create_task(_is_accepted(address, timeout_s / 2))
     try:
-        look, session = await connect(address, monotonic, timeout_s, like)
+        look, session = await connect(address, monotonic, timeout_s, like, logs_in=logs_in)
         if look.outcome is Outcome.TIMED_OUT and accepted.done() and accepted.result():
             look = replace(look, code=UNANSWERED)
     finally:

@@ -165,6 +165,12 @@ class Attention:
     """Whether a routine host probe also looks for the reason why a standby does not stream."""
     commits_may_wait: bool = False
     """Whether commits that wait for a standby can take all of the server's connections."""
+    is_wal_needed: bool = False
+    """Whether the write check must write even on an idle primary, because a node is being repaired.
+
+    pg_rewind makes a node replay up to the primary's insert position. After a WAL switch, that lies
+    beyond the last record, so the node becomes consistent only with the next one.
+    """
 
 
 FIND_S = 3.0
@@ -463,6 +469,7 @@ class NodeProbe:
             write_check=attention.write_check,
             fresh_due=attention.fresh or attention.in_doubt,
             is_primary=attention.is_primary,
+            is_routine=not (attention.in_doubt or attention.is_wal_needed),
         )
 
     async def _probe_host(

@@ -36,7 +36,9 @@ from failoverd.core.facts.sync_guarantee import SYNCHRONOUS
 from failoverd.fast_replace import replace
 from failoverd.host_program.status_query import STATUS
 from failoverd.probe.commit_wait import sees_commit_wait
+from failoverd.probe.last_login import LastLogin
 from failoverd.probe.new_session import open_session
+from failoverd.probe.write_check import WriteCheck
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
 
 COLLATIONS = """
@@ -66,14 +68,6 @@ select string_agg(name, ' ' order by name) filter (where pending_restart) as nam
 
 Scanning pg_settings is slow, so it runs only after the server has reloaded its configuration.
 """
-
-WRITE_CHECK = """
-begin;
-set local synchronous_commit = local;
-select pg_logical_emit_message(true, 'failoverd', 'write check');
-commit
-"""
-"""The test write: a durable local commit that needs no table and waits for no standby."""
 
 
 def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
@@ -230,6 +224,10 @@ class SqlProbe:
         """The session and the configuration load time with which a commit was seen to wait."""
         self._failed_trials = 0
         self._last_fresh = NOT_TRIED
+        self._last_login = LastLogin(address)
+        self._status: Mapping[str, Any] = {}
+        """The row of the latest successful status query."""
+        self._write_check: WriteCheck | None = None
         self._collations = ""
         self._settings_loaded = ""
         self._pending_restart: tuple[str, ...] = ()
@@ -244,17 +242,25 @@ class SqlProbe:
         return self._held if self._held is not None and self._held.usable else None
 
     async def round(
-        self, timeout_s: float, *, write_check: bool, fresh_due: bool, is_primary: bool = True
+        self,
+        timeout_s: float,
+        *,
+        write_check: bool,
+        fresh_due: bool,
+        is_primary: bool = True,
+        is_routine: bool = False,
     ) -> SqlRound:
         """Query the persistent session and test a new connection, each within `timeout_s`.
 
         A new connection is not tested in every round. In between, the previous test's result is
-        reused, as long as the persistent session works.
+        reused, as long as the persistent session works. A routine round spares an idle server the
+        login and the write.
         """
         self._ends_at = self._monotonic() + timeout_s
+        earlier_status = self._status
         try:
             if fresh_due or not self._last_fresh.ok:
-                self.connect_now(timeout_s)
+                self.connect_now(timeout_s, logs_in=not is_routine or self._needs_login())
             held, server = await self._query_held(timeout_s)
             if not held.ok:
                 self.connect_now(timeout_s)
@@ -265,6 +271,13 @@ class SqlProbe:
             self._connecting = self._ends_at = None
         if connected is not None:
             fresh, session = connected
+            if fresh.ok and session is None and (not held.ok or self._needs_login()):
+                earlier_status = self._status
+                fresh, session = await open_session(
+                    self._address, self._monotonic, timeout_s, like=self.held
+                )
+            if session is not None:
+                self._last_login.record(earlier_status, fresh.began_at)
             if session is not None and not held.ok:
                 fresh, server = await self._renew(session, timeout_s)
                 renewed = f"monitoring session opened ({held.detail or 'first connection'})"
@@ -274,7 +287,9 @@ class SqlProbe:
                 # daemon again when the backend has exited.
                 session.terminate()
             self._last_fresh = fresh
-        write = await self._write(server, timeout_s) if write_check else NOT_TRIED
+        write = NOT_TRIED
+        if write_check and self._write_check and server is not None and not server.in_recovery:
+            write = await self._write_check.run(timeout_s, is_routine=is_routine)
         if server is not None and server.settings_loaded != self._settings_loaded:
             server = await self._with_settings(server, timeout_s)
         is_trial_due = is_primary and (fresh_due or self._failed_trials < QUICK_TRIALS)
@@ -282,6 +297,10 @@ class SqlProbe:
         if server is not None and server.may_skip_wait and is_trial_due and is_working:
             server = await self._after_trial_commits(server, timeout_s)
         return SqlRound(held, self._last_fresh, write, server)
+
+    def _needs_login(self) -> bool:
+        is_working = self._last_fresh.ok and self.held is not None
+        return not (is_working and self._last_login.still_applies(self._status, self._monotonic()))
 
     async def _after_trial_commits(self, server: ServerFacts, timeout_s: float) -> ServerFacts:
         """Try whether commits wait, if a receiver could release them. Return the facts after that.
@@ -351,14 +370,16 @@ class SqlProbe:
             server, pending_restart=self._pending_restart, slot_settings=self._slot_settings
         )
 
-    def connect_now(self, min_timeout_s: float) -> None:
+    def connect_now(self, min_timeout_s: float, *, logs_in: bool = True) -> None:
         """Start testing a new connection while the status query is still running.
 
         The test has the same deadline as the query, but gets at least `min_timeout_s` seconds.
         """
         if self._connecting is None and self._ends_at is not None:
             left_s = max(min_timeout_s, self._ends_at - self._monotonic())
-            connecting = open_session(self._address, self._monotonic, left_s, like=self.held)
+            connecting = open_session(
+                self._address, self._monotonic, left_s, like=self.held, logs_in=logs_in
+            )
             self._connecting = asyncio.create_task(connecting)
 
     async def again(self, result: SqlRound, timeout_s: float) -> SqlRound:
@@ -373,7 +394,7 @@ class SqlProbe:
         self, session: SqlSession, timeout_s: float
     ) -> tuple[Look, ServerFacts | None]:
         """Query a new session and, if it responds, keep it as the persistent session."""
-        look, server = await _query_status(session, self._monotonic, timeout_s)
+        look, server = await self._query_status(session, timeout_s)
         if server is None:
             await session.close()
             return look, None
@@ -389,34 +410,27 @@ class SqlProbe:
         if not held.usable:
             moment = self._monotonic()
             return Look(Outcome.LOST, moment, moment, "the monitoring session was closed"), None
-        look, server = await _query_status(held, self._monotonic, timeout_s)
+        look, server = await self._query_status(held, timeout_s)
         return look, server and self._with_session(server)
 
-    async def _write(self, server: ServerFacts | None, timeout_s: float) -> Look:
-        if server is None or server.in_recovery or self._held is None:
-            return NOT_TRIED
-        answer = await self._held.run(WRITE_CHECK, timeout_s=timeout_s)
-        if not answer.ok and self._held.usable:
-            await self._held.run("rollback", timeout_s=timeout_s)
-        return answer.look
+    async def _query_status(
+        self, session: SqlSession, timeout_s: float
+    ) -> tuple[Look, ServerFacts | None]:
+        sent_at = self._monotonic()
+        answer = await session.again(STATUS, timeout_s=timeout_s)
+        if not answer.ok:
+            return answer.look, None
+        self._status = answer.row
+        return answer.look, server_facts(answer.row, sent_at)
 
     def _hold(self, session: SqlSession, since: Instant) -> None:
         if self._held is not None:
             self._held.terminate()
         self._held, self._held_since, self._settings_loaded = session, since, ""
+        self._write_check = WriteCheck(session)
         session.on_death(self._on_death)
 
     async def close(self) -> None:
         held, self._held = self._held, None
         if held is not None:
             await held.close()
-
-
-async def _query_status(
-    session: SqlSession, monotonic: Monotonic, timeout_s: float
-) -> tuple[Look, ServerFacts | None]:
-    sent_at: Instant = monotonic()
-    answer = await session.again(STATUS, timeout_s=timeout_s)
-    if not answer.ok:
-        return answer.look, None
-    return answer.look, server_facts(answer.row, sent_at)

@@ -14,6 +14,7 @@ import hashlib
 import ssl
 import struct
 from collections.abc import Callable, Coroutine, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -62,6 +63,19 @@ LONGEST_MESSAGE = 16 << 20
 None of failoverd's queries returns more, so a longer message aborts the connection.
 """
 
+_LOGS_IN = ContextVar("logs_in", default=True)
+"""Passes the argument of `connect` to the protocol, which asyncpg creates."""
+
+_PASSWORD_PROMPTS = (struct.pack("!i", 5), struct.pack("!i", 10))
+"""The authentication requests for MD5 and SCRAM.
+
+Other methods involve a service such as PAM, which may count an abandoned login as a failed one.
+"""
+
+
+class _PasswordPromptError(Exception):
+    """Ends a connection attempt that was meant to go only as far as the password prompt."""
+
 
 class _Protocol(asyncpg.protocol.Protocol):
     """An asyncpg protocol that can read errors and notices that are not valid UTF-8.
@@ -75,6 +89,10 @@ class _Protocol(asyncpg.protocol.Protocol):
     """How many bytes are still to come of a message whose beginning was passed on to asyncpg."""
     _is_first_message = True
 
+    def __init__(self, address: Any, connected: asyncio.Future[None], *arguments: Any) -> None:
+        super().__init__(address, connected, *arguments)
+        self._awaits_prompt = None if _LOGS_IN.get() else connected
+
     def data_received(self, data: bytes) -> None:  # type: ignore[override]
         data, self._rest = self._rest + data, b""
         if self._is_first_message and len(data) >= MESSAGE_HEAD:
@@ -84,6 +102,11 @@ class _Protocol(asyncpg.protocol.Protocol):
                     return
                 data = _as_error_response(data[1:].partition(b"\0")[0])
             self._is_first_message = False
+            is_prompt = data[:1] == b"R" and data.startswith(_PASSWORD_PROMPTS, MESSAGE_HEAD)
+            if is_prompt and self._awaits_prompt and not self._awaits_prompt.done():
+                self._awaits_prompt.set_exception(_PasswordPromptError())
+                self._awaits_prompt = None
+                return
         at, forwarded = self._ahead, []
         begun = 0
         while len(data) - at >= MESSAGE_HEAD:
@@ -378,7 +401,12 @@ async def _resolves(host: str, timeout_s: float) -> bool:
 
 
 async def connect(
-    address: SqlAddress, monotonic: Monotonic, timeout_s: float, like: SqlSession | None = None
+    address: SqlAddress,
+    monotonic: Monotonic,
+    timeout_s: float,
+    like: SqlSession | None = None,
+    *,
+    logs_in: bool = True,
 ) -> tuple[Look, SqlSession | None]:
     """Open a new session within `timeout_s`. Return the outcome and the session, if any.
 
@@ -388,6 +416,8 @@ async def connect(
 
     If a client certificate is configured, `like` is ignored, because the certificate may have been
     renewed.
+
+    Without `logs_in`, a password prompt counts as success, and no session is returned then.
     """
     if address.sslcert is not None:
         like = None
@@ -400,9 +430,12 @@ async def connect(
     if not await _resolves(address.host, timeout_s):
         detail = f"DNS lookup of {address.host} timed out"
         return Look(Outcome.OUR_FAULT, began, monotonic(), detail), None
+    token = _LOGS_IN.set(logs_in)
     try:
         async with asyncio.timeout(timeout_s):
             connection = await _open_connection(address, password, tls)
+    except _PasswordPromptError:
+        return Look(Outcome.OK, began, monotonic(), "the server asked for the password"), None
     except Exception as error:  # noqa: BLE001  # sql_outcome classifies every error
         look = _failed(sql_outcome(error, connecting=True), began, monotonic())
         if address.sslcert is not None and look.outcome is Outcome.LOST:
@@ -413,6 +446,8 @@ async def connect(
         again, session = await connect(address, monotonic, timeout_s - (look.ended_at - began))
         # The first rejection shows that the server is alive, even if the retry ran out of time.
         return (again if again.outcome in SPOKE else look), session
+    finally:
+        _LOGS_IN.reset(token)
     return Look(Outcome.OK, began, monotonic()), SqlSession(connection, monotonic)
 
 

@@ -20,7 +20,8 @@ from failoverd.effects.context import ROLE as IN_RECOVERY
 from failoverd.effects.fence import STREAMS
 from failoverd.effects.prepare_primary import CHECKPOINT, SLOTS
 from failoverd.effects.promote import EXPIRES, GUARDED, READERS, TERMINATE
-from failoverd.probe.server import STATUS, WRITE_CHECK, server_facts
+from failoverd.probe.server import STATUS, server_facts
+from failoverd.probe.write_check import WRITE_CHECK
 from failoverd.transport.postgres import SqlAddress, connect
 from tests.cluster.harness import servers
 

@@ -136,7 +136,6 @@ NETWORK: tuple[Condition, ...] = (
         lambda w: be_idle(w, 5),
         heal,
         serves=False,
-        note="it receives only the daemon's test write, every 10 s",
         is_slow=True,
     ),
     Condition(

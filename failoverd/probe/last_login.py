@@ -1,0 +1,53 @@
+"""Decide whether the test of a new connection needs a whole login.
+
+`log_connections` writes three lines for a login, but only one for a connection that ends at the
+password prompt. By then, the server has forked a backend, negotiated TLS, found a free process
+slot, applied pg_hba.conf and read the role. The rest depends on our password, the catalogs, the
+settings and the number of sessions, so it is repeated when one of them changes.
+Source: src/backend/utils/init/postinit.c (InitPostgres), src/backend/libpq/auth.c (auth_failed).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any
+
+from failoverd.core.facts.cluster import Instant
+from failoverd.transport.postgres import SqlAddress
+
+LOG_IN_EVERY_S = 600.0
+"""The longest time between logins. A password can expire without any change on the server."""
+
+
+class LastLogin:
+    """Remembers the conditions of the last successful login to one server."""
+
+    def __init__(self, address: SqlAddress) -> None:
+        self._address = address
+        self._at = -math.inf
+        self._status: Mapping[str, Any] = {}
+        self._password: object = None
+
+    def record(self, status: Mapping[str, Any], at: Instant) -> None:
+        """Note a login. `status` is the status query's row from before it."""
+        self._at, self._status, self._password = at, status, self._read_password()
+
+    def still_applies(self, status: Mapping[str, Any], now: Instant) -> bool:
+        """Return whether nothing that a login depends on has changed since the last one."""
+        return (
+            bool(self._status)
+            and now - self._at < LOG_IN_EVERY_S
+            and all(
+                status[column] == self._status[column]
+                for column in ("inserted_lsn", "replayed_lsn", "settings_loaded")
+            )
+            and status["other_sessions"] <= self._status["other_sessions"]
+            and self._read_password() == self._password
+        )
+
+    def _read_password(self) -> object:
+        try:
+            return self._address.password()
+        except Exception as error:  # noqa: BLE001  # It equals nothing, so a login reports it.
+            return error

@@ -1,0 +1,69 @@
+"""Test that a primary can commit, without making an idle one write WAL.
+
+Any commit makes `archive_timeout` complete a WAL file, and causes a checkpoint. A routine check
+therefore writes only if the server is busy, or if an application may be unable to write.
+"""
+
+from __future__ import annotations
+
+from failoverd.core.facts.cluster import NOT_TRIED, Look
+from failoverd.transport.postgres import SqlSession
+
+WRITE_CHECK = """
+begin;
+set local synchronous_commit = local;
+select pg_logical_emit_message(true, 'failoverd', 'write check');
+commit
+"""
+"""The test write: a durable local commit that needs no table and waits for no standby."""
+
+WRITE_ACTIVITY = """
+select pg_snapshot_xmax(pg_current_snapshot())::text::int8 as transactions,
+       pg_current_wal_insert_lsn() - pg_current_wal_flush_lsn() > 40
+       or exists (select from pg_stat_get_activity(null)
+                   where datid is not null and not starts_with(application_name, 'failoverd')
+                     and coalesce(backend_type, 'client backend') = 'client backend'
+                     and (starts_with(state, 'idle')
+                          or state_change > now() - interval '0.5 s') is not true)
+       or exists (select from pg_database where age(datfrozenxid) > 2000000000)
+       or exists (select from pg_proc where proname = 'pg_logical_emit_message'
+                     and not has_function_privilege(oid, 'execute')) as may_fail
+"""
+"""A query for the number of write transactions so far, and for any sign that a write may fail.
+
+The signs are unflushed WAL (a page header has at most 40 bytes), a statement that is slow or whose
+state is hidden from us, transaction IDs that are about to run out, and a missing privilege.
+"""
+
+BUSY_TRANSACTIONS = 10
+"""How many write transactions between two checks make a server busy.
+
+Fewer may be the checks of several daemons, which must not keep triggering each other.
+"""
+
+
+class WriteCheck:
+    """Runs the write checks of one session."""
+
+    def __init__(self, session: SqlSession) -> None:
+        self._session = session
+        self._has_passed = False
+        self._transactions: int | None = None
+
+    async def run(self, timeout_s: float, *, is_routine: bool) -> Look:
+        """Commit the test write, or return NOT_TRIED if a routine check has no reason to."""
+        session = self._session
+        if is_routine and self._has_passed:
+            activity = await session.again(WRITE_ACTIVITY, timeout_s=timeout_s)
+            if not activity.ok and not session.usable:
+                return activity.look
+            if activity.ok:
+                earlier, self._transactions = self._transactions, activity.row["transactions"]
+                count = 0 if earlier is None else activity.row["transactions"] - earlier
+                if count < BUSY_TRANSACTIONS and not activity.row["may_fail"]:
+                    return NOT_TRIED
+        answer = await session.run(WRITE_CHECK, timeout_s=timeout_s)
+        if not answer.ok and session.usable:
+            await session.run("rollback", timeout_s=timeout_s)
+        self._has_passed = answer.ok
+        return answer.look
