@@ -236,6 +236,8 @@ read_pid_file() {
 				read -r _ && read -r PID_FILE_STATUS
 		} <"$DATA/postmaster.pid"
 	} 2>/dev/null || :
+	# A power cut may have left anything in the file. Single-user mode writes a negative PID.
+	is_number "${PID_FILE_PID#-}" || PID_FILE_PID='' PID_FILE_STARTED='' PID_FILE_STATUS=''
 }
 
 # Load the facts that were cached while the server was running. REMEMBERED_LIFE identifies the

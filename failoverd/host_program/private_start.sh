@@ -43,19 +43,51 @@ make_room() {
 	return 1
 }
 
-# Remove the lock files of a dead postmaster. They block a start if a power cut has torn them, or if
-# their PID is now a zombie's or another program's.
+# Remove the PID file of a dead postmaster, whose PID a process of the next start could reuse.
 forget_dead_postmaster() {
 	scan
+	[ -n "$PROCESSES" ] || rm -f "$DATA/postmaster.pid"
+}
+
+# Remove each lock file that would block the start of a server that has no process left.
+remove_stale_locks() {
+	socket_dirs=$(print_socket_dirs)
+	scan
 	[ -z "$PROCESSES" ] || return 0
-	rm -f "$DATA/postmaster.pid"
-	socket_lock=$FD_socket_dir/.s.PGSQL.$FD_port.lock holder=''
-	{ read -r holder <"$socket_lock"; } 2>/dev/null || :
+	remove_lock_if_stale "$DATA/postmaster.pid"
+	printf '%s\n' "$socket_dirs" | while IFS= read -r directory; do
+		case $directory in /*) ;; *) directory=$DATA/$directory ;; esac
+		remove_lock_if_stale "$directory/.s.PGSQL.$FD_port.lock"
+	done
+}
+
+# Print the socket directories that the configuration or the last start's options name, one per line.
+print_socket_dirs() {
+	find_configuration
+	printf '%s\n' "$FD_socket_dir"
+	{
+		configured unix_socket_directories
+		printf '%s' "$START_OPTIONS" | sed -n -E 's/^(-k|-[-c]unix.socket.directories=)//p'
+	} | grep -o -E '"[^"]*"|[^," ]([^,]*[^, ])?' | tr -d '"'
+}
+
+# remove_lock_if_stale FILE: PostgreSQL replaces a lock file only if its PID is unused. So remove one
+# that a power cut has torn, or whose PID is now a zombie's, another program's or another server's.
+# Source: src/backend/utils/init/miscinit.c, CreateLockFile.
+remove_lock_if_stale() {
+	holder='' holder_data=''
+	{ { read -r holder && IFS= read -r holder_data; } <"$1"; } 2>/dev/null || :
 	if is_number "$holder"; then
 		{ read -r name <"/proc/$holder/comm"; } 2>/dev/null || return 0
-		case $name in postgres | postmaster) ! read_stat "/proc/$holder" || return 0 ;; esac
+		case $name in postgres | postmaster) ! may_work_in "/proc/$holder" "$holder_data" || return 0 ;; esac
 	fi
-	rm -f "$socket_lock" 2>/dev/null || :
+	rm -f "$1" 2>/dev/null || :
+}
+
+# may_work_in PROCESS DIRECTORY: fail if the process has exited, or is known to work elsewhere.
+may_work_in() {
+	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
+	read_stat "$1" && { [ ! -d "$1/cwd" ] || [ ! -d "$2" ] || [ "$1/cwd" -ef "$2" ]; }
 }
 
 # Cancel an exclusive backup (up to PostgreSQL 14) that a crash has interrupted, as a shutdown would.

@@ -75,6 +75,7 @@ start_service() {
 	find_unit
 	release_service || return 1
 	[ -z "$UNIT" ] || cancel_stuck_start
+	remove_stale_locks
 	if [ -n "$FD_start_command" ]; then
 		run_command "$FD_command_seconds" "$FD_start_command" setsid
 	elif [ -n "$UNIT" ] && MESSAGE=$(unit start "$FD_start_seconds"); then

@@ -202,3 +202,30 @@ async def test_checkpoint_before_a_planned_stop_waits_for_the_archiver(
     answer = await host_client(primary).act("checkpoint_now", seconds="20")
     assert (answer.field("verdict"), answer.field("unarchived")) == ("made", "0")
     assert postgres.sql(primary, "select archived_count from pg_stat_archiver;") == "3"
+
+
+@pytest.mark.parametrize("content", ["", "\0" * 80, "torn\n", "{other_server}\n{data_dir}\n"])
+async def test_start_removes_stale_locks_from_every_socket_directory(primary, standby, content):
+    second = standby.data_dir / "a, b"
+    second.mkdir()
+    second.chmod(0o777)
+    with (standby.data_dir / "postgresql.auto.conf").open("a") as file:
+        file.write(f"unix_socket_directories = '{standby.socket_dir}, \"{second}\" , .'\n")
+    postgres.stop(standby)
+    other_server = (primary.data_dir / "postmaster.pid").read_text().split()[0]
+    name = f".s.PGSQL.{standby.port}.lock"
+    locks = [directory / name for directory in (standby.socket_dir, second, standby.data_dir)]
+    for lock in (*locks, standby.data_dir / "postmaster.pid"):
+        lock.write_text(content.format(other_server=other_server, data_dir=standby.data_dir))
+    start = script(standby, "start", pg_ctl(standby, "-l", standby.log, "-w", "start"))
+    assert (await host_client(standby).facts()).processes == ()
+    assert (await host_client(standby).act("start", start_command=start)).done
+    assert servers.in_recovery(standby)
+
+
+async def test_start_keeps_the_socket_lock_of_another_running_server(primary, standby):
+    postgres.stop(standby)
+    lock = standby.socket_dir / f".s.PGSQL.{standby.port}.lock"
+    lock.write_text(held := (primary.data_dir / "postmaster.pid").read_text())
+    assert not (await host_client(standby).act("start")).done
+    assert lock.read_text() == held
