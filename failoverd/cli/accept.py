@@ -95,7 +95,7 @@ def _accept_host_key(obj: Context, node: str) -> None:
     except ValueError as error:
         fail(f"refused: could not read the host key of {node}: {error}")
     obj.confirm(
-        f"The new host key is {key.get_algorithm()} {key.get_fingerprint()}. To verify it, run"
+        f"The host key is {key.get_algorithm()} {key.get_fingerprint()}. To verify it, run"
         f" `ssh-keygen -l -f FILE` on the console of {node}, where FILE is the"
         " /etc/ssh/ssh_host_*_key.pub of that type."
     )

@@ -27,7 +27,15 @@ from failoverd.core.diagnosis.standby_condition import (
     abnormal_conditions,
     condition_of,
 )
-from failoverd.core.facts.cluster import BECOME, HOST_KEY, NO_CANDIDATE_TEXT, NodeName, Now, Outcome
+from failoverd.core.facts.cluster import (
+    BECOME,
+    HOST_KEY,
+    NO_CANDIDATE_TEXT,
+    NO_HOST_KEY,
+    NodeName,
+    Now,
+    Outcome,
+)
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.safeguards import GATE_PARTS, REINSTALL, Safeguard, missing_text
@@ -562,7 +570,8 @@ def _safeguard_problems(machine: Machine, policy: Policy) -> list[Problem]:
     found: list[tuple[NodeName, str]] = []
     for node in sorted(policy.nodes):
         look, gate = machine.view.report(node).host.look, machine.gates.get(node)
-        if look.outcome is Outcome.MISCONFIGURED and look.code not in (HOST_KEY, BECOME):
+        has_other_fix = look.code in (HOST_KEY, NO_HOST_KEY, BECOME)
+        if look.outcome is Outcome.MISCONFIGURED and not has_other_fix:
             found.append((node, f"failoverd's SSH key or host program does not work on {node}."))
         elif gate is not None and (_has_working_primary(machine) or node == machine.memory.primary):
             found += [

@@ -22,7 +22,7 @@ from typing import NamedTuple
 import asyncpg
 import asyncssh
 
-from failoverd.core.facts.cluster import CANNOT_FORK, HOST_KEY, Outcome
+from failoverd.core.facts.cluster import CANNOT_FORK, HOST_KEY, NO_HOST_KEY, Outcome
 from failoverd.text import shortened
 
 CANNOT_CONNECT_NOW = "57P03"
@@ -34,7 +34,7 @@ class Failure(NamedTuple):
     outcome: Outcome
     words: str
     code: str = ""
-    """The error's SQLSTATE, or HOST_KEY if an SSH host key could not be verified."""
+    """The error's SQLSTATE, or HOST_KEY or NO_HOST_KEY for an unverified SSH host key."""
 
 
 _BY_SQLSTATE: tuple[tuple[str, Outcome], ...] = (
@@ -218,12 +218,17 @@ def _outcome_of_several(error: OSError) -> Outcome:
     return next((outcome for outcome in _STRONGEST_FIRST if outcome in outcomes), Outcome.UNKNOWN)
 
 
+class UnknownHostError(asyncssh.HostKeyNotVerifiable):
+    """The known hosts file has no entry for the address, so no key was compared."""
+
+
 def ssh_outcome(error: BaseException) -> Failure:
     """Classify an SSH connection or command error. The outcome is never OK."""
     match error:
         case asyncssh.HostKeyNotVerifiable():
             words = f"host key not verifiable: {_message(error)}"
-            return Failure(Outcome.MISCONFIGURED, words, HOST_KEY)
+            code = NO_HOST_KEY if isinstance(error, UnknownHostError) else HOST_KEY
+            return Failure(Outcome.MISCONFIGURED, words, code)
         case _ if isinstance(error, _SSH_MISCONFIGURED):
             return Failure(Outcome.MISCONFIGURED, f"SSH login failed: {_message(error)}")
         case asyncssh.ConnectionLost() | asyncssh.ChannelOpenError():

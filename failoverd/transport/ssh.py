@@ -30,7 +30,7 @@ from failoverd.config.section import Ssh
 from failoverd.core.facts.cluster import Instant, NodeName
 from failoverd.core.readiness.survey import Login
 from failoverd.durable_file import write_file
-from failoverd.transport.error_outcomes import Failure, ssh_outcome
+from failoverd.transport.error_outcomes import Failure, UnknownHostError, ssh_outcome
 from failoverd.transport.host import (
     Exchange,
     Host,
@@ -125,7 +125,11 @@ CLOSE_GRACE_S = 1.0
 NEW_FOR_S = 3.0
 """How long a completed login shows that a connection works. It outlasts any short probe."""
 
-PAUSE_AFTER_S = {asyncssh.PermissionDenied: 10.0, asyncssh.HostKeyNotVerifiable: 2.0}
+PAUSE_AFTER_S = {
+    asyncssh.PermissionDenied: 10.0,
+    asyncssh.HostKeyNotVerifiable: 2.0,
+    UnknownHostError: 2.0,
+}
 """How long to wait before the next SSH login, after two in a row have failed with this error.
 
 The wait avoids a lockout. OpenSSH 9.8 and later give the client's address a penalty for each
@@ -436,21 +440,28 @@ class SshHost(Host):
     async def _connect(self) -> _Line:
         ssh = self._address.ssh
         async with asyncio.timeout(ssh.connect_timeout):
-            connection = await asyncssh.connect(
-                self._address.host,
-                ssh.port,
-                username=ssh.user,
-                client_keys=[str(ssh.key)],
-                # Always pass known hosts: with None, asyncssh would not verify the host key.
-                known_hosts=await asyncio.to_thread(_known_hosts, ssh.host_keys),
-                utf8_decode_errors="replace",  # a banner may be in any encoding
-                config=None,
-                agent_path=None,
-                preferred_auth="publickey",
-                encryption_algs=CIPHERS,
-                connect_timeout=ssh.connect_timeout,
-                login_timeout=ssh.connect_timeout,
-            )
+            known_hosts = await asyncio.to_thread(_known_hosts, ssh.host_keys)
+            try:
+                connection = await asyncssh.connect(
+                    self._address.host,
+                    ssh.port,
+                    username=ssh.user,
+                    client_keys=[str(ssh.key)],
+                    # Always pass known hosts: with None, asyncssh would not verify the host key.
+                    known_hosts=known_hosts,
+                    utf8_decode_errors="replace",  # a banner may be in any encoding
+                    config=None,
+                    agent_path=None,
+                    preferred_auth="publickey",
+                    encryption_algs=CIPHERS,
+                    connect_timeout=ssh.connect_timeout,
+                    login_timeout=ssh.connect_timeout,
+                )
+            except asyncssh.HostKeyNotVerifiable as error:
+                if known_hosts.has_matched:
+                    raise
+                reason = f"{ssh.host_keys} has no entry for {self._address.host}"
+                raise UnknownHostError(reason) from error
         if not connection.is_closed():
             tcp = connection.get_extra_info("socket")
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
@@ -494,12 +505,23 @@ def _ignore_failure(attempt: asyncio.Task[Any]) -> None:
         attempt.exception()
 
 
-def _known_hosts(file: Path) -> asyncssh.SSHKnownHosts:
+class _KnownHosts(asyncssh.SSHKnownHosts):
+    """Records whether a login found any entry, by the host's name or by its IP address."""
+
+    has_matched = False
+
+    def match(self, host: str, addr: str, port: int | None) -> Any:
+        entries = super().match(host, addr, port)
+        self.has_matched = any(entries)
+        return entries
+
+
+def _known_hosts(file: Path) -> _KnownHosts:
     """Load a known hosts file. Raises OSError.
 
     Invalid lines are skipped, as OpenSSH does. asyncssh on its own would reject the whole file.
     """
-    known_hosts = asyncssh.import_known_hosts("")
+    known_hosts = _KnownHosts()
     for line in file.read_text(errors="replace").splitlines():
         with contextlib.suppress(ValueError):
             known_hosts.load(line)

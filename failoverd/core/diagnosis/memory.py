@@ -27,6 +27,7 @@ from failoverd.core.diagnosis.overload import Overload, update_overload
 from failoverd.core.facts.cluster import (
     COPY_CLIENTS,
     HOST_KEY,
+    NO_HOST_KEY,
     SILENT,
     SPOKE,
     ClusterView,
@@ -476,6 +477,8 @@ def changed_identity(memory: Memory, report: NodeReport) -> Mapping[str, str]:
     changed: dict[str, str] = {}
     if report.host.look.code == HOST_KEY:
         changed[HOST_KEY] = "the node's SSH host key has changed"
+    if report.host.look.code == NO_HOST_KEY:
+        changed[HOST_KEY] = "no SSH host key is known for the node's current address"
     if server is not None and memory.is_of_another_cluster(server):
         system = f"system identifier {server.system_identifier}, not {memory.system_identifier}"
         changed["system_identifier"] = f"the server belongs to another cluster ({system})"

@@ -1,4 +1,4 @@
-"""Detect a standby that waiting will not bring back, because its WAL or its slot is gone.
+"""Detect a standby that waiting will not bring back, because its WAL, slot or upstream is gone.
 
 Such a standby is called stranded. PostgreSQL refuses an invalidated slot even if the WAL still
 exists. Source: PostgreSQL documentation, "pg_replication_slots".
@@ -40,17 +40,31 @@ def why_slot_is_gone(view: ClusterView, node: NodeName, policy: Policy) -> str:
     return f"the replication slot {name} on {upstream} {problem}" if problem else ""
 
 
-def _awaited_upstream(view: ClusterView, node: NodeName, policy: Policy) -> NodeName | None:
-    """Return the responding node from which a stalled standby should be streaming, if any.
+def _waits_for_wal(server: ServerFacts) -> bool:
+    """Return whether a standby needs its upstream now, and does not stream from it.
 
     A standby starts no WAL receiver until it has replayed the WAL on its disk and in its archive.
     Until then its position shows nothing.
     """
+    is_frozen = server.primary_slot_name.startswith(FROZEN_SLOT)
+    return is_stalled(server) and not (server.replay_paused or server.is_replaying or is_frozen)
+
+
+def _awaited_upstream(view: ClusterView, node: NodeName, policy: Policy) -> NodeName | None:
+    """Return the responding node from which a stalled standby should be streaming, if any."""
     server = view.server(node)
-    if server is None or not is_stalled(server) or server.replay_paused or server.is_replaying:
+    if server is None or not _waits_for_wal(server):
         return None
     upstream = policy.node_at(server.upstream_host, server.upstream_port)
     sender = view.server(upstream)
-    if sender is None or upstream == node or server.primary_slot_name.startswith(FROZEN_SLOT):
+    if sender is None or upstream == node:
         return None
     return upstream if sender.system_identifier == server.system_identifier else None
+
+
+def has_unknown_upstream(view: ClusterView, node: NodeName, policy: Policy) -> bool:
+    """Return whether a standby waits for WAL from an address that is no other node's."""
+    server = view.server(node)
+    if server is None or not _waits_for_wal(server):
+        return False
+    return policy.node_at(server.upstream_host, server.upstream_port) in (None, node)

@@ -170,6 +170,9 @@ _OUTCOME_WORDS = {
 HOST_KEY = "host_key"
 """Failure code: the SSH host key does not match the known one."""
 
+NO_HOST_KEY = "no_host_key"
+"""Failure code: no SSH host key is known for the address, which may be new."""
+
 BECOME = "become"
 """Failure code: the command that switches user, such as sudo, was refused."""
 

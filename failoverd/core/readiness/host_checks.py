@@ -11,6 +11,7 @@ from failoverd.core.facts.cluster import (
     HOST_KEY,
     HOST_PROGRAM,
     NO_DATA_DIR,
+    NO_HOST_KEY,
     Look,
     NodeName,
     Outcome,
@@ -514,14 +515,16 @@ SESSIONS = "select usename, state, count(*) from pg_stat_activity group by 1, 2 
 def ssh_host_key(survey: Survey, node: NodeName) -> Check | None:
     """The SSH host key matches the one in `known_hosts`."""
     look = survey.host_look(node)
+    accept = here(
+        f"failoverd accept {shell_word(node)}", "this shows the host key before accepting it"
+    )
+    if look.code == NO_HOST_KEY:
+        return fails("known_hosts has no SSH host key for the node's current address", accept)
     if look.code == HOST_KEY:
         return fails(
             "the node's SSH host key does not match known_hosts, so this may be a different host"
             f" ({look.detail or 'the entry for its address'})",
-            here(
-                f"failoverd accept {shell_word(node)}",
-                "this shows the new host key before accepting it",
-            ),
+            accept,
         )
     return passes("the node's SSH host key matches") if look.ok else _NO_LOGIN
 
@@ -534,7 +537,7 @@ def ssh_login(survey: Survey, node: NodeName) -> Check | None:
     look = survey.host_look(node)
     if look.ok:
         return passes("SSH works")
-    if look.code in (HOST_KEY, BECOME) or look.outcome is Outcome.NOT_TRIED:
+    if look.code in (HOST_KEY, NO_HOST_KEY, BECOME) or look.outcome is Outcome.NOT_TRIED:
         return _NO_LOGIN
     if _is_unresponsive(survey, node):
         return fails(

@@ -33,12 +33,17 @@ from failoverd.core.diagnosis.memory import (
     streams_directly,
 )
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
-from failoverd.core.diagnosis.stranded import why_slot_is_gone, why_wal_is_gone
+from failoverd.core.diagnosis.stranded import (
+    has_unknown_upstream,
+    why_slot_is_gone,
+    why_wal_is_gone,
+)
 from failoverd.core.facts.cluster import (
     FROZEN_SLOT,
     MAX_DOUBLINGS,
     ControlState,
     Guard,
+    Instant,
     NodeName,
     NodeReport,
     Now,
@@ -199,14 +204,45 @@ def _repoint_job(machine: Machine, node: NodeName, policy: Policy) -> NodeJob | 
     report, view = machine.view.report(node), machine.view
     if follows_old_primary(report, machine, policy):
         return NodeJob(Job.REPOINTING, machine.epoch)
-    if not (why_wal_is_gone(view, node, policy) or why_slot_is_gone(view, node, policy)):
+    is_stranded = why_wal_is_gone(view, node, policy) or why_slot_is_gone(view, node, policy)
+    if not (is_stranded or _has_upstream_moved(machine, node, policy)):
         return None
     if node in machine.memory.maintenance or report.has_our_guard:
         return None
     if not is_calm(machine) or mode_of(machine, policy) is Mode.OBSERVE:
         return None
     # Only a retry checks the WAL first. A new slot would retain WAL in vain if the old is gone.
-    return NodeJob(Job.REPOINTING, machine.epoch, attempt=1, is_stranded=True)
+    job = NodeJob(Job.REPOINTING, machine.epoch, attempt=1, is_stranded=True)
+    return job if is_stranded else replace(job, retry_at=Instant(report.began_at + RECONNECT_S))
+
+
+RECONNECT_S = 10.0
+"""How long a standby may try an unknown address, which could be a virtual IP of its upstream.
+
+This is twice PostgreSQL's default `wal_retrieve_retry_interval`.
+"""
+
+
+def _has_upstream_moved(machine: Machine, node: NodeName, policy: Policy) -> bool:
+    """Return whether a standby that used to stream from a node now waits for an unknown address.
+
+    One that follows an outside server, or uses an unconfigured network, was never seen to do so.
+    """
+    if not has_unknown_upstream(machine.view, node, policy):
+        return False
+    memory, server, primary = (
+        machine.memory,
+        machine.view.server(node),
+        machine.primary_report.server,
+    )
+    if server is None or primary is None or memory.is_of_another_cluster(server):
+        return False
+    if server.received_lsn is None or primary.written_lsn is None:
+        return False
+    # A restored primary often has a new address, and a job would hide the fork from `detect_forks`.
+    timeline = memory.standby_timelines.get(node, memory.timeline)
+    is_ahead = (timeline, server.received_lsn) > (memory.timeline, primary.written_lsn)
+    return not is_ahead and (node in memory.application_names or node in memory.upstreams)
 
 
 def is_calm(machine: Machine) -> bool:

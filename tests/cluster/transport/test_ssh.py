@@ -260,6 +260,7 @@ async def test_wrong_host_key_is_rejected(sshd, keys, connect):
     answer = await host.call("reach", REACH, timeout_s=10)
     assert (answer.outcome, answer.done) == (Outcome.MISCONFIGURED, False)
     assert "host key" in answer.run.output
+    assert answer.code == "host_key"
 
 
 @needs_sshd
@@ -267,7 +268,7 @@ async def test_unknown_host_is_rejected(sshd, keys, connect):
     address = keys.address(sshd.port)
     address.ssh.host_keys.write_text("")
     answer = await connect(address).call("reach", REACH, timeout_s=10)
-    assert answer.outcome is Outcome.MISCONFIGURED
+    assert (answer.outcome, answer.code) == (Outcome.MISCONFIGURED, "no_host_key")
 
 
 @needs_sshd

@@ -219,3 +219,41 @@ def test_failed_attempt_is_a_problem_of_its_own_with_a_command_to_retry():
 def test_verdict_names_a_missing_data_directory():
     daemon = watching(AUTO).sees(healthy(), without_data)
     assert ("node", "pg2 has no data directory.") in problems(daemon)
+
+
+LISTS_PG2 = healthy(senders=(sender(PG2),))
+
+
+def at_old_address(lag=0, **facts):
+    return cut_off(lag, reach=Outcome.NOT_TRIED, **{"upstream_host": "192.0.2.99", **facts})
+
+
+@pytest.mark.parametrize(
+    "facts",
+    [{}, {"upstream_host": HOSTS[PG2]}, {"upstream_host": HOSTS[PG1], "upstream_port": 5433}],
+    ids=["host", "swapped", "port"],
+)
+def test_standby_follows_the_primary_to_a_new_address_even_after_a_daemon_restart(facts):
+    daemon, standby = watching(AUTO, primary=LISTS_PG2).restarted(), at_old_address(**facts)
+    assert daemon.sees(healthy(), standby).sees(healthy(), standby).asked(Repoint) == []
+    (repoint,) = daemon.sees(healthy(), standby, after=10).asked(Repoint)
+    assert (repoint.node, repoint.upstream) == (PG2, PG1)
+
+
+def test_cascading_standby_follows_its_upstream_to_a_new_address():
+    daemon = watching(TRIO).sees(healthy(), streaming(), streaming(upstream=HOSTS[PG2]))
+    daemon.sees(healthy(), streaming(), at_old_address()).wakes(10)
+    assert [repoint.upstream for repoint in daemon.asked(Repoint)] == [PG2]
+
+
+def test_standby_that_reconnects_through_a_virtual_ip_keeps_it():
+    daemon = watching(AUTO, primary=LISTS_PG2).sees(healthy(), at_old_address())
+    daemon.sees(LISTS_PG2, streaming(upstream="192.0.2.99"), after=5)
+    assert not daemon.wakes(10).machine.jobs
+
+
+def test_standby_that_is_ahead_of_a_primary_restored_at_a_new_address_is_not_repointed():
+    daemon = watching(AUTO, primary=LISTS_PG2)
+    for _ in range(15):
+        assert not daemon.sees(healthy(), at_old_address(-500)).machine.jobs
+    assert PG2 in daemon.machine.memory.forked
