@@ -18,6 +18,7 @@ from failoverd import clock
 from failoverd.clock import monotonic
 from failoverd.config.models import Configuration
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver
+from failoverd.core.diagnosis.starting_standby import is_starting
 from failoverd.core.diagnosis.stranded import is_stalled
 from failoverd.core.facts.cluster import Cause, Instant, NodeName
 from failoverd.core.policy import Policy
@@ -177,8 +178,14 @@ class PollSchedule:
             commits_may_wait=is_primary
             and bool(policy.synchronous_managed or machine.memory.promise),
             is_wal_needed=write and bool(machine.jobs),
-            explains_stall=host and any(is_stalled(r.server) for r in machine.view.nodes.values()),
+            explains_stall=host and _needs_stall_explained(machine, name),
         )
+
+
+def _needs_stall_explained(machine: Machine, name: NodeName) -> bool:
+    if name != machine.memory.primary and is_starting(machine.view.report(name)):
+        return True
+    return any(is_stalled(report.server) for report in machine.view.nodes.values())
 
 
 def is_calm(state: State) -> bool:

@@ -53,8 +53,39 @@ after_label() {
 
 # Print the latest error in the log of a server that keeps running, such as its WAL receiver's.
 recent_error() {
+	read_pid_file
+	if [ "$PID_FILE_STATUS" = starting ] && refusal=$(run_psql 'timeout -k 1 2' 2 -w -c '' 2>&1 </dev/null | grep -a -m 1 ':  '); then
+		tail -n 20000 "$(newest_log)" 2>/dev/null | error_among_refusals "$refusal"
+		return
+	fi
 	tail -n 20 "$(newest_log)" 2>/dev/null |
 		sed -n -E '/FATAL: *(the database system is|terminating )/d; s/.*(FATAL|PANIC): *(.{1,250}).*/\1: \2/p' | tail -n 1
+}
+
+# error_among_refusals REFUSAL: read the log of a server that refuses connections, in plain, CSV or
+# JSON format, and print its latest other fatal error. REFUSAL is psql's error message, which shows
+# how this version and language spell both FATAL and the refusal. Entries before the first such
+# refusal of this run are obsolete. A run begins with the version string, which is not translated.
+error_among_refusals() {
+	severity=${1%%:  *} refusal=${1#*:  }
+	severity=${severity##*: }
+	label="($(printf '%s' "$severity" | sed 's/[[:punct:]]/./g')|FATAL)"
+	grep -a -F -e "$severity" -e FATAL -e ', compiled by ' | sed -n -E "
+		/PostgreSQL .*, compiled by /{s/.*/start/p;d;}
+		s/,$label,[0-9A-Z]{5},\"(([^\"]|\"\")*)\".*/\\1:  \\2/
+		s/\"error_severity\":\"$label\".*\"message\":\"(([^\"\\\\]|\\\\.)*)\".*/\\1:  \\2/
+		s/$label:  /\\$LINE_END/
+		s/.*\\n//p" | sed '$!N; /^\(.*\)\n\1$/!P; D' | { # A shell reads slowly, so drop repetitions.
+		latest='' is_current=''
+		while IFS= read -r entry; do
+			case ${entry#57P03: } in
+			start) latest='' is_current='' ;;
+			"$refusal") is_current=yes ;;
+			*) [ -z "$is_current" ] || latest="$severity: $entry" ;;
+			esac
+		done
+		printf '%.1000s' "$latest"
+	}
 }
 
 # The server rewrites postmaster.opts at each start, so an older log belongs to an earlier run.

@@ -27,6 +27,7 @@ from failoverd.core.diagnosis.standby_condition import (
     abnormal_conditions,
     condition_of,
 )
+from failoverd.core.diagnosis.starting_standby import is_starting
 from failoverd.core.facts.cluster import (
     BECOME,
     HOST_KEY,
@@ -529,7 +530,8 @@ def _why_node_does_not_work(machine: Machine, node: NodeName, now: Now, policy: 
     if not report.heard:
         return f"The standby {node} is down."
     if condition_of(report.server) in (Condition.DOWN, Condition.UNREADABLE):
-        return f"The standby {node} cannot be queried."
+        symptom = "is starting up" if is_starting(report) else "cannot be queried"
+        return f"The standby {node} {symptom}."
     return "" if job is None and report.is_standby else f"{node} does not follow the primary yet."
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
+from failoverd.core.diagnosis.starting_standby import start_obstacle
 from failoverd.core.facts.cluster import (
     BECOME,
     CANNOT_FORK,
@@ -387,9 +388,16 @@ def sql(survey: Survey, node: NodeName) -> Check | None:
         return not_known("SQL has not been probed yet")
     if look.outcome is Outcome.OUR_FAULT:
         return fails(message, OURS)
-    facts = survey.view.report(node).host.facts
-    message += "" if facts is None else facts.log_quote
-    return fails(message, _sql_fix(survey, node, look))
+    return _failed_query(survey, node, look, message)
+
+
+def _failed_query(survey: Survey, node: NodeName, look: Look, message: str) -> Check:
+    report = survey.view.report(node)
+    has_source = survey.primary is not None and survey.view.report(survey.primary).writable
+    if has_source and (obstacle := start_obstacle(report)):
+        return fails(f"this standby {obstacle.problem}", here(obstacle.command, obstacle.condition))
+    quote = "" if report.host.facts is None else report.host.facts.log_quote
+    return fails(message + quote, _sql_fix(survey, node, look))
 
 
 def _missing_data_fix(node: NodeName) -> Fix:

@@ -22,8 +22,9 @@ from failoverd.core.commands.operator_commands import (
 )
 from failoverd.core.commands.rebuild import missing_data_text
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, FailsOver
-from failoverd.core.diagnosis.stranded import is_stalled
-from failoverd.core.facts.cluster import Lsn, NodeName
+from failoverd.core.diagnosis.starting_standby import start_obstacle
+from failoverd.core.diagnosis.stranded import has_unknown_upstream, is_stalled
+from failoverd.core.facts.cluster import FROZEN_SLOT, Lsn, NodeName, ServerFacts
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.preconditions import FailoverPreview, trial_election
 from failoverd.core.policy import Choice, Mode, Policy, RejoinChoice
@@ -33,7 +34,7 @@ from failoverd.core.state import events
 from failoverd.core.state.jobs import RECORDED, Job
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Suspect
-from failoverd.text import as_sentence, listed, shell_word, size, span
+from failoverd.text import as_sentence, capital, listed, shell_word, size, span
 
 
 def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> str:
@@ -196,12 +197,9 @@ def way_back(machine: Machine, node: NodeName, policy: Policy) -> str:
         return ""
     if report.lacks_data_directory:
         return missing_data_text(report)
-    lines: list[str] = []
-    facts, count = report.host.facts, machine.divergences.get(node)
-    if is_stalled(report.server) and facts is not None and facts.last_error:
-        lines.append(f"The last error in the log of {node} is {facts.last_error}")
+    lines, count = list(_why_not_streaming(machine, node, policy)), machine.divergences.get(node)
     if job is None or job.job not in LEFT_OUT:
-        return "".join(lines)
+        return "\n".join(lines)
     commits = count.divergence if count and count.divergence and count.divergence.commits else None
     if node in machine.memory.maintenance:
         if commits and policy.rejoin is RejoinChoice.AUTO:
@@ -221,6 +219,36 @@ def way_back(machine: Machine, node: NodeName, policy: Policy) -> str:
             f" failoverd maintenance on {name}"
         )
     return "\n".join(lines)
+
+
+def _why_not_streaming(machine: Machine, node: NodeName, policy: Policy) -> Iterator[str]:
+    """Yield why a running standby does not stream, and a command if failoverd will not help it."""
+    report, job = machine.view.report(node), machine.jobs.get(node)
+    server, facts, command = report.server, report.host.facts, ""
+    rejoin = f"failoverd rejoin {shell_word(node)}"
+    if is_stalled(server) and facts is not None and facts.last_error:
+        yield f"The last error in the log of {node} is {facts.last_error}"
+    if job is not None and job.job in LEFT_OUT:
+        return
+    if obstacle := start_obstacle(report):
+        yield as_sentence(f"{node} {obstacle.problem}")
+        command = f"{capital(obstacle.condition)}: {obstacle.command}"
+    elif server is not None and has_unknown_upstream(machine.view, node, policy):
+        address = f"{server.upstream_host}:{server.upstream_port}"
+        yield f"{node} tries to stream from {address}, which is no other node's configured address."
+        command = "" if job else f"To make it follow the primary: {rejoin}"
+    elif server is not None and server.in_recovery and job is None and _lacks_upstream(server):
+        yield f"The primary_conninfo of {node} names no host."
+        command = f"To make it follow the primary: {rejoin}"
+    is_harmless = command and node not in machine.memory.forked
+    if is_harmless and not command_refusal(machine, events.OperatorRejoins("", node), policy):
+        yield command
+
+
+def _lacks_upstream(server: ServerFacts) -> bool:
+    is_frozen = server.primary_slot_name.startswith(FROZEN_SLOT)
+    is_idle = server.receiver_readable and server.receiver is None
+    return is_idle and not (server.upstream_host or is_frozen)
 
 
 def _advice_for_held_start(machine: Machine) -> str:

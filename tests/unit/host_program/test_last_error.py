@@ -1,5 +1,6 @@
 """The error with which a server stopped is quoted from its log, with its detail and hint."""
 
+import os
 import subprocess
 from dataclasses import replace
 from pathlib import Path
@@ -86,3 +87,36 @@ def test_failed_revert_quotes_the_error():
         daemon.answered(Unfence, EffectFailed("not_started", Evidence(QUOTE))).wakes(10)
     assert isinstance(daemon.state, Blocked)
     assert QUOTE in daemon.state.why
+
+
+FORMATS = {
+    "plain": "2030-01-01 00:00:00 UTC [7] {0}:  {1}\n",
+    "csv": '2030-01-01 00:00:00 UTC,,,7,,0,{0},XX000,"{1}",,,"","walreceiver"\n',
+    "json": '{{"pid":7,"error_severity":"FATAL","state_code":"XX000","message":"{1}","a":"b"}}\n',
+}
+START = "LOG:  PostgreSQL 15.4 on x86_64-pc-linux-gnu, compiled by gcc, 64-bit startet\n"
+
+
+@pytest.mark.parametrize("log_format", FORMATS)
+@pytest.mark.parametrize(
+    ("severity", "refusal"),
+    [
+        ("FATAL", "the database system is starting up"),
+        ("FATAL", "das Datenbanksystem nimmt noch keine Verbindungen an"),
+        ("致命错误", "数据库系统启动中"),
+        ("ÖLÜMCÜL (FATAL)", "veritabani sistemi başliyor"),
+    ],
+)
+def test_current_error_is_found_among_refusals_in_any_language(log_format, severity, refusal):
+    def quote(*messages):
+        log = (m if m == START else FORMATS[log_format].format(severity, m) for m in messages)
+        from_psql = (
+            f'psql: error: connection to server on socket "/s" failed: {severity}:  {refusal}'
+        )
+        command = ["sh", "-uc", f'{FUNCTIONS}\nerror_among_refusals "$1"', "sh", from_psql]
+        environment = {**os.environ, "LC_ALL": "C", "LINE_END": "\n"}
+        return subprocess.check_output(command, input="".join(log), text=True, env=environment)
+
+    error = f"could not connect: {severity}:  {refusal}"
+    assert quote(START, refusal, "older", error, *[refusal] * 500) == f"{severity}: {error}"
+    assert quote(refusal, error, START, "the refusal of an earlier phase", refusal) == ""

@@ -257,3 +257,11 @@ def test_standby_that_is_ahead_of_a_primary_restored_at_a_new_address_is_not_rep
     for _ in range(15):
         assert not daemon.sees(healthy(), at_old_address(-500)).machine.jobs
     assert PG2 in daemon.machine.memory.forked
+
+
+@pytest.mark.parametrize(("host", "cause"), [("192.0.2.99", "192.0.2.99:5432"), ("", "no host")])
+def test_standby_that_the_primary_never_listed_is_left_to_the_printed_command(host, cause):
+    machine = watching(AUTO).sees(healthy(), at_old_address(upstream_host=host)).machine
+    assert not machine.jobs
+    assert cause in way_back(machine, PG2, AUTO)
+    assert way_back(machine, PG2, AUTO).endswith(": failoverd rejoin pg2")

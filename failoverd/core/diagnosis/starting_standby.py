@@ -1,0 +1,49 @@
+"""Explain why a running standby accepts no connections, from what its host reports.
+
+Such a standby cannot be queried, and its log may be in any language. Only the name of a WAL file is
+therefore recognized in an error. The result is advice, and never starts a copy.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+from failoverd.core.facts.cluster import Guard, NodeReport, Outcome
+from failoverd.text import shell_word
+
+_WAL_FILE = re.compile(r"(?<![0-9A-F])[0-9A-F]{24}(?![0-9A-F])")
+_TIMELINE_DIGITS = 8
+
+
+@dataclass(frozen=True, slots=True)
+class StartObstacle:
+    problem: str
+    """The cause, phrased to follow the node's name."""
+    condition: str
+    """When or why to run the command."""
+    command: str
+
+
+def is_starting(report: NodeReport) -> bool:
+    return report.server is None and report.fresh.outcome is Outcome.STARTING_UP
+
+
+def start_obstacle(report: NodeReport) -> StartObstacle | None:
+    """Return what a standby that is starting up waits for, or None for any other server."""
+    facts, name = report.host.facts, shell_word(report.name)
+    if not is_starting(report) or not facts or not facts.processes or facts.guard is Guard.NONE:
+        return None
+    if facts.postmaster_status == "standby":
+        problem = "accepts no connections, because hot_standby is off"
+        return StartObstacle(problem, "after turning it on", f"failoverd rejoin {name}")
+    rebuild, wal_file = f"failoverd rebuild {name}", _WAL_FILE.search(facts.last_error)
+    # An archive may have supplied the file since the error was logged.
+    if wal_file and wal_file[0][_TIMELINE_DIGITS:] >= facts.recovering[_TIMELINE_DIGITS:]:
+        problem = f"needs the WAL file {wal_file[0]} to become consistent{facts.log_quote}"
+        return StartObstacle(problem, "unless an archive can supply that file", rebuild)
+    problem = "is not consistent yet"
+    if facts.last_error and not wal_file:
+        return StartObstacle(problem + facts.log_quote, "if you cannot fix that error", rebuild)
+    position = f", and its replay is at the WAL file {facts.recovering}" if facts.recovering else ""
+    return StartObstacle(problem + position, "only if its log shows no progress", rebuild)
