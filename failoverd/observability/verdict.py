@@ -52,6 +52,7 @@ from failoverd.core.reconcile.keeper import is_left_behind
 from failoverd.core.reconcile.nodes import is_held_back
 from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
 from failoverd.core.reporting.advice import needs_confirmation
+from failoverd.core.reporting.all_in_recovery import promotion_advice
 from failoverd.core.reporting.outage import may_hang_unseen
 from failoverd.core.reporting.rolling_restart import step_text
 from failoverd.core.reporting.sentences import diagnosis_text, state_sentence
@@ -236,7 +237,8 @@ def _state_problems(
     elif isinstance(state, states.Paused) and machine.other_writers:
         yield _promotion_during_pause(machine)
     elif machine.memory.primary is None and all(machine.view.report(n).round for n in policy.nodes):
-        yield Problem(Kind.PRIMARY, Level.CRITICAL, "No node is known to be the primary.")
+        sentence, advice = "No node is known to be the primary.", promotion_advice(machine, policy)
+        yield Problem(Kind.PRIMARY, Level.CRITICAL, sentence, detail=advice and f"To do: {advice}")
     elif not machine.looked_at or machine.diagnosis is None:
         is_new = isinstance(state, states.Watching) and machine.memory.primary is not None
         opening = f"{machine.memory.primary} is the primary. " if is_new else ""

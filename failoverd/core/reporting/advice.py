@@ -24,17 +24,18 @@ from failoverd.core.commands.rebuild import missing_data_text
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, FailsOver
 from failoverd.core.diagnosis.starting_standby import start_obstacle
 from failoverd.core.diagnosis.stranded import has_unknown_upstream, is_stalled
-from failoverd.core.facts.cluster import FROZEN_SLOT, Lsn, NodeName, ServerFacts
+from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, ServerFacts
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.preconditions import FailoverPreview, trial_election
 from failoverd.core.policy import Choice, Mode, Policy, RejoinChoice
 from failoverd.core.reconcile.nodes import LEFT_OUT, is_held_back, rejoins_by_itself
 from failoverd.core.reconcile.split_brain import split_brain_text, stale_writers
+from failoverd.core.reporting.all_in_recovery import promotion_advice, promotion_command, psql_on
 from failoverd.core.state import events
 from failoverd.core.state.jobs import RECORDED, Job
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Suspect
-from failoverd.text import as_sentence, capital, listed, shell_word, size, span
+from failoverd.text import as_sentence, capital, listed, shell_word, span
 
 
 def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> str:
@@ -186,7 +187,9 @@ def next_step(machine: Machine, policy: Policy) -> str:
     if effect and advice.endswith(command_to_unblock(machine, policy)):
         return f"{advice}   # {effect}"
     return (
-        advice or advice_for_displaced_primary(machine, policy) or _advice_for_held_start(machine)
+        advice
+        or advice_for_displaced_primary(machine, policy)
+        or _advice_without_primary(machine, policy)
     )
 
 
@@ -251,8 +254,8 @@ def _lacks_upstream(server: ServerFacts) -> bool:
     return is_idle and not (server.upstream_host or is_frozen)
 
 
-def _advice_for_held_start(machine: Machine) -> str:
-    """Return advice for a start that the gate holds while no primary is known, or else ""."""
+def _advice_without_primary(machine: Machine, policy: Policy) -> str:
+    """Return advice if no primary is known, and a gate holds a start or all are in recovery."""
     if machine.memory.primary is not None or machine.writers:
         return ""
     for node, report in sorted(machine.view.nodes.items()):
@@ -261,7 +264,7 @@ def _advice_for_held_start(machine: Machine) -> str:
                 f"bring the other nodes back, and {node} starts by itself; or make sure that none"
                 f" was promoted, then run the override command that the start gate logged on {node}"
             )
-    return ""
+    return promotion_advice(machine, policy)
 
 
 def advice_to_unblock(machine: Machine, policy: Policy) -> str:
@@ -272,6 +275,8 @@ def advice_to_unblock(machine: Machine, policy: Policy) -> str:
     if state.reason is BlockReason.SPLIT_BRAIN:
         return split_brain_text(machine)[1]
     command, event = command_to_unblock(machine, policy), _accepted_command(machine, policy)
+    if state.reason is BlockReason.DEMOTED and event is None:
+        command = promotion_advice(machine, policy) or command
     if isinstance(event, events.OperatorUnfences):
         command = _unfence_advice(machine, event, policy)
     loses_data = (
@@ -434,27 +439,6 @@ def _psql_to_unblock(machine: Machine, policy: Policy) -> str:
     It is suggested when no failoverd command can help.
     """
     if machine.frozen_elsewhere:
-        reset = "alter system reset primary_slot_name"
-        return _psql(machine.frozen_elsewhere[0], f"-c '{reset}' -c 'select pg_reload_conf()'")
-    memory, stopped = machine.memory, (Job.QUARANTINED, Job.REJOINING)
-    fenced = {node for node, job in machine.jobs.items() if job.job in stopped} - {memory.primary}
-    nodes = sorted(policy.nodes.keys() - fenced)
-    if memory.primary is None or not all(machine.view.report(node).is_standby for node in nodes):
-        return ""
-    # The primary may have been restored from an image of its time as a standby.
-    others = (n for n in nodes if n not in {*machine.jobs, *memory.forked})
-    candidates = [memory.primary, *(node for node in others if not policy.nodes[node].never)]
-    best = max(candidates, key=lambda node: _wal_end(machine, node))
-    lost_bytes = max(memory.flushed.values(), default=Lsn(0)) - _wal_end(machine, best)
-    loss = f"; this gives up at least {size(lost_bytes)} of WAL" if lost_bytes > 0 else ""
-    return _psql(best, "-c 'select pg_promote()'") + loss
-
-
-def _wal_end(machine: Machine, standby: NodeName) -> Lsn:
-    server = machine.view.server(standby)
-    positions = () if server is None else (server.received_lsn, server.replayed_lsn)
-    return max(filter(None, positions), default=Lsn(0))
-
-
-def _psql(node: NodeName, statements: str) -> str:
-    return f"psql {statements}   # on {node}, as the owner of the data directory"
+        reset = "-c 'alter system reset primary_slot_name' -c 'select pg_reload_conf()'"
+        return psql_on(machine.frozen_elsewhere[0], reset, machine, policy)
+    return promotion_command(machine, policy)

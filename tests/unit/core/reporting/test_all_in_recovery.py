@@ -1,0 +1,79 @@
+"""If every node is in recovery, failoverd promotes none, and the status names one command."""
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.cli.status import status_screen
+from failoverd.core.facts.cluster import Installation
+from failoverd.core.reporting.advice import command_to_unblock
+from tests.support.builders import HOSTS, PAIR, PG1, PG2, Daemon, cut_off, gone, streaming, watching
+from tests.support.unblocking import Cluster
+
+with_and_without_journal = pytest.mark.parametrize("start", [watching, Daemon])
+
+
+def screen(daemon, pg1, pg2):
+    for _ in range(3):
+        assert daemon.sees(pg1, pg2, after=10).asks == ()
+    return status_screen(Cluster(daemon, pg1, pg2).status)
+
+
+@with_and_without_journal
+@pytest.mark.parametrize(
+    ("pg1", "pg2", "best"),
+    [
+        (cut_off(), streaming(), PG1),
+        (cut_off(), streaming(upstream="192.0.2.99"), PG1),
+        (cut_off(500), cut_off(), PG2),
+        (cut_off(), cut_off(500, timeline=2), PG2),
+    ],
+)
+def test_status_names_the_cause_the_risk_and_the_most_advanced_node(start, pg1, pg2, best):
+    text = screen(start(), pg1, pg2)
+    assert "To do: every node is in recovery. Make sure that no primary runs elsewhere" in text
+    assert f"then: psql -c 'select pg_promote()'   # on {best}," in text
+
+
+@with_and_without_journal
+@pytest.mark.parametrize(
+    ("pg1", "pg2", "cause"),
+    [
+        (streaming(upstream="192.0.2.99"), streaming(), "pg1 streams from 192.0.2.99"),
+        (cut_off(recovery_target=True), streaming(), "pg1 has a recovery target"),
+        (cut_off(500, is_replaying=True), cut_off(), "pg1 is still replaying"),
+        (cut_off(), cut_off(-500, system_identifier="8"), "different clusters"),
+        (cut_off(), gone(), "no answer"),
+    ],
+)
+def test_no_promotion_is_suggested_if_it_could_do_harm(start, pg1, pg2, cause):
+    text = screen(start(), pg1, pg2)
+    assert cause in text
+    assert "pg_promote" not in text
+
+
+def test_tie_goes_to_the_node_that_the_other_follows():
+    assert "# on pg2" in screen(Daemon(), streaming(upstream=HOSTS[PG2]), cut_off())
+
+
+def test_wal_of_an_excluded_node_counts_as_lost():
+    policy = replace(PAIR, nodes={**PAIR.nodes, PG2: replace(PAIR.nodes[PG2], never=True)})
+    text = screen(watching(policy), cut_off(), cut_off(-500))
+    assert "on pg1, as the owner of the data directory; this gives up at least 500 bytes" in text
+
+
+def test_command_names_the_servers_own_port_and_socket():
+    machine = watching().sees(cut_off(), streaming()).machine
+    installations = {PG1: Installation("/data", "/bin", 5433, "/my sockets")}
+    machine = replace(machine, memory=replace(machine.memory, installations=installations))
+    assert command_to_unblock(machine, PAIR).startswith("psql -p 5433 -h '/my sockets' -c")
+
+
+def test_hanging_archive_does_not_withhold_the_command_for_ever():
+    nodes = cut_off(is_replaying=True), streaming()
+    assert "# on pg1" in screen(watching().sees(*nodes, after=30), *nodes)
+
+
+def test_former_primary_with_a_dormant_delay_is_not_passed_over():
+    delayed = cut_off(500, position_unknown=True, apply_delay_ms=60_000)
+    assert "hides how much WAL pg1 has" in screen(watching(), delayed, cut_off())
