@@ -1,0 +1,137 @@
+"""A node that PostgreSQL alone would leave out returns by itself, or by the printed command."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.planned import planned, wait_until_all_stream
+from tests.lab.harness.powered import PgdgServer
+from tests.lab.harness.server import DATA_DIR, PORT, SOCKET_DIR
+from tests.support.waiting import NotYetError, wait_until
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
+
+NEW_ADDRESS = "192.0.2.21"
+
+
+def wait_for_status(monitor, pattern):
+    def search():
+        text = monitor.failoverd("status", check=False).stdout
+        if match := re.search(pattern, text):
+            return match
+        raise NotYetError(text)
+
+    return wait_until(search, 60, f"the status shows {pattern}", interval_s=1)
+
+
+@pytest.mark.systemd
+def test_old_primary_rejoins_despite_torn_lock_files(lab):
+    site = FailoverdSite(lab, 1, PgdgServer)
+    site.create_cluster()
+    for server in site.servers:
+        server.configure({"unix_socket_directories": f"{SOCKET_DIR}, {DATA_DIR}"})
+        server.systemctl("restart", server.service)
+    site.run_setup()
+    site.reconfigure({"rejoin_delay": "1s"})
+    site.start_clients()
+    site.wait_until_protected()
+    pg1, pg2 = site.servers
+
+    site.power_off(pg1)
+    lock = pg1.data / f".s.PGSQL.{PORT}.lock"
+    assert lock.exists()
+    lock.write_text("")
+    (pg1.data / "postmaster.pid").write_bytes(b"torn\xff\0\0")
+    site.wait(lambda: site.primary is pg2, "pg2 takes over")
+    site.power_on(pg1)
+    site.wait_until_protected(60)
+    site.assert_never_two_primaries()
+
+
+@pytest.mark.systemd
+def test_standby_follows_the_primary_to_its_new_address(lab):
+    """Follow the procedure in docs/operation.md."""
+    site = FailoverdSite.build(lab)
+    (pg1, pg2), monitor = site.servers, site.monitor
+    old_address = pg1.address
+    monitor.failoverd("maintenance", "on", "pg1")
+    site.shut_down(pg1)
+    pg1.address, renumber = NEW_ADDRESS, ["sed", "-i", f"s/{old_address}/{NEW_ADDRESS}/"]
+    pg2.run([*renumber, pg2.sql("show hba_file")])
+    pg2.sql("select pg_reload_conf()")
+    site.power_on(pg1)
+    pg1.wait_for_systemd()
+
+    config = monitor.etc / "config.yaml"
+    config.write_text(config.read_text().replace(old_address, NEW_ADDRESS))
+    monitor.run([*renumber, "/root/.ssh/config", "/root/.ssh/known_hosts"])
+    monitor.failoverd("reload")
+    status = wait_for_status(monitor, "no SSH host key is known.*: failoverd accept pg1").string
+    assert "has changed" not in status
+    monitor.failoverd("accept", "--yes", "pg1")
+    pg1.wait_for_sql("select pg_is_in_recovery()", "f", timeout_s=60)
+    monitor.failoverd("maintenance", "off", "pg1")
+    site.repeat_setup()
+    pg2.wait_for_sql("select sender_host from pg_stat_wal_receiver", NEW_ADDRESS, 45)
+
+    wait_for_status(monitor, "All is well")
+    monitor.failoverd("switchover", "--yes", timeout_s=90)
+    site.wait_until_protected(60)
+
+
+@pytest.mark.systemd
+def test_printed_command_ends_the_recovery_of_the_whole_cluster(lab):
+    site = FailoverdSite.build(lab)
+    site.monitor.systemctl("stop", "failoverd")
+    for server in site.servers:
+        server.systemctl("stop", server.service)
+        server.run(["touch", f"{DATA_DIR}/standby.signal"], user="postgres")
+    for server in site.servers:
+        server.systemctl("start", server.service)
+    site.monitor.systemctl("start", "failoverd")
+
+    match = wait_for_status(site.monitor, r"every node is in recovery.* then: (.* # on (\w+),.*)")
+    assert all(server.in_recovery for server in site.servers)
+    site.server(match[2]).run(["sh", "-ec", match[1]], user="postgres")
+    site.wait_until_protected(60)
+    wait_for_status(site.monitor, "All is well")
+    site.assert_nothing_lost()
+    site.assert_never_two_primaries()
+
+
+def test_standby_that_accepts_no_connections_is_diagnosed_in_another_language(lab):
+    w = planned(lab, rate=20)
+    pg1, pg2, monitor = w.pg1, w.pg2, lab.monitor
+    pg2.pg_ctl_stop()
+    pg2.run(["cp", "-r", "/usr/lib/locale", "/opt/locale"])
+    pg2.run(["localedef", "-i", "ru_RU", "-f", "UTF-8", "/opt/locale/ru_RU.UTF-8"], check=False)
+    pg2.run(["mount", "--bind", "/opt/locale", "/usr/lib/locale"])
+    monitor.failoverd("maintenance", "on", "pg2")
+    pg2.run(["find", DATA_DIR, "-mindepth", "1", "-delete"])
+    pg2.clone_from(pg1, settings={"lc_messages": "ru_RU.UTF-8"}, start=False)
+    pg2.run(["sh", "-c", f"rm {DATA_DIR}/pg_wal/0*"])
+    pg1.sql("select pg_drop_replication_slot(slot_name) from pg_replication_slots")
+    pg1.sql("alter system set wal_keep_size = 0")
+    pg1.reload()
+    for _ in range(3):
+        pg1.sql("select pg_logical_emit_message(true, 'x', 'y'), pg_switch_wal(); checkpoint")
+    start = [f"{pg2.bin_dir}/pg_ctl", "-D", DATA_DIR, "-l", "/dev/null", "-W", "start"]
+    pg2.run(["env", "LC_ALL=C.UTF-8", *start], user="postgres")  # Otherwise the log is ASCII.
+    monitor.failoverd("maintenance", "off", "pg2")
+
+    match = wait_for_status(monitor, r"pg2 needs the WAL file .*ВАЖНО.*\n.*: failoverd (.*)")
+    assert "The standby pg2 is starting up." in match.string
+    assert "failoverd rebuild pg2" in monitor.failoverd("check", check=False, timeout_s=90).stdout
+    monitor.failoverd(*match[1].split(), "--yes", timeout_s=120)
+    wait_until_all_stream(w)
+
+    pg2.pg_ctl_stop()
+    pg2.configure({"hot_standby": "off"})
+    pg2.start()
+    match = wait_for_status(monitor, r"hot_standby is off.*\n.*: failoverd (.*)")
+    pg2.configure({"hot_standby": "on"})
+    monitor.failoverd(*match[1].split(), "--yes", timeout_s=120)
+    wait_until_all_stream(w)
