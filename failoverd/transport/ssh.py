@@ -304,6 +304,11 @@ class SshHost(Host):
                         process = await line.connection.create_process(
                             shlex.join(words), encoding=None, stderr=errors
                         )
+                    except AttributeError as error:
+                        # asyncssh raises this if the connection closes just as the command starts.
+                        if error.name != "session_started":
+                            raise
+                        raise asyncssh.ConnectionLost("the connection was closed") from error
                     except asyncssh.ChannelOpenError:
                         if line.calls > 1:
                             self._max_calls = min(self._max_calls, line.calls - 1)

@@ -238,6 +238,24 @@ def connections(sshd: Sshd) -> list[int]:
 
 
 @needs_sshd
+async def test_connection_that_closes_as_the_command_starts_is_lost(
+    sshd, keys, connect, monkeypatch
+):
+    request = asyncssh.SSHClientChannel._make_request
+
+    async def close_after(channel, *arguments):
+        result, connection = await request(channel, *arguments), channel.get_connection()
+        connection.abort()
+        await connection.wait_closed()
+        return result
+
+    monkeypatch.setattr(asyncssh.SSHClientChannel, "_make_request", close_after)
+    answer = await connect(keys.address(sshd.port)).call("reach", REACH, timeout_s=10)
+    assert answer.outcome is Outcome.LOST
+    assert "the connection was closed" in answer.run.output
+
+
+@needs_sshd
 async def test_readiness_call_renews_an_old_connection_with_the_current_key_files(
     sshd, keys, connect, monkeypatch
 ):
