@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Mapping
 
@@ -84,6 +83,8 @@ def _accept_host_key(obj: Context, node: str) -> None:
             "refused: a host key can only be accepted on the daemon's host. Log in there and run:"
             f" failoverd accept {shell_word(node)}"
         )
+    import asyncio
+
     from failoverd.config.policy import node_settings
     from failoverd.transport.ssh import read_host_key, replace_host_key
 

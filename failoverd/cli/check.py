@@ -5,7 +5,6 @@ This module avoids slow imports.
 
 from __future__ import annotations
 
-import asyncio
 import json
 import sys
 from collections.abc import Iterator
@@ -61,6 +60,8 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
         status = running.get(name)
         if status is not None and set(status["nodes"]) == set(configuration.clusters[name].nodes):
             return _fresh_status(obj, name)
+        import asyncio
+
         from failoverd.cli.check_direct import check_without_daemon
 
         readiness = asyncio.run(check_without_daemon(name, configuration))

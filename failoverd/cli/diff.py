@@ -5,7 +5,6 @@ This module avoids slow imports.
 
 from __future__ import annotations
 
-import asyncio
 import json
 import sys
 from collections.abc import Iterator
@@ -95,6 +94,8 @@ def _from_daemon(obj: Context, node: str | None) -> Differences | None:
 
 
 def _compare_without_daemon(obj: Context, node: str | None) -> Differences:
+    import asyncio
+
     from failoverd.cli.check_direct import survey_without_daemon
     from failoverd.observability.differences import differences_document
 
