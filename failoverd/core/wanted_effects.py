@@ -106,10 +106,13 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
                 received=received_by_source(state, machine, policy),
             )
             return (salvage,)
-        case states.Promoting(proof, candidate, position, unsafe_slots=unsafe):
+        case states.Promoting(proof, candidate, position, loss, unsafe_slots=unsafe):
             names = setting_at_promotion(machine, policy, candidate)
             strict, epoch = is_strict(machine, policy), machine.epoch
-            return (effects.Promote(candidate, proof, position, epoch, names, strict, unsafe),)
+            has_all = loss.nothing and not (loss.synchronous_only or loss.unverified)
+            return (
+                effects.Promote(candidate, proof, position, epoch, names, strict, unsafe, has_all),
+            )
         case states.Confirming(candidate=candidate):
             waits = is_strict(machine, policy) and KEEPER not in strict_receivers(policy, candidate)
             return (effects.Confirm(candidate, machine.memory.timeline, waits),)

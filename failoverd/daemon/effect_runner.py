@@ -16,6 +16,7 @@ from failoverd.core.state.effect_traits import Starts, effect_queue, traits_of
 from failoverd.core.state.effects import (
     CloseTarget,
     Effect,
+    Promote,
     Redirect,
     Salvage,
     SalvageSlots,
@@ -154,7 +155,8 @@ def _longest_s(effect: Effect, context: EffectContext) -> float:
         return longest_restart_s(node_of(effect), context) + extra_s + 2 * EFFECT_GRACE_S
     rungs_s = sum(rung.limit_s for rung in context.nodes[node_of(effect)].rungs)
     starts_s = limits.start_s if starts is Starts.AND_WAITS else 0.0
-    steps = (limits.fence_s, limits.salvage_s, limits.promote_s + starts_s)
+    archive_s = limits.salvage_s if isinstance(effect, Promote) else 0.0
+    steps = (limits.fence_s, limits.salvage_s, limits.promote_s + starts_s + archive_s)
     longest_s = max(*steps, limits.confirm_s, limits.checkpoint_s) + rungs_s
     return max(longest_s, _target_s(effect, context)) + EFFECT_GRACE_S
 

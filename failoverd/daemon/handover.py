@@ -175,6 +175,9 @@ class Handover:
 
     async def _archive(self, change: _Change) -> None:
         """Report whether WAL is archived. A failure is corrected if it ends within minutes."""
+        if not await self._wait_until(change, _is_prepared):
+            return
+        gap = self._context().archive_gaps.get(change.incident)
         waited_s, has_failed = 0.0, False
         for delay_s in ARCHIVE_DELAYS_S:
             answer = await Attempt(self._context(), change.new, "").select(ARCHIVING)
@@ -190,6 +193,10 @@ class Handover:
             elif waited_s >= 60 and not has_failed:
                 text = "was not seen to archive WAL within a minute"
             if not await self._wait_until(change, lambda _: True):
+                return
+            if gap is not None and reach is Reach.VERIFIED:
+                text = f"{change.new} {text}, but {gap.detail}"
+                self._report(change, Duty.ARCHIVE, gap.reach, text)
                 return
             if text and not (has_failed and reach is Reach.FAILED):
                 self._report(change, Duty.ARCHIVE, reach, f"{change.new} {text}")

@@ -31,6 +31,7 @@ from failoverd.core.facts.keeper import KeeperOrder
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
+from failoverd.core.readiness.end_to_end import Verification
 from failoverd.core.readiness.slot_survival import with_slot_obstacles
 from failoverd.core.readiness.survey import Findings
 from failoverd.core.reconcile.dead_man import stays_armed_on_stop
@@ -163,6 +164,7 @@ class Supervisor:
         self._journaled = JournaledMachine(name, machine, self._effects.known)
         self._journaled.leads = self.leadership.may_act()
         self._clocks: dict[NodeName, HostClockReading] = {}
+        self._archive_gaps: dict[Epoch, Verification] = {}
         self._frozen_at: dict[tuple[NodeName, Epoch], Instant] = {}
         self._renewals = DeadManRenewal(
             self, self._queue.put_nowait, functools.partial(observer.renewed, name)
@@ -529,6 +531,7 @@ class Supervisor:
             cluster=self.name,
             renewals=self._renewals.renewals,
             arming=self.machine.dead_man,
+            archive_gaps=self._archive_gaps,
             frozen_at=self._frozen_at,
             own_freezes=frozenset(self.machine.saved),
             wal=self._wal,

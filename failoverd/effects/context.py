@@ -32,6 +32,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import Arming, HostClockReading, Renewals
 from failoverd.core.policy import StepLimits
+from failoverd.core.readiness.end_to_end import Verification
 from failoverd.core.readiness.survey import Login
 from failoverd.core.state.effects import Redirect
 from failoverd.core.state.jobs import TargetReport
@@ -202,6 +203,8 @@ class EffectContext:
 
     The times are readings of `boottime`, the clock that keeps counting during a suspend.
     """
+    archive_gaps: dict[Epoch, Verification] = field(default_factory=dict)
+    """The changes of primary that have left a gap in the WAL archive, or may have."""
     held: Callable[[NodeName], SqlSession | None] = lambda _: None
     """Returns the persistent session used to poll a node, if there is one."""
     round_trip_s: Callable[[NodeName], float] = lambda _: 0.0

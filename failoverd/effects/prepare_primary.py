@@ -11,6 +11,7 @@ import base64
 
 from failoverd.core.diagnosis.consumer_slots import consumer_slots, slots_to_inherit
 from failoverd.core.facts.cluster import SLOT_NAME, NodeName, Outcome, slot_name
+from failoverd.core.readiness.end_to_end import Reach, Verification
 from failoverd.core.state.effects import PreparePrimary, SetSynchronous
 from failoverd.core.state.results import PrimaryPrepared, SynchronousSet
 from failoverd.effects.context import NOT_LEADING, Attempt, EffectContext, failure_text
@@ -24,7 +25,8 @@ CHECKPOINT_S = 20.0
 
 SLOTS = """
 select coalesce(array_agg(slot_name::text order by slot_name), '{}') as names,
-       current_setting('primary_slot_name') as own
+       current_setting('primary_slot_name') as own,
+       current_setting('archive_mode') <> 'off' as archives
   from pg_replication_slots
 """
 """A query for the new primary's replication slots.
@@ -71,7 +73,9 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
     missing = sorted({s.name for s in absent if s.active or s in of_consumers} | returning)
     unused = sorted(s.name for s in absent if s.name not in missing)
     # This limits what slots retain, so it comes first: the daemon may stop at any point.
-    archive, retention = await _take_over_archive(attempt, stopped)
+    archive, retention = await _take_over_archive(
+        attempt, [name for files in stopped.values() for name in files]
+    )
     if missing:
         created = await attempt.act_now("slots", context.limits.freeze_s, slots=" ".join(missing))
         if not created.done:
@@ -80,6 +84,8 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
                 f" ({failure_text(created)})"
             )
             raise attempt.not_done(why)
+    if existing.row["archives"] and not stopped:
+        archive = await _search_archive(attempt)
     checkpoint = await _checkpoint(attempt)
     notes = [
         f"replication slots created: {', '.join(missing)}" if missing else "",
@@ -108,16 +114,36 @@ async def _stopped_nodes(attempt: Attempt) -> dict[NodeName, tuple[str, ...]]:
 
 
 MAX_LISTED_FILES = 20
+SEARCH_S = 10
 
 
-async def _take_over_archive(
-    attempt: Attempt, stopped: dict[NodeName, tuple[str, ...]]
-) -> tuple[str, str]:
-    """Archive the WAL files that the stopped nodes left unarchived, before they are removed.
+async def _search_archive(attempt: Attempt) -> str:
+    """Find and archive the WAL files that an unreachable old primary left unarchived.
+
+    Archiving a file twice can block the archiver, so only those known to be absent are taken over.
+    """
+    limit_s = SEARCH_S + attempt.context.limits.freeze_s
+    answer = await attempt.ask("search_archive", limit_s, seconds=str(SEARCH_S))
+    if not answer.done:
+        note = (
+            f"the archive may lack the old primary's last WAL files ({failure_text(answer)}):"
+            " verify it, or take a new base backup"
+        )
+        return _record_gap(attempt, Reach.UNVERIFIED, note)
+    segments = sorted(answer.fields.get("unarchived", ()))
+    return (await _take_over_archive(attempt, segments))[0] if segments else ""
+
+
+def _record_gap(attempt: Attempt, reach: Reach, note: str) -> str:
+    attempt.context.archive_gaps[attempt.epoch] = Verification(reach, note)
+    return note
+
+
+async def _take_over_archive(attempt: Attempt, segments: list[str]) -> tuple[str, str]:
+    """Archive the WAL files that the old primary left unarchived, before they are removed.
 
     Returns two notes for the operator: one on the archive and one on the WAL retention limit.
     """
-    segments = [name for files in stopped.values() for name in files]
     limit_s = attempt.context.limits.freeze_s
     answer = await attempt.act_now("take_over", limit_s, segments=" ".join(segments))
     kept = answer.field("slots_keep_mb")
@@ -138,11 +164,11 @@ async def _take_over_archive(
     named = ", ".join(missing[:MAX_LISTED_FILES]) + (
         " ..." if len(missing) > MAX_LISTED_FILES else ""
     )
-    return (
+    note = (
         f"{len(missing)} WAL files are MISSING from the archive: copy them there from pg_wal on"
-        f" {' or '.join(stopped)}, or take a new base backup ({named})",
-        retention,
+        f" the old primary, or take a new base backup ({named})"
     )
+    return _record_gap(attempt, Reach.FAILED, note), retention
 
 
 # Source: PostgreSQL documentation, "ALTER DATABASE", REFRESH COLLATION VERSION (15 and later).

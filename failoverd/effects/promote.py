@@ -19,11 +19,13 @@ src/backend/replication/logical/slotsync.c (ShutDownSlotSync).
 from __future__ import annotations
 
 import asyncio
+import math
 
 from failoverd.core.facts.cluster import PROOF_LIFETIME_S, Look, Outcome, ProofKind
 from failoverd.core.leadership import frozen_slot
 from failoverd.core.state.effects import Promote
 from failoverd.core.state.results import REPLAYING, Promoted
+from failoverd.effects.archive_bypass import bypass_archive, bypass_note
 from failoverd.effects.context import (
     NOT_LEADING,
     ROLE,
@@ -38,6 +40,8 @@ from failoverd.effects.fence import still_off
 from failoverd.effects.maintain_slots import disable_slots
 from failoverd.effects.own_primary import accepts_our_writes
 from failoverd.effects.prepare_primary import SETTING, alter_system, reserve_wal_for_consumers
+from failoverd.effects.received_wal import replay_position
+from failoverd.effects.repoint import POSITION
 from failoverd.text import size, span
 from failoverd.transport.postgres import SqlSession
 
@@ -143,7 +147,6 @@ async def promote(effect: Promote, context: EffectContext) -> Promoted:
     This requires evidence that the old primary was fenced in this same failover.
     """
     attempt = Attempt(context, effect.candidate, "no_answer", effect.epoch)
-    node, runs = attempt.node, attempt.runs
     if effect.proof.epoch != effect.epoch:
         why = (
             "the old primary was verified as stopped during another failover, but not during"
@@ -153,6 +156,67 @@ async def promote(effect: Promote, context: EffectContext) -> Promoted:
     if effect.unsafe_slots:
         await disable_slots(attempt, effect.unsafe_slots)
     await reserve_wal_for_consumers(attempt)
+    archive = _ArchiveWait(effect, attempt)
+    try:
+        return await _connect_and_ask(effect, attempt, archive)
+    except _StandbyRestarted:
+        await _wait_for_replay(effect, attempt)
+        return await _connect_and_ask(effect, attempt, archive)
+
+
+class _StandbyRestarted(Exception):  # noqa: N818  # named after the outcome
+    """Raised when a restart has ended the session and discarded the promote request."""
+
+
+HAS_ARCHIVE = "select current_setting('restore_command') <> '' as has_archive"
+ARCHIVE_PATIENCE_S = 1.0
+
+
+class _ArchiveWait:
+    """Bypasses the archive, at most once, if a requested promotion is waiting for it."""
+
+    def __init__(self, effect: Promote, attempt: Attempt) -> None:
+        self._attempt = attempt
+        self._may_lack_from = None if effect.has_all_wal else effect.position
+        self.began_at = attempt.context.monotonic()
+        self._due_at = self.began_at + ARCHIVE_PATIENCE_S
+        self.verdict = ""
+        """The host's latest result code. With "needed", the archive has WAL to replay first."""
+        self.note = ""
+
+    async def end(self, session: SqlSession) -> None:
+        context = self._attempt.context
+        if context.monotonic() < self._due_at:
+            return
+        self._due_at = math.inf
+        setting = await session.row(HAS_ARCHIVE, timeout_s=context.poll_timeout_s)
+        if not setting.row.get("has_archive"):
+            return
+        if self._may_lack_from is not None:
+            replayed = await replay_position(self._attempt)
+            self._may_lack_from = max(self._may_lack_from, replayed or self._may_lack_from)
+        answer = await bypass_archive(self._attempt, self._may_lack_from)
+        self.note, self.verdict = bypass_note(answer), answer.field("verdict")
+        if answer.field("restarted"):
+            raise _StandbyRestarted
+        if self.verdict in ("needed", "not_waiting", "busy"):
+            self._due_at = context.monotonic() + ARCHIVE_PATIENCE_S
+
+
+async def _wait_for_replay(effect: Promote, attempt: Attempt) -> None:
+    """Wait until a restarted standby is back at its position, or has replayed all its WAL."""
+    deadline = attempt.context.monotonic() + attempt.context.limits.promote_s
+    while attempt.context.monotonic() < deadline:
+        replayed = await replay_position(attempt)
+        if replayed and (replayed >= effect.position or (await attempt.select(POSITION)).row):
+            return
+        await asyncio.sleep(REPEAT_REQUEST_S)
+    why = "the standby is still replaying WAL after a restart that ended its restore_command"
+    raise attempt.not_done(why, REPLAYING)
+
+
+async def _connect_and_ask(effect: Promote, attempt: Attempt, archive: _ArchiveWait) -> Promoted:
+    node, runs = attempt.node, attempt.runs
     async with attempt.session(at_hand=True) as (opened, session):
         if session is None:
             await _check_proof(effect, attempt)
@@ -160,7 +224,8 @@ async def promote(effect: Promote, context: EffectContext) -> Promoted:
             raise attempt.not_done(f"{node.name} is not responding")
         if not opened.ok:
             runs.add_sql(node.name, "connect (falling back to the monitoring session)", opened)
-        return await _ask_until_promoted(effect, attempt, session)
+        promoted = await _ask_until_promoted(effect, attempt, session, archive)
+    return Promoted(runs.evidence(promoted.evidence.sentence + archive.note))
 
 
 async def _check_proof(effect: Promote, attempt: Attempt, expiry: _Expiry | None = None) -> None:
@@ -190,10 +255,12 @@ async def _check_no_other_primary(effect: Promote, attempt: Attempt) -> None:
             raise attempt.still_alive(f"{name} is accepting writes: someone else has promoted it")
 
 
-async def _ask_until_promoted(effect: Promote, attempt: Attempt, session: SqlSession) -> Promoted:
+async def _ask_until_promoted(
+    effect: Promote, attempt: Attempt, session: SqlSession, archive: _ArchiveWait
+) -> Promoted:
     context, node, runs = attempt.context, attempt.node, attempt.runs
-    began = context.monotonic()
-    deadline = min(began + context.limits.promote_s, effect.proof.proved_at + PROOF_LIFETIME_S)
+    now, began = context.monotonic(), archive.began_at
+    deadline = min(now + context.limits.promote_s, effect.proof.proved_at + PROOF_LIFETIME_S)
     arguments = (
         context.memory.system_identifier,
         str(effect.position),
@@ -247,10 +314,11 @@ async def _ask_until_promoted(effect: Promote, attempt: Attempt, session: SqlSes
                 node.name, "select pg_promote(false), if it is safe", answer.look, "requested"
             )
             accepted = True
+        await archive.end(session)
         if look := await _left_recovery(context, session):
             return _promoted(node, runs, began, look)
         await readers.end(attempt, session)
-    raise await _why_pending(attempt, session)
+    raise await _why_pending(attempt, session, archive)
 
 
 class _Expiry:
@@ -311,11 +379,16 @@ select pg_wal_lsn_diff(greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_ls
 RATE_SAMPLE_S = 0.5
 
 
-async def _why_pending(attempt: Attempt, session: SqlSession) -> NotDone:
+async def _why_pending(attempt: Attempt, session: SqlSession, archive: _ArchiveWait) -> NotDone:
     """Explain why the promotion is still pending.
 
     If replay is advancing, the failover keeps waiting. Otherwise it may give up on this standby.
     """
+    if archive.verdict == "needed":
+        return attempt.not_done("the standby is fetching missing WAL from its archive", REPLAYING)
+    if archive.note:
+        reason = REPLAYING if archive.verdict == "bypassed" else "pending"
+        return attempt.not_done(f"the server is still a standby{archive.note}", reason)
     timeout_s = attempt.context.poll_timeout_s
     first = await session.row(BACKLOG, timeout_s=timeout_s)
     await asyncio.sleep(RATE_SAMPLE_S)

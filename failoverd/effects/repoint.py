@@ -18,6 +18,7 @@ from failoverd.config.conninfo import NotUnderstood
 from failoverd.core.facts.cluster import SLOT_NAME, NodeName, SavedSettings
 from failoverd.core.state.effects import Repoint
 from failoverd.core.state.results import WAL_GONE, Repointed
+from failoverd.effects.archive_bypass import bypass_archive, bypass_note
 from failoverd.effects.conninfo import conninfo_to
 from failoverd.effects.context import Attempt, EffectContext, Node, failure_text
 from failoverd.effects.credentials import try_credentials
@@ -112,7 +113,17 @@ async def repoint(effect: Repoint, context: EffectContext) -> Repointed:
     sentence = f"{node.name} is now configured to follow {upstream.name}{with_slot}"
     dropped = await drop_unused_slots(attempt, slot, upstream.name)
     sentence += (credentials.note and f", {credentials.note}") + (dropped and f"; {dropped}")
+    if effect.attempt and (position_bytes := current.number("restores_after")):
+        sentence += await _bypass_needless_archive(attempt, upstream.name, position_bytes)
     return Repointed(attempt.evidence(sentence))
+
+
+async def _bypass_needless_archive(
+    attempt: Attempt, upstream: NodeName, position_bytes: int
+) -> str:
+    """Free a standby that waits for its archive although the upstream has the WAL that it needs."""
+    answer = await attempt.at(upstream).select(RETAINED, position_bytes)
+    return bypass_note(await bypass_archive(attempt)) if answer.row.get("retained") else ""
 
 
 async def _create_slot(attempt: Attempt, slot: str, upstream: Node) -> None:

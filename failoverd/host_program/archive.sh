@@ -21,6 +21,7 @@ verb_unarchived() {
 verb_take_over() {
 	may_act
 	bound_slots "$(cat "$DATA/$LIMIT_RECORD" 2>/dev/null)"
+	each_entry "$DATA/$LATER_TIMELINES" show_timeline # A standby asks for skipped timelines too.
 	there=$(ls "$DATA/pg_wal") || cannot "pg_wal cannot be read"
 	for segment in $FD_segments; do
 		status=$DATA/pg_wal/archive_status/$segment

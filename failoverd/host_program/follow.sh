@@ -9,6 +9,8 @@ verb_upstream() {
 	check_identity
 	need base64
 	query not_read "select 'in_recovery=' || pg_is_in_recovery();
+			select 'restores_after=' || greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0'
+			 where pg_is_in_recovery() and current_setting('restore_command') <> '';
 			select 'saved_below_' || name || '_b64=' ||
 			       translate(encode(decode(replace(setting, '\\', '\\\\'), 'escape'), 'base64'), chr(10), '')
 			  from (select distinct on (name) name, setting

@@ -27,10 +27,8 @@ end_receiver() {
 # A promotion ends with a fatal error if it cannot remove the file that the server started with. One
 # that is under way has removed the file itself, after it created a WAL file on a new timeline.
 restore_signal_file() {
-	# shellcheck disable=SC2010 # only the names of WAL files are kept
-	case $(ls "$DATA/pg_wal/" | grep -E '^[0-9A-F]{24}$' | tail -n 1) in
-	"$(printf '%08X' "$CONTROL_TIMELINE")"*) true >>"$DATA/standby.signal" && owned "$DATA/standby.signal" ;;
-	esac
+	read_own_timeline
+	[ "$OWN_TIMELINE" != "$CONTROL_TIMELINE" ] || { true >>"$DATA/standby.signal" && owned "$DATA/standby.signal"; }
 }
 
 # Freeze the standby. restore_command stays active, because archived WAL holds commits that the new

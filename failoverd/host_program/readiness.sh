@@ -1,4 +1,4 @@
-# Collect the facts for the readiness checks: programs, disk space and privileges. Changes nothing.
+# Collect the facts for the readiness checks: programs, disk space and privileges.
 READINESS_TOOLS='pg_ctl pg_controldata pg_isready psql pg_waldump pg_rewind pg_basebackup'
 
 # Report the free bytes on the data and WAL file systems. Source: df(1), -P.
@@ -117,30 +117,19 @@ say_settings() {
 	try_restore_command "$output"
 }
 
-# try_restore_command COMMAND: report its exit status for a file that no archive has. Above 125,
-# PostgreSQL shuts down once streaming ends. The command runs in the data directory, as it would under
-# the server. Source: PostgreSQL documentation, "Archive Recovery".
-try_restore_command() {
-	[ -n "$1" ] || return 0
-	output=$(printf '%s\n' "$1" | sed 's/%p/failoverd.tried/g; s/%f/7FFFFFFF.history/g; s/%r/000000010000000000000001/g; s/%%/%/g')
-	{ read -r pid <"$FD_data_dir/postmaster.pid"; } 2>/dev/null || return 0
-	path=$(tr '\0' '\n' <"/proc/$pid/environ" 2>/dev/null | sed -n 's/^PATH=//p')
-	(
-		cd "$FD_data_dir" || exit 0
-		# shellcheck disable=SC2086 # split the command prefix into words
-		timeout -k 1 3 $FD_become env PATH="${path:-$PATH}" sh -c "$output" >/dev/null 2>&1 </dev/null
-		ended=$?
-		rm -f failoverd.tried
-		case $ended in 124 | 137) ;; *) say restore_command_ends "$ended" ;; esac
-	)
-}
-
 # Report files that the server cannot read. They make pg_basebackup and pg_rewind fail when this
 # server is the source.
 say_unreadable() {
 	# shellcheck disable=SC2086,SC2016 # the inner shell expands the script; split the prefix
 	timeout -k 1 2 $FD_become sh -c 'for file in "$1"/* "$1"/.[!.]*; do
 		[ -r "$file" ] || [ ! -e "$file" ] || printf "unreadable=%s\n" "$file"; done' sh "$FD_data_dir"
+}
+
+# Report the WAL files that wait for the archiver. A hanging archive_command shows only in their age.
+say_unarchived() {
+	waiting_files=$(count_unarchived)
+	say unarchived "$waiting_files"
+	[ "$waiting_files" = 0 ] || [ -z "$(find "$DATA/pg_wal/archive_status" -name '*.ready' -cmin +2 2>/dev/null)" ] || say archiver_late yes
 }
 
 say_address() {
@@ -182,6 +171,7 @@ verb_readiness() {
 	say program "$DIGEST"
 	say knows_gate yes knows_describe yes knows_rehearsal yes knows_relations yes knows_slots yes
 	say_utilities # before begin_step replaces `timeout`
+	clean_up_bypass 1
 	begin_step tools
 	say_tools
 	if [ "$ME" = 0 ] || [ "$ME" = "$identity" ]; then
@@ -195,7 +185,7 @@ verb_readiness() {
 		begin_step local_sql
 		say_settings || say_local_sql
 		[ "$FD_mode" = routine ] || { begin_step databases && say_databases 5; }
-		say unarchived "$(count_unarchived)"
+		say_unarchived
 		say_epoch_kept
 	else
 		say owns_data no

@@ -60,7 +60,12 @@ verb_rejoin_run() {
 	fi
 	case $METHOD in rewind) put_back "$DATA" ;; copy | restore) configure_copy ;; esac
 	configure_standby "$DATA"
-	lock_and_check
+	if must_rejoin_without_archive; then
+		lock_and_check
+		begin_bypass && hide_later_timelines
+	else
+		lock_and_check
+	fi
 	enter starting
 	exec 9<&-
 	start_as_standby

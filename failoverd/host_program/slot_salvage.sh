@@ -160,6 +160,18 @@ check_stays_reachable() {
 		refuse_restart "the standby has no free connection, so a restart could lock failoverd out"
 }
 
+# Refuse to stop a standby that might not start and accept connections again.
+check_would_come_back() {
+	check_not_held_down
+	# Starting an active unit does nothing, but shows that we may start it again.
+	[ -z "$UNIT" ] || [ -n "$FD_start_command" ] || output=$(unit start 3) ||
+		refuse_restart "the standby could not be restarted: systemctl start $UNIT: $(first_line "$output")"
+	inspect_next_start
+	[ -z "$START_PROBLEM" ] || refuse_restart "$START_PROBLEM"
+	check_standby_limits
+	check_stays_reachable
+}
+
 # Succeed unless the first checkpoint would invalidate this received slot.
 may_retain() {
 	read_slot_state "$STAGED/slot/$1"
@@ -171,14 +183,7 @@ may_retain() {
 choose_slots() {
 	CHOSEN=''
 	candidates=$(ls "$STAGED/slot" 2>/dev/null) && [ -n "$candidates" ] && find_postmaster || return 0
-	check_not_held_down
-	# Starting an active unit does nothing, but shows that we may start it again.
-	[ -z "$UNIT" ] || [ -n "$FD_start_command" ] || output=$(unit start 3) ||
-		refuse_restart "the standby could not be restarted: systemctl start $UNIT: $(first_line "$output")"
-	inspect_next_start
-	[ -z "$START_PROBLEM" ] || refuse_restart "$START_PROBLEM"
-	check_standby_limits
-	check_stays_reachable
+	check_would_come_back
 	keep_megabytes=$(configured max_slot_wal_keep_size)
 	[ "$(configured wal_level)" = logical ] || refuse_restart "the standby's wal_level is not logical"
 	# shellcheck disable=SC2010 # slot names are plain
@@ -229,7 +234,9 @@ find_copied_slots() {
 
 start_standby() {
 	note_log
+	! is_bypassed || hide_later_timelines
 	! start_service || wait_for 1000 0.05 has_postmaster_or_failed
+	if is_bypassed && is_frozen && has_postmaster; then show_later_timelines; fi
 }
 
 # Restart the frozen standby with the received slots, and report the slots that it has. If it does
@@ -249,6 +256,7 @@ verb_slots_install() {
 	stopped_by=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.slots problem=''
 	if [ -n "$CHOSEN" ]; then
 		link "$FD_epoch" "$stopped_by" 2>/dev/null || refuse_restart "$HOST_STATE cannot be written"
+		if may_be_set restore_command && read_restore_command && is_archive_faulty; then begin_bypass; fi
 		stop_fast || stop_immediately || kill_all
 		{ is_empty && install_slots; } 2>/dev/null || problem="its files could not be installed"
 		set -f

@@ -130,6 +130,8 @@ def host_readiness(
         timed_out=frozenset(answer.fields.get("timed_out", ())),
         unreadable=answer.fields.get("unreadable", ()),
         restore_command_ends=answer.number("restore_command_ends"),
+        archive_timeline=answer.number("archive_timeline"),
+        is_archiver_late=answer.field("archiver_late") == "yes",
         unit=answer.field("unit"),
         unit_loaded=answer.field("unit_load") in ("", "loaded", "masked"),
         restart=answer.field("unit_restart"),

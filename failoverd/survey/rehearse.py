@@ -111,6 +111,7 @@ def _parse_rehearsal(answer: HostAnswer) -> NodeRehearsal:
         role=role if answer.field("role_files") else None,
         archive_problem=answer.field("archive_problem"),
         restore_command_ends=answer.number("restore_command_ends"),
+        archive_timeline=answer.number("archive_timeline"),
     )
 
 

@@ -61,7 +61,7 @@ REHEARSALS: Mapping[type[effects.Effect], Rehearsal] = {
     effects.KeepDown: Rehearsal(_STOP.how, (*_STOP.checks, "unit_restart")),
     effects.ReadSettings: _WRITE_SETTINGS,
     effects.Freeze: Rehearsal(
-        f"{_WRITE_SETTINGS.how} It also runs `restore_command` for a file that no archive has, to"
+        f"{_WRITE_SETTINGS.how} It also runs `restore_command` for timelines and future WAL, to"
         " see how the command exits.",
         (*_WRITE_SETTINGS.checks, "restore_command"),
     ),

@@ -37,7 +37,7 @@ EXCEPTIONS = {
         settings.sh:lend_configuration""",
     "They write logs, caches, probes, locks and links that may be lost or out of date.": """
         gate.sh:write_permit standalone_gate.sh:write_link standalone_gate.sh:tell_watcher
-        private_start.sh:start_postgres service.sh:run_command
+        private_start.sh:start_postgres service.sh:run_command restore_command.sh:keep_timeline
         virtual_ip.sh:verb_virtual_ip copy.sh:replace_data copy_volumes.sh:is_same_mount
         rehearse.sh:* set_settings.sh:verb_try_settings preconditions.sh:* setup/hosts.py:to
         setup/health_responder.sh:* steps/health_responder.sh:share_role
@@ -60,7 +60,7 @@ _TOOL = re.compile(
     r" [^;&|]*"
 )
 _REDIRECTION = re.compile(r"""(?<![-=>\\])>[>|]? ?("[^"]+"|[$/~][^\s;)]*|[\w-]+\.\w+\b)""")
-_CREATION = re.compile(r"(?:true|:) >>\S+|exec 8<>\S+")  # The second form opens a lock.
+_CREATION = re.compile(r"(?:true|:) >>\S+|exec [78]<>\S+")  # The second form opens a lock.
 _UNIT_CHANGE = re.compile(r"\b(?:systemctl|unit|control_unit) (?:enable|disable|mask|unmask)\b")
 _NOT_SHELL = re.compile(r"</?\w+[ >]|\$x>|<\$x|\b(SELECT|WHERE)\b|^[A-Z].*\binstall \$x")
 _WRITING_CALL = re.compile(

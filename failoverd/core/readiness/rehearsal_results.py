@@ -103,3 +103,5 @@ class NodeRehearsal:
     """Why a standby's `archive_command` would fail after its promotion, if a reason is known."""
     restore_command_ends: int | None = None
     """The exit status of a primary's `restore_command` for a file that is not in the archive."""
+    archive_timeline: int | None = None
+    """The newest timeline in the archive, if it is later than this node's."""

@@ -152,6 +152,7 @@ def durability(survey: Survey, node: NodeName, server: ServerReadiness) -> Check
     return passes("commits are on disk before they are acknowledged")
 
 
+TIMED_OUT_STATUS = 124
 LAST_HARMLESS_STATUS = 125
 """A restore_command that exits with a higher status aborts recovery.
 
@@ -160,7 +161,7 @@ Source: PostgreSQL documentation, "Archive Recovery".
 
 
 def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | None:
-    """`restore_command` can run and does not fetch from another node of the cluster."""
+    """`restore_command` answers promptly, finds no later timeline, and uses no other node."""
     if not server.restore_command:
         return None
     host = survey.found.hosts.get(node)
@@ -177,6 +178,20 @@ def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> 
                 psql("alter system reset restore_command", RELOAD),
                 "or make restore_command exit with status 1 if the file is not in the archive",
             ),
+        )
+    if exit_status == TIMED_OUT_STATUS:
+        return warns(
+            "this node's restore_command did not answer within 3 s: a change of roles would take"
+            " longer, and could restart this node and miss WAL or timelines in the archive",
+            as_postgres(node, psql("show restore_command"), "make this command answer promptly"),
+        )
+    primary = survey.view.server(survey.primary)
+    if tried and primary and (tried.archive_timeline or 0) > primary.timeline:
+        return warns(
+            f"this node's restore_command finds timeline {tried.archive_timeline}, but the primary"
+            f" is on timeline {primary.timeline}: a restore or a restarted standby would try to"
+            " follow the wrong one",
+            here("failoverd switchover", "this moves the cluster to a later timeline"),
         )
     for name, other in sorted(survey.policy.nodes.items()):
         if name == node or survey.view.server(node) is None:
@@ -222,6 +237,11 @@ def archiver(survey: Survey, node: NodeName, server: ServerReadiness) -> Check |
     if waiting > MANY_FILES:
         return degrades(
             f"{waiting} WAL files are waiting to be archived, which delays a switchover", fix
+        )
+    if host is not None and host.is_archiver_late:
+        return degrades(
+            "a WAL file has waited over 2 minutes for archive_command, which delays a switchover",
+            fix,
         )
     return passes("this node's WAL is archived")
 
@@ -305,6 +325,7 @@ SETTINGS: tuple[tuple[str, str, str, str], ...] = (
         "''",
     ),
     ("recovery_end_command", "every promotion waits for that command", SET, "''"),
+    ("archive_cleanup_command", "a standby deletes archived WAL that backups may need", SET, "''"),
 )
 """PostgreSQL settings that can harm a failover, and that only an operator can change.
 

@@ -207,6 +207,10 @@ class HostReadiness:
     """Files in the data directory that its owner cannot read."""
     restore_command_ends: int | None = None
     """The exit status of a standby's restore_command for a file that is not in the archive."""
+    archive_timeline: int | None = None
+    """The newest timeline in the archive, if it is later than this node's."""
+    is_archiver_late: bool = False
+    """Whether a WAL file has been waiting to be archived for minutes."""
     unit: str = ""
     """The systemd unit that runs the server, if any."""
     unit_loaded: bool = True

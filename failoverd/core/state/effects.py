@@ -160,6 +160,8 @@ class Promote:
     """Whether the standby must not be promoted unless that setting is in effect."""
     unsafe_slots: tuple[str, ...] = stored((), added=True)
     """The standby's logical slots that could skip changes, and must serve no consumer (rule 28)."""
+    has_all_wal: bool = stored(False, added=True)
+    """Whether it is proven that the archive cannot hold any WAL that the standby lacks."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -113,6 +113,15 @@ async def test_standby_is_not_restarted_for_a_copy_that_times_out_or_cannot_work
     assert postgres.postmaster_pid(s.standby) == pid
 
 
+@pytest.mark.campaign
+async def test_standby_restarts_with_the_slot_although_its_archive_hangs(s):
+    replayed = f"select pg_last_wal_replay_lsn() >= '{flushed(s.primary)}';"
+    servers.wait_until(lambda: postgres.sql(s.standby, replayed) == "t", "it has replayed all")
+    with_settings(s.standby, restore_command="sleep 600")
+    assert await salvaged(s.crash(), "cdc") == {"cdc": ""}
+    assert s.promoted() == s.wanted
+
+
 async def test_standby_that_rejects_the_slot_is_started_without_it(s):
     state = s.crash().primary.data_dir / "pg_replslot" / "cdc" / "state"
     state.write_bytes(state.read_bytes().replace(b"cdc", b"cdx"))  # This breaks its checksum.

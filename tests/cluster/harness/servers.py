@@ -266,7 +266,7 @@ def host_client(server: Server, host: Host | None = None) -> HostClient:
         "superuser": postgres.SUPERUSER,
         "become": " ".join(server.become),
         "state_dir": str(server.directory / "host-state"),
-        "unrelated_managers": "repmgrd",  # A test in another process starts a fake one.
+        "unrelated_managers": "repmgrd patroni",  # Other tests and benchmarks start them.
     }
     return HostClient(host or LocalHost(NodeName(server.name), monotonic), arguments)
 

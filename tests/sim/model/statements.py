@@ -233,12 +233,14 @@ STATEMENTS: dict[str, Simulate] = {
     prepare_primary.SLOTS: lambda q: {
         "names": sorted(map(slot_name, q.server.slots)),
         "own": q.server.slot,
+        "archives": False,
     },
     prepare_primary.CHECKPOINT: _privileged(lambda q: None),
     repoint.POSITION: _stalled_position,
     repoint.RETAINED: lambda q: {"retained": lsn(q.server.oldest).bytes <= q.arguments[0]},
     rejoin.SENDS: _sender,
     lease_session.READ_WATCHER: _watcher_session,
+    promote.HAS_ARCHIVE: lambda q: {"has_archive": False},
     # The model has no readers on standbys, no collations, and no consumer that delays a shutdown.
     promote.REPLAY_IS_BLOCKED: lambda q: {"held_up": False},
     prepare_primary.COLLATION_MISMATCHES: lambda q: {"names": []},

@@ -49,7 +49,8 @@ async def asked(session, on_host=None, beside=()):
     effect = Promote(PG2, proof(100.0), Lsn(0), Epoch(1))
     try:
         attempt = Attempt(world, PG2, "no_answer", effect.epoch)
-        return await promote._ask_until_promoted(effect, attempt, session)
+        archive = promote._ArchiveWait(effect, attempt)
+        return await promote._ask_until_promoted(effect, attempt, session, archive)
     except NotDone as ended:
         return ended.result
 

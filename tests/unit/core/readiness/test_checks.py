@@ -268,6 +268,11 @@ BROKEN = [
      "could not archive WAL: the program wal-g", "show archive_command"),
     ("restore_command", rehearsed(PG1, restore_command_ends=127), WARN, "not start as a standby",
      "reset restore_command"),
+    ("restore_command", rehearsed(PG1, restore_command_ends=124), WARN, "did not answer within",
+     "show restore_command"),
+    ("restore_command", rehearsed(PG1, archive_timeline=9), WARN, "finds timeline 9", "switchover"),
+    ("archiver", of_host(PG1, is_archiver_late=True), WARN, "for archive_command",
+     "pg_stat_archiver"),
     ("other_role", rehearsed(PG2, role=RoleFacts({})), WARN, "a second primary", "touch /data/"),
     ("slots",
      lambda s: of_server(PG2, held_transactions={"old": 20000})(

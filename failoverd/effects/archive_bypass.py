@@ -1,0 +1,52 @@
+"""Free a standby whose restore_command is slow or hangs (host_program/archive_bypass.sh).
+
+PostgreSQL runs that command several times, without a timeout, before it completes a promotion or
+connects to a new upstream.
+"""
+
+from __future__ import annotations
+
+import math
+
+from failoverd.core.facts.cluster import Lsn, Outcome
+from failoverd.core.facts.logical_slots import REPLAY_BYTES_S
+from failoverd.effects.context import Attempt, failure_text
+from failoverd.effects.rolling_restart import longest_restart_s
+from failoverd.transport.host import HostAnswer
+
+UNANSWERED = {
+    "wal": "it may hold later commits",
+    "timelines": "it may already have a timeline of the same number",
+}
+
+
+async def bypass_archive(attempt: Attempt, may_lack_from: Lsn | None = None) -> HostAnswer:
+    """Bypass the archive if the standby is waiting for it. This may restart the standby.
+
+    If the archive has WAL after `may_lack_from`, it stays in use. Like any other source of missing
+    WAL, it gets `limits.salvage` to answer.
+    """
+    context = attempt.context
+    return await attempt.act_now(
+        "bypass_archive",
+        context.limits.salvage_s + longest_restart_s(attempt.name, context),
+        timeline=str(context.memory.timeline),
+        start="" if may_lack_from is None else str(may_lack_from),
+        seconds=str(max(1, math.ceil(context.limits.salvage_s))),
+        rate=str(REPLAY_BYTES_S),
+        stall=str(int(context.limits.stall_s)),
+    )
+
+
+def bypass_note(answer: HostAnswer) -> str:
+    """Return a clause to append to an effect's result, or "" if the archive was left alone."""
+    if answer.field("verdict") == "bypassed":
+        note = "; its restore_command was too slow and was bypassed"
+        note += " with a restart" if answer.field("restarted") else ""
+    elif answer.outcome is Outcome.OK and not answer.done:
+        note = f"; bypassing its restore_command failed ({failure_text(answer)})"
+    else:
+        return ""
+    unanswered = answer.fields.get("unanswered", ())
+    risks = " and ".join(text for code, text in UNANSWERED.items() if code in unanswered)
+    return note + (risks and f"; the archive did not answer, so {risks}")

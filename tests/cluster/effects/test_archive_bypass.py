@@ -1,0 +1,168 @@
+"""A faulty archive does not stall a promotion or a repoint, and what it holds is not ignored."""
+
+from __future__ import annotations
+
+import os
+import signal
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from failoverd.core.facts.cluster import Epoch, Lsn
+from failoverd.core.policy import StepLimits
+from failoverd.core.readiness.end_to_end import Reach
+from failoverd.core.state.effects import PreparePrimary, Promote, Repoint
+from failoverd.core.state.results import Promoted
+from failoverd.demo import postgres
+from failoverd.effects.archive_bypass import bypass_archive
+from failoverd.effects.context import Attempt
+from failoverd.effects.perform import perform
+from failoverd.text import sql_literal
+from tests.cluster.harness import servers
+from tests.cluster.harness.effect_context import effect_context
+from tests.lab.harness.majors import programs_of_conda
+from tests.support.builders import PG1, PG2, proof
+
+pytestmark = [pytest.mark.campaign, pytest.mark.timeout(200)]
+
+EPOCH = Epoch(7)
+HANGS = 600
+FOREIGN_HISTORY = "1\t0/1000000\ta restored test server\n"
+
+
+class Pair:
+    """A primary and a standby that share an archive, whose restore_command can be slowed down."""
+
+    def __init__(self, cluster, archive):
+        self.pg1, self.pg2, self.archive = cluster.pg1, cluster["pg2"], archive
+        self.host = servers.host_client(self.pg2)
+        self.context = effect_context(self.pg1, self.pg2)
+
+    def delay(self, seconds):
+        (self.archive / "delay").write_text(str(seconds))
+
+    def has_prefix(self):
+        return "PG_VERSION" in (self.pg2.data_dir / "postgresql.auto.conf").read_text()
+
+    def write_segment(self, table):
+        postgres.sql(self.pg1, f"create table {table} as select 1;")
+        return postgres.sql(self.pg1, "select pg_walfile_name(pg_switch_wal());")
+
+    def wait_for_replay(self):
+        end = postgres.sql(self.pg1, "select pg_current_wal_flush_lsn();")
+        query = f"select pg_last_wal_replay_lsn() >= '{end}';"
+        servers.wait_until(lambda: postgres.sql(self.pg2, query) == "t", "pg2 to replay")
+
+    async def promote(self, *, has_all_wal):
+        postgres.kill(self.pg1)
+        position = Lsn.parse((await self.host.act("freeze")).field("position"))
+        fenced = replace(proof(self.context.monotonic()), epoch=EPOCH)
+        effect = Promote(PG2, fenced, position, EPOCH, has_all_wal=has_all_wal)
+        result = await perform(effect, self.context)
+        assert isinstance(result, Promoted), result
+        return result.evidence.sentence
+
+
+@pytest.fixture(params=["13", "newest"])
+def pair(request, installations):
+    binaries = servers.binaries_by_major()[0]
+    if request.param == "13":  # It cannot reload restore_command.
+        binaries = postgres.Binaries(programs_of_conda(13) / "bin", "13.0")
+    with servers.short_directory() as archive:
+        archive.chmod(0o777)
+        (archive / "delay").write_text("0")
+        settings = {
+            "archive_mode": "on",
+            "archive_command": f"test ! -f {archive}/full -a ! -f {archive}/%f && cp %p {archive}",
+            "restore_command": f"sleep $(cat {archive}/delay); cp {archive}/%f %p",
+        }
+        with servers.cluster(installations(binaries), "pg2", **settings) as cluster:
+            yield Pair(cluster, archive)
+
+
+async def test_promotion_with_hanging_archive_avoids_the_timeline_that_a_probe_saw(pair):
+    (pair.archive / "00000002.history").write_text(FOREIGN_HISTORY)
+    assert (await pair.host.call("readiness")).field("archive_timeline") == "2"
+    pair.delay(HANGS)
+    assert (await pair.host.call("readiness")).field("restore_command_ends") == "124"
+    assert "with a restart" in await pair.promote(has_all_wal=True)
+    assert postgres.sql(pair.pg2, "select pg_walfile_name(pg_current_wal_lsn());")[7] == "3"
+    servers.wait_until(lambda: not pair.has_prefix(), "the prefix to be removed")
+    assert "restore_command" not in (pair.pg2.data_dir / "postgresql.auto.conf").read_text()
+
+
+async def test_commits_that_only_a_slow_archive_has_are_replayed(pair):
+    sender = int(postgres.sql(pair.pg1, "select pid from pg_stat_replication;"))
+    os.kill(sender, signal.SIGSTOP)
+    segments = [pair.write_segment(table) for table in ("first", "second", "third")]
+    last = "select last_archived_wal from pg_stat_archiver;"
+    servers.wait_until(lambda: postgres.sql(pair.pg1, last) == segments[-1], "archiving")
+    pair.delay(2)
+    await pair.promote(has_all_wal=False)
+    assert postgres.sql(pair.pg2, "table third;") == "1"
+
+
+async def test_archive_that_may_have_more_wal_is_given_up_after_the_limit_and_reported(pair):
+    pair.delay(HANGS)
+    pair.context = replace(pair.context, limits=StepLimits(salvage_s=2))
+    assert "may hold later commits" in await pair.promote(has_all_wal=False)
+
+
+async def test_repointed_standby_streams_although_its_archive_hangs(pair):
+    postgres.sql(pair.pg1, "create table first ();")
+    pair.delay(HANGS)
+    postgres.sql(pair.pg1, "select pg_terminate_backend(pid) from pg_stat_replication;")
+    result = await perform(Repoint(PG2, PG1, EPOCH, None, attempt=1), pair.context)
+    assert "bypassed" in result.evidence.sentence
+    postgres.wait_until_streaming(pair.pg1, pair.pg2)
+    servers.wait_until(lambda: not pair.has_prefix(), "the prefix to be removed")
+
+
+def kill_lock_holders(pair):
+    for descriptor in Path("/proc").glob("[0-9]*/fd/7"):
+        if os.path.realpath(descriptor) == str(pair.pg2.data_dir / "PG_VERSION"):
+            os.kill(int(descriptor.parts[2]), signal.SIGKILL)
+
+
+async def test_own_command_works_and_is_restored_after_the_bypass_is_killed(pair):
+    command = postgres.sql(pair.pg2, "show restore_command;") + " # it's 100%% \\ mine"
+    postgres.sql(pair.pg2, f"alter system set restore_command = {sql_literal(command)};")
+    settings = pair.pg2.data_dir / "postgresql.auto.conf"
+    line = settings.read_text().splitlines()[-1]
+    pair.delay(HANGS)
+    await pair.host.act("freeze")
+    assert (await bypass_archive(Attempt(pair.context, PG2, "", EPOCH))).done
+    pair.delay(0)
+    await pair.host.call("readiness")
+    assert pair.has_prefix()
+    kill_lock_holders(pair)
+    pair.write_segment("later")
+    restored = "select to_regclass('later');"
+    servers.wait_until(lambda: postgres.sql(pair.pg2, restored), "pg2 to use its archive")
+    assert pair.has_prefix()
+    await pair.host.call("readiness")
+    assert not pair.has_prefix()
+    assert line in settings.read_text().splitlines()
+
+
+@pytest.mark.parametrize("gap", [None, Reach.FAILED, Reach.UNVERIFIED])
+async def test_wal_that_a_lost_primary_had_not_archived_is_archived_or_reported(pair, gap):
+    servers.wait_until((pair.archive / pair.write_segment("first")).exists, "archiving")
+    (pair.archive / "full").touch()
+    segments = [pair.write_segment(table) for table in ("second", "third")]
+    postgres.sql(pair.pg1, "create table fourth ();")
+    pair.wait_for_replay()
+    await pair.promote(has_all_wal=False)
+    (pair.archive / "full").unlink()
+    if gap is Reach.FAILED:
+        (pair.pg2.data_dir / "pg_wal" / segments[0]).unlink()
+    if gap is Reach.UNVERIFIED:
+        pair.archive.chmod(0o000)
+    result = await perform(PreparePrimary(PG2, EPOCH, ()), pair.context)
+    pair.archive.chmod(0o777)
+    assert [found.reach for found in pair.context.archive_gaps.values()] == ([gap] if gap else [])
+    assert (segments[0] in result.evidence.sentence) == (gap is Reach.FAILED)
+    if gap is None:
+        postgres.sql(pair.pg2, "select pg_switch_wal();")
+        servers.wait_until(lambda: all((pair.archive / s).exists() for s in segments), "no gap")

@@ -1,0 +1,112 @@
+"""Roles change whatever state a pgBackRest archive is in, and a restore then has every commit."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.backups import Archive
+from tests.lab.harness.checks import results
+from tests.lab.harness.held_back import fill
+from tests.lab.harness.planned import planned, wait_until_all_stream
+from tests.lab.harness.production import Production
+from tests.lab.harness.rebuilding import rebuilt
+from tests.lab.harness.server import DatabaseHost
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
+
+HANGS = 3600
+
+
+def archiving(lab, servers):
+    archive = Archive.create(lab, servers)
+    archive.back_up(servers[0])
+    return planned(lab, servers=servers, rate=20), archive
+
+
+def leave_timeline(lab, archive, number):
+    lab.allow_two_primaries("a test server has begun another timeline")
+    directory = next(archive.repository.glob("archive/main/*-1"))
+    (directory / f"{number:08X}.history").write_text("1\t0/2000000\ta test server\n")
+
+
+def warnings(lab):
+    return " ".join(c["sentence"] for c in results(lab).values() if c["verdict"] == "warn")
+
+
+def assert_restore_has_every_commit(w, archive):
+    w.ledger.wait_for_node("pg2", 30)
+    assert w.ledger.check(w.pg2, enough=50).lost == ()
+    archive.repair()
+    archive.wait_until_complete(w.pg2, 90)
+    assert w.ledger.lost_on(restored(w.lab, archive)) == ()
+
+
+def restored(lab, archive):
+    spare = lab.keep(DatabaseHost("restored", "", lab.directory / "restored"))
+    archive.restore(spare)
+    return spare
+
+
+@pytest.mark.parametrize("change", ["crash", "switchover"])
+@pytest.mark.parametrize("fault", ["hangs", "unreachable", "other_timelines"])
+def test_all_nodes_follow_and_a_restore_has_every_commit(lab, fault, change):
+    w, archive = archiving(lab, lab.trio())
+    if fault == "hangs":
+        archive.slow_down(HANGS)
+        assert "restore_command did not answer" in warnings(lab)
+    elif fault == "unreachable":
+        archive.disconnect()
+    else:
+        leave_timeline(lab, archive, 2)
+        leave_timeline(lab, archive, 3)
+        assert "finds timeline 3" in warnings(lab)
+    fill(w.pg1, 20)
+    w.ledger.wait_for(50)
+    if change == "crash":
+        w.pg1.kill9_all()
+    else:
+        lab.monitor.failoverd("switchover", "--to", "pg2", "--yes", timeout_s=120)
+    w.wait_until_failed_over(40)
+    wait_until_all_stream(w)
+    assert w.pg2.timeline == (4 if fault == "other_timelines" else 2)
+    files = [server.data / "postgresql.auto.conf" for server in lab.servers]
+    w.wait(lambda: all("restore_command" not in f.read_text() for f in files), 20, "no prefix")
+    assert_restore_has_every_commit(w, archive)
+
+
+def test_rebuild_ignores_a_faulty_archive_and_check_names_a_dormant_cleanup(lab):
+    w, archive = archiving(lab, lab.pair(synchronous=False))
+    leave_timeline(lab, archive, 2)
+    rebuilt(w, "pg2")
+    archive.slow_down(HANGS)
+    rebuilt(w, "pg2")
+    w.pg1.configure({"archive_cleanup_command": "pg_archivecleanup /nowhere %r"})
+    w.pg1.reload()
+    assert "archive_cleanup_command is set" in warnings(lab)
+
+
+@pytest.mark.systemd
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("loses_host", [False, True])
+def test_production_cluster_fails_over_with_unarchived_wal_and_is_restored(lab, loses_host):
+    production = Production.build(lab)
+    site, archive, old = production.site, production.archive, production.site.primary
+    archive.back_up(old)
+    archive.slow_down(HANGS)
+    fill(old, 40)
+    if loses_host:
+        site.power_off(old)
+        archive.repair()
+    else:
+        site.kill_postmasters(old)
+    site.wait(site.promotions, "the standby is promoted")
+    if loses_host:
+        site.wait(lambda: "archives WAL." in site.monitor.failoverd("report").stdout, "no gap")
+        site.power_on(old)
+    site.wait_until_recovered()
+    archive.repair()
+    site.application.stop()
+    archive.wait_until_complete(site.primary, 120)
+    assert site.application.lost_on(restored(lab, archive)) == site.application.lost_on(
+        site.primary
+    )
