@@ -59,6 +59,8 @@ class WalOnDisk:
     pages: bytes = field(default=b"", repr=False)
     packers: tuple[str, ...] = ()
     """The compression programs available on the host, fastest first."""
+    unarchived: int = 0
+    """The number of WAL files that a stopped server had not archived."""
 
     def page_of(self, position: Lsn) -> int:
         """Return the byte offset of the start of the page that contains `position`."""
@@ -96,7 +98,9 @@ def wal_on_disk(answer: HostAnswer, epoch: Epoch) -> WalOnDisk | None:
     except (ValueError, binascii.Error):
         return None
     packers = tuple(answer.field("packers").split())
-    return WalOnDisk(epoch, end, segment, block, pages_from, pages, packers) if block else None
+    unarchived = answer.number("unarchived") or 0
+    wal = WalOnDisk(epoch, end, segment, block, pages_from, pages, packers, unarchived)
+    return wal if block else None
 
 
 ACT_LIFETIME_S = 2.0

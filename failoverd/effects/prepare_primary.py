@@ -40,16 +40,22 @@ RESERVE_S = 1.0
 """How long a promotion may wait for the slots of WAL consumers."""
 
 
-async def reserve_wal_for_consumers(attempt: Attempt) -> None:
+async def reserve_wal_for_consumers(attempt: Attempt, old_primary: NodeName) -> None:
     """Create the slots of WAL consumers on a standby that is about to be promoted.
 
     There they retain WAL from the last restartpoint, which the promotion's checkpoint would remove.
     If this fails, `prepare_primary` creates them. Source: ReplicationSlotReserveWal in
     src/backend/replication/slot.c.
+
+    If the old primary has left WAL unarchived, its own slot retains that WAL for the archiver.
     """
-    memory = attempt.context.memory
-    if slots := consumer_slots(slots_to_inherit(memory), memory, attempt.context.nodes):
-        await attempt.act_now("slots", RESERVE_S, slots=" ".join(slot.name for slot in slots))
+    context, memory = attempt.context, attempt.context.memory
+    names = [slot.name for slot in consumer_slots(slots_to_inherit(memory), memory, context.nodes)]
+    wal, node = context.wal.get(old_primary), context.nodes.get(old_primary)
+    if wal and wal.epoch == attempt.epoch and wal.unarchived and node and node.replication:
+        names.append(slot_name(old_primary))
+    if names:
+        await attempt.act_now("slots", RESERVE_S, slots=" ".join(names))
 
 
 async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> PrimaryPrepared:

@@ -155,7 +155,7 @@ async def promote(effect: Promote, context: EffectContext) -> Promoted:
         raise attempt.not_done(why, "stale_proof")
     if effect.unsafe_slots:
         await disable_slots(attempt, effect.unsafe_slots)
-    await reserve_wal_for_consumers(attempt)
+    await reserve_wal_for_consumers(attempt, effect.proof.node)
     archive = _ArchiveWait(effect, attempt)
     try:
         return await _connect_and_ask(effect, attempt, archive)

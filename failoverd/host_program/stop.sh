@@ -87,6 +87,7 @@ say_stopped() {
 	facts
 	[ "$listener" = no ] || not_done not_stopped "a process is still listening on port $FD_port"
 	[ "$GUARD" = ours ] || not_done not_stopped "standby.signal or failoverd.guard was removed while the server was stopping"
+	say unarchived "$(count_unarchived)"
 	cat
 	finish 0 stopped ""
 }
