@@ -65,7 +65,7 @@ _PROMOTIONS = of(
      "A standby is promoted although the old primary's host is powered on again."),
     ("promoted-beside-a-primary", "        await expiry.read()\n    await _check_no_other_primary(effect, attempt)\n", "        await expiry.read()\n",
      "A standby is promoted without a last probe of the other nodes."),
-    ("promoted-by-an-old-proof", "min(began + context.limits.promote_s, effect.proof.proved_at + PROOF_LIFETIME_S)", "began + context.limits.promote_s",
+    ("promoted-by-an-old-proof", "min(now + context.limits.promote_s, effect.proof.proved_at + PROOF_LIFETIME_S)", "now + context.limits.promote_s",
      "Promotion requests go on after the proof has expired."),
     ("promoted-without-leading", '        if not context.may_act():\n            raise attempt.not_done(NOT_LEADING, "not_leading")\n', "",
      "Promotion requests go on after the leadership has ended."),

@@ -23,7 +23,7 @@ WITHOUT_DEFECT = {
     "measure_loss": 3,
     "prepare_primary": 10,
     "primary_record": 2,
-    "promote": 13,
+    "promote": 14,
     "rejoin": 22,
     "repoint": 11,
     "salvage": 7,
