@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from failoverd.config.models import Replication
 from failoverd.core.facts.cluster import Epoch, Lsn
 from failoverd.core.policy import StepLimits
 from failoverd.core.readiness.end_to_end import Reach
@@ -16,7 +17,7 @@ from failoverd.core.state.effects import PreparePrimary, Promote, Repoint
 from failoverd.core.state.results import Promoted
 from failoverd.demo import postgres
 from failoverd.effects.archive_bypass import bypass_archive
-from failoverd.effects.context import Attempt
+from failoverd.effects.context import Attempt, wal_on_disk
 from failoverd.effects.perform import perform
 from failoverd.text import sql_literal
 from tests.cluster.harness import servers
@@ -166,3 +167,19 @@ async def test_wal_that_a_lost_primary_had_not_archived_is_archived_or_reported(
     if gap is None:
         postgres.sql(pair.pg2, "select pg_switch_wal();")
         servers.wait_until(lambda: all((pair.archive / s).exists() for s in segments), "no gap")
+
+
+async def test_unarchived_wal_of_a_stopped_primary_survives_the_first_checkpoint(pair):
+    postgres.sql(pair.pg2, "alter system set wal_keep_size = 0;")
+    (pair.archive / "full").touch()
+    segments = [pair.write_segment(table) for table in ("first", "second")]
+    start = postgres.sql(pair.pg1, "create table third (); select pg_current_wal_flush_lsn();")
+    pair.wait_for_replay()
+    old_host = servers.host_client(pair.pg1)
+    stopped = await old_host.act("stop", mode="immediate", start=start, timeline="1", seconds="5")
+    pair.context.wal[PG1] = wal_on_disk(stopped, EPOCH)
+    replication = Replication(user=postgres.SUPERUSER)
+    pair.context.nodes[PG1] = replace(pair.context.nodes[PG1], replication=replication)
+    await pair.promote(has_all_wal=True)
+    postgres.sql(pair.pg2, "checkpoint;")
+    assert all((pair.pg2.data_dir / "pg_wal" / segment).exists() for segment in segments)
