@@ -309,7 +309,20 @@ read_progress() {
 add_title() { titles="$titles /proc/$1/cmdline"; }
 
 # Succeed if a postmaster is running, even without postmaster.pid. Orphaned backends do not count.
-postmaster_lives() { find_postmaster || ! each_process is_child; }
+# A crash leaves hundreds of them, so one grep recognizes those that it can.
+postmaster_lives() {
+	! find_postmaster || return 0
+	[ -n "$PROCESSES" ] || return 1
+	titles=''
+	each_process add_title
+	# shellcheck disable=SC2086 # one file per word
+	orphans=$(grep -l -s -a '^postgres: ' $titles)
+	! each_process is_orphan
+}
+
+is_orphan() {
+	case $orphans in *"/proc/$1/"*) ;; *) [ ! -d "/proc/$1" ] || is_child "$1" ;; esac
+}
 
 # Succeed if this server listens on its port, or if an unknown process listens on an address that
 # the server used. The same port on another address, such as a pooler's or a load balancer's, does
