@@ -174,7 +174,7 @@ async def _next_step(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> Re
         )
         if status.field("damaged") or not may_retry:
             raise _host_failure(attempt, effect, status)
-    return await _start_on_host(attempt, effect)
+    return await _start_on_host(attempt, effect, shutdown=status.field("shutdown"))
 
 
 def _failed(attempt: Attempt, effect: Rejoin, why: str, reason: str = "") -> NotDone:
@@ -234,17 +234,22 @@ def _in_progress(
     return Rejoining(begun, attempt.evidence(f"{effect.node} is {doing}: {activity}"), progress)
 
 
-async def _start_on_host(attempt: Attempt, effect: Rejoin, *, again: bool = False) -> Rejoining:
+async def _start_on_host(
+    attempt: Attempt, effect: Rejoin, *, again: bool = False, shutdown: str = ""
+) -> Rejoining:
     """Start a rejoin or rebuild: create the node's slot on the primary, then start the host's job.
 
     `again` forces a new base backup, because the previous method did not lead to streaming.
+    `shutdown` is the timeline and position at which the node was shut down cleanly, if it was.
     """
     context, node, request = attempt.context, attempt.node, effect.rebuild
     if node.replication is None:
         raise _failed(attempt, effect, "no replication role is configured")
     primary, slot = attempt.at(effect.primary), slot_for_rejoin(context, node.name)
-    unattended = {"method": "copy"} if effect.copied and request is None else {}
-    ready = await primary.act_now("rejoin_source", SOURCE_LIMIT_S, slot=slot, **unattended)
+    purpose = {"method": "copy"} if effect.copied and request is None else {}
+    if shutdown and not effect.copied:
+        purpose["shutdown"] = shutdown
+    ready = await primary.act_now("rejoin_source", SOURCE_LIMIT_S, slot=slot, **purpose)
     if not ready.done:
         sentence = (
             f"{node.name} is waiting for {effect.primary} before it can become a standby:"

@@ -67,6 +67,7 @@ NEWER_ARGUMENTS = frozenset(
         "role",
         "safeguards",
         "secret_logins",
+        "shutdown",
         "stall",
         "tools_stamp",
         "unrelated_managers",

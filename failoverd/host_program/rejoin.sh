@@ -111,6 +111,9 @@ verb_rejoin_status() {
 	if rejoin_runs; then is_running=yes; else is_running=no; fi
 	read_rejoin
 	say_rejoin "$is_running"
+	if [ -z "$PHASE" ] && shutdown=$(find_data_dir && [ "$CONTROL_STATE" = 'shut down' ] && echo "$CONTROL_TIMELINE:$CHECKPOINT_LSN"); then
+		say shutdown "$shutdown"
+	fi
 	finish 0 seen ""
 }
 
@@ -270,19 +273,34 @@ verb_rejoin_source() {
 	timeline=${timeline#*|}
 	[ "${output%%|*}" = t ] || not_done not_ready "the server is not a primary yet"
 	make_slot
-	if [ "$CONTROL_TIMELINE" != "$timeline" ]; then
+	forks=$(say_history "$(printf '%08X' "$timeline")")
+	# A node that will just follow needs neither the checkpoint nor exact sizes, which are both slow.
+	if was_shut_down_before_fork "$forks"; then needs_data=false; else needs_data=true; fi
+	if "$needs_data" && [ "$CONTROL_TIMELINE" != "$timeline" ]; then
 		echo checkpoint | sql 20 >/dev/null
 		read_control
 		[ "$CONTROL_TIMELINE" = "$timeline" ] || not_done not_ready "the first checkpoint on the new timeline has not completed yet"
 	fi
 	# pg_database_size stats every file. If that takes too long, use the file system's used space.
-	size=$(echo 'select sum(pg_database_size(oid))::bigint / 1024 from pg_database' | sql 5) ||
+	{ "$needs_data" && size=$(echo 'select sum(pg_database_size(oid))::bigint / 1024 from pg_database' | sql 5); } ||
 		size=$(df -Pk "$DATA" | sed -n '2s/  */ /gp' | cut -d ' ' -f 3)
 	say timeline "$timeline" size_kb "$size" tablespaces "$tablespaces"
-	[ "$tablespaces" = 0 ] || say_tablespaces 'pg_tablespace_size(oid) / 1024' || say_tablespaces 0
+	[ "$tablespaces" = 0 ] || { "$needs_data" && say_tablespaces 'pg_tablespace_size(oid) / 1024'; } || say_tablespaces 0
 	[ ! -L "$DATA/pg_wal" ] || say wal_location "$(readlink "$DATA/pg_wal")"
-	say_history "$(printf '%08X' "$timeline")"
+	[ -z "$forks" ] || printf '%s\n' "$forks"
 	finish 0 ready ""
+}
+
+# was_shut_down_before_fork HISTORY: succeed if FD_shutdown, the TIMELINE:LSN of the rejoining node's
+# shutdown checkpoint, is part of this output of say_history. The node decides again, in is_followed.
+was_shut_down_before_fork() {
+	is_lsn "${FD_shutdown#*:}" || return 1
+	read_position "${FD_shutdown#*:}"
+	shutdown=$BYTES
+	for entry in $1; do
+		[ "${entry%:*}" = "history=${FD_shutdown%%:*}" ] && read_position "${entry#*:}" && [ "$shutdown" -lt "$BYTES" ] && return 0
+	done
+	return 1
 }
 
 # say_tablespaces SIZE: report OID:KILOBYTES:PATH for each tablespace. SIZE is an SQL expression.

@@ -196,6 +196,22 @@ async def test_cleanly_stopped_primary_without_extra_wal_just_follows(pair):
     assert (await pair.rejoin()).field("method") == "follow"
 
 
+@pytest.mark.parametrize("has_diverged", [False, True])
+async def test_source_runs_a_checkpoint_only_for_a_node_that_needs_a_rewind(pair, has_diverged):
+    # The checkpoint after the promotion spreads these pages over minutes.
+    postgres.sql(pair.old, "create table dirty as select generate_series(1, 100000);")
+    pair.wait_until_received()
+    if has_diverged:
+        pair.diverge()
+    postgres.stop(pair.old)
+    pair.promote()
+    shutdown = (await pair.old_host().act("rejoin_status")).field("shutdown")
+    source = await host_client(pair.new).act("rejoin_source", slot="pg1", shutdown=shutdown)
+    assert (source.field("timeline"), len(source.fields["history"])) == ("2", 1)
+    checkpointed = postgres.sql(pair.new, "select timeline_id from pg_control_checkpoint();")
+    assert checkpointed == ("2" if has_diverged else "1")
+
+
 def restored_to_a_point_in_time(server):
     """Add the settings that a point-in-time restore leaves behind. They apply at the next start."""
     postgres.sql(server, "alter system set recovery_target_time = '2020-01-01';")
