@@ -15,7 +15,9 @@ import asyncpg
 
 FAILURES = (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError, OSError)
 INTERVAL_S = 10
-TIMEOUT_S = 5
+CONNECT_TIMEOUT_S, WRITE_TIMEOUT_S = 3, 10
+CONNECTING = asyncio.Lock()
+"""Sessions connect one at a time, or a busy server would spend its time on abandoned logins."""
 
 
 async def keep_session(login: dict[str, str], table: str, hosts: list[str], due: float) -> None:
@@ -25,10 +27,11 @@ async def keep_session(login: dict[str, str], table: str, hosts: list[str], due:
         await asyncio.sleep((due - time.monotonic()) % INTERVAL_S)
         for _ in range(len(hosts) + 1):
             try:
-                async with asyncio.timeout(TIMEOUT_S):
-                    if connection is None:
+                if connection is None:
+                    async with CONNECTING, asyncio.timeout(CONNECT_TIMEOUT_S):
                         host = hosts[0]
                         connection = await asyncpg.connect(host=host, ssl="disable", **login)
+                async with asyncio.timeout(WRITE_TIMEOUT_S):
                     await connection.execute(f"update {table} set version = version + 1")
                 break
             except FAILURES:
