@@ -173,6 +173,10 @@ keeper-storms: .venv/ready ## storms that stop, kill, pause and upgrade the daem
 	$(BIN)/python -m bench.storms --waits --seeds $(or $(SEEDS),50) --first $(or $(FIRST),1) --labs $(or $(LABS),3) \
 	  $(if $(DIRECTORY),--directory $(DIRECTORY))
 
+.PHONY: bench-production
+bench-production: .venv/ready ## outages and rejoins of a large, busy cluster, against Patroni; resumable; updates docs/performance.md (root; 12 GB of memory)
+	$(BIN)/python -m bench.production --trials $(or $(TRIALS),5) --write $(PAGE)
+
 .PHONY: bench-add
 bench-add: .venv/ready ## time `failoverd add` against a plain pg_basebackup; updates docs/performance.md (root)
 	$(BIN)/python -m bench.add --trials $(or $(TRIALS),5) --write $(PAGE)

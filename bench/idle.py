@@ -107,7 +107,7 @@ def cpu_by_consumer_s(hosts: Sequence[Host]) -> Counter[Consumer]:
         place = ON_DATABASE_HOSTS if isinstance(host, DatabaseHost) else ON_MONITOR
         for outer_pid, name, command in [(host.init_pid, "init", ""), *running]:
             column, title = POSTGRES if name == "postgres" else place, process_title(name, command)
-            own_s, children_s = _process_cpu_s(outer_pid)
+            own_s, children_s = process_cpu_s(outer_pid)
             seconds[Consumer(column, host.name, title, is_children=False)] += own_s
             seconds[Consumer(column, host.name, title, is_children=True)] += children_s
     return seconds
@@ -121,7 +121,7 @@ def cpu_s(hosts: Sequence[Host]) -> Counter[str]:
     return seconds
 
 
-def _process_cpu_s(pid: int) -> tuple[float, float]:
+def process_cpu_s(pid: int) -> tuple[float, float]:
     """Return the CPU time of the process and that of its reaped children. See proc(5)."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()

@@ -92,6 +92,7 @@ def configuration(host: DatabaseHost, etcd_url: str) -> dict[str, Any]:
             "authentication": {
                 "superuser": {"username": "postgres"},
                 "replication": {"username": REPLICATION_ROLE, "password": REPLICATION_PASSWORD},
+                "rewind": {"username": REPLICATION_ROLE, "password": REPLICATION_PASSWORD},
             },
         },
     }

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import shutil
-from typing import ClassVar, Self
+from collections.abc import Callable, Mapping
+from typing import Any, ClassVar, Self
 
 import yaml
 
 from bench import patroni
 from tests.lab.harness.booted_cluster import HAS_SYNCHRONOUS_STANDBY, RECOVERY_S, Site
 from tests.lab.harness.lab import MONITOR_ADDRESS, Lab
+from tests.lab.harness.network import NETWORK
 from tests.lab.harness.powered import PgdgServer
+from tests.lab.harness.server import REPLICATION_ROLE
 from tests.lab.harness.store import CLIENT_PORT
 from tests.systemd.machine import INTERPRETER, SHOWN, SITE
 
@@ -50,25 +53,41 @@ class PatroniServer(PgdgServer):
 
 class PatroniSite(Site):
     monitor_unit = "lab-etcd"
+    server_kind = PatroniServer
 
     @classmethod
     def build(
-        cls, lab: Lab, *, standbys: int = 1, synchronous: bool = False, fastest: bool = False
+        cls,
+        lab: Lab,
+        *,
+        standbys: int = 1,
+        synchronous: bool = False,
+        fastest: bool = False,
+        settings: Mapping[str, Any] | None = None,
+        kind: type[PatroniServer] = PatroniServer,
+        create: Callable[[Site], None] = Site.create_cluster,
     ) -> Self:
-        """Return a cluster with running clients. `fastest` replaces the default timing."""
-        site = cls(lab, standbys, PatroniServer)
-        site.create_cluster()
+        """Return a cluster with running clients.
+
+        `fastest` replaces the default timing, and `settings` are added to the dynamic ones.
+        """
+        site = cls(lab, standbys, kind)
+        create(site)
         unit = ETCD_UNIT.format(etcd=shutil.which("etcd"), url=ETCD_URL)
         site.monitor.path("/etc/systemd/system/lab-etcd.service").write_text(unit)
         site.monitor.systemctl("enable", "--quiet", "--now", "lab-etcd")
         bootstrap = {"dcs": {"synchronous_mode": synchronous, **(patroni.TUNED if fastest else {})}}
+        bootstrap["dcs"].update(settings or {})
         for server in site.servers:
-            settings = {**patroni.configuration(server, ETCD_URL), "bootstrap": bootstrap}
-            server.path("/etc/patroni.yaml").write_text(yaml.safe_dump(settings))
+            with (server.data / "pg_hba.conf").open("a") as access:  # pg_rewind needs this.
+                access.write(f"host postgres {REPLICATION_ROLE} {NETWORK} scram-sha-256\n")
+            document = {**patroni.configuration(server, ETCD_URL), "bootstrap": bootstrap}
+            server.path("/etc/patroni.yaml").write_text(yaml.safe_dump(document))
             server.systemctl("disable", "--quiet", "--now", server.service)
             server.systemctl("enable", "--quiet", "--now", "patroni")
             path = "/primary" if server is site.servers[0] else "/replica"
             site.wait(lambda s=server, p=path: patroni.answers(s, p), f"Patroni runs {server.name}")
+        site.sync()
         site.start_clients()
         site.wait_until_recovered()
         if synchronous:
