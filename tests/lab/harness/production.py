@@ -96,12 +96,18 @@ select format('create database tenant_%s template tenant_0 strategy file_copy ta
               n, case n % 10 when 1 then 'second' else 'pg_default' end)
   from generate_series(1, {{databases}} - 1) n \gexec
 """  # noqa: E501
-# A sequential scan would use a small ring of buffers, and write each page out at once.
+# A sequential scan would use a small ring of buffers, and write each page out at once. The pauses
+# keep the WAL rate under 8 MB/s. After a burst, the estimated loss would exceed `max_data_loss`.
+BATCH_ROWS = 16 * PAGES_PER_MB * ROWS_PER_PAGE
 DIRTY = f"""
 set enable_seqscan = off;
 set jit = off;
-update orders set version = version + 1
- where id = any (array(select generate_series(1, {{rows}}, {ROWS_PER_PAGE})));
+do $$ begin for start in 1..{{rows}} by {BATCH_ROWS} loop
+  update orders set version = version + 1
+   where id = any (array(select generate_series(start, start + {BATCH_ROWS - 1}, {ROWS_PER_PAGE})));
+  perform pg_sleep_until(now() + interval '125 ms');
+  commit;
+end loop; end $$;
 select count(*) / {PAGES_PER_MB} from pg_buffercache where isdirty;
 """
 
