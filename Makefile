@@ -131,7 +131,7 @@ keeper: .venv/ready ## test the keeper and `synchronous: strict` on lab hosts (r
 	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/keeper $(if $(ONLY),-k '$(ONLY)')
 
 .PHONY: slots
-slots: .venv/ready ## compare a subscriber and pg_recvlogical with the commit ledger through failovers (root; LABS=2, ONLY=words)
+slots: .venv/ready ## compare a subscriber, pg_recvlogical and Debezium with the commit ledger through failovers (root, Java 17; LABS=2, ONLY=words)
 	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/slots $(if $(ONLY),-k '$(ONLY)')
 
 .PHONY: sites bench-sites
