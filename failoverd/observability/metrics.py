@@ -474,9 +474,9 @@ def _lagging(cluster: ClusterMetrics) -> Iterator[tuple[Labels, int, ServerFacts
 
 
 def _lag_seconds(cluster: ClusterMetrics) -> Samples:
-    for node, _, server, _ in _lagging(cluster):
-        if server.replay_lag_s is not None:
-            yield node, server.replay_lag_s
+    for (node,), _, server, _ in _lagging(cluster):
+        if (lag_s := cluster.ongoing.replay_lag_s(NodeName(node), server)) is not None:
+            yield (node,), lag_s
 
 
 def _diverged(cluster: ClusterMetrics, value: Callable[[Divergence], int]) -> Samples:
@@ -830,8 +830,8 @@ METRICS = (
     ),
     Metric(
         "failoverd_replication_lag_seconds", "gauge", ("node",),
-        "Age of the last transaction that the standby replayed, which also grows while the"
-        " primary is idle. Absent if unknown.",
+        "Age of the last transaction that the standby replayed, but at most the time since it"
+        " was last streaming and caught up. Absent if unknown.",
         _lag_seconds,
     ),
     Metric(

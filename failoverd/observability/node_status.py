@@ -81,7 +81,7 @@ def node_status(
         "timeline": server.timeline if server is not None else None,
         "lsn": None if position is None else str(position),
         "lag_bytes": lag_bytes(report, machine),
-        "lag_s": server.replay_lag_s if server is not None and server.in_recovery else None,
+        "lag_s": ongoing.replay_lag_s(name, server) if server and server.in_recovery else None,
         "synchronous": is_synchronous(machine, name),
         "sync_state": _sync_state(name, machine),
         "replay_lag_bytes": _replay_lag_bytes(report, machine),

@@ -130,6 +130,5 @@ def _replay_lag(node: NodeStatus) -> str:
     lag_bytes, age_s = node.get("replay_lag_bytes"), node.get("lag_s")
     if lag_bytes is None or not node_lag(node):
         return ""
-    # Show the age only with substantial lag. It also grows while the primary is idle, and
-    # failoverd's own test writes cause a few bytes of lag.
+    # Show the age only with substantial lag, because a busy standby is always a little behind.
     return size(lag_bytes) + (f", {span(age_s)}" if age_s and lag_bytes >= 1 << 20 else "")

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.diagnosis.outage import accepts_no_writes
 from failoverd.core.diagnosis.standby_condition import BEHIND_S
-from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Now
+from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Now, ServerFacts
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.reporting.outage import (
     STALLED_S,
@@ -132,6 +132,8 @@ class Ongoing:
     """The progress of each standby that has not replayed all the WAL that it has received."""
     free_bytes: dict[NodeName | None, int] = field(default_factory=dict)
     """The primary's free disk space, which not every probe of its host reports."""
+    _caught_up_at: dict[NodeName, Instant] = field(default_factory=dict)
+    """When each standby was last seen streaming, with all of the primary's WAL replayed."""
     _hang_since: Instant | None = None
     _down_since: Instant | None = None
     """When the latest outage began, until a primary is seen whose commits do not hang."""
@@ -170,6 +172,8 @@ class Ongoing:
             _follow(self.receiving, node, received, written, report.began_at)
             limit_s = BEHIND_S + (server.apply_delay_ms / 1000 if server else 0.0)
             _follow(self.replaying, node, replayed, received, report.began_at, limit_s)
+            if server and server.streams and replayed and written and replayed >= written:
+                self._caught_up_at[node] = server.seen_at
             if node != name:
                 self.free_bytes.pop(node, None)
             elif facts is not None and facts.free_bytes is not None:
@@ -178,6 +182,14 @@ class Ongoing:
             self._waiting = None
         elif self._waiting is None or self._waiting[0] != primary.waiting_xid:
             self._waiting = primary.waiting_xid, primary.seen_at
+
+    def replay_lag_s(self, node: NodeName, server: ServerFacts) -> float | None:
+        """Return the age of a standby's data, which does not grow while the primary is idle."""
+        caught_up_at = self._caught_up_at.get(node)
+        if caught_up_at is None:
+            return server.replay_lag_s
+        behind_s = max(0.0, server.seen_at - caught_up_at)
+        return behind_s if server.replay_lag_s is None else min(behind_s, server.replay_lag_s)
 
     def commits_hang(self, machine: Machine) -> bool:
         """Return whether too few standbys acknowledge commits, or one commit keeps waiting."""

@@ -180,7 +180,7 @@ def test_repeated_probe_report_is_counted_once():
 def test_lag_of_unreachable_standby_is_absent_rather_than_zero():
     story = Story().all_well()
     metrics = told(story)
-    behind = well(NodeName("pg2"), 9, story.at, lsn=0x3000000)
+    behind = well(NodeName("pg2"), 9, story.at + 1, lsn=0x3000000)
     metrics.clusters["main"].probed(behind, story.machine)
     assert value(metrics, "failoverd_replication_lag_bytes", node="pg2") == 0x148
     assert value(metrics, "failoverd_wal_at_risk_bytes", node="pg2") == 0x148
