@@ -126,7 +126,7 @@ scan_by_name() {
 		case ${link#*/cwd} in
 		" -> $DATA" | " -> $DATA (deleted)") ;;
 		' -> '*) continue ;;
-		*) works_here "$process" || continue ;;
+		*) { read_stat "$process" && works_here "$process"; } || continue ;; # hundreds may just have exited
 		esac
 		! read_stat "$process" || add_process "$process"
 	done
