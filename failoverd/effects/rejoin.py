@@ -174,7 +174,15 @@ async def _next_step(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> Re
         )
         if status.field("damaged") or not may_retry:
             raise _host_failure(attempt, effect, status)
-    return await _start_on_host(attempt, effect, shutdown=status.field("shutdown"))
+    return await _start_on_host(attempt, effect, shutdown=_last_record(attempt, status))
+
+
+def _last_record(attempt: Attempt, status: HostAnswer) -> str:
+    """Return the timeline and position of a stopped node's last WAL record, or "" if unknown."""
+    wal = attempt.context.wal.get(attempt.name)
+    if wal is not None and wal.epoch == attempt.epoch and status.field("phase") == "none":
+        return f"{wal.end.timeline}:{wal.end.last_record}"
+    return status.field("shutdown")
 
 
 def _failed(attempt: Attempt, effect: Rejoin, why: str, reason: str = "") -> NotDone:
@@ -240,7 +248,7 @@ async def _start_on_host(
     """Start a rejoin or rebuild: create the node's slot on the primary, then start the host's job.
 
     `again` forces a new base backup, because the previous method did not lead to streaming.
-    `shutdown` is the timeline and position at which the node was shut down cleanly, if it was.
+    `shutdown` is the timeline and position of the node's last WAL record, if that is known.
     """
     context, node, request = attempt.context, attempt.node, effect.rebuild
     if node.replication is None:

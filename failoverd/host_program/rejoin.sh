@@ -292,7 +292,7 @@ verb_rejoin_source() {
 }
 
 # was_shut_down_before_fork HISTORY: succeed if FD_shutdown, the TIMELINE:LSN of the rejoining node's
-# shutdown checkpoint, is part of this output of say_history. The node decides again, in is_followed.
+# last WAL record, is part of this output of say_history. The node decides again, in is_followed.
 was_shut_down_before_fork() {
 	is_lsn "${FD_shutdown#*:}" || return 1
 	read_position "${FD_shutdown#*:}"

@@ -19,7 +19,7 @@ verb_rejoin_run() {
 	cannot() { rejoin_failed "$1"; }
 	find_destination
 	read_boot
-	PREPARED=no DISCARDS=no
+	PREPARED=no DISCARDS=no START_FAILURE=''
 	keep_passfile || rejoin_failed "cannot write to $WORK"
 	find_configuration
 	if [ "$CONTENT" = replacing ]; then
@@ -50,6 +50,8 @@ verb_rejoin_run() {
 	elif [ -n "$COPY_STAGE" ] && is_barred; then
 		# An interrupted copy has left the mode with which no server starts, even for crash recovery.
 		make_full_copy
+	elif crashed_at_fork; then
+		METHOD=follow START_FAILURE=interrupted # A failed start is repeated after a private recovery.
 	elif ! find_end; then
 		REJOIN_NOTE="an exclusive backup that never ended prevented its crash recovery"
 		make_full_copy
@@ -200,6 +202,15 @@ put_back() {
 as_owner() {
 	# shellcheck disable=SC2086 # split the command prefix into words
 	timeout -k 5 "$FD_limit" $FD_become "$@" 9<&- </dev/null
+}
+
+# Succeed if a crashed primary's WAL ends exactly at the fork. It can then start as a standby at once,
+# whereas after a private recovery it would replay the same WAL a second time.
+crashed_at_fork() {
+	{ [ "$CONTROL_STATE/$REJOIN_TRIES" = 'in production/0' ] && [ ! -e "$DATA/backup_label" ]; } || return 1
+	find_fork
+	{ [ -n "$FORK" ] && read_position "$CHECKPOINT_LSN" && [ "$BYTES" -lt "$fork" ]; } || return 1
+	(FD_timeline=$CONTROL_TIMELINE FD_start=$FORK FD_seconds=10 find_wal_end && [ "$WAL_END" = "$fork" ])
 }
 
 # Set END to the end of the server's WAL. After a clean shutdown as a primary, that is the shutdown
@@ -424,5 +435,5 @@ start_as_standby() {
 	# A unit can report success before the postmaster has written its PID file.
 	! start_service 8<&- || wait_for 1000 0.05 has_postmaster_or_failed || :
 	scan
-	find_postmaster || rejoin_failed "the server did not start: $(why_not_started)"
+	find_postmaster || rejoin_failed "the server did not start: $(why_not_started)" "$START_FAILURE"
 }

@@ -212,6 +212,32 @@ async def test_source_runs_a_checkpoint_only_for_a_node_that_needs_a_rewind(pair
     assert checkpointed == ("2" if has_diverged else "1")
 
 
+async def crash_without_extra_wal(pair):
+    postgres.sql(pair.old, "checkpoint; update kept set n = 1;")
+    pair.wait_until_received()
+    postgres.kill(pair.old)
+    await fence(pair.old)
+    pair.promote()
+
+
+async def test_crashed_primary_without_extra_wal_replays_it_only_once(
+    each_installation, work_dir, running
+):
+    # The background writer would add a record now and then.
+    pair = Pair(each_installation, work_dir, running, bgwriter_delay="10s", autovacuum="off")
+    await crash_without_extra_wal(pair)
+    assert (await pair.rejoin()).field("method") == "follow"
+    assert "was not properly shut down" in (pair.old.data_dir / "log/postgresql.log").read_text()
+
+
+async def test_crashed_primary_that_cannot_start_is_diagnosed_by_a_private_recovery(pair):
+    await crash_without_extra_wal(pair)
+    (pair.old.data_dir / "pg_logical/replorigin_checkpoint").write_text("damaged")
+    for cause in ("interrupted", "unusable"):
+        await pair.start()
+        assert (await pair.wait_until_finished()).field("cause") == cause
+
+
 def restored_to_a_point_in_time(server):
     """Add the settings that a point-in-time restore leaves behind. They apply at the next start."""
     postgres.sql(server, "alter system set recovery_target_time = '2020-01-01';")
