@@ -75,6 +75,7 @@ print_socket_dirs() {
 # that a power cut has torn, or whose PID is now a zombie's, another program's or another server's.
 # Source: src/backend/utils/init/miscinit.c, CreateLockFile.
 remove_lock_if_stale() {
+	[ -r "$1" ] || return 0 # Another start may be about to create it, or another user's server may hold it.
 	holder='' holder_data=''
 	{ { read -r holder && IFS= read -r holder_data; } <"$1"; } 2>/dev/null || :
 	if is_number "$holder"; then

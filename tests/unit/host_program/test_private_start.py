@@ -1,0 +1,19 @@
+"""Only a lock file that was read and found to be stale is removed."""
+
+import subprocess
+from pathlib import Path
+
+from failoverd.host_program import program
+
+FUNCTIONS = (Path(program.__file__).parent / "private_start.sh").read_text()
+
+
+def test_lock_that_a_concurrent_start_creates_is_not_removed(tmp_path):
+    # The service manager starts the server at the last moment before any removal.
+    script = f"""{FUNCTIONS}
+        is_number() {{ [ -n "$1" ]; }}
+        start() {{ [ -e started ] || touch started postmaster.pid; }}
+        rm() {{ start; command rm "$@"; }}
+        remove_lock_if_stale postmaster.pid; start"""
+    subprocess.run(["sh", "-c", script], cwd=tmp_path, check=True)
+    assert (tmp_path / "postmaster.pid").exists()
