@@ -14,6 +14,8 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        (select count(*) from pg_stat_get_backend_idset() as id
          where pg_get_userbyid(nullif(pg_stat_get_backend_userid(id), 0)) <> session_user)
          as other_sessions,
+       case when current_setting('server_version_num')::int >= 150000 then
+       (select sum(pg_stat_get_db_xact_rollback(oid))::int8 from pg_database) end as rollbacks,
        case when r.in_recovery
             then (select received_tli from pg_stat_wal_receiver)
             else ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int

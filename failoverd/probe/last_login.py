@@ -3,7 +3,9 @@
 `log_connections` writes three lines for a login, but only one for a connection that ends at the
 password prompt. By then, the server has forked a backend, negotiated TLS, found a free process
 slot, applied pg_hba.conf and read the role. The rest depends on our password, the catalogs, the
-settings and the number of sessions, so it is repeated when one of them changes.
+settings and the number of sessions, so it is repeated when one of them changes. It is also repeated
+after any rollback, which is how the statistics count another client's login that failed late.
+Before PostgreSQL 15, they are too expensive to read.
 Source: src/backend/utils/init/postinit.c (InitPostgres), src/backend/libpq/auth.c (auth_failed).
 """
 
@@ -40,7 +42,7 @@ class LastLogin:
             and now - self._at < LOG_IN_EVERY_S
             and all(
                 status[column] == self._status[column]
-                for column in ("inserted_lsn", "replayed_lsn", "settings_loaded")
+                for column in ("inserted_lsn", "replayed_lsn", "settings_loaded", "rollbacks")
             )
             and status["other_sessions"] <= self._status["other_sessions"]
             and self._read_password() == self._password

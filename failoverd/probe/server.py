@@ -204,6 +204,14 @@ class SqlRound:
     server: ServerFacts | None
 
 
+def _abandon(connecting: asyncio.Task[tuple[Look, SqlSession | None]]) -> None:
+    """Cancel a connection attempt, or close the session that it has already opened."""
+    if connecting.cancel() or connecting.cancelled():
+        return
+    if session := connecting.result()[1]:
+        session.terminate()
+
+
 QUICK_TRIAL_S = 0.1
 QUICK_TRIALS = 5
 """In how many rounds in a row commits are tried. Later trials follow the connection tests."""
@@ -265,9 +273,11 @@ class SqlProbe:
             if not held.ok:
                 self.connect_now(timeout_s)
             connected = None if self._connecting is None else await self._connecting
-        finally:
+        except BaseException:
             if self._connecting is not None:
-                self._connecting.cancel()
+                _abandon(self._connecting)
+            raise
+        finally:
             self._connecting = self._ends_at = None
         if connected is not None:
             fresh, session = connected
@@ -394,7 +404,11 @@ class SqlProbe:
         self, session: SqlSession, timeout_s: float
     ) -> tuple[Look, ServerFacts | None]:
         """Query a new session and, if it responds, keep it as the persistent session."""
-        look, server = await self._query_status(session, timeout_s)
+        try:
+            look, server = await self._query_status(session, timeout_s)
+        except asyncio.CancelledError:
+            session.terminate()
+            raise
         if server is None:
             await session.close()
             return look, None

@@ -175,3 +175,28 @@ async def test_failed_write_is_repeated_until_it_passes(idle):
     assert (await idle.poll()).write.outcome is Outcome.MISCONFIGURED
     idle.sql(f"grant {functions} to public")
     assert (await idle.poll()).write.ok
+
+
+@pytest.mark.parametrize("binaries", servers.each_major())
+async def test_application_login_that_fails_after_the_password_is_noticed_at_once(idle, binaries):
+    if binaries.major < 15:
+        pytest.skip("reading the statistics is too expensive in this version")
+    database = idle.sql("select oid from pg_database where datname = 'postgres'")
+    await idle.application()  # A role's first login may write hint bits.
+    await idle.settle()
+    (idle.server.data_dir / "base" / database / "PG_VERSION").unlink()
+    assert await idle.application() is None
+    await asyncio.sleep(0.5)  # The backend reports its statistics after it has sent the error.
+    assert not (await idle.poll()).fresh.ok
+
+
+async def test_cancelled_round_closes_its_new_connection(idle):
+    os.kill((await idle.poll()).server.backend_pid, signal.SIGSTOP)
+    count = "select count(*) from pg_stat_activity where usename = 'failoverd' and state = 'idle'"
+    polling = asyncio.create_task(idle.poll(is_routine=False))
+    while await asyncio.to_thread(idle.sql, count) != "2":
+        assert not polling.done()
+    await asyncio.sleep(0.2)
+    polling.cancel()
+    await asyncio.wait([polling])
+    await asyncio.to_thread(servers.wait_until, lambda: idle.sql(count) == "1", "its end", 5)
