@@ -177,7 +177,7 @@ class PollSchedule:
             timeout_s=policy.timeout_s,
             commits_may_wait=is_primary
             and bool(policy.synchronous_managed or machine.memory.promise),
-            is_wal_needed=write and bool(machine.jobs),
+            is_wal_needed=write and bool(machine.jobs.keys() - {primary}),
             explains_stall=host and _needs_stall_explained(machine, name),
         )
 

@@ -251,7 +251,8 @@ def is_calm(machine: Machine) -> bool:
 
 def _update_owed_slots(machine: Machine, primary: NodeName, policy: Policy) -> Machine:
     memory, server = machine.memory, machine.view.server(primary)
-    if not memory.slots_owed or server is None or primary in machine.jobs:
+    is_being_prepared = primary in machine.jobs and mode_of(machine, policy) is not Mode.OBSERVE
+    if not memory.slots_owed or server is None or is_being_prepared:
         return machine
     owed = still_owed(memory, server, policy.nodes)
     return replace(machine, memory=replace(memory, slots_owed=owed))

@@ -58,13 +58,15 @@ def test_write_check_of_healthy_primary_runs_at_its_own_interval():
     assert tried == [0, 10, 20]
 
 
-@pytest.mark.parametrize("jobs", [{}, {PG2: NodeJob(Job.REJOINING, Epoch(1))}])
+@pytest.mark.parametrize(
+    "jobs", [{}, {PG1: NodeJob(Job.EQUIPPING, Epoch(1))}, {PG2: NodeJob(Job.REJOINING, Epoch(1))}]
+)
 def test_idle_primary_must_write_only_while_a_node_is_being_repaired(jobs):
     machine = replace(watching().machine, jobs=jobs)
     attention = PollSchedule(PollBudget()).attention(
         PG1, Instant(100.0), machine, PAIR, doubt=False, primary_address=None
     )
-    assert attention.is_wal_needed == bool(jobs)
+    assert attention.is_wal_needed == (PG2 in jobs)
 
 
 @pytest.mark.parametrize(("node", "expected"), [(gone(), [0, 2, 4, 6, 8, 10]), (dead(), [0, 10])])

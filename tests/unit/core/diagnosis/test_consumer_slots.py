@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import GateState, Sender, Slot
+from failoverd.core.policy import Mode
 from failoverd.core.state.effects import PreparePrimary, Redirect, Thaw
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.results import PrimaryPrepared, Thawed
@@ -69,3 +70,10 @@ def test_each_node_that_is_promoted_by_hand_gets_the_slot():
     (effect,) = cluster.asked(PreparePrimary)
     assert (effect.node, effect.slots[0].name) == ("pg1", "vault")
     assert cluster.machine.jobs[PG2].job is Job.SUPERSEDED
+
+
+def test_observing_daemon_stops_waiting_for_a_slot_that_is_dropped():
+    cluster = with_slot(IN_USE)
+    cluster.policy = replace(cluster.policy, mode=Mode.OBSERVE)
+    assert problems_with(cluster, AWAY) == AWAITED
+    assert problems_with(cluster) == []
