@@ -42,6 +42,7 @@ def following_arguments(
         "wal_location": ready.field("wal_location"),
         "slot": slot,
         "start": ready.field("retained_from"),
+        "oldest_wal": ready.field("oldest_wal"),
         "source_conninfo": _conninfo(replication, primary),
         "secret_passfile": "" if secret is None else passfile_line(secret),
         "secret_settings": "\n".join(lines),

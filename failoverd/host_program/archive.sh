@@ -17,21 +17,42 @@ verb_unarchived() {
 }
 
 # Mark the segments in FD_segments for archiving on this server. Report those that are missing,
-# unless the same segment exists on a later timeline.
+# unless the same segment exists on a later timeline. Many archive commands fail for ever on a file that
+# they have archived before, so a repeated call skips the segments that this timeline has taken over.
 verb_take_over() {
 	may_act
 	bound_slots "$(cat "$DATA/$LIMIT_RECORD" 2>/dev/null)"
 	each_entry "$DATA/$LATER_TIMELINES" show_timeline # A standby asks for skipped timelines too.
 	there=$(ls "$DATA/pg_wal") || cannot "pg_wal cannot be read"
+	read_own_timeline
+	taken_file=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.taken_over
+	taken_before=$(grep -s "^$OWN_TIMELINE " "$taken_file") taken=''
 	for segment in $FD_segments; do
+		case $taken_before in *"$segment"*) continue ;; esac
 		status=$DATA/pg_wal/archive_status/$segment
 		if [ -f "$DATA/pg_wal/$segment" ]; then
 			[ ! -e "$status.done" ] || mv -f "$status.done" "$status.ready" || cannot "$status.done cannot be renamed"
+			taken="$taken $segment"
 		else
 			case $there in *"${segment#????????}"*) ;; *) say missing "$segment" ;; esac
 		fi
 	done
+	[ -z "$taken" ] || {
+		sync "$DATA/pg_wal/archive_status" && echo "${taken_before:-$OWN_TIMELINE}$taken" | replace_file "$taken_file"
+	} 2>/dev/null
 	finish 0 taken_over ""
+}
+
+# Mark a rejoined node's segments as archived, like those of any standby. Its successor has taken them
+# over, so the node would archive them a second time if it were promoted again.
+give_up_archiving() {
+	{ [ "$(count_unarchived)" != 0 ] && [ "$(echo 'show archive_mode' | sql 3)" = on ]; } || return 0
+	each_entry "$DATA/pg_wal/archive_status" give_up_segment
+	sync "$DATA/pg_wal/archive_status"
+}
+
+give_up_segment() {
+	case ${1##*/} in ????????????????????????.ready) mv -f "$1" "${1%.ready}.done" 2>/dev/null || : ;; esac
 }
 
 # This file holds the megabytes of the last limit that failoverd set. Its name makes a rewind or a

@@ -9,22 +9,33 @@ BYPASS_MARK=' -s -n PG_VERSION true || exit 1; : failoverd '
 
 is_bypassed() { ! flock -s -n "$DATA/PG_VERSION" true; }
 
+has_bypass_prefix() { grep -q -s -F -e "$BYPASS_MARK" "$DATA/postgresql.auto.conf"; }
+
 # Write the prefix, without a reload. The caller holds the data directory's lock.
 begin_bypass() {
 	[ -n "$CONFIG_FILE" ] || find_configuration
 	case $START_OPTIONS in *restore[-_]command*) return 1 ;; esac
+	! { is_bypassed && has_bypass_prefix; } || return 0
 	remove_bypass_prefix || :
 	origin=inherited user_command=${RESTORE_COMMAND#*"$BYPASS_MARK"*; }
 	! read_own_setting restore_command || origin=own user_command=$OWN_SETTING
 	case $RESTORE_COMMAND in *"$LINE_END"*) return 1 ;; esac
 	# Up to version 15, PostgreSQL cuts the command off after 1023 bytes.
 	{ [ "${#user_command}" -lt 850 ] && [ -w "$DATA/PG_VERSION" ]; } || return 1
+	write_settings "$(set_to restore_command "$(command -v flock)$BYPASS_MARK$origin; $user_command")" || return 1
 	if ! is_bypassed; then
 		exec 7<>"$DATA/PG_VERSION"
 		lock_within 1 7 && { hold_bypass & }
 		exec 7<&-
 	fi
-	is_bypassed && write_settings "$(set_to restore_command "$(command -v flock)$BYPASS_MARK$origin; $user_command")"
+	is_bypassed
+}
+
+# Give the archive back to a standby that is about to be frozen, because it may hold commits that were
+# never streamed. Version 13 keeps the prefix until a restart, so wait for the lock to go as well.
+end_earlier_bypass() {
+	{ has_bypass_prefix && ! is_frozen && remove_bypass_prefix; } || return 0
+	wait_for 200 0.05 flock -s -n "$DATA/PG_VERSION" true
 }
 
 hold_bypass() {
@@ -39,13 +50,13 @@ hold_bypass() {
 is_bypass_over() {
 	read_pid_file
 	if read_stat "/proc/${PID_FILE_PID:-0}"; then stopped_polls=0; else stopped_polls=$((stopped_polls + 1)); fi
-	[ ! -d "$DATA" ] || [ "$stopped_polls" -gt 30 ] || [ "$(echo "select not pg_is_in_recovery() or exists (
+	! has_bypass_prefix || [ "$stopped_polls" -gt 30 ] || [ "$(echo "select not pg_is_in_recovery() or exists (
 		select from pg_stat_wal_receiver where status = 'streaming' and received_tli >= $FD_timeline)" | sql 3)" = t ]
 }
 
 # clean_up_bypass SECONDS: remove a prefix that is no longer in use. Wait that long for another action.
 clean_up_bypass() {
-	grep -q -s -F -e "$BYPASS_MARK" "$DATA/postgresql.auto.conf" || return 0
+	has_bypass_prefix || return 0
 	(exec 9<"$DATA" && lock_within "$1" 9 && ! is_bypassed && remove_bypass_prefix && echo 'select pg_reload_conf()' | sql 3) >/dev/null
 }
 
@@ -96,7 +107,17 @@ must_rejoin_without_archive() {
 	[ "$FD_timeline" -gt 1 ] || return 1
 	# Without the primary's history, the node could replay archived WAL from beyond the fork.
 	limit_fetches 3
-	[ "$(fetch_archived "$(printf '%08X' "$FD_timeline").history" print_forks)" != "$FD_history " ]
+	if archived_forks=$(fetch_archived "$(printf '%08X' "$FD_timeline").history" print_forks); then
+		[ "$archived_forks" != "$FD_history " ]
+	else
+		! needs_archived_wal # The command may work only with credentials from the server's unit.
+	fi
+}
+
+# Succeed if the primary has removed the WAL from which this node would stream.
+needs_archived_wal() {
+	case $METHOD in follow | rewind) ;; *) return 1 ;; esac
+	[ -n "${FORK-}" ] && is_lsn "$FD_oldest_wal" && read_position "$FD_oldest_wal" && [ "$fork" -lt "$BYTES" ]
 }
 
 print_forks() { sed -n -E 's,^([0-9]+)[[:space:]]+([0-9A-F/]+).*,\1:\2,p' "$1" | tr '\n' ' '; }

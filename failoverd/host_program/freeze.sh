@@ -39,6 +39,7 @@ verb_freeze() {
 	case $CONTROL_STATE in 'in archive recovery') ;; *) not_done not_frozen "the server is not in recovery" ;; esac
 	forget_lease # A lease from an earlier time as the primary would kill the server once it is promoted.
 	[ -e "$DATA/standby.signal" ] || [ -e "$DATA/recovery.signal" ] || restore_signal_file 2>/dev/null
+	end_earlier_bypass
 	NEW_SETTINGS="primary_slot_name = '$FROZEN_SLOT'
 primary_conninfo = ''
 max_standby_archive_delay = '0'

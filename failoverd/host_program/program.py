@@ -57,6 +57,7 @@ NEWER_ARGUMENTS = frozenset(
         "free_space",
         "in_place",
         "locations",
+        "oldest_wal",
         "packer",
         "pages",
         "peers",

@@ -219,7 +219,7 @@ start_rejoining() {
 	{
 		for name in $FD_forward system_identifier owner epoch incident source method history timeline total \
 			tablespaces limit source_conninfo secret_passfile secret_settings slot start request stall rate in_place again \
-			restore copy_command copy_from copy_conninfo locations wal_location behind; do
+			restore copy_command copy_from copy_conninfo locations wal_location oldest_wal behind; do
 			eval "value=\${FD_$name-}"
 			printf 'FD_%s=%s\n' "$name" "$(in_quotes "$value")"
 		done
@@ -240,6 +240,7 @@ verb_rejoin_finish() {
 	read_rejoin
 	[ -e "$DATA/standby.signal" ] || not_done not_finished "there is no standby.signal in $DATA"
 	[ "$(echo 'select pg_is_in_recovery()' | sql)" = t ] || not_done not_finished "the server is not in recovery"
+	give_up_archiving
 	remove_files "$DATA/failoverd.guard" || not_done not_finished "failoverd's marker file $DATA/failoverd.guard could not be removed"
 	restore_own_wal_command || not_done not_finished "the node's original restore_command could not be restored after the rejoin"
 	# A repeated call, after a lost reply, finds no state file. The kept data is still there to list.
@@ -287,6 +288,7 @@ verb_rejoin_source() {
 	say timeline "$timeline" size_kb "$size" tablespaces "$tablespaces"
 	[ "$tablespaces" = 0 ] || { "$needs_data" && say_tablespaces 'pg_tablespace_size(oid) / 1024'; } || say_tablespaces 0
 	[ ! -L "$DATA/pg_wal" ] || say wal_location "$(readlink "$DATA/pg_wal")"
+	say_oldest_wal
 	[ -z "$forks" ] || printf '%s\n' "$forks"
 	finish 0 ready ""
 }

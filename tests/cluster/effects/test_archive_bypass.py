@@ -183,3 +183,32 @@ async def test_unarchived_wal_of_a_stopped_primary_survives_the_first_checkpoint
     await pair.promote(has_all_wal=True)
     postgres.sql(pair.pg2, "checkpoint;")
     assert all((pair.pg2.data_dir / "pg_wal" / segment).exists() for segment in segments)
+
+
+async def test_failover_ends_the_bypass_of_a_standby_that_never_got_to_stream(pair):
+    pair.wait_for_replay()
+    pair.delay(HANGS)
+    postgres.sql(pair.pg2, "alter system set primary_slot_name = gone; select pg_reload_conf();")
+    postgres.sql(pair.pg1, "select pg_terminate_backend(pid) from pg_stat_replication;")
+    while not pair.has_prefix():
+        assert (await bypass_archive(Attempt(pair.context, PG2, "", EPOCH))).done
+    pair.delay(0)
+    servers.wait_until((pair.archive / pair.write_segment("archived")).exists, "archiving")
+    await pair.promote(has_all_wal=False)
+    assert postgres.sql(pair.pg2, "table archived;") == "1"
+
+
+async def test_repeated_takeover_archives_no_file_twice(pair):
+    (pair.archive / "full").touch()
+    segment = pair.write_segment("first")
+    postgres.sql(pair.pg1, "create table second ();")
+    pair.wait_for_replay()
+    await servers.host_client(pair.pg1).act("stop", mode="immediate")
+    await pair.promote(has_all_wal=True)
+    (pair.archive / "full").unlink()
+    for _ in range(2):
+        await perform(PreparePrimary(PG2, EPOCH, ()), pair.context)
+        postgres.sql(pair.pg2, "select pg_logical_emit_message(true, '', '');")
+        latest = postgres.sql(pair.pg2, "select pg_walfile_name(pg_switch_wal());")
+        servers.wait_until((pair.archive / latest).exists, "the archiver to go on")
+    assert (pair.archive / segment).exists()

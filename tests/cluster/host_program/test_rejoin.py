@@ -113,6 +113,7 @@ class Pair:
             "history": " ".join(source.fields.get("history", ())),
             "timeline": source.field("timeline"),
             "total": source.field("size_kb"),
+            "oldest_wal": source.field("oldest_wal"),
             "tablespaces": source.field("tablespaces"),
             "source_conninfo": conninfo,
             "secret_passfile": "*:*:*:*:a word that nobody asks for",
@@ -236,6 +237,55 @@ async def test_crashed_primary_that_cannot_start_is_diagnosed_by_a_private_recov
     for cause in ("interrupted", "unusable"):
         await pair.start()
         assert (await pair.wait_until_finished()).field("cause") == cause
+
+
+@pytest.fixture
+def archive():
+    with servers.short_directory() as directory:
+        directory.chmod(0o777)
+        yield directory
+
+
+def complete_segment(server):
+    postgres.sql(server, "select pg_logical_emit_message(true, '', '');")
+    return postgres.sql(server, "select pg_walfile_name(pg_switch_wal());")
+
+
+async def test_returning_primary_does_not_archive_what_its_successor_has(
+    installation, work_dir, running, archive
+):
+    command = f"test -f {archive}/works -a ! -f {archive}/%f && cp %p {archive}"
+    settings = {"archive_mode": "on", "archive_command": command, "wal_keep_size": "256MB"}
+    pair = Pair(installation, work_dir, running, **settings)
+    segment = complete_segment(pair.old)
+    postgres.stop(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    shutil.copy(pair.new.data_dir / "pg_wal" / segment, archive)
+    (archive / "works").touch()
+    await pair.rejoin()
+    postgres.stop(pair.new)
+    postgres.sql(pair.old, "select pg_promote();")
+    servers.wait_until((archive / complete_segment(pair.old)).exists, "the archiver to go on")
+
+
+async def test_rejoin_keeps_an_archive_that_it_needs_but_cannot_try(
+    installation, work_dir, running, archive
+):
+    # Only the server can run this command, as if its unit held the archive's credentials.
+    command = f"grep -q postgres /proc/$PPID/comm && cp {archive}/%f %p"
+    pair = Pair(installation, work_dir, running, restore_command=command)
+    postgres.stop(pair.old)
+    await fence(pair.old)
+    pair.promote()
+    wal = pair.new.data_dir / "pg_wal"
+    names = ["00000002.history", *(complete_segment(pair.new) for _ in range(2))]
+    for name in names:
+        shutil.copyfile(wal / name, archive / name).chmod(0o644)
+    postgres.sql(pair.new, "alter system set wal_keep_size = 0; select pg_reload_conf();")
+    postgres.sql(pair.new, "checkpoint; checkpoint;")
+    assert not (wal / names[1]).exists()
+    assert (await pair.rejoin()).field("method") == "follow"
 
 
 def restored_to_a_point_in_time(server):
