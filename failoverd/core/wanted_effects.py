@@ -109,10 +109,13 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
         case states.Promoting(proof, candidate, position, loss, unsafe_slots=unsafe):
             names = setting_at_promotion(machine, policy, candidate)
             strict, epoch = is_strict(machine, policy), machine.epoch
-            has_all = loss.nothing and not (loss.synchronous_only or loss.unverified)
-            return (
-                effects.Promote(candidate, proof, position, epoch, names, strict, unsafe, has_all),
-            )
+            is_lossless = loss.nothing and not loss.unverified
+            promote = effects.Promote(
+                candidate, proof, position, epoch, names, strict, unsafe,
+                has_all_wal=is_lossless and not loss.synchronous_only,
+                is_guaranteed=is_lossless and loss.synchronous_only,
+            )  # fmt: skip
+            return (promote,)
         case states.Confirming(candidate=candidate):
             waits = is_strict(machine, policy) and KEEPER not in strict_receivers(policy, candidate)
             return (effects.Confirm(candidate, machine.memory.timeline, waits),)

@@ -14,25 +14,31 @@ from failoverd.effects.context import Attempt, failure_text
 from failoverd.effects.rolling_restart import longest_restart_s
 from failoverd.transport.host import HostAnswer
 
+BRIEF_WAIT_S = 5.0
+
 UNANSWERED = {
     "wal": "it may hold later commits",
     "timelines": "it may already have a timeline of the same number",
 }
 
 
-async def bypass_archive(attempt: Attempt, may_lack_from: Lsn | None = None) -> HostAnswer:
+async def bypass_archive(
+    attempt: Attempt, may_lack_from: Lsn | None = None, *, is_guaranteed: bool = False
+) -> HostAnswer:
     """Bypass the archive if the standby is waiting for it. This may restart the standby.
 
     If the archive has WAL after `may_lack_from`, it stays in use. Like any other source of missing
-    WAL, it gets `limits.salvage` to answer.
+    WAL, it gets `limits.salvage` to answer. Under the synchronous guarantee it gets only a moment,
+    because it can add nothing but commits whose sessions chose to risk them.
     """
     context = attempt.context
+    wait_s = min(context.limits.salvage_s, BRIEF_WAIT_S if is_guaranteed else math.inf)
     return await attempt.act_now(
         "bypass_archive",
         context.limits.salvage_s + longest_restart_s(attempt.name, context),
         timeline=str(context.memory.timeline),
         start="" if may_lack_from is None else str(may_lack_from),
-        seconds=str(max(1, math.ceil(context.limits.salvage_s))),
+        seconds=str(max(1, math.ceil(wait_s))),
         rate=str(REPLAY_BYTES_S),
         stall=str(int(context.limits.stall_s)),
     )

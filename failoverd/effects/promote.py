@@ -178,6 +178,7 @@ class _ArchiveWait:
     def __init__(self, effect: Promote, attempt: Attempt) -> None:
         self._attempt = attempt
         self._may_lack_from = None if effect.has_all_wal else effect.position
+        self._is_guaranteed = effect.is_guaranteed
         self.began_at = attempt.context.monotonic()
         self._due_at = self.began_at + ARCHIVE_PATIENCE_S
         self.verdict = ""
@@ -195,7 +196,9 @@ class _ArchiveWait:
         if self._may_lack_from is not None:
             replayed = await replay_position(self._attempt)
             self._may_lack_from = max(self._may_lack_from, replayed or self._may_lack_from)
-        answer = await bypass_archive(self._attempt, self._may_lack_from)
+        answer = await bypass_archive(
+            self._attempt, self._may_lack_from, is_guaranteed=self._is_guaranteed
+        )
         self.note, self.verdict = bypass_note(answer), answer.field("verdict")
         if answer.field("restarted"):
             raise _StandbyRestarted

@@ -162,6 +162,8 @@ class Promote:
     """The standby's logical slots that could skip changes, and must serve no consumer (rule 28)."""
     has_all_wal: bool = stored(False, added=True)
     """Whether it is proven that the archive cannot hold any WAL that the standby lacks."""
+    is_guaranteed: bool = stored(False, added=True)
+    """Whether the standby verifiably has every synchronous commit, and no others are known."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -55,11 +55,11 @@ class Pair:
         query = f"select pg_last_wal_replay_lsn() >= '{end}';"
         servers.wait_until(lambda: postgres.sql(self.pg2, query) == "t", "pg2 to replay")
 
-    async def promote(self, *, has_all_wal):
+    async def promote(self, **evidence):
         postgres.kill(self.pg1)
         position = Lsn.parse((await self.host.act("freeze")).field("position"))
         fenced = replace(proof(self.context.monotonic()), epoch=EPOCH)
-        effect = Promote(PG2, fenced, position, EPOCH, has_all_wal=has_all_wal)
+        effect = Promote(PG2, fenced, position, EPOCH, **evidence)
         result = await perform(effect, self.context)
         assert isinstance(result, Promoted), result
         return result.evidence.sentence
@@ -93,14 +93,15 @@ async def test_promotion_with_hanging_archive_avoids_the_timeline_that_a_probe_s
     assert "restore_command" not in (pair.pg2.data_dir / "postgresql.auto.conf").read_text()
 
 
-async def test_commits_that_only_a_slow_archive_has_are_replayed(pair):
+@pytest.mark.parametrize("is_guaranteed", [False, True])
+async def test_commits_that_only_a_slow_archive_has_are_replayed(pair, is_guaranteed):
     sender = int(postgres.sql(pair.pg1, "select pid from pg_stat_replication;"))
     os.kill(sender, signal.SIGSTOP)
     segments = [pair.write_segment(table) for table in ("first", "second", "third")]
     last = "select last_archived_wal from pg_stat_archiver;"
     servers.wait_until(lambda: postgres.sql(pair.pg1, last) == segments[-1], "archiving")
     pair.delay(2)
-    await pair.promote(has_all_wal=False)
+    await pair.promote(is_guaranteed=is_guaranteed)
     assert postgres.sql(pair.pg2, "table third;") == "1"
 
 
