@@ -479,6 +479,9 @@ def ack(obj: Context) -> None:
     """Acknowledge the last failover, so that another automatic one is allowed immediately."""
     before = obj.status()
     obj.act("ack", {}, "Accepted: another failover is allowed immediately.")
+    for problem in before.get("verdict", {}).get("problems", ()):
+        if problem["subject"] == "archive_gap":
+            click.echo(f"{problem['sentence']} From now on, only `failoverd report` shows that.")
     if before["blocked"] is None:
         return
     over = over_since(time.monotonic())  # noqa: TID251 - CLI timing

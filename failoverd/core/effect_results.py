@@ -276,6 +276,9 @@ def _record_slot_salvage(
 def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now) -> Machine:
     """Update a node's background job, such as a rejoin, with the result of an action."""
     node = effects.node_of(effect)
+    if isinstance(reply.result, results.PrimaryPrepared) and reply.result.archive_gap:
+        gaps = machine.memory.archive_gaps | {reply.result.archive_gap}
+        machine = replace(machine, memory=replace(machine.memory, archive_gaps=gaps))
     job = machine.jobs.get(node)
     remaining = None if job is None else _job_after(reply, job, now)
     if remaining is job:

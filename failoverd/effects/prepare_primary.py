@@ -102,8 +102,10 @@ async def prepare_primary(effect: PreparePrimary, context: EffectContext) -> Pri
         await _reindex_advice(attempt),
         checkpoint,
     ]
+    gap = context.archive_gaps.get(effect.epoch)
     return PrimaryPrepared(
-        attempt.evidence(f"{effect.node}: {'; '.join(note for note in notes if note)}")
+        attempt.evidence(f"{effect.node}: {'; '.join(note for note in notes if note)}"),
+        "" if gap is None else gap.detail,
     )
 
 

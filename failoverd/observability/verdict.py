@@ -67,7 +67,7 @@ from failoverd.core.state.states import Blocked, BlockReason
 from failoverd.observability.headline import clock_time
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.synchronous_status import keeper_status
-from failoverd.text import as_sentence, listed, size, span, they
+from failoverd.text import as_sentence, capital, listed, size, span, they
 
 MIN_FREE_BYTES = 128 << 20
 """The free space below which the primary has no room to grow."""
@@ -179,6 +179,7 @@ def judge(
         problems += _coverage_problems(machine, now, policy, preview)
         problems += _check_problems(failed_checks, problems)
         problems += _consumer_problems(machine, policy)
+        problems += _archive_problems(machine)
     elif any(problem.needs_operator for problem in problems):
         problems += _safeguard_problems(machine, policy)  # They can keep the primary from starting.
     else:
@@ -553,6 +554,14 @@ def _consumer_problems(machine: Machine, policy: Policy) -> Iterator[Problem]:
             create = psql(f"select pg_create_physical_replication_slot('{name}', true)")
             detail = f"If this lasts, run on {primary}: {create}"
         yield Problem(Kind.REPLICATION, Level.DEGRADED, sentence, name, detail)
+
+
+def _archive_problems(machine: Machine) -> Iterator[Problem]:
+    """Yield a problem for a gap in the archive. Only the operator knows when a backup covers it."""
+    if gaps := sorted(machine.memory.archive_gaps):
+        sentence = "A restore may fail at a gap in the WAL archive."
+        detail = f"{' '.join(as_sentence(capital(gap)) for gap in gaps)} Then run: failoverd ack"
+        yield Problem(Kind.CHECK, Level.DEGRADED, sentence, "archive_gap", detail, True)
 
 
 # Readiness.

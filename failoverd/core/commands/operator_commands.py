@@ -729,6 +729,7 @@ def _acknowledge(machine: Machine, *_: object) -> Applied:
         for node, restart in machine.restarts.items()
         if restart.phase is not RestartPhase.GAVE_UP
     }
+    machine = replace(machine, memory=replace(machine.memory, archive_gaps=frozenset()))
     return replace(machine, last_confirmed=None, failovers=(), restarts=restarts), after
 
 

@@ -289,6 +289,8 @@ class Memory:
     """The `primary_slot_name` of each standby whose slot is not simply named after the node."""
     slots_owed: tuple[Slot, ...] = ()
     """The previous primary's slots, which the current one lacks or whose consumers it awaits."""
+    archive_gaps: frozenset[str] = stored(frozenset[str](), added=True)
+    """The known and possible gaps in the WAL archive that no operator has acknowledged."""
     slots_wait_for: Mapping[NodeName, Lsn] = stored(factory=dict[NodeName, Lsn], added=True)
     """The standbys that failover slots wait for, each with the primary's position when that began.
 

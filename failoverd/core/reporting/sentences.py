@@ -437,6 +437,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "installations": "the servers' directories",
     "moved": "that a server's data directory has changed",
     "slots_owed": "which replication slots the new primary lacks",
+    "archive_gaps": "what the WAL archive may lack",
     "keep_from": "which WAL the keeper must hold",
     "flushed": "how much WAL each node has",
     "primary_boot_id": "the boot of the primary's host",

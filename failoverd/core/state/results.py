@@ -221,11 +221,15 @@ class Retired(Answer):
     """
 
 
+@dataclass(frozen=True, slots=True)
 class PrimaryPrepared(Answer):
     """The result that the new primary has its replication slots and was asked to checkpoint.
 
     Slots that could not be created are left out.
     """
+
+    archive_gap: str = stored("", added=True)
+    """What the WAL archive lacks or may lack after the change of primary, if anything."""
 
 
 class DeadManDisarmed(Answer): ...

@@ -165,6 +165,7 @@ async def test_wal_that_a_lost_primary_had_not_archived_is_archived_or_reported(
     pair.archive.chmod(0o777)
     assert [found.reach for found in pair.context.archive_gaps.values()] == ([gap] if gap else [])
     assert (segments[0] in result.evidence.sentence) == (gap is Reach.FAILED)
+    assert bool(result.archive_gap) == bool(gap)
     if gap is None:
         postgres.sql(pair.pg2, "select pg_switch_wal();")
         servers.wait_until(lambda: all((pair.archive / s).exists() for s in segments), "no gap")
