@@ -41,9 +41,16 @@ select current_setting('archive_mode') <> 'off' as is_on,
        exists (select from pg_ls_archive_statusdir()
                 where name like '%.history.ready' or name like '%.ready'
                   and name < left(pg_walfile_name(pg_current_wal_lsn()), 8) collate "C") as waits,
+       exists (select from pg_ls_archive_statusdir() where name ~ 'history.ready') as is_silent,
        (select last_failed_wal from pg_stat_archiver
          where last_failed_time > greatest(last_archived_time, pg_postmaster_start_time())) as fails
 """
+
+# PostgreSQL takes a restore_command that fails for proof that a timeline number is unused.
+TIMELINE_CAVEAT = (
+    ". The archive did not accept the new timeline at once, so verify that no other server has"
+    " archived a timeline of the same number"
+)
 
 USABLE_SLOTS = """
 select array(select slot_name::text from pg_replication_slots
@@ -178,10 +185,12 @@ class Handover:
         if not await self._wait_until(change, _is_prepared):
             return
         gap = self._context().archive_gaps.get(change.incident)
-        waited_s, has_failed = 0.0, False
+        waited_s, has_failed, caveat = 0.0, False, ""
         for delay_s in ARCHIVE_DELAYS_S:
             answer = await Attempt(self._context(), change.new, "").select(ARCHIVING)
             reach, text = Reach.UNVERIFIED, ""
+            if answer.ok and answer.row["is_silent"] and waited_s >= ARCHIVER_RETRIES_S:
+                caveat = TIMELINE_CAVEAT
             if answer.ok and not answer.row["is_on"]:
                 if not change.archived:
                     return
@@ -195,11 +204,11 @@ class Handover:
             if not await self._wait_until(change, lambda _: True):
                 return
             if gap is not None and reach is Reach.VERIFIED:
-                text = f"{change.new} {text}, but {gap.detail}"
+                text = f"{change.new} {text}, but {gap.detail}{caveat}"
                 self._report(change, Duty.ARCHIVE, gap.reach, text)
                 return
             if text and not (has_failed and reach is Reach.FAILED):
-                self._report(change, Duty.ARCHIVE, reach, f"{change.new} {text}")
+                self._report(change, Duty.ARCHIVE, reach, f"{change.new} {text}{caveat}")
             if reach is Reach.VERIFIED:
                 return
             has_failed = has_failed or reach is Reach.FAILED

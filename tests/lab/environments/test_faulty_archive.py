@@ -15,6 +15,7 @@ from tests.lab.harness.server import DatabaseHost
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
 
 HANGS = 3600
+REUSED = "timeline of the same number"
 
 
 def archiving(lab, servers):
@@ -69,6 +70,8 @@ def test_all_nodes_follow_and_a_restore_has_every_commit(lab, fault, change):
     w.wait_until_failed_over(40)
     wait_until_all_stream(w)
     assert w.pg2.timeline == (4 if fault == "other_timelines" else 2)
+    if fault != "other_timelines":
+        w.wait(lambda: REUSED in lab.monitor.failoverd("report").stdout, 30, "the report warns")
     files = [server.data / "postgresql.auto.conf" for server in lab.servers]
     w.wait(lambda: all("restore_command" not in f.read_text() for f in files), 20, "no prefix")
     assert_restore_has_every_commit(w, archive)
