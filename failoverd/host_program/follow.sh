@@ -41,8 +41,23 @@ verb_slots() {
 			  select (pg_create_physical_replication_slot(name, true)).slot_name
 			    from unnest(string_to_array('$FD_slots', ' ')) as wanted(name)
 			   where not exists (select from pg_replication_slots s where s.slot_name = name)) as made;"
+	! is_frozen || printf '%s\n' "$output" | while read -r slot origin; do
+		[ "$origin" != made ] || true >>"$DATA/pg_replslot/${slot#slot=}/$FOR_PROMOTION"
+	done
 	printf '%s\n' "$output" | grep '^slot='
 	finish 0 made ""
+}
+
+# This empty file marks a slot that was created on a frozen standby. PostgreSQL removes it with the slot.
+FOR_PROMOTION=failoverd.for_promotion
+
+# Drop those slots if the standby was not promoted after all, because they would retain WAL for ever.
+release_promotion_slots() { each_entry "$DATA/pg_replslot" release_if_marked; }
+
+release_if_marked() {
+	[ -e "$1/$FOR_PROMOTION" ] || return 0
+	echo "select pg_drop_replication_slot(slot_name) from pg_replication_slots
+		where slot_name = '${1##*/}' and pg_is_in_recovery() and not active" | sql 3 >/dev/null && rm -f "$1/$FOR_PROMOTION"
 }
 
 # Drop the physical slots in FD_slots that are not in use.
@@ -69,6 +84,7 @@ verb_follow() {
 	) || cannot "the request names no server to replicate from"
 	write_settings "$lines" || not_done not_told "postgresql.auto.conf cannot be written"
 	output=$(reload true) || not_done not_told "$(complaint "$output")"
+	release_promotion_slots
 	finish 0 told ""
 }
 

@@ -132,5 +132,6 @@ verb_thaw() {
 	fi
 	write_settings "$lines" || not_done not_thawed "postgresql.auto.conf cannot be written"
 	output=$(reload true) || not_done not_thawed "$(complaint "$output")"
+	release_promotion_slots
 	finish 0 thawed ""
 }

@@ -13,7 +13,7 @@ from failoverd.config.models import Replication
 from failoverd.core.facts.cluster import Epoch, Lsn
 from failoverd.core.policy import StepLimits
 from failoverd.core.readiness.end_to_end import Reach
-from failoverd.core.state.effects import PreparePrimary, Promote, Repoint
+from failoverd.core.state.effects import PreparePrimary, Promote, ReadSettings, Repoint, Thaw
 from failoverd.core.state.results import Promoted
 from failoverd.demo import postgres
 from failoverd.effects.archive_bypass import bypass_archive
@@ -214,3 +214,18 @@ async def test_repeated_takeover_archives_no_file_twice(pair):
         latest = postgres.sql(pair.pg2, "select pg_walfile_name(pg_switch_wal());")
         servers.wait_until((pair.archive / latest).exists, "the archiver to go on")
     assert (pair.archive / segment).exists()
+
+
+@pytest.mark.parametrize("ending", ["thaw", "repoint", "promotion"])
+async def test_slot_that_was_created_for_a_promotion_is_kept_only_by_a_primary(pair, ending):
+    postgres.sql(pair.pg2, "select pg_create_physical_replication_slot('own', true);")
+    saved = (await perform(ReadSettings(PG2, EPOCH), pair.context)).saved
+    await pair.host.act("freeze")
+    assert (await pair.host.act("slots", slots="own vault")).done
+    if ending == "promotion":
+        await pair.promote(has_all_wal=True)
+    effect = Repoint(PG2, PG1, EPOCH, saved) if ending == "repoint" else Thaw(PG2, EPOCH, saved)
+    await perform(effect, pair.context)
+    slots = postgres.sql(pair.pg2, "select slot_name from pg_replication_slots order by 1;")
+    assert slots.split() == (["own", "vault"] if ending == "promotion" else ["own"])
+    assert not list(pair.pg2.data_dir.glob("pg_replslot/*/failoverd*"))
