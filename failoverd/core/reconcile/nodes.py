@@ -205,7 +205,8 @@ def _repoint_job(machine: Machine, node: NodeName, policy: Policy) -> NodeJob | 
     if follows_old_primary(report, machine, policy):
         return NodeJob(Job.REPOINTING, machine.epoch)
     is_stranded = why_wal_is_gone(view, node, policy) or why_slot_is_gone(view, node, policy)
-    if not (is_stranded or _has_upstream_moved(machine, node, policy)):
+    is_stuck = is_stranded or _is_stuck_since_thaw(machine, node, policy)
+    if not (is_stuck or _has_upstream_moved(machine, node, policy)):
         return None
     if node in machine.memory.maintenance or report.has_our_guard:
         return None
@@ -213,7 +214,7 @@ def _repoint_job(machine: Machine, node: NodeName, policy: Policy) -> NodeJob | 
         return None
     # Only a retry checks the WAL first. A new slot would retain WAL in vain if the old is gone.
     job = NodeJob(Job.REPOINTING, machine.epoch, attempt=1, is_stranded=True)
-    return job if is_stranded else replace(job, retry_at=Instant(report.began_at + RECONNECT_S))
+    return job if is_stuck else replace(job, retry_at=Instant(report.began_at + RECONNECT_S))
 
 
 RECONNECT_S = 10.0
@@ -221,6 +222,21 @@ RECONNECT_S = 10.0
 
 This is twice PostgreSQL's default `wal_retrieve_retry_interval`.
 """
+
+
+def _is_stuck_since_thaw(machine: Machine, node: NodeName, policy: Policy) -> bool:
+    """Return whether a thawed standby neither replays WAL nor tries to stream.
+
+    Its restore_command may hang, which a repoint bypasses.
+    """
+    server, memory = machine.view.server(node), machine.memory
+    thawed_at, replay = memory.thawed_at.get(node), memory.replay_stands.get(node)
+    if server is None or thawed_at is None or replay is None or not server.is_replaying:
+        return False
+    if server.replay_paused or server.apply_delay_ms:
+        return False
+    has_upstream = policy.node_at(server.upstream_host, server.upstream_port) is not None
+    return has_upstream and replay.since < thawed_at + RECONNECT_S <= server.seen_at
 
 
 def _has_upstream_moved(machine: Machine, node: NodeName, policy: Policy) -> bool:

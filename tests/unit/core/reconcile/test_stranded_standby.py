@@ -265,3 +265,21 @@ def test_standby_that_the_primary_never_listed_is_left_to_the_printed_command(ho
     assert not machine.jobs
     assert cause in way_back(machine, PG2, AUTO)
     assert way_back(machine, PG2, AUTO).endswith(": failoverd rejoin pg2")
+
+
+@pytest.mark.parametrize(
+    ("was_thawed", "replayed_bytes", "is_repointed"),
+    [(True, 0, True), (True, 10, False), (False, 0, False)],
+)
+def test_only_a_standby_that_stands_still_since_its_thaw_is_repointed(
+    was_thawed, replayed_bytes, is_repointed
+):
+    daemon = watching(AUTO)
+    memory = replace(
+        daemon.machine.memory, thawed_at={PG2: daemon.now.monotonic} if was_thawed else {}
+    )
+    daemon.machine = replace(daemon.machine, memory=memory)
+    for second in range(12):
+        lag = 500 - second * replayed_bytes
+        daemon.sees(healthy(), at_old_address(lag, upstream_host=HOSTS[PG1], is_replaying=True))
+    assert (PG2 in daemon.machine.jobs) == is_repointed
