@@ -183,6 +183,7 @@ def to_policy(cluster: Cluster, daemon: Daemon | None = None) -> Policy:
                 pauses=target.pgbouncer is not None,
                 site=target.site or "",
                 stays_in_site=bool(target.site and target.virtual_ip),
+                virtual_ip=target.virtual_ip.address.partition("/")[0] if target.virtual_ip else "",
             )
             for target in cluster.redirect
         },

@@ -81,6 +81,7 @@ class TargetPolicy:
     site: str = stored("", added=True)
     stays_in_site: bool = stored(False, added=True)
     """Whether the redirect target can point only at the nodes of its site, as a virtual IP can."""
+    virtual_ip: str = stored("", added=True)
 
 
 @dataclass(frozen=True, slots=True)

@@ -218,7 +218,7 @@ def _repoint_job(machine: Machine, node: NodeName, policy: Policy) -> NodeJob | 
 
 
 RECONNECT_S = 10.0
-"""How long a standby may try an unknown address, which could be a virtual IP of its upstream.
+"""How long a standby may try an unknown address, which could be an alias of its upstream.
 
 This is twice PostgreSQL's default `wal_retrieve_retry_interval`.
 """
@@ -252,6 +252,8 @@ def _has_upstream_moved(machine: Machine, node: NodeName, policy: Policy) -> boo
         machine.primary_report.server,
     )
     if server is None or primary is None or memory.is_of_another_cluster(server):
+        return False
+    if any(target.virtual_ip == server.upstream_host for target in policy.targets.values()):
         return False
     if server.received_lsn is None or primary.written_lsn is None:
         return False

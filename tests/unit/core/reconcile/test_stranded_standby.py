@@ -20,7 +20,7 @@ from failoverd.core.facts.cluster import (
     Timeline,
 )
 from failoverd.core.failover.preconditions import trial_election
-from failoverd.core.policy import Mode, RejoinChoice
+from failoverd.core.policy import Mode, RejoinChoice, TargetPolicy
 from failoverd.core.reporting.advice import way_back
 from failoverd.core.state.effects import Rejoin, Repoint
 from failoverd.core.state.events import OperatorRebuilds, OperatorRejoins
@@ -283,3 +283,10 @@ def test_only_a_standby_that_stands_still_since_its_thaw_is_repointed(
         lag = 500 - second * replayed_bytes
         daemon.sees(healthy(), at_old_address(lag, upstream_host=HOSTS[PG1], is_replaying=True))
     assert (PG2 in daemon.machine.jobs) == is_repointed
+
+
+def test_stalled_standby_keeps_a_configured_virtual_ip():
+    policy = replace(AUTO, targets={"vip": TargetPolicy(virtual_ip="192.0.2.99")})
+    machine = watching(policy, primary=LISTS_PG2).sees(healthy(), at_old_address()).machine
+    assert not machine.jobs
+    assert way_back(machine, PG2, policy).endswith(": failoverd rejoin pg2")
