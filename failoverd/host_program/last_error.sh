@@ -51,14 +51,26 @@ after_label() {
 	printf '%s' "${entry#"${entry%%[! ]*}"}"
 }
 
+# recent_log LINES: print the end of this run's log file, or else of the unit's journal if we may read it.
+recent_log() {
+	name_unit
+	newest=$(newest_log)
+	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -nt
+	if [ -n "$UNIT" ] && { [ -z "$newest" ] || [ "$DATA/postmaster.opts" -nt "$newest" ]; }; then
+		timeout -k 1 1 journalctl -q -a -o cat -n "$(($1 < 2000 ? $1 : 2000))" -u "$UNIT" </dev/null
+	else
+		tail -n "$1" "$newest"
+	fi 2>/dev/null
+}
+
 # Print the latest error in the log of a server that keeps running, such as its WAL receiver's.
 recent_error() {
 	read_pid_file
 	if [ "$PID_FILE_STATUS" = starting ] && refusal=$(run_psql 'timeout -k 1 2' 2 -w -c '' 2>&1 </dev/null | grep -a -m 1 ':  '); then
-		tail -n 20000 "$(newest_log)" 2>/dev/null | error_among_refusals "$refusal"
+		recent_log 20000 | error_among_refusals "$refusal"
 		return
 	fi
-	tail -n 20 "$(newest_log)" 2>/dev/null |
+	recent_log 20 |
 		sed -n -E '/FATAL: *(the database system is|terminating )/d; s/.*(FATAL|PANIC): *(.{1,250}).*/\1: \2/p' | tail -n 1
 }
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from failoverd.core.facts.cluster import Guard, NodeReport, Outcome
+from failoverd.core.facts.cluster import Guard, Installation, NodeReport, Outcome
 from failoverd.text import shell_word
 
 _WAL_FILE = re.compile(r"(?<![0-9A-F])[0-9A-F]{24}(?![0-9A-F])")
@@ -29,7 +29,7 @@ def is_starting(report: NodeReport) -> bool:
     return report.server is None and report.fresh.outcome is Outcome.STARTING_UP
 
 
-def start_obstacle(report: NodeReport) -> StartObstacle | None:
+def start_obstacle(report: NodeReport, installation: Installation | None) -> StartObstacle | None:
     """Return what a standby that is starting up waits for, or None for any other server."""
     facts, name = report.host.facts, shell_word(report.name)
     if not is_starting(report) or not facts or not facts.processes or facts.guard is Guard.NONE:
@@ -46,4 +46,7 @@ def start_obstacle(report: NodeReport) -> StartObstacle | None:
     if facts.last_error and not wal_file:
         return StartObstacle(problem + facts.log_quote, "if you cannot fix that error", rebuild)
     position = f", and its replay is at the WAL file {facts.recovering}" if facts.recovering else ""
+    if installation and installation.service and not facts.last_error:
+        journal = f"journalctl -e -u {shell_word(installation.service)}"
+        position += f". If it logs only to journald, run `{journal}` on its host as root"
     return StartObstacle(problem + position, "only if its log shows no progress", rebuild)

@@ -394,7 +394,7 @@ def sql(survey: Survey, node: NodeName) -> Check | None:
 def _failed_query(survey: Survey, node: NodeName, look: Look, message: str) -> Check:
     report = survey.view.report(node)
     has_source = survey.primary is not None and survey.view.report(survey.primary).writable
-    if has_source and (obstacle := start_obstacle(report)):
+    if has_source and (obstacle := start_obstacle(report, survey.memory.installations.get(node))):
         return fails(f"this standby {obstacle.problem}", here(obstacle.command, obstacle.condition))
     quote = "" if report.host.facts is None else report.host.facts.log_quote
     return fails(message + quote, _sql_fix(survey, node, look))

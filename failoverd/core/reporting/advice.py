@@ -233,7 +233,7 @@ def _why_not_streaming(machine: Machine, node: NodeName, policy: Policy) -> Iter
         yield f"The last error in the log of {node} is {facts.last_error}"
     if job is not None and job.job in LEFT_OUT:
         return
-    if obstacle := start_obstacle(report):
+    if obstacle := start_obstacle(report, machine.memory.installations.get(node)):
         yield as_sentence(f"{node} {obstacle.problem}")
         command = f"{capital(obstacle.condition)}: {obstacle.command}"
     elif server is not None and has_unknown_upstream(machine.view, node, policy):

@@ -135,3 +135,21 @@ def test_standby_that_accepts_no_connections_is_diagnosed_in_another_language(la
     pg2.configure({"hot_standby": "on"})
     monitor.failoverd(*match[1].split(), "--yes", timeout_s=120)
     wait_until_all_stream(w)
+
+
+@pytest.mark.systemd
+def test_standby_that_logs_only_to_journald_is_diagnosed_or_the_journal_is_named(lab):
+    site = FailoverdSite.build(lab, kind=PgdgServer)
+    (_, pg2), monitor = site.servers, site.monitor
+    monitor.failoverd("maintenance", "on", "pg2")
+    pg2.sql("alter system set logging_collector = off")
+    pg2.sql("alter system set primary_slot_name = 'absent'")
+    pg2.systemctl("stop", pg2.service)
+    pg2.run(["sh", "-c", f"rm {DATA_DIR}/pg_wal/0*"])
+    pg2.systemctl("start", "--no-block", pg2.service)
+    monitor.failoverd("maintenance", "off", "pg2")
+
+    cause, command = '"absent" does not exist', wait_for_status(monitor, "`(journalctl .*?)`")[1]
+    site.wait(lambda: cause in pg2.run(command.split()).stdout, "the command shows the cause", 20)
+    pg2.run(["sh", "-c", "chmod -R a+rX /run/log/journal /var/log/journal"], check=False)
+    wait_for_status(monitor, cause)
