@@ -244,10 +244,11 @@ def _salvaging_text(state: states.Salvaging, election: Election | None) -> str:
 
 
 def _outage_text(before: Machine, after: Machine) -> str:
-    """Describe a switchover's outage, from the stop request to the new primary's first commit."""
+    """Describe a switchover's outage, from the stop request to the promotion's confirmation."""
     if before.stopping_since is None or isinstance(before.state, states.Settling):
         return ""
-    return f" Writes were unavailable for {span(after.entered_at - before.stopping_since)}."
+    longest_s = after.entered_at - before.stopping_since
+    return f" Writes were unavailable for at most {span(longest_s)}."
 
 
 def state_sentence(machine: Machine) -> str:

@@ -338,7 +338,8 @@ def test_switchover_outage_starts_when_old_primary_is_stopped():
     assert line["old_primary"] == "pg1"
     assert line["duration_s"] > 30
     assert 0 < line["outage_s"] < 1
-    assert f"Writes were unavailable for {span(line['outage_s'])}." in line["sentence"]
+    assert f"Writes were unavailable for at most {span(line['outage_s'])}." in line["sentence"]
+    assert "pg2 took over in at most 0." in account(line)
 
 
 def test_switchover_clears_its_outage_start_time():

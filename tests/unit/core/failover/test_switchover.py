@@ -329,7 +329,7 @@ def test_write_downtime_is_reported_only_for_switchover():
     daemon = clean(checkpointed(OF_THREE, OperatorSwitchover("ann", PG2)))
     daemon.at += 1.5
     daemon.froze({PG2: HERE, PG3: HERE})
-    assert "Writes were unavailable for 1.5 s" in confirmed(daemon)
+    assert "Writes were unavailable for at most 1.5 s" in confirmed(daemon)
     daemon.machine = replace(daemon.machine, jobs={}, saved={})
     follower = cut_off(timeline=2, upstream=HOSTS[PG2])
     for _ in range(3):
