@@ -532,6 +532,7 @@ def _judge_loss(
 
 
 ACKNOWLEDGED_ARE_SAFE = "no commit that waited for synchronous replication is lost"
+PEAK_RATE_CAVEAT = " (without max_unseen_writes, the estimate assumes the recent peak WAL rate)"
 OVERRULED_CAVEAT = (
     "acknowledged commits may be missing, since an operator passed --overrule-synchronous"
 )
@@ -549,9 +550,11 @@ def _why_loss_too_large(
     if limits_apart and is_estimate and terms.max_loss_bytes and memory.primary_lsn is not None:
         return _why_lag_or_time_too_large(max(0, memory.primary_lsn - position), memory, terms)
     if loss.lost_bytes > terms.max_loss_bytes:
+        lag_bytes = max(0, (memory.primary_lsn or position) - position)
+        is_from_rate = is_estimate and lag_bytes < terms.max_loss_bytes
         return (
             f"would lose too much data: {loss.sentence}; the limit set by max_data_loss is"
-            f" {size(terms.max_loss_bytes)}"
+            f" {size(terms.max_loss_bytes)}{PEAK_RATE_CAVEAT if is_from_rate else ''}"
         )
     if loss.proven or terms.loss_accepted:
         return None

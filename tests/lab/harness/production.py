@@ -97,7 +97,7 @@ select format('create database tenant_%s template tenant_0 strategy file_copy ta
   from generate_series(1, {{databases}} - 1) n \gexec
 """  # noqa: E501
 # A sequential scan would use a small ring of buffers, and write each page out at once. The pauses
-# keep the WAL rate under 8 MB/s. After a burst, the estimated loss would exceed `max_data_loss`.
+# keep the WAL rate under 8 MB/s. A standby that lags far behind would disarm the dead-man switch.
 BATCH_ROWS = 16 * PAGES_PER_MB * ROWS_PER_PAGE
 DIRTY = f"""
 set enable_seqscan = off;

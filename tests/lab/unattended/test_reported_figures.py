@@ -56,3 +56,17 @@ def test_split_brain_counts_only_the_standby_that_was_promoted_by_hand(lab):
     assert report["diverged_commits"] == pytest.approx(len(lost), abs=5)
     assert report["statement"].startswith(f"{standby.name} accepted writes")
     assert primary.name in report["statement"]
+
+
+def test_estimate_above_max_data_loss_does_not_block_with_the_settings_of_setup(lab):
+    site = FailoverdSite.build(lab)
+    old, new = site.servers
+    burst = "pg_logical_emit_message(true, 'x', repeat('x', 1 << 20))"
+    end = old.sql(f"select max({burst}) from generate_series(1, 120)")
+    new.wait_for_sql(f"select pg_last_wal_receive_lsn() >= '{end}'", "t", 60)
+    site.application.wait_for(100)
+    site.wait_until_protected()
+    site.power_off(old)
+    site.wait(lambda: site.primary is new, "pg2 accepts writes", 40)
+    site.wait(lambda: last_report(site)["new_primary"], "the report is complete", 20)
+    assert last_report(site)["lost_bytes"] > 128 << 20
