@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.lab.harness.backups import Archive
+from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.checks import results
 from tests.lab.harness.held_back import fill
 from tests.lab.harness.planned import planned, wait_until_all_stream
@@ -113,3 +114,55 @@ def test_production_cluster_fails_over_with_unarchived_wal_and_is_restored(lab, 
     assert site.application.lost_on(restored(lab, archive)) == site.application.lost_on(
         site.primary
     )
+
+
+def site_with_hanging_archive(lab, **options):
+    archives = []
+
+    def create(site):
+        site.create_cluster()
+        archives.append(Archive.create(lab, site.servers))
+
+    site = FailoverdSite.build(lab, create=create, **options)
+    archives[0].slow_down(HANGS)
+    return site, archives[0]
+
+
+def is_bypassed(server):
+    return "PG_VERSION" in (server.data / "postgresql.auto.conf").read_text()
+
+
+@pytest.mark.systemd
+@pytest.mark.parametrize("options", [{"settings": {"synchronous": "managed"}}, {"keeper": True}])
+def test_lost_synchronous_primary_is_replaced_promptly_and_the_gap_is_named(lab, options):
+    site, _ = site_with_hanging_archive(lab, **options)
+    (pg1, pg2), output = site.servers, site.monitor.failoverd_output
+    site.wait(lambda: site.status()["synchronous"]["in_force"], "the guarantee is in force")
+    fill(pg1, 20)
+    site.power_off(pg1)
+    site.wait(lambda: site.primary is pg2, "pg2 takes over before limits.salvage", 55)
+    site.assert_nothing_lost()
+    site.wait(lambda: "gap in the WAL archive" in output("status"), "the status names the gap", 60)
+    assert "gap in the WAL archive" in output("ack")
+    assert "gap in the WAL archive" not in output("status")
+
+
+@pytest.mark.systemd
+@pytest.mark.parametrize("fault", ["power_cut", "daemon_kill"])
+def test_failover_that_is_interrupted_during_the_bypass_recovers(lab, fault):
+    site, archive = site_with_hanging_archive(lab, settings={"rejoin_delay": "1s"})
+    pg1, pg2 = site.servers
+    command = pg2.sql("show restore_command")
+    site.kill_postmasters(pg1)
+    site.wait(lambda: is_bypassed(pg2), "the bypass begins", 60)
+    if fault == "power_cut":
+        site.power_off(pg2, keep_metadata=True)
+        site.power_on(pg2)
+    else:
+        site.monitor.systemctl("kill", "--signal=KILL", "failoverd")
+    site.wait_until_recovered(150)
+    site.assert_nothing_lost()
+    site.assert_never_two_primaries()
+    archive.repair()
+    site.wait(lambda: not any(map(is_bypassed, site.servers)), "the prefix is removed")
+    pg2.wait_for_sql("show restore_command", command)

@@ -79,6 +79,21 @@ def test_upgrade_and_downgrade_move_the_keeper_between_the_units(lab):
     site.assert_nothing_lost()
 
 
+def test_slot_limit_of_an_earlier_release_stays_ours_through_the_upgrade(lab):
+    site = site_under_load(lab, debian_package_of(BEFORE_SCHEMA_7))
+    pg2, monitor = site.servers[1], site.monitor
+    monitor.failoverd("switchover", "--yes", timeout_s=120)
+    limit = "select setting::int from pg_settings where name = 'max_slot_wal_keep_size'"
+    pg2.wait_for_sql(f"select ({limit}) % 2", "1")
+    site.wait_until_protected()
+    install(site, debian_package())
+    wait_for_keeper(site, KEEPER_UNIT)
+    assert "max_slot_wal_keep_size" not in monitor.failoverd_output("diff")
+    site.repeat_setup("--keeper")
+    assert (pg2.data / "max_slot_wal_keep_size.record").read_text().strip() == pg2.sql(limit)
+    assert "max_slot_wal_keep_size" not in monitor.failoverd_output("diff")
+
+
 def test_keeper_alone_acknowledges_through_upgrade_stop_and_kill_until_removal(lab):
     site = site_under_load(lab, debian_package())
     monitor, (_, pg2) = site.monitor, site.servers

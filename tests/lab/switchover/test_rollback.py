@@ -167,3 +167,16 @@ def test_failure_after_promotion_request_promotes_another_standby(lab):
     account = w.ledger.check(pg3, enough=50)
     assert account.lost == ()
     assert account.timelines == (1, 2)
+
+
+def test_standby_whose_archive_hangs_streams_again_after_a_rollback(lab):
+    w = planned(lab, trio=True, limits=LIMITS, failover={"restart": False})
+    pg3 = lab.servers[2]
+    pg3.configure({"restore_command": "sleep 3600"})
+    pg3.reload()
+    delay_shutdown(w.pg1)
+    w.wait(lambda: request_switchover(w), 60, "the switchover is accepted")
+    during_shutdown(lambda w: w.pg2.kill9_all())(w)
+    w.wait(lambda: "was bypassed" in w.daemon.log_text, 90, "pg3 is freed")
+    pg3.wait_until_streaming()
+    assert w.status()["primary"] == "pg1"
