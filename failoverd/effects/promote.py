@@ -191,19 +191,22 @@ class _ArchiveWait:
             return
         self._due_at = math.inf
         setting = await session.row(HAS_ARCHIVE, timeout_s=context.poll_timeout_s)
-        if not setting.row.get("has_archive"):
-            return
+        if setting.row.get("has_archive"):
+            await self.bypass()
+
+    async def bypass(self) -> None:
         if self._may_lack_from is not None:
             replayed = await replay_position(self._attempt)
             self._may_lack_from = max(self._may_lack_from, replayed or self._may_lack_from)
         answer = await bypass_archive(
             self._attempt, self._may_lack_from, is_guaranteed=self._is_guaranteed
         )
+        self._due_at = math.inf
         self.note, self.verdict = bypass_note(answer), answer.field("verdict")
         if answer.field("restarted"):
             raise _StandbyRestarted
         if self.verdict in ("needed", "not_waiting", "busy"):
-            self._due_at = context.monotonic() + ARCHIVE_PATIENCE_S
+            self._due_at = self._attempt.context.monotonic() + ARCHIVE_PATIENCE_S
 
 
 async def _wait_for_replay(effect: Promote, attempt: Attempt) -> None:
@@ -224,6 +227,8 @@ async def _connect_and_ask(effect: Promote, attempt: Attempt, archive: _ArchiveW
         if session is None:
             await _check_proof(effect, attempt)
             runs.add_sql(node.name, "connect", opened)
+            if opened.outcome is Outcome.STARTING_UP and not archive.verdict:
+                await archive.bypass()  # A start waits for the archive too.
             raise attempt.not_done(f"{node.name} is not responding")
         if not opened.ok:
             runs.add_sql(node.name, "connect (falling back to the monitoring session)", opened)

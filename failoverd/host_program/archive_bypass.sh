@@ -181,7 +181,7 @@ restart_without_archive() {
 	[ -z "$OTHER_MANAGER" ] || finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server"
 	read_guard
 	check_standby_restart
-	check_would_come_back
+	if accepts_connections; then check_would_come_back; else check_not_held_down; fi
 	is_restoring || return 0
 	# A clean shutdown would remove WAL that the old primary may not have archived.
 	stop_immediately || kill_all
@@ -194,6 +194,20 @@ restart_without_archive() {
 	say restarted yes
 }
 
+# Free a frozen standby that was started again, as after a power cut, and cannot be queried. It was
+# consistent before, so its own WAL suffices to start it.
+bypass_during_start() {
+	{ is_frozen && RESTORE_COMMAND=$(configured restore_command) && [ -n "$RESTORE_COMMAND" ]; } || finish 0 not_waiting ""
+	read_server_environment '[A-Za-z][A-Za-z0-9_]*'
+	consult_archive
+	take_lock
+	take_epoch
+	{ is_frozen && is_restoring && ! accepts_connections; } || finish 0 not_waiting ""
+	begin_bypass || not_done not_bypassed "restore_command could not be changed"
+	restart_without_archive
+	finish 0 bypassed ""
+}
+
 # Free a standby that waits for its archive. If it may lack WAL, FD_start is its position, and the archive
 # gets FD_seconds to answer. FD_rate is the speed of replay in bytes per second.
 verb_bypass_archive() {
@@ -203,7 +217,9 @@ verb_bypass_archive() {
 	STARTUP=$(titles_match -l '^postgres: (.*: )?startup' | head -n 1 | tr -c -d 0-9)
 	read_now
 	stalled_at=$NOW
-	{ waits_for_archive && read_restore_command; } || finish 0 not_waiting ""
+	waits_for_archive || finish 0 not_waiting ""
+	accepts_connections || bypass_during_start
+	read_restore_command || finish 0 not_waiting ""
 	! is_frozen || consult_archive
 	take_lock
 	take_epoch

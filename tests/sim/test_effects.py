@@ -31,7 +31,6 @@ UNREACHED_STATEMENTS = ("pg_blocking_pids", "pg_terminate_backend")
 """Parts of the statements about sessions that block replay, which the model does not have."""
 UNREACHED_VERBS = {
     "end_readers": "no session blocks replay",
-    "bypass_archive": "there is no archive",
     "search_archive": "there is no archive",
     "advance_slots": "no copy of a slot is temporary",
     "page_positions": "there are no tables",

@@ -335,6 +335,7 @@ _ACTIONS: dict[str, Verb] = {
 VERBS: dict[str, Verb] = {
     **_ACTIONS,
     **DEAD_MAN,
+    "bypass_archive": lambda world, host, act: Answer(DONE),  # There is no archive to wait for.
     "status": lambda world, host, act: Answer(DONE, facts=facts(world, host, 0.0)),
     "settings": standby_verbs.settings,
     "upstream": standby_verbs.upstream,
