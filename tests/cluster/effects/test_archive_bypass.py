@@ -55,9 +55,10 @@ class Pair:
         query = f"select pg_last_wal_replay_lsn() >= '{end}';"
         servers.wait_until(lambda: postgres.sql(self.pg2, query) == "t", "pg2 to replay")
 
-    async def promote(self, **evidence):
+    async def promote(self, after_freeze=lambda: None, **evidence):
         postgres.kill(self.pg1)
         position = Lsn.parse((await self.host.act("freeze")).field("position"))
+        after_freeze()
         fenced = replace(proof(self.context.monotonic()), epoch=EPOCH)
         effect = Promote(PG2, fenced, position, EPOCH, **evidence)
         result = await perform(effect, self.context)
@@ -229,3 +230,18 @@ async def test_slot_that_was_created_for_a_promotion_is_kept_only_by_a_primary(p
     slots = postgres.sql(pair.pg2, "select slot_name from pg_replication_slots order by 1;")
     assert slots.split() == (["own", "vault"] if ending == "promotion" else ["own"])
     assert not list(pair.pg2.data_dir.glob("pg_replslot/*/failoverd*"))
+
+
+async def test_synchronous_standby_that_restarts_with_a_hanging_archive_is_promoted_promptly(pair):
+    def restart():
+        postgres.stop(pair.pg2, "immediate")
+        pid_file = pair.pg2.data_dir / "postmaster.pid"
+        postgres.pg_ctl(pair.pg2, "start", "-W", "-l", pair.pg2.log)
+        servers.wait_until(lambda: pid_file.exists() and "starting" in pid_file.read_text(), "pg2")
+
+    pair.write_segment("first")
+    pair.wait_for_replay()
+    pair.delay(HANGS)
+    pair.context = replace(pair.context, limits=StepLimits(salvage_s=HANGS))
+    assert "with a restart" in await pair.promote(restart, is_guaranteed=True)
+    assert postgres.sql(pair.pg2, "table first;") == "1"
