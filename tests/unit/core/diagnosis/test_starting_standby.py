@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import Guard, Outcome
+from failoverd.core.facts.cluster import Guard, Installation, Outcome
 from failoverd.core.reporting.advice import way_back
 from tests.support.builders import PAIR, PG2, dead, healthy, says, watching
 
@@ -13,13 +13,16 @@ WAL_FILE, NEXT_FILE = "000000020000000000000003", "000000010000000000000004"
 REMOVED = f"致命错误: 所要求的WAL段{WAL_FILE}已经被删除"
 
 
-def advice(primary, **facts):
+def advice(primary, service="", **facts):
     def starting(name, at):
         report = says(Outcome.STARTING_UP)(name, at)
         host_facts = replace(report.host.facts, guard=Guard.FOREIGN, **facts)
         return replace(report, host=replace(report.host, facts=host_facts))
 
-    return way_back(watching(POLICY).sees(primary, starting).machine, PG2, POLICY).splitlines()
+    machine = watching(POLICY).sees(primary, starting).machine
+    installations = {PG2: Installation("/data", "/bin", 5432, "/run", service)}
+    machine = replace(machine, memory=replace(machine.memory, installations=installations))
+    return way_back(machine, PG2, POLICY).splitlines()
 
 
 @pytest.mark.parametrize(
@@ -45,3 +48,9 @@ def test_cause_is_followed_by_a_command(facts, cause, command):
 def test_no_copy_is_suggested_without_a_primary():
     (problem,) = advice(dead(), last_error=REMOVED)
     assert REMOVED in problem
+
+
+def test_journal_of_a_unit_is_named_only_if_no_error_was_read():
+    assert "`journalctl -e -u pg.service`" in advice(healthy(), "pg.service")[0]
+    assert "journalctl" not in advice(healthy(), "pg.service", last_error=REMOVED)[0]
+    assert "journalctl" not in advice(healthy())[0]
