@@ -123,6 +123,7 @@ async def _stopped_nodes(attempt: Attempt) -> dict[NodeName, tuple[str, ...]]:
 
 MAX_LISTED_FILES = 20
 SEARCH_S = 10
+TAKE_OVER_RETRIES = 3
 
 
 async def _search_archive(attempt: Attempt) -> str:
@@ -154,6 +155,10 @@ async def _take_over_archive(attempt: Attempt, segments: list[str]) -> tuple[str
     """
     limit_s = attempt.context.limits.freeze_s
     answer = await attempt.act_now("take_over", limit_s, segments=" ".join(segments))
+    # A new primary's host is busy, and giving up leaves a permanent gap in the archive.
+    for _ in range(TAKE_OVER_RETRIES if segments else 0):
+        if not answer.done:
+            answer = await attempt.act_now("take_over", 2 * limit_s, segments=" ".join(segments))
     kept = answer.field("slots_keep_mb")
     limit = size(int(kept) << 20) if kept else ""
     retention = (

@@ -201,6 +201,25 @@ async def test_failover_ends_the_bypass_of_a_standby_that_never_got_to_stream(pa
     assert postgres.sql(pair.pg2, "table archived;") == "1"
 
 
+async def test_takeover_that_the_host_refused_is_repeated(pair, monkeypatch):
+    (pair.archive / "full").touch()
+    segment = pair.write_segment("first")
+    postgres.sql(pair.pg1, "create table second ();")
+    pair.wait_for_replay()
+    await servers.host_client(pair.pg1).act("stop", mode="immediate")
+    await pair.promote(has_all_wal=True)
+    act_now, faults = Attempt.act_now, ["no_such_verb"]
+
+    def fail_once(attempt, verb, *limit_s, **extra):
+        verb = faults.pop() if verb == "take_over" and faults else verb
+        return act_now(attempt, verb, *limit_s, **extra)
+
+    monkeypatch.setattr(Attempt, "act_now", fail_once)
+    await perform(PreparePrimary(PG2, EPOCH, ()), pair.context)
+    assert (faults, pair.context.archive_gaps) == ([], {})
+    assert (pair.pg2.data_dir / f"pg_wal/archive_status/{segment}.ready").exists()
+
+
 async def test_repeated_takeover_archives_no_file_twice(pair):
     (pair.archive / "full").touch()
     segment = pair.write_segment("first")
