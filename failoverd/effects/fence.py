@@ -351,6 +351,7 @@ async def _verify_stopped(answer: HostAnswer, attempt: Attempt) -> FenceProof:
         shutdown_checkpoint=facts.checkpoint_lsn if clean else None,
         evidence=Evidence(sentence),
         wal_end=_wal_end(answer, attempt),
+        boot_id=facts.boot_id,
     )
 
 

@@ -701,6 +701,8 @@ class FenceProof:
 
     The data loss estimate assumes that the node wrote nothing after this time.
     """
+    boot_id: str = stored("", added=True)
+    """The boot of the host on which the server was stopped, or "" for another kind of fence."""
 
 
 PROOF_LIFETIME_S = 30.0

@@ -681,6 +681,10 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
 def _with_doubt_about_disk(state: Promoting, machine: Machine) -> WalLoss:
     """Mark a loss that was read from the old primary's disk, if that disk may be from an image."""
     memory, view = machine.memory, machine.view
+    proof = state.proof
+    is_same_boot = bool(proof.boot_id) and proof.boot_id == memory.primary_boot_id
+    if is_same_boot and state.end in (None, proof.wal_end):
+        return state.loss  # The fence itself read the disk, so a missed probe raises no doubt.
     is_from_disk = state.end is not None or (state.loss.proven and not state.loss.synchronous_only)
     if is_from_disk and may_disk_lack_commits(memory, view):
         return as_unverified(state.loss, restored_text(state.proof.node))

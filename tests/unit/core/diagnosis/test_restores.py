@@ -12,6 +12,8 @@ from failoverd.core.failover.crash_restart_safety import required_position
 from failoverd.core.failover.election import ElectionTerms, elect
 from failoverd.core.failover.fence_proof import with_wal_end
 from failoverd.core.state.daemon_restart import take_over_machine
+from failoverd.core.state.effects import Fence, Salvage
+from failoverd.core.state.results import Fenced
 from tests.support.builders import (
     HERE,
     PAIR,
@@ -20,6 +22,7 @@ from tests.support.builders import (
     PG3,
     TRIO,
     Daemon,
+    crashed,
     cut_off,
     dead,
     gone,
@@ -29,6 +32,7 @@ from tests.support.builders import (
     streaming,
     watching,
 )
+from tests.support.failover_stages import NOTHING
 from tests.support.strict_pair import MB, STRICT, StrictPair, keeper
 
 AHEAD = 5000
@@ -146,6 +150,16 @@ def test_disk_of_a_rebooted_primary_is_in_doubt_unless_its_commits_were_synchron
         assert not may_disk_lack_commits(memory, view)
         rebooted = replace(memory, primary_boot_id="an earlier boot")
         assert may_disk_lack_commits(rebooted, view) == is_in_doubt
+
+
+@pytest.mark.parametrize(("boot_id", "is_verified"), [(None, True), ("later", False), ("", False)])
+def test_fence_shows_the_boot_if_the_hosts_probe_times_out(boot_id, is_verified):
+    daemon = crashed()
+    boot_id = daemon.machine.memory.primary_boot_id if boot_id is None else boot_id
+    end = WalEnd(Timeline(1), Lsn(HERE - 48), Lsn(HERE))
+    daemon.answered(Fence, Fenced(replace(proof(daemon.at), wal_end=end, boot_id=boot_id)))
+    daemon.sees(gone(), cut_off()).froze({PG2: HERE}).answered(Salvage, NOTHING)
+    assert (daemon.machine.state.loss.unverified == "") == is_verified
 
 
 def test_disk_that_lacks_flushed_wal_proves_nothing():
