@@ -402,6 +402,13 @@ move_password_to_file() {
 	FD_secret_settings="${FD_secret_settings%%" password="*} passfile=replication.pgpass'$LINE_END${FD_secret_settings##*"$LINE_END"}"
 }
 
+# follow_latest_timeline DIRECTORY: override a timeline that a restore has left in any configuration file.
+# The node could otherwise never reach the source's timeline.
+follow_latest_timeline() {
+	may_be_set recovery_target_timeline || return 0
+	[ "$(configured recovery_target_timeline "$1")" = latest ] || write_settings "$(set_to recovery_target_timeline latest)" "$1"
+}
+
 # configure_standby DIRECTORY: configure the directory as a standby of the source, and only then restore the
 # mode that allows a server to start on it.
 configure_standby() {
@@ -419,7 +426,7 @@ recovery_target_xid
 recovery_target_lsn
 recovery_target_name
 recovery_target_inclusive
-recovery_target_action" "$1" && hold_at_target "$1"
+recovery_target_action" "$1" && hold_at_target "$1" && follow_latest_timeline "$1"
 	} || rejoin_failed "postgresql.auto.conf cannot be written"
 	if [ ! -e "$1/failoverd.guard" ]; then
 		printf 'epoch=%s\nincident=%s\nboot_id=%s\nlaid_at=%s\n' "$FD_epoch" "$FD_epoch" "$BOOT_ID" "$(date +%s)" |

@@ -303,6 +303,16 @@ async def test_rejoined_server_with_a_leftover_recovery_target_does_not_promote_
     assert servers.in_recovery(pair.old)
 
 
+async def test_rejoined_server_with_a_leftover_target_timeline_follows_the_new_one(pair):
+    with (pair.old.data_dir / "postgresql.conf").open("a") as settings:
+        settings.write("recovery_target_timeline = 'current'\n")
+    postgres.stop(pair.old)
+    pair.promote()
+    await fence(pair.old)
+    assert (await pair.rejoin()).field("method") == "follow"
+    assert postgres.sql(pair.old, "show recovery_target_timeline;") == "latest"
+
+
 async def test_guarded_server_with_a_leftover_recovery_target_pauses_instead_of_promoting(pair):
     restored_to_a_point_in_time(pair.old)
     conninfo = f"host=127.0.0.1 port={pair.new.port} user=postgres"
