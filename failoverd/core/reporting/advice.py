@@ -243,9 +243,23 @@ def _why_not_streaming(machine: Machine, node: NodeName, policy: Policy) -> Iter
     elif server is not None and server.in_recovery and job is None and _lacks_upstream(server):
         yield f"The primary_conninfo of {node} names no host."
         command = f"To make it follow the primary: {rejoin}"
+    elif job is None and _is_replay_stuck(machine, node):
+        yield f"{node} neither replays WAL nor tries to stream. Its restore_command may be hanging."
+        command = f"If so, repair the archive, or restart the standby without it: {rejoin}"
     is_harmless = command and node not in machine.memory.forked
     if is_harmless and not command_refusal(machine, events.OperatorRejoins("", node), policy):
         yield command
+
+
+STUCK_REPLAY_S = 10.0
+
+
+def _is_replay_stuck(machine: Machine, node: NodeName) -> bool:
+    server, replay = machine.view.server(node), machine.memory.replay_stands.get(node)
+    if server is None or replay is None or server.replay_paused or server.apply_delay_ms:
+        return False
+    is_waiting = server.is_replaying and server.receiver is None
+    return is_waiting and server.seen_at - replay.since >= STUCK_REPLAY_S
 
 
 def _lacks_upstream(server: ServerFacts) -> bool:

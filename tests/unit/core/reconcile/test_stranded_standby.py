@@ -68,6 +68,16 @@ def stranded(policy=AUTO):
     return daemon.sees(TRIMMED, BEHIND).sees(TRIMMED, BEHIND, after=61)
 
 
+@pytest.mark.parametrize(
+    ("seconds", "delay_ms", "is_named"), [(11, 0, True), (2, 0, False), (11, 60_000, False)]
+)
+def test_standby_that_hangs_in_its_archive_gets_a_cause_and_a_command(seconds, delay_ms, is_named):
+    stuck = cut_off(upstream_host=HOSTS[PG1], is_replaying=True, apply_delay_ms=delay_ms)
+    daemon = watching(AUTO).sees(healthy(), stuck).sees(healthy(), stuck, after=seconds)
+    advice = way_back(daemon.machine, PG2, AUTO)
+    assert ("restore_command" in advice) == advice.endswith("failoverd rejoin pg2") == is_named
+
+
 def test_standby_whose_wal_is_gone_is_copied():
     (rejoin,) = stranded().asked(Rejoin)
     assert rejoin.copied
