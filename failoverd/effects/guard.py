@@ -159,7 +159,7 @@ async def unfence(effect: Unfence, context: EffectContext) -> Unfenced:
     if not facts.processes:
         limit_s = context.limits.start_s + START_GRACE_S
         attempt.done(await attempt.act("start", facts, limit_s), "not_started")
-    return await _wait_until_writable(attempt)
+    return await _wait_until_writable(attempt, was_started=not facts.processes)
 
 
 async def _check_not_newly_frozen(standby: Attempt) -> None:
@@ -188,7 +188,7 @@ def _why_it_cannot_start(node: Node, facts: HostFacts) -> str:
     return stopped if states[0] in SUSPENDED else ""
 
 
-async def _wait_until_writable(attempt: Attempt) -> Unfenced:
+async def _wait_until_writable(attempt: Attempt, *, was_started: bool) -> Unfenced:
     """Wait until the server has left recovery, for at most the promotion timeout.
 
     If the server does not respond, its host is probed, and the wait ends early if no postmaster is
@@ -201,7 +201,8 @@ async def _wait_until_writable(attempt: Attempt) -> Unfenced:
         role = await attempt.select(ROLE)
         if role.ok and not role.row["in_recovery"]:
             runs.add_sql(node.name, ROLE, role.look, "in_recovery=False")
-            return Unfenced(runs.evidence(f"{node.name} was restarted as the primary"))
+            verb = "was restarted" if was_started else "is running"
+            return Unfenced(runs.evidence(f"{node.name} {verb} as the primary"))
         if role.look.outcome in (Outcome.REFUSED, Outcome.TIMED_OUT):
             probe_log = CommandLog()
             _, facts = await replace(attempt, runs=probe_log).status()

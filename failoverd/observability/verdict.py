@@ -546,8 +546,8 @@ def _consumer_problems(machine: Machine, policy: Policy) -> Iterator[Problem]:
             sentence = f"The consumer of the slot {name} has not resumed on {primary}."
             drop = psql(f"select pg_drop_replication_slot('{name}')")
             detail = (
-                f"If it cannot get its next WAL from {primary}, reset it and take a new base"
-                f" backup. If it is gone for good, run on {primary}: {drop}"
+                f"If the consumer cannot get its next WAL from {primary}, reset it and take a new"
+                f" base backup. If it is gone for good, run on {primary}: {drop}"
             )
         else:
             sentence = f"{primary} lacks the old primary's slot {name}."

@@ -243,7 +243,7 @@ def archiver(survey: Survey, node: NodeName, server: ServerReadiness) -> Check |
             "a WAL file has waited over 2 minutes for archive_command, which delays a switchover",
             fix,
         )
-    return passes("this node's WAL is archived")
+    return passes("archiving shows no failure and no lasting backlog")
 
 
 def _archiver_of_standby(survey: Survey, node: NodeName) -> Check | None:

@@ -51,3 +51,8 @@ async def test_unfence_fails_quickly_if_the_postmaster_is_suspended(primary, sta
     assert isinstance(answer, EffectFailed)
     assert answer.evidence.sentence.endswith(f"kill -CONT {postmaster}")
     assert elapsed_s < context.limits.promote_s / 2
+
+
+async def test_unfence_claims_no_restart_of_a_primary_that_never_stopped(primary, standby):
+    answer = await perform(UNFENCE, effect_context(primary, standby))
+    assert answer.evidence.sentence == "pg1 is running as the primary"

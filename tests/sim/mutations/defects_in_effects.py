@@ -101,7 +101,7 @@ _STARTS = of(
      "The old primary is started again although another node answers as one."),
     ("unfenced-beside-a-freeze", "    await attempt.of_others(_check_not_newly_frozen)\n", "",
      "The old primary is started again although another daemon has just frozen a standby."),
-    ("unfenced-without-a-start", '        attempt.done(await attempt.act("start", facts, limit_s), "not_started")\n    return await _wait_until_writable(attempt)\n', '        await attempt.act("start", facts, limit_s)\n    return Unfenced(attempt.evidence("started"))\n',
+    ("unfenced-without-a-start", '        attempt.done(await attempt.act("start", facts, limit_s), "not_started")\n    return await _wait_until_writable(attempt, was_started=not facts.processes)\n', '        await attempt.act("start", facts, limit_s)\n    return Unfenced(attempt.evidence("started"))\n',
      "An old primary that did not start counts as unfenced."),
     ("failed-rolling-restart-counts", "    if not answer.done:\n        has_answered =", "    if False:\n        has_answered =",
      "A rolling restart goes on although a server did not start."),
