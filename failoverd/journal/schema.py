@@ -27,6 +27,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.reporting.journal_entry import ADOPTED, EntryKind, IncidentOutcome, JournalEntry
 from failoverd.core.state.events import Event
 from failoverd.core.state.machine import Machine
+from failoverd.core.state.results import ANSWERS, Rejoined
 from failoverd.core.state.states import StateName
 from failoverd.durable_file import create_directory, put_in_place, write_file
 from failoverd.journal.codec import VERSION, RecordError, dumps, loads
@@ -683,7 +684,9 @@ class History:
         for alarm in self.doubts(cluster):
             if f"s{alarm.number}" == number:
                 query = f"{READ} AND id >= :first AND {_IS_SUSPICION} ORDER BY id LIMIT :many"
-                parameters = {"cluster": cluster, "first": alarm.number, "many": len(alarm.told)}
+                ends = (count for count, (_, entry) in enumerate(alarm.told, 1) if entry.adopted)
+                many = next(ends, len(alarm.told))
+                parameters = {"cluster": cluster, "first": alarm.number, "many": many}
                 return tuple(self._record(cluster, row) for row in self.select(query, parameters))
         return ()
 
@@ -698,9 +701,41 @@ class History:
             f" AND {_IS_SUSPICION} ORDER BY id DESC LIMIT :limit",
             {"cluster": cluster, "limit": limit},
         )
-        return false_alarms(
+        alarms = false_alarms(
             (row[0], row[3] > 0, self._timed_entry(cluster, row)) for row in reversed(rows)
         )
+        return tuple(self._with_sequel(cluster, alarm) for alarm in alarms)
+
+    def _with_sequel(self, cluster: str, alarm: FalseAlarm) -> FalseAlarm:
+        if not alarm.told[-1].entry.adopted:
+            return alarm
+        return replace(alarm, told=(*alarm.told, *self._sequel(cluster, alarm.number).values()))
+
+    def _sequel(self, cluster: str, first: int) -> dict[int, TimedEntry]:
+        """Return the divergence and the rejoin of a primary that was replaced by hand, by ID.
+
+        Such a promotion has no epoch, so these records carry the previous incident's. The search
+        for the promotion begins at the record `first`.
+        """
+        rows = self.select(
+            f"{_SELECT_ENTRIES} AND id BETWEEN :first AND :first + {ALARM_SEARCH_RECORDS}"
+            f" AND {_MAY_BE_SEQUEL} ORDER BY id LIMIT {EACH_END}",
+            {"cluster": cluster, "first": first},
+        )
+        sequel: dict[int, TimedEntry] = {}
+        old: str | None = None
+        for row in rows:
+            _, entry = timed = self._timed_entry(cluster, row)
+            if not old:
+                old = entry.old_primary if entry.adopted else None
+            elif entry.adopted or entry.split or entry.to_state is StateName.FENCING:
+                break
+            elif entry.divergence is not None:
+                if entry.divergence.node == old:
+                    sequel[row[0]] = timed
+            elif entry.runs and entry.runs[-1].node == old:
+                return {**sequel, row[0]: timed}
+        return sequel
 
     def select(self, sql: str, parameters: Any = ()) -> list[Any]:
         return self.read(lambda db: db.execute(sql, parameters).fetchall())
@@ -715,7 +750,15 @@ class History:
     def _of_incident(self, sql: str, cluster: str, epoch: int) -> list[Any]:
         """Run a query on an incident's first and last records. Return the rows oldest first."""
         parameters = {"cluster": cluster, "epoch": epoch}
-        return self.select(f"{sql} AND id IN ({ends_of_incident()}) ORDER BY id", parameters)
+        rows = self.select(f"{sql} AND id IN ({ends_of_incident()}) ORDER BY id", parameters)
+        if not rows:
+            return rows
+        promotions = self.select(
+            f"{_SELECT_ENTRIES} AND epoch = 0 AND id BETWEEN :first AND :last AND {_IS_ADOPTION}",
+            {"cluster": cluster, "first": rows[0][0], "last": rows[-1][0]},
+        )
+        unrelated = {number for row in promotions for number in self._sequel(cluster, row[0])}
+        return [row for row in rows if row[0] not in unrelated]
 
     def _record(self, cluster: str, row: tuple[Any, ...]) -> Record:
         number, version, at, epoch, entry, machine, view = row
@@ -783,9 +826,17 @@ READ = "SELECT id, version, at, epoch, entry, machine, view FROM records WHERE c
 
 _SELECT_ENTRIES = "SELECT id, version, at, epoch, entry FROM records WHERE cluster = :cluster"
 
+_IS_ADOPTION = f"json_extract(entry, '$.answer') = '{ADOPTED}'"
+
+_MAY_BE_SEQUEL = (
+    f"({_IS_ADOPTION} OR json_extract(entry, '$.answer') = '{ANSWERS[Rejoined]}'"
+    " OR json_extract(entry, '$.divergence') IS NOT NULL"
+    " OR json_extract(entry, '$.to_state') = 'fencing')"
+)
+
 _IS_SUSPICION = (
     "(json_extract(entry, '$.from_state') = 'suspect' OR json_extract(entry, '$.to_state') ="
     " 'suspect' OR (epoch = 0 AND coalesce(json_extract(entry, '$.outcome'),"
     " json_extract(entry, '$.restarts'), json_extract(entry, '$.last_failed_s_ago')) IS NOT NULL)"
-    f" OR json_extract(entry, '$.answer') = '{ADOPTED}')"
+    f" OR {_IS_ADOPTION})"
 )

@@ -390,7 +390,7 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
     lost, proven = incident["lost_bytes"], incident["loss_proven"]
     if incident["new_primary"] is None:
         return ""
-    if lost is None:
+    if lost is None and not incident.get("lost_commits"):
         return "unknown" if incident["outcome"] == "promoted_by_hand" else "not known yet"
     if incident.get("synchronous_only"):
         if proven:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from failoverd.core.facts.cluster import NodeName
 from failoverd.core.reporting.journal_entry import IncidentOutcome
 from failoverd.core.reporting.recovery import hold_text
 from failoverd.core.state import results
@@ -84,10 +85,7 @@ def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
         case IncidentOutcome.REVERTED | IncidentOutcome.REFUSED | IncidentOutcome.OBSERVED:
             return [f"If {old} is still down, run `failoverd status` for the command to use."]
         case outcome if outcome == PROMOTED_BY_HAND:
-            return [
-                f"{old} may have commits that {new} lacks, and must not start as a primary. Run"
-                " `failoverd status` for the way to bring it back."
-            ]
+            return [_step_after_promotion_by_hand(records, old, new)]
         case outcome if outcome == RESTART_FAILED:
             return ["Fix the cause that the server logged. To try again, run `failoverd ack`."]
         case outcome if outcome in RESTARTS:
@@ -102,6 +100,15 @@ def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
             return ["Run `failoverd status` for the command that lets the failover continue."]
         case _:
             return ["The incident is in progress. Run `failoverd status` for its current state."]
+
+
+def _step_after_promotion_by_hand(records: TimedEntries, old: str, new: str) -> str:
+    if rejoin_of(NodeName(old), records):
+        return f"Check that applications have reconnected to {new}."
+    return (
+        f"{old} may have commits that {new} lacks, and must not start as a primary. Run"
+        " `failoverd status` for the way to bring it back."
+    )
 
 
 def _split_brain_steps(records: TimedEntries) -> Iterator[str]:

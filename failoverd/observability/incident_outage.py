@@ -132,6 +132,7 @@ def _end_of_failover(records: TimedEntries) -> _Moment:
     is_observed = not any(
         entry.to_state in (StateName.STARTING, StateName.BLOCKED)
         or entry.from_state is StateName.STARTING
+        or any(run.command.partition(" ")[0] == "bypass_archive" for run in entry.runs)
         for at, entry in records
         if earliest < at < confirmed_at
     )

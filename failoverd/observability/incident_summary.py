@@ -190,7 +190,7 @@ def _takeover(records: TimedEntries) -> Takeover:
 def _final_record(records: TimedEntries) -> tuple[WallTime, JournalEntry]:
     # A split brain ends with the last entry that belongs to it. A rejoin may follow much later.
     ends = (record for record in reversed(records) if record[1].outcome or record[1].split)
-    at, entry = next(ends, records[-1])
+    at, entry = next(ends, adoption_of(records) or records[-1])
     if entry.outcome is not IncidentOutcome.SUCCEEDED:
         at = max([at, *(when for when, other in records if other.ends_outage)])
     return max(at, entry.repeated_until or at), entry

@@ -6,8 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import GateState, Outcome
+from failoverd.core.facts.cluster import CommandRun, GateState, Lsn, Outcome
 from failoverd.core.facts.dead_man import FIRED
+from failoverd.core.facts.divergence import Divergence
+from failoverd.core.reporting.journal_entry import ADOPTED
 from failoverd.core.state.effects import Redirect, Unfence
 from failoverd.core.state.events import (
     Observed,
@@ -20,7 +22,7 @@ from failoverd.core.state.events import (
 )
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase, ServerRestart
-from failoverd.core.state.results import Unfenced
+from failoverd.core.state.results import ANSWERS, Rejoined, Unfenced
 from failoverd.core.state.states import Blocked
 from failoverd.observability.headline import account, cause, history_row, outage_text
 from failoverd.observability.history import Incidents
@@ -283,6 +285,37 @@ async def test_promotion_by_hand_is_listed_once_and_has_a_report(situation, tmp_
     assert (old, new, lost) == ("pg1", "pg2", "unknown")
     assert situation == "split" or outage.startswith("at most")
     assert "pg2 was promoted by hand or by another program, and replaced pg1." in report
+
+
+async def test_commits_lost_by_hand_are_not_filed_under_the_previous_failover(tmp_path):
+    cluster = crashed(reported(NO_RESTARTS)).promotes_pg2().answered(Redirect, NOTHING)
+    journal = await cluster.written_to(tmp_path)
+    epoch, last = cluster.machine.epoch, cluster.journal[-1][1]
+    blank = replace(last.entry, from_state=last.entry.to_state, outcome=None, loss=None, answer="")
+    first = Divergence(PG1, PG2, 1, Lsn(100), 1, 168, complete=True, running=False, commands=())
+    later = [
+        (epoch, {"divergence": first}),
+        (0, {"answer": ADOPTED, "target": PG1, "old_primary": PG2}),
+        (epoch, {"divergence": replace(first, node=PG2, against=PG1, commits=2)}),
+        (epoch, {"answer": ANSWERS[Rejoined], "runs": (CommandRun(PG2, "rejoin_finish", "", 0),)}),
+    ]
+    for seconds, (number, fields) in enumerate(later, 1):
+        entry = replace(blank, **fields)
+        await journal.append(replace(last, at=last.at + seconds, epoch=number, entry=entry))
+    rows = Incidents(journal).listed("main")
+    report = Incidents(journal).text("main", rows[0]["id"], "full")
+    journal.close()
+    assert [history_row(row)[5] for row in rows] == ["2 commits", "1 commit"]
+    assert "must not start" not in report
+
+
+@pytest.mark.parametrize(("verb", "is_observed"), [("slots", True), ("bypass_archive", False)])
+def test_end_of_an_outage_is_not_seen_while_the_archive_is_being_bypassed(verb, is_observed):
+    cluster = crashed(reported(NO_RESTARTS)).promotes_pg2()
+    runs = (CommandRun(PG2, f"{verb} epoch=1", "", 5.0),)
+    steps = enumerate(cluster.happened[cluster.machine.epoch])
+    records = [(step.at + seconds, replace(step.entry, runs=runs)) for seconds, step in steps]
+    assert summary("main", 1, records)["outage_observed"] == is_observed
 
 
 async def test_outage_is_no_false_alarm_if_the_primary_starts_slowly_after_unfence(tmp_path):
