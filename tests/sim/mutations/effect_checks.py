@@ -24,7 +24,7 @@ WITHOUT_DEFECT = {
     "prepare_primary": 10,
     "primary_record": 2,
     "promote": 14,
-    "rejoin": 22,
+    "rejoin": 23,
     "repoint": 11,
     "salvage": 7,
     "salvage_slots": 3,
