@@ -1,0 +1,1 @@
+"""Serves the HTTP API and the status page."""

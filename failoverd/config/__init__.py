@@ -1,0 +1,1 @@
+"""Parses and validates the YAML configuration."""

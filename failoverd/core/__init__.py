@@ -1,0 +1,1 @@
+"""Makes all decisions and explains them, without I/O."""

@@ -1,0 +1,1 @@
+"""Runs one supervisor per cluster, and the leader election."""

@@ -1,0 +1,1 @@
+"""Holds the shell code that runs on database hosts."""

@@ -1,0 +1,1 @@
+"""Stores the durable state in one SQLite file."""

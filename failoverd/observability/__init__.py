@@ -1,0 +1,1 @@
+"""Produces metrics, logs and reports."""

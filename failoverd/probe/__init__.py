@@ -1,0 +1,1 @@
+"""Probes servers and hosts."""

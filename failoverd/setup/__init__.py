@@ -1,0 +1,1 @@
+"""Discovers servers, installs failoverd on them, and adds and removes nodes."""

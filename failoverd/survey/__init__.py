@@ -1,0 +1,1 @@
+"""Collects the facts for the readiness checks."""

@@ -1,0 +1,1 @@
+"""Opens connections, enforces deadlines and classifies errors."""
