@@ -84,11 +84,8 @@ def assert_fenced_before_second_poll(lab):
     first, *_, last = causes = list(probe_causes(entries))
     # If the kill happens during a scheduled poll, that poll is the first probe.
     assert first in ("because the persistent session ended", "on schedule"), causes
-    # A probe that still finds some server processes is repeated immediately.
-    assert last in (
-        "a second time to confirm the failure",
-        "because the primary may have failed",
-    ), causes
+    # If several events request the same early probe, it names the last of them.
+    assert last != "on schedule", causes
     assert causes.count("on schedule") <= 1, causes
 
 
