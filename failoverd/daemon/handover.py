@@ -23,12 +23,12 @@ from failoverd.core.state.machine import Machine
 from failoverd.daemon.cluster_tasks import is_out_of_memory
 from failoverd.daemon.end_to_end import ChangedResult
 from failoverd.daemon.polling import WatchedCluster
-from failoverd.effects.compare_data import MOST_ATTEMPTS, NotCompared, missing_data
+from failoverd.effects.compare_data import MOST_ATTEMPTS, NotCompared, missing_on_successor
 from failoverd.effects.context import Attempt, EffectContext
 from failoverd.observability import log
 from failoverd.text import as_sentence, listed, on_one_line
 
-POLL_S, RETRY_S, LIST_S = 1.0, 10.0, 30.0
+POLL_S, RETRY_S = 1.0, 10.0
 ARCHIVE_DELAYS_S = (0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 30.0, 60.0, 150.0, 0.0)
 ARCHIVER_RETRIES_S = 3.0
 """How long PostgreSQL's archiver keeps retrying a file before it pauses."""
@@ -262,9 +262,8 @@ class Handover:
             reason = f"{change.old} has no data directory"
         for _ in range(MOST_ATTEMPTS):
             if responds(self._watched.machine):
-                nodes = self._watched.nodes
                 try:
-                    missing = await missing_data(nodes[change.old], nodes[change.new], LIST_S)
+                    missing = await missing_on_successor(self._context(), change.old, change.new)
                 except NotCompared as error:
                     reason = str(error)
                     if not error.is_transient:

@@ -73,7 +73,14 @@ from failoverd.daemon.leadership import (
 from failoverd.daemon.poll_schedule import SharedResources
 from failoverd.daemon.polling import Polling, TargetLooks
 from failoverd.daemon.read_routing import Readers, ReadRouting
-from failoverd.effects.context import Attempt, EffectContext, Node, RedirectTarget, WalOnDisk
+from failoverd.effects.context import (
+    Attempt,
+    EffectContext,
+    Node,
+    RedirectTarget,
+    SuccessorComparison,
+    WalOnDisk,
+)
 from failoverd.effects.primary_record import login_stamp
 from failoverd.effects.rolling_restart import read_next_starts
 from failoverd.effects.wal_consumers import Consumer, find_consumers
@@ -165,6 +172,7 @@ class Supervisor:
         self._journaled.leads = self.leadership.may_act()
         self._clocks: dict[NodeName, HostClockReading] = {}
         self._archive_gaps: dict[Epoch, Verification] = {}
+        self._comparison = SuccessorComparison()
         self._frozen_at: dict[tuple[NodeName, Epoch], Instant] = {}
         self._renewals = DeadManRenewal(
             self, self._queue.put_nowait, functools.partial(observer.renewed, name)
@@ -532,6 +540,7 @@ class Supervisor:
             renewals=self._renewals.renewals,
             arming=self.machine.dead_man,
             archive_gaps=self._archive_gaps,
+            comparison=self._comparison,
             frozen_at=self._frozen_at,
             own_freezes=frozenset(self.machine.saved),
             wal=self._wal,

@@ -14,9 +14,9 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 
-from failoverd.core.facts.cluster import HOST_PROGRAM, Lsn, Outcome
+from failoverd.core.facts.cluster import HOST_PROGRAM, Lsn, NodeName, Outcome
 from failoverd.core.readiness.comparison.missing_data import MissingData
-from failoverd.effects.context import Node, failure_text
+from failoverd.effects.context import EffectContext, Node, failure_text
 from failoverd.transport.host import HostAnswer
 
 Sizes = Mapping[str, tuple[int, int]]
@@ -33,7 +33,7 @@ FIRST_POSITION = 1 << 20
 MOST_ATTEMPTS = 10
 """How often a comparison is repeated if a host does not answer. It may be too slow every time."""
 
-ROUND_TRIP_S = 3.0
+ROUND_TRIP_S, SHARED_FOR_S, STEP_LIMIT_S = 3.0, 5.0, 30.0
 OUTDATED_PROGRAM = "the host program is too old: run failoverd setup"
 
 _FILE = re.compile(r"([0-9]{1,10}(?:\.[0-9]{1,10})?):([0-9]{1,12})")
@@ -57,6 +57,21 @@ async def missing_data(original: Node, copy: Node, limit_s: float) -> tuple[Miss
     takes at most `limit_s` on the hosts.
     """
     return await _missing_in_copy(original, copy, await _list(original, copy, limit_s), limit_s)
+
+
+async def missing_on_successor(
+    context: EffectContext, old: NodeName, new: NodeName
+) -> tuple[MissingData, ...]:
+    """Return the data that a new primary lacks and the stopped old one has. Raises NotCompared.
+
+    The report and the rejoin ask at about the same time, and then share one comparison.
+    """
+    last, subject = context.comparison, (old, new, context.memory.timeline)
+    async with last.lock:
+        if last.subject != subject or context.monotonic() - last.finished_at > SHARED_FOR_S:
+            last.missing = await missing_data(context.nodes[old], context.nodes[new], STEP_LIMIT_S)
+            last.subject, last.finished_at = subject, context.monotonic()
+        return last.missing
 
 
 async def missing_on_either(

@@ -32,6 +32,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import Arming, HostClockReading, Renewals
 from failoverd.core.policy import StepLimits
+from failoverd.core.readiness.comparison.missing_data import MissingData
 from failoverd.core.readiness.end_to_end import Verification
 from failoverd.core.readiness.survey import Login
 from failoverd.core.state.effects import Redirect
@@ -179,6 +180,16 @@ The reading is used to set the time at which an action on that host expires.
 """
 
 
+@dataclass(slots=True)
+class SuccessorComparison:
+    """The last comparison of an old primary's data with that of its successor."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    subject: tuple[NodeName, NodeName, Timeline | None] | None = None
+    finished_at: float = -math.inf
+    missing: tuple[MissingData, ...] = ()
+
+
 @dataclass(frozen=True, slots=True)
 class EffectContext:
     nodes: Mapping[NodeName, Node]
@@ -209,6 +220,7 @@ class EffectContext:
     """
     archive_gaps: dict[Epoch, Verification] = field(default_factory=dict)
     """The changes of primary that have left a gap in the WAL archive, or may have."""
+    comparison: SuccessorComparison = field(default_factory=SuccessorComparison)
     held: Callable[[NodeName], SqlSession | None] = lambda _: None
     """Returns the persistent session used to poll a node, if there is one."""
     round_trip_s: Callable[[NodeName], float] = lambda _: 0.0

@@ -27,7 +27,7 @@ from failoverd.core.state.results import (
     Rejoined,
     Rejoining,
 )
-from failoverd.effects.compare_data import MOST_ATTEMPTS, NotCompared, missing_data
+from failoverd.effects.compare_data import MOST_ATTEMPTS, NotCompared, missing_on_successor
 from failoverd.effects.context import (
     Attempt,
     EffectContext,
@@ -44,7 +44,6 @@ from failoverd.transport.inventory import parse_inventory
 
 STATUS_LIMIT_S = 10.0
 SOURCE_LIMIT_S = 40.0
-COMPARE_LIMIT_S = 30.0
 STREAMS_WITHIN_S = 60
 """How long a started standby may wait for WAL before a full copy is made instead.
 
@@ -301,7 +300,7 @@ async def _keep_only_copy(attempt: Attempt, effect: Rejoin) -> None:
     """End an automatic rejoin that would overwrite data that the primary should have, but lacks."""
     primary = attempt.at(effect.primary)
     try:
-        missing = await missing_data(attempt.node, primary.node, COMPARE_LIMIT_S)
+        missing = await missing_on_successor(attempt.context, attempt.name, primary.name)
     except NotCompared as error:
         if error.is_transient and effect.failed_comparisons < MOST_ATTEMPTS:
             why = f"{attempt.name} could not be compared with {primary.name} yet: {error}"

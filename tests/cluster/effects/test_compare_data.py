@@ -68,6 +68,21 @@ async def test_short_missing_and_inaccessible_files_are_named(primary, standby):
     assert short.expected_bytes == file_of(primary, "short").stat().st_size
 
 
+async def test_only_a_recent_comparison_of_the_same_nodes_is_shared(primary, standby):
+    async def lacking(at_s, old="pg1", new="pg2"):
+        later = replace(context, monotonic=lambda: at_s)
+        return [item.relation for item in await compare_data.missing_on_successor(later, old, new)]
+
+    context = effect_context(primary, standby)
+    replicate(primary, standby, TABLE.format("short"))
+    assert await lacking(at_s=0) == []
+    os.truncate(file_of(standby, "short"), PAGE)
+    assert await lacking(at_s=1) == []
+    with pytest.raises(NotCompared):
+        await lacking(at_s=1, old="pg2", new="pg1")
+    assert await lacking(at_s=6) == ["postgres.public.short"]
+
+
 async def test_lag_unlogged_tables_and_empty_pages_are_not_missing_data(primary, standby):
     unlogged = TABLE.replace("table", "unlogged table").format("scratch")
     replicate(primary, standby, TABLE.format("grows") + TABLE.format("padded") + unlogged)
@@ -184,7 +199,7 @@ async def test_refused_login_does_not_turn_a_dropped_table_into_missing_data(pri
 async def test_comparison_that_always_times_out_delays_a_rejoin_only_for_a_while(
     primary, standby, monkeypatch
 ):
-    monkeypatch.setattr(compare_data, "ROUND_TRIP_S", 1 - rejoin.COMPARE_LIMIT_S)
+    monkeypatch.setattr(compare_data, "ROUND_TRIP_S", 1 - compare_data.STEP_LIMIT_S)
     slow = standby.directory / "pg_controldata"
     slow.write_text("#!/bin/sh\nsleep 3\n")
     slow.chmod(0o755)
