@@ -78,6 +78,20 @@ def test_all_nodes_follow_and_a_restore_has_every_commit(lab, fault, change):
     assert_restore_has_every_commit(w, archive)
 
 
+def test_standby_whose_wal_ends_inside_a_record_is_promoted_after_the_bypass(lab):
+    w, archive = archiving(lab, lab.pair(synchronous=False))
+    archive.slow_down(HANGS)
+    w.ledger.stop()
+    # Without a commit, only the complete pages of the record are flushed.
+    w.pg1.sql("select pg_logical_emit_message(false, 'test', repeat('x', 100000))")
+    w.pg2.wait_for_sql("select pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 50000", "t")
+    w.pg1.kill9_all()
+    w.wait_until_failed_over(40)
+    assert "bypassed with a restart" in lab.monitor.failoverd("report", "--full").stdout
+    assert w.ledger.lost_on(w.pg2) == ()
+    wait_until_all_stream(w)
+
+
 def test_rebuild_ignores_a_faulty_archive_and_check_names_a_dormant_cleanup(lab):
     w, archive = archiving(lab, lab.pair(synchronous=False))
     leave_timeline(lab, archive, 2)
