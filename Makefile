@@ -93,7 +93,7 @@ lint: .venv/ready ## check formatting, lint rules, import rules and shell script
 	$(BIN)/ruff check .
 	$(BIN)/lint-imports
 	@if command -v shellcheck >/dev/null; then shellcheck -s sh failoverd/host_program/*.sh tests/lab/other-pythons tests/lab/other-etcd \
-	    tests/lab/harness/clean_up.sh packaging/removal-notice && \
+	    tests/lab/harness/clean_up.sh packaging/removal-notice packaging/release && \
 	    shellcheck -s sh -e SC2154 failoverd/setup/*.sh failoverd/setup/steps/*.sh; \
 	  elif [ -n "$$CI" ]; then echo "shellcheck is missing" >&2; exit 1; fi
 
@@ -240,6 +240,10 @@ redirect: .venv/ready ## test each redirect target under all its failure scenari
 package: .venv/ready ## build the wheel, source archive, Debian package and RPM into dist/
 	packaging/build
 
+.PHONY: release
+release: .venv/ready ## build those files and their checksums from a clean tree, twice, into dist/VERSION
+	PYTHON= packaging/release
+
 .PHONY: soak soak-once
 soak: .venv/ready ## run random faults, reloads and upgrades for hours, and check for resource growth (MINUTES=480)
 	$(BIN)/python -m bench.soak --minutes $(or $(MINUTES),480) $(if $(SEED),--seed $(SEED))
@@ -249,7 +253,9 @@ soak-once: .venv/ready ## run each soak action once (about three minutes)
 
 .PHONY: package-test audit
 package-test: .venv/ready ## install the packages on a clean Debian 12 with systemd, and fail over (root)
-	$(BIN)/pytest -m 'lab and campaign' tests/lab/install/test_package.py tests/lab/install/test_first_cluster.py
+	$(BIN)/pytest -m 'lab and campaign' tests/lab/install/test_package.py tests/lab/install/test_first_cluster.py \
+	  tests/lab/install/test_keeper_upgrade.py
+	$(BIN)/pytest -m campaign tests/package
 
 audit: .venv/ready ## check the daemon's dependencies for yanked releases and known vulnerabilities (needs network)
 	@! $(BIN)/pip install --dry-run --ignore-installed --no-deps --require-hashes \
