@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from tests.lab.harness.booted_cluster import HAS_SYNCHRONOUS_KEEPER
@@ -11,12 +13,14 @@ from tests.lab.harness.package import (
     debian_package,
     debian_package_of,
 )
-from tests.lab.harness.powered import PgdgServer
+from tests.lab.harness.powered import DebianServer, PgdgServer
 from tests.support.releases import BEFORE_SCHEMA_7
+from tests.support.written import block
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
 
 KEEPER_UNIT, DAEMON_UNIT = "failoverd-keeper.service", "failoverd.service"
+GATE_TEST = str(Path(__file__).with_name("test_start_gate_by_hand.py"))
 RESTORE_JOURNAL = """
 cd /var/lib/failoverd
 mkdir newer && mv journal.sqlite3* newer
@@ -30,8 +34,8 @@ def install(site, package):
     site.monitor.run(["dpkg", "--install", INSTALLED_FROM], timeout_s=180)
 
 
-def site_under_load(lab, package):
-    site = PackagedSite(lab, 1, PgdgServer)
+def site_under_load(lab, package, kind=PgdgServer):
+    site = PackagedSite(lab, 1, kind)
     site.create_cluster()
     site.prepare_login()
     install(site, package)
@@ -76,6 +80,46 @@ def test_upgrade_and_downgrade_move_the_keeper_between_the_units(lab):
         wait_for_keeper(site, DAEMON_UNIT)
         pg2.systemctl("stop", pg2.service)
     assert site.monitor.run(["pgrep", "-f", "failoverd keeper"], check=False).stdout == ""
+    site.assert_nothing_lost()
+
+
+def start_times(site):
+    return [server.sql("select pg_postmaster_start_time()") for server in site.servers]
+
+
+def lose_primary_and_recover(site):
+    site.wait_until_protected()
+    old, (new,) = site.primary, site.standbys
+    site.power_off(old)
+    site.wait(lambda: site.primary is new, f"{new.name} takes over")
+    site.power_on(old)
+    site.wait_until_protected()
+    site.monitor.failoverd("ack")
+
+
+def test_failover_works_after_the_upgrade_the_next_setup_and_the_downgrade(lab):
+    old, new = debian_package_of(BEFORE_SCHEMA_7), debian_package()
+    site = site_under_load(lab, old, DebianServer)
+    started = start_times(site)
+    install(site, new)
+    wait_for_keeper(site, KEEPER_UNIT)
+    assert start_times(site) == started
+    lose_primary_and_recover(site)
+
+    started = start_times(site)
+    site.repeat_setup()
+    assert start_times(site) == started
+    lose_primary_and_recover(site)
+
+    site.monitor.systemctl("stop", "failoverd")
+    for server in site.servers:
+        server.run(["sh", "-ec", block("start-gate.md", "--release", GATE_TEST)])
+    # The primary has changed, so the manual says to omit the last line.
+    site.monitor.run(["sh", "-ec", RESTORE_JOURNAL.strip().rpartition("\n")[0]])
+    install(site, old)
+    site.repeat_setup("--start-gate")
+    wait_for_keeper(site, DAEMON_UNIT)
+    lose_primary_and_recover(site)
     site.assert_nothing_lost()
 
 
