@@ -16,11 +16,10 @@ AT_ONCE_IN_LAB ?= --numprocesses 3 --dist loadfile
 # The long tests, which only CI adds, mostly wait for leases to expire.
 AT_ONCE_IN_CI ?= --numprocesses 4 --dist loadfile
 
-.DEFAULT_GOAL := help
-.PHONY: help demo test unit lint types docs explore sim sim-long mutations lab bench bench-salvage bench-switchover bench-once lab-long versions detection redirect package system-packages lock ci clean
+# The tests that need no root. `make test` omits the long ones, and `make ci` includes them.
+WITHOUT_ROOT := not lab and not systemd and not campaign
 
-help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 18
+.DEFAULT_GOAL := help
 
 .venv/ready: requirements.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
@@ -34,59 +33,21 @@ help: ## list the targets
 	$(UV) pip install --quiet --no-deps --no-build-isolation -e .
 	@touch $@
 
+##@ Daily work
+.PHONY: help demo unit test lint types docs sim clean
+
+help: ## list the targets
+	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } \
+	  /^[a-z-]+:.*## / { printf "  %-20s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+
 demo: .venv/ready ## run a primary and a standby on this machine and watch a failover (FAULT=crash|hang|stop|disk)
 	$(BIN)/failoverd demo $(if $(FAULT),--fault $(FAULT))
-
-# The tests that need no root. `make test` omits the long ones, and `make ci` includes them.
-WITHOUT_ROOT := not lab and not systemd and not campaign
-
-test: .venv/ready ## run the quick tests, including those on real PostgreSQL servers (no root)
-	$(BIN)/pytest $(AT_ONCE) -m '$(WITHOUT_ROOT) and not long' tests
-
-.PHONY: test-newest
-test-newest: .venv/ready ## run `make test` with the newest releases of all dependencies
-	mkdir -p .cache
-	$(BIN)/uv pip compile --quiet --upgrade --python-version 3.11 --all-extras --group dev \
-	  -o .cache/newest.txt pyproject.toml requirements-build.txt
-	$(PYTHON) -m venv .cache/newest
-	VIRTUAL_ENV=.cache/newest $(BIN)/uv pip install --quiet -r .cache/newest.txt
-	VIRTUAL_ENV=.cache/newest $(BIN)/uv pip install --quiet --no-deps --no-build-isolation -e .
-	.cache/newest/bin/pytest $(AT_ONCE) -m '$(WITHOUT_ROOT) and not long' tests
 
 unit: .venv/ready ## run the tests that need no servers
 	$(BIN)/pytest -m '$(WITHOUT_ROOT) and not long' tests/unit tests/compatibility tests/explore
 
-explore: .venv/ready ## check every event in every state of a small cluster model, with one and with two daemons
-	$(BIN)/pytest tests/explore -s
-	$(BIN)/python -m tests.explore.pair --faults $(or $(EXPLORE_FAULTS),1) --standbys $(or $(STANDBYS),1) \
-	  --passes $(or $(PASSES),0) $(ORDERS)
-
-sim: .venv/ready ## run all simulator scenarios, a thousand random seeds and the model check (three minutes)
-	$(BIN)/python -m tests.sim.campaign --scenarios --explore --seeds $(or $(SEEDS),1000) --seconds $(or $(SECONDS_AT_MOST),240)
-
-sim-long: .venv/ready ## simulate SEEDS seeds from FIRST for up to SECONDS_AT_MOST; minimizes any violation found
-	$(BIN)/python -m tests.sim.campaign --first $(or $(FIRST),1) --seeds $(or $(SEEDS),100000) \
-	  --workers $(or $(WORKERS),2) --seconds $(or $(SECONDS_AT_MOST),86400)
-
-mutations: .venv/ready ## inject one defect at a time into decisions and effects; fails if one is neither detected nor explained
-	$(BIN)/python -m tests.sim.mutations.mutate --simulator --explore --unit --every 3 --seeds $(or $(SEEDS),60) --limit 12
-
-.PHONY: every-step
-every-step: .venv/ready ## kill the daemon at each external call and check that it recovers (root; EVERY_STEP_SECONDS=900, KEEPER=1, ONLY=words)
-	EVERY_STEP_KEEPER=$(KEEPER) $(BIN)/pytest -s -m campaign $(if $(ONLY),-k '$(ONLY)') tests/lab/daemon/test_killed_at_every_step.py \
-	  $(if $(KEEPER),,tests/lab/nodes/test_interrupted_add_and_remove.py \
-	  tests/lab/rebuild/test_killed_during_rebuild.py tests/lab/daemon/test_rolling_restart_killed.py \
-	  tests/lab/safeguards/test_power_cut_at_every_step.py)
-
-.PHONY: installations
-installations: .venv/ready ## test every pair of installation variants, or SEEDS random ones from FIRST for up to SECONDS (root)
-	$(BIN)/python -m tests.lab.harness.installations --seeds $(or $(SEEDS),0) --first $(or $(FIRST),0) \
-	  --seconds $(or $(SECONDS),7200) $(ONLY)
-
-.PHONY: next-installations
-next-installations: .venv/ready ## test random installation variants for four minutes, seeded by the commit (root)
-	$(BIN)/python -m tests.lab.harness.installations --seeds 100 --first $$(git log -1 --format=%ct) \
-	  --seconds 240 --at-hand
+test: .venv/ready ## run the quick tests, including those on real PostgreSQL servers (no root)
+	$(BIN)/pytest $(AT_ONCE) -m '$(WITHOUT_ROOT) and not long' tests
 
 lint: .venv/ready ## check formatting, lint rules, import rules and shell scripts
 	$(BIN)/ruff format --check .
@@ -104,44 +65,44 @@ types: .venv/ready ## run mypy in strict mode, and pyright in strict mode on the
 docs: .venv/ready ## regenerate the generated pages in docs/
 	$(BIN)/python -m tests.docs.generate
 
+sim: .venv/ready ## run all simulator scenarios, a thousand random seeds and the model check (three minutes)
+	$(BIN)/python -m tests.sim.campaign --scenarios --explore --seeds $(or $(SEEDS),1000) --seconds $(or $(SECONDS_AT_MOST),240)
+
+clean: ## remove the virtual environment and caches
+	rm -rf .venv .mypy_cache .ruff_cache .pytest_cache .cache
+
+##@ Before merging
+.PHONY: system-packages lab explore mutations ci
+
 system-packages: ## install the system packages that the lab needs (Debian; root)
 	./tests/lab/install-packages
 
 lab: .venv/ready ## run the tests on lab hosts with real sshd and injected faults (root)
 	$(BIN)/pytest $(AT_ONCE_IN_LAB) -m '(lab or systemd) and not campaign' tests
 
-PAGE ?= docs/performance.md
-BENCHMARKS := failover sites slots switchover restart salvage keeper add health idle scale storms unattended
+explore: .venv/ready ## check every event in every state of a small cluster model, with one and with two daemons
+	$(BIN)/pytest tests/explore -s
+	$(BIN)/python -m tests.explore.pair --faults $(or $(EXPLORE_FAULTS),1) --standbys $(or $(STANDBYS),1) \
+	  --passes $(or $(PASSES),0) $(ORDERS)
 
-bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about 100 minutes on a quiet machine)
-	$(MAKE) --keep-going --jobs 1 $(BENCHMARKS:%=bench-%)
+mutations: .venv/ready ## inject one defect at a time into decisions and effects; fails if one is neither detected nor explained
+	$(BIN)/python -m tests.sim.mutations.mutate --simulator --explore --unit --every 3 --seeds $(or $(SEEDS),60) --limit 12
 
-.PHONY: bench-failover bench-unattended unattended long-run
-bench-failover: .venv/ready ## measure the write outage per fault, against Patroni; updates docs/performance.md (root)
-	$(BIN)/python -m bench.failover --trials $(or $(TRIALS),5) --write $(PAGE)
+ci: .venv/ready ## run everything that CI runs (root)
+	$(MAKE) --jobs 2 --output-sync system-packages types
+	$(MAKE) lint
+	$(BIN)/python -m compileall -q failoverd # lab hosts cannot cache bytecode
+	$(BIN)/pytest $(AT_ONCE_IN_CI) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
+	$(MAKE) sim
+	$(MAKE) lab AT_ONCE_IN_LAB="$(AT_ONCE_IN_LAB) $(AGAIN)"
+	$(MAKE) bench-once
 
-bench-unattended: .venv/ready ## measure the 13 unattended scenarios, against Patroni; updates docs/performance.md (root; LABS=4)
-	$(BIN)/python -m bench.unattended --trials $(or $(TRIALS),5) --labs $(or $(LABS),4) --write $(PAGE)
+##@ Start gates, restarts and the dead-man switch
+.PHONY: unattended safeguards harm long-run harsh-storms bench-storms-mix
 
 unattended: .venv/ready ## all unattended scenarios and their variants, on hosts that really boot (root)
 	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m lab tests/lab/unattended
 
-.PHONY: keeper
-keeper: .venv/ready ## test the keeper and `synchronous: strict` on lab hosts (root; LABS=2, ONLY=words)
-	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/keeper $(if $(ONLY),-k '$(ONLY)')
-
-.PHONY: slots
-slots: .venv/ready ## compare a subscriber, pg_recvlogical and Debezium with the commit ledger through failovers (root, Java 17; LABS=2, ONLY=words)
-	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/slots $(if $(ONLY),-k '$(ONLY)')
-
-.PHONY: sites bench-sites
-sites: .venv/ready ## test failovers within and between sites that are 40 ms apart (root; LABS=2, ONLY=words)
-	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/sites $(if $(ONLY),-k '$(ONLY)')
-
-bench-sites: .venv/ready ## measure what a remote standby adds to a local failover; updates docs/performance.md (root)
-	$(BIN)/python -m bench.sites --trials $(or $(TRIALS),7) --write $(PAGE)
-
-.PHONY: safeguards harm
 safeguards: .venv/ready ## check that the start gate and the dead-man switch cause no outage and no second primary (root; LABS=3, ONLY=words)
 	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m lab tests/lab/safeguards --ignore=tests/lab/safeguards/test_harm.py \
 	  $(if $(ONLY),-k '$(ONLY)')
@@ -154,50 +115,132 @@ long-run: .venv/ready ## FAULTS=200 of those scenarios in random order on one cl
 	$(BIN)/python -m tests.lab.unattended.long_run --faults $(or $(FAULTS),200) --seed $(or $(SEED),1) \
 	  $(if $(MINUTES),--minutes $(MINUTES)) --directory $(or $(DIRECTORY),.cache/long-run)
 
-.PHONY: bench-storms bench-storms-mix
-bench-storms: .venv/ready ## seconds without a write under overlapping faults, against Patroni; resumable; updates docs/performance.md (root; SEEDS=20, FIRST, LABS=4)
-	$(BIN)/python -m bench.storms --seeds $(or $(SEEDS),20) --first $(or $(FIRST),1) --labs $(or $(LABS),4) \
-	  --write $(PAGE)
+harsh-storms: .venv/ready ## storms with starved hosts, frozen disks, image restores and removed safeguards; resumable (root; SEEDS=60, FIRST, LABS=3)
+	$(BIN)/python -m bench.storms --harsh --seeds $(or $(SEEDS),60) --first $(or $(FIRST),1) --labs $(or $(LABS),3) \
+	  $(if $(DIRECTORY),--directory $(DIRECTORY))
 
 bench-storms-mix: .venv/ready ## the same for failoverd alone, on 100 other seeds, also with three nodes and synchronous replication (root)
 	$(BIN)/python -m bench.storms --mix --without-patroni --seeds $(or $(SEEDS),100) --first $(or $(FIRST),101) \
 	  --labs $(or $(LABS),4)
 
-.PHONY: harsh-storms
-harsh-storms: .venv/ready ## storms with starved hosts, frozen disks, image restores and removed safeguards; resumable (root; SEEDS=60, FIRST, LABS=3)
-	$(BIN)/python -m bench.storms --harsh --seeds $(or $(SEEDS),60) --first $(or $(FIRST),1) --labs $(or $(LABS),3) \
-	  $(if $(DIRECTORY),--directory $(DIRECTORY))
+##@ Other features
+.PHONY: keeper keeper-storms slots sites redirect detection page
 
-.PHONY: keeper-storms
+keeper: .venv/ready ## test the keeper and `synchronous: strict` on lab hosts (root; LABS=2, ONLY=words)
+	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/keeper $(if $(ONLY),-k '$(ONLY)')
+
 keeper-storms: .venv/ready ## storms that stop, kill, pause and upgrade the daemon while commits need the keeper; resumable (root; SEEDS=50, FIRST, LABS=3)
 	$(BIN)/python -m bench.storms --waits --seeds $(or $(SEEDS),50) --first $(or $(FIRST),1) --labs $(or $(LABS),3) \
 	  $(if $(DIRECTORY),--directory $(DIRECTORY))
 
-.PHONY: bench-production
+slots: .venv/ready ## compare a subscriber, pg_recvlogical and Debezium with the commit ledger through failovers (root, Java 17; LABS=2, ONLY=words)
+	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/slots $(if $(ONLY),-k '$(ONLY)')
+
+sites: .venv/ready ## test failovers within and between sites that are 40 ms apart (root; LABS=2, ONLY=words)
+	$(BIN)/pytest --numprocesses $(or $(LABS),2) -m lab tests/lab/sites $(if $(ONLY),-k '$(ONLY)')
+
+redirect: .venv/ready ## test each redirect target under all its failure scenarios (root)
+	$(BIN)/pytest -m lab tests/lab/redirect/test_haproxy.py tests/lab/redirect/test_pgbouncer.py \
+	  tests/lab/redirect/test_virtual_ip.py tests/lab/redirect/test_dns.py \
+	  tests/lab/redirect/test_two_targets.py
+
+detection: .venv/ready ## test every failure condition on real servers and write tests/lab/detection/tried.md (root)
+	$(BIN)/pytest -m lab tests/lab/detection
+	$(BIN)/python -m tests.lab.detection.page
+
+page: .venv/ready ## test the status page in a real browser and update its screenshot in docs/ (root)
+	./tests/lab/install-browser
+	FAILOVERD_PICTURES=1 $(BIN)/pytest -n 0 -m lab tests/lab/daemon/page_in_a_browser.py
+
+##@ Long campaigns
+.PHONY: sim-long lab-long every-step installations next-installations versions test-newest soak soak-once
+
+sim-long: .venv/ready ## simulate SEEDS seeds from FIRST for up to SECONDS_AT_MOST; minimizes any violation found
+	$(BIN)/python -m tests.sim.campaign --first $(or $(FIRST),1) --seeds $(or $(SEEDS),100000) \
+	  --workers $(or $(WORKERS),2) --seconds $(or $(SECONDS_AT_MOST),86400)
+
+lab-long: .venv/ready ## run the slow tests that `make lab` omits (root)
+	./tests/lab/install-browser
+	$(BIN)/pytest -m campaign tests --ignore=tests/lab/detection --ignore=tests/lab/safeguards/test_harm.py
+	$(BIN)/pytest -n 0 -m lab tests/lab/daemon/page_in_a_browser.py
+	$(MAKE) next-installations
+
+every-step: .venv/ready ## kill the daemon at each external call and check that it recovers (root; EVERY_STEP_SECONDS=900, KEEPER=1, ONLY=words)
+	EVERY_STEP_KEEPER=$(KEEPER) $(BIN)/pytest -s -m campaign $(if $(ONLY),-k '$(ONLY)') tests/lab/daemon/test_killed_at_every_step.py \
+	  $(if $(KEEPER),,tests/lab/nodes/test_interrupted_add_and_remove.py \
+	  tests/lab/rebuild/test_killed_during_rebuild.py tests/lab/daemon/test_rolling_restart_killed.py \
+	  tests/lab/safeguards/test_power_cut_at_every_step.py)
+
+installations: .venv/ready ## test every pair of installation variants, or SEEDS random ones from FIRST for up to SECONDS (root)
+	$(BIN)/python -m tests.lab.harness.installations --seeds $(or $(SEEDS),0) --first $(or $(FIRST),0) \
+	  --seconds $(or $(SECONDS),7200) $(ONLY)
+
+next-installations: .venv/ready ## test random installation variants for four minutes, seeded by the commit (root)
+	$(BIN)/python -m tests.lab.harness.installations --seeds 100 --first $$(git log -1 --format=%ct) \
+	  --seconds 240 --at-hand
+
+versions: .venv/ready ## test each PostgreSQL major version (downloaded once), each Python version and a newer etcd (root)
+	$(BIN)/pytest -m lab tests/lab/environments/test_majors.py
+	tests/lab/other-pythons $(PYTHONS)
+	tests/lab/other-etcd
+
+test-newest: .venv/ready ## run `make test` with the newest releases of all dependencies
+	mkdir -p .cache
+	$(BIN)/uv pip compile --quiet --upgrade --python-version 3.11 --all-extras --group dev \
+	  -o .cache/newest.txt pyproject.toml requirements-build.txt
+	$(PYTHON) -m venv .cache/newest
+	VIRTUAL_ENV=.cache/newest $(BIN)/uv pip install --quiet -r .cache/newest.txt
+	VIRTUAL_ENV=.cache/newest $(BIN)/uv pip install --quiet --no-deps --no-build-isolation -e .
+	.cache/newest/bin/pytest $(AT_ONCE) -m '$(WITHOUT_ROOT) and not long' tests
+
+soak: .venv/ready ## run random faults, reloads and upgrades for hours, and check for resource growth (MINUTES=480)
+	$(BIN)/python -m bench.soak --minutes $(or $(MINUTES),480) $(if $(SEED),--seed $(SEED))
+
+soak-once: .venv/ready ## run each soak action once (about three minutes)
+	$(BIN)/python -m bench.soak --minutes 0
+
+##@ Benchmarks
+.PHONY: bench bench-failover bench-unattended bench-sites bench-storms bench-production bench-add bench-keeper
+.PHONY: bench-restart bench-idle bench-health bench-slots bench-salvage bench-switchover bench-scale bench-scale-once
+.PHONY: bench-once
+
+PAGE ?= docs/performance.md
+BENCHMARKS := failover sites slots switchover restart salvage keeper add health idle scale storms unattended
+
+bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about 100 minutes on a quiet machine)
+	$(MAKE) --keep-going --jobs 1 $(BENCHMARKS:%=bench-%)
+
+bench-failover: .venv/ready ## measure the write outage per fault, against Patroni; updates docs/performance.md (root)
+	$(BIN)/python -m bench.failover --trials $(or $(TRIALS),5) --write $(PAGE)
+
+bench-unattended: .venv/ready ## measure the 13 unattended scenarios, against Patroni; updates docs/performance.md (root; LABS=4)
+	$(BIN)/python -m bench.unattended --trials $(or $(TRIALS),5) --labs $(or $(LABS),4) --write $(PAGE)
+
+bench-sites: .venv/ready ## measure what a remote standby adds to a local failover; updates docs/performance.md (root)
+	$(BIN)/python -m bench.sites --trials $(or $(TRIALS),7) --write $(PAGE)
+
+bench-storms: .venv/ready ## seconds without a write under overlapping faults, against Patroni; resumable; updates docs/performance.md (root; SEEDS=20, FIRST, LABS=4)
+	$(BIN)/python -m bench.storms --seeds $(or $(SEEDS),20) --first $(or $(FIRST),1) --labs $(or $(LABS),4) \
+	  --write $(PAGE)
+
 bench-production: .venv/ready ## outages and rejoins of a large, busy cluster, against Patroni; resumable; updates docs/performance.md (root; 12 GB of memory)
 	$(BIN)/python -m bench.production --trials $(or $(TRIALS),5) --write $(PAGE)
 
-.PHONY: bench-add
 bench-add: .venv/ready ## time `failoverd add` against a plain pg_basebackup; updates docs/performance.md (root)
 	$(BIN)/python -m bench.add --trials $(or $(TRIALS),5) --write $(PAGE)
 
-.PHONY: bench-keeper
 bench-keeper: .venv/ready ## compare the keeper with a synchronous standby, pg_receivewal and ssh; updates docs/performance.md (root)
 	$(BIN)/python -m bench.keeper --failovers $(or $(TRIALS),5) --write $(PAGE)
 
-.PHONY: bench-restart
 bench-restart: .venv/ready ## compare the write outage of `failoverd restart` with a switchover's; updates docs/performance.md (root)
 	$(BIN)/python -m bench.restart --trials $(or $(TRIALS),5) --write $(PAGE)
 
-.PHONY: bench-idle
 bench-idle: .venv/ready ## measure the CPU cost of monitoring a healthy cluster, compared with Patroni; updates docs/performance.md (root)
 	$(BIN)/python -m bench.idle --trials $(or $(TRIALS),5) --write $(PAGE)
 
-.PHONY: bench-health
 bench-health: .venv/ready ## response time and CPU cost of health checks, beside Patroni's; updates docs/performance.md (root)
 	$(BIN)/python -m bench.health_checks --checks $(or $(CHECKS),10) --write $(PAGE)
 
-.PHONY: bench-slots
 bench-slots: .venv/ready ## measure what keeping a logical slot adds to the outage of a crash; updates docs/performance.md (root; MAJORS="16 18")
 	$(BIN)/python -m bench.slots --trials $(or $(TRIALS),5) $(if $(MAJORS),--majors $(MAJORS)) --write $(PAGE)
 
@@ -207,51 +250,24 @@ bench-salvage: .venv/ready ## measure WAL salvage time by standby lag; updates d
 bench-switchover: .venv/ready ## measure the write outage of a switchover; updates docs/performance.md (root)
 	$(BIN)/python -m bench.switchover --trials $(or $(TRIALS),5) --write $(PAGE)
 
-.PHONY: bench-scale bench-scale-once
 bench-scale: .venv/ready ## measure the cost of many clusters in one daemon; updates docs/performance.md (LOADS=100@1s/10s,200@1s/10s)
 	$(BIN)/python -m bench.scale $(if $(LOADS),--loads $(LOADS)) --trials $(or $(TRIALS),5) --write $(PAGE)
 
-bench-scale-once: .venv/ready # smoke test of bench-scale with one and ten clusters; writes nothing
+bench-scale-once: .venv/ready ## smoke test of bench-scale with one and ten clusters; writes nothing
 	$(BIN)/python -m bench.scale --loads 1@1s,10@1s --trials 1 --settle 5 --pairs 1
 
-bench-once: .venv/ready # smoke test of the failover benchmark with one trial; writes nothing (root)
+bench-once: .venv/ready ## smoke test of the failover benchmark with one trial; writes nothing (root)
 	$(BIN)/python -m bench.failover --trials 1 --faults crash --without-patroni
 
-lab-long: .venv/ready ## run the slow tests that `make lab` omits (root)
-	./tests/lab/install-browser
-	$(BIN)/pytest -m campaign tests --ignore=tests/lab/detection --ignore=tests/lab/safeguards/test_harm.py
-	$(BIN)/pytest -n 0 -m lab tests/lab/daemon/page_in_a_browser.py
-	$(MAKE) next-installations
+##@ Releases
+.PHONY: release package package-test audit lock
 
-versions: .venv/ready ## test each PostgreSQL major version (downloaded once), each Python version and a newer etcd (root)
-	$(BIN)/pytest -m lab tests/lab/environments/test_majors.py
-	tests/lab/other-pythons $(PYTHONS)
-	tests/lab/other-etcd
-
-detection: .venv/ready ## test every failure condition on real servers and write tests/lab/detection/tried.md (root)
-	$(BIN)/pytest -m lab tests/lab/detection
-	$(BIN)/python -m tests.lab.detection.page
-
-redirect: .venv/ready ## test each redirect target under all its failure scenarios (root)
-	$(BIN)/pytest -m lab tests/lab/redirect/test_haproxy.py tests/lab/redirect/test_pgbouncer.py \
-	  tests/lab/redirect/test_virtual_ip.py tests/lab/redirect/test_dns.py \
-	  tests/lab/redirect/test_two_targets.py
+release: .venv/ready ## build those files and their checksums from a clean tree, twice, into dist/VERSION
+	PYTHON= packaging/release
 
 package: .venv/ready ## build the wheel, source archive, Debian package and RPM into dist/
 	packaging/build
 
-.PHONY: release
-release: .venv/ready ## build those files and their checksums from a clean tree, twice, into dist/VERSION
-	PYTHON= packaging/release
-
-.PHONY: soak soak-once
-soak: .venv/ready ## run random faults, reloads and upgrades for hours, and check for resource growth (MINUTES=480)
-	$(BIN)/python -m bench.soak --minutes $(or $(MINUTES),480) $(if $(SEED),--seed $(SEED))
-
-soak-once: .venv/ready ## run each soak action once (about three minutes)
-	$(BIN)/python -m bench.soak --minutes 0
-
-.PHONY: package-test audit
 package-test: .venv/ready ## install the packages on a clean Debian 12 with systemd, and fail over (root)
 	$(BIN)/pytest -m 'lab and campaign' tests/lab/install/test_package.py tests/lab/install/test_first_cluster.py \
 	  tests/lab/install/test_keeper_upgrade.py
@@ -270,20 +286,3 @@ lock: .venv/ready ## update the lock files to the newest releases
 	$(BIN)/python packaging/lock_postgresql.py
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header \
 	  --no-annotate --constraint requirements.lock --extra dns -o requirements-daemon.lock pyproject.toml
-
-ci: .venv/ready ## run everything that CI runs (root)
-	$(MAKE) --jobs 2 --output-sync system-packages types
-	$(MAKE) lint
-	$(BIN)/python -m compileall -q failoverd # lab hosts cannot cache bytecode
-	$(BIN)/pytest $(AT_ONCE_IN_CI) $(AGAIN) -m '$(WITHOUT_ROOT)' tests
-	$(MAKE) sim
-	$(MAKE) lab AT_ONCE_IN_LAB="$(AT_ONCE_IN_LAB) $(AGAIN)"
-	$(MAKE) bench-once
-
-clean: ## remove the virtual environment and caches
-	rm -rf .venv .mypy_cache .ruff_cache .pytest_cache .cache
-
-.PHONY: page
-page: .venv/ready ## test the status page in a real browser and update its screenshot in docs/ (root)
-	./tests/lab/install-browser
-	FAILOVERD_PICTURES=1 $(BIN)/pytest -n 0 -m lab tests/lab/daemon/page_in_a_browser.py
