@@ -263,7 +263,17 @@ def _primary_problem(machine: Machine, diagnosis: Diagnosis) -> Problem:
     shorter = f"{describe(primary, diagnosis)}.", f"{primary} {ROW_OF[diagnosis].summary}."
     if may_hang_unseen(machine):
         full = f"{primary} has no free connection, and its commits may be waiting for a standby."
-    return _fitted(Kind.PRIMARY, Level.CRITICAL, full, *shorter)
+    problem = _fitted(Kind.PRIMARY, Level.CRITICAL, full, *shorter)
+    return replace(problem, needs_operator=_is_busy_for_too_long(machine))
+
+
+def _is_busy_for_too_long(machine: Machine) -> bool:
+    """Return whether the primary still refuses sessions after `detection.busy_limit`."""
+    match machine.state:
+        case states.Suspect(diagnosis=Diagnosis.BUSY, overdue=True):
+            return not is_primary_down_on_purpose(machine)
+        case _:
+            return False
 
 
 _BLOCKS = {

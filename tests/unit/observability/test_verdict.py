@@ -68,6 +68,15 @@ def test_standby_of_a_restored_primary_needs_the_operator_and_names_a_command():
     assert cluster.status()["verdict"]["problems"][0]["detail"].endswith(": failoverd rejoin pg2")
 
 
+def test_busy_primary_needs_the_operator_from_busy_limit_until_it_recovers():
+    cluster = pair(replace(PAIR, busy_limit_s=5.0))
+    busy = says(Outcome.TOO_MANY_CONNECTIONS)
+    lines = [verdict(cluster.sees(busy, streaming())) for _ in range(8)]
+    assert "Needs you" not in lines[3]
+    assert "Needs you" in lines[-1]
+    assert "Needs you" not in verdict(cluster.sees(healthy(), streaming()))
+
+
 def test_standby_that_falls_ever_further_behind_is_late():
     cluster = polled(pair(), 40, lambda second: streaming(-second * 1024))
     assert "pg2 receives WAL over 30 s late." in verdict(cluster)
