@@ -30,7 +30,7 @@ clusters:
       socket_dir: /var/run/postgresql
       server_log: ""                    # log file quoted in reports; if empty, queried from the server
       unrelated_managers: []            # e.g. [pacemakerd], if it only moves an IP address
-      host_state_dir: ""                # stores the latest failover number on each host; empty: ~/.failoverd
+      host_state_dir: ""                # failoverd's state on each database host; empty: ~/.failoverd
     sql:
       user: failoverd                   # `failoverd grants` prints the SQL that creates this role
       password_file: /etc/failoverd/password

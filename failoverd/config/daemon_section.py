@@ -73,7 +73,7 @@ class Leadership(Section):
     ttl: Span = duration("5s")
     """Duration of the lease, from 4s to 30s.
 
-    After the leader dies, no daemon acts for up to this long.
+    After the leader dies, no daemon acts for up to this long plus a second.
     """
     user: Line | None = None
     """User name, if etcd requires authentication."""

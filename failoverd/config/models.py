@@ -101,9 +101,10 @@ class Postgres(Section):
     Allowed values are patroni, repmgrd, pg_autoctl, pacemakerd and stolon-keeper.
     """
     host_state_dir: MaybePath = ""
-    """Directory on the database host that stores the number of the latest failover.
+    """Directory on the database host for the epoch, the start gate's state, record and lease.
 
-    If empty, ~/.failoverd of the SSH user is used.
+    If empty, it is ~/.failoverd of the user that runs the host program. The start gate looks in
+    the home of the data directory's owner.
     """
 
 
@@ -156,7 +157,10 @@ class Detection(Section):
     fast_path: bool = True
     """Fail over once two rounds prove the primary dead, without waiting for `failures` rounds."""
     busy_limit: Duration = duration("60s")
-    """How long a running primary may refuse connections before an alert is raised."""
+    """How long a running primary may refuse connections before the verdict says "Needs you".
+
+    That sends a notification and logs an error. `FailoverdPrimarySuspect` does not depend on it.
+    """
     recovery_limit: Duration = duration("5min")
     """How long the primary may spend in its own crash recovery."""
     half_hung_after: Duration = duration("30s")
@@ -167,9 +171,12 @@ class Failover(Section):
     """When to fail over, and how much data loss is acceptable."""
 
     mode: Annotated[Mode, Field(strict=False)] = Mode.AUTOMATIC
-    """`automatic` fails over, `manual` alerts and waits for you, `observe` never acts."""
+    """`automatic` fails over, `manual` alerts and waits for you, `observe` only reports."""
     max_data_loss: Size = size("16MB")
-    """Maximum amount of WAL that a failover may lose. 0 allows no loss."""
+    """Maximum amount of WAL that a failover may lose. 0 allows no loss.
+
+    See also `max_unseen_writes`, and the exceptions (docs/guarantees.md).
+    """
     cooldown: Duration = duration("10min")
     """Minimum time after a failover before another automatic one."""
     max_per_day: Annotated[int, Field(ge=1)] = 3
@@ -266,9 +273,9 @@ class DeadMan(Section):
     name: ClassVar = "dead_man"
 
     ttl: Span = duration("5s")
-    """How long the primary keeps running without contact with failoverd or a standby.
+    """How long the primary may be without contact with failoverd or a standby.
 
-    The range is 3s to 30s.
+    It is stopped within another 3 s. The range is 3s to 30s.
     """
     standbys: Annotated[list[NameOfNode], Field(min_length=1)] | None = None
     """Standbys that may vouch for the primary. Defaults to all reachable standbys."""

@@ -262,7 +262,10 @@ class DnsKey(Section):
 
 
 class Dns(Section):
-    """Redirects applications with dynamic DNS updates (RFC 2136). Requires the `dns` extra."""
+    """Redirects applications with dynamic DNS updates (RFC 2136).
+
+    The packages include dnspython for this. With pip, install the `dns` extra.
+    """
 
     server: Host
     """The zone's primary name server."""

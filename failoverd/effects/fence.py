@@ -145,7 +145,7 @@ def _why_skip(rung: AnyRung, effect: Fence, attempt: Attempt) -> str:
     time_left_s = _time_before_dead_man_s(attempt)
     too_late = time_left_s is not None and time_left_s <= 0
     return effect.keep_power_on or (
-        "skipped, to check the dead-man switch before it disarms itself" if too_late else ""
+        "the dead-man switch must be checked before it disarms itself" if too_late else ""
     )
 
 

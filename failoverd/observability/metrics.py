@@ -782,7 +782,7 @@ METRICS = (
     ),
     Metric(
         "failoverd_node_role", "gauge", ("node", "role"),
-        "1 for the node's last known role.",
+        "1 for the node's role in the latest poll, which is unknown if it did not answer.",
         _roles,
     ),
     Metric(

@@ -172,14 +172,14 @@ RELEASED_LINKS = """
     data-loss.md#a-primary-that-was-restored-from-a-snapshot
     data-loss.md#data-that-replication-does-not-carry data-loss.md#salvage dead-man.md design.md
     design.md#states detection.md detection.md#what-it-concludes diagnoses.md differences.md
-    drill.md fencing.md fencing.md#before-a-host-is-powered-off http-api.md install.md
+    fencing.md fencing.md#before-a-host-is-powered-off http-api.md install.md
     install.md#supported-systems leadership.md load-balancers.md
     load-balancers.md#moving-from-patroni metrics.md monitoring.md nodes.md operation.md
     operation.md#upgrading-and-downgrading operation.md#what-it-keeps readiness.md rebuild.md
     recover.md recovery.md recovery.md#another-cluster-in-the-primarys-place redirect.md
     redirect.md#a-virtual-ip redirect.md#dns redirect.md#reads redirect.md#the-application
     redirect.md#verification rehearsals.md rejoin.md restarts.md rolling-restart.md salvage.md
-    scale.md security.md several-daemons.md start-gate.md states.md switchover.md
+    security.md several-daemons.md start-gate.md states.md switchover.md
     switchover.md#wal-consumers
 """
 """What the messages, deployment files and changelogs of earlier releases link to, except alerts."""

@@ -1,4 +1,4 @@
-"""Each clause of a safety rule is short, and links to an invariant or test that exists."""
+"""Each guarantee and each clause of a safety rule links to an invariant or test that exists."""
 
 from __future__ import annotations
 
@@ -29,6 +29,15 @@ def is_checked(clause):
 
 def test_every_clause_names_an_existing_check():
     assert [label for label, clause in CLAUSE.findall(RULES) if not is_checked(clause)] == []
+
+
+def test_every_guarantee_names_an_existing_check_and_its_exceptions():
+    _, *sections = (ROOT / "docs" / "guarantees.md").read_text().split("\n## ")
+    assert sections
+    for section in sections:
+        statement, _, exceptions = section.partition("\nExceptions:")
+        assert is_checked(statement), statement
+        assert exceptions.strip(), statement
 
 
 @pytest.mark.parametrize(

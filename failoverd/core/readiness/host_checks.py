@@ -97,7 +97,7 @@ def _install(node: NodeName, major: int) -> Fix:
 
 
 def container(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """PostgreSQL does not run in a container, which is not supported yet."""
+    """PostgreSQL does not run in a container, which is not supported."""
     if not host.in_container:
         return passes("PostgreSQL does not appear to run in a container on this node")
     return fails(

@@ -65,7 +65,7 @@ RULES: Mapping[StateName, str] = {
         "The new primary is confirmed. Applications and standbys are redirected to it."
     ),
     StateName.REVERTING: "No standby could be promoted, so every change is undone.",
-    StateName.PAUSED: "While paused, failoverd monitors the cluster but takes no action.",
+    StateName.PAUSED: "While paused, failoverd starts, stops and promotes no server.",
     StateName.BLOCKED: (
         "failoverd is blocked. It continues when you follow its advice, the primary recovers, or"
         " the cause goes away."
