@@ -109,10 +109,17 @@ def _fresh_status(obj: Context, name: str) -> tuple[list[str], Readiness, str]:
         fail(f"the daemon could not run the checks (HTTP {http_status}); see its log")
     _, status = ask(obj.daemon, "GET", f"/api/v1/clusters/{name}")
     source = f"{name}: checked by the running daemon (use --direct to check from this host)"
-    verdict, forecast = status.get("headline") or (_verdict_of_checks(document), "")
-    if document["ready"] is False and status.get("verdict", {}).get("level") in ("well", "pending"):
-        verdict = _verdict_of_checks(document)  # The cluster has changed since the checks ran.
+    verdict, forecast = verdict_of(status, document)
     return [source, *filter(None, [forecast])], document, verdict
+
+
+def verdict_of(status: Status, document: Readiness) -> tuple[str, str]:
+    """Return the verdict and the forecast of a status that was read after these checks."""
+    verdict, forecast = status.get("headline") or (_verdict_of_checks(document), "")
+    is_calm = "verdict" in status and status["verdict"]["level"] in ("well", "pending")
+    if document["ready"] is False and is_calm:
+        verdict = _verdict_of_checks(document)  # The cluster has changed since the checks ran.
+    return verdict, forecast
 
 
 def _status_of_daemon(daemon: str | Remote) -> dict[str, Status]:

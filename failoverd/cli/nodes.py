@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from failoverd.cli.client import Remote
+from failoverd.cli.check import CHECK_S, check_lines, verdict_of
+from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, Context, fail
 from failoverd.cli.following import yes_option
 from failoverd.cli.rebuild import copy_options, follow_rebuild, start_rebuild
@@ -26,8 +27,15 @@ if TYPE_CHECKING:
 WAIT_S = 60.0
 """How long `add` and `remove` wait for the daemon to apply a change, other than a base backup."""
 
+SETTLE_S = 10.0
+"""How long a verdict waits for the dead-man switch to be armed for a new set of nodes."""
+
 POLL_S, NOTICE_S = 0.1, 3.0
 AGAIN = "Then run the same command again. It continues where it stopped."
+
+verbose_option = click.option(
+    "--verbose", is_flag=True, help="Show each file, rule and setting that is changed."
+)
 
 
 @dataclass
@@ -37,6 +45,7 @@ class Link:
     obj: Context
     source: str | None = None
     max_rate_bytes: int | None = None
+    verbose: bool = False
 
     def select(self, cluster: str) -> None:
         self.obj.cluster = cluster
@@ -105,6 +114,32 @@ class Link:
     def follow_copy(self, node: str) -> None:
         click.echo(follow_rebuild(self.obj, node))
 
+    def settle(self) -> Status | None:
+        """Return the status once the dead-man switch is no longer changing, or after SETTLE_S."""
+        deadline = time.monotonic() + SETTLE_S  # noqa: TID251 - CLI timing
+        while (status := self.status()) and _is_rearming(status) and time.monotonic() < deadline:  # noqa: TID251
+            time.sleep(POLL_S)
+        return status
+
+    def print_verdict(self) -> None:
+        """Print the readiness checks and the verdict. Neither affects the exit status."""
+        name, readiness = self.obj.cluster, None
+        with contextlib.suppress(Unreachable, TimedOut):
+            path = f"/api/v1/clusters/{name}/check"
+            http_status, document = ask(self.obj.daemon, "POST", path, timeout_s=CHECK_S)
+            readiness = document if http_status == 200 else None
+        if readiness is None or (status := self.settle()) is None:
+            click.echo(f"\n{name}: No daemon has checked the result. Run: failoverd check")
+            return
+        verdict, forecast = verdict_of(status, readiness)
+        lines = [*filter(None, [forecast]), *check_lines(name, readiness, everything=False)]
+        click.echo("\n".join(["", *lines, f"{name}: {verdict}"]))
+
+
+def _is_rearming(status: Status) -> bool:
+    switch = status["dead_man"]
+    return bool(switch and not switch["armed"] and (switch["phase"] or switch.get("arming")))
+
 
 def _why_starting(status: Status) -> str:
     return "the daemon is starting" if status["state"] == "starting" else ""
@@ -131,7 +166,8 @@ def _session(link: Link, command: str) -> Iterator[Session]:
     if isinstance(obj.daemon, Remote):
         fail(f"{command} must run on the daemon's host and cannot be used with --url", EXIT_USAGE)
     try:
-        with open_session(Path(obj.config).absolute(), obj.wanted, link, obj.confirm) as session:
+        file = Path(obj.config).absolute()
+        with open_session(file, obj.wanted, link, obj.confirm, verbose=link.verbose) as session:
             yield session
     except SetupError as error:
         fail(str(error))
@@ -145,8 +181,8 @@ def add_host(
     move_aside: bool = False,
     allow_other_collation: bool = False,
     site: str | None = None,
-) -> None:
-    """Add a host as a standby, and exit if that fails."""
+) -> list[str]:
+    """Add a host as a standby, or exit. Return what to change in the load balancer."""
     with _fast_imports():
         from failoverd.setup.add import AddRequest, add_node
 
@@ -161,7 +197,9 @@ def add_host(
 
     with _session(link, "add") as session:
         request = AddRequest(host, may_move_aside, name, link.source, allow_other_collation, site)
-        add_node(session, request)
+        advice = add_node(session, request)
+    link.settle()
+    return advice
 
 
 @click.command()
@@ -181,23 +219,30 @@ def add_host(
     help="Accept a host whose glibc or ICU version differs. Queries that use text indexes may"
     " return wrong results there.",
 )
+@verbose_option
 @yes_option
 @click.pass_obj
-def add(obj: Context, /, *, source: str | None, max_rate_bytes: int | None, **typed: Any) -> None:
+def add(
+    obj: Context, /, *, source: str | None, max_rate_bytes: int | None, verbose: bool, **typed: Any
+) -> None:
     """Turn HOST into a streaming standby, or adopt the standby that it already runs.
 
     HOST needs PostgreSQL's packages, and you need SSH access to it and to the other nodes, as for
     setup. The command shows its changes and asks before it makes them. If it is interrupted, run it
     again.
     """
-    add_host(Link(obj, source, max_rate_bytes), **typed)
+    link = Link(obj, source, max_rate_bytes, verbose)
+    for line in add_host(link, **typed):
+        click.echo(line)
+    link.print_verdict()
 
 
 @click.command()
 @click.argument("node")
+@verbose_option
 @yes_option
 @click.pass_obj
-def remove(obj: Context, node: str) -> None:
+def remove(obj: Context, node: str, *, verbose: bool) -> None:
     """Take NODE out of the cluster and stop its server, but leave its data.
 
     This also drops its replication slot and removes what setup installed on its host. It works if
@@ -206,6 +251,11 @@ def remove(obj: Context, node: str) -> None:
     with _fast_imports():
         from failoverd.setup.remove import remove_node
 
-    with _session(Link(obj), "remove") as session:
+    link = Link(obj, verbose=verbose)
+    with _session(link, "remove") as session:
         status = remove_node(session, node)
+    link.settle()
+    link.print_verdict()
+    if status:
+        click.echo(f"The cleanup of {node} is incomplete. Fix what is marked `kept`. {AGAIN}")
     sys.exit(status)

@@ -13,7 +13,7 @@ import click
 
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask
 from failoverd.cli.context import EXIT_USAGE, Context, fail
-from failoverd.cli.nodes import Link, add_host
+from failoverd.cli.nodes import Link, add_host, verbose_option
 from failoverd.text import shell_word
 
 if TYPE_CHECKING:
@@ -27,13 +27,14 @@ _CONFIG_OF_SERVICE = Path("/etc/failoverd/config.yaml")
 @click.command("setup")
 @click.argument("hosts", nargs=-1, metavar="HOST...")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--verbose", is_flag=True, help="Show each file, rule and setting that is changed.")
+@verbose_option
 @click.option(
     "--applications",
     type=click.Choice(["direct", "balancer", "other"]),
     help="How applications find the primary: `direct` if their connection strings list all nodes,"
     " `balancer` for a load balancer with health checks, or else `other`. `balancer` installs the"
-    " health checks and, unless another failover manager runs, makes failovers automatic.",
+    " health checks, prints HAProxy's configuration and, unless another failover manager runs,"
+    " makes failovers automatic.",
 )
 @click.option(
     "--auto-recovery/--no-auto-recovery",
@@ -98,10 +99,12 @@ def setup(obj: Context, /, *, undo: bool, **typed: Any) -> None:
     try:
         if undo:
             _refuse_options_that_undo_ignores()
-            request = UndoRequest(file, wanted.hosts, wanted.cluster, wanted.to_print)
+            request = UndoRequest(
+                file, wanted.hosts, wanted.cluster, wanted.to_print, wanted.verbose
+            )
             sys.exit(undo_setup(request, agreed, functools.partial(_end_daemon, obj)))
         with reporting_daemon_failure(Shell("")):
-            link = Link(obj)
+            link = Link(obj, verbose=wanted.verbose)
             status = set_up(wanted, agreed, functools.partial(add_host, link), link)
         sys.exit(status)
     except PartialUndoError as error:

@@ -56,11 +56,22 @@ def status_screen(status: Status) -> str:
     lines += [site["sentence"] for site in status.get("sites", {}).values()]
     for slot in status.get("logical_slots", {}).values():
         lines += [slot["sentence"], *(f"  fix: {fix}" for fix in slot["fixes"])]
-    dead_man = status["dead_man"]
-    if dead_man and not dead_man["armed"] and dead_man["why"] not in then:
-        lines.append(f"The dead-man switch is not armed: {dead_man['why']}.")
+    lines += _dead_man_lines(status, then)
     lines += _readiness(status.get("readiness"))
     return visible("\n".join([*lines, leadership] if leadership else lines))
+
+
+def _dead_man_lines(status: Status, second_line: str) -> list[str]:
+    """Return why the dead-man switch is not armed, unless the second line explains that."""
+    dead_man = status["dead_man"]
+    if not dead_man or dead_man["armed"]:
+        return []
+    if dead_man.get("arming"):
+        return ["The dead-man switch is being armed."]
+    forecasts_no_failover = second_line and not status["blocked"] and status["outlook"]["obstacles"]
+    if forecasts_no_failover or dead_man["why"] in second_line:
+        return []
+    return [f"The dead-man switch is not armed: {dead_man['why']}."]
 
 
 def _to_do(blocked: BlockedStatus | None) -> str:

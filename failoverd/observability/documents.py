@@ -255,6 +255,8 @@ class RestartStatus(TypedDict):
 
 class DeadManStatus(TypedDict):
     armed: bool
+    arming: NotRequired[bool]
+    """Whether it is about to be armed."""
     why: str
     phase: str | None
     node: str | None

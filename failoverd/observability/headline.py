@@ -195,6 +195,8 @@ def _last_failover(status: Status, now: WallTime) -> str:
         return ""
     if status["primary"] not in (None, incident["new_primary"]):
         return ""  # Another node has been promoted by hand since.
+    if status["state"] not in ("starting", "watching", "paused"):
+        return ""  # It would read like the result of the incident in progress.
     done = "Switched over" if incident["trigger"] == "switchover" else "Failed over"
     return f"{done} {span(max(0.0, ago_s))} ago: {account(incident)}"
 
@@ -370,6 +372,15 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
         lost_text(incident),
         str(incident["id"]),
     )
+
+
+def lost_line(incident: IncidentSummary) -> str:
+    """Format the data loss for a report, which has more room than a table cell."""
+    is_proven = incident["loss_proven"] and incident["lost_bytes"] is not None
+    is_all = incident["outcome"] != "split_brain" and not incident.get("not_replicated")
+    if is_proven and is_all and incident.get("synchronous_only"):
+        return "nothing, unless a session turned `synchronous_commit` off"
+    return lost_text(incident)
 
 
 def lost_text(incident: IncidentSummary) -> str:

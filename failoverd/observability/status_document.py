@@ -24,7 +24,7 @@ from failoverd.core.readiness.recovery_time import Objective
 from failoverd.core.readiness.slot_survival import slot_prospects
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
-from failoverd.core.reconcile.dead_man import why_not_armed
+from failoverd.core.reconcile.dead_man import is_being_armed, why_not_armed
 from failoverd.core.reconcile.site_coverage import site_losses
 from failoverd.core.reporting.advice import (
     advice_to_unblock,
@@ -293,6 +293,7 @@ def _dead_man(machine: Machine, now: Now, policy: Policy) -> DeadManStatus | Non
         return None
     return {
         "armed": armed is not None and armed.phase is Phase.ARMED,
+        "arming": is_being_armed(machine, now, policy),
         "why": why_not_armed(machine, now, policy),
         "phase": str(armed.phase) if armed is not None else None,
         "node": armed.node if armed is not None else None,

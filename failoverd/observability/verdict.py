@@ -48,6 +48,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.readiness.fixes import psql
 from failoverd.core.readiness.survey import Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
+from failoverd.core.reconcile.dead_man import is_being_armed
 from failoverd.core.reconcile.keeper import is_left_behind
 from failoverd.core.reconcile.nodes import is_held_back
 from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
@@ -621,7 +622,10 @@ def _coverage_problems(
         is_configured(policy)["host_loss"]
         and coverage(machine, now, policy, preview).host_loss.node is None
     ):
-        yield Problem(Kind.COVERAGE, Level.DEGRADED, "No failover would follow a host loss.")
+        sentence = "No failover would follow a host loss."
+        if is_being_armed(machine, now, policy):
+            sentence = "Protection against a lost host starts in a few seconds."
+        yield Problem(Kind.COVERAGE, Level.DEGRADED, sentence)
 
 
 def _only_copy_text(machine: Machine, policy: Policy) -> str:

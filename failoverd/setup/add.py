@@ -18,9 +18,9 @@ from failoverd.config.policy import node_settings
 from failoverd.core.facts.cluster import slot_name
 from failoverd.effects.redirect.haproxy import parse_servers
 from failoverd.observability.documents import Status
-from failoverd.setup import balancer, requirements, steps
+from failoverd.setup import balancer, balancer_text, requirements, steps
 from failoverd.setup.addresses import with_measured_addresses
-from failoverd.setup.config_edit import ConfigEdit
+from failoverd.setup.config_edit import ConfigEdit, read_configuration
 from failoverd.setup.findings import Found, Member, free_name, is_name, known_addresses
 from failoverd.setup.hosts import SetupError, Shell
 from failoverd.setup.new_standby import future_member, move_aside_steps, prepare_step
@@ -32,6 +32,7 @@ from failoverd.setup.plan import (
     with_found,
     with_recorded_rules,
 )
+from failoverd.setup.plan_text import NO_INTERRUPTION
 from failoverd.setup.run_steps import read_secrets, what_is_left
 from failoverd.setup.session import (
     Session,
@@ -95,10 +96,10 @@ class _Addition:
         return {"": self.session.local, **others, self.name: self.host.machine}
 
 
-def add_node(session: Session, request: AddRequest) -> None:
+def add_node(session: Session, request: AddRequest) -> list[str]:
     """Add the host to the cluster as a standby, and wait until it is streaming.
 
-    Raises SetupError with a hint for the operator.
+    Return what to change in the load balancer. Raises SetupError with a hint for the operator.
     """
     addition = _inspect(session, request)
     name, cluster, status = addition.name, session.configuration.cluster, addition.status
@@ -119,6 +120,8 @@ def add_node(session: Session, request: AddRequest) -> None:
     session.unfinished.keep(name, {})
     for note in other_daemons_note(status, "failoverd setup && failoverd reload"):
         click.echo(note)
+    cluster = read_configuration(session.configuration.file, session.configuration.name).cluster
+    return list(balancer_text.addition_advice(cluster, name, addition.host, addition.members[0]))
 
 
 def _inspect(session: Session, request: AddRequest) -> _Addition:
@@ -200,7 +203,7 @@ def _adopt(addition: _Addition, standby: Member) -> None:
     slots = [*slot_steps([members[0], standby])] if edit.cluster.keeper is not None else []
     slots = what_is_left(slots, addition.shells)
     if pending or slots or edit.after != edit.before:
-        introduction = f"\n{name} already runs a standby of this cluster, so nothing is copied."
+        introduction = f"{name} already runs a standby of this cluster, so nothing is copied."
         _confirm_plan(addition, introduction, [*pending, *slots, *edit.steps])
     session.plan.carry_out_together(pending, addition.shells)
     for step in slots:  # The slot must exist before the standby asks for it.
@@ -258,7 +261,7 @@ def _create(addition: _Addition) -> None:
         *what_is_left(others, addition.shells),
     ]
     introduction = (
-        f"\n{name} becomes a standby. failoverd copies"
+        f"{name} becomes a standby. failoverd copies"
         f" {size(sum(needs.sizes.values()))} from {addition.source.name},\ncreates the replication"
         f" slot {slot_name(name)} on {members[0].name}, and starts PostgreSQL on {name}."
     )
@@ -376,8 +379,25 @@ def _confirm_plan(
         for node, why in addition.missing.items()
     ]
     addition.session.plan.propose(
-        plan, addition.shells, later=later, before=[introduction], after=notes
+        plan,
+        addition.shells,
+        effect=list(_effect(addition)),
+        later=later,
+        before=[introduction],
+        after=notes,
     )
+
+
+def _effect(addition: _Addition) -> Iterator[str]:
+    """Yield the lines that say what applications will notice of the new node."""
+    cluster, name = addition.session.configuration.cluster, addition.name
+    yield NO_INTERRUPTION
+    if balancer_text.is_balanced(cluster, addition.members[0]):
+        yield f"They can follow a failover to {name} only once your load balancer lists it."
+    elif not cluster.redirect:
+        yield f"They can follow a failover to {name} only if their connection strings list it."
+    if cluster.synchronous != "unmanaged":
+        yield f"Once {name} has caught up, commits may wait for it."
 
 
 def _plan_config_edit(addition: _Addition, member: Member, *, with_paths: bool) -> ConfigEdit:

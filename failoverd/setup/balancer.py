@@ -12,16 +12,10 @@ from failoverd.setup.findings import Found
 from failoverd.setup.hosts import Shell
 from failoverd.setup.run_steps import read_password
 from failoverd.setup.start_gate import StartGate
-from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 
 USUAL_PORT = 8008
-_EVERY_ADDRESS = ("", "0.0.0.0", "::")  # noqa: S104
-
-ADVICE = """\
-Point the balancer's checks at /primary or /replica on port {port} (docs/load-balancers.md).
-HAProxy needs `option httpchk OPTIONS /primary` and `check port {port}`. Without
-`on-marked-down shutdown-sessions`, open sessions hang when the primary's host is lost."""
+EVERY_ADDRESS = ("", "0.0.0.0", "::")  # noqa: S104
 
 
 def password_file(configuration: Path) -> Path:
@@ -65,7 +59,7 @@ def listen_address(host: Found, model: str, port: int | None, *, is_own: bool = 
     name, _, model_port = model.rpartition(":")
     name = name.strip("[]").removeprefix("*")
     port = port or int(model_port or USUAL_PORT)
-    if not model or not (name in _EVERY_ADDRESS or (is_own and _is_address(name))):
+    if not model or not (name in EVERY_ADDRESS or (is_own and _is_address(name))):
         # Prefer IPv4, because `localhost` has both kinds.
         matching = sorted(resolved({name}) & host.addresses, key=lambda a: (":" in a, a))
         name = matching[0] if matching else host.machine.own_address
@@ -78,9 +72,3 @@ def _is_address(name: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-def advice(plan: Sequence[Step]) -> list[str]:
-    """Return how to configure the load balancer, if the plan installs a responder."""
-    addresses = [step.arguments["address"] for step in plan if step.kind is Kind.HEALTH_RESPONDER]
-    return [ADVICE.format(port=address.rpartition(":")[2]) for address in addresses[:1]]

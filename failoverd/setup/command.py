@@ -19,6 +19,7 @@ from failoverd.core.policy import Mode
 from failoverd.setup import (
     auto_recovery,
     balancer,
+    balancer_text,
     health_responder,
     keeper,
     keeper_service,
@@ -28,6 +29,7 @@ from failoverd.setup import (
     steps,
 )
 from failoverd.setup.addresses import resolved, with_measured_addresses
+from failoverd.setup.applications import ask_for_applications
 from failoverd.setup.config_edit import load_text, read_configuration
 from failoverd.setup.confirmed_plan import ConfirmedPlan
 from failoverd.setup.findings import (
@@ -58,7 +60,7 @@ from failoverd.setup.plan import (
     with_found,
     with_recorded_rules,
 )
-from failoverd.setup.plan_text import hosts_of
+from failoverd.setup.plan_text import NO_INTERRUPTION, hosts_of
 from failoverd.setup.record import Record, Unfinished, read_file
 from failoverd.setup.record_scope import scope_of
 from failoverd.setup.reinstall import reinstall_safeguards
@@ -78,15 +80,10 @@ from failoverd.setup.synchronous import possible_receivers
 from failoverd.setup.yaml_edit import with_additions, without
 from failoverd.text import listed, they
 
-APPLICATIONS_QUESTION = """
-How do applications find the primary?
-  1  Their connection strings list all nodes, with target_session_attrs=read-write
-  2  failoverd must redirect HAProxy, PgBouncer, a virtual IP, DNS or a custom program
-  3  Not decided yet
-  4  Through a load balancer with health checks, as with Patroni"""
-_ANSWERS = {"1": "direct", "2": "other", "3": "other", "4": "balancer"}
 Existing = tuple[str, Cluster]
 """The name and settings of a cluster in an existing configuration file."""
+AddHost = Callable[[str], Sequence[str]]
+"""Runs `failoverd add` for a host, and returns what to change in the load balancer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +154,8 @@ class Draft:
     """Whether to remove `failover.mode` from an existing file, which makes failovers automatic."""
     keeps_slots: bool = False
     """Whether `text` has gained `logical_slots: keep`."""
+    checks: Mapping[str, balancer_text.Check] = field(default_factory=dict)
+    """Where each node answers health checks after the setup."""
 
     def with_keeper(self, offer: keeper.Offer) -> Draft:
         return replace(
@@ -183,13 +182,11 @@ class Draft:
         return with_additions(self.text, {"clusters": {self.name: self.offer}})
 
 
-def set_up(
-    wanted: Wanted, confirm: Callable[[str], None], add: Callable[[str], None], daemon: DaemonLink
-) -> int:
+def set_up(wanted: Wanted, confirm: Callable[[str], None], add: AddHost, daemon: DaemonLink) -> int:
     """Set up the cluster and return the exit status of `failoverd check`.
 
-    The callback `confirm` shows the plan and exits the program if the operator declines. The
-    callback `add` runs `failoverd add` for a host. Raises SetupError with a hint for the operator.
+    The callback `confirm` shows the plan and exits the program if the operator declines.
+    Raises SetupError with a hint for the operator.
     """
     existing = _existing_cluster(wanted)
     imported = [read_other(file.read_text(errors="replace"), str(file)) for file in wanted.before]
@@ -199,7 +196,8 @@ def set_up(
         this_machine(wanted.file.parent), str(wanted.file.parent), scope_of(wanted.file, name)
     )
     managers: list[str] = []
-    asks_for_keeper_later = False
+    checks: Mapping[str, balancer_text.Check] = {}
+    asks_for_keeper_later, has_balancer_option = False, wanted.has_balancer
     with logged_in() as logins:
         servers, to_add, imported = _discover_members(
             wanted, existing, imported, logins, record, confirm
@@ -207,14 +205,16 @@ def set_up(
         if to_add and existing is None:
             wanted.say(
                 f"{they(to_add, 'runs', 'run')} no PostgreSQL server that belongs to this cluster."
-                f" Once {servers[0].name} is set up, setup offers to create a standby there."
+                f"\nOnce {servers[0].name} is set up, setup offers to create a standby there."
             )
         if servers:
             refuse(servers, record.has_made)
             # Only the option itself overrides the mode in an existing file.
             is_managed = bool(_other_managers(servers))
             activates = wanted.applications == "balancer" and not is_managed
-            wanted = _with_applications(wanted, may_ask=not (existing or imported or is_managed))
+            wanted = _with_applications(
+                wanted, servers[0], may_ask=not (existing or imported or is_managed)
+            )
             draft = _draft(wanted, existing, imported, servers, grows=bool(to_add))
             is_complete = len(servers) == len(draft.cluster.nodes)
             draft = replace(
@@ -226,24 +226,26 @@ def set_up(
             first = replace(wanted, keeper=False) if asks_for_keeper_later else wanted
             before = read_file(record.local, str(wanted.file))
             draft = _set_up_servers(first, draft, servers, record, confirm)
+            has_responders = all(member.host.health_address for member in servers)
+            checks = draft.checks if has_balancer_option or not has_responders else {}
             if not wanted.to_print:
                 _reload_if_edited(wanted.file, before, record.local, daemon)
                 _await_keeper(wanted, draft, servers[0], daemon)
             if draft.cluster.failover.mode is Mode.OBSERVE:
                 managers = _other_managers(servers)
+    _add_hosts(wanted, to_add, add, functools.partial(_print_haproxy, wanted, name, record, checks))
     if wanted.to_print:
-        wanted.say(
-            "\nAfter running these commands, run `failoverd setup` again to start monitoring."
-        )
-        for host in to_add:
-            wanted.say(f"The commands for {host} cannot be printed. Run: failoverd add {host}")
         return 0
-    for host in to_add:
-        wanted.say("")
-        add(host)
     if asks_for_keeper_later:
         return set_up(
-            replace(wanted, hosts=(), before=(), auto_recovery=False, applications=None),
+            replace(
+                wanted,
+                hosts=(),
+                before=(),
+                auto_recovery=False,
+                applications=None,
+                health_port=None,
+            ),
             confirm,
             add,
             daemon,
@@ -252,6 +254,38 @@ def set_up(
     if not (to_add or _has_service(record.local) or daemon.status()):
         click.echo(f"Start it: failoverd -c {shlex.quote(str(wanted.file))} run")
     return status
+
+
+def _add_hosts(
+    wanted: Wanted, hosts: Sequence[str], add: AddHost, print_haproxy: Callable[[], bool]
+) -> None:
+    """Add the hosts that are no nodes yet, and then say how to configure the load balancer."""
+    advice: list[str] = []
+    for host in () if wanted.to_print else hosts:
+        try:
+            advice += add(host)
+        except SystemExit:
+            if print_haproxy():  # A later `failoverd add` prints only its own line.
+                wanted.say(f"\nAdding {host} has not finished. The reason is above.")
+            raise
+    if not print_haproxy() and advice:
+        wanted.say("\n".join(advice))
+    if wanted.to_print:
+        wanted.say(
+            "\nAfter running these commands, run `failoverd setup` again to start monitoring."
+        )
+        for host in hosts:
+            wanted.say(f"The commands for {host} cannot be printed. Run: failoverd add {host}")
+
+
+def _print_haproxy(
+    wanted: Wanted, name: str, record: Record, checks: Mapping[str, balancer_text.Check]
+) -> bool:
+    """Print HAProxy's configuration for the present nodes. Return False if there are no checks."""
+    if checks:
+        cluster = load_text(read_file(record.local, str(wanted.file))).clusters[name]
+        wanted.say(balancer_text.setup_advice(name, cluster, checks))
+    return bool(checks)
 
 
 def _set_up_servers(
@@ -285,14 +319,13 @@ def _set_up_servers(
         return _sorted_out(wanted, needed, shells)
 
     done, pending, by_hand = steps_for(draft)
-    if any(step.kind is Kind.START_GATE for step in (*pending, *by_hand)):
-        wanted.say(f"\n{start_gate.COST}")
     final = _final_steps(
         draft, local, pending, recovers=bool(wanted.auto_recovery), starts=not by_hand
     )
     plan = ConfirmedPlan(confirm, record, verbose=wanted.verbose)
     if pending or final:
-        plan.propose([*pending, *final], shells, after=list(replacement.notice))
+        effect = [*_effect(draft, servers, pending), *_gate_cost(pending)]
+        plan.propose([*pending, *final], shells, effect=effect, after=list(replacement.notice))
     plan.confirm = functools.partial(_confirm_addition, wanted)
     # The questions about automatic recovery and the keeper come last, so that scripts which pipe
     # answers to the earlier questions keep working.
@@ -304,24 +337,37 @@ def _set_up_servers(
     pending += _final_steps(draft, local, pending, recovers=recovers, starts=not by_hand)
     record.add_missing([(step, shells[step.node].called) for step in done])
     if pending:
+        plan.propose(pending, shells, effect=list(_effect(draft, servers, pending)))
         _carry_out(wanted, plan, pending, shells)
     elif not by_hand:
         wanted.say("Everything is already set up.")
     if by_hand:
         click.echo("\n".join(_to_paste(by_hand, shells)))
     for note in (
-        *start_gate.reminders(gates), *balancer.advice([*pending, *by_hand]),
+        *_gate_cost(by_hand), *start_gate.reminders(gates),
         *_keeper_notes(wanted, draft, servers), *_mode_notes(wanted, draft, servers),
     ):  # fmt: skip
         wanted.say(note)
-    return draft
+    return replace(draft, checks=balancer_text.planned_checks(extras, servers))
+
+
+def _effect(draft: Draft, servers: Sequence[Member], pending: Sequence[Step]) -> Iterator[str]:
+    """Yield the lines that say what applications will notice of the setup."""
+    checks = balancer_text.planned_checks(pending, servers)
+    yield next(balancer_text.moved_check_warnings(checks, servers), NO_INTERRUPTION)
+    if draft.keeper_settings:
+        yield "Their commits will wait for a standby or for the keeper on this host."
+
+
+def _gate_cost(pending: Sequence[Step]) -> list[str]:
+    return [start_gate.COST] if any(step.kind is Kind.START_GATE for step in pending) else []
 
 
 def _carry_out(
     wanted: Wanted, plan: ConfirmedPlan, pending: Sequence[Step], shells: Mapping[str, Shell]
 ) -> None:
     for step in plan.carry_out(pending, shells):
-        if wanted.verbose or not step.summary:
+        if wanted.verbose:
             wanted.say(step.report)
     wanted.say(f"\nChanged {hosts_of(pending)}.")
 
@@ -473,7 +519,8 @@ def _reinstalled(
     if not (down and wanted.start_gate) or wanted.to_print or wanted.before:
         return False
     by_node = {_configured_name(host, cluster): host for host in hosts}
-    if done := reinstall_safeguards(cluster, by_node, record, confirm):
+    plan = ConfirmedPlan(confirm, record, verbose=wanted.verbose)
+    if done := reinstall_safeguards(cluster, by_node, record, plan):
         wanted.say(f"\nChanged {hosts_of(done)}.")
         wanted.say(f"Everything else was skipped, because no server responds on {listed(down)}.")
     return bool(done)
@@ -672,7 +719,7 @@ def _with_requested_keeper(
         offer = keeper.offer_keeper(draft.text, draft.name, servers, local, inherited or "strict")
     except SetupError as error:
         raise SetupError(f"cannot add the keeper: {error}\nNothing was changed.") from None
-    wanted.say(f"\n{offer.explanation}")
+    wanted.say(f"\n{offer.explanation}" if wanted.keeper else offer.costs)
     return draft.with_keeper(offer)
 
 
@@ -904,7 +951,7 @@ def _other_managers(servers: Sequence[Member]) -> list[str]:
     return [TOOLS.get(manager, manager) for manager in managers]
 
 
-def _with_applications(wanted: Wanted, *, may_ask: bool) -> Wanted:
+def _with_applications(wanted: Wanted, primary: Member, *, may_ask: bool) -> Wanted:
     """Fill in how applications find the primary, from --health-port or by asking."""
     if wanted.applications is not None:
         return wanted
@@ -912,11 +959,11 @@ def _with_applications(wanted: Wanted, *, may_ask: bool) -> Wanted:
         return replace(wanted, applications="balancer")
     if not (may_ask and wanted.asks):
         return wanted
-    wanted.say(APPLICATIONS_QUESTION)
-    answer = click.prompt("Which", type=click.Choice(list(_ANSWERS)), err=wanted.to_print)
-    if _ANSWERS[answer] == "balancer" and wanted.start_gate is False:
+    has_responders = bool(primary.host.health_address) and wanted.start_gate is not False
+    answer = ask_for_applications(has_responders=has_responders, err=wanted.to_print)
+    if answer == "balancer" and wanted.start_gate is False:
         raise SetupError("health checks require the start gate: leave out --no-start-gate")
-    return replace(wanted, applications=_ANSWERS[answer])
+    return replace(wanted, applications=answer)
 
 
 def _has_service(local: Shell) -> bool:

@@ -11,13 +11,19 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 import click
 
 from failoverd.setup.hosts import Shell
-from failoverd.setup.plan_text import describe_plan, describe_removals, summarize_plan
+from failoverd.setup.plan_text import (
+    describe_plan,
+    describe_removals,
+    summarize_plan,
+    summarize_removals,
+    wrapped,
+)
 from failoverd.setup.preconditions import refuse_impossible
 from failoverd.setup.record import Record
 from failoverd.setup.record_entry import Entry
 from failoverd.setup.run_steps import carry_out, carry_out_together
 from failoverd.setup.steps import Step
-from failoverd.setup.undo_steps import Undone, label, undo_entry
+from failoverd.setup.undo_steps import Result, Undone, label, undo_entry
 
 
 class ConfirmedPlan:
@@ -36,6 +42,7 @@ class ConfirmedPlan:
         steps: Sequence[Step],
         shells: Mapping[str, Shell],
         *,
+        effect: Sequence[str] = (),
         later: Sequence[Step] = (),
         to_undo: Sequence[Entry] = (),
         before: Sequence[str] = (),
@@ -45,6 +52,7 @@ class ConfirmedPlan:
 
         Raises SetupError if one of `steps` could not succeed. The steps in `later` cannot be
         checked yet. `before` and `after` are lines about what the daemon does, or what is skipped.
+        `effect` opens the plan, and says what applications will notice.
         """
         if any(step.reversible for step in steps):
             steps = [*steps, self._record.step]
@@ -52,13 +60,14 @@ class ConfirmedPlan:
         removals = [entry for entry in to_undo if (label(entry),) not in self._listed]
         if not (new or removals or before or after):
             return
-        lines = [*before]
+        lines = ["", *map(wrapped, effect), *before] if effect or not before else [*before]
         if self._listed:
-            lines.append("\nThese changes come in addition to the plan above.")
+            lines.append("These changes come in addition to the plan above.")
         if new:
             refuse_impossible([step for step in new if step not in later], shells)
             lines += describe_plan(new, shells) if self._verbose else summarize_plan(new)
-        self.confirm("\n".join([*lines, *describe_removals(removals), *after]))
+        lines += describe_removals(removals) if self._verbose else summarize_removals(removals)
+        self.confirm("\n".join([*lines, *after]))
         self._listed |= {*map(_key, new), *((label(entry),) for entry in removals)}
 
     def carry_out(self, steps: Sequence[Step], shells: Mapping[str, Shell]) -> Iterator[Step]:
@@ -67,10 +76,16 @@ class ConfirmedPlan:
         return carry_out(steps, shells, self._record)
 
     def carry_out_together(self, steps: Sequence[Step], shells: Mapping[str, Shell]) -> None:
-        """Run the steps on all hosts at once, and print a line for each. Raises SetupError."""
+        """Run the steps on all hosts at once. Raises SetupError."""
         self.propose(steps, shells)
         for step in carry_out_together(steps, shells, self._record):
-            click.echo(step.report)
+            if self._verbose:
+                click.echo(step.report)
+
+    def report(self, undone: Undone) -> None:
+        """Print the result of a removal. One that went as planned is shown only with --verbose."""
+        if self._verbose or undone.result is not Result.UNDONE:
+            click.echo(undone)
 
     def undo(self, entry: Entry, shells: Sequence[Shell], keep_role: str = "") -> Undone:
         """Undo a recorded change, trying each of the given hosts until one succeeds."""

@@ -181,9 +181,11 @@ def responder_step(gate: StartGate, address: str) -> Step:
     }  # fmt: skip
     title = f"{path}: the health check responder, with its user {ACCOUNT} and its socket unit"
     where = address if ":" in address else f"*:{address}"
+    host, _, port = address.rpartition(":")
+    briefly = f"port {port}" if host.strip("[]") == member.host.machine.own_address else where
     return Step(
         member.name, title, Kind.HEALTH_RESPONDER, arguments, needs_root=True,
-        summary=f"the health check responder ({where}) and its OS user",
+        summary=f"the health check responder ({briefly}) and its OS user",
         details=f"it listens on {where}, and keeps its password in {HOST_FOLDER}",
     )  # fmt: skip
 

@@ -51,6 +51,8 @@ class Offer:
     settings: tuple[str, ...]
     """The added settings, one `key: value` each."""
     explanation: str
+    costs: str
+    """The part of the explanation that is news to a cluster which already has a keeper."""
 
 
 def measure_disk(local: Shell, directory: Path) -> tuple[int | None, float | None]:
@@ -169,15 +171,20 @@ def offer_keeper(
         f"With the keeper{condition}, losing any one host loses no acknowledged commit"
         " (docs/keeper.md):",
         "  - Commits wait for a standby or for this host, and stall while both are away.",
+    ]
+    costs = [
         f"  - {latency_sentence(primary.name, round_trip_s, flush_s)}",
         f"  - This host may replicate, and holds up to {size(max_bytes)} of table data in"
         f" {directory}.",
     ]
+    lines += costs
     was_unmanaged = configuration.clusters[name].synchronous == "unmanaged"
     if was_unmanaged and (current := primary.server.sql["synchronous"]):
         lines.append(f"  - failoverd replaces synchronous_standby_names = '{current}'.")
     lines.append(f"  - The settings are {listed(f'`{text}`' for text in settings)}.")
-    return Offer(edited, cluster, settings, "\n".join([*lines, *warnings]))
+    return Offer(
+        edited, cluster, settings, "\n".join([*lines, *warnings]), "\n".join([*costs, *warnings])
+    )
 
 
 def server_problems(cluster: Cluster, servers: Sequence[Member]) -> Iterator[str]:

@@ -57,7 +57,7 @@ def prepare_step(member: Member, needs: Requirements, new: EmptyHost) -> Step:
     )
     shared = [needs.sql["log_directory"], server.socket_dir, *folders]
     lines = [f"empty directories for the copy: {listed(needs.sizes)}"]
-    shared = [path for path in shared if path and not needs.is_in_data_dir(path)]
+    shared = [path for path in dict.fromkeys(shared) if path and not needs.is_in_data_dir(path)]
     if shared:
         lines.append(f"these directories, if they are missing: {listed(shared)}")
     if configuration:
@@ -75,7 +75,8 @@ def prepare_step(member: Member, needs: Requirements, new: EmptyHost) -> Step:
         "unit": server.unit,
         "debian_cluster": server.debian_cluster,
     }
-    return Step(member.name, "\n".join(lines), Kind.NEW_STANDBY, arguments, reversible=False)
+    step = Step(member.name, "\n".join(lines), Kind.NEW_STANDBY, arguments, reversible=False)
+    return step.routine(f"PostgreSQL set up as on {source}")
 
 
 def _configuration_files(member: Member, needs: Requirements) -> Iterator[File]:

@@ -7,7 +7,7 @@ needs its SSH key and sudo rule.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from failoverd.config.models import Cluster
 from failoverd.setup.confirmed_plan import ConfirmedPlan
@@ -18,17 +18,19 @@ from failoverd.setup.run_steps import what_is_left
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 
+_EFFECT = "Applications stay connected to the servers that run. A stopped one may then be started."
 _RECORDED = ("data_dir", "bin_dir", "socket_dir", "owner", "superuser", "unit", "debian_cluster")
 
 
 def reinstall_safeguards(
-    cluster: Cluster, hosts: Mapping[str, Found], record: Record, confirm: Callable[[str], None]
+    cluster: Cluster, hosts: Mapping[str, Found], record: Record, plan: ConfirmedPlan
 ) -> Sequence[Step]:
     """Reinstall what setup once made on these nodes' hosts, and return the steps that were run."""
     steps = [s for node, host in hosts.items() for s in _steps(cluster, node, host, record)]
     shells = {"": record.local, **{node: host.machine for node, host in hosts.items()}}
     pending = what_is_left(steps, shells)
-    return list(ConfirmedPlan(confirm, record).carry_out(pending, shells)) if pending else []
+    plan.propose(pending, shells, effect=[_EFFECT])
+    return list(plan.carry_out(pending, shells)) if pending else []
 
 
 def _steps(cluster: Cluster, node: str, host: Found, record: Record) -> list[Step]:

@@ -15,7 +15,7 @@ import click
 
 from failoverd.core.facts.cluster import slot_name
 from failoverd.observability.documents import NodeStatus, Status
-from failoverd.setup import steps
+from failoverd.setup import balancer_text, steps
 from failoverd.setup.addresses import resolved
 from failoverd.setup.config_edit import load_text
 from failoverd.setup.findings import Found, Member, known_addresses, streams_from
@@ -115,7 +115,7 @@ def remove_node(session: Session, name: str) -> int:
     to_undo = removal.entries if isinstance(removal.host, Found) else []
     session.plan.propose(
         [*plan, *host_keys], shells, to_undo=to_undo,
-        before=[f"\n{name} leaves {edit.name}."], after=[*_consequences(removal), *skipped],
+        effect=[_effect(removal, stops_server=bool(stop)), *_consequences(removal)], after=skipped,
     )  # fmt: skip
     session.unfinished.keep(name, removal.notes)
     _stop_relying_on_node(removal, release)
@@ -413,7 +413,13 @@ def _host_key_steps(removal: _Removal) -> Iterator[Step]:
         by_file.setdefault(entry.path, []).extend(lines)
     for path, lines in by_file.items():
         title = f"{path}: remove the SSH host keys of {removal.name}"
-        yield steps.known_hosts(path, lines, "").removal(title)
+        yield steps.known_hosts(path, lines, "").removal(title).routine("known_hosts")
+
+
+def _effect(removal: _Removal, *, stops_server: bool) -> str:
+    fate = "are ended" if stops_server else "will see no new data"
+    primary = removal.members[0].name
+    return f"Applications stay connected to {primary}. Any sessions on {removal.name} {fate}."
 
 
 def _consequences(removal: _Removal) -> Iterator[str]:
@@ -512,7 +518,7 @@ def _clean_host(removal: _Removal) -> bool:
         results = [session.plan.undo(entry, [removal.host.machine]) for entry in removal.entries]
         record.forget(*(undone.entry for undone in results if undone.result is Result.UNDONE))
     for undone in results:
-        click.echo(undone)
+        session.plan.report(undone)
     return all(undone.result is Result.UNDONE for undone in results)
 
 
@@ -522,6 +528,8 @@ def _reminders(removal: _Removal) -> Iterator[str]:
         yield (
             f"If the node's host comes back, run this again to clean it up: failoverd remove {name}"
         )
+    if balancer_text.is_balanced(cluster, removal.members[0]):
+        yield balancer_text.removal_advice(name)
     for target in cluster.redirect:
         if target.haproxy is not None and not target.haproxy.server:
             server = target.haproxy.servers.get(name, name)

@@ -41,8 +41,8 @@ class Replacement:
         """Yield the lines that tell the operator what the confirmation means."""
         if self.addresses:
             yield (
-                f"\nThis replaces the failoverd at {listed(self.addresses)}, which is not"
-                " monitoring the cluster, and revokes its access.\nContinue only if it is gone for"
+                f"This replaces the failoverd at {listed(self.addresses)}, which is not"
+                " monitoring the cluster,\nand revokes its access. Continue only if it is gone for"
                 " good."
             )
         if self.roles:

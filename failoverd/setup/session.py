@@ -91,7 +91,12 @@ class Session:
 
 @contextlib.contextmanager
 def open_session(
-    file: Path, cluster: str | None, daemon: DaemonLink, confirm: Callable[[str], None]
+    file: Path,
+    cluster: str | None,
+    daemon: DaemonLink,
+    confirm: Callable[[str], None],
+    *,
+    verbose: bool = False,
 ) -> Iterator[Session]:
     """Load the configuration and setup's saved state for an `add` or `remove` command.
 
@@ -104,7 +109,7 @@ def open_session(
     record = Record(local, folder, scope_of(file, configuration.name))
     unfinished = Unfinished(local, folder, configuration.name)
     with logged_in() as logins:
-        plan = ConfirmedPlan(confirm, record)
+        plan = ConfirmedPlan(confirm, record, verbose=verbose)
         yield Session(configuration, local, record, unfinished, logins, daemon, plan)
 
 

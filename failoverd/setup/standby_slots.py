@@ -56,7 +56,7 @@ def _record_step(member: Member, limit_mb: int) -> Step:
         f"{path}: records that the limit of {limit_mb}MB is failoverd's",
         f"select pg_read_file('{LIMIT_RECORD}', 0, 20, true) = '{limit_mb}' || chr(10)",
         f"copy (select {limit_mb}) to {sql_literal(path)};",
-    )
+    ).routine("a record of the slot limit")
 
 
 def slot_warnings(servers: Sequence[Member], *, has_run_steps: bool) -> Iterator[str]:

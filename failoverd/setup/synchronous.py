@@ -7,7 +7,6 @@ failoverd wrote, because without the daemon nobody would drop a lost standby fro
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Collection, Iterator, Sequence
 
 from failoverd.config.daemon_section import Daemon
@@ -21,7 +20,7 @@ from failoverd.setup.findings import Member
 from failoverd.setup.hosts import SetupError
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import RELOAD, Step, server_arguments, sql_step
-from failoverd.text import sql_identifier, sql_literal
+from failoverd.text import shell_word, sql_identifier, sql_literal
 
 SETTING = "synchronous_standby_names"
 _DAEMONS_FORMAT = re.compile(r'ANY \d+ \("[^"]+"(, "[^"]+")*\)')
@@ -98,7 +97,7 @@ def refuse_if_commits_would_hang(
     if not _waits_for_replay(primary):
         staying += filter(requirement.covers, primary.server.sql["keepers"])
     if len(staying) < requirement.count:
-        reset = shlex.quote(f"alter system set {SETTING} = ''")
+        reset = shell_word(f"alter system set {SETTING} = ''")
         raise SetupError(
             f"refused: commits on {primary.name} wait for {node} ({SETTING} = '{setting}'), and"
             " would hang without it. failoverd does not weaken a setting that it does not manage.\n"

@@ -20,11 +20,12 @@ from failoverd.config.document import ConfigurationErrors
 from failoverd.config.load import load
 from failoverd.config.models import Configuration, Keeper
 from failoverd.config.policy import keeper_directory
-from failoverd.setup import keeper_service, steps
+from failoverd.setup import balancer_text, keeper_service, steps
 from failoverd.setup.confirmed_plan import ConfirmedPlan
 from failoverd.setup.hosts import SetupError, Shell, logged_in, this_machine
 from failoverd.setup.installed import live_daemons
 from failoverd.setup.plan import REPLICATION
+from failoverd.setup.plan_text import NO_INTERRUPTION, hosts_by_text
 from failoverd.setup.record import Record
 from failoverd.setup.record_entry import Entry, entry_of
 from failoverd.setup.step_kinds import Kind
@@ -45,6 +46,7 @@ class UndoRequest:
     hosts: tuple[str, ...] = ()
     cluster: str | None = None
     to_print: bool = False
+    verbose: bool = False
 
 
 class PartialUndoError(SetupError):
@@ -62,10 +64,7 @@ def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon:
     """Remove what setup installed. Return 1 if something could not be removed, and 0 otherwise."""
     file, local = request.file, this_machine(request.file.parent)
     record = Record(local, str(file.parent))
-    try:
-        configuration = load(file, check_files=False)
-    except ConfigurationErrors:
-        configuration = None
+    configuration = _configuration_if_valid(file)
     if not (record.made or configuration or request.hosts):
         raise SetupError(
             f"nothing to undo: `failoverd setup` has no record in {file.parent}.\n"
@@ -73,7 +72,7 @@ def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon:
         )
     _refuse_partial_undo(request, record, configuration)
     state_dir = (configuration.daemon if configuration else Daemon()).state_dir
-    plan = ConfirmedPlan(confirm, record)
+    plan = ConfirmedPlan(confirm, record, verbose=request.verbose)
     with logged_in() as logins:
         logged = logins.to_all([e.target for e in record.made if e.target], directly=False)
         nodes = nodes_to_survey(record, configuration, file, request.hosts)
@@ -84,7 +83,9 @@ def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon:
             click.echo("\n".join(undo.to_paste()))
             return 0
         _refuse_live_daemons(survey, but_own=True)
-        plan.propose((), {}, to_undo=undo.to_remove, after=list(undo.remarks()))
+        plan.propose(
+            (), {}, effect=list(undo.effect()), to_undo=undo.to_remove, after=list(undo.remarks())
+        )
         has_stopped = bool(record.made) and all(e.daemon_stopped for e in record.made)
         end_daemon(local, None if has_stopped or survey.is_settled else state_dir)
         if undo.stalling_primaries:
@@ -101,17 +102,43 @@ def undo_setup(request: UndoRequest, confirm: Callable[[str], None], end_daemon:
         if late := [entry_of(step, target) for step, target in after.synchronous_steps()]:
             is_complete &= _clear_again(plan, late, after)
             after = survey_nodes(logins, nodes)
-        for where, note in (*after.leftovers(), *_keepers_left(survey, local, configuration)):
-            click.echo(f"left  {where}: {note}")
+    _list_leftovers([*after.leftovers(), *_keepers_left(survey, local, configuration)])
     if is_complete:
-        _list_local_files(local, file.parent, state_dir)
+        _list_local_files(local, file.parent, state_dir, verbose=request.verbose)
+    _print_verdict(after, is_complete=is_complete, had_health_checks=bool(undo.health_ports))
     return int(not is_complete)
 
 
-def _list_local_files(local: Shell, *directories: Path) -> None:
+def _configuration_if_valid(file: Path) -> Configuration | None:
+    try:
+        return load(file, check_files=False)
+    except ConfigurationErrors:
+        return None
+
+
+def _list_leftovers(notes: Sequence[tuple[str, str]]) -> None:
+    for note, hosts in hosts_by_text(notes).items():
+        click.echo(f"left  {hosts}: {note}")
+
+
+def _print_verdict(after: Survey, *, is_complete: bool, had_health_checks: bool) -> None:
+    if had_health_checks:
+        click.echo("A load balancer that still uses the health checks refuses all connections.")
+    names = after.primary_names
+    primaries = f" {they(names, 'is the primary', 'are the primaries')}." if names else ""
+    click.echo(
+        f"The setup is undone, and failoverd no longer fails over.{primaries}"
+        if is_complete
+        else "The undo is incomplete. Fix what is marked `kept`, then run the same command again."
+    )
+
+
+def _list_local_files(local: Shell, *directories: Path, verbose: bool) -> None:
     listing = f"find {shlex.join(map(str, directories))} -maxdepth 1 -type f"
     if files := sorted(local.run(listing).output.splitlines()):
-        click.echo(f"left  this machine: {listed(files)}")
+        folders = dict.fromkeys(str(Path(file).parent) for file in files)
+        what = listed(files) if verbose else f"files in {listed(folders)}"
+        click.echo(f"left  this machine: {what}")
 
 
 def _clear_again(plan: ConfirmedPlan, entries: Sequence[Entry], survey: Survey) -> bool:
@@ -122,7 +149,7 @@ def _clear_again(plan: ConfirmedPlan, entries: Sequence[Entry], survey: Survey) 
     _end_daemon_sessions(survey)
     results = [plan.undo(e, [survey.hosts[e.target].member.host.machine]) for e in entries]
     for undone in results:
-        click.echo(undone)
+        plan.report(undone)
     return all(undone.result is Result.UNDONE for undone in results)
 
 
@@ -226,6 +253,7 @@ class _Undo:
         clusters = [] if configuration is None else list(configuration.clusters.values())
         self._role = clusters[0].replication.user if clusters else REPLICATION
         self._password_files = {str(cluster.replication.password_file) for cluster in clusters}
+        self._served = [cluster.health_checks for cluster in clusters if cluster.health_checks]
         self._in_use = ""
         if users := survey.replicating_as(self._role):
             self._in_use = f"{they(users, 'replicates', 'replicate')} as {self._role}"
@@ -255,6 +283,30 @@ class _Undo:
         running = [] if self._has_lasting_keeper else self._survey.running
         return [member.name for member in running if depends_on_keeper(member)]
 
+    @property
+    def health_ports(self) -> list[int]:
+        """Return the ports on which the responders or the daemon answer health checks."""
+        hosts = [installed.member.host for installed in self._survey.hosts.values()]
+        return sorted(
+            {port for section in self._served for port in section.ports.values()}
+            | {
+                balancer_text.check_on(host, host.health_address).port
+                for host in hosts
+                if host.health_address and "patroni" not in host.managers
+            }
+        )
+
+    def effect(self) -> Iterator[str]:
+        """Yield the lines that say what applications will notice."""
+        if self.health_ports:
+            yield balancer_text.undo_warning(self.health_ports, self._survey.primary_names)
+            yield "Applications that connect directly stay connected, and no server is restarted."
+        else:
+            yield NO_INTERRUPTION
+        commits = ", and commits become asynchronous" if self._settings else ""
+        yield f"A failed primary will no longer be replaced{commits}."
+        yield from self._warnings()
+
     def remarks(self) -> Iterator[str]:
         """Yield what the plan says besides the removals."""
         if not self.to_remove:
@@ -262,7 +314,6 @@ class _Undo:
         yield _STOPS_DAEMON
         if self._has_lasting_keeper:
             yield "Its keeper is stopped once commits no longer wait for it."
-        yield from self._warnings()
 
     def _warnings(self) -> Iterator[str]:
         for node in self.stalling_primaries:
@@ -299,8 +350,8 @@ class _Undo:
         return None
 
     def to_paste(self) -> Iterator[str]:
+        yield from (f"# {line}" for text in self.effect() for line in text.splitlines())
         yield "# Stop failoverd first. Then run these commands in order, as root."
-        yield from (f"# {warning}" for warning in self._warnings())
         for entry in (*self._settings, *self._primary_gates):
             yield f"\n# On {label(entry)}\n(\n{undo_script(entry)})"
         if self._has_lasting_keeper and not self._survey.may_miss_primary:
@@ -371,7 +422,7 @@ class _Undo:
         )
         if undone.was_modified and entry.path == self._file:
             undone = Undone(entry, Result.LEFT, "the file was edited after setup wrote it")
-        click.echo(undone)
+        plan.report(undone)
         if self._rank(entry) == 0 and self._survey.is_gate_still_closed(entry.target):
             raise SetupError(
                 f"the start gate of the primary {entry.node} is still closed, so nothing else"

@@ -39,8 +39,11 @@ class Undone:
 def label(entry: Entry) -> str:
     """Describe a change that setup made, on one line that begins with the name of its host."""
     title = entry.title.splitlines()[0].rstrip(":")
-    subject = "the rules " if entry.kind == Kind.ACCESS_RULES else ""
-    return f"{entry.node or 'this machine'}: {subject}{title}"
+    if entry.kind == Kind.ACCESS_RULES:
+        title = f"the rules for {entry.arguments.get('from', 'failoverd')} {title}"
+    elif entry.kind == Kind.SERVICE:
+        title = "stop and disable failoverd.service"
+    return f"{entry.node or 'this machine'}: {title}"
 
 
 def undo_script(entry: Entry, keep_role: str = "") -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -18,7 +17,7 @@ from failoverd.setup.run_steps import look_at
 from failoverd.setup.standby_slots import LIMIT_RECORD
 from failoverd.setup.steps import KEEPER_RULE, PASSFILE, Step
 from failoverd.setup.synchronous import SETTING, clearing_step, is_only_the_daemons
-from failoverd.text import listed, sql_literal
+from failoverd.text import listed, shell_word, sql_literal
 
 _SERVER_ARGUMENTS = ("data_dir", "bin_dir", "socket_dir", "owner", "superuser", "state_dir")
 
@@ -119,6 +118,10 @@ class Survey:
     @property
     def primaries(self) -> list[str]:
         return [target for target in self.hosts if self._primary_for(target) == target]
+
+    @property
+    def primary_names(self) -> list[str]:
+        return [self.hosts[target].member.name for target in self.primaries]
 
     @property
     def may_miss_primary(self) -> bool:
@@ -258,13 +261,13 @@ def _settings_left(member: Member) -> Iterator[str]:
             "      To reset it: psql -c 'alter system reset max_slot_wal_keep_size'"
         )
     if setting := sql["synchronous"]:
-        reset = shlex.quote(f"alter system set {SETTING} = ''")
+        reset = shell_word(f"alter system set {SETTING} = ''")
         yield (
             f"{SETTING} = '{setting}', so commits wait while those standbys are away\n"
             f"      To clear it: psql -c {reset} -c 'select pg_reload_conf()'"
         )
     for slot in sql["slots"]:
-        drop = shlex.quote(f"select pg_drop_replication_slot({sql_literal(slot['name'])})")
+        drop = shell_word(f"select pg_drop_replication_slot({sql_literal(slot['name'])})")
         if slot["active"]:
             yield (
                 f"the replication slot {slot['name']}, which is in use and retains WAL while its"

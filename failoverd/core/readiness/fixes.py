@@ -163,5 +163,7 @@ def alter_system(
     """Return a fix that changes a setting with ALTER SYSTEM. `value` must be quoted as SQL."""
     change = f"alter system set {setting} = {value}"
     if restart:
-        return as_postgres(node, psql(change), "then restart PostgreSQL")
+        return as_postgres(
+            node, psql(change), "then restart PostgreSQL (a primary only with failoverd restart)"
+        )
     return as_postgres(node, psql(change, RELOAD), note)

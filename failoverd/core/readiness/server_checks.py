@@ -93,7 +93,7 @@ def rewind(survey: Survey, node: NodeName, server: ServerReadiness) -> Check | N
     return warns(
         "wal_log_hints and data checksums are both off: after a failover this node would need a"
         " new base backup",
-        alter_system(node, "wal_log_hints", "on", restart=True),
+        here("failoverd set wal_log_hints=on", "this offers a rolling restart"),
     )
 
 

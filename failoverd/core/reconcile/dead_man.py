@@ -421,8 +421,9 @@ def why_no_proof(machine: Machine, now: Now, policy: Policy) -> str:
     """Return why the switch could not fence the primary if its host were lost now, or ""."""
     arming = machine.dead_man
     if arming is None or not arming.can_prove:
-        why = why_not_armed(machine, now, policy)
-        return f"the dead-man switch is not armed{' yet' if why == _ABOUT_TO_ARM else f': {why}'}"
+        if is_being_armed(machine, now, policy):
+            return "the dead-man switch is not armed yet"
+        return f"the dead-man switch is not armed: {why_not_armed(machine, now, policy)}"
     for report in map(machine.view.report, sorted(arming.standbys)):
         if not report.is_standby or report.host.look.outcome not in (Outcome.OK, Outcome.NOT_TRIED):
             fault = "host cannot be probed" if report.is_standby else "server does not answer"
@@ -444,6 +445,12 @@ def why_not_to_count_on(machine: Machine, now: Now, policy: Policy) -> str:
         return ""
     why = why_not_armed(machine, now, policy)
     return "" if why == _ABOUT_TO_ARM else why
+
+
+def is_being_armed(machine: Machine, now: Now, policy: Policy) -> bool:
+    """Return whether the switch is not armed yet, and nothing is known to stand in the way."""
+    is_unarmed = bool(why_not_armed(machine, now, policy))
+    return is_unarmed and not why_not_to_count_on(machine, now, policy)
 
 
 _ABOUT_TO_ARM = "the switch is about to be armed"

@@ -15,7 +15,7 @@ from failoverd.core.facts.safeguards import Safeguard
 from failoverd.core.facts.sync_guarantee import Requirement, clear_setting_command, parse_setting
 from failoverd.core.failover.sync_setting import has_fallen_back
 from failoverd.core.policy import Mode, Policy
-from failoverd.core.reconcile.dead_man import why_not_armed, why_not_to_count_on
+from failoverd.core.reconcile.dead_man import is_being_armed, why_not_armed
 from failoverd.core.reconcile.sync_standbys import unnamed_receivers
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.state.machine import Machine, mode_of
@@ -57,13 +57,11 @@ def pending_resume(machine: Machine, now: Now, policy: Policy) -> Iterator[str]:
     yield from _pending_change(machine)
     arming = machine.dead_man
     is_requested = arming is not None and arming.phase is Phase.ASKED
-    why = why_not_armed(machine, now, policy)
-    if (
-        why
-        and isinstance(machine.state, Watching)
-        and (is_requested or not why_not_to_count_on(machine, now, policy))
-    ):
-        yield f"the dead-man switch is not armed: {why}"
+    if isinstance(machine.state, Watching):
+        if is_being_armed(machine, now, policy):
+            yield "the dead-man switch is not armed yet"
+        elif is_requested and (why := why_not_armed(machine, now, policy)):
+            yield f"the dead-man switch is not armed: {why}"
     if machine.relaxed is None and machine.synchronous is None:
         yield from pending_relax(machine, policy)
 

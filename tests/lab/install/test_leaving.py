@@ -184,10 +184,10 @@ def test_setup_and_undo_keep_secrets_out_of_the_server_logs(lab):
     pg2.start()
     log_everything(pg1, pg2)
     done = operator.types(f"failoverd {' '.join(SETUP)}")
-    assert "done  pg2: application_name=pg2" in done.stdout, done
+    assert "- pg2: application_name=pg2" in done.stdout, done
     # Without the files of the first run, the second one replaces it.
     done = operator.types(f"rm /etc/failoverd/*; failoverd {' '.join(SETUP)}")
-    assert "done  pg2: revoke the old SSH key" in done.stdout, done
+    assert "- pg1 and pg2: revoke the old SSH key" in done.stdout, done
     done = operator.types(f"rm /etc/failoverd/*; failoverd {' '.join(UNDO)} pg1 pg2")
     assert done.returncode == 0, done
     assert (our_files(pg1), our_files(pg2), pg1.sql(ROLES)) == ([], [], "")

@@ -8,6 +8,7 @@ import pytest
 
 from tests.lab.harness.debian import DebianHost
 from tests.lab.harness.newcomer import FreshHost, Newcomer, written
+from tests.lab.harness.screens import assert_plans
 from tests.lab.harness.systemd_host import SystemdHost
 from tests.support.written import block
 
@@ -65,6 +66,7 @@ def test_setup_leads_to_a_passing_check_and_undo_removes_everything(lab, hosts, 
     assert done.returncode == 0, done.stdout
     assert warnings(done.stdout) == expected, done.stdout
     assert len(done.stdout.splitlines()) <= 50, done.stdout
+    assert_plans(done.stdout, 10)
     assert "A bare `pg_ctl start` bypasses the gate" in done.stdout
     assert ("/15/main || exit" in done.stdout) is (hosts is FreshHost)
     assert "dead_man" in operator.types(f"cat {CONFIG}").stdout
@@ -81,6 +83,7 @@ def test_setup_leads_to_a_passing_check_and_undo_removes_everything(lab, hosts, 
     undone = operator.answers("failoverd setup --undo", YES)
     assert undone.returncode == 0, undone.stdout
     assert "kept" not in undone.stdout
+    assert_plans(undone.stdout, 10)
     assert gate_files(pg1) == []
     assert pg1.sql("select count(*) from pg_roles where rolname like 'failoverd%'") == "0"
     assert pg1.sql("show wal_keep_size") == "0"

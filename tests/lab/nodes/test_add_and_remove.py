@@ -8,6 +8,7 @@ from tests.lab.harness.growing import Growing, our_files, slots
 from tests.lab.harness.lab import make_synchronous
 from tests.lab.harness.machine import BIN_DIR
 from tests.lab.harness.powered import DebianServer, PgdgServer, PoweredMonitor
+from tests.lab.harness.screens import assert_plans
 from tests.lab.harness.server import DATA_DIR, HOME
 from tests.support.written import block
 
@@ -47,6 +48,7 @@ def test_cluster_grows_from_one_server_and_shrinks_back(lab):
     adopted = operator.checked(operator.answers("failoverd setup pg3", YES))
     assert "runs a standby of this cluster" in adopted
     assert "Monitor them too?" not in adopted
+    assert_plans(adopted, 12)
     assert "Everything is already set up" in operator.runs("failoverd setup --yes pg3")
     operator.sees(lambda: operator.is_protected("pg2", "pg3"), "the switch relies on both")
     pg1.wait_for_sql("show synchronous_standby_names", 'ANY 1 ("pg2", "pg3")')
@@ -55,7 +57,7 @@ def test_cluster_grows_from_one_server_and_shrinks_back(lab):
     assert "failoverd remove pg3" in operator.runs("failoverd setup --undo --yes pg3", 2)
     ledger = lab.app.start_ledger(lab.servers, rate=50)
     ledger.wait_for(10)
-    operator.checked(operator.answers(REMOVE, YES))
+    assert_plans(operator.checked(operator.answers(REMOVE, YES)), 15)
     assert (slots(pg1), our_files(pg3), pg3.postmaster) == (["pg2"], [], None)
     assert (pg3.data / "PG_VERSION").exists()
     assert pg1.sql("show synchronous_standby_names") == 'ANY 1 ("pg2")'

@@ -90,7 +90,7 @@ def test_answer_for_a_balancer_ends_in_a_passing_check_that_notices_a_lost_strea
     done = monitor.run(terminal, input="4\ny\n", check=False, timeout_s=300)
     (lab.directory / "setup.txt").write_text(done.stdout)
     assert (done.returncode, "on-marked-down shutdown-sessions" in done.stdout) == (0, True), done
-    assert len(done.stdout.splitlines()) <= 50, done.stdout
+    assert len([line for line in done.stdout.splitlines() if line[:4] != "    "]) <= 50, done.stdout
 
     streaming = "/replica?replication_state=streaming"
     assert [status_of(monitor, pg1, "/primary"), status_of(monitor, pg2, streaming)] == [200, 200]

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 from structlog.testing import capture_logs
 
+from failoverd.cli.status import status_screen
 from failoverd.core.facts.cluster import Evidence, GateState, ProofKind
 from failoverd.core.policy import OnCrash
 from failoverd.core.state.effects import Restart
@@ -15,7 +16,7 @@ from failoverd.daemon.notifications import restart_notices
 from failoverd.observability import log
 from failoverd.observability.history import Incidents
 from tests.support.builders import PAIR, WORDS
-from tests.support.reported import reported
+from tests.support.reported import Reported, reported
 from tests.support.unattended import (
     UNATTENDED,
     detached_standby,
@@ -63,6 +64,24 @@ def test_headline_is_not_all_is_well_while_the_dead_man_switch_is_unarmed():
     assert [fault["action"] for fault in status["coverage"].values()] == ["failover", "wait"]
     assert cluster.metric("covered", fault="host_loss") == 0
     assert cluster.metric("coverage_configured", fault="host_loss") == 1
+
+
+def test_switch_that_is_being_armed_raises_no_alarm():
+    cluster = Reported(UNATTENDED)
+    for _ in range(3):
+        cluster.sees(primary(GateState.CLOSED), standby(GateState.CLOSED)).set_gates()
+    lines = status_screen(cluster.status()).splitlines()
+    assert lines[0].endswith("Protection against a lost host starts in a few seconds.")
+    assert "The dead-man switch is being armed." in lines
+    assert cluster.metric("covered", fault="host_loss") == 0
+
+
+def test_status_does_not_repeat_that_no_standby_can_take_over():
+    cluster = Reported(UNATTENDED)
+    for _ in range(3):
+        cluster.sees(primary(GateState.CLOSED), down_standby()).set_gates()
+    screen = status_screen(cluster.status())
+    assert ("no standby would take over" in screen, "not armed" in screen) == (True, False)
 
 
 async def test_restarted_standby_is_shown_counted_and_listed(tmp_path):

@@ -53,6 +53,18 @@ def test_headline_during_failover_names_the_current_step():
     assert now.startswith("Failing over: fencing pg1.\npg1 has crashed")
 
 
+def test_previous_failover_is_hidden_during_the_next():
+    entries = [(now.wall, entry) for *_, entry, now in failover().steps if entry is not None]
+    last, story = {**summary("main", 1, entries), "new_primary": "pg1"}, Story().all_well()
+
+    def details():
+        return status_document("main", story.machine, story.now, story.policy, last)["details"]
+
+    assert "Failed over" in " ".join(details())
+    story.primary_dies()
+    assert "Failed over" not in " ".join(details())
+
+
 def test_paused_headline_names_operator_and_resume_command():
     story = Story().all_well()
     story.happens(OperatorPause("ann"))

@@ -55,7 +55,6 @@ def test_patronis_address_replaces_the_installed_one_which_is_otherwise_kept(tmp
     plan = balancer.health_steps(gates, Shell(""), file, None, {"pg1": "0.0.0.0:8008"})
     assert addresses(plan) == ["0.0.0.0:8008", "127.0.0.1:8009"]
     assert "0.0.0.0:8008" in " ".join(summarize_plan(plan))
-    assert "on-marked-down shutdown-sessions" in balancer.advice(plan)[0]
 
 
 @pytest.mark.parametrize(

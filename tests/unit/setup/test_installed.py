@@ -215,6 +215,7 @@ def test_slots_and_a_synchronous_setting_that_stay_are_named():
         "the replication slot pg2",
         "the replication slot pg3",
     ]
+    assert notes[-1].endswith("psql -c \"select pg_drop_replication_slot('pg3')\"")
 
 
 def test_keeper_on_another_monitor_is_found_by_its_rule():

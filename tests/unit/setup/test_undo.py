@@ -96,6 +96,7 @@ def test_changed_file_is_kept_and_a_second_undo_needs_no_daemon(tmp_path):
     key.write_text("another")
     result = undo(tmp_path)
     assert (result.exit_code, "kept  this machine: the key" in result.output) == (1, True)
+    assert result.output.splitlines()[-1].startswith("The undo is incomplete.")
     assert "daemon_stopped" in json.loads((tmp_path / "setup.json").read_text())[0]
     key.write_text("x")
     assert (undo(tmp_path).exit_code, list(tmp_path.iterdir())) == (0, [])
@@ -185,7 +186,23 @@ def test_host_keys_of_setup_and_add_are_listed_and_removed_as_one_change(tmp_pat
     file.write_text("mine 0\n")
     keys = [steps.known_hosts(str(file), lines, "the keys") for lines in (["a 1", "b 2"], ["c 3"])]
     make(tmp_path, keys[0], config_step(tmp_path), keys[1])
-    output = undo(tmp_path).output
+    output = undo(tmp_path, "--verbose").output
     assert output.count("- this machine: the keys") == 1
     assert output.count("undone  this machine: the keys") == 1
     assert (list(tmp_path.iterdir()), file.read_text()) == ([file], "mine 0\n")
+
+
+@pytest.mark.parametrize("words", [[], ["--print"]])
+def test_plan_begins_with_a_warning_if_the_daemon_answers_health_checks(tmp_path, words):
+    text = CONFIG.format(tmp_path).replace("nodes:", "health_checks: {ports: {pg1: 8001}}, nodes:")
+    (tmp_path / "config.yaml").write_text(text)
+    first = undo(tmp_path, *words).output.strip().splitlines()[0]
+    assert "will refuse all connections, because its checks on port 8001" in first
+
+
+def test_output_has_the_effect_one_list_and_a_verdict(tmp_path):
+    make(tmp_path, config_step(tmp_path))
+    first, *middle, last = undo(tmp_path).output.strip().splitlines()
+    assert first.startswith("Applications stay connected")
+    assert [line for line in middle if "config.yaml" in line] == ["  - this machine: config.yaml"]
+    assert last.startswith("The setup is undone")
