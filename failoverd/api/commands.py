@@ -26,6 +26,7 @@ from failoverd.config.files import read_token
 from failoverd.core.facts.cluster import Instant, NodeName, WallTime
 from failoverd.core.state import events
 from failoverd.core.state.events import Command, Order, Trigger
+from failoverd.core.state.hold import HoldPurpose
 from failoverd.observability import log
 from failoverd.observability.documents import Differences, Readiness, RestartPlan
 from failoverd.text import on_one_line
@@ -256,6 +257,19 @@ def _maintenance(by: str, body: dict[str, Any]) -> Command:
     return events.OperatorPause(by, until, why) if on else events.OperatorResume(by)
 
 
+def _hold(by: str, body: dict[str, Any]) -> Command:
+    purpose, reason = body.get("purpose"), body.get("reason", "")
+    if not isinstance(purpose, str) or purpose not in tuple(HoldPurpose):
+        raise ValueError("purpose: expected restore or upgrade")
+    if not isinstance(reason, str):
+        raise ValueError("reason: expected a string")  # noqa: TRY004
+    return events.OperatorHolds(by, _node(body), HoldPurpose(purpose), reason)
+
+
+def _adopt(by: str, body: dict[str, Any]) -> Command:
+    return events.OperatorAdopts(by, _node(body), body.get("accept_identity") is True)
+
+
 def _relax(by: str, body: dict[str, Any]) -> Command:
     seconds, cancel = _seconds(body), body.get("cancel", False)
     if not isinstance(cancel, bool) or cancel == (seconds is not None):
@@ -320,11 +334,12 @@ COMMANDS: dict[str, CommandParser] = {
     "pause": _pause,
     "resume": lambda by, _: events.OperatorResume(by),
     "maintenance": _maintenance,
+    "hold": _hold,
     "relax": _relax,
     "fenced": _fenced,
     "fence": lambda by, body: events.OperatorFences(by, _node(body)),
     "unfence": lambda by, body: events.OperatorUnfences(by, _node(body)),
-    "adopt": lambda by, body: events.OperatorAdopts(by, _node(body)),
+    "adopt": _adopt,
     "accept": lambda by, body: events.OperatorAccepts(by, _node(body)),
     "rejoin": lambda by, body: events.OperatorRejoins(by, _node(body)),
     "rebuild": _rebuild,

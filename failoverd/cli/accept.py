@@ -73,7 +73,7 @@ def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
         f"About to adopt {node} as the primary of {obj.cluster} and stop monitoring the previous"
         " cluster. Do this only after an upgrade, or if the whole cluster was reinitialized."
     )
-    obj.act("adopt", {"node": node})
+    obj.act("adopt", {"node": node, "accept_identity": True})
 
 
 def _accept_host_key(obj: Context, node: str) -> None:

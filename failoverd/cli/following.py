@@ -41,6 +41,12 @@ def follows(seconds: float) -> Decorated:
     return lambda command: wait(limit(command))
 
 
+def is_given(parameter: str) -> bool:
+    """Return whether the operator has passed an option, rather than left it at its default."""
+    source = click.get_current_context().get_parameter_source(parameter)
+    return source is not click.core.ParameterSource.DEFAULT
+
+
 SERVES = frozenset({"healthy", "read_only", "sync_blocked"})
 """The diagnoses which mean that the primary is running and accepts connections."""
 
@@ -80,7 +86,7 @@ def over_since(accepted_at: float) -> Callable[[Status], bool]:
     def over(now: Status) -> bool:
         if is_blocked(now):
             return bool(now["since_s"] <= time.monotonic() - accepted_at)  # noqa: TID251
-        return bool(now["state"] == "watching")
+        return now["state"] == "watching" or (now["state"] == "paused" and bool(now.get("hold")))
 
     return over
 

@@ -7,6 +7,7 @@ import sys
 import click
 
 from failoverd.cli.context import (
+    EXIT_USAGE,
     Context,
     duration_s,
     fail,
@@ -14,9 +15,11 @@ from failoverd.cli.context import (
 )
 from failoverd.cli.following import (
     follows,
+    is_given,
     yes_option,
 )
 from failoverd.cli.operator_commands import switch_over, warn_of_unreplicated_data
+from failoverd.cli.restore import current_status, hold_primary
 from failoverd.cli.verification import VERIFY_S, pending, verify
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time, pause_warning
@@ -34,17 +37,35 @@ from failoverd.observability.headline import clock_time, pause_warning
 )
 @click.option("--reason", default="", help="Reason to record in the log.")
 @click.option("--switchover", is_flag=True, help="If NODE is the primary, switch over first.")
+@click.option(
+    "--restore", is_flag=True, help="Prepare to restore NODE, the primary, from a backup."
+)
+@click.option("--upgrade", is_flag=True, help="Prepare to run pg_upgrade on NODE, the primary.")
 @follows(VERIFY_S)
 @yes_option
 @click.pass_obj
 def maintenance(
-    obj: Context, on_or_off: str, node: str | None, *, duration: str, reason: str, switchover: bool
+    obj: Context,
+    on_or_off: str,
+    node: str | None,
+    *,
+    duration: str,
+    reason: str,
+    switchover: bool,
+    **purposes: bool,
 ) -> None:
     """Put NODE into maintenance before working on it: it is not promoted or reported as down.
 
     Without NODE, failovers are suspended for the whole cluster, as with `failoverd pause`.
     """
-    status = obj.status()
+    if chosen := [purpose for purpose, is_set in purposes.items() if is_set]:
+        if on_or_off == "off" or node is None:
+            fail(f"expected: failoverd maintenance on NODE --{chosen[0]}", EXIT_USAGE)
+        if len(chosen) > 1 or switchover or is_given("duration"):
+            fail("--restore and --upgrade exclude each other, --switchover and --for", EXIT_USAGE)
+        hold_primary(obj, node, chosen[0], reason)
+        return
+    status = current_status(obj)
     if node is not None:
         require_node(node, status["nodes"])
     if on_or_off == "off":

@@ -40,6 +40,7 @@ from failoverd.cli.following import (
     was_reverted,
     yes_option,
 )
+from failoverd.cli.restore import adopt_restored, current_status, going_back_text, is_about_restore
 from failoverd.cli.verification import VERIFY_S, pending, verify
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time
@@ -95,7 +96,7 @@ def confirm_fenced(
     if not obj.yes and click.prompt(f"Type the {kind}'s name to confirm") != name:
         fail("The name does not match. Nothing was done.")
     message = f"Accepted: continuing without {subject}, which you have confirmed to be off."
-    before = obj.status()
+    before = current_status(obj)
     accepted_at = _act_between_attempts(obj, "fenced", body, message)
     old = before["primary"] or ""
     old_site = before["nodes"][old].get("site") if old and site else None
@@ -207,6 +208,10 @@ def unfence(obj: Context, node: str) -> None:
 @click.pass_obj
 def adopt(obj: Context, node: str) -> None:
     """Accept NODE as the primary, for example after a restore or an upgrade."""
+    status = current_status(obj, node)
+    if is_about_restore(status, node):
+        adopt_restored(obj, status, node)
+        return
     obj.confirm(
         f"About to adopt {node} as the primary of cluster {obj.cluster}. Writes that exist only on"
         f" another server will be lost.\nIf {node} was reinitialized or upgraded, failoverd stops"
@@ -249,7 +254,12 @@ def failover(
     before, old = obj.with_primary()
     if before["incident"] and (block := before["blocked"]) and block["advice"] and not dry_run:
         fail(f"refused: a failover has already begun, and is blocked. To do: {block['advice']}")
-    _say_what_would_be_done(before, to, accepts_loss=accepted is not None or overrule_synchronous)
+    if going_back := going_back_text(before, to):
+        click.echo(going_back)
+        current_status(obj)
+    else:
+        accepts_loss = accepted is not None or overrule_synchronous
+        _say_what_would_be_done(before, to, accepts_loss=accepts_loss)
     if dry_run:
         tell_dry_run(obj, body)
     target = to or "the best standby"

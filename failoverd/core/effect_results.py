@@ -172,6 +172,8 @@ def _note_loss_to_measure(machine: Machine, reply: Replied, *_: object) -> Machi
             memory, is_proven = machine.memory, loss.proven and not loss.unverified
             if memory.primary is None or at is None or end is not None or is_proven:
                 return machine
+            if memory.is_primary_abandoned:
+                return machine
             pending = LossToMeasure(
                 memory.primary,
                 machine.epoch,

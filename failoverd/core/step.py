@@ -19,6 +19,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.reconcile.crash_restarts import update_restarts
 from failoverd.core.reconcile.dead_man import after_late_thaw, update_dead_man
 from failoverd.core.reconcile.forgotten_freezes import update_forgotten_freezes
+from failoverd.core.reconcile.hold import update_hold
 from failoverd.core.reconcile.keeper import update_keep_from
 from failoverd.core.reconcile.logical_slots import update_logical_slots
 from failoverd.core.reconcile.membership import forget_removed_nodes
@@ -104,6 +105,7 @@ def decide(machine: Machine, event: events.Event, now: Now, policy: Policy) -> M
             machine, state = apply_command(machine, event, now, policy)
     machine, state = settle_power_off(machine, state, now, policy)
     machine = enter_state(machine, state, now)
+    machine = update_hold(machine, event, now, policy)
     if machine.is_redirecting:  # The daemon may be stopped before its next probe.
         machine = update_keep_from(machine, policy)
     machine = note_switchover(before, machine, now)

@@ -67,6 +67,7 @@ from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
 from failoverd.core.reconcile.split_brain import split_brain_text
 from failoverd.core.state import effects, results
 from failoverd.core.state.events import Event, Replied, Trigger
+from failoverd.core.state.hold import HoldPhase
 from failoverd.core.state.jobs import start_by_hand_advice
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import (
@@ -163,6 +164,8 @@ def watching(
     if machine.paused_by is not None and not (diagnosis in FINE and leads_standbys(machine)):
         return Paused(machine.paused_by)
     match diagnosis:
+        case _ if machine.hold is not None and machine.hold.phase is HoldPhase.STARTING:
+            return state
         case Diagnosis.BLIND:
             return state
         case Diagnosis.SPLIT_BRAIN:

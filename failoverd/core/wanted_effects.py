@@ -22,6 +22,7 @@ from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.crash_restarts import restart_effects
 from failoverd.core.reconcile.dead_man import arm_effects, disarm_effects, standbys_counted_on
+from failoverd.core.reconcile.hold import hold_effects
 from failoverd.core.reconcile.logical_slots import is_dropping_held_slots, slot_effects
 from failoverd.core.reconcile.nodes import (
     node_job_effects,
@@ -49,9 +50,13 @@ def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ..
     the WAL that a split brain left on only one node.
     """
     observing = mode_of(machine, policy) is Mode.OBSERVE and not machine.in_procedure
+    # A failover that was undone returns to the hold's pause only with the next probe.
+    is_active = machine.in_procedure or isinstance(machine.state, states.Paused)
+    only_disarms = observing or (machine.is_held and not is_active)
     wanted = (
-        *(disarm_effects(machine) if observing else effects_of_state(machine, policy)),
+        *(disarm_effects(machine) if only_disarms else effects_of_state(machine, policy)),
         *(() if observing else restart_effects(machine)),
+        *(() if observing else hold_effects(machine)),
         *(() if observing else rolling_restart_effects(machine)),
         *(effect for effect in gate_effects(machine) if not (observing and effect.closed)),
         *(() if observing else primary_record_effects(machine)),
@@ -79,7 +84,7 @@ def is_allowed(effect: effects.Effect, policy: Policy) -> bool:
 
 def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...]:
     """Return the actions to run in the current state of the failover state machine."""
-    disarm, redirect = disarm_effects(machine), redirect_effects(machine)
+    disarm, redirect = disarm_effects(machine), () if machine.hold else redirect_effects(machine)
     match machine.state:
         case states.Fencing() as state:
             return fencing_effects(state, machine, disarm)

@@ -24,6 +24,7 @@ ACTS: Mapping[type[Command], str] = {
     events.OperatorPause: "pause",
     events.OperatorResume: "resume",
     events.OperatorMaintains: "maintenance",
+    events.OperatorHolds: "hold",
     events.OperatorRelaxes: "relax",
     events.OperatorVouches: "vouches",
     events.OperatorAcknowledges: "acknowledges",
@@ -50,6 +51,7 @@ COMMAND_NAMES: Mapping[str, str] = {
     "accepts": "accept",
     "rejoins": "rejoin",
     "cancels": "cancel",
+    "hold": "maintenance",
 }
 """Maps names in the audit log to the commands that an operator types, where the two differ."""
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from failoverd.core.commands.operator_commands import command_refusal
+from failoverd.core.commands.restore import going_back
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, Now
 from failoverd.core.facts.logical_slots import (
     SYNCHRONIZES_SINCE,
@@ -73,6 +74,8 @@ def dry_run_document(
         return {"refused": refused, "election": None, "steps": [], "obstacles": [], "warnings": []}
     if isinstance(order, OperatorSwitchover):
         order = with_target(machine, order, policy)
+    else:
+        machine, order = going_back(machine, order)
     incident = incident_by_order(machine, order, policy)
     election = trial_election(incident, machine, policy)
     fates = _expected_fates(machine, election.candidate, policy)

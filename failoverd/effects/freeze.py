@@ -42,7 +42,8 @@ def _saved(answer: HostAnswer, setting: str) -> str | None:
 async def freeze(effect: Freeze, context: EffectContext) -> FrozenAt:
     """Detach a standby from its upstream, so that its WAL position stops advancing."""
     attempt = Attempt(context, effect.node, "not_frozen", effect.epoch)
-    answer = attempt.done(await attempt.act_now("freeze", context.limits.freeze_s))
+    method = {"method": "hold"} if effect.ignores_archive else {}
+    answer = attempt.done(await attempt.act_now("freeze", context.limits.freeze_s, **method))
     try:
         position = Lsn.parse(answer.field("position"))
         timeline = Timeline(int(answer.field("timeline") or "0"))

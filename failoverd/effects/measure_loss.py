@@ -20,7 +20,7 @@ from failoverd.core.reconcile.split_brain import may_write
 from failoverd.core.state.effects import MeasureDivergence, MeasureLoss
 from failoverd.core.state.results import DivergenceMeasured, LossMeasured
 from failoverd.effects.context import Attempt, EffectContext, failure_text, wal_on_disk
-from failoverd.transport.host import HostAnswer
+from failoverd.transport.host import HostAnswer, timeline_history
 
 READ_S = 5.0
 COUNT_S = 20.0
@@ -50,11 +50,7 @@ async def _lineage(attempt: Attempt, own: Timeline) -> Lineage:
     if not answer.done:
         why = failure_text(answer)
         raise attempt.not_done(f"the timeline history of {attempt.name} could not be read ({why})")
-    parents: list[tuple[Timeline, Lsn]] = []
-    with contextlib.suppress(ValueError):
-        for line in answer.fields.get("parent", ()):
-            timeline, switch_point = line.split()
-            parents.append((Timeline(int(timeline)), Lsn.parse(switch_point)))
+    if (parents := timeline_history(answer)) is not None:
         return lineage(own, parents)
     raise attempt.not_done(f"the timeline history of {attempt.name} could not be parsed")
 

@@ -115,7 +115,8 @@ async def _stopped_nodes(attempt: Attempt) -> dict[NodeName, tuple[str, ...]]:
     answers = await attempt.of_others(lambda other: other.call("unarchived", epoch, limit_s))
     unarchived: dict[NodeName, tuple[str, ...]] = {}
     for name, answer in answers.items():
-        if answer.done and answer.field("verdict") == "read":
+        has_our_wal = name not in attempt.context.memory.forked
+        if has_our_wal and answer.done and answer.field("verdict") == "read":
             attempt.runs.add(answer)
             unarchived[name] = tuple(answer.fields.get("unarchived", ()))
     return unarchived

@@ -32,7 +32,7 @@ restore_signal_file() {
 }
 
 # Freeze the standby. restore_command stays active, because archived WAL holds commits that the new
-# primary needs.
+# primary needs, unless the method is `hold`.
 verb_freeze() {
 	may_act
 	name_frozen_slot
@@ -40,6 +40,7 @@ verb_freeze() {
 	forget_lease # A lease from an earlier time as the primary would kill the server once it is promoted.
 	[ -e "$DATA/standby.signal" ] || [ -e "$DATA/recovery.signal" ] || restore_signal_file 2>/dev/null
 	end_earlier_bypass
+	[ "$FD_method" != hold ] || ! may_be_set restore_command || HOLD_SETTINGS=$WITHOUT_ARCHIVE$LINE_END
 	NEW_SETTINGS="primary_slot_name = '$FROZEN_SLOT'
 primary_conninfo = ''
 max_standby_archive_delay = '0'

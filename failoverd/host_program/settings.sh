@@ -6,6 +6,9 @@ FROZEN_SETTINGS="primary_slot_name|primary_conninfo|max_standby_archive_delay|ma
 # go when primary_slot_name is set to anything else, or when ALTER SYSTEM rewrites the file.
 BEFORE_FREEZE='# before failover: '
 FROZEN_BY='# detached by failoverd '
+# During a hold, this last line keeps a standby from finding the restored timeline in the archive. It
+# overrides the user's own line, and goes whenever primary_slot_name is written again.
+WITHOUT_ARCHIVE="restore_command = 'false held by failoverd'"
 
 # own_settings NAMES: print a "NAME VALUE" line for each matching entry, in file order. If a name
 # repeats, the last entry applies. Source: src/backend/utils/misc/guc-file.l, GUC_scanstr.
@@ -68,6 +71,7 @@ write_settings() {
 		;;
 	*"${LINE_END}primary_slot_name"*) edits="$drop_comments; $edits" ;;
 	esac
+	case $written in *primary_slot_name*) edits="/^$WITHOUT_ARCHIVE/d; $edits" values=$values${HOLD_SETTINGS-} ;; esac
 	[ -e "$file" ] || { true >"$file" && owned "$file"; } || return 1
 	for _ in 1 2 3; do
 		was=$(stat -c '%i %s %Y' "$file")

@@ -22,6 +22,7 @@ facts() {
 		guard_incident "$GUARD_INCIDENT" epoch "$SEEN_EPOCH" recovering "$RECOVERING" other_manager "$OTHER_MANAGER" \
 		start_gate "$GATE_STATE" start_requested "$START_REQUESTED" unit_crashed "$UNIT_CRASHED" \
 		recorded_timeline "$RECORDED_TIMELINE"
+	[ ! -e "$DATA/recovery.signal" ] || say restoring yes
 	say_processes
 }
 

@@ -538,6 +538,29 @@ class LogicalSlotStatus(TypedDict):
     fixes: list[str]
 
 
+class HoldStatus(TypedDict):
+    """A restore or an upgrade of the primary that an operator has announced."""
+
+    node: str
+    purpose: str
+    phase: str
+    detached: list[str]
+    lacking_bytes: dict[str, int]
+    """The WAL from before the hold that each detached standby lacks."""
+    open_targets: list[str]
+    """The redirect targets that do not hold applications back."""
+
+
+class RestoreStatus(TypedDict):
+    """The choice between two histories. All fields are empty if there is none to make."""
+
+    sentence: str
+    other_history: list[str]
+    """The nodes that may have commits which the primary lacks."""
+    adoptable: dict[str, str]
+    """The nodes whose history `adopt` can keep, each with the reason why not yet, or ""."""
+
+
 class Status(TypedDict):
     """The status of one cluster."""
 
@@ -566,7 +589,9 @@ class Status(TypedDict):
     """Why ending the pause may start a failover. Empty if it would not."""
     paused_until: float | None
     pending: NotRequired[Mapping[str, list[str]]]
-    """For `pause`, `resume` and `relax`, the effects that no probe has shown yet."""
+    """For `pause`, `resume`, `relax`, `hold` and `adopt`, the effects that no probe has shown."""
+    hold: NotRequired[HoldStatus | None]
+    restore: NotRequired[RestoreStatus]
     cooldown_remaining_s: float
     blocked: BlockedStatus | None
     incident: ActiveIncident | None

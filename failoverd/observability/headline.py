@@ -39,7 +39,7 @@ def headline(status: Status, now: WallTime) -> tuple[tuple[str, str], list[str]]
     for sentence in filter(None, (outage, *rest)):
         fits = not left_over and len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
         (first if fits else left_over).append(sentence)
-    details = [problem["detail"] for problem in verdict["problems"]]
+    details = dict.fromkeys(line for p in verdict["problems"] for line in p["detail"].split("\n"))
     last = "" if status["split_brain"] else _last_failover(status, now)
     lines = filter(None, (*details, " ".join(left_over), last))
     line = release_line(" ".join(first), command) if command else " ".join(first)
@@ -96,7 +96,7 @@ def keeper_line(status: Status) -> str:
 
 def advice_for_hanging_commits(status: Status) -> str:
     """Return advice for commits that hang waiting for a synchronous standby, or "" if none do."""
-    if not status.get("commits_hang"):
+    if not status.get("commits_hang") or status.get("hold"):
         return ""
     primary, keeper = status["primary"], status.get("keeper")
     receiver = "a standby or the keeper" if keeper else "a synchronous standby"
@@ -107,7 +107,11 @@ def advice_for_hanging_commits(status: Status) -> str:
 
 def command_for_hanging_commits(status: Status) -> str:
     """Return the command that lets hanging commits continue, or ""."""
-    return status["synchronous"]["command"] if "synchronous" in status else ""
+    return (
+        status["synchronous"]["command"]
+        if "synchronous" in status and not status.get("hold")
+        else ""
+    )
 
 
 ALLOW_ASYNCHRONOUS = "Or allow asynchronous commits, which a failover can lose"
@@ -432,7 +436,7 @@ def _commits(count: int) -> str:
 
 
 def _forecast(status: Status) -> str:
-    if status["incident"] or status["blocked"]:
+    if status["incident"] or status["blocked"] or status.get("hold"):
         return ""  # The primary has already failed, or an operator must act first.
     outlook = status["outlook"]
     if outlook["expected"]:

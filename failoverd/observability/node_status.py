@@ -286,6 +286,6 @@ def lag_bytes(report: NodeReport, machine: Machine) -> int | None:
     server = report.server
     if server is None or not server.in_recovery or server.received_lsn is None:
         return None
-    if machine.memory.primary_lsn is None:
+    if machine.memory.primary_lsn is None or machine.memory.may_have_lost_commits(report.name):
         return None
     return max(0, machine.memory.primary_lsn - server.received_lsn)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from failoverd.core.commands.operator_commands import command_refusal
+from failoverd.core.commands.restore import is_choice_of_history
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, diagnose, fault_text
 from failoverd.core.facts.cluster import (
     Now,
@@ -33,7 +35,9 @@ from failoverd.core.reporting.advice import (
     expectation,
 )
 from failoverd.core.reporting.pending_effects import pending_pause, pending_relax, pending_resume
+from failoverd.core.reporting.restore import pending_adopt, pending_hold, restore_text
 from failoverd.core.reporting.sentences import primary_message, state_sentence
+from failoverd.core.state.events import OperatorAdopts
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, Suspect, name_of
 from failoverd.observability.documents import (
@@ -41,9 +45,11 @@ from failoverd.observability.documents import (
     BlockedStatus,
     DeadManStatus,
     FaultCoverage,
+    HoldStatus,
     IncidentSummary,
     LogicalSlotStatus,
     Readiness,
+    RestoreStatus,
     ScheduledSwitchover,
     Status,
     TargetStatus,
@@ -158,7 +164,13 @@ def status_document(  # noqa: PLR0913 - all but four are optional
             "pause": list(pending_pause(machine, policy)),
             "resume": list(pending_resume(machine, now, policy)),
             "relax": list(pending_relax(machine, policy)),
+            "hold": [*pending_pause(machine, policy), *pending_hold(machine, policy)]
+            if machine.is_held
+            else [],
+            "adopt": list(pending_adopt(machine, policy)),
         },
+        "hold": _hold(machine),
+        "restore": _restore(machine, policy),
         "cooldown_remaining_s": round(cooldown_remaining_s(machine, now, policy), 1),
         "blocked": _blocked(
             as_blocked, now, policy, leads=leads, retrying=block is not machine.state
@@ -196,6 +208,33 @@ def status_document(  # noqa: PLR0913 - all but four are optional
     document["verdict"] = verdict_document(verdict)
     document["headline"], document["details"] = headline(document, now.wall)
     return document
+
+
+def _hold(machine: Machine) -> HoldStatus | None:
+    hold = machine.hold
+    if hold is None:
+        return None
+    end = hold.position or machine.memory.primary_lsn
+    return {
+        "node": hold.node,
+        "purpose": str(hold.purpose),
+        "phase": str(hold.phase),
+        "detached": sorted(machine.frozen),
+        "lacking_bytes": {n: max(0, end - f.position) for n, f in machine.frozen.items() if end},
+        "open_targets": sorted(machine.targets.keys() - hold.closed),
+    }
+
+
+def _restore(machine: Machine, policy: Policy) -> RestoreStatus:
+    return {
+        "sentence": restore_text(machine),
+        "other_history": sorted(filter(machine.memory.may_have_lost_commits, policy.nodes)),
+        "adoptable": {
+            node: command_refusal(machine, OperatorAdopts("", node), policy) or ""
+            for node in policy.nodes
+            if is_choice_of_history(machine, node)
+        },
+    }
 
 
 def _coverage(

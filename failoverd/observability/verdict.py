@@ -19,7 +19,6 @@ from failoverd.core.diagnosis.diagnosis import (
     fault_text,
     how_it_stopped,
 )
-from failoverd.core.diagnosis.restored_primary import fork_advice
 from failoverd.core.diagnosis.standby_condition import (
     Condition,
     Lag,
@@ -55,6 +54,7 @@ from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
 from failoverd.core.reporting.advice import needs_confirmation
 from failoverd.core.reporting.all_in_recovery import promotion_advice
 from failoverd.core.reporting.outage import may_hang_unseen
+from failoverd.core.reporting.restore import fork_choices, hold_lines, restore_text
 from failoverd.core.reporting.rolling_restart import step_text
 from failoverd.core.reporting.sentences import diagnosis_text, state_sentence
 from failoverd.core.reporting.synchronous import awaited_standbys, why_commits_wait
@@ -167,6 +167,12 @@ def judge(
     failed_checks: FailedChecks | None,
 ) -> ClusterVerdict:
     """Return the verdict. `failed_checks` is None while the checks have no current result."""
+    if (hold := machine.hold) and not (machine.in_procedure or machine.other_writers):
+        # Every other problem of the servers follows from the hold, and its advice would be wrong.
+        sentence = f"The {hold.purpose} of {hold.node} is in progress, and failover is off."
+        detail = "\n".join(hold_lines(machine, hold, policy))
+        problem = Problem(Kind.PAUSED, Level.DEGRADED, sentence, detail=detail)
+        return ClusterVerdict((*_journal_problems(machine), problem))
     problems = [
         *_state_problems(machine, now, policy, ongoing),
         *_write_problems(machine, policy, ongoing),
@@ -497,10 +503,11 @@ def symptoms(machine: Machine, ongoing: Ongoing) -> Symptoms:
 
 def _fork_problem(machine: Machine, node: NodeName) -> Problem | None:
     job = machine.jobs.get(node)
-    if node not in machine.memory.forked or (job is not None and job.job is Job.REJOINING):
+    is_copied = job is not None and job.job is Job.REJOINING and machine.memory.restore is None
+    if node not in machine.memory.forked or is_copied:
         return None
     sentence = f"After a restore, {node} may have commits that the primary lacks."
-    detail = f"To do: {fork_advice(node)}"
+    detail = "\n".join(filter(None, [restore_text(machine), *fork_choices(machine, node)]))
     return Problem(Kind.NODE, Level.DEGRADED, sentence, node, detail, needs_operator=True)
 
 
@@ -508,7 +515,8 @@ def _standby_problems(
     machine: Machine, now: Now, policy: Policy, ongoing: Ongoing
 ) -> Iterator[Problem]:
     awaited = awaited_standbys(machine, policy) if ongoing.commits_hang(machine) else []
-    for node in sorted(policy.nodes.keys() - machine.memory.maintenance.keys() - set(awaited)):
+    excused = {*machine.memory.maintenance, *awaited} - machine.memory.forked.keys()
+    for node in sorted(policy.nodes.keys() - excused):
         restart = machine.restarts.get(node)
         if restart is not None and restart.phase in (*_RESTARTING, RestartPhase.GAVE_UP):
             continue

@@ -26,6 +26,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.fast_replace import replace
 from failoverd.probe.server import SqlProbe, SqlRound
+from failoverd.probe.timeline_history import HistoryProbe
 from failoverd.transport.addresses import NodeAddresses
 from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
 from failoverd.transport.host import Host, HostAnswer, host_facts
@@ -244,6 +245,7 @@ class NodeProbe:
         self._arguments = arguments
         self._monotonic = monotonic
         self._sql = SqlProbe(address, monotonic, on_death)
+        self._history = HistoryProbe(host, arguments)
         self._round = 0
         self._started = ("", "")
         """The server's start time as reported by SQL, and as recorded in postmaster.pid."""
@@ -303,6 +305,7 @@ class NodeProbe:
         host = self._with_overdue_report(self._latest_host_report(host))
         if result.server is not None:
             self._inspect_if_overdue(attention)
+        result = await self._with_history(result)
         result = self._with_host_facts(result, None if host is None else host.facts)
         installation, host = await self._detect_installation(
             result.server, host, attention.timeout_s
@@ -338,6 +341,15 @@ class NodeProbe:
             or result.fresh.outcome is Outcome.OUR_FAULT,
             installation=installation,
         )
+
+    async def _with_history(self, result: SqlRound) -> SqlRound:
+        """Add a writable server's timeline history. It is not awaited after a plain promotion."""
+        last, server = self._last_server, result.server
+        was_standby = last is not None and last.in_recovery and not last.recovery_target
+        history = await self._history.history_of(server, 0.0 if was_standby else HESITATION_S)
+        if server is None or history is None:
+            return result
+        return replace(result, server=replace(server, history=history))
 
     async def _query_on_host(
         self, result: SqlRound, facts: HostFacts | None, timeout_s: float
@@ -584,6 +596,7 @@ class NodeProbe:
         for probe in filter(None, (self._routine_probe, self._overdue_probe)):
             probe.cancel()
             await asyncio.wait({probe})
+        await self._history.close()
         await self._sql.close()
 
 

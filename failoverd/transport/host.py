@@ -37,6 +37,7 @@ from failoverd.core.facts.cluster import (
     Outcome,
     SystemIdentifier,
     Timeline,
+    TimelineHistory,
 )
 from failoverd.core.facts.safeguards import Safeguard
 from failoverd.host_program.program import program
@@ -520,9 +521,20 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             free_bytes=min(map(int, answer.fields.get("free_bytes", ())), default=None),
             oldest_wal=Lsn.parse(oldest_wal) if oldest_wal else None,
             missing_safeguards=_missing_safeguards(answer),
+            is_restoring=answer.field("restoring") == "yes",
         )
     except (ValueError, LookupError):
         return None
+
+
+def timeline_history(answer: HostAnswer) -> TimelineHistory | None:
+    """Parse the reply to `history`. Return None if it failed or is malformed."""
+    entries = (line.split() for line in answer.fields.get("parent", ()))
+    try:
+        history = tuple((Timeline(int(timeline)), Lsn.parse(end)) for timeline, end in entries)
+    except ValueError:
+        return None
+    return history if answer.done else None
 
 
 def _missing_safeguards(answer: HostAnswer) -> frozenset[Safeguard] | None:

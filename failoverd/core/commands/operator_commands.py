@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
+from failoverd.core.commands import restore
 from failoverd.core.commands import rolling_restart as restart_plan
 from failoverd.core.commands.rebuild import (
     missing_data_text,
@@ -234,13 +235,15 @@ def command_refusal(machine: Machine, command: events.Command, policy: Policy) -
 
 
 def _refuse_pause(machine: Machine, command: events.OperatorPause, _: Policy) -> str | None:
+    if machine.hold is not None and machine.is_held:
+        return restore.hold_refusal(machine.hold)
     paused = command.until is None and isinstance(machine.state, Paused)
     return f"failoverd is already paused by {machine.paused_by}" if paused else None
 
 
 def _refuse_resume(machine: Machine, *_: object) -> str | None:
     paused = machine.paused_by is not None
-    return None if paused else "failoverd is not paused"
+    return restore.why_not_to_release(machine) if paused else "failoverd is not paused"
 
 
 def _refuse_cancel(machine: Machine, *_: object) -> str | None:
@@ -283,6 +286,16 @@ def _refuse_maintenance(
     return None
 
 
+def _refuse_hold(machine: Machine, command: events.OperatorHolds, policy: Policy) -> str | None:
+    if refusal := _refuse_on_node(machine, command.node, policy):
+        return refusal
+    if machine.in_procedure or machine.is_redirecting:
+        return _IN_PROGRESS
+    return _refuse_despite_pause(machine, policy) or restore.why_not_to_hold(
+        machine, command, policy
+    )
+
+
 def _refuse_relax(machine: Machine, command: events.OperatorRelaxes, policy: Policy) -> str | None:
     if not policy.synchronous_strict:
         return "synchronous is not strict, so there is nothing to relax"
@@ -297,6 +310,10 @@ def _refuse_relax(machine: Machine, command: events.OperatorRelaxes, policy: Pol
 def _refuse_action(machine: Machine, policy: Policy) -> str | None:
     if isinstance(machine.state, Paused):
         return _paused_message(machine, policy)
+    return _refuse_despite_pause(machine, policy)
+
+
+def _refuse_despite_pause(machine: Machine, policy: Policy) -> str | None:
     if mode_of(machine, policy) is Mode.OBSERVE:
         return machine.other_managers_text or _OBSERVE_MODE
     if machine.memory.primary is None:
@@ -305,6 +322,8 @@ def _refuse_action(machine: Machine, policy: Policy) -> str | None:
 
 
 def _paused_message(machine: Machine, policy: Policy) -> str:
+    if machine.hold is not None and machine.is_held:
+        return restore.hold_refusal(machine.hold)
     paused, warning = f"failoverd is paused by {machine.paused_by}", resume_warning(machine, policy)
     if warning:
         return f"{paused}, and {warning}. To resume anyway: failoverd resume"
@@ -344,6 +363,9 @@ def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Poli
         return refusal
     if machine.in_procedure and node != _unconfirmed_primary(machine):
         return _IN_PROGRESS
+    if restore.is_choice_of_history(machine, node):
+        refusal = None if node == machine.memory.primary else _refuse_action(machine, policy)
+        return refusal or restore.why_not_to_adopt(machine, command)
     others = [writer for writer in machine.writers if writer != node]
     if machine.in_procedure and others:
         return f"{they(others, 'also accepts', 'also accept')} writes and must be stopped first"
@@ -449,6 +471,8 @@ def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Po
         return missing_data_text(report)
     if job is not None and job.job in (Job.OWED_FENCE, Job.OWED_GUARD):
         return f"{node} must be stopped first, but failoverd has not reached its host yet"
+    if not _is_snapshot(machine) and (refusal := restore.why_history_is_kept(machine, node)):
+        return refusal
     receiver = None if server is None else server.receiver
     is_regular = not report.has_our_guard and node not in machine.memory.forked
     if receiver is not None and receiver.streams and is_regular:
@@ -456,11 +480,21 @@ def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Po
     return None
 
 
+def _is_snapshot(machine: Machine) -> bool:
+    """Return whether the primary was restored within its timeline. `rejoin` then adopts it."""
+    memory, former = machine.memory, machine.memory.restore
+    is_same = former is not None and former.timeline == memory.timeline and not former.is_exact
+    return is_same and not machine.is_held
+
+
 def _refuse_rebuild(
     machine: Machine, command: events.OperatorRebuilds, policy: Policy
 ) -> str | None:
     refusal = _refuse_on_node(machine, command.node, policy) or _refuse_action(machine, policy)
-    return refusal or why_not_to_rebuild(machine, command, policy)
+    refusal = refusal or why_not_to_rebuild(machine, command, policy)
+    return refusal or (
+        None if command.cancel else restore.why_history_is_kept(machine, command.node)
+    )
 
 
 def _refuse_failover(
@@ -468,7 +502,11 @@ def _refuse_failover(
 ) -> str | None:
     if machine.in_procedure or isinstance(machine.state, Settling):
         return _IN_PROGRESS
-    if isinstance(machine.state, Paused):
+    if restore.goes_back(machine, command):
+        if refusal := restore.why_not_to_go_back(machine, command):
+            return refusal
+        machine, command = restore.going_back(machine, command)
+    elif isinstance(machine.state, Paused) or machine.is_held:
         return _paused_message(machine, policy)
     if isinstance(machine.state, Starting) or machine.memory.primary is None:
         return "the primary is not known yet"
@@ -566,6 +604,9 @@ def _refuse_for_node(
     machine: Machine, command: events.OperatorVouches, policy: Policy
 ) -> str | None:
     node = command.node
+    if restore.goes_back(machine, command) and machine.primary_report.heard:
+        return f"{node} is responding, so it is not off"
+    machine, command = restore.going_back(machine, command)
     if isinstance(machine.state, (Blocked, Fencing)) and node in machine.promotion_requested:
         # The node counts as promoted. No other node may be promoted until it is known to be off.
         responds = machine.view.report(node).heard
@@ -612,8 +653,10 @@ def _may_confirm_before_fence(machine: Machine, policy: Policy) -> bool:
     """Return whether `confirm-fenced` is allowed although no failover has started.
 
     It is allowed if a different cluster answers at the primary's address, or if the primary is
-    unreachable and its automatic failover is blocked.
+    unreachable and its automatic failover is blocked. It is also the way back from a hold.
     """
+    if machine.is_held and isinstance(machine.state, Paused):
+        return mode_of(machine, policy) is not Mode.OBSERVE
     is_blocked = isinstance(machine.state, Blocked) and not machine.in_procedure
     if is_displaced(machine):
         is_waiting = is_blocked or isinstance(machine.state, Suspect)
@@ -690,6 +733,7 @@ def apply_command(machine: Machine, command: events.Command, now: Now, policy: P
 def _fail_over(
     machine: Machine, command: events.OperatorFailover, now: Now, policy: Policy
 ) -> Applied:
+    machine, command = restore.going_back(machine, command)
     incident = incident_by_order(machine, command, policy)
     return machine, start_failover(incident, machine, now, policy)
 
@@ -718,7 +762,8 @@ def _pause(machine: Machine, command: events.OperatorPause, *_: object) -> Appli
 
 def _resume(machine: Machine, *_: object) -> Applied:
     after = _resume_monitoring(machine, over=isinstance(machine.state, Paused))
-    return replace(machine, paused_by=None, paused_until=None), after
+    hold = None if machine.is_held else machine.hold
+    return replace(machine, paused_by=None, paused_until=None, hold=hold), after
 
 
 def _acknowledge(machine: Machine, *_: object) -> Applied:
@@ -755,6 +800,9 @@ def _adopt(machine: Machine, command: events.OperatorAdopts, now: Now, policy: P
     node = command.node
     if node == _unconfirmed_primary(machine):
         return machine, _adopt_promoted(machine, command.by, node, now, policy)
+    if restore.is_choice_of_history(machine, node):
+        machine = restore.adopt_history(machine, node, now, policy)
+        return replace(machine, paused_by=None, paused_until=None), Watching()
     after = machine.state if isinstance(machine.state, Paused) else Watching()
     if (successor := machine.stopped_successor) and successor[1] == node:
         # It is started only if the replaced primary is fenced (rule 20).
@@ -770,6 +818,11 @@ def _accept(machine: Machine, command: events.OperatorAccepts, *_: object) -> Ap
 
 
 def _rejoin(machine: Machine, command: events.OperatorRejoins, *_: object) -> Applied:
+    memory = machine.memory
+    if memory.restore is not None and memory.may_have_lost_commits(command.node):
+        forked = dict.fromkeys(memory.restore.unchecked, "may have WAL that the primary has lost")
+        memory = replace(memory, restore=None, forked={**forked, **memory.forked})
+        machine = replace(machine, memory=memory)
     job = NodeJob(
         Job.REJOINING, machine.epoch, detail=f"{command.by} requested the rejoin of {command.node}"
     )
@@ -856,6 +909,7 @@ def _confirm_fence(
     if _is_unfenced_former_primary(machine, node, policy):
         job = NodeJob(Job.OWED_GUARD, machine.epoch, told=True)
         return machine.with_job(node, job), machine.state
+    machine, command = restore.going_back(machine, command)
     proof = replace(confirmed_fence(machine, command, policy)[0], proved_at=now.monotonic)
     fencing, incident = _unproved_fence(machine), _confirmed_incident(machine, command, policy)
     if fencing is not None:
@@ -902,6 +956,7 @@ COMMANDS: Mapping[
     events.OperatorResume: (_refuse_resume, _resume),
     events.OperatorAcknowledges: (lambda *_: None, _acknowledge),
     events.OperatorMaintains: (_refuse_maintenance, _maintain),
+    events.OperatorHolds: (_refuse_hold, restore.begin_hold),
     events.OperatorRelaxes: (_refuse_relax, _relax),
     events.OperatorVouches: (_refuse_confirmation, _confirm_fence),
     events.OperatorFences: (_refuse_fence, _fence),
@@ -916,7 +971,7 @@ COMMANDS: Mapping[
 COMMANDED: frozenset[tuple[type[State], type[State]]] = frozenset(
     {(Blocked, Settling)}
     | {(source, Paused) for source in (Starting, Watching, Suspect, Blocked)}
-    | {(source, Fencing) for source in (Watching, Suspect, Blocked)}
+    | {(source, Fencing) for source in (Watching, Suspect, Blocked, Paused)}
     | {(Paused, Watching), (Paused, Starting), (Blocked, Watching), (Blocked, Starting)}
     | {(Blocked, Electing), (Blocked, Promoting)}
     | {(source, Reverting) for source in (Suspect, Blocked)}

@@ -46,6 +46,7 @@ from failoverd.core.facts.cluster import (
     Slot,
     SystemIdentifier,
     Timeline,
+    TimelineHistory,
     slot_name,
 )
 from failoverd.core.facts.keeper import is_keeper
@@ -266,6 +267,26 @@ class Session:
     """The primary's WAL position at its first probe after the session was opened."""
 
 
+@dataclass(frozen=True, slots=True)
+class Restore:
+    """A restore of the primary that no operator has adopted yet (restored_primary.py)."""
+
+    branch: Lsn
+    """Where the primary left its former history. It is an upper bound unless `is_exact`."""
+    is_exact: bool
+    unchecked: frozenset[NodeName]
+    """The nodes that have not been compared with that position yet."""
+    # The rest is what `Memory` held before the restore.
+    timeline: Timeline
+    history: TimelineHistory | None
+    position: Lsn | None
+    flushed: Mapping[NodeName, Lsn]
+    promise: SyncGuarantee | None
+    slots: tuple[Slot, ...]
+    required: tuple[tuple[str, int], ...]
+    keep_from: Lsn | None
+
+
 @dataclass(frozen=True)
 class Memory:
     primary: NodeName | None = None
@@ -319,10 +340,13 @@ class Memory:
     failoverd takes no action on such a node until an operator runs `failoverd accept`.
     """
     forked: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
-    """Nodes whose WAL conflicts with the primary's on the same timeline, each with the evidence.
+    """Nodes whose WAL conflicts with the primary's since a restore, each with the evidence.
 
     They are not promoted, repointed or rejoined automatically, and can rejoin only by a full copy.
     """
+    restore: Restore | None = stored(None, added=True)
+    history: TimelineHistory | None = stored(None, added=True, lazy=True)
+    """The history of `timeline`, if it has been read."""
     inventory: Inventory = stored(factory=Inventory, added=True)
     """The primary's objects that physical replication does not carry, such as unlogged tables."""
     lacking_data: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
@@ -383,6 +407,18 @@ class Memory:
         factory=dict[NodeName, Session], added=True, on_restart=CLEAR, timer=None
     )
 
+    @property
+    def is_primary_abandoned(self) -> bool:
+        """Whether a failover is returning to the history from before the primary's restore.
+
+        Neither the primary nor its disk then says anything about that history.
+        """
+        return self.primary in self.forked
+
+    def may_have_lost_commits(self, node: NodeName) -> bool:
+        """Return whether the node may have commits that the primary has lost in a restore."""
+        return node in self.forked or (self.restore is not None and node in self.restore.unchecked)
+
     def name_on_primary(self, node: NodeName) -> str:
         """Return the application_name under which a standby appears on the primary."""
         return self.application_names.get(node, node)
@@ -435,8 +471,9 @@ def observe(memory: Memory, view: ClusterView, policy: Policy) -> Memory:
     primary = view.report(memory.primary)
     if primary.began_at <= memory.primary_since:
         return memory
-    memory = _remember_primary(memory, primary, policy)
-    memory = _remember_checkpoint(memory, primary)
+    if not memory.is_primary_abandoned:
+        memory = _remember_primary(memory, primary, policy)
+        memory = _remember_checkpoint(memory, primary)
     return _count_round(memory, primary, view, policy)
 
 
@@ -595,7 +632,7 @@ def _remember_checkpoint(memory: Memory, report: NodeReport) -> Memory:
     facts = report.host.facts
     if facts is None or facts.system_identifier != memory.system_identifier:
         return memory
-    if facts.checkpoint_lsn is None:
+    if facts.checkpoint_lsn is None or facts.seen_at < (memory.primary_lsn_at or 0.0):
         return memory
     if memory.primary_lsn is not None and memory.primary_lsn >= facts.checkpoint_lsn:
         return memory

@@ -38,7 +38,7 @@ def track_wal(
 
     The nodes in `busy` are still being repointed or rejoined, and may hold other WAL.
     """
-    if memory.primary is None:
+    if memory.primary is None or memory.is_primary_abandoned:
         return memory
     primary = view.server(memory.primary)
     if primary is not None and (primary.in_recovery or not _is_on_timeline(primary, memory)):

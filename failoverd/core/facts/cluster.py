@@ -124,6 +124,9 @@ WallTime = NewType("WallTime", float)
 """Unix time in seconds. It is used for display, the cooldown and times set by operators."""
 
 Timeline = NewType("Timeline", int)
+TimelineHistory = tuple[tuple[Timeline, Lsn], ...]
+"""The ancestors of a timeline, oldest first, each with the position at which it was left."""
+
 SystemIdentifier = NewType("SystemIdentifier", str)
 Epoch = NewType("Epoch", int)
 """The number of a failover, which is sent with every action on a host.
@@ -332,6 +335,8 @@ class ServerFacts:
     """When the monitoring session was opened. It does not survive a restore of either host."""
     may_skip_wait: bool = stored(False, added=True)
     """Whether a primary has `synchronous_standby_names`, but no commit was seen to wait yet."""
+    history: TimelineHistory | None = stored(None, added=True)
+    """A primary's timeline history, once it has been read on its host."""
 
     @property
     def streams(self) -> bool:
@@ -431,6 +436,8 @@ class HostFacts:
     """Where the WAL in pg_wal begins. It is read only while some standby does not stream."""
     missing_safeguards: frozenset[Safeguard] | None = stored(None, added=True)
     """The safeguards that are not in place, or None if this probe did not verify them."""
+    is_restoring: bool = stored(False, added=True)
+    """Whether the data directory has `recovery.signal`, as after the restore of a backup."""
 
     @property
     def log_quote(self) -> str:

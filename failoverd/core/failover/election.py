@@ -374,6 +374,7 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
     positions: dict[NodeName, Lsn] = {}
     # Before the fence, a reachable host is the best sign that its disk can be read.
     reached = terms.proof is not None or view.report(memory.primary).host.look.ok
+    reached = reached and not memory.is_primary_abandoned
     curable = terms.curable and reached
     # A standby that understates its position only makes a copy from the keeper begin earlier.
     is_only_standby = terms.keeper is not None and len(policy.nodes.keys() - {memory.primary}) == 1
@@ -740,6 +741,11 @@ def wal_loss(
         return WalLoss(lost, False, sentence)
     if memory.primary_lsn is None:
         return WalLoss(0, False, f"{NOT_KNOWN}: the primary's WAL position was never seen")
+    if memory.is_primary_abandoned:
+        lost = max(0, memory.primary_lsn - position)
+        known = f", including {size(lost)} of WAL that failoverd has seen" if lost else ""
+        sentence = f"whatever only {memory.primary} has is given up{known}"
+        return WalLoss(lost, False, sentence)
     unseen_s = _unobserved_writing_s(memory, proof, terms)
     if unseen_s is None:
         lost = max(0, memory.primary_lsn - position)

@@ -112,6 +112,9 @@ def with_wal_end(proof: FenceProof, end: WalEnd | None, memory: Memory) -> Fence
     disk was restored from an image, or if WAL files were deleted to free space, because PostgreSQL
     and its tools treat the first missing file as the end of the WAL.
     """
+    if memory.is_primary_abandoned:
+        unknown = ControlState.UNKNOWN
+        return replace(proof, control_state=unknown, shutdown_checkpoint=None, wal_end=None)
     flushed, checkpoint = highest_flushed(memory) or Lsn(0), proof.shutdown_checkpoint
     is_shut_down = proof.control_state is ControlState.SHUT_DOWN
     if is_shut_down and checkpoint and flushed - checkpoint > LONGEST_CHECKPOINT_BYTES:

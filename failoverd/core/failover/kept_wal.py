@@ -37,6 +37,8 @@ def _usable(wal: KeptWal | None, machine: Machine) -> KeptWal | None:
     memory = machine.memory
     if wal is None or wal.system_identifier != memory.system_identifier:
         return None
+    if memory.is_primary_abandoned and not machine.is_held:
+        return None  # It has followed the restored primary.
     if wal.timeline < memory.timeline:
         # It never connected to this primary, so it has acknowledged none of its commits.
         return replace(wal, start=Lsn(0), end=Lsn(0), last_record=Lsn(0))

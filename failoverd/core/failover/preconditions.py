@@ -530,7 +530,9 @@ def blocking_rules(machine: Machine, now: Now, policy: Policy) -> Iterator[tuple
         yield "a failover is in progress", ""
     if isinstance(machine.state, Paused):
         paused = f"failoverd is paused by {machine.state.by}"
-        if warning := resume_warning(machine, policy):
+        if machine.is_held:
+            yield paused, ""
+        elif warning := resume_warning(machine, policy):
             yield f"{paused} ({warning})", ""
         elif machine.paused_until is not None:  # The operator may be about to stop the primary.
             yield f"{paused} for another {span(max(0.0, machine.paused_until - now.wall))}", ""

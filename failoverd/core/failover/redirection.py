@@ -80,6 +80,8 @@ def agent_check_answer(machine: Machine, node: NodeName) -> str:
     reported as up once its promotion is confirmed.
     """
     primary = machine.memory.primary
+    if machine.hold is not None:
+        return "down"
     match machine.state:
         case (
             states.Starting()

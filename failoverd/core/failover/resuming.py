@@ -13,7 +13,7 @@ from failoverd.core.state.states import Paused
 
 def resume_warning(machine: Machine, policy: Policy) -> str:
     """Return why ending the pause may start a failover, or "" if it would not."""
-    if not isinstance(machine.state, Paused) or machine.diagnosis is None:
+    if not isinstance(machine.state, Paused) or machine.diagnosis is None or machine.is_held:
         return ""
     row = ROW_OF[machine.diagnosis]
     choice = {

@@ -62,6 +62,7 @@ def source_of(state: Salvaging, machine: Machine, policy: Policy) -> NodeName | 
     if not policy.salvage:
         return None
     may_answer = is_disk_readable(state.proof, machine) or _is_host_only_slow(state, machine)
+    may_answer = may_answer and not machine.memory.is_primary_abandoned
     if may_answer and state.proof.node not in state.tried:
         return state.proof.node
     ahead = [

@@ -131,16 +131,17 @@ def _not_streaming(survey: Survey, node: NodeName, server: ServerFacts) -> Check
 def history(survey: Survey, node: NodeName) -> Check | None:
     """The primary has all the WAL that its standbys have replayed.
 
-    Otherwise it was restored from a snapshot, and a standby may hold the only copy of some commits.
+    Otherwise it was restored, and a standby may hold the only copy of some commits.
     """
     if node != survey.primary:
         return None
     for standby, why in sorted(survey.memory.forked.items()):
         if standby in survey.policy.nodes:
             discards = (
-                f"this discards the commits that only {standby} has; see docs/data-loss.md first"
+                f"this discards the commits that only {standby} has; see docs/restore.md first"
             )
-            return fails(f"{standby} {why}", here(f"failoverd rejoin {standby}", discards))
+            command = f"adopt {node}" if survey.memory.restore else f"rejoin {standby}"
+            return fails(f"{standby} {why}", here(f"failoverd {command}", discards))
     return passes("no standby has WAL that the primary lacks")
 
 

@@ -51,6 +51,8 @@ def keeper_order(machine: Machine) -> KeeperOrder | None:
         case _ if machine.promotion_requested and not machine.is_redirecting:
             node, timeline = _promoted_candidate(machine), Timeline(timeline + 1)
             keep_from = machine.kept_across(machine.requested_position)
+        case _ if machine.hold is not None and machine.hold.detaches:
+            return None
         case _ if machine.promoted_by_others:
             node, timeline = machine.only_writer, Timeline(timeline + 1)
         case Starting() if machine.writers != [node]:

@@ -106,8 +106,12 @@ def _runs_under_our_guard(machine: Machine, node: NodeName) -> bool:
 
 
 def _takes_writes_again(machine: Machine, node: NodeName) -> bool:
-    """Return whether a fenced node accepts writes on its old timeline."""
-    server = machine.view.server(node)
+    """Return whether a fenced node accepts writes on its old timeline, or on a restored one."""
+    server, memory = machine.view.server(node), machine.memory
+    # Without a calibration, the fence would fail and wait for its retry.
+    is_restored = node in memory.forked and node in memory.calibrations
+    if is_restored and {node, memory.primary} <= set(machine.writers):
+        return node != memory.primary
     return (
         server is not None
         and not server.in_recovery
@@ -136,6 +140,8 @@ def pending_thaws(machine: Machine) -> dict[NodeName, SavedSettings]:
 
     Standbys that are about to be pointed at a new upstream or rejoined are left out.
     """
+    if machine.is_held:
+        return {}
     return {
         node: saved
         for node, saved in machine.saved.items()
@@ -149,6 +155,8 @@ def leads_standbys(machine: Machine) -> bool:
     A requested pause waits for this work. It does not wait for a standby that is not responding, or
     whose reconfiguration has failed several times.
     """
+    if machine.is_held:
+        return False
     jobs = (job for n, job in machine.jobs.items() if machine.view.report(n).answers)
     in_progress = any(
         job.job in AT_ONCE and job.attempt < MAX_ATTEMPTS_BEFORE_PAUSE for job in jobs
@@ -186,7 +194,8 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
             machine = machine.without_job(node).without_freeze(node)
     machine = _remember_custom_slots(_update_owed_slots(machine, primary, policy), policy)
     for node in sorted(policy.nodes.keys() - {primary, *machine.jobs, *machine.saved}):
-        if node not in machine.memory.forked and (repoint := _repoint_job(machine, node, policy)):
+        is_kept = machine.memory.may_have_lost_commits(node)
+        if not is_kept and (repoint := _repoint_job(machine, node, policy)):
             machine = machine.with_job(node, repoint)
     return machine
 
@@ -422,7 +431,7 @@ def rejoins_by_itself(machine: Machine, node: NodeName, policy: Policy) -> bool:
     if job is None or job.job not in LEFT_OUT or node not in policy.nodes:
         return False
     may_hold_only_copy = (
-        node in machine.memory.forked
+        machine.memory.may_have_lost_commits(node)
         or other_cluster_at(machine.memory, report) is not None
         or is_held_back(job)
     )
@@ -442,6 +451,8 @@ def rejoin_effects(machine: Machine, policy: Policy) -> Iterator[effects.Rejoin]
     primary = machine.memory.primary
     for node, job in sorted(machine.jobs.items()):
         due = job.job is Job.REJOINING and job.retry_at is None and node != primary
+        if machine.memory.restore is not None and machine.memory.may_have_lost_commits(node):
+            continue  # It was requested before the restore, and `adopt` lets it continue.
         if (
             due
             and primary is not None

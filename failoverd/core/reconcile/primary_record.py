@@ -65,6 +65,8 @@ def _confirmed_primary(machine: Machine) -> tuple[NodeName, Timeline] | None:
     server = machine.view.server(node)
     if node is None or server is None or node not in machine.writers:
         return None
+    if node == primary and machine.is_held and machine.memory.restore is not None:
+        return None  # Its history has not been adopted.
     return (node, server.timeline) if server.timeline >= machine.memory.timeline else None
 
 

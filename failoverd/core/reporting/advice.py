@@ -65,7 +65,7 @@ def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> s
 
 def advice_for_displaced_primary(machine: Machine, policy: Policy) -> str:
     """Return advice for when a different cluster answers at the primary's address, or else ""."""
-    if not is_displaced(machine) or machine.in_procedure:
+    if not is_displaced(machine) or machine.in_procedure or machine.is_held:
         return ""
     if alive := why_real_primary_may_run(machine, policy):
         return alive
@@ -201,7 +201,7 @@ def way_back(machine: Machine, node: NodeName, policy: Policy) -> str:
     if report.lacks_data_directory:
         return missing_data_text(report)
     lines, count = list(_why_not_streaming(machine, node, policy)), machine.divergences.get(node)
-    if job is None or job.job not in LEFT_OUT:
+    if job is None or job.job not in LEFT_OUT or machine.memory.may_have_lost_commits(node):
         return "\n".join(lines)
     commits = count.divergence if count and count.divergence and count.divergence.commits else None
     if node in machine.memory.maintenance:

@@ -20,7 +20,7 @@ from failoverd.core.diagnosis.memory import (
     capped_wal_rate,
 )
 from failoverd.core.diagnosis.outage import is_gap
-from failoverd.core.diagnosis.restored_primary import fork_advice, rewound_bytes
+from failoverd.core.diagnosis.restored_primary import rewound_bytes
 from failoverd.core.facts.cluster import (
     CommandRun,
     Epoch,
@@ -49,6 +49,7 @@ from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.bypassed_commits import bypasses_at_risk, stated_loss
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.reporting.recovery import Hold, RestartResult, hold_of, restart_results
+from failoverd.core.reporting.restore import fork_choices
 from failoverd.core.reporting.rolling_restart import rolling_restart_change_text
 from failoverd.core.reporting.sentences import (
     ADVICE_SEPARATOR,
@@ -487,8 +488,13 @@ def integrity_text(before: Machine, after: Machine) -> str:
     The threats are a standby with WAL that the primary has lost, and an unknown WAL receiver that
     uses a synchronous standby's name.
     """
+    if before.hold or after.hold or after.memory.is_primary_abandoned:
+        return ""  # An operator is at work on the restore.
     sentences = [
-        with_advice(f"{node} {why}. It will not be promoted.", as_sentence(fork_advice(node)))
+        with_advice(
+            f"{node} {why}. It will not be promoted.",
+            " ".join(map(as_sentence, ["choose a history", *fork_choices(after, node)])),
+        )
         for node, why in sorted(after.memory.forked.items())
         if node not in before.memory.forked
     ]

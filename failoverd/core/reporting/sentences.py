@@ -102,7 +102,7 @@ def _command_text(command: events.ClusterCommand) -> str:
             return f"{by} requested a {kind}{f' to {to}' if to else ''}{loss}.{waiver}"
         case events.OperatorPause():
             return f"{command.by_and_why} requested a pause."
-        case events.OperatorMaintains() | events.OperatorRelaxes():
+        case events.OperatorMaintains() | events.OperatorRelaxes() | events.OperatorHolds():
             return _period_command_text(command)
         case events.OperatorResume(by=by):
             return f"{by} resumed failoverd."
@@ -131,7 +131,11 @@ def _command_text(command: events.ClusterCommand) -> str:
             return f"{by} acknowledged the last failover, which ends the cooldown."
 
 
-def _period_command_text(command: events.OperatorMaintains | events.OperatorRelaxes) -> str:
+def _period_command_text(
+    command: events.OperatorMaintains | events.OperatorRelaxes | events.OperatorHolds,
+) -> str:
+    if isinstance(command, events.OperatorHolds):
+        return f"{command.by} announced the {command.purpose} of {command.node}."
     by, has_ended = command.by, command.until is None
     if isinstance(command, events.OperatorRelaxes):
         allowed = f"{by} allowed asynchronous commits while no standby can acknowledge them."
@@ -342,6 +346,7 @@ def misdirected_text(before: Machine, after: Machine) -> str:
         if job.points_at is not None
         and name in after.targets
         and name not in paused
+        and after.hold is None
         and name in after.targets_seen
         and after.targets[name].points_at is None
     ]
@@ -427,6 +432,8 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "lacking_data": "which standbys lack table data",
     "inventory": "which data is not replicated",
     "forked": "which nodes have WAL that conflicts with the primary's",
+    "restore": "what was known before the primary's history changed",
+    "history": "the primary's timeline history",
     "promise": "the synchronous replication guarantee",
     "upstreams": "which standbys are cascaded",
     "required": "the primary's settings that a standby must match or exceed",

@@ -121,6 +121,7 @@ WRITER_RULES = (
          lambda q: not q.is_primary),
     Rule("this node is being replaced", _ROLES,
          lambda q: isinstance(q.machine.state, _AFTER_FENCE)),
+    Rule("this node is being restored or upgraded", _ROLES, lambda q: q.machine.hold),
     Rule("this node is the primary", _ROLES - _ADMIT_PRIMARY, lambda _: True),
 )  # fmt: skip
 STANDBY_RULES = (

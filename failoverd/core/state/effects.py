@@ -83,6 +83,8 @@ class Freeze(OnNode):
     """Detach a standby from its upstream, so that its WAL position stops advancing."""
 
     saved: SavedSettings
+    ignores_archive: bool = stored(False, added=True)
+    """Whether to detach it from its archive too, to which a restored primary will write."""
 
 
 class FreezeKeeper(OnNode):

@@ -11,6 +11,7 @@ from failoverd.core.facts.keeper import KeeperReport
 from failoverd.core.facts.storage import stored
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.state.effects import Effect
+from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.results import Result
 from failoverd.core.state.rolling_restart import NextStart, ProgramOutcome, RestartRequest
@@ -178,6 +179,14 @@ class OperatorMaintains:
 
 
 @dataclass(frozen=True, slots=True)
+class OperatorHolds(OnNode):
+    """`failoverd maintenance on NODE --restore` or `--upgrade`: begin a hold of the primary."""
+
+    purpose: HoldPurpose
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class OperatorRelaxes(ByOperator):
     """`failoverd relax`: allow asynchronous commits despite `strict`, or end that with None."""
 
@@ -215,8 +224,12 @@ class OperatorUnfences(OnNode):
     """`failoverd unfence NODE`: abandon a failover and start the old primary read-write."""
 
 
+@dataclass(frozen=True, slots=True)
 class OperatorAdopts(OnNode):
     """`failoverd adopt NODE`: treat this writable node as the primary, overriding the journal."""
+
+    accepts_identity: bool = stored(False, added=True)
+    """Whether `failoverd accept` has asked for this, so that another cluster is no mistake."""
 
 
 class OperatorAccepts(OnNode):
@@ -258,6 +271,7 @@ ClusterCommand = (
     | OperatorPause
     | OperatorResume
     | OperatorMaintains
+    | OperatorHolds
     | OperatorRelaxes
     | OperatorVouches
     | OperatorAcknowledges

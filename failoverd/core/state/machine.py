@@ -19,7 +19,11 @@ from failoverd.core.diagnosis.memory import (
     writable_servers,
 )
 from failoverd.core.diagnosis.outage import track_outage
-from failoverd.core.diagnosis.restored_primary import detect_forks, forks_after_adopting
+from failoverd.core.diagnosis.restored_primary import (
+    detect_forks,
+    forks_after_adopting,
+    with_primary_kept,
+)
 from failoverd.core.diagnosis.restores import (
     may_disk_lack_commits,
     restored_text,
@@ -66,6 +70,7 @@ from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.effects import MaintainSlots
 from failoverd.core.state.events import Event, Observed, Trigger
+from failoverd.core.state.hold import PrimaryHold
 from failoverd.core.state.jobs import (
     KEPT_OUT,
     RECORDED,
@@ -211,6 +216,7 @@ class Machine:
     )
     """How the last rebuild of each node ended."""
     rolling_restart: RollingRestart | None = stored(None, added=True)
+    hold: PrimaryHold | None = stored(None, added=True)
     primary_record: PrimaryRecord | None = stored(None, added=True)
     keeper_seen: KeeperReport | None = stored(None, added=True, lazy=True, on_restart=CLEAR)
     """The keeper's latest report. A change of it alone is not journaled."""
@@ -235,7 +241,7 @@ class Machine:
             return self
         view = seen_since(event.view, self.memory.primary_since)
         memory = detect_impostor(observe(self.memory, view, policy), self.view, view, policy)
-        memory = detect_forks(memory, view, policy, self.jobs)
+        memory = detect_forks(self.memory, memory, view, policy, self.jobs, is_held=self.is_held)
         memory = track_wal(memory, view, event.keeper, self.jobs)
         if event.inventory is not None and self.incident is None:
             memory = replace(memory, inventory=event.inventory)
@@ -269,6 +275,11 @@ class Machine:
     def looked_at(self) -> bool:
         """Return whether the primary is known and has been probed since it became the primary."""
         return self.memory.primary is not None and self.primary_report.round > 0
+
+    @property
+    def is_held(self) -> bool:
+        """Return whether an operator is restoring or upgrading the primary."""
+        return self.hold is not None and not self.hold.is_adopted
 
     @property
     def can_choose_epoch(self) -> bool:
@@ -333,6 +344,8 @@ class Machine:
         """Return the writable node on the latest known timeline, or None unless exactly one is."""
         servers = writable_servers(self.view, self.memory).items()
         latest = [node for node, server in servers if server.timeline >= self.memory.timeline]
+        if self.memory.is_primary_abandoned:
+            latest = [node for node in latest if node != self.memory.primary]
         return latest[0] if len(latest) == 1 else None
 
     @property
@@ -609,8 +622,11 @@ def enter_state(before: Machine, state: State, now: Now) -> Machine:
     if state == before.state:
         return before
     after = before
-    if isinstance(before.state, Paused) and not isinstance(state, Paused):
+    if isinstance(before.state, Paused) and not (isinstance(state, Paused) or before.is_held):
         after = replace(after, paused_by=None, paused_until=None)
+    if isinstance(state, Reverting) and before.is_held:
+        # The data directory is the operator's, and may be half restored.
+        state = replace(state, restart=False, lacks_wal=False)
     after = replace(after, state=state)
     is_retry = getattr(state, "attempt", 0) != getattr(before.state, "attempt", 0)
     if type(state) is type(before.state) and not is_retry and not isinstance(state, Starting):
@@ -726,6 +742,8 @@ def _after_promotion(
         primary=primary,
         primary_since=now.monotonic,
         timeline=state.confirmed.timeline,
+        history=None,
+        restore=None,
         promise=None,
         flushed={},
         primary_boot_id="",
@@ -807,6 +825,7 @@ def _why_down(machine: Machine, node: NodeName) -> str:
 def incident_over(machine: Machine) -> Machine:
     return replace(
         without_known_loss(machine),
+        memory=with_primary_kept(machine.memory),
         incident=None,
         promotion_requested=frozenset(),
         requested_position=None,
@@ -875,6 +894,8 @@ def with_primary(machine: Machine, name: NodeName, timeline: Timeline, since: In
         primary=name,
         primary_since=since,
         timeline=timeline,
+        history=None,
+        restore=None,
         seen_healthy=False,
         forked=forks_after_adopting(previous, name, machine.view.nodes),
         promise=None,

@@ -13,11 +13,13 @@ from failoverd.core.leadership import split_owner
 from failoverd.core.policy import Choice, Mode
 from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.effects import (
+    CloseTarget,
     DisarmDeadMan,
     Effect,
     Freeze,
     MeasureDivergence,
     Promote,
+    ReadSettings,
     Restart,
     SetGate,
     SetSynchronous,
@@ -379,6 +381,8 @@ class Invariants:
         allowed = harmless | SetGate if observes else harmless | SetGate | WriteRecord
         if d.machine.restores_receivers and not observes:
             allowed |= SetSynchronous
+        if d.machine.is_held and not observes:
+            allowed |= CloseTarget | ReadSettings | Freeze
         acts = [e for e in ask.effects if not isinstance(e, allowed)]
         if acts and (observes or isinstance(d.machine.state, Paused)):
             self.fail(f"{d.name} acts although it may not: {ask.effects}")
@@ -404,6 +408,7 @@ class Invariants:
             peak_wal_rate=0.0,
             keep_from=None,
             flushed={},
+            history=None,
             primary_boot_id="",
         )
         return replace(of_now, memory=memory)

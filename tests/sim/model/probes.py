@@ -164,6 +164,9 @@ def _server(world: World, name: NodeName, began: float, probe: ProbeState) -> Se
         primary_slot_name=server.slot,
         markers=server.marker_slots,
         upstream_host="" if server.conninfo is None else world.address(server.conninfo),
+        history=None
+        if server.recovery
+        else tuple((Timeline(t), lsn(end)) for t, end in server.history),
         limits=(("max_connections", server.connections),),
     )
     return found if world.logical is None else world.logical.added_to(found, server)

@@ -5,13 +5,14 @@ from dataclasses import replace
 from failoverd.core.facts.cluster import Epoch, Lsn
 from failoverd.core.reporting.advice import command_to_unblock
 from failoverd.core.reporting.journal_entry import EntryKind, journal_entry
-from failoverd.core.state.effects import Rejoin
+from failoverd.core.state.effects import Rejoin, Repoint
 from failoverd.core.state.events import Observed, OperatorAdopts, OperatorRejoins
 from failoverd.core.state.jobs import Job, NodeJob
-from failoverd.core.state.results import Rejoined
+from failoverd.core.state.results import WAL_GONE, EffectFailed, Rejoined
 from failoverd.core.state.states import Blocked
 from tests.support.builders import (
     HERE,
+    HOSTS,
     PAIR,
     PG1,
     PG2,
@@ -89,3 +90,14 @@ def test_primary_restored_as_a_standby_beside_a_fenced_node_gets_a_command_with_
 def test_standby_that_is_ahead_of_a_demoted_primary_is_the_one_to_promote():
     daemon = watching(TRIO).sees(cut_off(500), cut_off(100), cut_off())
     assert "pg_promote()'   # on pg3" in command_to_unblock(daemon.machine, TRIO)
+
+
+def test_standby_beyond_a_point_in_time_restore_is_not_rebuilt_automatically():
+    daemon = watching(replace(POLICY, rebuilds_automatically=True))
+    stalled = cut_off(upstream_host=HOSTS[PG1], primary_slot_name="pg2")
+    for _ in range(5):
+        daemon.sees(healthy(HERE - 5000, timeline=2), stalled)
+        if daemon.asked(Repoint):
+            daemon.answered(Repoint, EffectFailed(WAL_GONE, WORDS))
+    assert daemon.asked(Rejoin) == []
+    assert PG2 in daemon.machine.memory.forked

@@ -1,0 +1,139 @@
+"""The two commands around a restore: `maintenance on NODE --restore`, and `adopt`."""
+
+from __future__ import annotations
+
+import time
+
+import click
+
+from failoverd.cli.context import POLL_S, Context, fail
+from failoverd.cli.copy_progress import follow_copy
+from failoverd.cli.following import is_given, result
+from failoverd.cli.verification import pending, verify
+from failoverd.observability.documents import Status
+from failoverd.text import listed, shell_word, size, they
+
+PROBE_S = 5.0
+"""How long to wait for a probe that shows what the operator has just done to a server."""
+
+VERDICT_S = 30.0
+
+
+def hold_primary(obj: Context, node: str, purpose: str, reason: str) -> None:
+    """Begin or continue a hold, and return once the primary may be stopped."""
+    if "hold" not in obj.status():
+        fail(f"refused: the running daemon is too old for --{purpose}. Restart it first")
+    obj.act("hold", {"node": node, "purpose": purpose, "reason": reason})
+    status = verify(obj, pending("hold"))
+    hold = status["hold"]
+    if hold is None:
+        fail(f"The maintenance of {node} has already ended.")
+    closed = sorted(status["targets"].keys() - set(hold["open_targets"]))
+    held = f", and {they(closed, 'holds', 'hold')} applications back" if closed else ""
+    click.echo(f"Failover is off{held}.")
+    for name in sorted(status["nodes"].keys() - {node}):
+        if purpose == "upgrade" and status["nodes"][name]["receiver"] == "streaming":
+            click.echo(
+                f"{name} has caught up. It is detached when {node} stops, and keeps the data."
+            )
+        elif name not in hold["detached"]:
+            click.echo(f"Warning: {name} is not a running standby, and was not detached.")
+        elif lacks := hold["lacking_bytes"].get(name):
+            click.echo(f"Warning: {name} is detached, but lacks the last {size(lacks)} of WAL.")
+        else:
+            click.echo(f"{name} is detached and keeps the present data.")
+    ways = ", through ".join(["directly", *hold["open_targets"]])
+    click.echo(
+        f"Stop any clients that connect {ways} or through a load balancer that asks the database"
+        " hosts: they are not held back."
+    )
+    last = "failoverd setup" if purpose == "upgrade" else f"failoverd adopt {shell_word(node)}"
+    click.echo(f"Stop {node}, {purpose} it and start it. Then run: {last}")
+
+
+def current_status(obj: Context, node: str | None = None) -> Status:
+    """Return the status. During a hold, first wait for a new probe of the primary.
+
+    `node` is a server that the operator may just have started, so its recovery is awaited too.
+    """
+    began, is_announced = time.monotonic(), False  # noqa: TID251 - CLI timing
+    while True:
+        waited_s = time.monotonic() - began  # noqa: TID251
+        status = obj.status()
+        hold = status.get("hold")
+        if hold is None or hold["node"] not in status["nodes"]:
+            return status
+        seen = status["nodes"][hold["node"]]
+        if node == hold["node"] and status["diagnosis"] in ("demoted", "recovering"):
+            if waited_s >= obj.timeout_s or seen.get("replay_paused") or not obj.wait:
+                return status
+            if waited_s >= PROBE_S and not is_announced:
+                click.echo(f"Waiting: {node} is still in recovery")
+                is_announced = True
+        elif waited_s >= PROBE_S or (seen["seen_s_ago"] or 0.0) < waited_s:
+            return status
+        time.sleep(POLL_S)
+
+
+def is_about_restore(status: Status, node: str) -> bool:
+    return "restore" in status and node in status["restore"]["adoptable"]
+
+
+def going_back_text(status: Status, to: str | None) -> str:
+    """Say what a failover gives up if it returns to the data before a restore, or return ""."""
+    restore = status.get("restore")
+    if not restore or not (
+        status["hold"] or (restore["sentence"] and to in restore["other_history"])
+    ):
+        return ""
+    return (
+        f"Applications return to the data of {to or 'the standby'}. Whatever only"
+        f" {status['primary']} has is given up, but stays on its disk."
+    )
+
+
+def adopt_restored(obj: Context, status: Status, node: str) -> None:
+    """Keep a restored node's history, and follow the cluster until it is protected again."""
+    restore, others = status["restore"], sorted(status["nodes"].keys() - {node})
+    if refusal := restore["adoptable"][node]:
+        fail(f"refused: {refusal}")
+    copied = others if status["hold"] or node != status["primary"] else restore["other_history"]
+    plan = [restore["sentence"], f"Applications continue with the data of {node}."]
+    if node != status["primary"]:
+        plan.append(f"{status['primary']} is stopped first.")
+    if copied:
+        plan.append(f"{they(copied, 'is', 'are')} copied again, and the old data is kept.")
+    obj.confirm("\n".join(filter(None, plan)))
+    obj.act("adopt", {"node": node})
+    after = verify(obj, pending("adopt"))
+    if after["primary"] != node:
+        fail(f"{after['primary']} is the primary, not {node}.")
+    click.echo(f"Applications reach {node}." if after["targets"] else f"{node} is the primary.")
+    if copied == others and after["synchronous"]["mode"] == "strict" and not after["keeper"]:
+        click.echo("Commits wait until a standby streams.")
+    if not is_given("timeout_s"):
+        obj.timeout_s = 0.0  # A copy can take hours.
+    for name in copied:
+        after = follow_copy(obj, name)
+    if left := after["restore"]["other_history"]:
+        why = " ".join(filter(None, (after["nodes"][name]["job_detail"] for name in left)))
+        why = why or "Check that the configuration has a replication role."
+        again = f"To try again: failoverd adopt {shell_word(node)}"
+        fail(f"{node} is the primary, but {listed(left)} could not be copied. {why}\n{again}")
+    _print_verdict(obj, copied)
+
+
+def _print_verdict(obj: Context, copied: list[str]) -> None:
+    deadline = time.monotonic() + VERDICT_S  # noqa: TID251 - CLI timing
+    while _is_settling(status := obj.status()) and time.monotonic() < deadline:  # noqa: TID251
+        time.sleep(POLL_S)
+    streaming = [name for name in copied if status["nodes"][name]["receiver"] == "streaming"]
+    streams = f"{they(streaming, 'streams', 'stream')}. " if streaming else ""
+    obstacles = status["outlook"]["obstacles"]
+    click.echo(streams + (f"Failover is off: {obstacles[0]}." if obstacles else "Failover is on."))
+    click.echo(result(status))
+
+
+def _is_settling(status: Status) -> bool:
+    kinds = {problem["kind"] for problem in status["verdict"]["problems"]}
+    return not kinds.isdisjoint({"starting", "node", "coverage", "asynchronous", "commits_hang"})

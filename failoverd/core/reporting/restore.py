@@ -1,0 +1,78 @@
+"""Describe a hold, a restored primary, and the operator's choice between two histories."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from failoverd.core.commands.restore import finishing_command, is_choice_of_history
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.policy import Policy
+from failoverd.core.reconcile.hold import hold_obstacles
+from failoverd.core.state.hold import HoldPhase, PrimaryHold
+from failoverd.core.state.machine import Machine
+from failoverd.text import listed, shell_word, size
+
+
+def restore_text(machine: Machine) -> str:
+    """Say where the primary was restored to and what the standbys have beyond, or return ""."""
+    memory, restore = machine.memory, machine.memory.restore
+    server = machine.view.server(memory.primary)
+    if restore is None or server is None or server.in_recovery:
+        return ""
+    point = restore.branch if restore.is_exact else f"{restore.branch} or earlier"
+    sentences = [f"{memory.primary} was restored to {point} and is on timeline {server.timeline}."]
+    for node in sorted(memory.forked):
+        standby = machine.view.server(node)
+        if standby and standby.received_lsn and standby.received_lsn > restore.branch:
+            amount = size(standby.received_lsn - restore.branch)
+            sentences.append(f"{node} has {amount} of later WAL.")
+    return " ".join(sentences)
+
+
+def fork_choices(machine: Machine, node: NodeName) -> list[str]:
+    """Return one line for each history that can be kept, with the command that keeps it."""
+    primary, name = machine.memory.primary or "the primary", shell_word(node)
+    keep = f"To keep the data of {primary}, and copy {node} again: failoverd"
+    instead = f"To keep the data of {node} instead: failoverd"
+    if machine.memory.restore is not None:
+        back = [] if machine.kept_out(node) else [f"{instead} failover --to {name}"]
+        return [f"{keep} adopt {shell_word(primary)}", *back]
+    back = [f"{instead} adopt {name}"] if is_choice_of_history(machine, node) else []
+    is_readable = machine.view.report(node).host.look.ok
+    return [f"{keep} {'rejoin' if is_readable else 'rebuild'} {name}", *back]
+
+
+def pending_hold(machine: Machine, policy: Policy) -> Iterator[str]:
+    """Yield what is missing before the primary may be stopped, or applications are admitted."""
+    hold = machine.hold
+    if hold is None:
+        return
+    if obstacles := list(hold_obstacles(machine, policy)):
+        yield from filter(None, (*obstacles, hold.failure))
+    elif hold.phase is not HoldPhase.READY:
+        yield "the nodes are being probed"
+
+
+def pending_adopt(machine: Machine, policy: Policy) -> Iterator[str]:
+    """Yield why applications do not reach an adopted primary yet."""
+    if machine.is_held:
+        yield f"{machine.memory.primary} is not adopted"
+    elif machine.hold is not None:
+        yield from pending_hold(machine, policy)
+    else:
+        yield from (f"{name} does not point at it" for name in machine.targets_to_redirect)
+
+
+def hold_lines(machine: Machine, hold: PrimaryHold, policy: Policy) -> list[str]:
+    """Return what a hold is waiting for, or else the commands that end it."""
+    if waiting := "; ".join(pending_hold(machine, policy)):
+        return [f"Waiting: {waiting}."]
+    lines = [
+        restore_text(machine),
+        f"Once {hold.node} runs with the right data: {finishing_command(hold)}",
+    ]
+    if machine.saved:
+        lines.append(
+            f"To return to the data of {listed(sorted(machine.saved))}: failoverd failover"
+        )
+    return list(filter(None, lines))

@@ -1,0 +1,219 @@
+"""A hold keeps the standbys' data, and only a command chooses a history after a restore."""
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.commands.operator_commands import command_refusal
+from failoverd.core.facts.cluster import ControlState, Epoch, Frozen, Guard, Look, Lsn, Outcome
+from failoverd.core.policy import TargetPolicy
+from failoverd.core.reconcile.keeper import keeper_order
+from failoverd.core.routing.health import CheckKind, HealthCheck, why_check_fails
+from failoverd.core.state import effects, events, results
+from failoverd.core.state.hold import HoldPhase, HoldPurpose
+from failoverd.core.state.jobs import Job, NodeJob, TargetReport
+from failoverd.core.state.states import Fencing, Paused, Watching
+from failoverd.observability.status_document import status_document
+from tests.support.builders import (
+    FAILED,
+    HERE,
+    HOSTS,
+    OWN,
+    PAIR,
+    PG1,
+    PG2,
+    WORDS,
+    Daemon,
+    cut_off,
+    dead,
+    gone,
+    healthy,
+    says,
+    streaming,
+    watching,
+)
+
+POLICY = replace(PAIR, can_rejoin=True, rejoin_delay_s=0.0, rebuilds_automatically=True)
+PROXIED = replace(POLICY, targets={"proxy": TargetPolicy(closes=True)})
+RESTORE = events.OperatorHolds("ann", PG1, HoldPurpose.RESTORE)
+UPGRADE = replace(RESTORE, purpose=HoldPurpose.UPGRADE)
+ADOPT = events.OperatorAdopts("ann", PG1)
+FAILOVER = events.OperatorFailover(events.Trigger.COMMAND, "ann")
+BRANCH = Lsn(HERE - 5000)
+STOPPED = dead(ControlState.SHUT_DOWN)
+STALLED = cut_off(upstream_host=HOSTS[PG1], primary_slot_name="pg2")
+
+
+def restored(branch=BRANCH, **more):
+    """Describe a restored primary that has already written past its former position."""
+    return healthy(HERE + 9000, timeline=2, history=((1, branch),), **more)
+
+
+def polls(daemon, *nodes):
+    for _ in range(4):
+        daemon.sees(*nodes)
+    return daemon
+
+
+def held(policy=PROXIED, command=RESTORE):
+    daemon = watching(policy).told(command)
+    daemon.answered(effects.CloseTarget, results.TargetClosed(WORDS))
+    polls(daemon, healthy(), streaming())
+    return daemon.froze({PG2: HERE}) if command is RESTORE else daemon
+
+
+def refusal(daemon, command):
+    return command_refusal(daemon.machine, command, daemon.policy)
+
+
+def details(daemon):
+    return "\n".join(status_document("main", daemon.machine, daemon.now, daemon.policy)["details"])
+
+
+def refrozen(daemon):
+    return daemon.answered(effects.Freeze, results.FrozenAt(Frozen(PG2, Lsn(HERE), 1, OWN), WORDS))
+
+
+def test_standby_is_detached_only_after_applications_are_held_back_and_it_has_caught_up():
+    daemon = polls(watching(PROXIED).told(RESTORE), healthy(), streaming())
+    assert [type(effect) for effect in daemon.asks] == [effects.CloseTarget]
+    daemon.answered(effects.CloseTarget, results.TargetClosed(WORDS))
+    assert polls(daemon, healthy(), streaming(100)).asks == ()
+    daemon.sees(healthy(), streaming()).froze({PG2: HERE})
+    assert daemon.machine.hold.phase is HoldPhase.READY
+    assert keeper_order(daemon.machine) is None
+    assert why_check_fails(HealthCheck(CheckKind.PRIMARY), daemon.machine, PG1)
+
+
+def test_target_that_has_reopened_is_closed_again():
+    daemon = held().wakes(1.0)
+    seen = TargetReport("proxy", Look(Outcome.OK, daemon.at), frozenset({PG1}))
+    daemon.happens(events.Observed(daemon.machine.view, {"proxy": seen}))
+    assert daemon.asked(effects.CloseTarget)
+
+
+def test_hold_survives_a_restart_and_neither_expires_nor_yields_to_a_signal():
+    daemon = refrozen(polls(held().restarted(86400), STOPPED, cut_off()))
+    assert isinstance(daemon.state, Paused)
+    assert daemon.told(RESTORE).asks == ()
+    assert refusal(daemon, events.OperatorPause("ann", daemon.now.wall + 1))
+    assert refusal(daemon, replace(FAILOVER, trigger=events.Trigger.SIGNAL))
+
+
+def test_hold_is_cancelled_only_while_the_primary_runs_with_its_old_data():
+    resume = events.OperatorResume("ann")
+    for primary in (STOPPED, restored()):
+        assert "failoverd adopt pg1" in refusal(held().sees(primary, cut_off()), resume)
+    daemon = held().told(resume)
+    assert {type(effect) for effect in daemon.asks} == {effects.Thaw, effects.Redirect}
+
+
+def test_adopt_copies_the_standby_and_admits_applications_even_after_a_restart():
+    daemon = polls(held(), restored(Lsn(HERE - 9000)), cut_off()).sees(restored(), cut_off())
+    assert daemon.asks == ()
+    assert f"restored to {BRANCH} and is on timeline 2" in details(daemon)
+    polls(daemon.told(ADOPT).restarted(), restored(), cut_off())
+    assert isinstance(daemon.state, Watching)
+    assert daemon.asked(effects.Rejoin)[0].copied
+    assert daemon.asked(effects.Redirect)
+    assert refusal(daemon, ADOPT) is None
+
+
+def test_strict_admits_applications_only_once_commits_wait():
+    daemon = held(replace(PROXIED, synchronous_managed=True, synchronous_strict=True))
+    polls(daemon.sees(restored(), cut_off()).told(ADOPT), restored(), cut_off())
+    assert not daemon.asked(effects.Redirect)
+    assert daemon.sees(restored(sync='ANY 1 ("pg2")'), cut_off()).asked(effects.Redirect)
+
+
+@pytest.mark.parametrize(
+    ("primary", "advice"),
+    [
+        (healthy(), "failoverd maintenance off"),
+        (healthy(system_identifier="42"), "failoverd accept pg1"),
+        (says(Outcome.MISCONFIGURED), "failoverd setup"),
+        (STOPPED, "Start it"),
+        (cut_off(), "still in recovery"),
+    ],
+)
+def test_adopt_is_refused_with_the_next_step(primary, advice):
+    assert advice in refusal(held().sees(primary, cut_off()), ADOPT)
+
+
+def test_upgrade_detaches_the_standby_once_the_primary_stops_and_adopts_the_new_cluster():
+    daemon, upgraded = held(command=UPGRADE), healthy(system_identifier="42")
+    assert (daemon.machine.hold.phase, daemon.asks) == (HoldPhase.READY, ())
+    daemon.sees(STOPPED, cut_off()).froze({PG2: HERE}).sees(upgraded, cut_off())
+    assert "not off" in refusal(daemon, events.OperatorVouches("ann", PG1, "it is off"))
+    polls(daemon.told(ADOPT), upgraded, cut_off())
+    assert [type(effect) for effect in daemon.asks] == [effects.Redirect]
+
+
+def test_failover_from_a_hold_never_reads_the_restored_disk():
+    daemon = polls(held().sees(restored(), cut_off()), STOPPED, cut_off()).told(FAILOVER)
+    refrozen(daemon).fenced(control=ControlState.SHUT_DOWN, checkpoint=BRANCH.bytes).wakes(0)
+    assert daemon.asked(effects.Salvage)[0].source is None
+    assert not daemon.state.loss.proven
+
+
+def test_failover_that_is_undone_returns_to_the_hold():
+    daemon = polls(held().sees(restored(), cut_off()), STOPPED, cut_off()).told(FAILOVER)
+    daemon.fenced().answered(effects.Freeze, FAILED)
+    assert [type(effect) for effect in daemon.asks] == [effects.Unguard]
+    assert daemon.answered(effects.Unguard, results.Unguarded(WORDS)).asks == ()
+    assert isinstance(daemon.sees(STOPPED, cut_off()).state, Paused)
+    assert [*daemon.machine.memory.forked] == [PG2]
+    assert refusal(daemon, FAILOVER) is None
+
+
+def test_lost_host_needs_confirm_fenced():
+    daemon = polls(held(), gone(), cut_off(reach=Outcome.TIMED_OUT))
+    assert "failoverd confirm-fenced pg1" in refusal(daemon, FAILOVER)
+    assert isinstance(daemon.told(events.OperatorVouches("ann", PG1, "burnt")).state, Fencing)
+
+
+def test_unannounced_restore_offers_both_histories_and_only_adopt_overwrites_the_standby():
+    daemon = polls(watching(POLICY), restored(), STALLED)
+    assert daemon.asks == ()
+    assert "failoverd adopt pg1\n" in details(daemon)
+    assert "failoverd failover --to pg2" in details(daemon)
+    for command in (events.OperatorRejoins, events.OperatorRebuilds):
+        assert "failoverd adopt pg1" in refusal(daemon, command("ann", PG2))
+    assert refusal(daemon, FAILOVER)
+    daemon.told(replace(FAILOVER, to=PG2))
+    assert isinstance(daemon.sees(restored(), STALLED).state, Fencing)
+
+
+def test_restore_that_uses_the_same_timeline_number_is_recognized_by_its_branch_point():
+    primary = healthy(timeline=2, history=((1, Lsn(HERE - 100)),))
+    daemon = polls(Daemon(POLICY), primary, streaming(timeline=2))
+    assert PG2 in daemon.restarted().sees(restored(), cut_off(timeline=2)).machine.memory.forked
+
+
+def test_standby_that_was_away_during_the_restore_is_compared_when_it_returns():
+    daemon = polls(watching(POLICY), restored(), gone())
+    assert PG2 in daemon.sees(restored(), STALLED).machine.memory.forked
+
+
+def test_standby_is_kept_even_if_the_journal_has_missed_the_restore():
+    daemon = polls(Daemon(POLICY), restored(), STALLED)
+    assert PG2 in daemon.machine.memory.forked
+
+
+def test_new_timeline_that_loses_nothing_needs_no_operator():
+    memory = polls(watching(POLICY), restored(Lsn(HERE)), cut_off()).machine.memory
+    assert (memory.restore, memory.forked) == (None, {})
+
+
+def test_fenced_node_that_is_restored_is_fenced_again_and_started_only_by_adopt():
+    successor = healthy(timeline=2, history=((1, Lsn(HERE - 100)),))
+    fenced = dead(ControlState.SHUT_DOWN, guard=Guard.OURS, timeline=2)
+    daemon = polls(Daemon(POLICY), gone(), successor)
+    daemon.machine = daemon.machine.with_job(PG1, NodeJob(Job.QUARANTINED, Epoch(0)))
+    assert polls(daemon, restored(), successor).asked(effects.Fence)[0].node == PG1
+    assert not polls(daemon, fenced, successor).asked(effects.Rejoin)
+    assert "failoverd adopt pg1" in details(daemon)
+    polls(daemon.told(ADOPT), fenced, successor)
+    assert not daemon.asked(effects.Unfence)
+    assert daemon.fenced(node=PG2).sees(fenced, fenced).asked(effects.Unfence)
+    assert polls(daemon, restored(), fenced).asked(effects.Rejoin)[0].copied
