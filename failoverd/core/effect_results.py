@@ -257,12 +257,13 @@ def _record_fence(machine: Machine, reply: Replied, effect: effects.Fence, now: 
     return _record_node_job(machine, reply, effect, now)
 
 
-def _record_freeze(machine: Machine, reply: Replied, effect: effects.Freeze, _: Now) -> Machine:
+def _record_freeze(machine: Machine, reply: Replied, effect: effects.Freeze, now: Now) -> Machine:
     """Make sure that a standby is reattached if it was detached after the failover moved on.
 
     When the reply arrives late, the standby's saved settings are kept so that they are restored.
     This applies whether or not detaching it succeeded.
     """
+    machine = _record_node_job(machine, reply, effect, now)
     late = reply.visit != machine.visit
     saved = {effect.node: effect.saved, **machine.saved}
     return replace(machine, saved=saved) if late else machine
@@ -326,6 +327,7 @@ def _job_after(reply: Replied, job: NodeJob, now: Now) -> NodeJob | None:
             # If the server was started again, its service must be kept down again too.
             | (effects.Fence(), (Job.QUARANTINED | Job.OWED_FENCE), _)
             | (effects.PreparePrimary(), Job.EQUIPPING, _)
+            | ((effects.ReadSettings() | effects.Freeze()), Job.DIVERGED, results.EffectFailed())
             | (effects.Repoint(), (Job.REPOINTING | Job.DETACHED), _)
         ):
             return _with_retry(job, now)
@@ -402,7 +404,7 @@ RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now],
     effects.KeepDown: _record_node_job,
     effects.Repoint: _record_node_job,
     effects.PreparePrimary: _record_node_job,
-    effects.ReadSettings: _record_nothing,
+    effects.ReadSettings: _record_node_job,
     effects.FreezeKeeper: _record_nothing,
     effects.Salvage: _record_nothing,
     effects.SalvageSlots: _record_slot_salvage,

@@ -14,6 +14,7 @@ from tests.sim.faults.catalog import Stage, inject, inject_at_step, over_at
 from tests.sim.invariants.effects import EffectChecks
 from tests.sim.invariants.invariants import Invariants
 from tests.sim.invariants.liveness import BOUND_S, Liveness
+from tests.sim.invariants.restores import RestoreChecks
 from tests.sim.model.applications import writes, writes_through
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.fence_agents import AGENT_TIMEOUT_S
@@ -70,6 +71,7 @@ class Simulation:
         self.daemons: list[Daemon] = []
         self.invariants = Invariants(self.world, self.daemons, metrics=plan.seed % 10 == 0)
         EffectChecks(self.world, self.invariants.fail)
+        RestoreChecks(self.world, self.invariants.fail)
         for n in range(plan.daemons):
             self.kernel.at(0.3 * n, self._begin_daemon, n)
         self.stage = stage = Stage(self.world, self.daemons)

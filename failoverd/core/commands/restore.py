@@ -36,10 +36,6 @@ def why_not_to_hold(machine: Machine, command: events.OperatorHolds, policy: Pol
         return f"{they(others, 'accepts', 'accept')} writes. For the next step: failoverd status"
     if machine.rolling_restart is not None and machine.rolling_restart.is_active:
         return "a rolling restart is in progress. To stop it: failoverd restart --cancel"
-    for other, job in sorted(machine.jobs.items()):
-        if job.job is Job.REJOINING and machine.view.report(other).host.look.ok:
-            cancel = f"failoverd rebuild {shell_word(other)} --cancel"
-            return f"{other} is rejoining. Wait for that{f', or: {cancel}' if job.rebuild else ''}"
     for other in sorted(policy.nodes.keys() - {node, *memory.maintenance}):
         server = machine.view.server(other)
         streams = server is not None and server.streams

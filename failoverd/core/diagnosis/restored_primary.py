@@ -53,7 +53,6 @@ def detect_forks(
         return memory
     primary = view.report(memory.primary)
     server = primary.server if primary.began_at > memory.primary_since else None
-    memory = _with_forks(memory, dict(_restored_others(memory, view, jobs)))
     if server is None or server.written_lsn is None or memory.is_of_another_cluster(server):
         return memory
     is_news = server.history is not None or memory.timeline != before.timeline
@@ -218,6 +217,14 @@ def _stranded_beyond_branch(
         end = ends.get(max(seen_on, facts.control_timeline))
         if end is not None and _last_record_end(server) > end:
             yield report.name, f"has WAL beyond {end} that {memory.primary} lacks"
+
+
+def detect_other_restores(
+    memory: Memory, view: ClusterView, jobs: Jobs, promoted: Collection[NodeName]
+) -> Memory:
+    """Record the other nodes that were restored. Those that failoverd has `promoted` were not."""
+    restored = _restored_others(memory, view, jobs) if memory.primary else ()
+    return _with_forks(memory, {node: why for node, why in restored if node not in promoted})
 
 
 def _restored_others(

@@ -16,6 +16,7 @@ from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.failover.displaced import is_displaced
 from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.nodes import preserving_effect
 from failoverd.core.state import effects, results
 from failoverd.core.state.events import Event, Replied
 from failoverd.core.state.hold import HoldPhase, HoldPurpose, PrimaryHold
@@ -188,7 +189,5 @@ def hold_effects(machine: Machine) -> Iterator[effects.Effect]:
         if name not in hold.closed:
             yield effects.CloseTarget(hold.node, name, epoch)
     for node in _running_standbys(machine) if hold.detaches else ():
-        if node not in machine.saved:
-            yield effects.ReadSettings(node, epoch)
-        elif node not in machine.frozen:
-            yield effects.Freeze(node, epoch, machine.saved[node], ignores_archive=True)
+        if effect := preserving_effect(machine, node):
+            yield effect

@@ -59,7 +59,7 @@ from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Mode, Policy, RejoinChoice
 from failoverd.core.state import effects
 from failoverd.core.state.jobs import RECORDED, TO_FOLLOW, Job, NodeJob
-from failoverd.core.state.machine import Machine, mode_of
+from failoverd.core.state.machine import Machine, mode_of, with_epoch
 from failoverd.core.state.states import Watching
 
 
@@ -84,6 +84,8 @@ def _effect_for_job(job: NodeJob, node: NodeName, machine: Machine) -> effects.E
             return effects.Repoint(
                 node, upstream, machine.epoch, machine.saved.get(node), job.attempt
             )
+        case Job.DIVERGED if _awaits_choice(machine, node):
+            return preserving_effect(machine, node)
         case Job.EQUIPPING if node not in machine.saved:
             return effects.PreparePrimary(
                 node, machine.epoch, machine.memory.slots_owed, job.attempt
@@ -96,6 +98,20 @@ def _effect_for_job(job: NodeJob, node: NodeName, machine: Machine) -> effects.E
             return effects.KeepDown(node, machine.epoch, job.attempt)
         case _:
             return None
+
+
+def _awaits_choice(machine: Machine, node: NodeName) -> bool:
+    """Return whether a running standby has the history from before the primary's restore."""
+    is_forked = machine.memory.restore is not None and node in machine.memory.forked
+    return is_forked and machine.view.report(node).is_standby and not machine.kept_out(node)
+
+
+def preserving_effect(machine: Machine, node: NodeName) -> effects.Effect | None:
+    """Return the next action that keeps a restored primary's WAL from overwriting a standby's."""
+    if node not in machine.saved:
+        return effects.ReadSettings(node, machine.epoch)
+    freeze = effects.Freeze(node, machine.epoch, machine.saved[node], ignores_archive=True)
+    return None if node in machine.frozen else freeze
 
 
 def _runs_under_our_guard(machine: Machine, node: NodeName) -> bool:
@@ -190,8 +206,14 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
         else:
             done = done and job.job in TO_FOLLOW and is_listed(report, primary, machine, policy)
             done = done and not follows_old_primary(report, machine, policy)
-        if done:
+        if done and not _awaits_choice(machine, node):
             machine = machine.without_job(node).without_freeze(node)
+    for node in sorted(machine.memory.forked.keys() & policy.nodes.keys()):
+        old = machine.jobs.get(node)
+        is_marked = old is not None and old.job is Job.DIVERGED and not old.is_stranded
+        if _awaits_choice(machine, node) and not (is_marked or machine.is_held):
+            machine = with_epoch(machine)
+            machine = machine.with_job(node, NodeJob(Job.DIVERGED, machine.epoch))
     machine = _remember_custom_slots(_update_owed_slots(machine, primary, policy), policy)
     for node in sorted(policy.nodes.keys() - {primary, *machine.jobs, *machine.saved}):
         is_kept = machine.memory.may_have_lost_commits(node)

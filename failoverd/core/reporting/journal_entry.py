@@ -340,9 +340,17 @@ def journal_entry(
         commits_hang=confirmed.sync_blocked if confirmed else lacks_synchronous_standbys(after),
     )
     old, new = before.memory.primary, after.memory.primary or after.only_writer
-    if old and new and new != old and not succeeded:
+    if old and new and (new != old or _is_restore_news(before, after)) and not succeeded:
         entry = replace(entry, answer=ADOPTED, target=new, old_primary=old)
     return _with_outage(entry, before, after, policy)
+
+
+def _is_restore_news(before: Machine, after: Machine) -> bool:
+    """Return whether the primary was just seen to have been restored, or promoted again by hand."""
+    old, new = before.memory, after.memory
+    has_changed = new.restore is not None or 0 < old.timeline < new.timeline
+    is_same = (old.primary, old.system_identifier) == (new.primary, new.system_identifier)
+    return has_changed and is_same and old.restore is None and before.incident is None
 
 
 class EntryPart(NamedTuple):

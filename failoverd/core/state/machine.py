@@ -21,6 +21,7 @@ from failoverd.core.diagnosis.memory import (
 from failoverd.core.diagnosis.outage import track_outage
 from failoverd.core.diagnosis.restored_primary import (
     detect_forks,
+    detect_other_restores,
     forks_after_adopting,
     with_primary_kept,
 )
@@ -242,6 +243,7 @@ class Machine:
         view = seen_since(event.view, self.memory.primary_since)
         memory = detect_impostor(observe(self.memory, view, policy), self.view, view, policy)
         memory = detect_forks(self.memory, memory, view, policy, self.jobs, is_held=self.is_held)
+        memory = detect_other_restores(memory, view, self.jobs, self.promotion_requested)
         memory = track_wal(memory, view, event.keeper, self.jobs)
         if event.inventory is not None and self.incident is None:
             memory = replace(memory, inventory=event.inventory)
@@ -742,6 +744,7 @@ def _after_promotion(
         primary=primary,
         primary_since=now.monotonic,
         timeline=state.confirmed.timeline,
+        forked=forks_after_adopting(machine.memory, primary, machine.view.nodes),
         history=None,
         restore=None,
         promise=None,

@@ -20,6 +20,7 @@ from tests.sim.faults.keepers import KEEPERS, LOST_WAL
 from tests.sim.faults.leases import LEASES
 from tests.sim.faults.links import LINKS
 from tests.sim.faults.operators import MANUAL_CHANGES, ORDERS, OTHERS, SCRIPTED_ONLY
+from tests.sim.faults.restores import BACKUP_RESTORES
 from tests.sim.faults.safeguards import SAFEGUARDS
 from tests.sim.faults.sites import SITES
 from tests.sim.faults.surprises import SURPRISES
@@ -32,7 +33,7 @@ HANDLERS: dict[str, Injector] = {
     **SERVERS, **LINKS, **DAEMONS, **MANUAL_CHANGES, **OTHERS, **SCRIPTED_ONLY, **TARGETS,
     **LEASES, **FOLLOWERS,
     **STORAGE, **BOOTS, **SCRIPTED_BOOTS, **WATCHERS, **RESTORES, **KEEPERS, **LOST_WAL,
-    **SITES, **IMAGES, **SAFEGUARDS, **SURPRISES,
+    **SITES, **IMAGES, **BACKUP_RESTORES, **SAFEGUARDS, **SURPRISES,
 }  # fmt: skip
 TROUBLE_BEGINS, TROUBLE_ENDS = 4.0, 40.0
 DEADLY = (

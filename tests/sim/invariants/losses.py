@@ -79,6 +79,8 @@ class Losses:
         lost, acknowledged = self.lost[candidate]
         self.stated.append(loss)
         self._check_proof(candidate, loss)
+        if before.memory.is_primary_abandoned and not loss.proven:
+            return  # No figure covers the restored history. invariants/restores.py checks the rest.
         self._check_salvaged(d, before, lost)
         if loss.unverified and self.world.erased:
             return

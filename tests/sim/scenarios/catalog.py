@@ -22,6 +22,7 @@ from tests.sim.scenarios.leases import lease_scenarios
 from tests.sim.scenarios.logical_slots import slot_scenarios
 from tests.sim.scenarios.primary_lease import primary_lease_scenarios
 from tests.sim.scenarios.rebuilds import ladder_scenarios, rebuild_scenarios
+from tests.sim.scenarios.restores import restore_scenarios
 from tests.sim.scenarios.rolling_restarts import rolling_restart_scenarios
 from tests.sim.scenarios.single_safeguard import single_safeguard_scenarios
 from tests.sim.scenarios.unattended import unattended_scenarios
@@ -86,6 +87,7 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     yield from primary_lease_scenarios(plan, every)
     yield from keeper_scenarios(plan, every)
     yield from image_scenarios(plan, every)
+    yield from restore_scenarios(plan, every)
     yield from rebuild_scenarios(plan, 3 * every)
     yield from ladder_scenarios(plan, 3 * every)
     yield from rolling_restart_scenarios(plan, 3 * every)

@@ -173,8 +173,8 @@ def test_lost_host_needs_confirm_fenced():
 
 
 def test_unannounced_restore_offers_both_histories_and_only_adopt_overwrites_the_standby():
-    daemon = polls(watching(POLICY), restored(), STALLED)
-    assert daemon.asks == ()
+    daemon = polls(watching(POLICY), restored(), STALLED).froze({PG2: HERE})
+    assert polls(daemon, restored(), STALLED).asks == ()
     assert "failoverd adopt pg1\n" in details(daemon)
     assert "failoverd failover --to pg2" in details(daemon)
     for command in (events.OperatorRejoins, events.OperatorRebuilds):

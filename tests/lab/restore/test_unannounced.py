@@ -1,0 +1,106 @@
+"""After a restore that nobody announced, both histories are kept until an operator chooses one.
+
+RUNS in the environment is the number of restores in the repeated test.
+"""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from tests.lab.harness.keeper import WITH_KEEPER
+from tests.lab.harness.planned import planned, wait_until_all_stream
+from tests.lab.harness.restoring import (
+    HAS_ORDERS,
+    RUNS,
+    make_mistake,
+    restore_base_backup,
+    take_base_backup,
+)
+from tests.lab.harness.server import HOME
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(200 + 60 * RUNS)]
+
+REBUILD_S = 8
+"""Long enough for an automatic rebuild to begin."""
+STARTED = "select pg_postmaster_start_time()"
+
+
+def idle_pair(lab, **sections):
+    w = planned(lab, rate=20, rebuild={"automatic": True}, **sections)
+    w.ledger.stop()
+    return w
+
+
+def status_text(lab):
+    return lab.monitor.failoverd("status", check=False).stdout
+
+
+def restore_during_pause(w, kind):
+    """Restore pg1, and return the seconds until the status shows that."""
+    take_base_backup(w.pg1)
+    before = make_mistake(w.pg1, w.pg2)
+    w.lab.monitor.failoverd("pause")
+    w.pg1.pg_ctl_stop()
+    restore_base_backup(w.pg1, before)
+    if kind == "snapshot":  # Without recovery, the server continues on its old timeline.
+        (w.pg1.data / "recovery.signal").unlink()
+    w.pg1.start()
+    w.pg1.wait_for_sql("select pg_is_in_recovery()", "f")
+    began = time.monotonic()
+    w.wait(lambda: "pg2 has" in w.status()["restore"]["sentence"], 30, "the restore is recognized")
+    took_s = time.monotonic() - began
+    w.lab.monitor.failoverd("resume", "--no-wait")
+    return took_s
+
+
+@pytest.mark.parametrize("kind", ["backup", "snapshot"])
+def test_standby_is_unchanged_until_adopt(lab, kind):
+    w = idle_pair(lab)
+    for _ in range(RUNS):
+        started = w.pg2.sql(STARTED)
+        took_s = restore_during_pause(w, kind)
+        print(f"recognized after {took_s:.1f} s")  # noqa: T201
+        assert took_s < 3
+        time.sleep(REBUILD_S)
+        text = status_text(lab)
+        for words in ("pg1 was restored", "failoverd adopt pg1", "failoverd failover --to pg2"):
+            assert words in text, text
+        assert "failoverd rebuild" not in text
+        assert w.status()["nodes"]["pg2"]["lag_bytes"] is None
+        assert lab.monitor.failoverd("rebuild", "pg2", "--yes", check=False).returncode == 1
+        assert (w.pg2.sql(STARTED), w.pg2.sql(HAS_ORDERS)) == (started, "f")
+        lab.monitor.failoverd("adopt", "pg1", "--yes", timeout_s=120)
+        wait_until_all_stream(w)
+        labels = w.pg2.run(["find", HOME, "-name", "pg_control"]).stdout.split()
+        (kept,) = {label.removesuffix("/global/pg_control") for label in labels} - {w.pg2.data_dir}
+        w.pg2.run(["rm", "-r", kept])
+    print(text)  # noqa: T201
+
+
+@pytest.mark.parametrize(("kind", "sections"), [("backup", WITH_KEEPER), ("snapshot", {})])
+def test_one_command_returns_to_the_standbys_history(lab, kind, sections):
+    w = idle_pair(lab, **sections)
+    restore_during_pause(w, kind)
+    lab.monitor.failoverd("failover", "--to", "pg2", "--yes")
+    w.pg2.sql("create table afterwards ()")
+    lab.monitor.failoverd("rejoin", "pg1", "--yes", timeout_s=120)
+    wait_until_all_stream(w)
+    assert w.pg1.sql(HAS_ORDERS) == "f"
+
+
+def test_primary_that_is_restored_after_its_failover_is_fenced_until_it_is_adopted(lab):
+    w = idle_pair(lab, rejoin="manual")
+    take_base_backup(w.pg1)
+    before = make_mistake(w.pg1, w.pg2)
+    w.pg1.pg_ctl_stop()
+    w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "quarantined", 60, "pg2 has taken over")
+    restore_base_backup(w.pg1, before)
+    w.pg1.start()
+    w.wait(lambda: not w.pg1.postmaster, 30, "pg1 is fenced again")
+    w.wait(lambda: "instead: failoverd adopt pg1" in status_text(lab), 30, "both are offered")
+    assert "failoverd rejoin pg1" in status_text(lab)
+    lab.monitor.failoverd("adopt", "pg1", "--yes", timeout_s=120)
+    wait_until_all_stream(w)
+    assert w.pg2.sql(HAS_ORDERS) == "t"

@@ -1,0 +1,82 @@
+"""An operator who restores the first primary from a backup, and then chooses a history."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from failoverd.core.facts.cluster import ControlState, NodeName
+from failoverd.core.state import events
+from failoverd.core.state.hold import HoldPhase, HoldPurpose
+from failoverd.core.state.machine import Machine
+from tests.sim.faults.fault import Fault, Injector, Stage
+from tests.sim.faults.operators import vouched_for
+from tests.sim.model.kernel import Steps
+from tests.sim.model.postgres import NEW_TIMELINE, Host
+
+BY = "operator"
+TARGET = 12
+"""The number of WAL records that a restore recovers."""
+THINKS_S = 10.0
+"""Long enough for an automatic rejoin, if failoverd were to start one."""
+
+
+def _repeat(s: Stage, command: events.Command, is_done: Callable[[Machine], object]) -> Steps:
+    """Give the same command until it has had its effect."""
+    d = s.daemons[0]
+    while not (d.alive and is_done(d.machine)):
+        if d.alive:
+            s.world.log(BY, f"{type(command).__name__}: {d.submit(command) or 'accepted'}")
+        yield 1.0
+
+
+def _restore(s: Stage, host: Host) -> Steps:
+    world, server = s.world, host.server
+    while not host.runs:
+        yield 0.5
+    world.shut_down(server)
+    later = {record for record in server.wal[TARGET:] if record > 0}
+    world.erased |= later
+    world.hands, world.restored_in_life[host.name] = True, server.life
+    server.wal, server.slots = [*server.wal[:TARGET], NEW_TIMELINE], {}
+    server.history, server.timeline = ((1, TARGET),), 2
+    server.checkpoint, server.control = TARGET, ControlState.SHUT_DOWN
+    server.standby_signal, server.marker = False, None
+    server.by_hand, server.promoted_at = True, world.now
+    world.happened("restored", later)
+    world.start(host.name, by="a restore, read-write")
+
+
+def _choose(s: Stage, host: Host, choice: str) -> Steps:
+    world, name, standby = s.world, host.name, NodeName("pg2")
+    world.happened("history chosen", choice)
+    if choice == "adopt":
+        yield from _repeat(
+            s, events.OperatorAdopts(BY, name), lambda m: not (m.hold or m.memory.forked)
+        )
+        return
+    command: events.Command = events.OperatorFailover(events.Trigger.COMMAND, BY, standby)
+    if choice == "confirm-fenced":
+        world.power_off(host)
+        vouched_for(host)
+        command = events.OperatorVouches(BY, name, "it is off")
+    elif s.daemons[0].machine.hold:
+        world.shut_down(host.server)
+    yield from _repeat(s, command, lambda m: m.memory.primary != name)
+    yield from _repeat(s, events.OperatorRejoins(BY, name), lambda m: not m.memory.forked)
+
+
+def _procedure(s: Stage, f: Fault, host: Host) -> Steps:
+    if f.kind == "announced restore":
+        command = events.OperatorHolds(BY, host.name, HoldPurpose.RESTORE)
+        yield from _repeat(s, command, lambda m: m.hold and m.hold.phase is HoldPhase.READY)
+    yield from _restore(s, host)
+    yield THINKS_S
+    yield from _choose(s, host, f.whom)
+
+
+def _begin(s: Stage, f: Fault, host: Host) -> None:
+    s.world.kernel.spawn(_procedure(s, f, s.world.hosts[NodeName("pg1")]))
+
+
+BACKUP_RESTORES: dict[str, Injector] = {"announced restore": _begin, "unannounced restore": _begin}
+"""The fault's `whom` is the command with which the operator chooses a history."""
