@@ -46,6 +46,7 @@ from failoverd.observability.headline import clock_time, pause_warning
 @click.pass_obj
 def maintenance(
     obj: Context,
+    /,
     on_or_off: str,
     node: str | None,
     *,

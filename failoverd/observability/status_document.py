@@ -228,7 +228,7 @@ def _hold(machine: Machine) -> HoldStatus | None:
 def _restore(machine: Machine, policy: Policy) -> RestoreStatus:
     return {
         "sentence": restore_text(machine),
-        "other_history": sorted(filter(machine.memory.may_have_lost_commits, policy.nodes)),
+        "other_history": sorted(n for n in policy.nodes if machine.memory.may_have_lost_commits(n)),
         "adoptable": {
             node: command_refusal(machine, OperatorAdopts("", node), policy) or ""
             for node in policy.nodes

@@ -12,19 +12,26 @@ But a primary sends only WAL that it has flushed, so no standby can be ahead of 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from failoverd.core.diagnosis.memory import Memory, Restore
 from failoverd.core.diagnosis.restores import SMALLEST_PAGE_BYTES
 from failoverd.core.facts.cluster import ClusterView, Lsn, NodeName, NodeReport, ServerFacts
 from failoverd.core.facts.divergence import fork_point, lineage
 from failoverd.core.policy import Policy
-from failoverd.core.state.jobs import RECORDED, Job, NodeJob
 
 UNFLUSHED_BYTES = 16 << 20
 """The most WAL that a power cut can lose, because PostgreSQL flushes every full segment."""
 
-Jobs = Mapping[NodeName, NodeJob]
+
+@dataclass(frozen=True, slots=True)
+class Jobs:
+    """The nodes that have pending work, by what that says about their WAL."""
+
+    busy: Collection[NodeName]
+    replaced: Collection[NodeName]
+    quarantined: Collection[NodeName]
+    stranded: Collection[NodeName]
 
 
 def rewound_bytes(before: Memory, after: Memory) -> int:
@@ -147,7 +154,7 @@ def _end_in_former_history(
     assert memory.primary is not None
     node, server = report.name, report.server
     flushed = restore.flushed.get(node, Lsn(0))
-    is_left_out = node in jobs and jobs[node].job in RECORDED
+    is_left_out = node in jobs.replaced
     if is_left_out or memory.standby_timelines.get(node, restore.timeline) < restore.timeline:
         # Whatever it has beyond the last promotion was already given up by that failover.
         return max([flushed, *(end for _, end in restore.history or ())]), True
@@ -185,7 +192,7 @@ def _standbys_ahead(
             and standby.in_recovery
             and not memory.is_of_another_cluster(standby)
             # After a failover, a node with a job may hold WAL of an earlier primary.
-            and (node not in jobs or _is_stranded(jobs[node]))
+            and (node not in jobs.busy or node in jobs.stranded)
             and node not in memory.forked
         ):
             yield (
@@ -198,15 +205,11 @@ def _standbys_ahead(
             )
 
 
-def _is_stranded(job: NodeJob) -> bool:
-    return job.is_stranded and job.job is not Job.REJOINING
-
-
 def _stranded_beyond_branch(
     memory: Memory, view: ClusterView, jobs: Jobs
 ) -> Iterator[tuple[NodeName, str]]:
     """Yield the standbys that only seem to lag, because the journal has missed a restore."""
-    for report in (view.report(node) for node, job in jobs.items() if _is_stranded(job)):
+    for report in map(view.report, jobs.stranded):
         server, facts, primary = report.server, report.host.facts, view.server(memory.primary)
         if server is None or facts is None or primary is None or primary.written_lsn is None:
             continue
@@ -238,7 +241,7 @@ def _restored_others(
         if node == memory.primary or node in memory.forked:
             continue
         server, facts = report.server, report.host.facts
-        is_fenced = node in jobs and jobs[node].job is Job.QUARANTINED
+        is_fenced = node in jobs.quarantined
         is_restored = is_fenced and facts is not None and facts.is_restoring
         if server is not None and server.history and not memory.is_of_another_cluster(server):
             timeline, branch = server.history[-1]

@@ -20,6 +20,7 @@ from failoverd.core.diagnosis.memory import (
 )
 from failoverd.core.diagnosis.outage import track_outage
 from failoverd.core.diagnosis.restored_primary import (
+    Jobs,
     detect_forks,
     detect_other_restores,
     forks_after_adopting,
@@ -242,8 +243,9 @@ class Machine:
             return self
         view = seen_since(event.view, self.memory.primary_since)
         memory = detect_impostor(observe(self.memory, view, policy), self.view, view, policy)
-        memory = detect_forks(self.memory, memory, view, policy, self.jobs, is_held=self.is_held)
-        memory = detect_other_restores(memory, view, self.jobs, self.promotion_requested)
+        jobs = _sorted_jobs(self.jobs)
+        memory = detect_forks(self.memory, memory, view, policy, jobs, is_held=self.is_held)
+        memory = detect_other_restores(memory, view, jobs, self.promotion_requested)
         memory = track_wal(memory, view, event.keeper, self.jobs)
         if event.inventory is not None and self.incident is None:
             memory = replace(memory, inventory=event.inventory)
@@ -556,6 +558,15 @@ class Machine:
         """Forget that a standby was detached, once its saved settings are no longer needed."""
         saved = {n: s for n, s in self.saved.items() if n != node}
         return replace(self.without_position(node), saved=saved)
+
+
+def _sorted_jobs(jobs: Mapping[NodeName, NodeJob]) -> Jobs:
+    return Jobs(
+        busy=jobs,
+        replaced=[node for node, job in jobs.items() if job.job in RECORDED],
+        quarantined=[node for node, job in jobs.items() if job.job is Job.QUARANTINED],
+        stranded=[n for n, job in jobs.items() if job.is_stranded and job.job is not Job.REJOINING],
+    )
 
 
 def adapt(machine: Machine, now: Now, policy: Policy) -> Machine:
