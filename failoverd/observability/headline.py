@@ -36,6 +36,7 @@ def headline(status: Status, now: WallTime) -> tuple[tuple[str, str], list[str]]
         rest.remove(hang)
         first, rest = ([hang], [opening, *rest]) if command else ([opening, "Commits hang."], rest)
     outage = outage_sentence(status["writes_down_s"], status["diagnosis"])
+    outage = "" if status.get("hold") else outage  # Applications were held back earlier.
     for sentence in filter(None, (outage, *rest)):
         fits = not left_over and len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
         (first if fits else left_over).append(sentence)

@@ -21,8 +21,8 @@ def effect_violation(m: Machine, effect: Effect, now: float) -> str | None:
                 return f"{name} is asked to promote by a proof that is too old"
         case Redirect(primary=name, target=target) if target:
             return _wrongly_led(m, name)
-        case CloseTarget(target=target) if not isinstance(m.state, Fencing):
-            return f"{target} is closed outside of a fence"
+        case CloseTarget(target=target) if not (isinstance(m.state, Fencing) or m.is_held):
+            return f"{target} is closed outside of a fence or a hold"
         case Unfence(node=name):
             others = [r.name for r in m.view.others(name) if r.writable]
             if m.promotion_requested:

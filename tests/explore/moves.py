@@ -16,6 +16,7 @@ from failoverd.core.state.events import (
     OperatorCancels,
     OperatorFailover,
     OperatorFences,
+    OperatorHolds,
     OperatorMaintains,
     OperatorPause,
     OperatorRejoins,
@@ -26,6 +27,7 @@ from failoverd.core.state.events import (
     Replied,
     Trigger,
 )
+from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.results import EffectFailed, Salvaged
 from failoverd.core.state.states import Blocked, Reverting, Settling, State
 from tests.explore import keeper, leases
@@ -276,6 +278,7 @@ def orders(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
         "rejoin": OperatorRejoins(by, NodeName("pg1")),
         "pause": OperatorPause(by),
         "pause for 3 s": OperatorPause(by, WallTime(node.now + 3.0)),
+        "hold": OperatorHolds(by, NodeName("pg1"), HoldPurpose.RESTORE),
         "resume": OperatorResume(by),
         "maintenance": OperatorMaintains(by, NodeName("pg2"), WallTime(node.now + 3.0)),
         "maintenance off": OperatorMaintains(by, NodeName("pg2"), None),

@@ -117,6 +117,9 @@ SCENARIOS = {
     "orders while a primary crashes": Scenario(
         Budget(orders=ORDERS({"failover", "vouch"}), crashes=1, failures=1)
     ),
+    "a hold that ends with a failover": Scenario(
+        Budget(orders=ORDERS({"hold", "failover"}), failures=1)
+    ),
     "pauses of every kind": Scenario(
         Budget(orders=ORDERS({"pause", "resume", "pause for 3 s"}), crashes=1, kills=1)
     ),

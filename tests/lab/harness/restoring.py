@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+from time import sleep
 
 from tests.lab.harness.backups import ARCHIVE, PGBACKREST, Archive
-from tests.lab.harness.booted_cluster import FailoverdSite, Site
+from tests.lab.harness.booted_cluster import CLIENT_SETTINGS, FailoverdSite, Site
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.server import HOME, DatabaseHost
 
@@ -36,6 +37,7 @@ def archived_site(lab: Lab, *, keeper: bool) -> FailoverdSite:
 
     site = FailoverdSite.build(lab, keeper=keeper, create=create)
     site.primary.run([PGBACKREST, "backup", "--type=full"], user="postgres", timeout_s=120)
+    sleep(2)  # pgBackRest chooses a backup by its end in whole seconds.
     return site
 
 
@@ -52,10 +54,10 @@ def take_base_backup(primary: DatabaseHost) -> None:
 def make_mistake(primary: DatabaseHost, standby: DatabaseHost) -> str:
     """Empty the table `orders`, and return a time at which it still had rows."""
     primary.sql("drop table if exists orders; create table orders as select 1 as id")
-    standby.wait_for_sql(HAS_ORDERS, "t")
     before = primary.sql("select clock_timestamp()")
-    primary.sql("delete from orders; select pg_switch_wal()")
-    standby.wait_for_sql(HAS_ORDERS, "f")
+    primary.sql("delete from orders")
+    end = primary.sql("select pg_switch_wal()")
+    standby.wait_for_sql(f"select pg_last_wal_replay_lsn() >= '{end}'", "t")
     return before
 
 
@@ -70,3 +72,10 @@ def stop_clients(site: Site) -> None:
     for client in (site.application, site.second_client):
         client.stop()
         site.lab.ledgers.remove(client)
+
+
+def restart_clients(site: Site) -> None:
+    site.application, site.second_client = (
+        client.host.start_ledger(site.servers, **CLIENT_SETTINGS)
+        for client in (site.application, site.second_client)
+    )

@@ -13,6 +13,7 @@ from tests.lab.harness.restoring import (
     HAS_ORDERS,
     archived_site,
     make_mistake,
+    restart_clients,
     restore_base_backup,
     stop_clients,
     take_base_backup,
@@ -51,7 +52,7 @@ def adopt_and_time_first_commit(site):
 
 
 def assert_protected(site, *, has_orders):
-    site.start_clients()
+    restart_clients(site)
     site.wait_until_protected()
     assert {server.sql(HAS_ORDERS) for server in site.servers} == {"t" if has_orders else "f"}
     assert all("failoverd" not in server.sql("show restore_command") for server in site.servers)

@@ -50,6 +50,7 @@ def _choose(s: Stage, host: Host, choice: str) -> Steps:
     world, name, standby = s.world, host.name, NodeName("pg2")
     world.happened("history chosen", choice)
     if choice == "adopt":
+        world.erased |= set(world.server(standby).wal) - set(host.server.wal)
         yield from _repeat(
             s, events.OperatorAdopts(BY, name), lambda m: not (m.hold or m.memory.forked)
         )

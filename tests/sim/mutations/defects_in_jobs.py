@@ -60,7 +60,7 @@ OTHERS = [
          "A word is taken against a primary that answers."),
         ("paused-in-procedure", "    return machine.state if machine.in_procedure or machine.is_redirecting else Paused(by)\n", "    return Paused(by)\n",
          "A pause ends a failover in the middle."),
-        ("order-in-procedure", "Settling):\n        return _IN_PROGRESS\n    if isinstance(machine.state, Paused):\n        return _paused_message(machine, policy)\n", "Settling):\n        pass\n    if isinstance(machine.state, Paused):\n        return _paused_message(machine, policy)\n",
+        ("order-in-procedure", "Settling):\n        return _IN_PROGRESS\n    if restore.goes_back(", "Settling):\n        pass\n    if restore.goes_back(",
          "A second failover is ordered in the middle of one."),
         ("order-against-partition", "    if diagnosis not in OVERRIDABLE:\n", "    if False:\n",
          "An order overrides that others reach the primary."),

@@ -16,7 +16,7 @@ STEP = of(
 MACHINE = of(
     (
         "observe-acts",
-        "*(disarm_effects(machine) if observing else effects_of_state(machine, policy)),",
+        "*(disarm_effects(machine) if only_disarms else effects_of_state(machine, policy)),",
         "*effects_of_state(machine, policy),",
         "In observe mode effects are asked for.",
     ),

@@ -265,7 +265,7 @@ def test_standby_that_reconnects_through_a_virtual_ip_keeps_it():
 def test_standby_that_is_ahead_of_a_primary_restored_at_a_new_address_is_not_repointed():
     daemon = watching(AUTO, primary=LISTS_PG2)
     for _ in range(15):
-        assert not daemon.sees(healthy(), at_old_address(-500)).machine.jobs
+        assert not daemon.sees(healthy(), at_old_address(-500)).asked(Repoint)
     assert PG2 in daemon.machine.memory.forked
 
 
