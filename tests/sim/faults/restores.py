@@ -46,11 +46,10 @@ def _restore(s: Stage, host: Host) -> Steps:
     world.start(host.name, by="a restore, read-write")
 
 
-def _choose(s: Stage, host: Host, choice: str) -> Steps:
-    world, name, standby = s.world, host.name, NodeName("pg2")
+def _choose(s: Stage, f: Fault, host: Host) -> Steps:
+    world, name, standby, choice = s.world, host.name, NodeName("pg2"), f.whom
     world.happened("history chosen", choice)
     if choice == "adopt":
-        world.erased |= set(world.server(standby).wal) - set(host.server.wal)
         yield from _repeat(
             s, events.OperatorAdopts(BY, name), lambda m: not (m.hold or m.memory.forked)
         )
@@ -60,7 +59,7 @@ def _choose(s: Stage, host: Host, choice: str) -> Steps:
         world.power_off(host)
         vouched_for(host)
         command = events.OperatorVouches(BY, name, "it is off")
-    elif s.daemons[0].machine.hold:
+    elif f.kind == "announced restore":
         world.shut_down(host.server)
     yield from _repeat(s, command, lambda m: m.memory.primary != name)
     yield from _repeat(s, events.OperatorRejoins(BY, name), lambda m: not m.memory.forked)
@@ -72,7 +71,7 @@ def _procedure(s: Stage, f: Fault, host: Host) -> Steps:
         yield from _repeat(s, command, lambda m: m.hold and m.hold.phase is HoldPhase.READY)
     yield from _restore(s, host)
     yield THINKS_S
-    yield from _choose(s, host, f.whom)
+    yield from _choose(s, f, host)
 
 
 def _begin(s: Stage, f: Fault, host: Host) -> None:

@@ -164,6 +164,8 @@ class Losses:
         world, primary = self.world, due.after.memory.primary
         if is_excused or primary is None or not isinstance(due.event, Observed | DeadlinePassed):
             return
+        if due.before.hold is not None and due.before.hold.is_adopted:
+            return  # `adopt` ordered these copies, which waited for the adopted node to start.
         for node, job in due.after.jobs.items():
             before = due.before.jobs.get(node)
             if job.job is not Job.REJOINING or before is None or before.job is not Job.QUARANTINED:
