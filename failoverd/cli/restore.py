@@ -64,13 +64,15 @@ def current_status(obj: Context, node: str | None = None) -> Status:
         if hold is None or hold["node"] not in status["nodes"]:
             return status
         seen = status["nodes"][hold["node"]]
+        is_changing = status["diagnosis"] in ("unclear", "busy", "partitioned")
+        is_settled = (seen["seen_s_ago"] or 0.0) < waited_s and not is_changing
         if node == hold["node"] and status["diagnosis"] in ("demoted", "recovering"):
             if waited_s >= obj.timeout_s or seen.get("replay_paused") or not obj.wait:
                 return status
             if waited_s >= PROBE_S and not is_announced:
                 click.echo(f"Waiting: {node} is still in recovery")
                 is_announced = True
-        elif waited_s >= PROBE_S or (seen["seen_s_ago"] or 0.0) < waited_s:
+        elif waited_s >= PROBE_S or is_settled:
             return status
         time.sleep(POLL_S)
 

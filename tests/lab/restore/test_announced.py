@@ -122,7 +122,9 @@ def test_giving_up_after_a_power_cut_returns_to_the_standbys_data(lab, keeper):
     cut_power(site)  # pg2 must not follow the timeline that is now in its archive.
     pg1.wait_for_sql(HAS_ORDERS, "t", 60)
     pg2.wait_for_sql(HAS_ORDERS, "f")
-    print(site.monitor.failoverd_output("status"))  # noqa: T201
+    # A server can be fenced only if it was seen running since the boot.
+    site.wait(lambda: site.status()["diagnosis"] == "healthy", "pg1 has been probed")
+    site.wait(lambda: "fenced" not in str(site.status()["outlook"]), "so has its host")
     pg1.systemctl("stop", pg1.service)
     assert "failoverd rejoin pg1" in run(site.monitor, "failover", "--yes")
     assert not site.application.lost_on(pg2)
