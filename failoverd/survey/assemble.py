@@ -78,6 +78,13 @@ def survey_of(
             if keeps_failing_to_rejoin(job, policy)
         },
         retried=frozenset(n for n in machine.jobs if rejoins_by_itself(machine, n, policy)),
+        preserved=frozenset(
+            machine.saved
+            if machine.is_held
+            else machine.memory.forked
+            if machine.memory.restore
+            else ()
+        ),
         held_back=frozenset(node for node, job in machine.jobs.items() if is_held_back(job)),
         to_do=next_step(machine, policy),
         by_hand=command_by_hand(machine, policy),

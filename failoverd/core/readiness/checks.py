@@ -57,6 +57,9 @@ def _results(row: Row, survey: Survey) -> Iterator[Check]:
             # The reachability checks report that it is fenced, and other advice could do harm.
             result = not_known("this node is out of service until it has rejoined as a standby")
             yield replace(result, name=name, node=node)
+        elif row not in host.REACH_ROWS and not is_full and node in survey.preserved:
+            result = not_known("this standby keeps the earlier data; see failoverd status")
+            yield replace(result, name=name, node=node)
         else:
             yield with_timeouts(replace(result, name=name, node=node), row, survey)
 

@@ -382,6 +382,8 @@ class Survey:
     """The nodes that keep failing to rejoin, each with the last error."""
     retried: frozenset[NodeName] = frozenset()
     """The nodes that are left out, and that failoverd will try to rejoin by itself."""
+    preserved: frozenset[NodeName] = frozenset()
+    """The standbys that keep their data until an operator has finished a restore or an upgrade."""
     rejoining: frozenset[NodeName] = frozenset()
     rebuilding: frozenset[NodeName] = frozenset()
     failed_rebuilds: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])

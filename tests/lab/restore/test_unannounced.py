@@ -67,7 +67,9 @@ def test_standby_is_unchanged_until_adopt(lab, kind):
         text = status_text(lab)
         for words in ("pg1 was restored", "failoverd adopt pg1", "failoverd failover --to pg2"):
             assert words in text, text
-        assert "failoverd rebuild" not in text
+        advice = text + lab.monitor.failoverd("check", check=False).stdout
+        assert "failoverd rebuild" not in advice
+        assert "reset primary_slot_name" not in advice
         assert w.status()["nodes"]["pg2"]["lag_bytes"] is None
         assert lab.monitor.failoverd("rebuild", "pg2", "--yes", check=False).returncode == 1
         assert (w.pg2.sql(STARTED), w.pg2.sql(HAS_ORDERS)) == (started, "f")
