@@ -18,7 +18,7 @@ from typing import Any, Protocol
 from aiohttp import hdrs, web
 
 from failoverd import clock
-from failoverd.api.rolling_restart import parse_lose_slots, parse_program_report, parse_restart
+from failoverd.api.rolling_restart import parse_flag, parse_program_report, parse_restart
 from failoverd.api.routes import Source, application, cluster_of
 from failoverd.api.server import peer_of
 from failoverd.config.daemon_section import Daemon
@@ -299,7 +299,8 @@ def _switchover(by: str, body: dict[str, Any]) -> events.OperatorSwitchover:
         )
     when = None if at is None else WallTime(at)
     site = _site(body, instead_of="to")
-    return events.OperatorSwitchover(by, to, when, drill, parse_lose_slots(body), site)
+    lose_slots, force = parse_flag(body, "lose_slots"), parse_flag(body, "force")
+    return events.OperatorSwitchover(by, to, when, drill, lose_slots, site, force)
 
 
 def _rebuild(by: str, body: dict[str, Any]) -> Command:

@@ -14,26 +14,23 @@ _DIGEST = re.compile(r"[0-9a-f]{0,64}")
 LONGEST_DETAIL = 500
 
 
-def parse_lose_slots(body: dict[str, Any]) -> bool:
-    lose_slots = body.get("lose_slots", False)
-    if not isinstance(lose_slots, bool):
-        raise ValueError("lose_slots: expected true or false")  # noqa: TRY004
-    return lose_slots
+def parse_flag(body: dict[str, Any], key: str) -> bool:
+    value = body.get(key, False)
+    if not isinstance(value, bool):
+        raise ValueError(f"{key}: expected true or false")  # noqa: TRY004
+    return value
 
 
 def parse_restart(by: str, body: dict[str, Any]) -> events.OperatorRestarts:
-    node, if_pending = body.get("node"), body.get("if_pending", False)
+    node, if_pending = body.get("node"), parse_flag(body, "if_pending")
     digest = body.get("program_digest", "")
     if node is not None and not isinstance(node, str):
         raise ValueError("node: expected a node name")
-    if not isinstance(if_pending, bool):
-        raise ValueError("if_pending: expected true or false")  # noqa: TRY004
     if not isinstance(digest, str) or _DIGEST.fullmatch(digest) is None:
         raise ValueError("program_digest: expected up to 64 hexadecimal digits")
     name = None if node is None else NodeName(node)
-    return events.OperatorRestarts(
-        by, RestartRequest(name, if_pending, digest, parse_lose_slots(body))
-    )
+    lose_slots, force = parse_flag(body, "lose_slots"), parse_flag(body, "force")
+    return events.OperatorRestarts(by, RestartRequest(name, if_pending, digest, lose_slots, force))
 
 
 def parse_program_report(by: str, body: dict[str, Any]) -> events.OperatorReportsProgram:

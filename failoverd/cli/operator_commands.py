@@ -22,6 +22,7 @@ from failoverd.cli.context import (
     Context,
     duration_s,
     fail,
+    force_option,
     lose_slots_option,
     require_node,
     require_terminal,
@@ -348,10 +349,11 @@ def require_redirected(after: Status) -> None:
 @click.option("--dry-run", is_flag=True, help="Show the steps and any obstacles; change nothing.")
 @click.option("--cancel", is_flag=True, help="Cancel a scheduled switchover, or stop a drill.")
 @lose_slots_option
+@force_option
 @follows(SWITCHOVER_S)
 @yes_option
 @click.pass_obj
-def switchover(
+def switchover(  # noqa: PLR0913 - one for each option
     obj: Context,
     *,
     to: str | None,
@@ -360,6 +362,7 @@ def switchover(
     dry_run: bool,
     cancel: bool,
     lose_slots: bool,
+    force: bool,
 ) -> None:
     """Promote a standby without data loss, and make the old primary a standby."""
     if cancel:
@@ -370,7 +373,8 @@ def switchover(
     before, old = obj.with_primary()
     if site is not None and site not in {node.get("site") for node in before["nodes"].values()}:
         fail(f"refused: there is no node in site {site!r}")  # An older daemon would ignore it.
-    body: dict[str, Any] = {"to": to, "lose_slots": lose_slots, **({"site": site} if site else {})}
+    body: dict[str, Any] = {"to": to, "lose_slots": lose_slots, "force": force}
+    body |= {"site": site} if site else {}
     if dry_run:
         tell_dry_run(obj, {**body, "switchover": True})
     if to is not None and not obj.yes:
@@ -392,10 +396,11 @@ def switchover(
 @click.command()
 @click.option("--to", help="Standby to promote during the drill.")
 @lose_slots_option
+@force_option
 @follows(1800.0)
 @yes_option
 @click.pass_obj
-def drill(obj: Context, *, to: str | None, lose_slots: bool) -> None:
+def drill(obj: Context, *, to: str | None, lose_slots: bool, force: bool) -> None:
     """Switch over and back, and report how long writes were unavailable."""
     before, home = obj.with_primary()
     warn_of_unreplicated_data(obj)
@@ -405,7 +410,7 @@ def drill(obj: Context, *, to: str | None, lose_slots: bool) -> None:
     )
     obj.act(
         "switchover",
-        {"to": to, "drill": True, "lose_slots": lose_slots},
+        {"to": to, "drill": True, "lose_slots": lose_slots, "force": force},
         f"Accepted: switching over, and then back to {home}.",
     )
     after = obj.follow(lambda now: now["scheduled"] is None)

@@ -21,6 +21,7 @@ from failoverd.cli.context import (
     POLL_S,
     Context,
     fail,
+    force_option,
     lose_slots_option,
 )
 from failoverd.cli.following import follows, yes_option
@@ -56,6 +57,7 @@ DAEMON_RETURNS_WITHIN_S = 60.0
 )
 @click.option("--cancel", is_flag=True, help="Stop a rolling restart, or discard one that failed.")
 @lose_slots_option
+@force_option
 @follows(0.0)
 @yes_option
 @click.pass_obj
@@ -69,6 +71,7 @@ def restart(  # noqa: PLR0913 - one for each option
     dry_run: bool,
     cancel: bool,
     lose_slots: bool,
+    force: bool,
 ) -> None:
     """Restart every server or only NODE, one at a time, with a single short gap in writes.
 
@@ -95,6 +98,7 @@ def restart(  # noqa: PLR0913 - one for each option
         "if_pending": if_pending,
         "program_digest": digest,
         "lose_slots": lose_slots,
+        "force": force,
     }
     current = obj.status().get("rolling_restart")
     if current is not None and is_active(current) and not (dry_run or digest):

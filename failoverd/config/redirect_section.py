@@ -181,10 +181,7 @@ class PgBouncer(Section):
     endpoint: Listen | None = None
     """Address and port to which applications connect. Defaults to `host` and `port`."""
     pause_timeout: Span = duration("2s")
-    """How long to wait for open transactions to end.
-
-    After a failover, sessions that take longer are killed.
-    """
+    """How long a switchover holds clients while it waits for open transactions to end."""
     timeout: Span = duration("5s")
     """Timeout for one request to PgBouncer."""
     readers: PgBouncerReaders | None = None

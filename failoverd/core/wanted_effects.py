@@ -16,7 +16,7 @@ from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import SlotCopy
-from failoverd.core.failover.redirection import close_effects, redirect_effects
+from failoverd.core.failover.redirection import close_effects, pause_effects, redirect_effects
 from failoverd.core.failover.salvage import known_end, received_by_source
 from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion, strict_receivers
 from failoverd.core.policy import Mode, Policy
@@ -266,7 +266,7 @@ def fencing_effects(
     if state.preparation is states.Preparation.CHECKPOINT:
         return (effects.Checkpoint(state.primary, machine.epoch), *unread)
     if state.preparation is states.Preparation.PAUSE:
-        return (*close_effects(state.primary, machine, pausing=True), *unread)
+        return (*pause_effects(state, machine), *unread)
     if state.mode is effects.StopMode.FAST and disarm:
         # Disarm first, or the dead-man switch would mistake a clean shutdown for isolation.
         return disarm

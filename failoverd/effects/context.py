@@ -35,7 +35,7 @@ from failoverd.core.policy import StepLimits
 from failoverd.core.readiness.comparison.missing_data import MissingData
 from failoverd.core.readiness.end_to_end import Verification
 from failoverd.core.readiness.survey import Login
-from failoverd.core.state.effects import Redirect
+from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.results import EffectFailed, StillAlive
 from failoverd.transport.addresses import NodeAddresses
@@ -513,6 +513,10 @@ class RedirectFailed(Exception):  # noqa: N818  # named after the outcome
     """Raised when an operation on a redirect target failed or its outcome is unknown."""
 
 
+class TargetDown(RedirectFailed):
+    """Raised when nothing listens on the port at which a redirect target serves its clients."""
+
+
 @dataclass(slots=True)
 class RedirectAttempt:
     """One attempt to probe or change a redirect target, with the commands it ran."""
@@ -613,7 +617,7 @@ class RedirectTarget:
         This does nothing for targets that cannot be prepared.
         """
 
-    async def close(self, _primary: NodeName, _attempt: RedirectAttempt) -> str:
+    async def close(self, _effect: CloseTarget, _attempt: RedirectAttempt) -> str:
         """Stop routing applications to the given primary."""
         raise RedirectFailed("this kind of redirect target cannot block connections")
 

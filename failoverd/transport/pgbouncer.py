@@ -47,7 +47,8 @@ async def connect(address: SqlAddress, timeout_s: float) -> Console:
     except TimeoutError:
         raise
     except Exception as error:  # noqa: BLE001  # sql_outcome classifies every error
-        raise OSError(sql_outcome(error, connecting=True).words) from None
+        kind = ConnectionRefusedError if isinstance(error, ConnectionRefusedError) else OSError
+        raise kind(sql_outcome(error, connecting=True).words) from None
     return Console(connection, timeout_s)
 
 
@@ -69,8 +70,16 @@ class Console:
 
     async def run(self, command: str, timeout_s: float | None = None) -> ConsoleAnswer:
         """Run a command. Raises OSError. After a TimeoutError, the command is still running."""
-        text = command.encode() + b"\0"
-        self._transport.write(b"Q" + struct.pack("!i", len(text) + 4) + text)
+        self.send(command)
+        return await self.receive(timeout_s)
+
+    def send(self, *commands: str) -> None:
+        """Send commands in one write, so that PgBouncer serves no client between them."""
+        texts = (command.encode() + b"\0" for command in commands)
+        self._transport.write(b"".join(b"Q" + struct.pack("!i", len(t) + 4) + t for t in texts))
+
+    async def receive(self, timeout_s: float | None = None) -> ConsoleAnswer:
+        """Return the result of the next command that was sent. Raises OSError."""
         columns: list[str] = []
         rows: list[Mapping[str, str]] = []
         error = ""

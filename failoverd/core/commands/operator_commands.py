@@ -746,7 +746,7 @@ def _switch_over(
     if command.drill or at is not None:
         home = machine.memory.primary if command.drill else None
         when = at if at is not None else WallTime(now.wall)
-        plan = Scheduled(by, to, when, home, command.lose_slots, command.site)
+        plan = Scheduled(by, to, when, home, command.lose_slots, command.site, command.force)
         machine = replace(machine, scheduled=plan, plan_ended="")
     return machine, state
 

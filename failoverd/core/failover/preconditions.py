@@ -64,7 +64,7 @@ def incident_by_order(machine: Machine, command: Order, policy: Policy) -> Incid
     diagnosis = diagnose(machine.view, machine.memory, policy)
     if isinstance(command, OperatorSwitchover):
         incident = new_incident(machine, Trigger.SWITCHOVER, diagnosis, command.by, command.to)
-        return replace(incident, lose_slots=command.lose_slots)
+        return replace(incident, lose_slots=command.lose_slots, force=command.force)
     incident = new_incident(
         machine, command.trigger, diagnosis, command.by, command.to, command.accept_loss_bytes
     )

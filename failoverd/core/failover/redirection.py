@@ -7,6 +7,8 @@ reopened if it turns out to be alive or cannot be fenced.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.facts.cluster import Instant, NodeName, Now, in_seconds
 from failoverd.core.failover.displaced import is_displaced
@@ -15,6 +17,10 @@ from failoverd.core.state import states
 from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.jobs import restart_job
 from failoverd.core.state.machine import Machine
+from failoverd.core.state.results import TARGET_DOWN, EffectFailed, Result
+
+PAUSE_ATTEMPTS, PAUSE_AGAIN_S = 10, 10.0
+"""How often, and how far apart, unattended work tries to pause clients before it gives up."""
 
 
 def redirect_effects(machine: Machine) -> tuple[Redirect, ...]:
@@ -47,6 +53,28 @@ def close_effects(
         for name, job in sorted(machine.targets.items())
         if job.closes or (pausing and job.pauses)
     )
+
+
+def pause_effects(state: states.Fencing, machine: Machine) -> tuple[CloseTarget, ...]:
+    """Return the actions that a switchover awaits next before it stops the primary.
+
+    Targets that end sessions are closed last, because a failed pause undoes the switchover.
+    """
+    pending = tuple(
+        replace(effect, force=state.incident.force)
+        for effect in close_effects(state.primary, machine, pausing=True)
+        if effect.target not in state.paused
+    )
+    return tuple(effect for effect in pending if machine.targets[effect.target].pauses) or pending
+
+
+def why_not_paused(effect: CloseTarget, result: Result, machine: Machine) -> str:
+    """Return why a planned stop would now fail the clients of a pausing proxy, or ""."""
+    job = machine.targets.get(effect.target)
+    has_failed = isinstance(result, EffectFailed) and result.reason != TARGET_DOWN
+    if job is None or not job.pauses or effect.force or not has_failed:
+        return ""
+    return f"clients could not be paused, and --force was not given ({result.evidence.sentence})"
 
 
 def update_targets(machine: Machine) -> Machine:

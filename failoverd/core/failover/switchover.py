@@ -11,11 +11,16 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, describe, diagnose
 from failoverd.core.diagnosis.memory import backlog_bytes, streams_directly
-from failoverd.core.facts.cluster import NodeName, Now
+from failoverd.core.facts.cluster import NodeName, Now, WallTime
 from failoverd.core.failover.election import Election, ElectionTerms, elect, remote_sources
 from failoverd.core.failover.logical_slots import why_slots_forbid
 from failoverd.core.failover.preconditions import incident_by_order, start_failover
-from failoverd.core.failover.redirection import close_effects
+from failoverd.core.failover.redirection import (
+    PAUSE_AGAIN_S,
+    PAUSE_ATTEMPTS,
+    pause_effects,
+    why_not_paused,
+)
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state import states
 from failoverd.core.state.effects import Checkpoint, CloseTarget
@@ -23,7 +28,7 @@ from failoverd.core.state.events import Event, Observed, OperatorSwitchover, Rep
 from failoverd.core.state.jobs import after_closing
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import STALE_EPOCH, Checkpointed, EffectFailed
-from failoverd.text import listed, size
+from failoverd.text import as_sentence, capital, listed, size
 
 GRACE_S = 60.0
 """A scheduled switchover is canceled if it cannot start within this time."""
@@ -192,11 +197,18 @@ def due_switchover(machine: Machine, now: Now, policy: Policy) -> states.Fencing
         to, must_wait = _target(machine, plan.to, plan.site, policy), now.wall < plan.at
     else:
         to, must_wait = plan.home, machine.memory.primary == plan.home or bool(machine.jobs)
-    if must_wait or obstacles(machine, to, policy, lose_slots=plan.lose_slots):
+    if must_wait or _is_postponed(machine, now):
         return None
-    command = OperatorSwitchover(plan.by, to, lose_slots=plan.lose_slots)
+    if obstacles(machine, to, policy, lose_slots=plan.lose_slots):
+        return None
+    command = OperatorSwitchover(plan.by, to, lose_slots=plan.lose_slots, force=plan.force)
     state = start_switchover(machine, command, now, policy)
     return None if isinstance(state, states.Blocked) else state
+
+
+def _is_postponed(machine: Machine, now: Now) -> bool:
+    plan = machine.scheduled
+    return plan is not None and plan.failed_pauses > 0 and now.wall < plan.at
 
 
 def drill_obstacles(machine: Machine, policy: Policy) -> tuple[str, ...]:
@@ -244,7 +256,9 @@ def after_preparation(
             state = replace(state, preparation=states.Preparation.PAUSE)
         case Replied(effect=Checkpoint(), result=EffectFailed() as failed):
             return _abort(state, f"the checkpoint failed: {failed.evidence.sentence}")
-        case Replied(effect=CloseTarget(target=target)):
+        case Replied(effect=CloseTarget(target=target) as effect, result=result):
+            if why := why_not_paused(effect, result, machine):
+                return replace(_abort(state, why), has_pause_failed=True)
             state = replace(state, paused=state.paused | {target})
         case Observed() if diagnosis is Diagnosis.BLIND and _responded_recently(machine, policy):
             pass  # This daemon was delayed; wait for the next poll.
@@ -272,8 +286,7 @@ def must_go_back(state: states.Fencing, failed: EffectFailed, machine: Machine) 
 
 
 def _finish_pausing(state: states.Fencing, machine: Machine) -> states.Fencing:
-    pausing = {effect.target for effect in close_effects(state.primary, machine, pausing=True)}
-    if state.preparation is not states.Preparation.PAUSE or pausing - state.paused:
+    if state.preparation is not states.Preparation.PAUSE or pause_effects(state, machine):
         return state
     return replace(state, preparation=states.Preparation.DONE)
 
@@ -283,7 +296,7 @@ def _abort(state: states.Fencing, why: str) -> states.Reverting:
     return states.Reverting(state.primary, False, None, why, guard_owed=False)
 
 
-def _end_failed_drill(before: Machine, after: Machine) -> Machine:
+def _end_failed_drill(before: Machine, after: Machine, now: Now) -> Machine:
     """End a drill if one of its two switchovers was undone, or if a failover has begun."""
     plan, over = after.scheduled, before.incident is not None and after.incident is None
     if plan is None or plan.home is None:
@@ -291,7 +304,7 @@ def _end_failed_drill(before: Machine, after: Machine) -> Machine:
     if after.incident is not None and after.incident.trigger is not Trigger.SWITCHOVER:
         return replace(after, scheduled=None, plan_ended="The drill ended because of a failover.")
     is_undone = over and not isinstance(before.state, states.Settling)
-    if not is_undone or before.memory.primary != after.memory.primary:
+    if not is_undone or _is_postponed(after, now) or before.memory.primary != after.memory.primary:
         return after
     why = (
         f"The drill ended because its switchover was undone: {after.memory.primary} is the primary."
@@ -299,15 +312,42 @@ def _end_failed_drill(before: Machine, after: Machine) -> Machine:
     return replace(after, scheduled=None, plan_ended=why)
 
 
+def _is_preparing(state: states.State) -> bool:
+    return isinstance(state, states.Fencing) and state.preparation is not states.Preparation.DONE
+
+
+def _settle_schedule(before: Machine, after: Machine, now: Now) -> Machine:
+    """Clear a schedule once its switchover is past the preparation, or postpone it for a retry.
+
+    It is also kept if a restart of the daemon undoes the preparation.
+    """
+    plan, state, incident = after.scheduled, after.state, before.incident
+    if plan is None or incident is None or incident.trigger is not Trigger.SWITCHOVER:
+        return after
+    is_resumed = isinstance(before.state, states.Starting) and state != before.state
+    has_ended = _is_preparing(before.state) and not _is_preparing(state)
+    if not (has_ended or is_resumed) or now.wall < plan.at:
+        return after
+    if not isinstance(state, states.Reverting):
+        return after if plan.home else replace(after, scheduled=None)
+    attempts = plan.failed_pauses + 1
+    if state.has_pause_failed and attempts < PAUSE_ATTEMPTS and plan.home != state.primary:
+        at = WallTime(now.wall + PAUSE_AGAIN_S)
+        plan = replace(plan, at=at, failed_pauses=attempts, failure=state.why)
+        return replace(after, scheduled=plan)
+    if plan.home or is_resumed:
+        return after
+    return replace(after, scheduled=None, plan_ended=capital(as_sentence(state.why)))
+
+
 def note_switchover(before: Machine, after: Machine, now: Now) -> Machine:
     """Update the cluster's record as a switchover progresses.
 
-    When the switchover begins, its schedule is cleared. When its preparation ends, the time at
-    which the old primary is asked to stop is recorded.
+    When its preparation ends, the time at which the old primary is asked to stop is recorded.
     """
     if before.incident is None and after.incident is not None:
         after = replace(after, plan_ended="")
-    after = _end_failed_drill(before, after)
+    after = _end_failed_drill(before, _settle_schedule(before, after, now), now)
     state = after.state
     if not isinstance(state, states.Fencing) or state.incident.trigger is not Trigger.SWITCHOVER:
         return after
@@ -315,7 +355,5 @@ def note_switchover(before: Machine, after: Machine, now: Now) -> Machine:
     if state.preparation is states.Preparation.PAUSE:
         after = replace(after, targets=after_closing(after.targets, pausing=True))
     if not (isinstance(before.state, states.Fencing) or state.incident.slot_copies):
-        plan = after.scheduled
-        kept = plan if plan is not None and plan.home is not None else None
-        return replace(after, scheduled=kept, stopping_since=None)
+        return replace(after, stopping_since=None)
     return replace(after, stopping_since=now.monotonic) if fenced_now else after

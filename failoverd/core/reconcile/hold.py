@@ -187,7 +187,7 @@ def hold_effects(machine: Machine) -> Iterator[effects.Effect]:
         return
     for name in closable(machine):
         if name not in hold.closed:
-            yield effects.CloseTarget(hold.node, name, epoch)
+            yield effects.CloseTarget(hold.node, name, epoch, force=True)
     for node in _running_standbys(machine) if hold.detaches else ():
         if effect := preserving_effect(machine, node):
             yield effect

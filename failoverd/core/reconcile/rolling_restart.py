@@ -37,6 +37,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import Phase
 from failoverd.core.failover.crash_restart_safety import down_facts
+from failoverd.core.failover.redirection import PAUSE_AGAIN_S, PAUSE_ATTEMPTS, why_not_paused
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.nodes import LEFT_OUT, streams_on
 from failoverd.core.state import effects, results
@@ -92,7 +93,9 @@ def rolling_restart_effects(machine: Machine) -> Iterator[effects.Effect]:
     if plan.step is RollingStep.CHECKPOINT:
         yield effects.Checkpoint(plan.node, machine.epoch)
     elif plan.step is RollingStep.PAUSING:
-        yield from (effects.CloseTarget(primary, t, machine.epoch) for t in sorted(plan.pausing))
+        force, attempt = plan.request.force, plan.failed_pauses
+        for name in sorted(plan.pausing):
+            yield effects.CloseTarget(primary, name, machine.epoch, force, attempt)
     elif plan.step is RollingStep.RESTARTING and plan.retry_at is None:
         as_primary = plan.method is RestartMethod.IN_PLACE
         yield effects.StopAndStart(plan.node, machine.epoch, as_primary, plan.id, plan.attempt)
@@ -150,8 +153,9 @@ def _after_reply(
             )
         case RollingStep.CHECKPOINT, effects.Checkpoint(), _:
             return _enter_step(machine, plan, RollingStep.DRAINING, now, policy)
-        case RollingStep.PAUSING, effects.CloseTarget(target=target), _:
-            # As in a switchover, continue even if a proxy fails to pause its clients.
+        case RollingStep.PAUSING, effects.CloseTarget(target=target) as closing, result:
+            if why := why_not_paused(closing, result, machine):
+                return _after_failed_pause(machine, plan, why, now)
             plan = replace(plan, pausing=plan.pausing - {target})
             if plan.pausing or _why_stop(machine, plan, policy):
                 return replace(machine, rolling_restart=plan)
@@ -170,6 +174,15 @@ def _after_reply(
             return replace(machine, rolling_restart=retry)
         case _:
             return machine
+
+
+def _after_failed_pause(machine: Machine, plan: RollingRestart, why: str, now: Now) -> Machine:
+    """Go back one step, which resumes the clients, and pause them again later."""
+    plan = replace(plan, failed_pauses=plan.failed_pauses + 1, failure=why)
+    if plan.failed_pauses >= PAUSE_ATTEMPTS:
+        return _stop_rolling_restart(machine, plan, why, now)
+    plan = replace(plan, step=RollingStep.DRAINING, retry_at=in_seconds(now, PAUSE_AGAIN_S))
+    return replace(machine, rolling_restart=plan)
 
 
 # Polls.
@@ -248,7 +261,8 @@ def _node_problem(machine: Machine, plan: RollingRestart) -> str:
     if plan.step is RollingStep.SWITCHING:
         has_ended = machine.scheduled is None and machine.incident is None
         failed = has_ended and machine.memory.primary == node
-        return f"the switchover from {node} did not take place" if failed else ""
+        why = f"the switchover from {node} did not take place. {machine.plan_ended}"
+        return why.rstrip(". ") if failed else ""
     if plan.step is not RollingStep.VERIFYING:
         return ""
     if job is not None:
@@ -281,6 +295,8 @@ def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
             return f"the --run command is running on {node}"
         case RollingStep.CHECKPOINT:
             return f"{node} is running a checkpoint"
+        case RollingStep.DRAINING if plan.failure and (plan.retry_at is not None or plan.paused):
+            return plan.failure
         case RollingStep.PAUSING if plan.pausing:
             return f"client connections through {listed(sorted(plan.pausing))} are being paused"
         case RollingStep.RESTARTING:
@@ -461,7 +477,9 @@ def _enter_step(
             machine = machine.with_target(name, restart_job(machine.targets[name]))
     elif step is RollingStep.SWITCHING:
         to = _successor(machine, plan, policy)
-        switchover = Scheduled(plan.by, to, now.wall, lose_slots=plan.request.lose_slots)
+        switchover = Scheduled(
+            plan.by, to, now.wall, lose_slots=plan.request.lose_slots, force=plan.request.force
+        )
         machine = replace(machine, scheduled=switchover, plan_ended="")
     return replace(machine, rolling_restart=plan)
 

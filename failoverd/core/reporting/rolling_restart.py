@@ -51,6 +51,8 @@ def step_detail(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     """
     if plan.step is RollingStep.RESTARTING:
         return plan.failure
+    if plan.step is RollingStep.SWITCHING and machine.scheduled and machine.scheduled.failure:
+        return f"{machine.scheduled.failure}. It will be tried again"
     has_detail = plan.step in _STEPS_THAT_WAIT and not awaits_next_poll(machine, plan)
     return why_waiting(machine, plan, policy) if has_detail else ""
 
@@ -65,6 +67,7 @@ def resume_command(request: RestartRequest) -> str:
         "" if request.node is None else shell_word(request.node),
         "--if-pending" if request.if_pending else "",
         "--lose-slots" if request.lose_slots else "",
+        "--force" if request.force else "",
         "--run PROGRAM" if request.program_digest else "",
     )
     return " ".join(filter(None, words))

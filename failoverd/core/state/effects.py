@@ -203,6 +203,9 @@ class CloseTarget:
     primary: NodeName
     target: TargetName
     epoch: Epoch
+    force: bool = stored(False, added=True)
+    """Whether PgBouncer stays paused even if a transaction does not finish."""
+    attempt: int = stored(0, added=True)
 
 
 class Unguard(UntilDone):

@@ -57,6 +57,8 @@ class OperatorSwitchover:
     lose_slots: bool = stored(False, added=True)
     site: str = stored("", added=True)
     """The site whose best standby is promoted, instead of the node `to`."""
+    force: bool = stored(False, added=True)
+    """Whether the primary is stopped even if a proxy cannot pause all of its clients."""
 
 
 class OperatorCancels(ByOperator):

@@ -104,6 +104,10 @@ class Scheduled:
     """For a drill, the original primary, to which the drill switches back."""
     lose_slots: bool = stored(False, added=True)
     site: str = stored("", added=True)
+    force: bool = stored(False, added=True)
+    failed_pauses: int = stored(0, added=True)
+    """How often the switchover was undone and postponed, because clients could not be paused."""
+    failure: str = stored("", added=True)
 
 
 class Job(enum.StrEnum):

@@ -255,6 +255,9 @@ class Restarted:
 NOT_STARTED = "not_started"
 """The failure reason when a start was attempted and the server did not come up."""
 
+TARGET_DOWN = "target_down"
+"""Failure code: a proxy is not running, so it has no clients to pause."""
+
 STALE_EPOCH = "stale_epoch"
 """Failure code: a host refused a fence because it has seen a higher epoch.
 

@@ -93,6 +93,8 @@ class RestartRequest:
     """A hash of the operator's `--run` command. The command itself is never sent to the daemon."""
     lose_slots: bool = stored(False, compare=False, added=True)
     """Whether logical slots may be lost. It can be added to resume a restart."""
+    force: bool = stored(False, compare=False, added=True)
+    """Whether the primary is stopped even if a proxy cannot pause all of its clients."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +141,8 @@ class RollingRestart:
     cancelled_by: str = ""
     failure: str = ""
     """Why the rolling restart stopped, or why the last attempt failed if it is still retrying."""
+    failed_pauses: int = stored(0, added=True)
+    """How often the clients could not be paused for a restart of the primary in place."""
 
     @property
     def is_active(self) -> bool:

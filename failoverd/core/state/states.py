@@ -80,6 +80,8 @@ class Incident:
     slot_copies: tuple[SlotCopy, ...] = stored((), added=True)
     is_site_confirmed: bool = stored(False, added=True)
     """Whether an operator has confirmed the fence of a primary that has a site."""
+    force: bool = stored(False, added=True)
+    """Whether the primary is stopped even if a proxy cannot pause all of its clients."""
 
     @property
     def is_commanded(self) -> bool:
@@ -283,6 +285,8 @@ class Reverting:
     """Whether WAL is missing from the old primary's disk. Starting it would lose that WAL."""
     start_error: str = stored("", added=True)
     """Why the last attempt to start the old primary failed, with the error from its log."""
+    has_pause_failed: bool = stored(False, added=True)
+    """Whether a switchover is undone because a proxy could not pause its clients."""
 
     @property
     def stays_down(self) -> bool:

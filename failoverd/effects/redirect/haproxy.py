@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from failoverd.config import redirect_section as section
 from failoverd.core.facts.addresses import same_address
 from failoverd.core.facts.cluster import NodeName
-from failoverd.core.state.effects import Redirect
+from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.jobs import TargetReport
 from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectTarget
 from failoverd.transport.haproxy import ask
@@ -133,9 +133,9 @@ class Haproxy(RedirectTarget):
         await self._send([*commands, *self._commands_to_open(opened)], attempt)
         return ""
 
-    async def close(self, primary: NodeName, attempt: RedirectAttempt) -> str:
+    async def close(self, effect: CloseTarget, attempt: RedirectAttempt) -> str:
         """Put the primary's server into maintenance and end its sessions."""
-        name = self.config.server or self.servers[primary]
+        name = self.config.server or self.servers[effect.primary]
         await self._send(self._commands_to_close(name), attempt)
         server = (await self.listed_servers(attempt))[name]
         if server.admitted:

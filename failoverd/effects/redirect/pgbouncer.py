@@ -10,16 +10,17 @@ import asyncio
 import base64
 import contextlib
 import functools
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from failoverd.config import redirect_section as section
 from failoverd.config.files import reveal
 from failoverd.core.facts.addresses import canonical_address
 from failoverd.core.facts.cluster import NodeName, Outcome
-from failoverd.core.state.effects import Redirect
+from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.jobs import TargetReport
-from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectTarget
+from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectTarget, TargetDown
+from failoverd.text import listed, span, visible
 from failoverd.transport.error_outcomes import os_error_text
 from failoverd.transport.host import Host, HostAnswer
 from failoverd.transport.pgbouncer import Console, ConsoleAnswer, connect
@@ -56,19 +57,27 @@ misses a process.
 
 
 async def _pause_database(
-    console: Console, name: str, attempt: RedirectAttempt, limit_s: float, *, kill: bool
+    console: Console, name: str, attempt: RedirectAttempt, limit_s: float
 ) -> bool:
     """Pause one database. Return False if a transaction is still running at the timeout."""
-    command, ignored = f'PAUSE "{name}"', ("no such database", *ALL_PAUSED)
     try:
-        answer = await _run(console, command, attempt, limit_s, ignored)
-        if kill and any(text in answer.error for text in ALL_PAUSED):
-            await _run(console, "RESUME", attempt, ignore=("not paused",))
-            await _run(console, command, attempt, limit_s, ignored)
+        await _run(console, f'PAUSE "{name}"', attempt, limit_s, ("no such database", *ALL_PAUSED))
     except TimeoutError:
         return False
     return True
 
+
+REPLACED_PAUSE_S = 0.03
+"""How long PAUSE may take for a server that is no longer the primary, and so cannot commit."""
+
+LOGIN_RETRY_S, LOGIN_WITHIN_S, POLL_S = 0.05, 0.25, 0.01
+"""The `server_login_retry` during a redirect, and how long and how often to look for a login.
+
+After a login has failed or was cut short by PAUSE, PgBouncer rejects clients for that long, even if
+the database has moved since. Source: PgBouncer, src/objects.c, check_fast_fail.
+"""
+
+NAMED_TRANSACTIONS = 3
 
 ALL_PAUSED = ("already suspended/paused", "already paused")
 """PgBouncer's error when it is paused as a whole, before and since version 1.26.
@@ -90,9 +99,20 @@ async def _run(
     limit_s: float | None = None,
     ignore: Sequence[str] = (),
 ) -> ConsoleAnswer:
+    console.send(command)
+    return await _receive(console, command, attempt, limit_s, ignore)
+
+
+async def _receive(
+    console: Console,
+    command: str,
+    attempt: RedirectAttempt,
+    limit_s: float | None = None,
+    ignore: Sequence[str] = (),
+) -> ConsoleAnswer:
     began = attempt.context.monotonic()
     try:
-        answer = await console.run(command, limit_s)
+        answer = await console.receive(limit_s)
     except TimeoutError:
         attempt.note(command, "timed out", began)
         raise
@@ -101,6 +121,11 @@ async def _run(
     if answer.error and not any(text in answer.error for text in ignore):
         raise RedirectFailed(f"{command}: {answer.error}")
     return answer
+
+
+async def _settings(console: Console) -> dict[str, str]:
+    rows = (await console.run("SHOW CONFIG")).rows
+    return {row.get("key", ""): row.get("value", "") for row in rows}
 
 
 def _unreachable(error: OSError) -> str:
@@ -170,11 +195,7 @@ class PgBouncer(RedirectTarget):
         endpoints = dict.fromkeys(
             (name, row.get("host", ""), row.get("port", "")) for name, row in rows
         )
-        nodes = {
-            (canonical_address(host), str(port)): node
-            for node, (host, port) in self.addresses.items()
-        }
-        points_at = {nodes.get((canonical_address(host), port)) for _, host, port in endpoints}
+        points_at = {self._node_of(row) for _, row in rows}
         where = frozenset(node for node in points_at if node is not None)
         sentence = ", ".join(f"{name} at {host}:{port}" for name, host, port in endpoints)
         marked = {
@@ -191,6 +212,14 @@ class PgBouncer(RedirectTarget):
             f"{sentence}{flags}",
             paused=bool(marked["paused"]),
         )
+
+    def _node_of(self, database: Mapping[str, str]) -> NodeName | None:
+        """Return the node at which a row of SHOW DATABASES points, if any."""
+        nodes = {
+            (canonical_address(host), str(port)): node
+            for node, (host, port) in self.addresses.items()
+        }
+        return nodes.get((canonical_address(database.get("host", "")), database.get("port", "")))
 
     @contextlib.asynccontextmanager
     async def _processes(
@@ -209,8 +238,7 @@ class PgBouncer(RedirectTarget):
         async def open_one() -> bool:
             console = await connect(self.admin, self.timeout_s)
             opened.append(console)
-            rows = (await console.run("SHOW CONFIG")).rows
-            settings = {row.get("key", ""): row.get("value", "") for row in rows}
+            settings = await _settings(console)
             consoles = by_process.setdefault(
                 " ".join(settings.get(key, "") for key in _PER_PROCESS_SETTINGS), []
             )
@@ -248,61 +276,133 @@ class PgBouncer(RedirectTarget):
 
         The file is written first, so that the change also applies if PgBouncer restarts.
         """
-        try:
+        async with self._resuming_on_failure(attempt):
             await self.prepare(effect, attempt)
-        except RedirectFailed:
-            await self._resume(attempt)
-            raise
-        try:
             async with self._processes(attempt, len(self.databases) + 1) as processes:
-                await self._pause(attempt, processes, kill=True)
-                for *_, console in processes:
-                    await _run(console, "RELOAD", attempt, ignore=(RELOAD_FAILED,))
-        except OSError as error:
-            raise RedirectFailed(_unreachable(error)) from None
-        finally:
-            await self._resume(attempt)
+                await asyncio.gather(*(self._move(p, effect.primary, attempt) for p in processes))
         return ""
 
-    async def close(self, _primary: NodeName, attempt: RedirectAttempt) -> str:
-        """Pause the databases. Clients stay connected, and running transactions continue."""
+    async def _move(
+        self, consoles: list[Console], primary: NodeName, attempt: RedirectAttempt
+    ) -> None:
+        """Make one process use the new file. Transactions on the primary itself continue."""
+        console = consoles[-1]
+        shown = await _databases(console, attempt)
+        nodes = {name: self._node_of(shown[name]) for name in self.databases if name in shown}
+        moving = [name for name, node in nodes.items() if node != primary]
+        # An unknown address may be another name of the primary.
+        limit_s = self.config.pause_timeout if None in nodes.values() else REPLACED_PAUSE_S
+        await _run(console, "RESUME", attempt, ignore=("not paused",))
+        busy = await self._pause(consoles, moving, limit_s, attempt)
+        # A client that logged in between two of these commands would cause a failed server login.
+        commands = [
+            *sorted({f'KILL "{pool["database"]}"' for pool in busy}),
+            "RELOAD",
+            *(f'RESUME "{name}"' for name in self.databases),
+        ]
+        console.send(*commands)
+        for command in commands:
+            await _receive(console, command, attempt, ignore=(RELOAD_FAILED, "not paused"))
+        if moving:
+            await self._hasten_login(console, attempt)
+
+    async def _hasten_login(self, console: Console, attempt: RedirectAttempt) -> None:
+        """Lower `server_login_retry` until PgBouncer has connected to the new primary."""
+        configured = (await _settings(console)).get("server_login_retry", "0")
+        if configured == "0":
+            return
         try:
-            async with self._processes(attempt, len(self.databases) + 1) as processes:
-                await self._pause(attempt, processes, kill=False)
+            await _run(console, f"SET server_login_retry = '{LOGIN_RETRY_S}'", attempt)
+            await self._wait_for_servers(console, attempt, bool)
+        finally:
+            await _run(console, f"SET server_login_retry = '{configured}'", attempt)
+
+    async def _wait_for_servers(
+        self, console: Console, attempt: RedirectAttempt, is_done: Callable[[set[str]], bool]
+    ) -> None:
+        """Wait briefly until the states of the databases' server connections meet a condition."""
+        deadline = attempt.context.monotonic() + LOGIN_WITHIN_S
+        while attempt.context.monotonic() < deadline:
+            await asyncio.sleep(POLL_S)
+            rows = (await console.run("SHOW SERVERS")).rows
+            if is_done({r.get("state", "") for r in rows if r.get("database") in self.databases}):
+                return
+
+    async def close(self, effect: CloseTarget, attempt: RedirectAttempt) -> str:
+        """Pause the databases. Clients stay connected, and running transactions continue.
+
+        If a transaction outlasts `pause_timeout`, resume them and fail, unless the pause is forced.
+        """
+        async with (
+            self._resuming_on_failure(attempt),
+            self._processes(attempt, len(self.databases) + 1) as processes,
+        ):
+            results = await asyncio.gather(*(self._drain(p, attempt) for p in processes))
+            transactions = [text for result in results for text in result]
+            named = transactions[:NAMED_TRANSACTIONS]
+            if more := len(transactions) - len(named):
+                named.append(f"{more} more")
+            still_open = f"still open after {span(self.config.pause_timeout)}: {listed(named)}"
+            if transactions and not effect.force:
+                raise RedirectFailed(still_open)
+        paused = f"{' and '.join(self.databases)}: paused, so clients wait"
+        return f"{paused}; {still_open}" if transactions else paused
+
+    async def _drain(self, consoles: list[Console], attempt: RedirectAttempt) -> list[str]:
+        """Pause one process, and describe each transaction that outlasts `pause_timeout`.
+
+        Session pools are left out, because their clients hold a server even between transactions.
+        """
+        console = consoles[-1]
+        await self._wait_for_servers(console, attempt, lambda states: "new" not in states)
+        busy = await self._pause(consoles, self.databases, self.config.pause_timeout, attempt)
+        pools = {(p["database"], p.get("user")) for p in busy if p.get("pool_mode") != "session"}
+        servers = (await _run(console, "SHOW SERVERS", attempt)).rows if pools else ()
+        return [
+            visible(
+                f"the transaction of {row.get('user')} in {row['database']}"
+                f" (server process {row.get('remote_pid')})"
+            )
+            for row in servers
+            if (row.get("database"), row.get("user")) in pools
+        ]
+
+    async def _pause(
+        self,
+        consoles: list[Console],
+        names: Collection[str],
+        limit_s: float,
+        attempt: RedirectAttempt,
+    ) -> list[Mapping[str, str]]:
+        """Pause databases of one process. Return the pools that still use a server at the limit.
+
+        PAUSE blocks until no transaction is running, so each database needs its own console
+        session. The last session is kept free for other commands.
+        """
+        waiting = (
+            _pause_database(console, name, attempt, limit_s)
+            for name, console in zip(names, consoles, strict=False)
+        )
+        if all(await asyncio.gather(*waiting)):
+            return []
+        return [
+            pool
+            for pool in (await _run(consoles[-1], "SHOW POOLS", attempt)).rows
+            if pool.get("database") in names
+            and any(pool.get(count, "0") != "0" for count in ("sv_active", "sv_tested"))
+        ]
+
+    @contextlib.asynccontextmanager
+    async def _resuming_on_failure(self, attempt: RedirectAttempt) -> AsyncIterator[None]:
+        try:
+            yield
+        except ConnectionRefusedError as error:
+            raise TargetDown(_unreachable(error)) from None
         except BaseException as error:
             await self._resume(attempt)
             if isinstance(error, OSError):
                 raise RedirectFailed(_unreachable(error)) from None
             raise
-        return f"{' and '.join(self.databases)}: paused, so clients wait"
-
-    async def _pause(
-        self, attempt: RedirectAttempt, processes: list[list[Console]], *, kill: bool
-    ) -> None:
-        """Pause all PgBouncer databases at once, and wait for their transactions to end.
-
-        If some are still running at the timeout, end their sessions if `kill` is true, and
-        otherwise raise RedirectFailed.
-
-        PAUSE blocks until no transaction is running, so each database needs its own console
-        session. The last session is kept free for other commands.
-        """
-        waiting = [
-            _pause_database(console, name, attempt, self.config.pause_timeout, kill=kill)
-            for consoles in processes
-            for name, console in zip(self.databases, consoles, strict=False)
-        ]
-        paused = await asyncio.gather(*waiting)
-        if all(paused):
-            return
-        for *_, console in processes:
-            pools = (await _run(console, "SHOW POOLS", attempt)).rows
-            busy = {row.get("database", "") for row in pools if row.get("sv_active", "0") != "0"}
-            late = [name for name in self.databases if name in busy]
-            if late and not kill:
-                raise RedirectFailed(f"timed out waiting for transactions in {' and '.join(late)}")
-            for name in late:  # KILL also pauses the database
-                await _run(console, f'KILL "{name}"', attempt)
 
     async def _resume(self, attempt: RedirectAttempt) -> None:
         """Resume all databases, paused or not. Raises RedirectFailed if any may stay paused."""

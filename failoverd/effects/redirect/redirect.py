@@ -11,13 +11,14 @@ from failoverd.core.facts.cluster import Evidence, Look, Outcome, TargetName
 from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.results import (
+    TARGET_DOWN,
     EffectFailed,
     NotConfigured,
     Redirected,
     Result,
     TargetClosed,
 )
-from failoverd.effects.context import EffectContext, RedirectAttempt, RedirectFailed
+from failoverd.effects.context import EffectContext, RedirectAttempt, RedirectFailed, TargetDown
 
 
 async def look_at(name: TargetName, context: EffectContext) -> TargetReport | None:
@@ -67,7 +68,9 @@ async def close_target(effect: CloseTarget, context: EffectContext) -> Result:
         return NotConfigured(Evidence(""))
     attempt = RedirectAttempt(effect.target, context, target.timeout_s)
     try:
-        return TargetClosed(_evidence(attempt, await target.close(effect.primary, attempt)))
+        return TargetClosed(_evidence(attempt, await target.close(effect, attempt)))
+    except TargetDown as error:
+        return EffectFailed(TARGET_DOWN, _evidence(attempt, str(error)))
     except RedirectFailed as error:
         return _failed(attempt, str(error))
 

@@ -10,10 +10,10 @@ import pytest
 
 from failoverd.config import redirect_section as section
 from failoverd.core.facts.cluster import Epoch, NodeName, Outcome
-from failoverd.core.state.effects import CloseTarget
+from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.results import EffectFailed, Redirected, TargetClosed
 from failoverd.effects.redirect.pgbouncer import MARK, PgBouncer
-from failoverd.effects.redirect.redirect import close_target, look_at
+from failoverd.effects.redirect.redirect import close_target, look_at, redirect
 from failoverd.transport.local import LocalHost
 from failoverd.transport.pgbouncer import connect as connect_console
 from failoverd.transport.postgres import SqlAddress, connect
@@ -110,19 +110,48 @@ async def test_redirect_resumes_a_globally_paused_pgbouncer(pooled):
     await session.close()
 
 
-async def test_open_transaction_delays_the_redirect_only_until_the_pause_timeout(pooled):
-    """The redirect disconnects the client, which has to reconnect by itself."""
-    target = pooled()
+async def client_of(target: PgBouncer, statement: str):
     client = SqlAddress("127.0.0.1", target.admin.port, "postgres", "app", lambda: None, "disable")
     probe, session = await connect(client, monotonic, 5)
     assert session is not None, probe
-    assert (await session.run("begin; select 1", timeout_s=5)).ok
+    assert (await session.run(statement, timeout_s=5)).ok
+    return session
+
+
+async def test_open_transaction_fails_the_pause_and_is_ended_by_a_redirect(pooled):
+    """The redirect disconnects the client, which has to reconnect by itself."""
+    target = pooled()
+    session = await client_of(target, "begin; select 1")
     closed = await close_target(CloseTarget(PG1, WAY, Epoch(1)), world(target))
     assert not isinstance(closed, TargetClosed)
-    assert "timed out waiting for transactions in app" in closed.evidence.sentence
+    assert "the transaction of postgres in app (server process " in closed.evidence.sentence
+    assert not (await probe_target(target)).paused
     assert (await session.run("select 1", timeout_s=5)).ok
     assert isinstance(await led(target), Redirected)
     assert (await session.run("select 1", timeout_s=5)).look.outcome is not Outcome.OK
+
+
+@pytest.mark.parametrize(("mode", "force"), [("transaction", True), ("session", False)])
+async def test_pause_that_is_kept_and_then_undone_ends_no_transaction(pooled, mode, force):
+    target = pooled(f"pool_mode = {mode}")
+    session = await client_of(target, "begin; select 1")
+    closed = await close_target(CloseTarget(PG1, WAY, Epoch(1), force), world(target))
+    assert isinstance(closed, TargetClosed)
+    assert (await probe_target(target)).paused
+    assert isinstance(await redirect(Redirect(PG1, WAY, Epoch(1)), world(target)), Redirected)
+    assert (await session.run("commit", timeout_s=5)).ok
+    await session.close()
+
+
+async def test_redirect_keeps_idle_clients_and_the_configured_login_retry(pooled):
+    target = pooled("server_login_retry = 7")
+    session = await client_of(target, "select 1")
+    assert isinstance(await led(target), Redirected)
+    assert (await session.run("select 1", timeout_s=5)).ok
+    await session.close()
+    with closing(await connect_console(target.admin, 5)) as admin:
+        settings = {row["key"]: row["value"] for row in (await admin.run("SHOW CONFIG")).rows}
+    assert settings["server_login_retry"] == "7"
 
 
 async def test_disabled_database_is_reported(pooled):

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import itertools
 import signal
-from typing import Any
+import subprocess
+from pathlib import Path
+from typing import Any, Self
 
 from tests.lab.harness.host import Host, signal_all, wait_until_listening
 from tests.lab.harness.lab import Lab
-from tests.lab.harness.machine import run
+from tests.lab.harness.machine import BIN_DIR, run
 from tests.lab.harness.server import (
     APPLICATION_PASSWORD,
     APPLICATION_ROLE,
     DATABASE,
     PORT,
     SSHD,
+    DatabaseHost,
     give_to_postgres,
 )
 from tests.support.waiting import wait_until
@@ -117,3 +121,68 @@ def target(lab: Lab, **more: Any) -> dict[str, Any]:
             **more,
         }
     }
+
+
+PSQL = [
+    "env", f"PGPASSWORD={APPLICATION_PASSWORD}", f"{BIN_DIR}/psql", "-XqAt", "-h", ADDRESS,
+    "-U", APPLICATION_ROLE, DATABASE,
+]  # fmt: skip
+OPEN_TRANSACTIONS = "from pg_stat_activity where state = 'idle in transaction'"
+
+
+def open_transaction(lab: Lab, primary: DatabaseHost) -> subprocess.Popen[str]:
+    """Open a transaction through PgBouncer, which holds a server connection until it ends."""
+    session = lab.app.spawn(PSQL)
+    session.stdin.write("begin; select 1;\n")
+    session.stdin.flush()
+    primary.wait_for_sql(f"select count(*) {OPEN_TRANSACTIONS}", "1")
+    return session
+
+
+class PooledClients:
+    """Clients that commit through PgBouncer for the duration of a block, and never retry."""
+
+    _WRITE = (
+        "insert into ledger values (-(random() * 1e18)::bigint)"
+        " returning id, inet_server_addr(), extract(epoch from clock_timestamp())"
+    )
+    _LOOP = 'until [ -e /tmp/stop ]; do "$@" >>/tmp/commits 2>>/tmp/errors; sleep 0.1; done'
+
+    def __init__(self, lab: Lab) -> None:
+        self._host = lab.app
+
+    def __enter__(self) -> Self:
+        self._host.run(["sh", "-c", "rm -f /tmp/stop; : >/tmp/commits; : >/tmp/errors"])
+        command = ["sh", "-c", self._LOOP, "sh", *PSQL, "-c", self._WRITE]
+        self._loops = [self._host.spawn(command) for _ in range(2)]
+        self.wait_for_commits()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._host.run(["touch", "/tmp/stop"])
+        for loop in self._loops:
+            loop.communicate(timeout=40)
+
+    def _lines(self, name: str) -> list[str]:
+        return Path(f"/proc/{self._host.init_pid}/root/tmp/{name}").read_text().splitlines()
+
+    @property
+    def errors(self) -> list[str]:
+        return self._lines("errors")
+
+    def times(self, server: DatabaseHost | None = None) -> list[float]:
+        """Return the times of the commits on one server, or on all."""
+        rows = (line.split("|") for line in self._lines("commits"))
+        return sorted(float(at) for _, where, at in rows if not server or where == server.address)
+
+    @property
+    def longest_stall_s(self) -> float:
+        return max(later - earlier for earlier, later in itertools.pairwise(self.times()))
+
+    def wait_for_commits(self, server: DatabaseHost | None = None) -> None:
+        goal = len(self.times(server)) + 5
+        wait_until(lambda: len(self.times(server)) >= goal, 60, "PgBouncer's clients commit")
+
+    def lost_on(self, server: DatabaseHost) -> set[str]:
+        acknowledged = {line.partition("|")[0] for line in self._lines("commits")}
+        return acknowledged - set(server.sql("select id from ledger where id < 0").split())

@@ -2,15 +2,9 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
-from tests.lab.harness import python_tree
-from tests.lab.harness.host import UNPRIVILEGED
-from tests.lab.harness.monitor import CONFIG
-from tests.lab.harness.pooler import ADDRESS, ADMIN_PASSWORD, Pooler, target
-from tests.lab.harness.server import APPLICATION_PASSWORD, APPLICATION_ROLE, DATABASE
+from tests.lab.harness.pooler import ADDRESS, ADMIN_PASSWORD, Pooler, open_transaction, target
 from tests.lab.harness.ways import (
     Way,
     all_lead_to,
@@ -21,8 +15,6 @@ from tests.lab.harness.ways import (
 )
 
 pytestmark = pytest.mark.lab
-
-PAUSING = Path(__file__).parents[1] / "harness" / "pausing.py"
 
 FAULTS = {
     "killed": lambda host: host.kill9_postmaster(),
@@ -109,25 +101,11 @@ def test_pause_by_operator_is_shown_and_not_undone(lab):
     w.ledger.wait_for(100)
 
 
-BUSY = "select count(*) from pg_stat_activity where state = 'idle in transaction'"
-
-
-def open_transaction(lab, w):
-    """Open a transaction through PgBouncer, which holds a server connection until it ends."""
-    command = ["psql", "-X", "-q", "-h", ADDRESS, "-p", "5432", "-U", APPLICATION_ROLE, DATABASE]
-    variables = ["env", f"PGPASSWORD={APPLICATION_PASSWORD}"]
-    session = lab.app.spawn([*variables, *command])
-    session.stdin.write("begin; select 1;\n")
-    session.stdin.flush()
-    w.pg1.wait_for_sql(BUSY, "1")
-    return session
-
-
 @pytest.mark.campaign
 def test_failover_kills_transaction_on_unreachable_server(lab):
     """PgBouncer does not notice that the old server is gone, so its PAUSE never completes."""
     w, pooler = through_pgbouncer(lab)
-    session = open_transaction(lab, w)
+    session = open_transaction(lab, w.pg1)
     lab.part(pooler, w.pg1)
     w.pg1.kill9_postmaster()
     wait_for_timeline(w.ledger, 2, w)
@@ -139,35 +117,3 @@ def test_failover_kills_transaction_on_unreachable_server(lab):
     went_on(w)
     output, _ = session.communicate("select 2;\n", timeout=10)
     assert "server closed the connection" in output or "terminating" in output, output
-
-
-def pause(lab, action):
-    command = [python_tree.PYTHON, PAUSING, CONFIG, action]
-    result = lab.monitor.run(command, user=UNPRIVILEGED, env=python_tree.ENVIRONMENT)
-    return result.stdout.strip()
-
-
-@pytest.mark.campaign
-def test_switchover_pause_keeps_client_sessions(lab):
-    w, pooler = through_pgbouncer(lab)
-    sessions = pooler.console("SHOW CLIENTS")
-    assert pause(lab, "close") == "TargetClosed pgbouncer: postgres: paused, so clients wait"
-    assert pooler.paused
-    count = w.ledger.count
-    assert "application" in sessions
-    assert pause(lab, "open").startswith("Redirected pgbouncer: postgres at 192.0.2.11")
-    assert not pooler.paused
-    w.ledger.wait_for(100)
-    assert count < w.ledger.count
-
-
-@pytest.mark.campaign
-def test_switchover_pause_times_out_without_killing_open_transaction(lab):
-    w, pooler = through_pgbouncer(lab)
-    session = open_transaction(lab, w)
-    output = pause(lab, "close")
-    assert output == "EffectFailed pgbouncer: timed out waiting for transactions in postgres"
-    assert not pooler.paused
-    assert w.pg1.sql(BUSY).strip() == "1"
-    w.ledger.wait_for(100)
-    session.communicate("commit;\n", timeout=10)

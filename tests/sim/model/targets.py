@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 from failoverd.core.facts.cluster import NodeName, Outcome, TargetName
-from failoverd.core.state.effects import Redirect
+from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.jobs import TargetReport
 from failoverd.daemon.polling import LOOK_EVERY_S
 from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectTarget
@@ -53,9 +53,9 @@ class SimulatedTarget(RedirectTarget):
         d.announce("redirected", (target, d))
         return "redirected"
 
-    async def close(self, primary: NodeName, attempt: RedirectAttempt) -> str:
+    async def close(self, effect: CloseTarget, attempt: RedirectAttempt) -> str:
         await self._reach()
-        if self._target.leads_to == primary:
+        if self._target.leads_to == effect.primary:
             self._target.leads_to = None
             self._d.world.log(self._target.name, f"is closed by {self._d.name}")
         return "closed"

@@ -7,10 +7,13 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import ControlState, Lsn, Sender, Timeline, WallTime
+from failoverd.core.failover.redirection import PAUSE_AGAIN_S, PAUSE_ATTEMPTS
 from failoverd.core.failover.switchover import obstacles
+from failoverd.core.policy import TargetPolicy
 from failoverd.core.reporting.sentences import state_change_text, state_sentence
 from failoverd.core.state.effects import (
     Checkpoint,
+    CloseTarget,
     Confirm,
     Fence,
     Promote,
@@ -21,6 +24,7 @@ from failoverd.core.state.effects import (
     StopMode,
     Thaw,
     Unfence,
+    Unguard,
 )
 from failoverd.core.state.events import (
     Observed,
@@ -30,8 +34,9 @@ from failoverd.core.state.events import (
     Replied,
     Trigger,
 )
-from failoverd.core.state.jobs import Job
+from failoverd.core.state.jobs import Job, Scheduled
 from failoverd.core.state.results import (
+    TARGET_DOWN,
     Checkpointed,
     Confirmed,
     NotConfigured,
@@ -39,6 +44,7 @@ from failoverd.core.state.results import (
     Rejoined,
     Thawed,
     Unfenced,
+    Unguarded,
 )
 from failoverd.core.state.states import (
     Fencing,
@@ -211,7 +217,7 @@ def test_scheduled_switchover_starts_at_its_time():
     assert isinstance(daemon.state, Watching)
     daemon.sees(healthy(), streaming(), after=60)
     assert isinstance(daemon.state, Fencing)
-    assert daemon.machine.scheduled is None
+    assert daemon.answered(Checkpoint, Checkpointed(WORDS)).machine.scheduled is None
 
 
 def test_scheduled_switchover_survives_restart_and_can_be_cancelled():
@@ -338,3 +344,39 @@ def test_write_downtime_is_reported_only_for_switchover():
         daemon.sees(dead(), dead(timeline=2), follower)
     daemon.fenced(node=PG2).froze({PG3: HERE}).answered(ReadSettings, FAILED)
     assert "Writes were unavailable" not in confirmed(daemon)
+
+
+POOLED = replace(
+    READY, targets={"pooler": TargetPolicy(pauses=True), "proxy": TargetPolicy(closes=True)}
+)
+
+
+def test_failed_pause_undoes_the_switchover_before_any_session_is_ended():
+    daemon = checkpointed(POOLED)
+    assert [effect.target for effect in daemon.asked(CloseTarget)] == ["pooler"]
+    daemon.answered(CloseTarget, FAILED)
+    assert isinstance(daemon.state, Reverting)
+    assert "pooler" in [effect.target for effect in daemon.asked(Redirect)]
+    assert not daemon.asked(Fence)
+
+
+@pytest.mark.parametrize(
+    ("force", "result"), [(True, FAILED), (False, replace(FAILED, reason=TARGET_DOWN))]
+)
+def test_switchover_continues_if_it_is_forced_or_the_pooler_is_stopped(force, result):
+    daemon = checkpointed(POOLED, replace(NOW, force=force)).answered(CloseTarget, result)
+    assert daemon.answered(CloseTarget, FAILED).asked(Fence)
+
+
+@pytest.mark.parametrize("home", [None, PG2], ids=["scheduled", "return of a drill"])
+def test_unattended_switchover_retries_a_failed_pause_and_then_gives_up(home):
+    daemon = watching(POOLED)
+    plan = Scheduled("ann", at=daemon.now.wall, home=home)
+    daemon.machine = replace(daemon.machine, scheduled=plan)
+    for _ in range(PAUSE_ATTEMPTS):
+        daemon.sees(healthy(), streaming(), after=PAUSE_AGAIN_S)
+        daemon.answered(Checkpoint, Checkpointed(WORDS)).answered(CloseTarget, FAILED)
+        daemon.sees(healthy(), streaming()).sees(healthy(), streaming())
+        assert isinstance(daemon.answered(Unguard, Unguarded(WORDS)).state, Watching)
+    assert daemon.machine.scheduled is None
+    assert daemon.machine.plan_ended

@@ -9,6 +9,7 @@ import pytest
 from failoverd.core.commands.rolling_restart import STEP_LIMIT_S, plan_restart
 from failoverd.core.facts.cluster import ControlState, Outcome, TargetName, WallTime
 from failoverd.core.failover.crash_restart_safety import why_not_restart
+from failoverd.core.failover.redirection import PAUSE_AGAIN_S, PAUSE_ATTEMPTS
 from failoverd.core.policy import NodePolicy, TargetPolicy
 from failoverd.core.reporting.rolling_restart import step_detail
 from failoverd.core.state.effects import Checkpoint, CloseTarget, Redirect, Restart, StopAndStart
@@ -278,6 +279,16 @@ def test_clients_are_held_during_the_restart_and_resumed_even_in_a_pause():
     daemon.told(OperatorPause("bob")).restarted().sees(PRIMARY, STANDBY).sees(PRIMARY, STANDBY)
     assert [type(effect) for effect in daemon.asks] == [Redirect]
     assert daemon.answered(Redirect, Redirected(WORDS)).asks == ()
+
+
+def test_primary_is_not_stopped_while_its_clients_cannot_be_paused():
+    daemon = cluster(replace(TWO, targets={TargetName("pooler"): TargetPolicy(pauses=True)}))
+    stopping_primary(daemon.answered(Redirect, Redirected(WORDS)))
+    for _ in range(PAUSE_ATTEMPTS):
+        daemon.answered(CloseTarget, FAILED).answered(Redirect, Redirected(WORDS))
+        assert daemon.sees(PRIMARY, STANDBY).asks == ()
+        daemon.sees(PRIMARY, STANDBY, after=PAUSE_AGAIN_S)
+    assert step(daemon) is RollingStep.STOPPED
 
 
 def level(daemon):

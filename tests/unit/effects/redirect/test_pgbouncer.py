@@ -6,11 +6,11 @@ import pytest
 
 from failoverd.config import redirect_section
 from failoverd.core.facts.cluster import Epoch, NodeName
-from failoverd.core.state.effects import Redirect
-from failoverd.core.state.results import EffectFailed
+from failoverd.core.state.effects import CloseTarget, Redirect
+from failoverd.core.state.results import TARGET_DOWN, EffectFailed
 from failoverd.effects.redirect import pgbouncer
 from failoverd.effects.redirect.pgbouncer import PgBouncer
-from failoverd.effects.redirect.redirect import redirect
+from failoverd.effects.redirect.redirect import close_target, redirect
 from failoverd.transport.local import LocalHost
 from tests.support.builders import PG1, PG2
 from tests.support.fake_targets import HOSTS, WAY, led, monotonic, world
@@ -45,6 +45,11 @@ async def test_file_is_written_even_if_console_is_down(home):
         "other = host=192.0.2.12 port=5432\n"
     )
     assert list(home.glob("databases.ini?*")) == []
+
+
+async def test_pause_tells_a_stopped_pgbouncer_from_other_failures(home):
+    result = await close_target(CloseTarget(PG1, WAY, Epoch(1)), world(bouncer(home / "file")))
+    assert result.reason == TARGET_DOWN
 
 
 async def test_file_not_written_by_failoverd_is_not_overwritten(home):
