@@ -169,7 +169,7 @@ every-step: .venv/ready ## kill the daemon at each external call and check that 
 	EVERY_STEP_KEEPER=$(KEEPER) $(BIN)/pytest -s -m campaign $(if $(ONLY),-k '$(ONLY)') tests/lab/daemon/test_killed_at_every_step.py \
 	  $(if $(KEEPER),,tests/lab/nodes/test_interrupted_add_and_remove.py \
 	  tests/lab/rebuild/test_killed_during_rebuild.py tests/lab/daemon/test_rolling_restart_killed.py \
-	  tests/lab/safeguards/test_power_cut_at_every_step.py)
+	  tests/lab/daemon/test_reboot_interrupted.py tests/lab/safeguards/test_power_cut_at_every_step.py)
 
 installations: .venv/ready ## test every pair of installation variants, or SEEDS random ones from FIRST for up to SECONDS (root)
 	$(BIN)/python -m tests.lab.harness.installations --seeds $(or $(SEEDS),0) --first $(or $(FIRST),0) \

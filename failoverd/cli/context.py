@@ -258,14 +258,14 @@ def require_terminal() -> None:
         )
 
 
-def duration_s(text: str) -> float:
-    """Parse the value of --for. Exit with status 2 if it is invalid."""
+def duration_s(text: str, option: str = "--for") -> float:
+    """Parse the duration given for an option. Exit with status 2 if it is invalid."""
     from failoverd.config.values import duration
 
     try:
         return duration(text)
     except ValueError as error:
-        fail(f"--for: {error}", EXIT_USAGE)
+        fail(f"{option}: {error}", EXIT_USAGE)
 
 
 GLOBAL = ("-c", "--config", "--socket", "--cluster", "--url", "--token-file", "--ca-file")

@@ -1,7 +1,7 @@
 """`failoverd restart`: a rolling restart or minor upgrade.
 
-The daemon performs the restarts. This command shows the plan and the progress. If the operator gave
-a shell command with `--run`, it also runs that on each host when the daemon asks for it.
+The daemon performs the restarts. This command shows the plan and the progress. With `--run` or
+`--reboot`, it also carries those out on each host when the daemon asks for it.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from failoverd.cli.context import (
     EXIT_USAGE,
     POLL_S,
     Context,
+    duration_s,
     fail,
     force_option,
     lose_slots_option,
@@ -27,15 +28,22 @@ from failoverd.cli.context import (
 from failoverd.cli.following import follows, yes_option
 from failoverd.cli.operator_commands import warn_of_unreplicated_data
 from failoverd.observability.documents import RestartPlan, RollingRestartStatus, Status
-from failoverd.text import as_sentence, listed, shell_word
+from failoverd.text import as_sentence, listed, shell_word, span
 
 if TYPE_CHECKING:
     from failoverd.cli.rolling_restart_program import Program
 
 HTTP_OK, HTTP_REFUSED = 200, 409
+DAEMON_TOO_OLD = (
+    "refused: the running daemon is too old for this command. To restart it: systemctl restart"
+    " failoverd"
+)
 
 INSPECTION_S = 40.0
 """How long the daemon may take to ask every host what a restart would change."""
+
+SETTLES_WITHIN_S = 30.0
+"""How long the safeguards may take to return before the closing verdict is printed."""
 
 DAEMON_RETURNS_WITHIN_S = 60.0
 """How long to keep following a rolling restart while the daemon does not answer."""
@@ -51,7 +59,11 @@ DAEMON_RETURNS_WITHIN_S = 60.0
 @click.option("--run", "program", metavar="PROGRAM",
               help="Shell command to run on each host before its restart, over your own SSH"
               " login.")  # fmt: skip
-@click.option("--ssh-user", help="With --run: the user to log in as [the one that setup used].")
+@click.option("--reboot", is_flag=True, help="Reboot each host, over your own SSH login.")
+@click.option("--reboot-timeout", metavar="DURATION", help="How long a reboot may take [15m].")
+@click.option(
+    "--ssh-user", help="With --run or --reboot: the user to log in as [the one that setup used]."
+)
 @click.option(
     "--dry-run", is_flag=True, help="Show the restart order and any obstacle; change nothing."
 )
@@ -67,6 +79,8 @@ def restart(  # noqa: PLR0913 - one for each option
     *,
     if_pending: bool,
     program: str | None,
+    reboot: bool,
+    reboot_timeout: str | None,
     ssh_user: str | None,
     dry_run: bool,
     cancel: bool,
@@ -80,15 +94,15 @@ def restart(  # noqa: PLR0913 - one for each option
     """
     if program is not None and not program.strip():
         fail("--run: expected a command, such as 'apt-get install -y postgresql-17'", EXIT_USAGE)
-    if program is None and ssh_user is not None:
-        fail("--ssh-user requires --run", EXIT_USAGE)
-    if program is not None and not (obj.wait and not obj.timeout_s):
-        fail(
-            "--run requires waiting until the restart is complete: omit --no-wait and --timeout",
-            EXIT_USAGE,
-        )
+    logs_in = program is not None or reboot
+    if ssh_user is not None and not logs_in:
+        fail("--ssh-user requires --run or --reboot", EXIT_USAGE)
+    if reboot_timeout is not None and not reboot:
+        fail("--reboot-timeout requires --reboot", EXIT_USAGE)
+    if logs_in and not (obj.wait and not obj.timeout_s):
+        fail("--run and --reboot must wait until the end: omit --no-wait and --timeout", EXIT_USAGE)
     if cancel:
-        if node is not None or if_pending or program is not None or dry_run:
+        if node is not None or if_pending or logs_in or dry_run:
             fail("--cancel cannot be combined with NODE or with other options", EXIT_USAGE)
         _cancel(obj)
         return
@@ -99,27 +113,30 @@ def restart(  # noqa: PLR0913 - one for each option
         "program_digest": digest,
         "lose_slots": lose_slots,
         "force": force,
+        "reboot": reboot,
+        "reboot_timeout_s": duration_s(reboot_timeout or "15m", "--reboot-timeout"),
     }
     current = obj.status().get("rolling_restart")
-    if current is not None and is_active(current) and not (dry_run or digest):
+    if current is not None and is_active(current) and not (dry_run or logs_in):
         _follow_if_same(obj, current, request)
     plan: RestartPlan = _post(obj, "restart-plan", request)
     if plan["refused"] is not None:
         fail(f"refused: {plan['refused']}")
+    if reboot and not plan.get("reboots"):
+        fail(DAEMON_TOO_OLD)
     _print_steps(obj, request, plan)
-    if dry_run:
-        click.echo("Nothing was done.")
-        return
-    if not plan["nodes"]:
-        return
     with contextlib.ExitStack() as stack:
         runner = None
-        if program is not None:
+        if plan["nodes"] and (reboot or (logs_in and not dry_run)):
             from failoverd.cli.rolling_restart_program import logged_in_to
 
-            runner = stack.enter_context(logged_in_to(obj, plan["nodes"], program, ssh_user))
-        obj.confirm(_confirmation_text(obj, plan))
-        _start(obj, request, runner)
+            logins = logged_in_to(obj, plan["nodes"], program or "", ssh_user, reboots=reboot)
+            runner = stack.enter_context(logins)
+        if dry_run:
+            click.echo("Nothing was done.")
+        elif plan["nodes"]:
+            obj.confirm(_confirmation_text(obj, plan))
+            _start(obj, request, runner)
 
 
 def offer_restart(obj: Context, *, is_confirmed: bool) -> None:
@@ -164,10 +181,7 @@ def _post(obj: Context, route: str, body: dict[str, Any]) -> Any:
     where = f"/api/v1/clusters/{obj.cluster}/{route}"
     http_status, answer = obj.ask("POST", where, body, timeout_s=INSPECTION_S)
     if not isinstance(answer, dict):
-        fail(
-            "refused: the running daemon is too old for this command. To restart it: systemctl"
-            " restart failoverd"
-        )
+        fail(DAEMON_TOO_OLD)
     if http_status not in (HTTP_OK, HTTP_REFUSED):
         fail(f"refused: {answer.get('message') or answer}")
     return answer
@@ -182,6 +196,8 @@ def _follow_if_same(obj: Context, current: RollingRestartStatus, request: dict[s
 
 
 def _print_steps(obj: Context, request: dict[str, Any], plan: RestartPlan) -> None:
+    if plan["nodes"]:
+        click.echo(_effect_on_applications(plan))
     if plan["resumes"]:
         done = f" Already restarted: {listed(plan['done'])}." if plan["done"] else ""
         click.echo(f"Resuming the rolling restart that stopped.{done}")
@@ -199,16 +215,23 @@ def _print_steps(obj: Context, request: dict[str, Any], plan: RestartPlan) -> No
         warn_of_unreplicated_data(obj)
 
 
+def _effect_on_applications(plan: RestartPlan) -> str:
+    if plan["primary_by"] is None:
+        return "Applications keep writing. Sessions on a standby end when it stops."
+    cause = "switchover" if plan["primary_by"] == "switchover" else "primary's restart"
+    clients = "They must reconnect."
+    if targets := plan.get("pausing_targets"):
+        clients = f"Transaction-mode clients of {listed(targets)} wait, and others must reconnect."
+    return f"Applications see one pause in writes, for the {cause}. {clients}"
+
+
 def _confirmation_text(obj: Context, plan: RestartPlan) -> str:
-    writes = {
-        None: "Writes continue throughout.",
-        "switchover": "Writes will pause once, for the switchover.",
-        "in_place": "Writes will pause once, while the primary restarts.",
-    }
-    return (
-        f"About to restart {listed(plan['nodes'])} of cluster {obj.cluster}."
-        f" {writes[plan['primary_by']]}"
-    )
+    nodes = f"{listed(plan['nodes'])} of cluster {obj.cluster}"
+    if not plan.get("reboots"):
+        return f"About to restart {nodes}."
+    is_pair = len(obj.status()["nodes"]) == 2
+    risk = "There is no failover while a host" if is_pair else "A host cannot take over while it"
+    return f"About to reboot {nodes}. {risk} is down."
 
 
 def _cancel(obj: Context) -> None:
@@ -220,7 +243,7 @@ def _cancel(obj: Context) -> None:
         )
         return
     click.echo(
-        "Cancelled. A restart, --run command or switchover that has begun will still finish."
+        "Cancelled. A restart, reboot, --run command or switchover in progress will still finish."
     )
 
 
@@ -237,26 +260,71 @@ def _follow(obj: Context, program: Program | None) -> None:
         fail("\nThe daemon continues the rolling restart. To stop it: failoverd restart --cancel")
     if rolling["step"] == "stopped":
         command = rolling["command"]
-        if program is not None:
+        if program is not None and program.text:
             command = command.removesuffix("PROGRAM") + shell_word(program.text)
         lines = (rolling["sentence"], status["headline"][1], f"To resume it: {command}")
         fail("\n".join(lines))
     click.echo(f"{rolling['sentence']} {status['primary']} is the primary.")
+    if program is not None and program.reboots:
+        _print_verdict(obj, status, rolling)
+
+
+def _print_verdict(obj: Context, status: Status, rolling: RollingRestartStatus) -> None:
+    from failoverd.cli.rolling_restart_reboot import monitor_advice
+
+    deadline = time.monotonic() + SETTLES_WITHIN_S  # noqa: TID251 - CLI timing
+    while status["verdict"]["level"] == "pending" and time.monotonic() < deadline:  # noqa: TID251
+        time.sleep(POLL_S)
+        status = _status(obj)
+    click.echo(status["headline"][0])
+    if set(rolling["done"]) == set(status["nodes"]):
+        click.echo(monitor_advice(obj, status))
+
+
+def _status(obj: Context) -> Status:
+    return obj.status_despite_restart(
+        DAEMON_RETURNS_WITHIN_S,
+        lambda: click.echo("The daemon is not answering. Waiting for it to return."),
+        "The daemon is not answering, so there is no automatic failover. Start it, then"
+        " repeat this command: systemctl start failoverd",
+    )
+
+
+class _Milestones:
+    """Prints each host's return from its reboot, and the result of the switchover."""
+
+    def __init__(self) -> None:
+        self._rebooted_at: dict[str, float] = {}
+        self._old_primary: str | None = None
+
+    def note(self, status: Status, rolling: RollingRestartStatus) -> None:
+        step, now = rolling["step"], time.monotonic()  # noqa: TID251 - CLI timing
+        if step == "rebooting" and rolling["awaits_client"]:
+            self._rebooted_at.setdefault(rolling["remaining"][0], now)
+        for node in list(self._rebooted_at):
+            if step == "checking" or node in rolling["done"]:
+                streams = " and streams" * (status["nodes"][node]["receiver"] == "streaming")
+                duration = span(now - self._rebooted_at.pop(node))
+                click.echo(f"{node} is back after {duration}{streams}.")
+        if step == "switching":
+            self._old_primary = rolling["remaining"][0]
+        elif self._old_primary not in (None, status["primary"]) and is_active(rolling):
+            self._old_primary, incident = None, status["last_incident"]
+            outage_s = incident["outage_max_s"] if incident else None
+            pause = f" Writes paused for about {span(outage_s)}." if outage_s else ""
+            click.echo(f"{status['primary']} is the primary.{pause}")
 
 
 def _wait_for_the_end(obj: Context, program: Program | None) -> tuple[Status, RollingRestartStatus]:
     deadline = time.monotonic() + (obj.timeout_s or float("inf"))  # noqa: TID251 - CLI timing
     restart_id, printed_step, printed_detail = None, "", ""
+    milestones = _Milestones()
     while True:
-        status = obj.status_despite_restart(
-            DAEMON_RETURNS_WITHIN_S,
-            lambda: click.echo("The daemon is not answering. Waiting for it to return."),
-            "The daemon is not answering, so there is no automatic failover. Start it, then"
-            " repeat this command: systemctl start failoverd",
-        )
+        status = _status(obj)
         rolling = status.get("rolling_restart")
         if rolling is None or restart_id not in (None, rolling["id"]):
             fail("The rolling restart was cancelled or replaced. For details: failoverd status")
+        milestones.note(status, rolling)
         if not is_active(rolling):
             return status, rolling
         restart_id = rolling["id"]
@@ -266,8 +334,8 @@ def _wait_for_the_end(obj: Context, program: Program | None) -> tuple[Status, Ro
         if rolling["detail"] not in ("", printed_detail):
             printed_detail = rolling["detail"]
             click.echo(f"  {as_sentence(printed_detail)}")
-        if program is not None and rolling["awaits_program"]:
-            program.run_on(rolling["remaining"][0], restart_id)
+        if program is not None:
+            program.take_turn(rolling)
         if time.monotonic() >= deadline:  # noqa: TID251
             fail("Still in progress. To follow it: failoverd status --watch", EXIT_TIMED_OUT)
         time.sleep(POLL_S)

@@ -1,4 +1,4 @@
-"""Runs the shell command given with `failoverd restart --run` on the database hosts.
+"""Carries out the steps of `failoverd restart --run` and `--reboot` on the database hosts.
 
 It uses the operator's own SSH login, as `failoverd setup` does. The daemon never sees the command,
 so its restricted SSH key stays unable to run arbitrary commands.
@@ -11,7 +11,7 @@ import shlex
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NoReturn
 
@@ -19,14 +19,17 @@ import click
 
 from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import POLL_S, Context, fail
+from failoverd.cli.rolling_restart_reboot import send_reboot, why_not_ready, why_not_to_reboot
 from failoverd.config.policy import node_settings
-from failoverd.core.state.rolling_restart import PROGRAM_LEASE_S, ProgramOutcome
+from failoverd.core.state.rolling_restart import PROGRAM_LEASE_S, ProgramOutcome, RollingStep
+from failoverd.observability.documents import RollingRestartStatus
 from failoverd.setup.hosts import Logins, SetupError, Shell, logged_in
 from failoverd.setup.record import Record
 from failoverd.setup.record_scope import scope_of
-from failoverd.text import visible
+from failoverd.text import listed, visible
 
 REPORT_EVERY_S = PROGRAM_LEASE_S / 3
+NOT_IN_PLAN = "this command has not logged in there, because its plan did not need that"
 INTERRUPTED = "\nInterrupted. The rolling restart stops here. To resume it, repeat the command."
 
 
@@ -37,28 +40,54 @@ class Program:
     obj: Context
     text: str
     shells: Mapping[str, Shell]
+    reboots: bool
+    rebooted: set[str] = field(default_factory=set)
 
-    def run_on(self, node: str, restart_id: int) -> None:
-        """Run the operator's command on a node's host, and report the result to the daemon.
-
-        The command's output is printed as it arrives.
-        """
-        failure = "it was interrupted"
+    def take_turn(self, rolling: RollingRestartStatus) -> None:
+        """Carry out the current step if the daemon is waiting for that, and report the result."""
+        node, step = rolling["remaining"][0], RollingStep(rolling["step"])
+        if step is RollingStep.REBOOTING:
+            self._reboot(node, rolling)
+            return
+        if not rolling.get("awaits_client", rolling["awaits_program"]):
+            return
         try:
-            with self._reporting_progress(node, restart_id):
-                failure = self._run(node)
+            with self._reporting_progress(rolling):
+                is_program = step is RollingStep.PROGRAM
+                failure = self._run(node) if is_program else why_not_ready(self.obj, node)
         except KeyboardInterrupt:
-            self._report(node, restart_id, ProgramOutcome.FAILED, failure)
+            self._report(rolling, ProgramOutcome.FAILED, "it was interrupted")
             fail(INTERRUPTED)
+        self._report_result(rolling, failure)
+
+    def _reboot(self, node: str, rolling: RollingRestartStatus) -> None:
+        """Send the reboot once the daemon has journaled it.
+
+        An earlier client may have died in between, so this one sends it too. That harmlessly fails
+        on a host that is down or has rebooted.
+        """
+        if not rolling["boot_id"] or node in self.rebooted:
+            return
+        if not self._report_result(rolling, ""):
+            return
+        self.rebooted.add(node)
+        shell = self.shells.get(node)
+        failure = NOT_IN_PLAN if shell is None else send_reboot(shell, rolling["boot_id"])
+        if failure and rolling["awaits_client"]:
+            self._report_result(rolling, failure)
+
+    def _report_result(self, rolling: RollingRestartStatus, failure: str) -> bool:
+        """Report a step's result, even across a restart of the daemon. Return whether it counts."""
         outcome = ProgramOutcome.FAILED if failure else ProgramOutcome.SUCCEEDED
         deadline = time.monotonic() + PROGRAM_LEASE_S  # noqa: TID251 - CLI timing
-        while not self._report(node, restart_id, outcome, failure):
+        while (is_accepted := self._report(rolling, outcome, failure)) is None:
             if time.monotonic() >= deadline:  # noqa: TID251
-                return
+                return False
             time.sleep(POLL_S)
+        return is_accepted
 
     def cancel(self) -> NoReturn:
-        """Cancel the rolling restart and exit, because `--run` commands need this process."""
+        """Cancel the rolling restart and exit, because its next steps need this process."""
         where = f"/api/v1/clusters/{self.obj.cluster}/restart-cancel"
         with contextlib.suppress(Unreachable, TimedOut):
             ask(self.obj.daemon, "POST", where, {})
@@ -67,27 +96,26 @@ class Program:
     def _run(self, node: str) -> str:
         """Run the `--run` command on a node, and return why it failed, or "" if it succeeded."""
         if node not in self.shells:
-            return (
-                "the command was not run, because this node was not in the restart plan that you"
-                " confirmed (it needed no restart at that time)"
-            )
+            return NOT_IN_PLAN
         variables = {"FAILOVERD_CLUSTER": self.obj.cluster, "FAILOVERD_NODE": node}
         words = ["env", *(f"{name}={value}" for name, value in variables.items()), "sh", "-c"]
+        # A power cut would count as the reboot, so the command's changes must be durable first.
+        sync = " && sync" if self.reboots else ""
         status = self.shells[node].stream(
-            f"exec {shlex.join([*words, self.text])} </dev/null",
+            f"{shlex.join([*words, self.text])} </dev/null{sync}",
             lambda line: click.echo(f"  {node}: {visible(line)}"),
         )
         return f"exit status {status}" if status else ""
 
     @contextlib.contextmanager
-    def _reporting_progress(self, node: str, restart_id: int) -> Iterator[None]:
-        """Regularly tell the daemon that the `--run` command is still running, so that it waits."""
+    def _reporting_progress(self, rolling: RollingRestartStatus) -> Iterator[None]:
+        """Regularly tell the daemon that the step is still running, so that it waits."""
         has_ended = threading.Event()
 
         def report() -> None:
             delay_s = REPORT_EVERY_S
             while not has_ended.wait(delay_s):
-                is_delivered = self._report(node, restart_id, ProgramOutcome.RUNNING)
+                is_delivered = self._report(rolling, ProgramOutcome.RUNNING) is not None
                 delay_s = REPORT_EVERY_S if is_delivered else 1.0
 
         thread = threading.Thread(target=report, daemon=True)
@@ -99,13 +127,13 @@ class Program:
             thread.join()
 
     def _report(
-        self, node: str, restart_id: int, outcome: ProgramOutcome, detail: str = ""
-    ) -> bool:
-        """Tell the daemon whether the `--run` command is running, has succeeded or has failed.
+        self, rolling: RollingRestartStatus, outcome: ProgramOutcome, detail: str = ""
+    ) -> bool | None:
+        """Tell the daemon whether the step is running, has succeeded or has failed.
 
-        Return False if the report did not arrive and must be sent again.
+        Return whether the daemon was waiting for that, or None if it must be sent again.
         """
-        body = {"id": restart_id, "node": node, "outcome": outcome, "detail": detail}
+        body = {**_position(rolling), "outcome": outcome, "detail": detail}
         cluster = f"/api/v1/clusters/{self.obj.cluster}"
         try:
             _, answer = ask(self.obj.daemon, "POST", f"{cluster}/restart-program", body)
@@ -113,28 +141,42 @@ class Program:
                 return True
             _, status = ask(self.obj.daemon, "GET", cluster)
         except (Unreachable, TimedOut):
-            return False
+            return None
         if not isinstance(status, dict) or "rolling_restart" not in status:
-            return False
-        rolling = status["rolling_restart"]
-        return rolling is None or rolling["id"] != restart_id or not rolling["awaits_program"]
+            return None
+        current = status["rolling_restart"]
+        return None if current and _position(current) == _position(rolling) else False
+
+
+def _position(rolling: RollingRestartStatus) -> dict[str, object]:
+    node = next(iter(rolling["remaining"]), None)
+    return {"id": rolling["id"], "step": rolling["step"], "node": node}
 
 
 @contextlib.contextmanager
 def logged_in_to(
-    obj: Context, nodes: Sequence[str], text: str, user: str | None
+    obj: Context, nodes: Sequence[str], text: str, user: str | None, *, reboots: bool
 ) -> Iterator[Program]:
-    """Log in to the host of every node, and exit with status 1 if one of the logins fails."""
+    """Log in to the host of every node. Exit with 1 if that fails, or one must not be rebooted."""
+    rolling = obj.status().get("rolling_restart")
+    may_be_down = rolling["remaining"][:1] if rolling and rolling["step"] == "rebooting" else ()
+    shells: dict[str, Shell] = {}
     with contextlib.ExitStack() as stack:
         try:
             logins = stack.enter_context(logged_in())
             targets = ssh_targets(obj, user)
-            shells = {node: log_in(logins, targets[node]) for node in nodes}
+            for node in nodes:
+                with contextlib.suppress(*([SetupError] if node in may_be_down else [])):
+                    shells[node] = log_in(logins, targets[node])
+            for node in nodes if reboots else ():
+                if node not in may_be_down and (why := why_not_to_reboot(obj, node, shells[node])):
+                    fail(f"refused: {why}")
         except SetupError as error:
             fail(f"refused: {error}\nTo log in as another user, add: --ssh-user USER")
-        for node, shell in shells.items():
-            click.echo(f"The --run command runs as {shell.user} on {node}.")
-        yield Program(obj, text, shells)
+        if text and shells:
+            users = listed(f"as {shell.user} on {node}" for node, shell in shells.items())
+            click.echo(f"The --run command runs {users}.")
+        yield Program(obj, text, shells, reboots)
 
 
 def log_in(logins: Logins, target: str) -> Shell:

@@ -22,6 +22,7 @@ from failoverd.core.diagnosis.starting_standby import is_starting
 from failoverd.core.diagnosis.stranded import is_stalled
 from failoverd.core.facts.cluster import Cause, Instant, NodeName
 from failoverd.core.policy import Policy
+from failoverd.core.reconcile.rolling_restart import needs_boot_id
 from failoverd.core.state.jobs import RECORDED
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Fencing, Paused, Preparation, State, Suspect, Watching
@@ -151,6 +152,7 @@ class PollSchedule:
             or self._stalled_polls == EXPLAIN_STALL_AFTER_POLLS
             or (self._was_silent and report.heard and not report.host.look.ok)
             or (soon - self._host_at >= DOWN_HOST_EVERY_S and _may_be_down(machine, name))
+            or needs_boot_id(machine, name)
         )
         host = not calm or (due and self._budget.may_look(now))
         in_doubt, is_primary = doubt or not calm, name == primary

@@ -23,6 +23,8 @@ class CheckResult(TypedDict):
     """Whether this result keeps the cluster's verdict from being "All is well"."""
     overdue: NotRequired[bool]
     """Whether it does so only because timeouts have left it without a recent result."""
+    downgraded: NotRequired[bool]
+    """Whether this is a failure that counts as a warning, since another standby could take over."""
 
 
 class NodeDifference(TypedDict):
@@ -207,6 +209,10 @@ class RollingRestartStatus(TypedDict):
     """What the rolling restart is currently waiting for, or "" if there is nothing to report."""
     awaits_program: bool
     """Whether the daemon is waiting for the result of `--run` on the current node."""
+    awaits_client: NotRequired[bool]
+    """Whether it is waiting for `failoverd restart` to carry out the current step, of any kind."""
+    boot_id: NotRequired[str]
+    """The boot of the current node's host that `--reboot` ends, or ""."""
     command: str
     """The command line with which an operator can resume the rolling restart if it has stopped."""
 
@@ -222,6 +228,9 @@ class RestartPlan(TypedDict):
     """The nodes that are skipped because an earlier, interrupted run has already restarted them."""
     primary_by: str | None
     """How the primary is restarted: `switchover`, `in_place`, or None if it is not restarted."""
+    reboots: NotRequired[bool]
+    pausing_targets: NotRequired[list[str]]
+    """The redirect targets that hold their clients while there is no primary."""
 
 
 class Outlook(TypedDict):

@@ -31,8 +31,9 @@ def rolling_restart_status(machine: Machine, policy: Policy) -> RollingRestartSt
         "done": list(plan.done),
         "sentence": step_text(plan),
         "detail": step_detail(machine, plan, policy),
-        "awaits_program": plan.step is RollingStep.PROGRAM
-        and not (plan.program_succeeded or plan.failure),
+        "awaits_program": plan.step is RollingStep.PROGRAM and plan.awaits_client,
+        "awaits_client": plan.awaits_client,
+        "boot_id": plan.boot_id,
         "command": resume_command(plan.request),
     }
 
@@ -53,4 +54,6 @@ def restart_plan_document(
         "done": list(plan.done),
         "resumes": restart_to_resume(machine, command.request) is not None,
         "primary_by": str(plan.method_for(plan.primary)) if restarts_primary else None,
+        "reboots": plan.request.reboot,
+        "pausing_targets": sorted(name for name, job in machine.targets.items() if job.pauses),
     }

@@ -85,6 +85,7 @@ def readiness_document(
                 "note": item.is_note,
                 "in_verdict": item.in_verdict,
                 "overdue": item.is_overdue,
+                "downgraded": item.is_downgraded,
             }
             for item in checks
         ],

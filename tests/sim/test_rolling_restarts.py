@@ -11,7 +11,9 @@ from tests.sim.scenarios.rolling_restarts import rolling_restart_plan, rolling_r
 from tests.sim.simulation import Simulation, run_plan
 
 
-@pytest.mark.parametrize(("order", "switchovers"), [("restart", 1), ("restart in place", 0)])
+@pytest.mark.parametrize(
+    ("order", "switchovers"), [("restart", 1), ("restart in place", 0), ("reboot", 1)]
+)
 def test_undisturbed_rolling_restart_restarts_every_node(order, switchovers):
     simulation = Simulation(rolling_restart_plan(plan, order, nodes=3, failovers=switchovers))
     assert simulation.run().broken == ""

@@ -51,6 +51,8 @@ def plan_restart(
     machine: Machine, command: OperatorRestarts, policy: Policy
 ) -> RollingRestart | str:
     """Return the rolling restart that the command would start or resume, or why it is refused."""
+    if (running := restart_to_take_over(machine, command.request)) is not None:
+        return replace(running, by=command.by, request=command.request)
     if refusal := _why_cluster_not_ready(machine, command.request, policy):
         return refusal
     primary, resumed = machine.primary_report.name, restart_to_resume(machine, command.request)
@@ -59,16 +61,26 @@ def plan_restart(
     # A standby that is down goes first, so that stopping the others does not make commits hang.
     standbys = sorted(nodes - {primary}, key=lambda n: (machine.view.report(n).heard, n))
     plan = RollingRestart(0, command.by, command.request, primary, tuple(standbys), done)
+    if resumed is not None and resumed.boot_id and resumed.node in standbys:
+        standbys.sort(key=lambda node: node != resumed.node)
+        plan = replace(plan, remaining=tuple(standbys), boot_id=resumed.boot_id)
+    elif resumed is not None and resumed.node == primary and has_rebooted(machine, resumed):
+        nodes, plan = nodes - {primary}, replace(plan, done=(*done, primary))
     lowered = _lowered_setting(machine, command) if primary in nodes else ""
     if primary in nodes:
         candidates = () if lowered else _possible_successors(machine, policy)
         order = (*standbys, primary) if not lowered else (primary, *standbys)
         plan = replace(plan, remaining=order, successors=candidates)
-    if lowered and command.request.program_digest:
+    if lowered and (command.request.program_digest or command.request.reboot):
         return (
             f"the restart lowers {lowered} on {primary}, so {primary} must be restarted before its"
-            " standbys, without a switchover, which --run does not support. Apply the setting"
-            " first, in a restart without --run: failoverd restart --if-pending"
+            " standbys, without a switchover. Apply the setting first, in a restart without --run"
+            " and --reboot: failoverd restart --if-pending"
+        )
+    if command.request.reboot and primary in nodes and not plan.successors:
+        return (
+            f"no standby may take over from {primary}, so its reboot would be an outage.\n"
+            f"To reboot it yourself, first run: failoverd maintenance on {shell_word(primary)}"
         )
     refusals = (
         _why_node_not_restartable(machine, command, node, policy) for node in plan.remaining
@@ -76,6 +88,24 @@ def plan_restart(
     if refusal := next(filter(None, refusals), ""):
         return refusal
     return _with_safe_successors(machine, plan, command.next_starts, policy)
+
+
+def has_rebooted(machine: Machine, plan: RollingRestart) -> bool:
+    """Return whether the current node's host was seen in a later boot than the journaled one."""
+    facts = machine.view.report(plan.node).host.facts if plan.boot_id else None
+    return facts is not None and facts.boot_id not in ("", plan.boot_id)
+
+
+def restart_to_take_over(machine: Machine, request: RestartRequest) -> RollingRestart | None:
+    """Return the rolling reboot in progress whose lost client this request may replace, or None.
+
+    It gets a new ID, which ends any earlier client. That must not make a step run twice at once.
+    """
+    plan = machine.rolling_restart
+    if plan is None or not (plan.is_active and request.reboot and plan.request == request):
+        return None
+    is_busy = plan.step in (RollingStep.PROGRAM, RollingStep.RESTARTING)
+    return None if is_busy or plan.cancelled_by else plan
 
 
 def restart_to_resume(machine: Machine, request: RestartRequest) -> RollingRestart | None:
@@ -289,7 +319,8 @@ def why_no_switchover_to(
     if reasons := obstacles(machine, node, policy, lose_slots=plan.request.lose_slots):
         return f"no switchover is possible: {reasons[0]}"
     server, primary = machine.view.server(node), machine.primary_report.name
-    if policy.synchronous_from_other_site and would_wait_without(machine, policy, node, [primary]):
+    is_wait_long = policy.synchronous_from_other_site or plan.request.reboot
+    if is_wait_long and would_wait_without(machine, policy, node, [primary]):
         hang = f"after a switchover, commits on {node} would hang while {primary} is down"
         return f"{hang}. {how_to_avoid_waiting(policy)}"
     setting = "" if server is None else server.synchronous_standby_names
@@ -324,7 +355,7 @@ def start_restart(
 ) -> tuple[Machine, State]:
     plan = plan_restart(machine, command, policy)
     assert not isinstance(plan, str)
-    until = WallTime(now.wall + STEP_LIMIT_S)
+    until = WallTime(max(plan.until, now.wall + STEP_LIMIT_S))
     plan = replace(plan, id=int(now.wall * 1000), since=now.monotonic, until=until)
     plan = plan if plan.remaining else replace(plan, step=RollingStep.FINISHED)
     return replace(with_epoch(machine), rolling_restart=plan), machine.state
@@ -359,26 +390,39 @@ def refuse_program_report(
     machine: Machine, command: OperatorReportsProgram, _: Policy
 ) -> str | None:
     plan = machine.rolling_restart
-    if plan is None or (plan.id, plan.step) != (command.id, RollingStep.PROGRAM):
-        return f"no rolling restart is waiting for its --run command on {command.node}"
-    return None if plan.node == command.node else f"the --run command must run on {plan.node} next"
+    awaited = (command.id, command.step, (command.node,))
+    if plan is None or (plan.id, plan.step, plan.remaining[:1]) != awaited:
+        return f"no rolling restart is at the step {command.step} on {command.node}"
+    if plan.step is RollingStep.REBOOTING and command.outcome is not ProgramOutcome.FAILED:
+        is_calm = isinstance(machine.state, Watching) and machine.diagnosis in FINE
+        is_drained = plan.node in machine.memory.maintenance and plan.node != machine.memory.primary
+        if plan.cancelled_by or not (plan.boot_id and is_calm and is_drained):
+            return f"{plan.node} may not be rebooted now"
+    return None
+
+
+_FAILURES = {
+    RollingStep.PROGRAM: "the --run command failed",
+    RollingStep.REBOOTING: "the reboot failed",
+    RollingStep.CHECKING: "the readiness checks failed",
+}
 
 
 def record_program_report(
     machine: Machine, command: OperatorReportsProgram, now: Now, _: Policy
 ) -> tuple[Machine, State]:
-    """Record the status of the operator's `failoverd restart --run` command on the current node.
+    """Record the status of a step that the operator's `failoverd restart` carries out.
 
-    The client reports that the command has succeeded, has failed or is still running. Each report
+    The client reports that the step has succeeded, has failed or is still running. Each report
     extends the time that the rolling restart waits for the client.
     """
     plan = machine.rolling_restart
     assert plan is not None
-    plan = replace(plan, until=WallTime(now.wall + PROGRAM_LEASE_S))
+    is_reboot = plan.step is RollingStep.REBOOTING
+    limit_s = plan.request.reboot_timeout_s if is_reboot else PROGRAM_LEASE_S
+    plan = replace(plan, until=WallTime(now.wall + limit_s))
     if command.outcome is ProgramOutcome.FAILED:
-        plan = replace(
-            plan, failure=f"the --run command failed on {command.node}: {command.detail}"
-        )
+        plan = replace(plan, failure=f"{_FAILURES[plan.step]} on {command.node}: {command.detail}")
     elif command.outcome is ProgramOutcome.SUCCEEDED:
         plan = replace(plan, program_succeeded=True)
     return replace(machine, rolling_restart=plan), machine.state

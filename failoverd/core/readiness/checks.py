@@ -93,7 +93,7 @@ def _downgrade(checks: tuple[Check, ...], survey: Survey) -> Iterator[Check]:
         others = [name for name in eligible if name != check.node]
         if replaceable and others and survey.primary is not None and not check.endangers_cluster:
             message = f"{check.sentence} ({' or '.join(others)} could take over)"
-            yield replace(check, verdict=Verdict.WARN, sentence=message)
+            yield replace(check, verdict=Verdict.WARN, sentence=message, is_downgraded=True)
         else:
             yield check
 

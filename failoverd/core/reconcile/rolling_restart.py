@@ -7,6 +7,9 @@ commands/rolling_restart.py sets the order. Each node then goes through these st
     the primary               waiting, switching, program, verifying
     the primary, in place     waiting, program, checkpoint, draining, pausing, restarting, verifying
 
+With `--reboot`, `rebooting` follows `program`, and `checking` follows `verifying` unless the node
+is the last. `restarting` is then needed only if nothing else starts the server after the boot.
+
 Automatic failover stays on, with two exceptions. A standby is in maintenance from `draining` until
 it has been started again. A primary that is restarted in place is not replaced until its host has
 answered, or has become unreachable. Every step has a timeout, and the first failure ends both
@@ -20,6 +23,7 @@ from dataclasses import replace
 
 from failoverd.core.commands.rolling_restart import (
     STEP_LIMIT_S,
+    has_rebooted,
     why_commits_would_hang,
     why_no_switchover_to,
 )
@@ -45,6 +49,7 @@ from failoverd.core.state.events import Event, Observed, Replied, Trigger
 from failoverd.core.state.jobs import Job, Scheduled, restart_job
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.rolling_restart import (
+    CLIENT_STEPS,
     PROGRAM_LEASE_S,
     RestartMethod,
     RollingRestart,
@@ -128,16 +133,21 @@ def needs_dead_man_disarmed(machine: Machine) -> bool:
 
 
 def awaits_program(effect: effects.Effect, machine: Machine) -> bool:
-    """Return whether a rejoin must wait for the operator's `failoverd restart --run` command.
-
-    After the switchover, that command must finish on the old primary's host before the server there
-    is started again.
-    """
-    plan = machine.rolling_restart
-    if plan is None or not plan.request.program_digest or not isinstance(effect, effects.Rejoin):
+    """Return whether the old primary's rejoin must wait for `restart --run` or `--reboot`."""
+    plan, method = machine.rolling_restart, RestartMethod.SWITCHOVER
+    if plan is None or not isinstance(effect, effects.Rejoin):
         return False
-    steps = (RollingStep.SWITCHING, RollingStep.PROGRAM)
-    return plan.is_at(RestartMethod.SWITCHOVER, *steps) and effect.node == plan.node
+    has_client = bool(plan.request.program_digest) or plan.request.reboot
+    return has_client and plan.is_at(method, *_STEPS[method]) and effect.node == plan.node
+
+
+def needs_boot_id(machine: Machine, node: NodeName) -> bool:
+    """Return whether the rolling restart is waiting for a probe of this node's host."""
+    plan = machine.rolling_restart
+    if plan is None or plan.remaining[:1] != (node,):
+        return False
+    is_resumed = plan.step is RollingStep.WAITING and bool(plan.boot_id)
+    return is_resumed or plan.step is RollingStep.REBOOTING
 
 
 # The results of actions.
@@ -193,6 +203,8 @@ def _after_poll(machine: Machine, plan: RollingRestart, now: Now, policy: Policy
         return _stop_rolling_restart(machine, plan, failure, now)
     if plan.step is RollingStep.VERIFYING:
         plan = _with_catch_up_position(machine, plan, now)
+    elif plan.step is RollingStep.REBOOTING and not plan.boot_id:
+        plan = replace(plan, boot_id=_current_boot_id(machine, plan))
     elif is_due(plan.retry_at, now) and isinstance(machine.state, Watching):
         plan = replace(plan, retry_at=None)
     machine = replace(machine, rolling_restart=plan)
@@ -205,15 +217,27 @@ def _after_poll(machine: Machine, plan: RollingRestart, now: Now, policy: Policy
     if progress is None or progress != plan.progress:
         extended = replace(plan, until=WallTime(now.wall + STEP_LIMIT_S), progress=progress or "")
         return replace(machine, rolling_restart=extended)
-    if plan.step is RollingStep.PROGRAM and not plan.program_succeeded:
-        silent = (
-            "the `failoverd restart --run` command stopped reporting to the daemon for"
+    if plan.awaits_client:
+        why = (
+            "the `failoverd restart` command stopped reporting to the daemon for"
             f" {span(PROGRAM_LEASE_S)}"
         )
-        return _stop_rolling_restart(machine, plan, silent, now)
-    return _stop_rolling_restart(
-        machine, plan, plan.failure or f"the step timed out while {waiting_for}", now
-    )
+    elif _is_reboot_under_way(machine, plan):
+        why = f"its host was not back from a reboot within {span(plan.request.reboot_timeout_s)}"
+    else:
+        why = plan.failure or f"the step timed out while {waiting_for}"
+    return _stop_rolling_restart(machine, plan, why, now)
+
+
+def _current_boot_id(machine: Machine, plan: RollingRestart) -> str:
+    """Return the boot ID of the node's host, or "" if it has not answered in the current step."""
+    facts = machine.view.report(plan.node).host.facts
+    return facts.boot_id if facts is not None and facts.seen_at > plan.since else ""
+
+
+def _is_reboot_under_way(machine: Machine, plan: RollingRestart) -> bool:
+    is_sent = plan.step is RollingStep.REBOOTING and plan.program_succeeded
+    return is_sent and not has_rebooted(machine, plan)
 
 
 def _why_stop(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
@@ -221,16 +245,22 @@ def _why_stop(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     node = plan.node
     if node not in policy.nodes:
         return f"{node} was removed from the configuration"
-    if plan.step is RollingStep.PROGRAM and plan.failure:
+    if plan.step in CLIENT_STEPS and plan.failure:
         return plan.failure
     is_drained = plan.is_at(RestartMethod.STANDBY, RollingStep.DRAINING, RollingStep.PROGRAM)
-    if is_drained and node not in machine.memory.maintenance:
+    if (
+        is_drained or plan.step is RollingStep.REBOOTING
+    ) and node not in machine.memory.maintenance:
         return f"the maintenance of {node} has ended"
     # The server may stop at any moment while the --run command or a restart is running on its host.
     # The standby must therefore stay in maintenance until that has ended.
     program_runs = plan.step is RollingStep.PROGRAM and not plan.program_succeeded
     call_runs = plan.step is RollingStep.RESTARTING and plan.retry_at is None
     if program_runs or (call_runs and machine.memory.primary == plan.primary):
+        return ""
+    # The same holds for a reboot, but an operator need not wait for a host that stays down.
+    is_abandoned = plan.cancelled_by and not machine.view.report(node).host.look.ok
+    if _is_reboot_under_way(machine, plan) and not is_abandoned:
         return ""
     if plan.cancelled_by:
         return f"{plan.cancelled_by} cancelled it"
@@ -250,7 +280,7 @@ def _cluster_problem(machine: Machine, plan: RollingRestart, policy: Policy) -> 
     if primary is None or (primary != plan.primary and not has_switched):
         return f"{plan.primary} is no longer the primary"
     # These steps do not hold up a failover, so they can wait to see whether the primary recovers.
-    can_wait = plan.step in (RollingStep.WAITING, RollingStep.SWITCHING, RollingStep.VERIFYING)
+    can_wait = plan.step in (RollingStep.WAITING, RollingStep.SWITCHING, *_LAST_STEPS)
     if isinstance(machine.state, Watching) or (can_wait and not isinstance(machine.state, Blocked)):
         return ""
     return describe(primary, machine.diagnosis or Diagnosis.UNCLEAR)
@@ -268,6 +298,8 @@ def _node_problem(machine: Machine, plan: RollingRestart) -> str:
     if job is not None:
         failed = job.job in LEFT_OUT
         return (job.detail or f"{node} has not rejoined as a standby") if failed else ""
+    if plan.request.reboot:
+        return ""  # The host answers before its server has been started.
     facts = down_facts(machine, node) if _is_probed(machine, plan, node) else None
     return "" if facts is None else f"{node} stopped again after its restart{facts.log_quote}"
 
@@ -293,6 +325,10 @@ def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     match plan.step:
         case RollingStep.PROGRAM if not plan.program_succeeded:
             return f"the --run command is running on {node}"
+        case RollingStep.REBOOTING if not has_rebooted(machine, plan):
+            return f"the host of {node} is being rebooted"
+        case RollingStep.CHECKING if not plan.program_succeeded:
+            return f"the readiness checks are running on {node}"
         case RollingStep.CHECKPOINT:
             return f"{node} is running a checkpoint"
         case RollingStep.DRAINING if plan.failure and (plan.retry_at is not None or plan.paused):
@@ -313,7 +349,8 @@ def why_waiting(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
         return _why_not_verified(machine, plan)
     if plan.is_at(RestartMethod.IN_PLACE, RollingStep.DRAINING) and machine.dead_man is not None:
         return f"the dead-man switch on {node} is being disarmed"
-    return _why_not_drained(machine, plan, policy) if plan.method is RestartMethod.STANDBY else ""
+    is_about_to_stop = plan.is_at(RestartMethod.STANDBY, RollingStep.DRAINING, RollingStep.PROGRAM)
+    return _why_not_drained(machine, plan, policy) if is_about_to_stop else ""
 
 
 def _why_node_cannot_stop(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
@@ -321,6 +358,8 @@ def _why_node_cannot_stop(machine: Machine, plan: RollingRestart, policy: Policy
     node = plan.node
     if node in machine.jobs:
         return f"{node} is not a working standby yet"
+    if plan.boot_id and not _current_boot_id(machine, plan):
+        return f"the host of {node} has not responded yet"
     if node in machine.memory.maintenance and plan.request.node != node:
         return f"{node} is in maintenance"
     if machine.synchronous is not None:
@@ -430,8 +469,13 @@ def _progress_marker(machine: Machine, plan: RollingRestart) -> str | None:
 # Changing from one step to the next.
 
 _STEPS = {
-    RestartMethod.STANDBY: (RollingStep.DRAINING, RollingStep.PROGRAM, RollingStep.RESTARTING),
-    RestartMethod.SWITCHOVER: (RollingStep.SWITCHING, RollingStep.PROGRAM),
+    RestartMethod.STANDBY: (
+        RollingStep.DRAINING,
+        RollingStep.PROGRAM,
+        RollingStep.REBOOTING,
+        RollingStep.RESTARTING,
+    ),
+    RestartMethod.SWITCHOVER: (RollingStep.SWITCHING, RollingStep.PROGRAM, RollingStep.REBOOTING),
     RestartMethod.IN_PLACE: (
         RollingStep.PROGRAM,
         RollingStep.CHECKPOINT,
@@ -442,27 +486,38 @@ _STEPS = {
 }
 """For each way of restarting a node, the steps that come between WAITING and VERIFYING."""
 
+_LAST_STEPS = (RollingStep.VERIFYING, RollingStep.CHECKING)
+
 
 def _advance(machine: Machine, plan: RollingRestart, now: Now, policy: Policy) -> Machine:
     """Move the rolling restart to its next step, or to the next node after the last step."""
-    if plan.step is RollingStep.VERIFYING:
+    is_rebooted = has_rebooted(machine, plan)
+    restarts_after_boot = policy.restart and mode_of(machine, policy) is Mode.AUTOMATIC
+    has_just_booted = plan.step is RollingStep.REBOOTING
+    starts = machine.view.report(plan.node).heard or (has_just_booted and restarts_after_boot)
+    is_skipped = {
+        RollingStep.DRAINING: is_rebooted,
+        RollingStep.PROGRAM: is_rebooted or not plan.request.program_digest,
+        RollingStep.REBOOTING: is_rebooted or not plan.request.reboot,
+        RollingStep.PAUSING: not any(job.pauses for job in machine.targets.values()),
+        RollingStep.RESTARTING: is_rebooted and starts,
+        RollingStep.CHECKING: not (plan.request.reboot and plan.remaining[1:]),
+    }
+    steps = (RollingStep.WAITING, *_STEPS[plan.method], *_LAST_STEPS)
+    step = next((s for s in steps[steps.index(plan.step) + 1 :] if not is_skipped.get(s)), None)
+    if step in (None, RollingStep.DRAINING):
+        plan = replace(plan, boot_id="")
+    if step is None:
         plan = replace(plan, remaining=plan.remaining[1:], done=(*plan.done, plan.node))
         step = RollingStep.WAITING if plan.remaining else RollingStep.FINISHED
-        return _enter_step(machine, plan, step, now, policy)
-    is_skipped = {
-        RollingStep.PROGRAM: not plan.request.program_digest,
-        RollingStep.PAUSING: not any(job.pauses for job in machine.targets.values()),
-    }
-    steps = (RollingStep.WAITING, *_STEPS[plan.method], RollingStep.VERIFYING)
-    later = steps[steps.index(plan.step) + 1 :]
-    return _enter_step(machine, plan, next(s for s in later if not is_skipped.get(s)), now, policy)
+    return _enter_step(machine, plan, step, now, policy)
 
 
 def _enter_step(
     machine: Machine, plan: RollingRestart, step: RollingStep, now: Now, policy: Policy
 ) -> Machine:
     limits_s = {
-        RollingStep.PROGRAM: PROGRAM_LEASE_S,
+        **dict.fromkeys(CLIENT_STEPS, PROGRAM_LEASE_S),
         RollingStep.CHECKPOINT: STEP_LIMIT_S + policy.limits.checkpoint_s,
         RollingStep.RESTARTING: STEP_LIMIT_S + policy.limits.start_s,
         RollingStep.FINISHED: FINISHED_S,
@@ -517,18 +572,23 @@ def _without_finished_work(machine: Machine, now: Now, policy: Policy) -> Machin
 
 
 def _with_maintenance(machine: Machine, now: Now) -> Machine:
-    """Keep a standby in maintenance exactly while the rolling restart may stop it.
+    """Keep a node in maintenance exactly while it may be stopped as a standby, or rebooted.
 
     A maintenance window that an operator has opened is left alone.
     """
     plan, windows = machine.rolling_restart, machine.memory.maintenance
     wanted = {node: w for node, w in windows.items() if w.reason != MAINTENANCE_REASON}
-    if plan is not None and plan.is_at(RestartMethod.STANDBY, *_STEPS[RestartMethod.STANDBY]):
+    if plan is not None and (
+        plan.step is RollingStep.REBOOTING
+        or plan.is_at(RestartMethod.STANDBY, *_STEPS[RestartMethod.STANDBY])
+    ):
         has_begun_now = plan.since == now.monotonic
         if plan.node not in wanted and (has_begun_now or plan.node in windows):
             # The maintenance lasts longer than the step. If the step hangs, the operator then sees
             # its timeout, rather than that the maintenance has ended.
-            until = WallTime(plan.until + PROGRAM_LEASE_S)
+            is_reboot_next = plan.step is RollingStep.REBOOTING and not plan.program_succeeded
+            reboot_s = plan.request.reboot_timeout_s if is_reboot_next else 0.0
+            until = WallTime(plan.until + reboot_s + PROGRAM_LEASE_S)
             wanted[plan.node] = Maintenance(plan.by, until, MAINTENANCE_REASON)
     if wanted == windows:
         return machine

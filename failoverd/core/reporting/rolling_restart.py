@@ -28,6 +28,8 @@ _STEP_TEXTS = {
     RollingStep.RESTARTING: "Restarting {node}",
     RollingStep.SWITCHING: "Switching over from {node}",
     RollingStep.VERIFYING: "Checking {node}",
+    RollingStep.REBOOTING: "Rebooting {node}",
+    RollingStep.CHECKING: "Running the readiness checks on {node}",
 }
 
 _STEPS_THAT_WAIT = (RollingStep.WAITING, RollingStep.DRAINING, RollingStep.VERIFYING)
@@ -36,7 +38,8 @@ _STEPS_THAT_WAIT = (RollingStep.WAITING, RollingStep.DRAINING, RollingStep.VERIF
 def step_text(plan: RollingRestart) -> str:
     """Describe the current step of a rolling restart, or how it ended."""
     if plan.step is RollingStep.FINISHED:
-        restarted = f"Restarted {listed(plan.done)}" if plan.done else "No node needed a restart"
+        verb = "Rebooted" if plan.request.reboot else "Restarted"
+        restarted = f"{verb} {listed(plan.done)}" if plan.done else "No node needed a restart"
         return f"The rolling restart is complete. {restarted}."
     if plan.step is RollingStep.STOPPED:
         return f"The rolling restart stopped at {plan.node}, because {as_sentence(plan.failure)}"
@@ -68,6 +71,7 @@ def resume_command(request: RestartRequest) -> str:
         "--if-pending" if request.if_pending else "",
         "--lose-slots" if request.lose_slots else "",
         "--force" if request.force else "",
+        "--reboot" if request.reboot else "",
         "--run PROGRAM" if request.program_digest else "",
     )
     return " ".join(filter(None, words))
@@ -83,10 +87,19 @@ def plan_lines(plan: RollingRestart, starts: Mapping[NodeName, NextStart]) -> It
         " standby",
         RestartMethod.IN_PLACE: f"{program}restart the primary {{node}} in place",
     }
+    if plan.request.reboot:
+        reboot = f"{program}reboot {'it' if program else '{node}'}"
+        texts = {
+            RestartMethod.STANDBY: f"{reboot}, then wait until it has caught up",
+            RestartMethod.SWITCHOVER: f"switch over to {{successor}}, then {reboot}. It rejoins as"
+            " a standby",
+        }
     for node in plan.remaining:
         start = starts.get(node, NextStart())
         changes = [*([f"PostgreSQL {start.version}"] if start.version else []), *start.pending]
         text = texts[plan.method_for(node)].format(node=node, successor=successor)
+        if plan.boot_id and node == plan.node:
+            text = f"complete the reboot of {node}, without repeating one that has taken place"
         yield f"{text[0].upper()}{text[1:]}{f' (for {listed(changes)})' if changes else ''}."
 
 
@@ -105,6 +118,9 @@ def restart_command_text(command: events.RestartCommand) -> str:
             return f"{by} requested a restart of {request.node or 'the cluster'}."
         case events.OperatorCancelsRestart(by=by):
             return f"{by} cancelled the rolling restart."
-        case events.OperatorReportsProgram(by=by, node=node, outcome=outcome):
+        case events.OperatorReportsProgram(by=by, node=node, outcome=outcome, step=step):
+            if (step, outcome) == (RollingStep.REBOOTING, ProgramOutcome.SUCCEEDED):
+                return f"{by} is rebooting {node}."
+            work = {RollingStep.REBOOTING: "reboot", RollingStep.CHECKING: "readiness check"}
             verb = "is still running" if outcome is ProgramOutcome.RUNNING else outcome
-            return f"The --run command that {by} started on {node} {verb}."
+            return f"The {work.get(step, '--run command')} that {by} started on {node} {verb}."

@@ -14,7 +14,12 @@ from failoverd.core.state.effects import Effect
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.results import Result
-from failoverd.core.state.rolling_restart import NextStart, ProgramOutcome, RestartRequest
+from failoverd.core.state.rolling_restart import (
+    NextStart,
+    ProgramOutcome,
+    RestartRequest,
+    RollingStep,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,6 +271,7 @@ class OperatorReportsProgram(OnNode):
     """The ID of the rolling restart."""
     outcome: ProgramOutcome
     detail: str = ""
+    step: RollingStep = stored(RollingStep.PROGRAM, added=True)
 
 
 ClusterCommand = (

@@ -14,6 +14,8 @@ PROGRAM_LEASE_S = 60.0
 If the client is silent for longer, the rolling restart stops.
 """
 
+REBOOT_TIMEOUT_S = 900.0
+
 
 @dataclass(frozen=True, slots=True)
 class NextStart:
@@ -60,6 +62,8 @@ class RollingStep(enum.StrEnum):
     """
     PROGRAM = "program"
     """The `failoverd restart --run` client is running the operator's command on the node's host."""
+    REBOOTING = "rebooting"
+    """The client reboots the node's host, and the daemon waits for a new boot ID."""
     CHECKPOINT = "checkpoint"
     PAUSING = "pausing"
     """The redirect targets that can hold clients, such as PgBouncer, are being paused."""
@@ -67,13 +71,19 @@ class RollingStep(enum.StrEnum):
     SWITCHING = "switching"
     VERIFYING = "verifying"
     """The node was restarted, and has not been seen working in its role yet."""
+    CHECKING = "checking"
+    """The client runs the readiness checks on a rebooted host, before the next one is touched."""
     FINISHED = "finished"
     STOPPED = "stopped"
     """A step failed. Nothing more happens until the operator repeats the command."""
 
 
+CLIENT_STEPS = (RollingStep.PROGRAM, RollingStep.REBOOTING, RollingStep.CHECKING)
+"""The steps that the operator's `failoverd restart` carries out and reports on."""
+
+
 class ProgramOutcome(enum.StrEnum):
-    """The status of the operator's `failoverd restart --run` command on one node."""
+    """The status of the client's work on one node. A reboot is reported before it is sent."""
 
     RUNNING = "running"
     SUCCEEDED = "succeeded"
@@ -95,6 +105,8 @@ class RestartRequest:
     """Whether logical slots may be lost. It can be added to resume a restart."""
     force: bool = stored(False, compare=False, added=True)
     """Whether the primary is stopped even if a proxy cannot pause all of its clients."""
+    reboot: bool = stored(False, added=True)
+    reboot_timeout_s: float = stored(REBOOT_TIMEOUT_S, compare=False, added=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +155,15 @@ class RollingRestart:
     """Why the rolling restart stopped, or why the last attempt failed if it is still retrying."""
     failed_pauses: int = stored(0, added=True)
     """How often the clients could not be paused for a restart of the primary in place."""
+    boot_id: str = stored("", added=True)
+    """The boot of the current node's host that `--reboot` ends, once that is known."""
+
+    @property
+    def awaits_client(self) -> bool:
+        """Whether the current step needs a report from the operator's `failoverd restart`."""
+        is_prepared = self.step is not RollingStep.REBOOTING or bool(self.boot_id)
+        is_reported = self.program_succeeded or bool(self.failure)
+        return self.step in CLIENT_STEPS and is_prepared and not is_reported
 
     @property
     def is_active(self) -> bool:

@@ -29,6 +29,7 @@ def describe(record: Record) -> str:
     words = [state, getattr(machine.state, "preparation", ""), entry.answer]
     if plan is not None:
         words = [*plan.remaining[:1], plan.step, "ran" * plan.program_succeeded, *words]
+        words.append("boot_id" * bool(plan.boot_id))
     words += [
         f"{node}:{job.job}{':begun' * job.begun}" for node, job in sorted(machine.jobs.items())
     ]

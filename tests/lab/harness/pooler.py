@@ -11,6 +11,7 @@ from typing import Any, Self
 from tests.lab.harness.host import Host, signal_all, wait_until_listening
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.machine import BIN_DIR, run
+from tests.lab.harness.monitor import Monitor
 from tests.lab.harness.server import (
     APPLICATION_PASSWORD,
     APPLICATION_ROLE,
@@ -45,7 +46,9 @@ USERS = f'"{ADMIN}" "{ADMIN_PASSWORD}"\n"{APPLICATION_ROLE}" "{APPLICATION_PASSW
 class Pooler(Host):
     """A PgBouncer that starts with no databases. failoverd writes its databases file over SSH."""
 
-    def __init__(self, lab: Lab, *, mode: str = "transaction") -> None:
+    def __init__(
+        self, lab: Lab, *, mode: str = "transaction", monitor: Monitor | None = None
+    ) -> None:
         self.folder, self.ssh = lab.directory / "pooler-files", lab.directory / "pooler-ssh"
         self.home = lab.directory / "pooler-home"
         for path in (self.folder, self.ssh, self.home):
@@ -59,21 +62,21 @@ class Pooler(Host):
         for name, text in (("settings", settings), ("users", USERS), ("databases.ini", "")):
             (self.folder / name).write_text(text)
             give_to_postgres(self.folder / name)
-        self._start_sshd(lab)
+        self._start_sshd(monitor or lab.monitor)
 
-    def _start_sshd(self, lab: Lab) -> None:
+    def _start_sshd(self, monitor: Monitor) -> None:
         key = self.ssh / "ssh_host_ed25519_key"
         run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", self.name, "-f", key])
         (self.ssh / "sshd_config").write_text(SSHD)
         authorized = self.home / ".ssh" / "authorized_keys"
         authorized.parent.mkdir(mode=0o700)
-        authorized.write_text(lab.monitor.public_key)
+        authorized.write_text(monitor.public_key)
         authorized.chmod(0o600)
         for path in (authorized.parent, authorized):
             give_to_postgres(path)
         self.run(["/usr/sbin/sshd", "-E", "/var/log/sshd.log"])
         wait_until_listening(self, 22)
-        lab.monitor.trust(self)  # type: ignore[arg-type]
+        monitor.trust(self)  # type: ignore[arg-type]
 
     @property
     def known_hosts_line(self) -> str:
@@ -106,9 +109,9 @@ class Pooler(Host):
         return (self.folder / "databases.ini").read_text()
 
 
-def target(lab: Lab, **more: Any) -> dict[str, Any]:
+def target(lab: Lab, monitor: Monitor | None = None, **more: Any) -> dict[str, Any]:
     """Return the `redirect` configuration entry for this PgBouncer."""
-    lab.monitor.private_file("pooler", ADMIN_PASSWORD + "\n")
+    (monitor or lab.monitor).private_file("pooler", ADMIN_PASSWORD + "\n")
     return {
         "pgbouncer": {
             "host": ADDRESS,

@@ -17,6 +17,7 @@ from failoverd.core.state.events import (
     OperatorPause,
     OperatorRebuilds,
     OperatorRelaxes,
+    OperatorReportsProgram,
     OperatorRestarts,
     OperatorResume,
     OperatorSwitchover,
@@ -24,7 +25,12 @@ from failoverd.core.state.events import (
     OperatorVouches,
     Trigger,
 )
-from failoverd.core.state.rolling_restart import NextStart, RestartRequest
+from failoverd.core.state.rolling_restart import (
+    NextStart,
+    ProgramOutcome,
+    RestartRequest,
+    RollingStep,
+)
 from failoverd.core.state.states import Blocked
 from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.faults.hosts import started
@@ -78,6 +84,26 @@ def _order(s: Stage, f: Fault, host: Host) -> Callable[[], None] | None:
         vouched_for(s.world.hosts[primary])
     s.world.log("operator", f"{f.whom} on {d.name}: {refused or 'accepted'}")
     return (lambda: _resume(s)) if f.whom == "pause" else None
+
+
+def _reboot_all_hosts(s: Stage, f: Fault, host: Host) -> None:
+    """Play the client of `failoverd restart --reboot`. Each host stays off for `f.number` s."""
+    d, world = s.daemons[0], s.world
+
+    def take_turn() -> None:
+        plan = d.machine.rolling_restart if d.alive else None
+        if plan is not None and plan.awaits_client:
+            outcome, target = ProgramOutcome.SUCCEEDED, world.hosts[plan.node]
+            report = OperatorReportsProgram("operator", plan.node, plan.id, outcome, "", plan.step)
+            if d.submit(report) is None and plan.step is RollingStep.REBOOTING and target.up:
+                world.shut_down(target.server)
+                world.kernel.after(0.5, world.power_off, target)
+                world.kernel.after(0.5 + f.number, world.power_on, target)
+        if plan is None or plan.is_active:
+            world.kernel.after(0.2, take_turn)
+
+    if d.submit(OperatorRestarts("operator", RestartRequest(reboot=True))) is None:
+        take_turn()
 
 
 def vouched_for(host: Host) -> None:
@@ -191,7 +217,10 @@ MANUAL_CHANGES: dict[str, Injector] = {
     "started under guard": _started_under_guard,
     "standby started read-write": _standby_read_write,
 }
-SCRIPTED_ONLY: dict[str, Injector] = {"stopped, and started by hand": _stopped_and_started}
+SCRIPTED_ONLY: dict[str, Injector] = {
+    "stopped, and started by hand": _stopped_and_started,
+    "rolling reboot": _reboot_all_hosts,
+}
 """Faults that only scenarios use. Seeds never draw them."""
 OTHERS: dict[str, Injector] = {
     "order": _order,

@@ -9,7 +9,7 @@ from tests.sim.faults.catalog import Fault
 from tests.sim.model.plan import NAMES, Plan, setup_policy
 
 AT = 8.0
-ORDERS = ("restart", "restart in place")
+ORDERS = ("restart", "restart in place", "reboot")
 FAULTS = (
     ("daemon dies", "writer", 0.5),
     ("crash", "writer", 0.0),
@@ -28,14 +28,17 @@ def rolling_restart_plan(
     """Return a run in which an operator restarts a cluster that `failoverd setup` configured."""
     policy = replace(setup_policy(NAMES[:nodes]), synchronous_managed=nodes > 2)
     settings = {"agents": ("",) * nodes, "gates": ("attached",) * nodes, "trouble_ends": 60.0}
-    return plan(Fault(AT, "order", order), *faults, policy=policy, **settings, **changes)
+    reboot = Fault(AT, "rolling reboot", "writer", number=2)
+    command = reboot if order == "reboot" else Fault(AT, "order", order)
+    return plan(command, *faults, policy=policy, **settings, **changes)
 
 
 def rolling_restart_scenarios(plan: Callable[..., Plan], every: int) -> Iterator[tuple[str, Plan]]:
     for order in ORDERS:
+        apart_s = 0.5 if order == "reboot" else 0.3
         for number in range(0, 8 * len(FAULTS), every):
             kind, whom, lasts = FAULTS[number % len(FAULTS)]
-            fault = Fault(round(AT + 0.5 + number * 0.3, 1), kind, whom, lasts)
+            fault = Fault(round(AT + 0.5 + number * apart_s, 1), kind, whom, lasts)
             yield (
                 f"{order}: {kind}, {whom}, at {fault.at}",
                 rolling_restart_plan(plan, order, fault, nodes=2 + number % 2, seed=number),

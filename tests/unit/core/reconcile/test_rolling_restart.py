@@ -6,7 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.commands.rolling_restart import STEP_LIMIT_S, plan_restart
+from failoverd.core.commands.rolling_restart import (
+    STEP_LIMIT_S,
+    plan_restart,
+    refuse_program_report,
+)
 from failoverd.core.facts.cluster import ControlState, Outcome, TargetName, WallTime
 from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.redirection import PAUSE_AGAIN_S, PAUSE_ATTEMPTS
@@ -324,3 +328,99 @@ def test_primary_gets_no_other_permit_during_its_restart():
     for daemon, is_permitted in ((cluster(), True), (stopping_primary(cluster()), False)):
         daemon.sees(held, cut_off()).sees(held, cut_off())
         assert bool(daemon.asked(Restart)) is is_permitted
+
+
+REBOOT = RestartRequest(reboot=True)
+
+
+def booted(node):
+    """Describe the same node in a later boot of its host."""
+
+    def describe(name, at):
+        report = node(name, at)
+        facts = replace(report.host.facts, boot_id="later")
+        return replace(report, host=replace(report.host, facts=facts))
+
+    return describe
+
+
+def client_report(daemon, outcome=ProgramOutcome.SUCCEEDED):
+    plan = daemon.machine.rolling_restart
+    return OperatorReportsProgram("ann", plan.node, plan.id, outcome, step=plan.step)
+
+
+def rebooting(policy=TWO):
+    daemon = cluster(policy).told(OperatorRestarts("ann", REBOOT))
+    poll_until(daemon, RollingStep.REBOOTING).sees(PRIMARY, STANDBY)
+    return daemon.told(client_report(daemon))
+
+
+def steps_after_boot(daemon):
+    return {step(daemon.sees(PRIMARY, booted(STANDBY))) for _ in range(5)}
+
+
+def test_reboot_is_allowed_only_with_a_journaled_boot_id_and_a_healthy_primary():
+    daemon = restarting_standby(REBOOT, RollingStep.REBOOTING)
+    report = client_report(daemon)
+    assert refuse_program_report(daemon.machine, report, TWO)
+    assert not refuse_program_report(daemon.sees(PRIMARY, STANDBY).machine, report, TWO)
+    assert refuse_program_report(daemon.machine, replace(report, step=RollingStep.PROGRAM), TWO)
+    assert refuse_program_report(daemon.sees(gone(), cut_off()).machine, report, TWO)
+
+
+def test_primary_is_not_rebooted_in_place():
+    assert "outage" in planned(cluster(replace(TWO, nodes={PG1: TWO.nodes[PG1]})), REBOOT)
+    assert "--reboot" in planned(cluster(), REBOOT, pg1=changed(max_connections=50))
+
+
+def test_reboot_outlasts_its_client_and_the_daemon_but_no_switchover_follows():
+    daemon = rebooting().restarted()
+    for standby in (STANDBY, gone(), gone()):
+        daemon.sees(PRIMARY, standby, after=STEP_LIMIT_S)
+    assert (step(daemon), set(daemon.machine.memory.maintenance)) == (RollingStep.REBOOTING, {PG2})
+    assert not daemon.machine.rolling_restart.awaits_client
+    assert steps_after_boot(daemon) == {RollingStep.VERIFYING, RollingStep.CHECKING}
+    assert step(daemon.sees(PRIMARY, booted(STANDBY), after=PROGRAM_LEASE_S)) is RollingStep.STOPPED
+
+
+def test_host_that_returns_after_the_timeout_is_not_rebooted_again():
+    daemon = rebooting().sees(PRIMARY, gone(), after=REBOOT.reboot_timeout_s)
+    assert (step(daemon), daemon.machine.memory.maintenance) == (RollingStep.STOPPED, {})
+    daemon.sees(PRIMARY, booted(STANDBY)).told(OperatorRestarts("ann", REBOOT))
+    assert steps_after_boot(daemon) == {RollingStep.VERIFYING, RollingStep.CHECKING}
+
+
+def test_reboot_that_failed_is_repeated_by_the_same_command():
+    daemon = rebooting()
+    daemon.told(client_report(daemon, ProgramOutcome.FAILED)).sees(PRIMARY, STANDBY)
+    assert step(daemon) is RollingStep.STOPPED
+    poll_until(daemon.told(OperatorRestarts("ann", REBOOT)), RollingStep.REBOOTING)
+
+
+@pytest.mark.parametrize("outcome", [ProgramOutcome.SUCCEEDED, ProgramOutcome.FAILED])
+def test_switchover_needs_the_rebooted_host_to_pass_its_checks(outcome):
+    daemon = rebooting()
+    steps_after_boot(daemon)
+    steps = steps_after_boot(daemon.told(client_report(daemon, outcome)))
+    assert (RollingStep.SWITCHING in steps) is (outcome is ProgramOutcome.SUCCEEDED)
+
+
+def test_same_command_takes_a_reboot_over_from_its_earlier_client():
+    daemon = rebooting()
+    earlier = client_report(daemon)
+    daemon.sees(PRIMARY, gone()).told(OperatorRestarts("bob", REBOOT))
+    assert refuse_program_report(daemon.machine, earlier, TWO)
+    assert steps_after_boot(daemon) == {RollingStep.VERIFYING, RollingStep.CHECKING}
+
+
+def test_standby_that_is_about_to_reboot_is_promoted_only_once_it_is_back():
+    daemon = rebooting(replace(TWO, restart=False))
+    for _ in range(5):
+        assert not isinstance(daemon.sees(dead(), cut_off()).state, Fencing)
+    states = [type(daemon.sees(dead(), booted(cut_off())).state) for _ in range(5)]
+    assert Fencing in states
+
+
+def test_rebooted_standby_is_started_even_without_automatic_restarts():
+    daemon = rebooting(replace(TWO, restart=False)).sees(PRIMARY, booted(STOPPED))
+    assert daemon.asked(StopAndStart)

@@ -1,0 +1,105 @@
+"""`failoverd restart --run COMMAND --reboot` patches and reboots every database host.
+
+`REBOOT_RUNS=20` repeats the manual's command in one lab.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+
+import pytest
+
+from tests.lab.harness.pooler import PooledClients
+from tests.lab.harness.powered import DebianServer, PgdgServer
+from tests.lab.harness.rebooting import RESTART, Reboots
+from tests.support.written import block
+
+RUNS = int(os.environ.get("REBOOT_RUNS", "2"))
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(600 + 120 * RUNS)]
+
+APT_GET = '#!/bin/sh\necho "$@" >>/etc/patches\n'
+
+
+@pytest.mark.parametrize(
+    ("kind", "keeper"), [(DebianServer, False), (PgdgServer, True)], ids=["debian", "keeper"]
+)
+def test_documented_command_reboots_all_hosts_without_a_client_error(lab, kind, keeper):
+    reboots = Reboots(lab, kind=kind, keeper=keeper)
+    site, stalls_s = reboots.site, []
+    for server in site.servers:
+        server.run(["sh", "-c", "cat >$0; chmod 755 $0", "/usr/local/bin/apt-get"], input=APT_GET)
+    for run in range(1, RUNS + 1):
+        began, (successor,) = time.monotonic(), site.standbys
+        with PooledClients(lab) as clients:
+            status, output = reboots.run(block("reboot.md", "--reboot", __file__).strip())
+            assert status == 0
+            clients.wait_for_commits(successor)
+        stalls_s.append(clients.longest_stall_s)
+        sys.stdout.write(
+            f"Run {run}: {time.monotonic() - began:.0f} s, {len(clients.times())} commits,"
+            f" longest stall {stalls_s[-1]:.2f} s\n"
+        )
+        assert (clients.errors, clients.lost_on(successor)) == ([], set())
+        assert output.startswith("Applications ")
+        assert output.endswith("It is safe to do that now.\n")
+        assert (len(site.promotions()), reboots.counts) == (run, {"pg1": run, "pg2": run})
+    for server in site.servers:
+        assert server.path("/etc/patches").read_text() == "-y dist-upgrade\n" * RUNS
+    site.assert_nothing_lost()
+    site.assert_never_two_primaries()
+    assert max(stalls_s) < 2
+
+
+def test_same_command_continues_after_each_failure(lab):
+    reboots = Reboots(lab)
+    site, (pg1, pg2) = reboots.site, reboots.site.servers
+    command = "failoverd restart --run 'test -e /etc/works' --reboot"
+
+    def assert_stops(why: str, options: str = "") -> None:
+        status, output = reboots.run(command + options)
+        assert (status, why in output) == (1, True)
+
+    pooler = pg1.spawn(["sh", "-c", "cp /bin/cat /tmp/pgbouncer; exec /tmp/pgbouncer"])
+    assert_stops("pg1 also runs PgBouncer")
+    pooler.communicate()
+
+    with PooledClients(lab) as clients:
+        assert_stops("the --run command failed on pg2")
+        assert not reboots.counts
+        for server in site.servers:
+            server.run(["touch", "/etc/works"])
+
+        reboots.hosts_return = False
+        assert_stops("not back from a reboot within 8 s", " --reboot-timeout 8s")
+        assert site.status()["nodes"]["pg2"]["maintenance"] is None
+        site.power_on(pg2)
+        site.wait_until_protected()
+
+        reboots.start(command)
+        reboots.wait(lambda: not pg1.is_on or reboots.has_ended, "pg1 is down")
+        reboots.lose_terminal()
+        earlier = site.status()["rolling_restart"]["id"]
+        reboots.start(command)
+        site.wait(lambda: site.status()["rolling_restart"]["id"] != earlier, "it has taken over")
+        reboots.hosts_return = True
+        assert reboots.finish()[0] == 0
+    assert (clients.errors, clients.lost_on(pg2)) == ([], set())
+    assert (len(site.promotions()), reboots.counts) == (1, {"pg1": 1, "pg2": 1})
+
+
+def test_primary_that_crashes_while_its_only_standby_reboots_loses_nothing(lab):
+    reboots = Reboots(lab)
+    site, (pg1, pg2) = reboots.site, reboots.site.servers
+    reboots.hosts_return = False
+    reboots.start(RESTART)
+    reboots.wait(lambda: not pg2.is_on, "pg2 is down")
+    site.kill_postmasters(pg1)
+    reboots.hosts_return = True
+    if reboots.finish()[0] != 0:
+        site.wait_until_protected()
+        assert reboots.run()[0] == 0
+    assert reboots.counts == {"pg1": 1, "pg2": 1}
+    site.assert_nothing_lost()
+    site.assert_never_two_primaries()
