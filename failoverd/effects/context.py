@@ -525,6 +525,8 @@ class RedirectAttempt:
     context: EffectContext
     timeout_s: float
     runs: list[CommandRun] = field(default_factory=list)
+    file_read: HostAnswer | None = None
+    """The first successful read of the target's file. Clients would wait for each further one."""
 
     async def ran(self, command: str, operation: Awaitable[str]) -> str:
         """Wait for a command sent to a redirect target, log it, and return its output.

@@ -179,7 +179,8 @@ class PgBouncer(RedirectTarget):
                 shown = [await _databases(console, attempt) for (console,) in processes]
         except OSError as error:
             raise RedirectFailed(_unreachable(error)) from None
-        read = await self._call(attempt, mode="read")
+        read = attempt.file_read or await self._call(attempt, mode="read")
+        attempt.file_read = read if read.done else None
         if read.outcome is Outcome.OK and not read.done:
             raise RedirectFailed(self._not_written(read))
         missing = [
@@ -420,7 +421,7 @@ class PgBouncer(RedirectTarget):
     async def prepare(self, effect: Redirect, attempt: RedirectAttempt) -> None:
         """Write only the databases file, which PgBouncer reads when it starts."""
         wanted = self.lines(effect.primary)
-        read = await self._call_or_fail(attempt, mode="read")
+        read = attempt.file_read or await self._call_or_fail(attempt, mode="read")
         if _content(read) != wanted:
             action = attempt.of_an_act(effect.epoch, read)
             await self._call_or_fail(attempt, mode="write", lines=wanted, **action)
