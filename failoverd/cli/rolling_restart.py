@@ -264,16 +264,23 @@ def _follow(obj: Context, program: Program | None) -> None:
             command = command.removesuffix("PROGRAM") + shell_word(program.text)
         lines = (rolling["sentence"], status["headline"][1], f"To resume it: {command}")
         fail("\n".join(lines))
-    click.echo(f"{rolling['sentence']} {status['primary']} is the primary.")
     if program is not None and program.reboots:
         _print_verdict(obj, status, rolling)
+    else:
+        click.echo(f"{rolling['sentence']} {status['primary']} is the primary.")
+
+
+def _is_settling(status: Status) -> bool:
+    problems = status["verdict"]["problems"]
+    return any(p["level"] == "pending" or p["kind"] == "coverage" for p in problems)
 
 
 def _print_verdict(obj: Context, status: Status, rolling: RollingRestartStatus) -> None:
     from failoverd.cli.rolling_restart_reboot import monitor_advice
 
+    click.echo(rolling["sentence"])
     deadline = time.monotonic() + SETTLES_WITHIN_S  # noqa: TID251 - CLI timing
-    while status["verdict"]["level"] == "pending" and time.monotonic() < deadline:  # noqa: TID251
+    while _is_settling(status) and time.monotonic() < deadline:  # noqa: TID251
         time.sleep(POLL_S)
         status = _status(obj)
     click.echo(status["headline"][0])

@@ -43,6 +43,7 @@ def test_documented_command_reboots_all_hosts_without_a_client_error(lab, kind, 
         )
         assert (clients.errors, clients.lost_on(successor)) == ([], set())
         assert output.startswith("Applications ")
+        assert "No failover would" not in output
         assert output.endswith("It is safe to do that now.\n")
         assert (len(site.promotions()), reboots.counts) == (run, {"pg1": run, "pg2": run})
     for server in site.servers:
