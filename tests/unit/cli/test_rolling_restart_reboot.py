@@ -1,0 +1,36 @@
+"""What keeps `failoverd restart --reboot` from rebooting a host, or from going on to the next."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from failoverd.cli.rolling_restart_reboot import failed_checks, monitor_advice, servers_beside
+
+
+@pytest.mark.parametrize(("primary", "others"), [("a", ["a of cluster shop"]), ("b", [])])
+def test_only_the_primary_of_another_cluster_prevents_a_reboot(primary, others):
+    nodes = {"a": {"address": "192.0.2.11:5432"}, "b": {"address": "192.0.2.12:5432"}}
+    clusters = [{"cluster": name, "primary": primary, "nodes": nodes} for name in ("main", "shop")]
+    assert servers_beside(clusters, "main", "a") == others
+
+
+@pytest.mark.parametrize(
+    ("fields", "counts"),
+    [
+        ({}, False),
+        ({"verdict": "fail"}, True),
+        ({"verdict": "fail", "node": "pg3"}, False),
+        ({"downgraded": True}, True),
+        ({"overdue": True}, True),
+    ],
+)
+def test_own_failure_counts_even_if_another_standby_could_take_over(fields, counts):
+    result = {"check": "disk_space", "node": "pg2", "verdict": "warn", "sentence": "full", **fields}
+    assert bool(failed_checks({"checks": [result]}, "pg2")) is counts
+
+
+def test_reboot_of_the_monitor_is_not_called_safe_while_a_standby_is_away():
+    status = {"primary": "pg2", "nodes": {"pg1": {"receiver": None}, "pg2": {"receiver": None}}}
+    assert monitor_advice(SimpleNamespace(daemon=""), status).endswith("pg1 does not stream.")
