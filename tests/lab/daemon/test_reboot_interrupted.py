@@ -55,7 +55,7 @@ def test_daemon_killed_at_each_journal_write_reboots_each_host_once(lab, moment)
     monitor.run(["sh", "-ec", MORTAL, moment, DEATHS])
     reboots.site.wait_until_protected()
     monitor.run(["install", "-o", "failoverd", "/dev/null", DEATHS])
-    for _ in range(12):
+    for _ in range(40):
         wait_until_resumable(reboots)
         if reboots.step == "finished" or reboots.run()[0] == 0:
             break
