@@ -422,6 +422,8 @@ class _Undo:
         )
         if undone.was_modified and entry.path == self._file:
             undone = Undone(entry, Result.LEFT, "the file was edited after setup wrote it")
+            if entry is not [e for e in self.entries if e.path == self._file][-1]:
+                return undone.result  # The file is reported once, with its oldest change.
         plan.report(undone)
         if self._rank(entry) == 0 and self._survey.is_gate_still_closed(entry.target):
             raise SetupError(

@@ -81,12 +81,13 @@ def test_undo_succeeds_despite_overlapping_changes_and_deleted_or_edited_files(t
         steps.known_hosts(hosts, ["a 1", "b 2"], "two"),
         steps.known_hosts(hosts, ["a 1", "b 2", "c 3"], "three"),
         config_step(tmp_path),
+        steps.edited_file("an edit", f"{tmp_path}/config.yaml", CONFIG.format(tmp_path), "# new"),
     )
     key.unlink()
     (tmp_path / "config.yaml").write_text(f"{CONFIG.format(tmp_path)}# mine\n")
     result = undo(tmp_path)
     assert result.exit_code == 0, result.output
-    assert "the file was edited after setup wrote it" in result.output
+    assert result.output.count("the file was edited after setup wrote it") == 1
     assert [file.name for file in tmp_path.iterdir()] == ["config.yaml"]
 
 
