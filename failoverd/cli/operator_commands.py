@@ -327,6 +327,14 @@ def _follow_failover(obj: Context, old: str, over: Callable[[Status], bool]) -> 
         sys.exit(EXIT_REFUSED)
     if after["primary"] == old:
         fail(current_state(old, after))
+    if "restore" in after and old in after["restore"]["other_history"]:
+        # The verdict says how that node returns only once it has been probed.
+        after = verify(
+            obj,
+            lambda now: (
+                [f"{old} is being probed"] if now["nodes"][old]["seen_s_ago"] is None else []
+            ),
+        )
     click.echo(result(after))
     require_redirected(after)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from failoverd.core.commands.restore import finishing_command, is_choice_of_history
-from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.hold import hold_obstacles
 from failoverd.core.state.hold import HoldPhase, PrimaryHold
@@ -38,7 +38,7 @@ def fork_choices(machine: Machine, node: NodeName) -> list[str]:
         back = [] if machine.kept_out(node) else [f"{instead} failover --to {name}"]
         return [f"{keep} adopt {shell_word(primary)}", *back]
     back = [f"{instead} adopt {name}"] if is_choice_of_history(machine, node) else []
-    is_readable = machine.view.report(node).host.look.ok
+    is_readable = machine.view.report(node).host.look.outcome is not Outcome.REJECTED
     return [f"{keep} {'rejoin' if is_readable else 'rebuild'} {name}", *back]
 
 
