@@ -70,6 +70,8 @@ class Found:
     """Whether sshd rejects Ed25519 keys, as it does in FIPS mode."""
     health_address: str = ""
     """Where the installed health check responder listens, as [ADDRESS:]PORT, or "" without one."""
+    python: str = ""
+    """The interpreter for a resident responder, or "" if the host cannot run one."""
     seen_as: Mapping[str, str] = field(default_factory=dict)
     """The client address that each other server sees when this host connects to it.
 
@@ -96,6 +98,7 @@ class Found:
 _HOST_FIELDS = (
     "host_name", "program", "watched", "host_key", "manager", "addresses", "has_systemd",
     "has_start_gate", "lacks_sudo", "refuses_ed25519", "health_address", "sets_odd_limits",
+    "python",
 )  # fmt: skip
 _PUBLIC_KEY = re.compile(r"\S+ (?=\S)(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}[A-Za-z0-9+/=]=)?")
 
@@ -132,7 +135,7 @@ def _host(shell: Shell, text: str) -> Found:
         has_systemd=bool(values["has_systemd"]), has_start_gate=bool(values["has_start_gate"]),
         lacks_sudo=bool(values["lacks_sudo"]), refuses_ed25519=bool(values["refuses_ed25519"]),
         health_address="".join(values["health_address"][:1]),
-        sets_odd_limits=bool(values["sets_odd_limits"]),
+        sets_odd_limits=bool(values["sets_odd_limits"]), python="".join(values["python"][:1]),
     )  # fmt: skip
 
 

@@ -1,7 +1,8 @@
 """Builds the steps that install the health check responder (docs/load-balancers.md).
 
-The responder is health_responder.sh, which systemd starts for each connection. It runs as its own
-system user, and queries PostgreSQL with its own role, which can only read statistics.
+The responder is health_responder.sh. On a host with Python, health_server.py calls it when needed.
+Elsewhere, systemd starts it for each connection. It runs as its own system user, and queries
+PostgreSQL with its own role, which can only read statistics.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path, PurePosixPath
 
 from failoverd.config.grants import verifier
-from failoverd.setup import steps
+from failoverd.setup import health_server, steps
 from failoverd.setup.findings import Member, replicates_from
 from failoverd.setup.hosts import SetupError
 from failoverd.setup.plan import password_verifier
@@ -34,7 +35,8 @@ RULES_BLOCK = "the health check port"
 """The stored name of the responder's block in pg_hba.conf. Other blocks are named by an address."""
 
 HOST_FOLDER = "/etc/failoverd-health"
-MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE = 16, 8
+MAX_CONNECTIONS = health_server.MAX_SCRIPTS
+MAX_CONNECTIONS_PER_SOURCE = health_server.MAX_SCRIPTS_PER_SOURCE
 
 GENERATED_PASSWORD, FEW_ITERATIONS = re.compile("[0-9a-f]{32}"), 16
 """The format of a password that `setup` generated, and the SCRAM iteration count to use for it.
@@ -50,17 +52,35 @@ Description=Health checks of PostgreSQL for load balancers
 [Socket]
 ListenStream={address}
 FreeBind=yes
-Accept=yes
 DeferAcceptSec=3
-MaxConnections={total}
-MaxConnectionsPerSource={per_source}
+{accept}
 # A flood of requests would otherwise stop the socket until someone restarts it.
 TriggerLimitIntervalSec=0
 
 [Install]
 WantedBy=sockets.target"""
 
-SERVICE = """\
+ACCEPT_EACH_REQUEST = f"""\
+Accept=yes
+MaxConnections={MAX_CONNECTIONS}
+MaxConnectionsPerSource={MAX_CONNECTIONS_PER_SOURCE}"""
+
+RESIDENT_SERVICE = """\
+[Unit]
+Description=Health checks of PostgreSQL
+Requires=failoverd-health.socket
+After=failoverd-health.socket
+# In a shutdown, checks are answered for as long as PostgreSQL runs.
+DefaultDependencies=no
+StartLimitIntervalSec=0
+
+[Service]
+ExecStart={path} --serve {python}
+Restart=on-failure
+TimeoutStopSec=1
+{sandbox}"""
+
+REQUEST_SERVICE = """\
 [Unit]
 Description=Health check of PostgreSQL
 CollectMode=inactive-or-failed
@@ -69,12 +89,15 @@ DefaultDependencies=no
 
 [Service]
 ExecStart=-{path}
-User={account}
 StandardInput=socket
 StandardError=null
 RuntimeMaxSec=6
 KillSignal=SIGKILL
 LogLevelMax=notice
+{sandbox}"""
+
+SANDBOX = f"""\
+User={ACCOUNT}
 NoNewPrivileges=yes
 CapabilityBoundingSet=
 RuntimeDirectory=failoverd-health
@@ -170,13 +193,16 @@ def responder_step(gate: StartGate, address: str) -> Step:
     program = responder_program(
         {**variables, "role": ACCOUNT, "unit": f"{gate.unit}.service", "gate_file": gate.drop_in}
     )
-    limits = {"total": MAX_CONNECTIONS, "per_source": MAX_CONNECTIONS_PER_SOURCE}
+    python, server_program = member.host.python, Path(health_server.__file__).read_text()
+    service = RESIDENT_SERVICE if python else REQUEST_SERVICE
+    accept = "Accept=no" if python else ACCEPT_EACH_REQUEST
     arguments = {
         **variables, "account": ACCOUNT, "address": address, "server_owner": server.owner,
         "data_dir": server.data_dir, "host_state": gate.state_dir,
         "path": path, "sum": checksum(program), "content": program,
-        "socket_text": SOCKET.format(address=address, **limits),
-        "service_text": SERVICE.format(path=path, account=ACCOUNT),
+        "python": python, "server_sum": checksum(server_program), "server_content": server_program,
+        "socket_text": SOCKET.format(address=address, accept=accept),
+        "service_text": service.format(path=path, python=python, sandbox=SANDBOX),
         "starts": "" if "patroni" in member.host.managers else "yes",
     }  # fmt: skip
     title = f"{path}: the health check responder, with its user {ACCOUNT} and its socket unit"

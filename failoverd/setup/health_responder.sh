@@ -1,5 +1,10 @@
-# Answer one Patroni-compatible health check on standard input and output. systemd starts one
-# instance per connection, and limits its duration. See docs/load-balancers.md.
+# Answer one Patroni-compatible health check on standard input and output. The caller limits its
+# duration. That is health_server.py or, on a host without Python, systemd. See
+# docs/load-balancers.md.
+#
+#   --serve PYTHON   run health_server.py on the listening sockets from systemd
+#   --facts          first print the facts on which health_server.py may repeat the response
+#   --renew          the same, but do not use results that are about to expire
 #
 # `failoverd setup` prepends these variables:
 #   bin_dir, socket_dir, port   where to find psql and the local server
@@ -22,6 +27,8 @@ MAX_READS=64
 SILENCE_MS=10000 # a byte limit relies on the upstream's last message for this long
 CACHE_MS=10000  # the role and the synchronous state are reused for this long
 FAILURE_MS=4000 # a lasting failure is reused for this long
+STANDBY_MS=60000 # a standby fails the primary check for this long without a query
+REFUSAL_MS=500 # a refused connection is reused for this long; a timeout takes longer, so it never is
 LASTING_FAILURES=3
 RENEW_MS=1200 # results are renewed this long before they expire
 NEVER=-4000000000000000000
@@ -30,6 +37,22 @@ LF='
 '
 METHOD=GET ROLE=unknown HAS_QUERIED=no
 MARGIN_MS=0 # how much longer a result must stay valid to be reused
+PRINTS_FACTS=no FACTS=''
+LIFETIME_MS=0 # how long the response may be repeated while FACTS hold
+
+# Everything that a repeatable response depends on must be noted, or be covered by LIFETIME_MS.
+note_fact() { FACTS=$FACTS$*$LF; }
+
+exists() {
+	[ -e "$1" ] && note_fact present "$1" && return 0
+	note_fact absent "$1"
+	return 1
+}
+
+print_facts() {
+	[ "$LIFETIME_MS" -le "$RENEW_MS" ] || note_fact renew "$((LIFETIME_MS - RENEW_MS))"
+	printf '%sexpires %s\n\n' "$FACTS" "$LIFETIME_MS"
+}
 
 # respond STATUS REASON
 respond() {
@@ -39,6 +62,7 @@ respond() {
 	HEAD) body='' ;;
 	OPTIONS) body='' length=0 ;;
 	esac
+	[ "$PRINTS_FACTS" = no ] || print_facts
 	printf 'HTTP/1.0 %s\r\nContent-Type: application/json\r\nContent-Length: %s\r\nAllow: GET, HEAD, OPTIONS\r\nCache-Control: no-store\r\nConnection: close\r\n\r\n%s' \
 		"$1" "$length" "$body" 2>/dev/null
 	case $1:$HAS_QUERIED:$MARGIN_MS in [25]*:no:0) renew_results ;; esac
@@ -184,9 +208,10 @@ select pid, target - '0/0',
                   from pg_stat_get_wal_receiver() where status = 'streaming' offset 0) r) r"
 }
 
+# shellcheck disable=SC2094 # note_fact writes no file
 is_in_unit() {
 	while read -r group; do
-		case $group/ in */"$unit"/*) return 0 ;; esac
+		case $group/ in */"$unit"/*) note_fact contains "/proc/$1/cgroup" "$group" && return 0 ;; esac
 	done <"/proc/$1/cgroup"
 	return 1
 } 2>/dev/null
@@ -199,7 +224,9 @@ find_process() {
 	for file in $files; do
 		SERVER_PID=${file#/proc/}
 		SERVER_PID=${SERVER_PID%/*}
-		! is_in_unit "$SERVER_PID" || return 0
+		is_in_unit "$SERVER_PID" || continue
+		note_fact contains "$file" " $1"
+		return 0
 	done
 	return 1
 }
@@ -216,6 +243,7 @@ read_role_from_processes() {
 	else
 		fail 'PostgreSQL refused the connection of the health check'
 	fi
+	LIFETIME_MS=$FAILURE_MS
 }
 
 # Set TITLE to the title of a process of the server's unit, or fail if there is no such process.
@@ -230,15 +258,24 @@ is_recent() { [ "$((NOW_MS + MARGIN_MS - $1))" -le "$2" ]; }
 
 # The role is reused only as long as the process that goes with it exists. A primary's WAL writer ends
 # when the server stops or crashes, and a standby's startup process also ends when it is promoted.
-read_role_from_cache() {
-	read -r role_at cached_role SERVER_PID HAS_STREAMED <"$cache_file" || return 1
-	is_recent "$role_at" "$CACHE_MS" || return 1
-	[ "$HAS_STREAMED" = t ] || is_recent "$role_at" "$FAILURE_MS" || return 1
-	read_title "$SERVER_PID" || return 1
-	case $cached_role:$TITLE in
-	primary:postgres:*' walwriter'* | replica:postgres:*' startup'*) ROLE=$cached_role ;;
+# note_role TIME: set ROLE_PROCESS and LIFETIME_MS for a role that was queried at that time.
+note_role() {
+	case $ROLE:$CHECK:$HAS_STREAMED in
+	primary:*) ROLE_PROCESS=walwriter valid_ms=$CACHE_MS ;;
+	replica:primary:*) ROLE_PROCESS=startup valid_ms=$STANDBY_MS ;;
+	replica:*:t) ROLE_PROCESS=startup valid_ms=$CACHE_MS ;;
+	replica:*) ROLE_PROCESS=startup valid_ms=$FAILURE_MS ;;
 	*) return 1 ;;
 	esac
+	LIFETIME_MS=$(($1 + valid_ms - NOW_MS))
+	note_fact contains "/proc/$SERVER_PID/cmdline" " $ROLE_PROCESS"
+}
+
+read_role_from_cache() {
+	read -r role_at ROLE SERVER_PID HAS_STREAMED <"$cache_file" || return 1
+	{ note_role "$role_at" && [ "$LIFETIME_MS" -gt "$MARGIN_MS" ]; } || return 1
+	read_title "$SERVER_PID" || return 1
+	case $TITLE in postgres:*" $ROLE_PROCESS"*) ;; *) return 1 ;; esac
 } 2>/dev/null
 
 # What is known about a standby's replication. Times are milliseconds since the host's boot.
@@ -298,10 +335,11 @@ note_receiver() {
 
 # Set ROLE, HAS_STREAMED and SERVER_PID. If the check needs it, also query the WAL receiver.
 query_local_server() {
-	ROLE=unknown HAS_QUERIED=yes
+	ROLE=unknown HAS_QUERIED=yes FACTS='' LIFETIME_MS=$CACHE_MS
 	case $socket_dir in
-	/*) [ -S "$socket_dir/.s.PGSQL.$port" ] || fail 'PostgreSQL does not accept connections' ;;
+	/*) exists "$socket_dir/.s.PGSQL.$port" || fail 'PostgreSQL does not accept connections' ;;
 	esac
+	LIFETIME_MS=$REFUSAL_MS
 	set -- -c "$ROLE_QUERY"
 	[ "$NEEDS_RECEIVER" = no ] || { receiver_query && set -- "$@" -c "$RECEIVER_QUERY"; }
 	if ! rows=$(query "$socket_dir" "$port" "$@" </dev/null); then
@@ -318,14 +356,15 @@ query_local_server() {
 	unset IFS
 	ROLE=replica HAS_STREAMED=${2:-f} SERVER_PID=${3:-0}
 	[ "${1-}" != f ] || ROLE=primary HAS_STREAMED=t
+	note_role "$NOW_MS"
 	{ echo "$NOW_MS $ROLE $SERVER_PID $HAS_STREAMED" >"$cache_file"; } 2>/dev/null
 }
 
 # Pass the primary check only for a server that was started through the start gate. Any other server
 # could be an old primary that has been replaced.
 check_primary() {
-	[ -e "$gate_file" ] || fail 'the start gate is not installed, so a replaced primary could start; run failoverd setup again'
-	[ ! -e "$standby_file" ] || fail 'this node was promoted, but failoverd has not confirmed it as the primary'
+	exists "$gate_file" || fail 'the start gate is not installed, so a replaced primary could start; run failoverd setup again'
+	! exists "$standby_file" || fail 'this node was promoted, but failoverd has not confirmed it as the primary'
 	[ "$SERVER_PID" != 0 ] || fail 'PostgreSQL is starting or stopping'
 	is_in_unit "$SERVER_PID" || fail 'PostgreSQL was started outside its systemd unit, which bypasses the start gate (the check that it has not been replaced as primary)'
 	pass
@@ -417,9 +456,10 @@ check_role() {
 	esac
 	[ "$HAS_STREAMED" != p ] || fail 'replay is paused on this standby'
 	[ "$HAS_STREAMED" = t ] || fail 'this standby has not streamed since it started'
-	[ ! -e "$drain_file" ] || fail 'this standby has been taken out of service for read queries'
+	! exists "$drain_file" || fail 'this standby has been taken out of service for read queries'
 	[ "$TAGGED" = no ] || fail 'the request asks for a Patroni tag, and failoverd does not support tags'
 	[ "$NEEDS_RECEIVER" = yes ] || pass
+	LIFETIME_MS=0 # replication changes all the time, so each request is judged anew
 }
 
 run_check() {
@@ -434,6 +474,18 @@ run_check() {
 	check_replication
 }
 
+# If Python has been removed since `setup`, the checks must still be answered.
+serve() {
+	LISTEN_FDS=0 "$1" -I -S "$0.py" "$0" && exec "$1" -I -S "$0.py" "$0"
+	echo "$1 does not work, so each health check starts a process. Run failoverd setup again." >&2
+	exec systemd-socket-activate --accept --inetd timeout -s KILL 6 "$0" 2>/dev/null
+}
+
+case ${1-} in
+--serve) serve "$2" ;;
+--facts) PRINTS_FACTS=yes ;;
+--renew) PRINTS_FACTS=yes MARGIN_MS=$RENEW_MS ;;
+esac
 read_request
 parse_request
 run_check

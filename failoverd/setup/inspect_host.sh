@@ -149,6 +149,13 @@ for folder in /usr/local/libexec "${program%/*}"; do
 done
 [ ! -d /run/systemd/system ] || say has_systemd yes
 say health_address "$(sed -n '/^ListenStream=\(.*:\)\{0,1\}[0-9]\{1,5\}$/{s/^[^=]*=//p;q;}' /etc/systemd/system/failoverd-health.socket 2>/dev/null)"
+# The resident health check responder needs Python 3.6 and systemd 235.
+for python in /usr/bin/python3 /usr/libexec/platform-python; do
+	[ "$(systemctl --version | sed -n '1s/^systemd \([0-9]*\).*/\1/p')" -ge 235 ] || break
+	"$python" -I -S -c 'import sys; sys.exit(sys.version_info < (3, 6))' </dev/null || continue
+	say python "$python"
+	break
+done 2>/dev/null
 command -v visudo >/dev/null || say lacks_sudo yes
 say addresses "$(ip -o addr show 2>/dev/null | sed -n 's#.* inet6\{0,1\} \([^/ ]*\).*#\1#p')"
 for key in /etc/ssh/ssh_host_*_key.pub; do

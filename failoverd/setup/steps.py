@@ -37,8 +37,8 @@ KEEPER_RULE = 'host replication "'
 _FOLDER = Path(__file__).parent / "steps"
 _HELPERS = {Kind.AUTHORIZED_KEY: ["sshd"], Kind.MOVE_ASIDE: ["stop"], Kind.RETIRE: ["stop"]}
 """Maps a kind of step to the helper scripts that must be sent with its own."""
-_ONLY_FOR_ACTING = ("content", "statements", "secret")
-"""The arguments that may hold secrets, and that the undo script and the record therefore omit."""
+_ONLY_FOR_ACTING = ("content", "server_content", "statements", "secret")
+"""The arguments that are long or may hold secrets. The undo script and the record omit them."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -53,8 +53,8 @@ def undo_script(entry: Entry, keep_role: str = "") -> str:
     whose lines change as nodes are added and removed, this release's script is used instead,
     because an earlier release's may not allow for that. The same goes for roles, whose verifiers
     an earlier script could log, for edits, which it would not write durably, and for the start
-    gate, whose files may be newer than the record. pg_hba.conf rules for the role `keep_role` are
-    kept.
+    gate and the responder, whose files may be newer than the record. pg_hba.conf rules for the role
+    `keep_role` are kept.
     """
     additions: dict[str, dict[str, str]] = {
         Kind.ACCESS_RULES: {"keep_role": keep_role},
@@ -62,6 +62,7 @@ def undo_script(entry: Entry, keep_role: str = "") -> str:
         Kind.LINES: {},
         Kind.EDIT: {},
         Kind.START_GATE: {},
+        Kind.HEALTH_RESPONDER: {},
     }
     if entry.kind in additions:
         arguments = {**entry.arguments, **additions[entry.kind]}

@@ -2,6 +2,11 @@
 # the port. The socket is then not enabled, because it would take the port from Patroni at boot.
 units=/etc/systemd/system socket=failoverd-health.socket
 account_comment='failoverd health checks'
+if [ -n "${python-}" ]; then
+	service=failoverd-health.service unused_service=failoverd-health@.service
+else
+	service=failoverd-health@.service unused_service=failoverd-health.service
+fi
 
 has_text() { [ "$(cat "$1" 2>/dev/null)" = "$2" ]; }
 as_account() { setpriv --reuid="$(id -u "$account")" --regid="$(id -g "$account")" --clear-groups -- "$@"; }
@@ -33,7 +38,9 @@ fi
 
 is_done() {
 	[ -d "$link" ] && printf '%s\n' "$sum  $path" "$password_sum  $passfile" | sha256sum -c >/dev/null 2>&1 &&
-		has_text "$units/$socket" "$socket_text" && has_text "$units/failoverd-health@.service" "$service_text" &&
+		has_text "$units/$socket" "$socket_text" && has_text "$units/$service" "$service_text" &&
+		{ [ -z "$python" ] || echo "$server_sum  $path.py" | sha256sum -c >/dev/null 2>&1; } &&
+		[ ! -e "$units/$unused_service" ] &&
 		{ [ -z "$starts" ] || { systemctl is-enabled --quiet "$socket" && systemctl is-active --quiet "$socket"; }; }
 }
 
@@ -65,10 +72,19 @@ install_all() {
 	share_role
 	printf '%s\n' "$secret" | install_file "$passfile" 400 "$account"
 	printf '%s' "$content" | install_file "$path" 755 root
-	printf '%s\n' "$service_text" | install_file "$units/failoverd-health@.service" 644 root
+	[ -z "$python" ] || printf '%s' "$server_content" | install_file "$path.py" 644 root
+	printf '%s\n' "$service_text" | install_file "$units/$service" 644 root
 	printf '%s\n' "$socket_text" | install_file "$units/$socket" 644 root
 	systemctl daemon-reload
-	[ -n "$starts" ] || return 0
+	[ -z "$starts" ] || listen
+	# The other kind of service has answered the checks until now.
+	[ -n "$python" ] || remove_files "$path.py"
+	remove_files "$units/$unused_service"
+}
+
+# Restarting the socket also restarts the resident service, which requires it.
+listen() {
+	[ -n "$python" ] || [ ! -e "$units/$unused_service" ] || systemctl stop "$unused_service"
 	systemctl enable --quiet "$socket"
 	sync_unit_links
 	systemctl restart "$socket" 2>/dev/null ||
@@ -89,7 +105,9 @@ take_back() {
 	[ ! -e "$units/$socket" ] || systemctl disable --quiet --now "$socket"
 	sync_unit_links
 	systemctl stop 'failoverd-health@*.service'
-	remove_files "$units/$socket" "$units/failoverd-health@.service" "$path" "$passfile" "$drain_file" "$cache_file" "$cache_file.lag"
+	[ ! -e "$units/failoverd-health.service" ] || systemctl stop failoverd-health.service
+	remove_files "$units/$socket" "$units/$service" "$units/$unused_service" "$path.py" "$path"
+	remove_files "$passfile" "$drain_file" "$cache_file" "$cache_file.lag"
 	remove_files ${standby_file:+"$standby_file" "$link"}
 	rmdir "${passfile%/*}" "${cache_file%/*}" ${standby_file:+"${standby_file%/*}"} 2>/dev/null || :
 	systemctl daemon-reload

@@ -6,20 +6,18 @@ import json
 import os
 import signal
 import subprocess
-from pathlib import Path
 
 import pytest
 
 from failoverd.config.grants import grants, replication_grants
 from failoverd.core.routing.health import STANDBY_RULES
 from failoverd.demo import postgres
-from failoverd.setup.health_responder import ACCOUNT, responder_program, role_statements
+from failoverd.setup.health_responder import ACCOUNT, role_statements
 from tests.cluster.harness import servers
+from tests.cluster.harness.responder import counting_programs, program_for
 from tests.support.health_checks import request, status_of
 
 PATHS = ("/primary", "/replica", "/read-only", "/sync", "/async", "/read-only-sync", "/health")
-OWN_GROUP = Path("/proc/self/cgroup").read_text().splitlines()[-1].rpartition("/")[2]
-"""The control group of this test process. It stands in for the systemd unit of its servers."""
 
 
 def answer(server, path, **variables):
@@ -29,12 +27,7 @@ def answer(server, path, **variables):
 
 
 def respond(server, data, **variables):
-    program = responder_program({
-        "bin_dir": str(server.binaries.directory), "socket_dir": "127.0.0.1",
-        "port": str(server.port), "role": ACCOUNT, "passfile": "/nonexistent", "unit": OWN_GROUP,
-        "gate_file": __file__, "drain_file": "/nonexistent", "standby_file": "/nonexistent",
-        "cache_file": str(server.directory / "role"), **variables,
-    })  # fmt: skip
+    program = program_for(server, **variables)
     result = subprocess.run(
         ["sh", "-c", program], input=data, capture_output=True, timeout=30, check=True
     )
@@ -142,17 +135,6 @@ def test_stalled_stream_is_not_mistaken_for_an_idle_primary(primary, standby):
     postgres.sql(primary, "create table t ()")
     wait_for_status(standby, "/replica?lag=300ms", 503)
     assert " ms, above" in answer(standby, "/replica?lag=300ms")[1]
-
-
-def counting_programs(server):
-    """Return a directory whose psql adds a line to a file each time it starts, and that file."""
-    directory, starts = server.directory / "bin", server.directory / "psql-starts"
-    directory.mkdir()
-    starts.touch()
-    script = f'#!/bin/sh\necho >>{starts}\nexec {server.binaries.directory}/psql "$@"\n'
-    (directory / "psql").write_text(script)
-    (directory / "psql").chmod(0o755)
-    return str(directory), starts
 
 
 @pytest.mark.long

@@ -42,26 +42,25 @@ def test_responder_answers_without_the_daemon_and_is_removed_by_undo(lab):
     assert [status_of(monitor, pg1, path) for path in paths] == [200, 503, 503]
     assert [status_of(monitor, pg2, path) for path in paths] == [503, 200, 200]
 
-    # It listens only on the node's address, has no privileges, and does not run between requests.
+    # It listens only on the node's address, and has no privileges.
     listeners = pg1.run(["ss", "-Hltn", "sport = 8008"]).stdout.splitlines()
     assert [line.split()[3] for line in listeners] == [f"{pg1.address}:8008"]
-    waiting = (
-        f"exec 3<>/dev/tcp/{pg1.address}/8008; printf GET >&3; for n in $(seq 50); do"
-        " pid=$(pgrep -o -x failoverd-healt) && exec cat /proc/$pid/status; sleep 0.1; done"
-    )
-    process = pg1.run(["bash", "-c", waiting]).stdout
+    pid = pg1.show("MainPID", "failoverd-health.service")
+    process = pg1.run(["cat", f"/proc/{pid}/status"]).stdout
+    assert "Name:\tpython3" in process
     assert f"Uid:\t{pg1.run(['id', '-u', ACCOUNT]).stdout.strip()}\t" in process
     assert "CapBnd:\t0000000000000000" in process
     role = f"select rolsuper or rolreplication from pg_roles where rolname = '{ACCOUNT}'"
     assert pg1.sql(role) == "f"
     assert pg1.sql(f"select has_table_privilege('{ACCOUNT}', 'ledger', 'select, insert')") == "f"
-    site.wait(lambda: pg1.run(["pgrep", "-u", ACCOUNT], check=False).returncode, "nothing runs")
+    site.wait(lambda: pg1.run(["pgrep", "-u", ACCOUNT]).stdout.split() == [pid], "no script runs")
 
     # The server refuses the responder's connection, as it does when all slots are in use.
     pg1.sql(f"alter role {ACCOUNT} connection limit 0")
     pg2.wait_for_sql(f"select rolconnlimit from pg_roles where rolname = '{ACCOUNT}'", "0")
     for server in site.servers:
         server.run(["rm", "/run/failoverd-health/role"])
+        server.systemctl("stop", "failoverd-health.service")
     assert [status_of(monitor, pg1, path) for path in ("/primary", "/replica")] == [200, 503]
     assert [status_of(monitor, pg2, path) for path in ("/primary", "/replica")] == [503, 200]
 
@@ -122,7 +121,7 @@ def test_flood_leaves_other_balancers_and_postgresql_unaffected(lab):
         while not flood.done():
             statuses.append(status_of(site.monitor, pg1, "/primary"))
             most_sessions = max(most_sessions, int(pg1.sql(sessions)))
-    assert {status for status, _ in flood.result()} == {0, 200}
+    assert {status for status, _ in flood.result()} - {0} == {200}
     assert set(statuses) == {200}
     assert most_sessions <= 2 * MAX_CONNECTIONS_PER_SOURCE
     site.wait(lambda: status_of(pg2, pg1, "/primary") == 200, "the flood's source is served again")

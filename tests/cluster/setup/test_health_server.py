@@ -1,0 +1,147 @@
+"""The resident responder repeats the script's answers, but only while their facts hold."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from failoverd.demo import postgres
+from failoverd.setup import health_server
+from failoverd.setup.health_responder import role_statements
+from tests.cluster.harness.responder import program_for
+from tests.cluster.harness.servers import wait_until
+from tests.support.health_checks import request, status_of
+
+PYTHON = next(Path.home().glob(".pyenv/versions/3.6.*/bin/python"), sys.executable)
+"""The oldest supported interpreter, if it is installed."""
+OK = "HTTP/1.0 200 OK"
+
+
+class Responder(contextlib.ExitStack):
+    def __init__(self, directory, program):
+        super().__init__()
+        script, self._runs = directory / "responder", directory / "runs"
+        script.write_text(f'#!/bin/sh\necho "$1" >>{self._runs}\n{program}')
+        script.chmod(0o755)
+        command = ["sh", "-c", 'LISTEN_FDS=1 exec "$@" 3<&0', "sh", PYTHON, "-I", "-S"]
+        with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener:
+            self._address = listener.getsockname()
+            process = subprocess.Popen([*command, health_server.__file__, script], stdin=listener)
+        self.callback(self.enter_context(process).kill)
+
+    @property
+    def runs(self):
+        return self._runs.read_text().split()
+
+    def send(self, data, source="127.0.0.1"):
+        connection = self.enter_context(socket.create_connection(self._address, 20, (source, 0)))
+        connection.sendall(data)
+        return connection
+
+    def status(self, path, source="127.0.0.1"):
+        with self.send(request(path), source) as connection:
+            return status_of(connection.recv(4096))
+
+
+@pytest.fixture
+def primary(primary):
+    postgres.sql(primary, role_statements(None, exists=False))
+    return primary
+
+
+def test_repeated_answer_ends_with_the_gate_the_confirmation_or_the_server(primary, tmp_path):
+    gate, unconfirmed = tmp_path / "the gate", tmp_path / "standby"
+    gate.touch()
+    program = program_for(primary, gate_file=str(gate), standby_file=str(unconfirmed))
+    with Responder(tmp_path, program) as responder:
+        assert {responder.status("/primary") for _ in range(20)} == {200}
+        assert responder.runs == ["--facts"]
+        for change, undo in ((gate.unlink, gate.touch), (unconfirmed.touch, unconfirmed.unlink)):
+            change()
+            assert responder.status("/primary") == 503
+            undo()
+            assert responder.status("/primary") == 200
+        postgres.stop(primary)
+        assert responder.status("/primary") == 503
+
+
+@pytest.mark.long
+def test_drain_lost_stream_and_promotion_change_the_next_answer(primary, standby, tmp_path):
+    drain, lag = tmp_path / "drain", "/replica?lag=1GB"
+    with Responder(tmp_path, program_for(standby, drain_file=str(drain))) as responder:
+        assert [responder.status(path) for path in ("/primary", "/replica") * 5] == [503, 200] * 5
+        assert len(responder.runs) == 2
+        drain.touch()
+        assert responder.status("/replica") == 503
+        drain.unlink()
+        assert responder.status("/replica") == responder.status(lag) == 200
+
+        postgres.kill(primary)
+        streams = "select count(*) from pg_stat_wal_receiver where status = 'streaming'"
+        wait_until(lambda: postgres.sql(standby, streams) == "0", "the stream has ended")
+        assert responder.status(lag) == 503
+
+        postgres.sql(standby, "select pg_promote()")
+        writers = "select count(*) from pg_stat_activity where backend_type = 'walwriter'"
+        wait_until(lambda: postgres.sql(standby, writers) == "1", "the promotion has ended")
+        assert [responder.status(path) for path in ("/primary", "/replica")] == [200, 503]
+
+
+@pytest.mark.long
+def test_hung_postmaster_fails_once_the_answer_expires_and_passes_when_it_resumes(
+    primary, tmp_path
+):
+    pid = int((primary.data_dir / "postmaster.pid").read_text().split()[0])
+    with Responder(tmp_path, program_for(primary)) as responder:
+        assert responder.status("/primary") == 200
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            wait_until(lambda: responder.status("/primary") == 503, "the check fails")
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        assert responder.status("/primary") == 200
+
+
+def test_one_renewal_runs_in_the_background_and_replaces_the_answer(tmp_path):
+    program = f"""
+[ "$1" = --renew ] || exec printf 'expires 60000\\nrenew 0\\n\\n{OK}'
+timeout 20 sh -c 'until [ -e {tmp_path}/go ]; do sleep 0.02; done'
+printf 'expires 60000\\n\\nHTTP/1.0 503 No'"""
+    with Responder(tmp_path, program) as responder:
+        assert {responder.status("/") for _ in range(20)} == {200}
+        (tmp_path / "go").touch()
+        wait_until(lambda: responder.status("/") == 503, "the answer is replaced")
+        assert responder.runs == ["--facts", "--renew"]
+
+
+@pytest.mark.parametrize("facts", ["present /", "expires 0", "expires 60000\\nunknown fact"])
+def test_answer_without_a_lifetime_or_with_an_unknown_fact_is_not_repeated(tmp_path, facts):
+    with Responder(tmp_path, f"printf '{facts}\\n\\n{OK}'") as responder:
+        assert responder.status("/") == responder.status("/") == 200
+        assert len(responder.runs) == 2
+
+
+@pytest.mark.long
+def test_slow_clients_and_scripts_delay_nobody_and_are_ended(tmp_path):
+    program = f"! grep -q slow || sleep 30; printf 'expires 0\\n\\n{OK}'"
+    with Responder(tmp_path, program) as responder:
+        began = time.monotonic()
+        silent = [responder.send(b"") for _ in range(health_server.MAX_UNFINISHED_REQUESTS + 1)]
+        assert silent[0].recv(1) == b""
+        split = responder.send(request("/")[:-1])
+        stuck = [responder.send(request("/slow"), "127.0.0.2") for _ in range(20)]
+        assert responder.status("/") == 200
+        split.sendall(b"\n")
+        assert status_of(split.recv(4096)) == 200
+        assert time.monotonic() - began < health_server.TIMEOUT_S
+        assert {connection.recv(1) for connection in (*silent, *stuck)} == {b""}
+        assert len(responder.runs) == health_server.MAX_SCRIPTS_PER_SOURCE + 2
+        assert responder.status("/", "127.0.0.2") == 200
