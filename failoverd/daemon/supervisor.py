@@ -29,6 +29,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import HostClockReading, Phase
 from failoverd.core.facts.keeper import KeeperOrder
 from failoverd.core.facts.unreplicated import Inventory
+from failoverd.core.failover.redirection import hosts_presumed_lost
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
 from failoverd.core.readiness.end_to_end import Verification
@@ -543,6 +544,7 @@ class Supervisor:
             comparison=self._comparison,
             frozen_at=self._frozen_at,
             own_freezes=frozenset(self.machine.saved),
+            presumed_lost=hosts_presumed_lost(self.machine),
             wal=self._wal,
             held=self._polling.held,
             round_trip_s=self._polling.round_trip_s,

@@ -232,6 +232,8 @@ class EffectContext:
     keeper: KeeperProcess | None = None
     own_freezes: frozenset[NodeName] = frozenset()
     """The standbys that this daemon may have detached, according to its journal."""
+    presumed_lost: frozenset[NodeName] = frozenset()
+    """The nodes whose hosts a redirect waits for only briefly."""
 
     def just_seen(self, node: NodeName) -> HostFacts | None:
         """Return what the latest probe found on a node's host, or None unless it is very recent.

@@ -53,11 +53,14 @@ class FakeHost:
     """Whether removing the address fails."""
     announced: str = ""
     asked: list[tuple[str, str]] = field(default_factory=list)
+    waited_s: float = 0.0
+    """The sum of the timeouts of the calls that it has not answered."""
 
     async def call(self, verb, arguments, *, timeout_s, data=None):
         self.asked.append((arguments["mode"], arguments.get("ask", "")))
         run = CommandRun(self.node, verb, "", 0.0, 0)
         if not self.answers:
+            self.waited_s += timeout_s
             return HostAnswer(Outcome.TIMED_OUT, None, {}, run)
         if arguments["mode"] == "remove" and self.keeps:
             return HostAnswer(Outcome.OK, 11, {"reason": ("it is still here",)}, run)

@@ -15,7 +15,7 @@ from failoverd.core.failover.displaced import is_displaced
 from failoverd.core.policy import Policy
 from failoverd.core.state import states
 from failoverd.core.state.effects import CloseTarget, Redirect
-from failoverd.core.state.jobs import restart_job
+from failoverd.core.state.jobs import Job, restart_job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import TARGET_DOWN, EffectFailed, Result
 
@@ -37,6 +37,15 @@ def redirect_effects(machine: Machine) -> tuple[Redirect, ...]:
         for name in machine.targets_to_redirect
         if machine.targets[name].retry_at is None
     )
+
+
+def hosts_presumed_lost(machine: Machine) -> frozenset[NodeName]:
+    """Return the nodes whose hosts must not hold up the redirect that follows a promotion.
+
+    They were fenced from outside, and have not been reached since.
+    """
+    unreached = (node for node, job in machine.jobs.items() if job.job is Job.OWED_GUARD)
+    return frozenset(unreached if machine.is_redirecting else ())
 
 
 def close_effects(

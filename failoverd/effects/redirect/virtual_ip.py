@@ -19,6 +19,9 @@ from failoverd.core.state.jobs import TargetReport
 from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectTarget
 from failoverd.transport.host import HostAnswer
 
+LOST_HOST_TIMEOUT_S = 0.25
+"""How long applications wait for a probe of a host that is presumed to be lost."""
+
 
 def _has_address(answer: HostAnswer) -> bool:
     return answer.done and answer.field("verdict") == "here"
@@ -117,12 +120,17 @@ class VirtualIp(RedirectTarget):
         context = attempt.context
         strays = [] if self._is_shared(attempt) else [context.memory.primary]
         nodes = sorted(node for node in context.nodes if self.can_be_on(node) or node in strays)
-        answers = await asyncio.gather(*(self._call(node, attempt, mode="look") for node in nodes))
+        answers = await asyncio.gather(*(self._probe(node, attempt) for node in nodes))
         return {
             node: answer
             for node, answer in zip(nodes, answers, strict=True)
             if self.can_be_on(node) or _has_address(answer)
         }
+
+    async def _probe(self, node: NodeName, attempt: RedirectAttempt) -> HostAnswer:
+        if node in attempt.context.presumed_lost:
+            attempt = replace(attempt, timeout_s=LOST_HOST_TIMEOUT_S)
+        return await self._call(node, attempt, mode="look")
 
     def _is_shared(self, attempt: RedirectAttempt) -> bool:
         """Return whether another target has the same address, as separate networks allow."""

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from failoverd.cli.status import status_screen
 from failoverd.core.facts.cluster import Evidence, Instant, Look, NodeName, Outcome, TargetName
-from failoverd.core.failover.redirection import agent_check_answer, close_effects
+from failoverd.core.failover.redirection import agent_check_answer, close_effects, hosts_presumed_lost
 from failoverd.core.policy import TargetPolicy
 from failoverd.core.reporting.journal_entry import EntryKind, journal_entry
 from failoverd.core.state.effects import (
@@ -23,7 +23,7 @@ from failoverd.core.state.effects import (
     Unfence,
 )
 from failoverd.core.state.events import Observed, Replied
-from failoverd.core.state.jobs import TargetReport, after_closing
+from failoverd.core.state.jobs import Job, NodeJob, TargetReport, after_closing
 from failoverd.core.state.results import (
     EffectFailed,
     Promoted,
@@ -110,6 +110,14 @@ def test_settling_ends_when_all_targets_are_redirected():
     assert daemon.state.done == {POOLER}
     assert asked(daemon) == [PROXY]
     assert isinstance(answer(daemon, PROXY, REDIRECTED).state, Watching)
+
+
+def test_unreached_host_is_presumed_lost_only_until_settling_ends():
+    stopped = settling().machine
+    unreached = replace(stopped, jobs={PG1: NodeJob(Job.OWED_GUARD, stopped.epoch)})
+    assert hosts_presumed_lost(unreached) == {PG1}
+    assert not hosts_presumed_lost(stopped)
+    assert not hosts_presumed_lost(replace(unreached, state=Watching()))
 
 
 def test_no_redirect_before_confirmation():

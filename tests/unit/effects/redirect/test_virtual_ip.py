@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.config import redirect_section
-from failoverd.core.facts.cluster import TargetName
+from failoverd.core.facts.cluster import Epoch, TargetName
+from failoverd.core.state.effects import Redirect
 from failoverd.core.state.results import EffectFailed, Redirected
-from failoverd.effects.redirect.redirect import look_at
+from failoverd.effects.redirect.redirect import look_at, redirect
 from failoverd.effects.redirect.virtual_ip import VirtualIp
 from tests.support.builders import PG1, PG2
 from tests.support.fake_targets import HOSTS, WAY, FakeHost, led, world
@@ -38,6 +39,14 @@ async def test_new_host_sends_arp_probe_only_if_old_host_is_unreachable():
     hosts = {PG1: FakeHost(PG1), PG2: FakeHost(PG2)}
     await led(VIP, hosts)
     assert ("add", "no") in hosts[PG2].asked
+
+
+async def test_lost_host_is_awaited_briefly_and_the_network_is_still_probed():
+    hosts = {PG1: FakeHost(PG1, has=True, answers=False), PG2: FakeHost(PG2)}
+    context = replace(world(VIP, hosts), presumed_lost=frozenset({PG1}))
+    assert isinstance(await redirect(Redirect(PG2, WAY, Epoch(3), 1), context), Redirected)
+    assert 0 < hosts[PG1].waited_s < 1
+    assert ("add", "yes") in hosts[PG2].asked
 
 
 async def test_address_on_two_hosts_does_not_count_as_redirected():
