@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from failoverd.config.models import Cluster
 from failoverd.config.policy import node_settings
@@ -14,13 +14,17 @@ from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 from failoverd.text import listed
 
-CHECK_TIMING = "inter 1s fastinter 500ms fall 3 rise 1"
+CHECK_TIMING = "inter 500ms fastinter 200ms downinter 250ms fall 6 rise 1"
 """How often HAProxy checks a node, and how many results change its state.
 
 One pass admits a new primary, because it passes only once failoverd has confirmed it. Removing a
-node ends its sessions, so that takes three failures. `timeout check` keeps a slow answer from
-counting as one: without it, the interval would also be the time limit.
+node ends its sessions, so that takes six failures. They take 1 s if the node says no, and over 3 s
+if packets are lost, because `inter` is also the timeout for connecting. `timeout check` keeps a
+slow answer from counting as a failure.
 """
+
+COSTLY_CHECK_TIMING = "inter 1s downinter 1s"
+"""What differs for a host that starts a service for each check."""
 
 _SECTION = """\
 listen {name}
@@ -42,6 +46,7 @@ class Check:
     port: int
     address: str = ""
     """The address, if it is not that of the node's server."""
+    is_costly: bool = field(default=False, compare=False)
 
 
 def check_on(host: Found, listens_on: str) -> Check:
@@ -51,7 +56,7 @@ def check_on(host: Found, listens_on: str) -> Check:
     # Behind NAT, the login's own address is reached under the node's. A loopback address would
     # make the balancer ask its own host about every node.
     is_usual = address in (*EVERY_ADDRESS, host.machine.own_address) or _is_loopback(address)
-    return Check(int(port), "" if is_usual else address)
+    return Check(int(port), "" if is_usual else address, is_costly=not host.python)
 
 
 def _is_loopback(address: str) -> bool:
@@ -74,7 +79,8 @@ def planned_checks(plan: Sequence[Step], servers: Sequence[Member]) -> dict[str,
 def server_line(cluster: Cluster, node: str, check: Check) -> str:
     host, port = _bracketed(cluster.nodes[node].host), node_settings(cluster, node).postgres.port
     address = f" addr {_bracketed(check.address)}" if check.address else ""
-    return f"    server {node} {host}:{port} check{address} port {check.port}"
+    timing = f" {COSTLY_CHECK_TIMING}" if check.is_costly else ""
+    return f"    server {node} {host}:{port} check{address} port {check.port}{timing}"
 
 
 def _bracketed(host: str) -> str:
@@ -106,8 +112,8 @@ def addition_advice(cluster: Cluster, node: str, host: Found, primary: Member) -
     """Yield what a load balancer needs in order to reach a new node, if the cluster has one."""
     served = cluster.health_checks
     if primary.host.health_address:
-        check = Check(check_on(primary.host, primary.host.health_address).port)
-        check = check_on(host, host.health_address) if host.health_address else check
+        usual_port = primary.host.health_address.rpartition(":")[2]
+        check = check_on(host, host.health_address or usual_port)
     elif served is None:
         return
     elif node in served.ports:

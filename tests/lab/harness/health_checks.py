@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import csv
 import json
+import re
 import sys
 from pathlib import Path
 
 from tests.lab.harness.host import Host, wait_until_listening
 from tests.lab.harness.lab import MONITOR_ADDRESS, Lab
 from tests.lab.harness.machine import run
+from tests.support.waiting import wait_until
 
 CLIENT = Path(__file__).with_name("check_client.py")
 PORT = 8008
@@ -64,6 +66,23 @@ def send_checks(
 
 def status_of(source: Host, server: Host, path: str) -> int:
     return send_checks(source, server.address, path)[0][0]
+
+
+class PrintedProxy(Host):
+    """HAProxy with only the configuration that `setup` has printed."""
+
+    def __init__(self, lab: Lab, setup_output: str, number: int = 1) -> None:
+        super().__init__(f"proxy{number}", f"192.0.2.5{number}", lab.directory / f"proxy{number}")
+        lab.connected(self)
+        (configuration,) = re.findall(r"(?m)^listen main\n(?:    .*\n)+", setup_output)
+        self.run(["tee", "/etc/haproxy.cfg"], input=configuration)
+        command = "setsid haproxy -f /etc/haproxy.cfg >/run/haproxy.log 2>&1 </dev/null &"
+        self.run(["sh", "-c", command])
+        wait_until(lambda: " is DOWN" in self.log_text, 30, "HAProxy has checked the standby")
+
+    @property
+    def log_text(self) -> str:
+        return self.run(["cat", "/run/haproxy.log"], check=False).stdout
 
 
 class PatroniStyleProxy(Host):

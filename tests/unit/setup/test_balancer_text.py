@@ -23,6 +23,16 @@ def primary_with(address):
     return replace(primary, host=replace(primary.host, health_address=address))
 
 
+def standby_host(python="/usr/bin/python3"):
+    return replace(pair()[1].host, python=python)
+
+
+def test_host_without_python_is_checked_less_often():
+    check = balancer_text.check_on(standby_host(python=""), "8008")
+    line = balancer_text.server_line(cluster_with(), "pg2", check)
+    assert line.endswith(" port 8008 inter 1s downinter 1s")
+
+
 def test_manual_shows_the_configuration_that_setup_prints():
     section = balancer_text.haproxy_section("main", cluster_with(), {"pg1": Check(8008)})
     assert f"```\n{section}\n```" in (ROOT / "docs/load-balancers.md").read_text()
@@ -39,7 +49,7 @@ def test_manual_shows_the_configuration_that_setup_prints():
     ],
 )
 def test_server_line_has_the_nodes_own_addresses_and_ports(node, listens_on, expected):
-    check = balancer_text.check_on(pair()[1].host, listens_on)
+    check = balancer_text.check_on(standby_host(), listens_on)
     line = balancer_text.server_line(cluster_with(node), "pg2", check)
     assert line == f"    server pg2 {expected}"
 
@@ -55,7 +65,7 @@ def test_server_line_has_the_nodes_own_addresses_and_ports(node, listens_on, exp
 )  # fmt: skip
 def test_new_node_is_checked_like_the_others(responder, more, expected):
     cluster, primary = cluster_with(more=more), primary_with(responder)
-    assert [*balancer_text.addition_advice(cluster, "pg2", pair()[1].host, primary)][
+    assert [*balancer_text.addition_advice(cluster, "pg2", standby_host(), primary)][
         -1:
     ] == expected
 

@@ -1,0 +1,126 @@
+"""With the configuration that `setup` prints, HAProxy keeps the sessions of a working primary."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import time
+
+import pytest
+from failoverd.setup.balancer_text import Check, haproxy_section
+
+from failoverd.config.models import Cluster
+from failoverd.setup.health_responder import ACCOUNT
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.health_checks import PORT, PrintedProxy, status_of
+from tests.lab.harness.powered import DebianServer
+from tests.lab.harness.server import APPLICATION_ROLE
+from tests.support.releases import BEFORE_SCHEMA_7, package_before
+from tests.systemd.machine import COMMAND
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(600)]
+
+BALANCER = ("--applications", "balancer")
+SERVICE = "failoverd-health.service"
+
+
+@contextlib.contextmanager
+def session_kept(site, proxy):
+    """Fail if a session through HAProxy ends. Yield a function that checks it on the way."""
+    ledger = site.lab.app.start_ledger([proxy], rate=20, connect_timeout_s=10, write_timeout_s=60)
+    query = f"select pid from pg_stat_activity where usename = '{APPLICATION_ROLE}'"
+    backend = site.servers[0].sql(query)
+
+    def check():
+        ledger.wait_for(50, 60)
+        assert "pg1 is DOWN" not in proxy.log_text
+        assert site.servers[0].sql(query) == backend
+
+    yield check
+    check()
+    ledger.stop()
+
+
+def installed_files(server):
+    find = ["find", "/etc/systemd", "/usr/local/libexec", "-name", "failoverd-health*"]
+    paths = server.run(find).stdout.split()
+    return {path.rpartition("failoverd-health")[2] for path in paths}
+
+
+def test_session_survives_packet_loss_a_killed_responder_and_a_starved_host(lab):
+    site = FailoverdSite(lab, 1, DebianServer)
+    site.create_cluster()
+    site.run_setup(*BALANCER)
+    site.monitor.systemctl("stop", "failoverd")
+    proxy, pg1 = PrintedProxy(lab, site.setup_output), site.servers[0]
+    with session_kept(site, proxy) as check:
+        for seconds in (1, 2, 2):
+            with lab.network.blackout([pg1]):
+                time.sleep(seconds)
+            check()
+        for host in (pg1, proxy):
+            lab.link_down(host)
+            time.sleep(2)
+            lab.link_up(host)
+            check()
+
+        pg1.systemctl("kill", "--signal=KILL", SERVICE)
+        check()
+
+        # Forty busy backends share a tenth of a core with the responder, across three renewals.
+        pg1.limit_cpu(0.1)
+        busy = [
+            "psql",
+            "-Xc",
+            "set statement_timeout = '30s'",
+            "-c",
+            "do 'begin loop end loop; end'",
+        ]
+        for client in [pg1.spawn(busy, user="postgres") for _ in range(40)]:
+            assert "statement timeout" in client.communicate(timeout=200)[0]
+        pg1.limit_cpu(None)
+
+
+def test_session_survives_an_upgrade_of_the_responder_and_the_removal_of_python(lab):
+    site = FailoverdSite(lab, 1, DebianServer)
+    site.create_cluster()
+    monitor, (pg1, pg2) = site.monitor, site.servers
+    shutil.copytree(package_before(BEFORE_SCHEMA_7), monitor.path("/opt/earlier"))
+    monitor.path("/opt/earlier").chmod(0o755)
+    command = monitor.path("/usr/local/bin/failoverd")
+    command.write_text(COMMAND.replace("=/opt/failoverd:", "=/opt/earlier:"))
+    site.run_setup(*BALANCER)
+    per_request, resident = {"", ".socket", "@.service"}, {"", ".py", ".socket", ".service"}
+    assert installed_files(pg1) == per_request
+    command.write_text(COMMAND)
+    monitor.systemctl("restart", "failoverd")
+
+    cluster = Cluster.model_validate(site._cluster_section)
+    proxy = PrintedProxy(lab, haproxy_section("main", cluster, {"pg1": Check(PORT)}) + "\n")
+    with session_kept(site, proxy) as check:
+        site.repeat_setup(*BALANCER)
+        assert installed_files(pg1) == installed_files(pg2) == resident
+        check()
+
+        # A later release has another program.
+        old_pid = pg1.show("MainPID", SERVICE)
+        pg1.run(["sh", "-c", "echo >>/usr/local/libexec/failoverd-health.py"])
+        site.repeat_setup(*BALANCER)
+        check()
+        assert pg1.show("MainPID", SERVICE) not in (old_pid, "0")
+
+        pg1.run(["rm", "/usr/bin/python3"])
+        pg1.systemctl("restart", SERVICE)
+        assert [status_of(proxy, pg1, path) for path in ("/primary", "/replica")] == [200, 503]
+        check()
+
+        site.repeat_setup(*BALANCER)
+        assert (installed_files(pg1), installed_files(pg2)) == (per_request, resident)
+        assert f"{pg1.address}:5432 check port 8008 inter 1s" in site.setup_output
+        assert f"{pg2.address}:5432 check port 8008\n" in site.setup_output
+
+    monitor.failoverd("setup", "--undo", "--yes", timeout_s=300)
+    for server in site.servers:
+        assert installed_files(server) == set()
+        assert server.run(["id", ACCOUNT], check=False).returncode != 0
+        assert "failoverd-health" not in server.systemctl("list-units", "--failed")
