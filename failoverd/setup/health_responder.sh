@@ -27,6 +27,7 @@ MAX_READS=64
 SILENCE_MS=10000 # a byte limit relies on the upstream's last message for this long
 CACHE_MS=10000  # the role and the synchronous state are reused for this long
 FAILURE_MS=4000 # a lasting failure is reused for this long
+PRIMARY_MS=$CACHE_MS CONNECT_S=2 STATEMENT_S=1 # see allow_for_overload
 STANDBY_MS=60000 # a standby fails the primary check for this long without a query
 REFUSAL_MS=500 # a refused connection is reused for this long; a timeout takes longer, so it never is
 LASTING_FAILURES=3
@@ -173,8 +174,8 @@ parse_lag() {
 query() {
 	query_host=$1 query_port=$2
 	shift 2
-	PGCONNECT_TIMEOUT=2 PGAPPNAME=failoverd-health PGPASSFILE=$passfile PGGSSENCMODE=disable \
-		PGOPTIONS='-c statement_timeout=1s -c search_path=pg_catalog -c default_transaction_read_only=on -c default_transaction_isolation=read\ committed' \
+	PGCONNECT_TIMEOUT=$CONNECT_S PGAPPNAME=failoverd-health PGPASSFILE=$passfile PGGSSENCMODE=disable \
+		PGOPTIONS="-c statement_timeout=${STATEMENT_S}s"' -c search_path=pg_catalog -c default_transaction_read_only=on -c default_transaction_isolation=read\ committed' \
 		exec "$bin_dir/psql" -XAtqw -v ON_ERROR_STOP=1 -h "$query_host" -p "$query_port" -U "$role" -d postgres "$@" 2>/dev/null
 }
 
@@ -237,13 +238,12 @@ read_role_from_processes() {
 	"$bin_dir/pg_isready" -q -t 1 -h "$socket_dir" -p "$port" -U "$role" -d postgres </dev/null 2>/dev/null ||
 		fail 'PostgreSQL does not accept connections'
 	if find_process walwriter; then
-		ROLE=primary
+		ROLE=primary LIFETIME_MS=$PRIMARY_MS
 	elif find_process walreceiver; then
-		ROLE=replica HAS_STREAMED=t
+		ROLE=replica HAS_STREAMED=t LIFETIME_MS=$FAILURE_MS
 	else
 		fail 'PostgreSQL refused the connection of the health check'
 	fi
-	LIFETIME_MS=$FAILURE_MS
 }
 
 # Set TITLE to the title of a process of the server's unit, or fail if there is no such process.
@@ -261,7 +261,7 @@ is_recent() { [ "$((NOW_MS + MARGIN_MS - $1))" -le "$2" ]; }
 # note_role TIME: set ROLE_PROCESS and LIFETIME_MS for a role that was queried at that time.
 note_role() {
 	case $ROLE:$CHECK:$HAS_STREAMED in
-	primary:*) ROLE_PROCESS=walwriter valid_ms=$CACHE_MS ;;
+	primary:*) ROLE_PROCESS=walwriter valid_ms=$PRIMARY_MS ;;
 	replica:primary:*) ROLE_PROCESS=startup valid_ms=$STANDBY_MS ;;
 	replica:*:t) ROLE_PROCESS=startup valid_ms=$CACHE_MS ;;
 	replica:*) ROLE_PROCESS=startup valid_ms=$FAILURE_MS ;;
@@ -462,7 +462,15 @@ check_role() {
 	LIFETIME_MS=0 # replication changes all the time, so each request is judged anew
 }
 
+# On an overloaded host a login can take many seconds, and failing the primary check would end every
+# session. Under health_server.py, its renewal therefore starts early and may take long.
+allow_for_overload() {
+	PRIMARY_MS=30000 RENEW_MS=15000
+	[ "$MARGIN_MS" = 0 ] || MARGIN_MS=$RENEW_MS CONNECT_S=15 STATEMENT_S=10
+}
+
 run_check() {
+	[ "$PRINTS_FACTS:$CHECK" != yes:primary ] || allow_for_overload
 	read -r uptime _ </proc/uptime
 	NOW_MS=$((${uptime%.*} * 1000 + (1${uptime#*.} - 100) * 10))
 	case $MAX_BYTES$MAX_MS$STREAMING:$CHECK in

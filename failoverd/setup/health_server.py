@@ -30,8 +30,9 @@ MAX_SCRIPTS, MAX_SCRIPTS_PER_SOURCE = 16, 8
 MAX_UNFINISHED_REQUESTS = 256
 MAX_ANSWERS = 64
 MAX_REQUEST_BYTES = 4096
-TIMEOUT_S = 6
-"""The time limit for sending a request, and for one run of the script."""
+REQUEST_TIMEOUT_S = 6
+SCRIPT_TIMEOUT_S = 30
+"""An answer that comes too late for its own client can still serve the next one."""
 
 _CLEANUP_INTERVAL_S = 0.5
 _FIRST_SYSTEMD_DESCRIPTOR = 3
@@ -209,7 +210,7 @@ class Server:
     def _drop_slow_clients(self) -> None:
         while self._unfinished and (
             len(self._unfinished) > MAX_UNFINISHED_REQUESTS
-            or now_s() - self._unfinished[0].began_at > TIMEOUT_S
+            or now_s() - self._unfinished[0].began_at > REQUEST_TIMEOUT_S
         ):
             connection = self._unfinished.pop(0).connection
             self._selector.unregister(connection)
@@ -220,7 +221,7 @@ class Server:
         for run in self._runs[:]:
             if run.pipe.closed and run.process.poll() is not None:
                 self._runs.remove(run)
-            elif now_s() - run.began_at > TIMEOUT_S:
+            elif now_s() - run.began_at > SCRIPT_TIMEOUT_S:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(run.process.pid, signal.SIGKILL)
 

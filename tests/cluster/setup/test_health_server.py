@@ -42,7 +42,7 @@ class Responder(contextlib.ExitStack):
         return self._runs.read_text().split()
 
     def send(self, data, source="127.0.0.1"):
-        connection = self.enter_context(socket.create_connection(self._address, 20, (source, 0)))
+        connection = self.enter_context(socket.create_connection(self._address, 50, (source, 0)))
         connection.sendall(data)
         return connection
 
@@ -104,7 +104,7 @@ def test_hung_postmaster_fails_once_the_answer_expires_and_passes_when_it_resume
         assert responder.status("/primary") == 200
         os.kill(pid, signal.SIGSTOP)
         try:
-            wait_until(lambda: responder.status("/primary") == 503, "the check fails")
+            wait_until(lambda: responder.status("/primary") == 503, "the check fails", 45)
         finally:
             os.kill(pid, signal.SIGCONT)
         assert responder.status("/primary") == 200
@@ -131,7 +131,7 @@ def test_answer_without_a_lifetime_or_with_an_unknown_fact_is_not_repeated(tmp_p
 
 @pytest.mark.long
 def test_slow_clients_and_scripts_delay_nobody_and_are_ended(tmp_path):
-    program = f"! grep -q slow || sleep 30; printf 'expires 0\\n\\n{OK}'"
+    program = f"! grep -q slow || sleep 90; printf 'expires 0\\n\\n{OK}'"
     with Responder(tmp_path, program) as responder:
         began = time.monotonic()
         silent = [responder.send(b"") for _ in range(health_server.MAX_UNFINISHED_REQUESTS + 1)]
@@ -141,7 +141,7 @@ def test_slow_clients_and_scripts_delay_nobody_and_are_ended(tmp_path):
         assert responder.status("/") == 200
         split.sendall(b"\n")
         assert status_of(split.recv(4096)) == 200
-        assert time.monotonic() - began < health_server.TIMEOUT_S
+        assert time.monotonic() - began < health_server.REQUEST_TIMEOUT_S
         assert {connection.recv(1) for connection in (*silent, *stuck)} == {b""}
         assert len(responder.runs) == health_server.MAX_SCRIPTS_PER_SOURCE + 2
         assert responder.status("/", "127.0.0.2") == 200

@@ -67,12 +67,12 @@ def test_session_survives_packet_loss_a_killed_responder_and_a_starved_host(lab)
         pg1.systemctl("kill", "--signal=KILL", SERVICE)
         check()
 
-        # Forty busy backends share a tenth of a core with the responder, across three renewals.
+        # Forty busy backends share a tenth of a core with the responder, across several renewals.
         pg1.limit_cpu(0.1)
         busy = [
             "psql",
             "-Xc",
-            "set statement_timeout = '30s'",
+            "set statement_timeout = '60s'",
             "-c",
             "do 'begin loop end loop; end'",
         ]
