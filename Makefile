@@ -202,7 +202,7 @@ soak-once: .venv/ready ## run each soak action once (about three minutes)
 ##@ Benchmarks
 .PHONY: bench bench-failover bench-unattended bench-sites bench-storms bench-production bench-add bench-keeper
 .PHONY: bench-restart bench-idle bench-health bench-slots bench-salvage bench-switchover bench-scale bench-scale-once
-.PHONY: bench-once
+.PHONY: bench-once bench-routes
 
 PAGE ?= docs/performance.md
 BENCHMARKS := failover sites slots switchover restart salvage keeper add health idle scale storms unattended
@@ -238,8 +238,11 @@ bench-restart: .venv/ready ## compare the write outage of `failoverd restart` wi
 bench-idle: .venv/ready ## measure the CPU cost of monitoring a healthy cluster, compared with Patroni; updates docs/performance.md (root)
 	$(BIN)/python -m bench.idle --trials $(or $(TRIALS),5) --write $(PAGE)
 
+bench-routes: .venv/ready ## outages through HAProxy, PgBouncer and a virtual IP; updates docs/performance.md (root)
+	$(BIN)/python -m bench.routes --trials $(or $(TRIALS),5) --write $(PAGE)
+
 bench-health: .venv/ready ## response time and CPU cost of health checks, beside Patroni's; updates docs/performance.md (root)
-	$(BIN)/python -m bench.health_checks --checks $(or $(CHECKS),10) --write $(PAGE)
+	$(BIN)/python -m bench.health_checks --checks $(or $(CHECKS),15) --write $(PAGE)
 
 bench-slots: .venv/ready ## measure what keeping a logical slot adds to the outage of a crash; updates docs/performance.md (root; MAJORS="16 18")
 	$(BIN)/python -m bench.slots --trials $(or $(TRIALS),5) $(if $(MAJORS),--majors $(MAJORS)) --write $(PAGE)

@@ -1,6 +1,6 @@
 """Measure the response time and CPU cost of health checks on a database host, beside Patroni's.
 
-Requires root and an otherwise idle machine. Both clusters run at the same time, and the whole run
+Requires root and an otherwise idle machine. All clusters run at the same time, and the whole run
 takes under three minutes.
 
 CPU is what all processes on the checked host use, including systemd and PostgreSQL, minus what they
@@ -14,40 +14,48 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import math
+import statistics
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import NamedTuple
 
 from bench import patroni
 from bench.idle import cpu_s
-from bench.page import medians, write
+from bench.page import write
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.health_checks import send_checks
 from tests.lab.harness.host import Host
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.powered import DebianServer
 
+
+class Check(NamedTuple):
+    title: str
+    server: int
+    path: str
+    per_s: int
+    status: int
+
+
 CHECKS = (
-    (0, "/primary"), (1, "/replica"), (1, "/replica?lag=16MB"), (1, "/replica?lag=5s"),
-    (1, "/async"),
-)  # fmt: skip
-"""The server index and URL path of each measured check. The other paths do the same work."""
+    Check("the primary", 0, "/primary", 4, 200),
+    Check("a standby", 1, "/primary", 8, 503),
+    Check("`?lag=16MB`", 1, "/replica?lag=16MB", 1, 200),
+)
+"""The first two rates are those of two HAProxies with the configuration that `setup` prints."""
 
 BASELINE_S = 10
-HEAD = (
-    "| responder | check | median | 99th percentile | CPU, of one core |",
-    "|---|---|---|---|---|",
-)
-PAGE_COLUMNS = {0: "responder", 2: "response", 4: "CPU"}
 
 
-def failoverd_pair(lab: Lab) -> Sequence[Host]:
+def failoverd_pair(lab: Lab, *, has_python: bool = True) -> Sequence[Host]:
     """Return the client's host, the primary and the standby."""
     site = FailoverdSite(lab, 1, DebianServer)
     site.create_cluster()
+    for server in () if has_python else site.servers:
+        server.run(["rm", "/usr/bin/python3"])
     site.run_setup("--health-port", "8008")
     site.monitor.systemctl("stop", "failoverd")
     return [site.monitor, *site.servers]
@@ -60,6 +68,7 @@ def patroni_pair(lab: Lab) -> Sequence[Host]:
 
 RESPONDERS: Mapping[str, Callable[[Lab], Sequence[Host]]] = {
     "failoverd": failoverd_pair,
+    "without Python": lambda lab: failoverd_pair(lab, has_python=False),
     "Patroni": patroni_pair,
 }
 
@@ -73,36 +82,25 @@ def total_cpu_s(host: Host) -> float:
             continue
 
 
-def row(responder: str, check: str, times_ms: Sequence[float], percent: float) -> str:
-    ordered = sorted(times_ms)
-    median, p99 = (ordered[math.ceil(share * len(ordered)) - 1] for share in (0.5, 0.99))
-    return f"| {responder} | {check} | {median:.1f} ms | {p99:.1f} ms | {max(0, percent):.1f} % |"
-
-
-def rows(responder: str, hosts: Sequence[Host], seconds: int) -> Iterator[str]:
+def cells(hosts: Sequence[Host], seconds: int) -> Iterator[str]:
+    """Yield the median response time and the share of a core for each check."""
     client, *servers = hosts
     before = [total_cpu_s(server) for server in servers]
     time.sleep(BASELINE_S)
     idle = [
         (total_cpu_s(host) - cpu) / BASELINE_S for host, cpu in zip(servers, before, strict=True)
     ]
-    all_ms, percents = list[float](), list[float]()
-    for index, path in CHECKS:
-        if responder == "Patroni" and path.endswith("5s"):
-            continue
+    for _, index, path, per_s, expected in CHECKS:
         server = servers[index]
         send_checks(client, server.address, path)  # A balancer's very first check is not typical.
         time.sleep(0.5)
         cpu_before, began = total_cpu_s(server), time.monotonic()
-        answers = send_checks(client, server.address, path, count=seconds, per_s=1)
+        answers = send_checks(client, server.address, path, count=seconds * per_s, per_s=per_s)
         time.sleep(0.3)  # The responder may still be refreshing its cached results.
         used_s = total_cpu_s(server) - cpu_before - idle[index] * (time.monotonic() - began)
-        assert {status for status, _ in answers} == {200}, (path, answers)
-        times_ms = [duration_s * 1000 for _, duration_s in answers]
-        all_ms += times_ms
-        percents.append(used_s / seconds * 100)
-        yield row(responder, f"`{path}`", times_ms, percents[-1])
-    yield row(responder, "all", all_ms, sum(percents) / len(percents))
+        assert {status for status, _ in answers} == {expected}, (path, answers)
+        median_ms = statistics.median(duration_s for _, duration_s in answers) * 1000
+        yield f"{median_ms:.1f} ms, {max(0, used_s) / seconds * 100:.1f} %"
 
 
 def measure(responders: Sequence[str], seconds: int) -> list[str]:
@@ -113,8 +111,12 @@ def measure(responders: Sequence[str], seconds: int) -> list[str]:
             lab = stack.enter_context(Lab.start(Path(directory)))
             clusters[responder] = RESPONDERS[responder](lab)
         with ThreadPoolExecutor() as pool:
-            tables = pool.map(lambda name: list(rows(name, clusters[name], seconds)), responders)
-            return [line for table in tables for line in table]
+            columns = list(pool.map(lambda name: list(cells(clusters[name], seconds)), responders))
+    lines = [f"| check | per second | {' | '.join(responders)} |"]
+    lines.append("|---" * (2 + len(responders)) + "|")
+    for check, *results in zip(CHECKS, *columns, strict=True):
+        lines.append(f"| {check.title} | {check.per_s} | {' | '.join(results)} |")
+    return lines
 
 
 def main() -> None:
@@ -126,10 +128,10 @@ def main() -> None:
     has_patroni = not options.without_patroni and patroni.is_installed()
     responders = [name for name in RESPONDERS if name != "Patroni" or has_patroni]
     lines = measure(responders, options.seconds)
-    print(*HEAD, *lines, sep="\n")
+    print(*lines, sep="\n")
     if options.write is not None:
-        table = medians([*HEAD, *(line for line in lines if "| all |" in line)], PAGE_COLUMNS)
-        write(options.write, f"{table}\n\nTrials: {options.seconds} for each path.", "health")
+        trials = f"Trials: {options.seconds} or more of each check."
+        write(options.write, "\n".join([*lines, "", trials]), "health")
 
 
 if __name__ == "__main__":

@@ -7,9 +7,9 @@ import shutil
 import time
 
 import pytest
-from failoverd.setup.balancer_text import Check, haproxy_section
 
 from failoverd.config.models import Cluster
+from failoverd.setup.balancer_text import Check, haproxy_section
 from failoverd.setup.health_responder import ACCOUNT
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.health_checks import PORT, PrintedProxy, status_of

@@ -6,7 +6,11 @@ from dataclasses import replace
 
 from failoverd.cli.status import status_screen
 from failoverd.core.facts.cluster import Evidence, Instant, Look, NodeName, Outcome, TargetName
-from failoverd.core.failover.redirection import agent_check_answer, close_effects, hosts_presumed_lost
+from failoverd.core.failover.redirection import (
+    agent_check_answer,
+    close_effects,
+    hosts_presumed_lost,
+)
 from failoverd.core.policy import TargetPolicy
 from failoverd.core.reporting.journal_entry import EntryKind, journal_entry
 from failoverd.core.state.effects import (

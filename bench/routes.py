@@ -1,0 +1,132 @@
+"""Measure the outage of clients that reach the primary by different routes. Requires root.
+
+One pair, as `setup` installs it, has four clients at once. The direct one keeps a session on each
+node, so it shows the shortest possible outage. The others go through HAProxy with the configuration
+that `setup` prints, through PgBouncer and through a virtual IP. They give up on a silent connection
+after 2 s.
+
+    python -m bench.routes [--trials 5] [--write docs/performance.md]
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import os
+import random
+import statistics
+import tempfile
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from bench.page import medians, write
+from tests.lab.harness import pooler
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.health_checks import PrintedProxy
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.ledger import Ledger
+from tests.lab.harness.powered import DebianServer
+
+VIRTUAL_IP = "192.0.2.100"
+SUDO_RULE = "postgres ALL=(root) NOPASSWD: /usr/sbin/ip, /usr/bin/arping"
+BALANCER = ("--applications", "balancer")
+NO_WAITING = {"failover": {"cooldown": "0s"}, "rejoin_delay": "1s"}
+CLIENT = {"rate": 20, "connect_timeout_s": 2, "write_timeout_s": 2, "reconnect_pause_s": 0.05}
+FAULTS: Mapping[str, Callable[[FailoverdSite], object]] = {
+    "switchover": lambda site: site.monitor.failoverd("switchover", "--yes", timeout_s=120),
+    "crash": lambda site: site.kill_postmasters(site.primary),
+    "lost host": lambda site: site.power_off(site.primary),
+}
+
+
+class Server(DebianServer):
+    """A host that can change the addresses in its own network namespace."""
+
+    container_options = ("--capability=CAP_NET_ADMIN",)
+
+
+def add_routes(site: FailoverdSite) -> dict[str, str]:
+    """Put the proxies and the virtual IP in front of the cluster, and return their addresses."""
+    lab, monitor = site.lab, site.monitor
+    haproxy = PrintedProxy(lab, site.setup_output)
+    monitor.run(["sh", "-c", "ssh-keygen -yf $0 >$0.pub", "/etc/failoverd/id_ed25519"])
+    pooler.Pooler(lab, monitor=monitor).start()
+    virtual_ip = {"virtual_ip": {"address": f"{VIRTUAL_IP}/24", "interface": "eth0"}}
+    redirect = [pooler.target(lab, monitor), virtual_ip]
+    owner = (monitor.etc / "password").stat()
+    os.chown(monitor.etc / "pooler", owner.st_uid, owner.st_gid)
+    for server in site.servers:
+        server.may_sudo(SUDO_RULE)
+    site.reconfigure({"redirect": redirect, **NO_WAITING})
+    # The host program moves only the addresses that `setup` has seen. The closing readiness check
+    # may run before the daemon has added this one.
+    monitor.failoverd("setup", "--yes", check=False, timeout_s=300)
+    site.sync()
+    return {"HAProxy": haproxy.address, "PgBouncer": pooler.ADDRESS, "virtual IP": VIRTUAL_IP}
+
+
+def wait_for_commits(site: FailoverdSite, clients: Mapping[str, Ledger]) -> None:
+    since = time.time()
+    for route, client in clients.items():
+        site.wait(lambda c=client: len(c.commits_since(since)) > 2, f"{route} has commits", 60)
+
+
+def longest_gap_s(client: Ledger, since: float) -> float:
+    times = [since, *(commit.at for commit in client.commits_since(since))]
+    return max(later - earlier for earlier, later in itertools.pairwise(times))
+
+
+def trial(site: FailoverdSite, clients: Mapping[str, Ledger], fault: str) -> list[float]:
+    """Return the outage of each client, and leave the cluster ready for the next trial."""
+    site.wait(lambda: not site.status()["switchover_obstacles"], "the standby could take over")
+    wait_for_commits(site, clients)
+    time.sleep(1 + random.random())  # Pick a moment in the polling cycles.
+    old, since = site.primary, time.time()
+    FAULTS[fault](site)
+    site.wait(lambda: site.primary is not old, "the standby has taken over", 60)
+    wait_for_commits(site, clients)
+    site.power_on(old)
+    site.wait_until_protected()
+    site.assert_never_two_primaries(since)
+    outages = [longest_gap_s(client, since) for client in clients.values()]
+    print(fault, *(f"{outage:.2f}" for outage in outages), flush=True)
+    site.monitor.failoverd("ack", check=False)
+    return outages
+
+
+def measure(lab: Lab, trials: int) -> list[str]:
+    """Return the table of median and longest outages."""
+    site = FailoverdSite.build(lab, kind=Server, setup_options=BALANCER)
+    clients = {"direct": site.application}
+    for route, address in add_routes(site).items():
+        # The direct clients check for two primaries. A pooled session does not know its timeline.
+        clients[route] = lab.keep(Ledger(lab.app, {"proxy": address}, **CLIENT))
+    site.wait_until_protected()
+    lines = [f"| fault | trials | {' | '.join(clients)} |", "|---" * (2 + len(clients)) + "|"]
+    for fault in FAULTS:
+        by_route = zip(*(trial(site, clients, fault) for _ in range(trials)), strict=True)
+        cells = (f"{statistics.median(outages):.2f} / {max(outages):.2f}" for outages in by_route)
+        lines.append(f"| {fault} | {trials} | {' | '.join(cells)} |")
+    return lines
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--trials", type=int, default=5)
+    parser.add_argument("--write", type=Path)
+    parser.add_argument("--directory", type=Path, help="keep the logs in this empty directory")
+    options = parser.parse_args()
+    with (
+        tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
+        Lab.start(options.directory or Path(directory)) as lab,
+    ):
+        lines = measure(lab, options.trials)
+    print(*lines, sep="\n")
+    if options.write is not None:
+        columns = dict(enumerate(lines[0].strip("| ").split(" | ")))
+        write(options.write, medians(lines, columns), "routes")
+
+
+if __name__ == "__main__":
+    main()
