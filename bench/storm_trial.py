@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
+from bench.storm_facts import Facts, Milestone, read_decisions
 from tests.lab.harness.booted_cluster import FailoverdSite, Site
 from tests.lab.harness.figures import ClientRecords, Report, false_figures, reports_since
 from tests.lab.harness.machine import run
@@ -34,6 +35,13 @@ SERVER_LOG_LINE = re.compile(r"^(\S+ \S+) UTC (.*)$", re.MULTILINE)
 RELEVANT_JOURNAL_ENTRY = re.compile("failoverd|postgres|patroni", re.IGNORECASE)
 # Every SSH login leaves several lines, and so does every attempt of a client on a starting server.
 NOISE = re.compile("[Ss]ession.*[Uu]ser postgres|FATAL:  the database system is|DETAIL:")
+SERVER_MILESTONES = {
+    "LOG:  starting PostgreSQL": Milestone.STARTING,
+    "LOG:  database system is ready to accept": Milestone.READY,
+}
+UNIT_STARTING = "7d4958e842da4a758f6c1cdc7b36dcc5"
+"""SD_MESSAGE_UNIT_STARTING in systemd's sd-messages.h."""
+DAEMON_JOURNAL = "/var/lib/failoverd/journal.sqlite3"
 Event = tuple[float, str, str]
 """A wall-clock time, a source and a message."""
 
@@ -176,6 +184,38 @@ class Trial:
                 30,
             )
 
+    def facts(self) -> Facts:
+        """Collect what is needed to explain the seconds without a write."""
+        site, began = self._site, self._began
+        roles = {host.name: role for role, host in self._hosts.items() if role != MONITOR}
+        commits = [*site.application.commits_since(began), *site.second_client.commits_since(began)]
+        has_journal = isinstance(site, FailoverdSite)
+        return Facts(
+            faults=self._faults,
+            servers={role: self._milestones(self._hosts[role]) for role in roles.values()},
+            commits={
+                role: sorted(round(c.at - began, 3) for c in commits if c.node == name)
+                for name, role in roles.items()
+            },
+            promotions=[(at - began, roles[name]) for at, name in site.promotions() if at > began],
+            decisions=read_decisions(site.monitor.path(DAEMON_JOURNAL), began)
+            if has_journal
+            else [],
+        )
+
+    def _milestones(self, server: PoweredServer) -> list[tuple[float, Milestone]]:
+        milestones = [
+            (at, milestone)
+            for at, _, message in _server_events(server)
+            for text, milestone in SERVER_MILESTONES.items()
+            if text in message
+        ]
+        starts = f"MESSAGE_ID={UNIT_STARTING}", f"UNIT={server.service}.service"
+        milestones += [
+            (at, Milestone.REQUESTED) for at, *_ in self._journal_events(server, *starts)
+        ]
+        return sorted((at - self._began, name) for at, name in milestones if at >= self._began)
+
     def save_evidence(self, directory: Path) -> None:
         """Write each log since the storm began, and timeline.txt, which merges them."""
         site = self._site
@@ -183,10 +223,7 @@ class Trial:
         for host in site.hosts:
             logs[f"{host.name}-journal"] = list(self._journal_events(host))
         for server in site.servers:
-            logs[f"{server.name}-postgresql"] = [
-                (datetime.fromisoformat(f"{stamp}+00:00").timestamp(), server.name, message)
-                for stamp, message in SERVER_LOG_LINE.findall(server.server_log_text)
-            ]
+            logs[f"{server.name}-postgresql"] = _server_events(server)
         if isinstance(site, FailoverdSite):
             records = [r for r in site.log_records() if _time_of(r) >= self._began]
             text = "".join(f"{json.dumps(record)}\n" for record in records)
@@ -224,15 +261,22 @@ class Trial:
                 yield first.at, "APPLICATION", f"commits on {first.node} after {gap}"
         yield commits[-1].at, "APPLICATION", f"final commit, on {commits[-1].node}"
 
-    def _journal_events(self, host) -> Iterator[Event]:
+    def _journal_events(self, host, *matches: str) -> Iterator[Event]:
         command = ["journalctl", "--directory", host.path("/var/log/journal"), "--output=json"]
-        command += ["--all", f"--since=@{int(self._began)}"]
+        command += ["--all", f"--since=@{int(self._began)}", *matches]
         for line in run(command, check=False).stdout.splitlines():
             entry = json.loads(line)
             source = f"{host.name} {entry.get('SYSLOG_IDENTIFIER')}"
             if "failoverd" in entry.get("_SYSTEMD_UNIT", ""):
                 source += f" ({entry['_SYSTEMD_UNIT']})"
             yield int(entry["__REALTIME_TIMESTAMP"]) / 1e6, source, str(entry.get("MESSAGE"))
+
+
+def _server_events(server: PoweredServer) -> list[Event]:
+    return [
+        (datetime.fromisoformat(f"{stamp}+00:00").timestamp(), server.name, message)
+        for stamp, message in SERVER_LOG_LINE.findall(server.server_log_text)
+    ]
 
 
 def _time_of(record) -> float:

@@ -14,6 +14,9 @@ Each storm leaves its logs, a merged timeline.txt and result.json in a directory
 that has a result is not played again, so the same command resumes an interrupted run. The default
 directory is named after failoverd's source code, so a change to the code starts afresh.
 
+bench/storm_causes.py attributes each second without a write to a cause. That is computed from the
+storm's facts.json whenever the command runs, also for the storms of an earlier run.
+
 No setting is shortened. A cluster is reused for another storm if all its nodes stream again.
 `failoverd ack` is run between two storms, so that none inherits a cooldown or a used-up
 max_per_day. After a failover that lost commits, the verdict takes the 60 s of rejoin_delay.
@@ -48,6 +51,8 @@ from bench.harsh_trial import HarshTrial
 from bench.keeper_trial import KeeperTrial
 from bench.page import medians, write
 from bench.patroni_site import PatroniSite
+from bench.storm_causes import Cause, attribute, table
+from bench.storm_facts import Facts
 from bench.storm_trial import Outcome, Trial
 from bench.unattended import FAILOVERD, PATRONI, POLL_PERIOD_S
 from tests.lab.harness import sites
@@ -130,6 +135,13 @@ class Storm:
         file = self.directory / "result.json"
         return Outcome(**json.loads(file.read_text())) if file.exists() else None
 
+    def causes(self, outcome: Outcome) -> Counter[Cause]:
+        """Return the seconds without a write by cause, or nothing if no facts were saved."""
+        file = self.directory / "facts.json"
+        if not file.exists():
+            return Counter()
+        return Counter(attribute(Facts.load(file), outcome.seconds_without_write).values())
+
     def play(self, site: Site) -> Outcome:
         self.directory.mkdir(parents=True, exist_ok=True)
         time.sleep(2 + random.uniform(0, POLL_PERIOD_S[self.cluster.tool]))
@@ -142,6 +154,8 @@ class Storm:
         finally:
             if outcome is None or not self.cluster.is_harsh or self.is_notable(outcome):
                 trial.save_evidence(self.directory)
+        if self.cluster.is_benchmark:
+            trial.facts().save(self.directory / "facts.json")
         unfinished = self.directory / "result.new"
         unfinished.write_text(json.dumps(asdict(outcome)) + "\n")
         unfinished.rename(self.directory / "result.json")
@@ -149,8 +163,9 @@ class Storm:
 
     def describe(self, outcome: Outcome) -> str:
         after_s = outcome.streaming_after_s
+        causes = ", ".join(f"{cause} {seconds}" for cause, seconds in self.causes(outcome).items())
         facts = [
-            f"{len(outcome.seconds_without_write):2} s without a write",
+            f"{len(outcome.seconds_without_write):2} s without a write{causes and f' ({causes})'}",
             "NOT ALL STREAMING" if after_s is None else f"all streaming after {after_s:.0f} s",
             f"TWO PRIMARIES ({outcome.stale} commits)" if outcome.stale else "one primary",
             "NO WRITES"
@@ -287,6 +302,16 @@ def summary(outcomes: Mapping[Storm, Outcome], tools: Sequence[str], labs: int) 
     return "\n".join(lines)
 
 
+def causes_summary(outcomes: Mapping[Storm, Outcome], tools: Sequence[str]) -> str:
+    """Return a table of the seconds without a write by cause, for the same seeds as `summary`."""
+    plays = Counter(storm.seed for storm in outcomes)
+    seconds = {tool: Counter[Cause]() for tool in tools}
+    for storm, outcome in outcomes.items():
+        if plays[storm.seed] == len(tools):
+            seconds[storm.cluster.tool] += storm.causes(outcome)
+    return table(seconds)
+
+
 def harsh_summary(outcomes: Mapping[Storm, Outcome]) -> str:
     """Return the counts of the faults and of their results, and where each failure's logs are."""
     results = outcomes.values()
@@ -415,7 +440,7 @@ def main() -> int:
     outcomes = {storm: outcome for storm in storms if (outcome := storm.saved_outcome())}
     summarize = harsh_summary if options.harsh else keeper_summary if options.waits else None
     text = summarize(outcomes) if summarize else summary(outcomes, tools, options.labs)
-    print(text)
+    print(text if summarize else f"{text}\n\n{causes_summary(outcomes, tools)}")
     if missing := len(storms) - len(outcomes):
         print(f"Storms without a result: {missing}. Repeat the command to play them.")
         return 1
