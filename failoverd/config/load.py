@@ -16,6 +16,7 @@ from pydantic import BaseModel, ValidationError
 
 from failoverd.config import checks
 from failoverd.config.default_paths import may_make, own_socket, own_state_dir
+from failoverd.config.descriptions import key_descriptions
 from failoverd.config.document import ConfigurationErrors, Document, Message, Place, read
 from failoverd.config.models import Cluster, Configuration
 from failoverd.config.section import Section
@@ -260,11 +261,14 @@ def schema() -> dict[str, Any]:
     """Return the file's JSON Schema for editors, with defaults in configuration syntax."""
     whole = Configuration.model_json_schema()
     for model in _subclasses(Section):
-        part = whole["$defs"].get(model.__name__)
+        part = whole if model is Configuration else whole["$defs"].get(model.__name__)
         if part is None:
             continue
+        descriptions = key_descriptions(model)
         written = model.model_construct().model_dump(mode="json")
         for key, field in part["properties"].items():
+            if key in descriptions:
+                field["description"] = descriptions[key]
             if "default" in field and not isinstance(field["default"], dict):
                 field["default"] = written[key]
     return {"$schema": "https://json-schema.org/draft/2020-12/schema", **whole}
