@@ -442,7 +442,7 @@ def reverting(
             pass
     # If another node may have been promoted, do not start the old primary or remove its guard.
     barred = bool(machine.unexpected_writers or machine.frozen_elsewhere)
-    down = barred or state.stays_down
+    down = barred or state.stays_down or _is_lost_again(state, machine)
     if ((state.guard_owed and not down) or pending_thaws(machine)) and state.attempt < REVERTS:
         return state
     at = in_seconds(now, LONGEST_RETRY_S)
@@ -457,6 +457,13 @@ def reverting(
         return Blocked(BlockReason.NO_FENCE_PROOF, why, now.monotonic, at, advice, again)
     # Work that is pending on an unreachable host is retried as a background job.
     return Watching() if state.then is None else Blocked(state.then, state.why, now.monotonic, at)
+
+
+def _is_lost_again(state: Reverting, machine: Machine) -> bool:
+    """Return whether more attempts to remove the guard would only delay the next failover."""
+    has_failed = state.retry_at is not None and not state.restart
+    is_current = machine.primary_report.began_at > machine.entered_at
+    return has_failed and is_current and machine.diagnosis is Diagnosis.UNREACHABLE
 
 
 def _why_not_started(state: Reverting, *, barred: bool) -> tuple[str, str]:

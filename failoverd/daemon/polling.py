@@ -168,6 +168,11 @@ class Polling:
         for name in self._watches:
             self._hurry(name, Cause.NEW_PRIMARY)
 
+    def poll_primary(self) -> None:
+        """Bring the primary's next regular poll forward."""
+        if (primary := self._watched.machine.memory.primary) is not None:
+            self._hurry(primary, Cause.BEAT)
+
     def _prioritize_hosts(self) -> None:
         """Tell each host how important its connection is, in case the daemon has too many."""
         machine = self._watched.machine

@@ -35,7 +35,11 @@ from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
 from failoverd.core.readiness.end_to_end import Verification
 from failoverd.core.readiness.slot_survival import with_slot_obstacles
 from failoverd.core.readiness.survey import Findings
-from failoverd.core.reconcile.dead_man import stays_armed_on_stop
+from failoverd.core.reconcile.dead_man import (
+    LAST_PROBE_WITHIN_S,
+    awaits_probe_before_stop,
+    stays_armed_on_stop,
+)
 from failoverd.core.reconcile.keeper import keeper_order, keeps_last_order, standby_groups
 from failoverd.core.reconcile.sync_standbys import unnamed_receivers
 from failoverd.core.state.daemon_restart import follower_machine, take_over_machine
@@ -187,7 +191,7 @@ class Supervisor:
         self.findings: Callable[[], Findings] = Findings
         """A callback that returns the results of the latest readiness probes."""
         self._login_stamp, self._login_stamp_due = "", 0.0
-        self._stopping = False
+        self._stop_requested_at: Instant | None = None
         self._stopped = False
         self._pending_setup: ClusterSetup | None = None
         self.stepped_at = clock.monotonic()
@@ -223,8 +227,21 @@ class Supervisor:
         self._queue.put_nowait(setup)
 
     def request_stop(self) -> None:
-        self._stopping = True
+        self._stop_requested_at = clock.monotonic()
+        if self._awaits_last_probe:
+            self._polling.poll_primary()
+            asyncio.get_running_loop().call_later(LAST_PROBE_WITHIN_S, self._queue.put_nowait, None)
         self._queue.put_nowait(None)
+
+    @property
+    def _stopping(self) -> bool:
+        return self._stop_requested_at is not None
+
+    @property
+    def _awaits_last_probe(self) -> bool:
+        if self._stop_requested_at is None or not self._journaled.leads:
+            return False
+        return awaits_probe_before_stop(self.machine, self._stop_requested_at, clock.monotonic())
 
     @property
     def in_procedure(self) -> bool:
@@ -289,7 +306,7 @@ class Supervisor:
     async def _consume(self, group: asyncio.TaskGroup) -> None:
         """Handle queued events until it is safe to stop or to apply a pending reload."""
         self._effects.begin(group, self._journaled.resume(self.policy))
-        while not (self._stopping and self._journaled.may_stop):
+        while not (self._stopping and self._journaled.may_stop) or self._awaits_last_probe:
             if self._pending_setup is not None and self._journaled.may_reload:
                 return
             event = await self._next_event()

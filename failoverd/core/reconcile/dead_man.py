@@ -65,6 +65,9 @@ LONGEST_RETRY_S = 10.0
 ASK_REFUSED_AGAIN_S = 300.0
 """How long a standby that did not answer the primary's host is left out of the witnesses."""
 
+LAST_PROBE_WITHIN_S = 4.0
+"""How long a stop waits for its probe of the primary. By default, two rounds take less."""
+
 MAX_DISARM_ATTEMPTS = 10
 """After this many failed attempts, the switch of an older host program has ended by itself."""
 
@@ -111,6 +114,21 @@ def stays_armed_on_stop(machine: Machine) -> bool:
         return False
     report = machine.view.report(arming.node)
     return bool(machine.view.daemons) or (report.round > 0 and not report.answers)
+
+
+def awaits_probe_before_stop(machine: Machine, requested_at: Instant, now: Instant) -> bool:
+    """Return whether a daemon that was asked to stop must first probe the primary (rule 21).
+
+    A request to disarm voids the proof even if it is not answered, because it may have arrived. So
+    it is not made on the strength of an earlier probe: the host may have been lost since.
+    """
+    arming = machine.dead_man
+    if arming is None or not arming.marker or stays_armed_on_stop(machine):
+        return False
+    report = machine.view.report(arming.node)
+    if report.round > 0 and report.server is None:
+        return False  # A second failed probe could begin a failover.
+    return report.began_at < requested_at and now < requested_at + LAST_PROBE_WITHIN_S
 
 
 def record_dead_man(

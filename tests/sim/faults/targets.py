@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from failoverd.core.facts.cluster import Instant
+from failoverd.core.reconcile.dead_man import awaits_probe_before_stop
 from failoverd.core.state.events import DaemonStops
 from tests.sim.faults.fault import Fault, Injector, Stage
+from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import Host
 
 
@@ -29,8 +32,21 @@ def _forgets(s: Stage, f: Fault, host: Host) -> None:
 def _stops_in_order(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     """Send SIGTERM to a daemon, and kill it if it is still running after 3 s."""
     d = s.daemons[f.number % len(s.daemons)]
-    d.happens(DaemonStops())
-    life = d.life
+    life, requested_at = d.life, Instant(d.monotonic())
+
+    def awaits_probe() -> bool:
+        return awaits_probe_before_stop(d.machine, requested_at, Instant(d.monotonic()))
+
+    def stop_after_probe() -> Steps:
+        while awaits_probe():
+            yield 0.005
+        d.happens(DaemonStops())
+
+    if life is not None and awaits_probe():
+        life.rounds.poll_primary()
+        d.spawn(stop_after_probe())
+    else:
+        d.happens(DaemonStops())
 
     def ends() -> None:
         if d.life is life:

@@ -109,6 +109,10 @@ class Poller:
         for name in self.d.world.hosts:
             self._hurry(name, Cause.NEW_PRIMARY)
 
+    def poll_primary(self) -> None:
+        if (primary := self.d.machine.memory.primary) is not None:
+            self._hurry(primary, Cause.BEAT)
+
     def session_died(self, name: NodeName) -> None:
         """Probe a node at once when its session is reset, if the link delivers the reset."""
         if self.d.world.passes(name, self.d.name):

@@ -77,6 +77,7 @@ def unattended_scenarios(plan: Planned, every: int) -> Iterator[tuple[str, Plan]
     yield from _power_cuts(as_set_up, every)
     yield from _sequences(as_set_up, every)
     yield from _inherited_proofs(as_set_up, every)
+    yield from _losses_during_reverts(as_set_up)
     yield from _restarts(as_set_up)
     yield from _power_offs(as_set_up)
     yield from _removed_gates(as_set_up)
@@ -154,6 +155,18 @@ def _inherited_proofs(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
         )
     stops = Fault(AT + 1.5, "daemon stops", "writer", 8.0)
     yield "a host is lost, and the daemon is stopped", plan(LOST, stops, failovers=1)
+    for delay_s in (0.001, 0.3, 0.9):
+        soon = replace(stops, at=AT + delay_s, lasts=4.0)
+        for fault in (LOST, ISOLATED):
+            name = f"{fault.kind}, and the daemon is stopped {delay_s} s later"
+            yield name, plan(fault, soon, failovers=1)
+    for n in range(0, 12, every):
+        # The link fails before the last probe, the request to disarm, or its answer.
+        early = replace(stops, at=round(AT - 0.002 - n * 0.01, 3), lasts=4.0)
+        yield (
+            f"the daemon is stopped at {early.at}, then an isolation",
+            plan(early, ISOLATED, seed=n),
+        )
     # In the following runs, the switch is not running when the primary is isolated.
     isolated = replace(ISOLATED, at=78.0)
     yield (
@@ -179,6 +192,14 @@ def _inherited_proofs(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
         "isolated with a long TTL, and the daemon restarts",
         plan(replace(ISOLATED, lasts=29.0), restarts, policy=slow, failovers=1),
     )
+
+
+def _losses_during_reverts(plan: Planned) -> Iterator[tuple[str, Plan]]:
+    false_alarm = replace(ISOLATED, lasts=5.0)
+    for fault in (LOST, ISOLATED):
+        again = replace(fault, step="Unguard")
+        name = f"unattended: {fault.kind} while a failover is being undone"
+        yield name, plan(false_alarm, again, failovers=1, by=31.0, trouble_ends=45.0)
 
 
 def _restarts(plan: Planned) -> Iterator[tuple[str, Plan]]:

@@ -16,14 +16,16 @@ from failoverd.core.facts.dead_man import Phase
 from failoverd.core.policy import CooldownMode, DeadManPolicy
 from failoverd.core.reconcile.dead_man import (
     ASK_REFUSED_AGAIN_S,
+    LAST_PROBE_WITHIN_S,
     MAX_DISARM_ATTEMPTS,
     arming_to_renew,
+    awaits_probe_before_stop,
     is_worth_holding,
     stays_armed_on_stop,
     why_no_proof,
     why_not_armed,
 )
-from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, Fence
+from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, Fence, Unguard
 from failoverd.core.state.events import (
     DaemonStops,
     DeadManLost,
@@ -32,6 +34,7 @@ from failoverd.core.state.events import (
     OperatorPause,
     Trigger,
 )
+from failoverd.core.state.jobs import Job
 from failoverd.core.state.results import StillAlive
 from failoverd.core.state.states import Blocked, Electing, Fencing, Reverting, Suspect, Watching
 from failoverd.journal.codec import decode, encode
@@ -173,9 +176,44 @@ def test_daemon_that_stops_keeps_the_lease_of_a_primary_that_may_be_lost():
     assert cluster.happens(DaemonStops()).machine.dead_man.can_prove
 
 
+@pytest.mark.parametrize("is_lost", [True, False])
+@pytest.mark.parametrize("has_just_started", [True, False])
+def test_stop_decides_about_the_lease_on_a_new_probe(is_lost, has_just_started):
+    cluster = leased_cluster().restarted(10) if has_just_started else leased_cluster()
+    requested_at = cluster.now.monotonic + 0.1
+    assert awaits_probe_before_stop(cluster.machine, requested_at, requested_at)
+    cluster.sees(gone() if is_lost else primary(), witness())
+    assert not awaits_probe_before_stop(cluster.machine, requested_at, cluster.now.monotonic)
+    assert cluster.happens(DaemonStops()).machine.dead_man.can_prove is is_lost
+
+
+def test_stop_waits_for_its_probe_only_for_a_while():
+    cluster = leased_cluster()
+    at = cluster.now.monotonic + 0.1
+    assert not awaits_probe_before_stop(cluster.machine, at, at + LAST_PROBE_WITHIN_S)
+
+
+def test_stop_waits_for_no_probe_that_could_confirm_a_crash():
+    cluster = leased_cluster().sees(down_primary(), witness(receiver=None))
+    at = cluster.now.monotonic + 0.1
+    assert cluster.machine.dead_man.can_prove
+    assert not awaits_probe_before_stop(cluster.machine, at, at)
+
+
 def test_lease_stays_armed_through_a_false_alarm():
     cluster = reverting()
     assert (cluster.machine.dead_man.can_prove, cluster.asked(DisarmDeadMan)) == (True, [])
+
+
+@pytest.mark.parametrize("is_lost", [True, False])
+def test_revert_leaves_the_guard_to_a_job_if_the_primary_is_lost_again(is_lost):
+    cluster = reverting()
+    alone = witness(receiver=None, reach=Outcome.TIMED_OUT)
+    for _ in range(4):
+        cluster.sees(*((gone(), alone) if is_lost else (primary(), witness())))
+    assert isinstance(cluster.state, Reverting)
+    assert isinstance(cluster.answered(Unguard, FAILED).state, Watching if is_lost else Reverting)
+    assert cluster.machine.jobs[PG1].job is Job.OWED_UNGUARD
 
 
 def test_daemon_that_stops_leaves_the_lease_to_another_daemon():

@@ -1,0 +1,30 @@
+"""A stopping daemon keeps the lease of a lost primary, and releases that of a healthy one."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.safeguards import has_marker, primary_unharmed
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(300)]
+
+
+def test_primary_that_loses_power_just_before_a_restart_of_the_daemon_is_replaced(lab):
+    site = FailoverdSite.build(lab)
+    primary, (standby,) = site.primary, site.standbys
+    site.isolate(primary)  # The lab's power cut may return only after a probe has timed out.
+    site.monitor.systemctl("restart", "--no-block", "failoverd")
+    site.power_off(primary)
+    site.wait_until_recovered(30)
+    assert site.primary is standby
+    site.assert_never_two_primaries()
+
+
+def test_primary_survives_the_loss_of_its_standby_right_after_a_stop_of_the_daemon(lab):
+    site = FailoverdSite.build(lab)
+    (standby,) = site.standbys
+    with primary_unharmed(site, then_s=10):
+        site.monitor.systemctl("stop", "failoverd")
+        site.wait(lambda: not has_marker(standby), "the lease is released", 3)
+        site.power_off(standby)
