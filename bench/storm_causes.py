@@ -124,7 +124,7 @@ def _cause_on_stopped_primary(facts: Facts, primary: str, at_s: float) -> Cause:
         return Cause.UNSEEN_STANDBY
     is_failing_over = cause is Cause.PROMOTION
     is_detecting = milestone is Milestone.KILLED and cause in (Cause.DETECTION, Cause.DAEMON_START)
-    has_daemon = _reaches(damage, MONITOR)
+    has_daemon = any(_reaches(damage, MONITOR, role) for role in facts.servers)
     return cause if has_daemon and (is_failing_over or is_detecting) else Cause.HELD_START
 
 

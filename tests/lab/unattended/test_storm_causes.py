@@ -5,6 +5,8 @@ from __future__ import annotations
 import itertools
 from collections import Counter
 
+import pytest
+
 from bench.storm_causes import Cause, attribute, table
 from bench.storm_facts import Decision, Facts, Milestone
 from failoverd.core.state.states import StateName
@@ -77,9 +79,10 @@ def test_standby_without_power_forces_the_outage_but_its_boot_does_not():
     assert periods(facts, 10, 18) == [(Cause.FORCED, 5), (Cause.BOOT, 2), (Cause.DETECTION, 1)]
 
 
-def test_crashed_primary_is_held_until_a_daemon_can_detect_the_crash():
+@pytest.mark.parametrize("absence", [Kind.DAEMON_RESTART, Kind.ISOLATION])
+def test_crashed_primary_is_held_until_a_daemon_can_detect_the_crash(absence):
     kill = Fault(Kind.POSTMASTER_KILL, (PRIMARY,), 10, 10)
-    facts = facts_of(kill, Fault(Kind.DAEMON_RESTART, (MONITOR,), 5, 12), decisions=journal())
+    facts = facts_of(kill, Fault(absence, (MONITOR,), 5, 12), decisions=journal())
     assert periods(facts, 10, 13) == [(Cause.HELD_START, 2), (Cause.DETECTION, 1)]
 
 
