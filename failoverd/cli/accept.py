@@ -69,6 +69,8 @@ def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
         obj.confirm(f"About to accept the new data directory of {node}.")
         obj.act("accept", {"node": node})
         return
+    if (hold := obj.status().get("hold")) and hold["purpose"] == "upgrade":
+        fail("refused: a major upgrade is in progress. To finish it: failoverd setup")
     obj.confirm(
         f"About to adopt {node} as the primary of {obj.cluster} and stop monitoring the previous"
         " cluster. Do this only after an upgrade, or if the whole cluster was reinitialized."

@@ -46,6 +46,7 @@ from failoverd.setup.findings import (
 )
 from failoverd.setup.hosts import Logins, SetupError, Shell, in_parallel, logged_in, this_machine
 from failoverd.setup.installed import installed_on, live_daemons
+from failoverd.setup.major_upgrade import finish_upgrade, is_upgrading
 from failoverd.setup.other_tools import TOOLS, ImportedNode, hand_over, host_at, read_other
 from failoverd.setup.plan import (
     MONITORING,
@@ -73,7 +74,7 @@ from failoverd.setup.replacement import (
 )
 from failoverd.setup.replication_tls import tls_notes
 from failoverd.setup.run_steps import look_at, read_password, read_secrets, what_is_left
-from failoverd.setup.session import DaemonLink
+from failoverd.setup.session import DaemonLink, open_session
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 from failoverd.setup.synchronous import possible_receivers
@@ -195,6 +196,8 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: AddHost, daemon:
     record = Record(
         this_machine(wanted.file.parent), str(wanted.file.parent), scope_of(wanted.file, name)
     )
+    if existing and is_upgrading(daemon, record, *existing):
+        return _finish_upgrade(wanted, confirm, daemon)
     managers: list[str] = []
     checks: Mapping[str, balancer_text.Check] = {}
     asks_for_keeper_later, has_balancer_option = False, wanted.has_balancer
@@ -286,6 +289,14 @@ def _print_haproxy(
         cluster = load_text(read_file(record.local, str(wanted.file))).clusters[name]
         wanted.say(balancer_text.setup_advice(name, cluster, checks))
     return bool(checks)
+
+
+def _finish_upgrade(wanted: Wanted, confirm: Callable[[str], None], daemon: DaemonLink) -> int:
+    if wanted.to_print:
+        raise SetupError("the commands that finish a major upgrade cannot be printed")
+    file, verbose = wanted.file, wanted.verbose
+    with open_session(file, wanted.cluster, daemon, confirm, verbose=verbose) as session:
+        return finish_upgrade(session)
 
 
 def _set_up_servers(

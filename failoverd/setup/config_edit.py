@@ -14,7 +14,7 @@ from failoverd.config.load import load
 from failoverd.config.models import Cluster, Configuration
 from failoverd.setup.hosts import SetupError
 from failoverd.setup.steps import Step, edited_file
-from failoverd.setup.yaml_edit import flow, with_additions, without
+from failoverd.setup.yaml_edit import flow, with_additions, with_value, without
 
 _DRAFT = re.compile(r"\S*/failoverd-draft-\w+\.yaml")
 
@@ -37,6 +37,11 @@ class ConfigEdit:
         text = with_additions(self.after, {"clusters": {self.name: {"nodes": {node: keys}}}})
         edit = self._edited(text, f"Add this under `nodes` by hand:\n  {node}: {flow(keys)}")
         return replace(edit, subject=f"the node {node}")
+
+    def with_value(self, place: Place, value: object) -> ConfigEdit:
+        """Plan to change the value of one of the cluster's keys. Raises SetupError."""
+        text = with_value(self.after, ("clusters", self.name, *place), value)
+        return self._edited(text, f"Set {'.'.join(map(str, place))} to {flow(value)} by hand.")
 
     def without_node(self, node: str) -> ConfigEdit:
         """Plan to remove a node's entry and every other key that names it. Raises SetupError."""

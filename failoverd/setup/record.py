@@ -131,13 +131,16 @@ class Record:
     def has_made(self, node: str, path: str) -> bool:
         return any(entry.path == path for entry in self.on_host_of(node))
 
+    def of_node(self, node: str) -> list[Entry]:
+        """Return the changes that were made through a node, oldest first."""
+        return [entry for entry in self.made if entry.node == node and self._scope.includes(entry)]
+
     def on_host_of(self, node: str) -> list[Entry]:
         """Return the changes that were recorded for a node's host, oldest first.
 
         PostgreSQL roles are left out, because they belong to the whole cluster.
         """
-        on_hosts = (entry for entry in self.made if not entry.is_role)
-        return [e for e in on_hosts if e.node == node and self._scope.includes(e)]
+        return [entry for entry in self.of_node(node) if not entry.is_role]
 
     def target_of(self, node: str) -> str:
         """Return the SSH destination by which the operator last reached a node, or ""."""

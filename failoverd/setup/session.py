@@ -50,6 +50,10 @@ class DaemonLink(Protocol):
 
     def follow_copy(self, node: str) -> None: ...
 
+    def settle(self) -> Status | None: ...
+
+    def print_verdict(self) -> None: ...
+
 
 @dataclass(frozen=True, slots=True)
 class Session:

@@ -18,6 +18,7 @@ class Kind(enum.StrEnum):
     LINES = "lines"
     MOVE_ASIDE = "move_aside"
     NEW_STANDBY = "new_standby"
+    OLD_VERSION = "old_version"
     RETIRE = "retire"
     ROLE = "role"
     SERVICE = "service"

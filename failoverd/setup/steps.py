@@ -35,7 +35,12 @@ UNWAITED = "-c synchronous_commit=local"
 KEEPER_RULE = 'host replication "'
 """How the keeper's pg_hba.conf rule begins. The rules for the nodes also name a database."""
 _FOLDER = Path(__file__).parent / "steps"
-_HELPERS = {Kind.AUTHORIZED_KEY: ["sshd"], Kind.MOVE_ASIDE: ["stop"], Kind.RETIRE: ["stop"]}
+_HELPERS = {
+    Kind.AUTHORIZED_KEY: ["sshd"],
+    Kind.MOVE_ASIDE: ["stop"],
+    Kind.OLD_VERSION: ["stop"],
+    Kind.RETIRE: ["stop"],
+}
 """Maps a kind of step to the helper scripts that must be sent with its own."""
 _ONLY_FOR_ACTING = ("content", "server_content", "statements", "secret")
 """The arguments that are long or may hold secrets. The undo script and the record omit them."""

@@ -60,6 +60,24 @@ def without(text: str, place: Place) -> str | None:
         return None
 
 
+def with_value(text: str, place: Place, value: object) -> str | None:
+    """Return the YAML text with another value for an existing key, or None if that is unsafe."""
+    repaired, change = as_yaml(text), value
+    for key in reversed(place):
+        change = {key: change}
+    try:
+        expected = _merged(yaml.safe_load(repaired), change)
+        node: Any = yaml.compose(repaired, Loader=yaml.SafeLoader)
+        for key in place:
+            node = _entries(node)[key][1]
+        marks = node.start_mark, node.end_mark
+        start, end = (_index_in_original(mark.index, text, repaired) for mark in marks)
+        edited = text[:start] + flow(value) + text[end:]
+        return edited if yaml.safe_load(as_yaml(edited)) == expected else None
+    except (yaml.YAMLError, ValueError, LookupError):
+        return None
+
+
 def _removed(data: Any, place: Place) -> Any:
     """Return a copy of the data without the entry at `place`."""
     copied = data.copy()

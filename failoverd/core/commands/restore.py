@@ -18,7 +18,7 @@ from failoverd.core.facts.cluster import ControlState, Guard, Lsn, NodeName, Now
 from failoverd.core.policy import Policy
 from failoverd.core.state import events
 from failoverd.core.state.hold import HoldPhase, HoldPurpose, PrimaryHold
-from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.jobs import TRIES, Job, NodeJob
 from failoverd.core.state.machine import Machine, adopt_primary, with_epoch, with_primary
 from failoverd.core.state.states import Paused, State
 from failoverd.text import shell_word, they
@@ -66,10 +66,15 @@ def finishing_command(hold: PrimaryHold) -> str:
     return "failoverd setup" if is_upgrade else f"failoverd adopt {shell_word(hold.node)}"
 
 
+def returning_step(hold: PrimaryHold) -> str:
+    is_upgrade = hold.purpose is HoldPurpose.UPGRADE
+    return "see docs/major-upgrade.md" if is_upgrade else "failoverd failover"
+
+
 def hold_refusal(hold: PrimaryHold) -> str:
     return (
         f"the {hold.purpose} of {hold.node} is in progress. To finish it:"
-        f" {finishing_command(hold)}. To return to the standbys' data: failoverd failover"
+        f" {finishing_command(hold)}. To return to the standbys' data: {returning_step(hold)}"
     )
 
 
@@ -119,7 +124,9 @@ def why_not_to_adopt(machine: Machine, command: events.OperatorAdopts) -> str | 
         return None
     is_upgrade = hold is not None and hold.purpose is HoldPurpose.UPGRADE
     other_cluster = other_cluster_at(memory, report)
-    if other_cluster and not (is_upgrade or command.accepts_identity):
+    if other_cluster and hold is not None and is_upgrade and not command.accepts_identity:
+        return hold_refusal(hold)  # The new unit has no start gate yet.
+    if other_cluster and not command.accepts_identity:
         return (
             f"{node} now holds another cluster (system identifier {other_cluster}). Restore the"
             f" right backup or, to monitor that cluster instead: failoverd accept {name}"
@@ -176,7 +183,22 @@ def admit_restored_primary(machine: Machine, now: Now, policy: Policy) -> Machin
     if hold is not None:
         hold = PrimaryHold(hold.node, hold.purpose, HoldPhase.ADMITTING, now.monotonic)
     machine = replace(machine.with_losses_to_measure(()), hold=hold, frozen={}, synchronous=None)
-    return adopt_primary(machine, report.name, now.monotonic)
+    machine = adopt_primary(machine, report.name, now.monotonic)
+    is_upgrade = hold is not None and hold.purpose is HoldPurpose.UPGRADE
+    is_new = machine.memory.system_identifier != memory.system_identifier
+    return _without_old_standbys(machine, policy) if is_upgrade and is_new else machine
+
+
+def _without_old_standbys(machine: Machine, policy: Policy) -> Machine:
+    """Leave the standbys of the previous major version out until `setup` has them copied.
+
+    They cannot replace the upgraded primary, so none of them must keep it from restarting.
+    """
+    for node in sorted(policy.nodes.keys() - {machine.memory.primary}):
+        detail = f"{node} has no copy of the upgraded cluster yet. To make one: failoverd setup"
+        job = NodeJob(Job.QUARANTINED, machine.epoch, told=True, detail=detail, failures=TRIES)
+        machine = machine.with_job(node, job)
+    return replace(machine, rebuilds={}, gates={})
 
 
 def _with_copies(machine: Machine, policy: Policy) -> Machine:
@@ -224,6 +246,12 @@ def going_back(machine: Machine, command: Failover) -> tuple[Machine, Failover]:
 
 def why_not_to_go_back(machine: Machine, command: events.OperatorFailover) -> str | None:
     report, restore = machine.primary_report, machine.memory.restore
+    if machine.is_held and machine.hold and machine.hold.purpose is HoldPurpose.UPGRADE:
+        return (
+            f"failoverd cannot fence the new version. Stop every server on {report.name}"
+            " and keep it from starting at boot (docs/major-upgrade.md), then: failoverd"
+            f' confirm-fenced {shell_word(report.name)} --reason "..."'
+        )
     can_fence = machine.diagnosis in OVERRIDABLE and report.host.look.ok
     if machine.is_held and machine.looked_at and not can_fence:
         if report.heard:

@@ -502,6 +502,9 @@ def _remember_installation(memory: Memory, report: NodeReport) -> Memory:
     current, recorded = report.installation, memory.installations.get(report.name)
     if current is None or (current == recorded and report.name not in memory.moved):
         return memory
+    seen = report.server or report.host.facts
+    if seen is not None and memory.system_identifier not in (None, seen.system_identifier):
+        return memory  # As in a major upgrade, these are the paths of another cluster.
     if recorded is not None and current.data_dir != recorded.data_dir:
         return replace(memory, moved={**memory.moved, report.name: current})
     return with_installation(memory, report.name, current)

@@ -58,7 +58,7 @@ from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Mode, Policy, RejoinChoice
 from failoverd.core.state import effects
-from failoverd.core.state.jobs import RECORDED, TO_FOLLOW, Job, NodeJob
+from failoverd.core.state.jobs import RECORDED, TO_FOLLOW, TRIES, Job, NodeJob
 from failoverd.core.state.machine import Machine, mode_of, with_epoch
 from failoverd.core.state.states import Watching
 
@@ -421,9 +421,6 @@ def follows_old_primary(report: NodeReport, machine: Machine, policy: Policy) ->
 
 
 # Rejoining fenced nodes.
-TRIES = 3
-"""The number of quick rejoin attempts, after which the checks report the node as failing."""
-
 SLOW_RETRY_S = 600.0
 """The longest wait between the later attempts, unless the quick ones were further apart."""
 

@@ -7,9 +7,9 @@ from dataclasses import replace
 from failoverd.core.commands.rebuild import with_result
 from failoverd.core.facts.cluster import MAX_DOUBLINGS, NodeName, Now, in_seconds
 from failoverd.core.policy import Policy
-from failoverd.core.reconcile.nodes import TRIES, after_failed_rejoin
+from failoverd.core.reconcile.nodes import after_failed_rejoin
 from failoverd.core.state import effects, events, results
-from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.jobs import TRIES, Job, NodeJob
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.rebuild import CopyProgress, RebuildRequest, RebuildResult
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from failoverd.core.commands.restore import finishing_command, is_choice_of_history
+from failoverd.core.commands.restore import finishing_command, is_choice_of_history, returning_step
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.hold import hold_obstacles
@@ -73,6 +73,6 @@ def hold_lines(machine: Machine, hold: PrimaryHold, policy: Policy) -> list[str]
     ]
     if machine.saved:
         lines.append(
-            f"To return to the data of {listed(sorted(machine.saved))}: failoverd failover"
+            f"To return to the data of {listed(sorted(machine.saved))}: {returning_step(hold)}"
         )
     return list(filter(None, lines))

@@ -110,6 +110,10 @@ class Scheduled:
     failure: str = stored("", added=True)
 
 
+TRIES = 3
+"""The number of quick rejoin attempts, after which the checks report the node as failing."""
+
+
 class Job(enum.StrEnum):
     """The kind of background work that is pending for one node, such as a rejoin.
 

@@ -423,6 +423,7 @@ class Machine:
             if report.server is not None
             and report.server.in_recovery
             and report.server.primary_slot_name.startswith(FROZEN_SLOT)
+            and not self.memory.is_of_another_cluster(report.server)
             and report.name not in self.saved
             and report.began_at > self.memory.thawed_at.get(report.name, Instant(-1.0))
         }

@@ -211,4 +211,9 @@ $private
 END
 }
 
+can_old_version() {
+	[ -z "$old_unit" ] || needs_root
+	[ -z "$stops" ] || can_stop
+}
+
 can_retire() { can_stop; }

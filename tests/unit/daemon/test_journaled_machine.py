@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import Epoch, Evidence, Frozen, Lsn, Timeline, WalEnd
-from failoverd.core.reconcile.nodes import TRIES
 from failoverd.core.state.effects import (
     Fence,
     Freeze,
@@ -17,7 +16,7 @@ from failoverd.core.state.effects import (
     StopMode,
 )
 from failoverd.core.state.events import Observed, Replied
-from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.jobs import TRIES, Job, NodeJob
 from failoverd.core.state.results import (
     REJOIN_FAILED,
     EffectFailed,

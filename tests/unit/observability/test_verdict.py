@@ -10,9 +10,8 @@ import pytest
 from failoverd.api.page import ClusterOnPage, page, topology
 from failoverd.core.facts.cluster import GateState, Lsn, Outcome
 from failoverd.core.readiness.survey import Check, Verdict
-from failoverd.core.reconcile.nodes import TRIES
 from failoverd.core.state.effects import Restart
-from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.jobs import TRIES, Job, NodeJob
 from failoverd.core.state.states import Blocked, BlockReason
 from failoverd.observability.node_table import node_state
 from failoverd.observability.status_document import readiness_document, status_document

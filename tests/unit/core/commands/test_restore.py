@@ -145,8 +145,15 @@ def test_upgrade_detaches_the_standby_once_the_primary_stops_and_adopts_the_new_
     assert (daemon.machine.hold.phase, daemon.asks) == (HoldPhase.READY, ())
     daemon.sees(STOPPED, cut_off()).froze({PG2: HERE}).sees(upgraded, cut_off())
     assert "not off" in refusal(daemon, events.OperatorVouches("ann", PG1, "it is off"))
-    polls(daemon.told(ADOPT), upgraded, cut_off())
+    assert "failoverd setup" in refusal(daemon, ADOPT)
+    polls(daemon.told(replace(ADOPT, accepts_identity=True)), upgraded, cut_off())
+    assert daemon.machine.kept_out(PG2)
     assert [type(effect) for effect in daemon.asks] == [effects.Redirect]
+
+
+def test_way_back_from_an_upgrade_needs_a_confirmation_although_the_old_server_is_stopped():
+    daemon = held(command=UPGRADE).sees(STOPPED, cut_off())
+    assert "confirm-fenced pg1" in refusal(daemon, FAILOVER)
 
 
 def test_failover_from_a_hold_never_reads_the_restored_disk():

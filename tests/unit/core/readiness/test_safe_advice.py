@@ -15,9 +15,8 @@ from failoverd.core.facts.cluster import ControlState, Outcome, TargetName, Wall
 from failoverd.core.policy import Choice, CooldownMode, Mode
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.recovery_time import FailoverTiming
-from failoverd.core.reconcile.nodes import TRIES
 from failoverd.core.state import events
-from failoverd.core.state.jobs import Job, NodeJob, TargetJob, TargetReport
+from failoverd.core.state.jobs import TRIES, Job, NodeJob, TargetJob, TargetReport
 from failoverd.core.state.states import Fencing
 from failoverd.observability.status_document import status_document
 from failoverd.survey.assemble import survey_of

@@ -27,7 +27,6 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.facts.sync_guarantee import Impostor, Relaxation
 from failoverd.core.policy import RejoinChoice, StepLimits
-from failoverd.core.reconcile.nodes import TRIES
 from failoverd.core.reporting.advice import way_back
 from failoverd.core.state.effects import (
     Confirm,
@@ -39,7 +38,7 @@ from failoverd.core.state.effects import (
     Salvage,
 )
 from failoverd.core.state.events import OperatorRejoins
-from failoverd.core.state.jobs import Job, LossToMeasure, NodeJob
+from failoverd.core.state.jobs import TRIES, Job, LossToMeasure, NodeJob
 from failoverd.core.state.results import (
     NOT_COMPARED,
     ONLY_COPY,

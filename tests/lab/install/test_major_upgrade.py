@@ -1,0 +1,231 @@
+"""Runs the commands of docs/major-upgrade.md, from PostgreSQL 15 to 17, on hosts that boot."""
+
+import itertools
+import os
+import re
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from tests.lab.harness import interrupted_command, python_tree
+from tests.lab.harness.booted_cluster import CLIENT_SETTINGS, FailoverdSite
+from tests.lab.harness.debian import wait_until_up
+from tests.lab.harness.majors import programs_of_conda
+from tests.lab.harness.monitor import CONFIG
+from tests.lab.harness.power_cuts import PowerCuts, add_users_own_lines
+from tests.lab.harness.powered import PGDG_UNIT, DebianServer, PgdgServer
+from tests.lab.harness.server import APPLICATION_ROLE, SOCKET_DIR
+from tests.support.written import block
+
+pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(3600)]
+with_and_without_keeper = pytest.mark.parametrize("keeper", [False, True], ids=["async", "keeper"])
+
+OLD_DATA, NEW_DATA = "/var/lib/postgresql/15/main", "/var/lib/postgresql/17/main"
+OLD_BIN, NEW_BIN = "/usr/lib/postgresql/15/bin", "/usr/lib/postgresql/17/bin"
+NEW_UNIT = PGDG_UNIT.replace("15", "17").replace("Type=notify", "Type=simple")
+"""conda-forge's server does not notify systemd."""
+PLAIN_UPGRADE = f"""
+cd
+{NEW_BIN}/initdb -N -D {NEW_DATA} $({OLD_BIN}/pg_controldata {OLD_DATA} |
+    sed -n 's/.*checksum version: *1/-k/p')
+{NEW_BIN}/pg_upgrade --link -b {OLD_BIN} -d {OLD_DATA} -D {NEW_DATA}
+cp {OLD_DATA}/postgresql.conf {NEW_DATA}/
+grep -v failoverd {OLD_DATA}/pg_hba.conf >{NEW_DATA}/pg_hba.conf
+"""
+HEALTH_CHECK = r"exec 3<>/dev/tcp/$0/8008; printf 'GET /%s HTTP/1.0\r\n\r\n' $1 >&3; cat <&3"
+
+
+def create_cluster(site: FailoverdSite) -> None:
+    """The lab's table has a system OID from single-user mode, which pg_upgrade cannot keep."""
+    site.create_cluster()
+    site.servers[0].sql(
+        "drop table ledger; create table ledger (id bigint primary key);"
+        f" alter table ledger owner to {APPLICATION_ROLE}"
+    )
+
+
+def build(lab, kind=DebianServer, **options) -> FailoverdSite:
+    """Return a protected cluster on PostgreSQL 15, whose hosts also have version 17."""
+    programs = programs_of_conda(17)
+    units = {"lib/systemd/system/postgresql-17.service": NEW_UNIT}
+    attributes = {"read_only": (programs,), "units": kind.units and kind.units | units}
+    kind = type(kind.__name__, (kind,), attributes)
+    site = FailoverdSite.build(lab, kind=kind, create=create_cluster, **options)
+    for server in site.servers:
+        server.run(["ln", "-s", programs, Path(NEW_BIN).parent])
+    site.sync()
+    return site
+
+
+def run_page(host, words: str) -> str:
+    """Run the page's block that has these words, and agree to its questions."""
+    script = block("major-upgrade.md", words, __file__)
+    prelude = 'exec 2>&1; failoverd() { command failoverd "$@" --yes; }\n'
+    result = host.run(["sh", "-ec", prelude + script], check=False, timeout_s=300)
+    print(script, result.stdout[-3000:])  # noqa: T201
+    assert result.returncode == 0, result.stdout
+    return result.stdout
+
+
+def upgrade_primary(site: FailoverdSite) -> None:
+    run_page(site.monitor, "--upgrade")
+    run_page(site.server("pg1"), "pg_upgradecluster")
+
+
+def passes(server, check: str) -> bool:
+    reply = server.run(["bash", "-c", HEALTH_CHECK, server.address, check], check=False)
+    return "200 OK" in reply.stdout
+
+
+def assert_upgraded(site: FailoverdSite) -> None:
+    site.wait_until_protected()
+    site.assert_nothing_lost()
+    assert not (site.monitor.etc / "unfinished.json").exists()
+    for server in site.servers:
+        assert server.sql("show server_version").startswith("17")
+        assert (server.data / "PG_VERSION").read_text() == "15\n"
+        assert server.run(["systemctl", "start", server.service], check=False).returncode != 0
+        unit = server.run(["systemctl", "cat", server.service.replace("15", "17")]).stdout
+        assert re.search(f"ExecStartPre=.*failoverd-start-gate .* {NEW_DATA}", unit)
+        assert not list(server.path("/etc/systemd/system").rglob("failoverd-watcher*15*"))
+
+
+def assert_survives_host_loss(site: FailoverdSite) -> None:
+    primary = site.primary
+    site.power_off(primary)
+    site.wait_until_recovered()
+    site.power_on(primary)
+    primary.wait_for_systemd()
+    site.wait_until_protected()
+    assert site.primary is not primary
+
+
+@with_and_without_keeper
+def test_two_commands_upgrade_the_cluster(lab, keeper):
+    site = build(lab, keeper=keeper, setup_options=["--health-port", "8008"])
+    (pg1, pg2), configuration = site.servers, (site.monitor.etc / "config.yaml").read_text()
+    began = time.time()
+    run_page(site.monitor, "--upgrade")
+    hold_s = time.time() - began
+    assert "the old server still runs" in site.monitor.failoverd_output("setup", "--yes")
+    run_page(pg1, "pg_upgradecluster")
+    assert not passes(pg1, "primary")
+    assert "failoverd setup" in site.monitor.failoverd_output("accept", "pg1", "--yes")
+
+    with ThreadPoolExecutor() as pool:
+        began, setup = time.time(), pool.submit(run_page, site.monitor, "failoverd setup")
+        site.wait(lambda: setup.done() or passes(pg1, "primary"), "the balancer admits clients")
+        site.wait_for_writes()
+        admission_s = time.time() - began
+    print(f"{hold_s:.1f} s to hold applications, {admission_s:.1f} s to admit them")  # noqa: T201
+
+    lines = [line for line in setup.result().splitlines() if line]
+    assert lines[1].startswith("Applications are admitted to PostgreSQL 17 on pg1")
+    assert setup.result().count("To be changed") == 1
+    assert lines[-1].startswith("main: ")
+    assert (site.monitor.etc / "config.yaml").read_text() == configuration
+    assert_upgraded(site)
+    assert passes(pg2, "replica")
+    assert "already set up" in site.monitor.failoverd("setup", "--yes", timeout_s=120).stdout
+    assert_survives_host_loss(site)
+    site.monitor.failoverd("setup", "--undo", "--yes", timeout_s=120)
+    assert hold_s + admission_s < 15
+
+
+@with_and_without_keeper
+def test_standby_takes_over_on_the_old_version(lab, keeper):
+    site = build(lab, keeper=keeper)
+    pg1, pg2 = site.servers
+    upgrade_primary(site)
+    restarted_at = float(pg1.sql("select extract(epoch from pg_postmaster_start_time())"))
+    for words in (["failover"], ["confirm-fenced", "pg1", "--reason", "too early"]):
+        assert site.monitor.failoverd(*words, "--yes", check=False).returncode == 1
+
+    run_page(pg1, "pg_dropcluster")
+    run_page(site.monitor, "confirm-fenced")
+
+    site.wait_until_protected()
+    assert site.primary is pg2
+    assert all(commit.at > restarted_at for commit in site.lost_commits(site.application))
+    assert_survives_host_loss(site)
+    assert pg1.sql("show server_version").startswith("15")
+
+
+def test_plain_pg_upgrade_with_configured_paths_a_tablespace_and_an_absent_standby(lab):
+    paths = {"data_dir": OLD_DATA, "bin_dir": OLD_BIN, "service": "postgresql-15"}
+    paths["socket_dir"] = SOCKET_DIR
+    site = build(lab, PgdgServer, keeper=True, settings={"postgres": paths})
+    other, primary = site.servers
+    for server in site.servers:
+        server.run(["mkdir", "/var/lib/postgresql/space"], user="postgres")
+    other.sql("create tablespace space location '/var/lib/postgresql/space'")
+    other.sql("create table spaced tablespace space as select 1")
+    site.monitor.failoverd("switchover", "--yes", timeout_s=120)
+    site.wait_until_protected()
+    site.monitor.failoverd("maintenance", "on", "pg2", "--upgrade", "--yes")
+    earlier = site.application
+    while lab.ledgers:  # The lab would take the return to timeline 1 for a second primary.
+        lab.ledgers.pop().stop()
+    primary.systemctl("stop", "postgresql-15")
+    primary.run(["sh", "-ec", PLAIN_UPGRADE], user="postgres", timeout_s=200)
+    primary.systemctl("start", "postgresql-17")
+    wait_until_up(primary)
+    site.power_off(other)
+
+    first = site.monitor.failoverd("setup", "--yes", check=False, timeout_s=200)
+    assert (first.returncode, "Not finished" in first.stdout) == (1, True), first
+    site.application = lab.app.start_ledger(site.servers, **CLIENT_SETTINGS)
+    site.power_on(other)
+    other.wait_for_systemd()
+    status = site.monitor.failoverd_output("status")
+    print(first.stdout, status)  # noqa: T201
+    assert "No automatic failover is possible" in status
+    assert "failoverd setup" in status
+    run_page(site.monitor, "failoverd setup")
+
+    assert_upgraded(site)
+    assert not earlier.lost_on(other)
+    assert other.sql("table spaced") == "1"
+    assert list(other.home.rglob("PG_15_*/*/*"))
+    assert OLD_DATA not in (site.monitor.etc / "config.yaml").read_text()
+    assert primary.run(["systemctl", "is-enabled", "postgresql-17"]).stdout == "enabled\n"
+
+
+@with_and_without_keeper
+def test_setup_continues_after_it_and_the_daemon_are_killed(lab, keeper):
+    """Each run gets one call further than the last, until one finishes."""
+    site = build(lab, keeper=keeper)
+    upgrade_primary(site)
+    program = Path(interrupted_command.__file__).read_text()
+    for number in itertools.count(1, int(os.environ.get("EVERY_STEP_STRIDE", "1"))):
+        words = [python_tree.PYTHON, "-c", program, str(number), "0", "-c", CONFIG, "setup"]
+        result = site.monitor.run(words, check=False, timeout_s=200)
+        if interrupted_command.KILLED not in result.stderr:
+            break
+        site.monitor.systemctl("kill", "--signal=KILL", "failoverd")
+        site.monitor.systemctl("reset-failed", "failoverd")
+        site.monitor.systemctl("restart", "failoverd")
+    print(f"finished before call {number}")  # noqa: T201
+    assert (result.returncode, number > 3) == (0, True), result.stdout + result.stderr
+    assert_upgraded(site)
+
+
+@with_and_without_keeper
+def test_setup_continues_after_a_power_cut_at_every_write(lab, keeper):
+    site = build(lab, keeper=keeper)
+    add_users_own_lines(site)
+    upgrade_primary(site)
+
+    def wait_for_primary():
+        ready = [f"{OLD_BIN}/pg_isready"]
+        site.wait(lambda: site.servers[0].run(ready, check=False).returncode == 0, "pg1 runs")
+        site.wait(lambda: site.status()["state"] != "starting", "the daemon runs")
+
+    cuts = PowerCuts(site)
+    status, output = cuts.repeat("setup", "--yes", after_boot=wait_for_primary)
+
+    assert status == 0, output
+    assert any(cuts.points.values())
+    assert_upgraded(site)

@@ -1,0 +1,71 @@
+"""`setup` accepts only a server that pg_upgrade has made, and updates the configured paths."""
+
+from __future__ import annotations
+
+import pytest
+
+from failoverd.setup.config_edit import read_configuration
+from failoverd.setup.findings import Server
+from failoverd.setup.hosts import SetupError
+from failoverd.setup.major_upgrade_plan import upgraded_primary
+from failoverd.setup.old_version import with_new_paths
+from failoverd.setup.plan import cluster_of
+from tests.support.inspected_hosts import host, lines, query_result
+
+OLD = Server("/15/data", "/15/bin", unit="postgresql-15")
+UPGRADED = query_result(system_identifier="8", version=170002, passwords={"failoverd": "secret"})
+NEW = {"data_dir": "/17/data", "bin_dir": "/17/bin", "unit": "postgresql-17", "sql": UPGRADED}
+TEXT = """\
+clusters:
+  main:
+    nodes:
+      pg1: {host: 192.0.2.11}
+      pg2: {host: 192.0.2.12}
+"""
+
+
+def primary(servers, text=TEXT):
+    return upgraded_primary(host("pg1", servers), "pg1", cluster_of(text), "7", OLD)
+
+
+def edited(tmp_path, text):
+    file = tmp_path / "config.yaml"
+    file.write_text(text)
+    new = primary(lines(**NEW)).server
+    return with_new_paths(read_configuration(file, None), new, ["pg1", "pg2"])
+
+
+@pytest.mark.parametrize(
+    ("servers", "problem"),
+    [
+        (lines(**NEW) + lines(port=5433), "the old server still runs"),
+        (lines(**NEW, port=5433), "no server runs on port 5432"),
+        (lines(**NEW | {"sql": UPGRADED | {"passwords": {}}}), "not an upgraded copy"),
+        (lines(**NEW | {"sql": UPGRADED | {"in_recovery": True}}), "not an upgraded copy"),
+        (lines(**NEW | {"unit": ""}), "outside systemd"),
+    ],
+    ids=["both", "port", "empty", "standby", "pg_ctl"],
+)
+def test_server_that_cannot_take_over_is_refused(servers, problem):
+    with pytest.raises(SetupError, match=problem):
+        primary(servers)
+
+
+def test_start_command_of_the_old_version_is_refused():
+    with pytest.raises(SetupError, match="names /15/bin"):
+        primary(lines(**NEW), TEXT + "    postgres: {start_command: [/15/bin/pg_ctl, start]}\n")
+
+
+def test_configuration_without_paths_is_not_edited(tmp_path):
+    assert edited(tmp_path, TEXT).steps == []
+
+
+def test_configured_paths_are_replaced_and_comments_are_kept(tmp_path):
+    text = TEXT.replace("12}", "12, postgres: {data_dir: /15/data, service: postgresql-15}}")
+    text += "    postgres:\n      bin_dir: /15/bin  # from PGDG\n"
+    assert edited(tmp_path, text).after == text.replace("15", "17")
+
+
+def test_node_without_a_host_program_gets_its_paths_written(tmp_path):
+    cluster = edited(tmp_path, TEXT + "    ssh: {user: root}\n").cluster
+    assert str(cluster.nodes["pg2"].postgres.data_dir) == "/17/data"
