@@ -30,13 +30,14 @@ _SECTION = """\
 listen {name}
     bind *:5432
     mode tcp
-    timeout connect 2s
+    timeout connect 5s
     timeout check 5s
     timeout client 24h
     timeout server 24h
-    option redispatch 1
+    retries 0
     option httpchk OPTIONS /primary
     default-server {timing} on-marked-down shutdown-sessions"""
+"""Retries are off, because HAProxy would hold a client for a second after each refusal."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -82,8 +82,8 @@ def test_every_figure_has_at_least_five_trials():
 def test_readme_repeats_the_measured_outages():
     page, readme = (DOCS / "performance.md").read_text(), README.read_text()
 
-    def figures(row):
-        cells = re.search(rf"^\| {re.escape(row)} \|(.*)\|$", page, re.MULTILINE)[1].split("|")
+    def figures(row, text=page):
+        cells = re.search(rf"^\| {re.escape(row)} \|(.*)\|$", text, re.MULTILINE)[1].split("|")
         return [float(cell) for cell in cells]
 
     crash, hang = figures("crash")[1], figures("hang")[1]
@@ -92,6 +92,8 @@ def test_readme_repeats_the_measured_outages():
     assert re.findall(r"([\d.]+) s\b", headline) == [
         f"{crash:.1f}", f"{lost_host:.0f}", f"{with_patroni:.0f}",
     ]  # fmt: skip
-    assert re.findall(r"\| ([\d.]+) s \|", readme) == [
-        f"{crash:.1f}", f"{hang:.1f}", f"{lost_host:.0f}",
+    routes = page.partition("<!-- routes: begin -->")[2]
+    assert re.findall(r"\| ([\d.]+) s (?=\|)", readme) == [
+        f"{crash:.1f}", f"{figures('crash', routes)[2]:.1f}", f"{hang:.1f}",
+        f"{lost_host:.0f}", f"{figures('lost host', routes)[2]:.0f}",
     ]  # fmt: skip
