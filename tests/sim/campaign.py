@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import gc
 import os
+import re
 import sys
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
@@ -140,6 +141,7 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=1)
     parser.add_argument("--seeds", type=int, default=1000)
     parser.add_argument("--scenarios", action="store_true", help="run all scenarios first")
+    parser.add_argument("--only", default="", help="run only the scenarios that match this regex")
     parser.add_argument("--explore", action="store_true", help="also explore one small scenario")
     parser.add_argument("--workers", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--seconds", type=float, default=1e9, help="start no run after this long")
@@ -149,11 +151,14 @@ def main() -> int:
     named = []
     if options.scenarios:
         named = [*(name for name, _ in scenarios()), *map(str, REGRESSION_SEEDS)]
+    named = [name for name in named if re.search(options.only, name)]
     began = perf_counter()
     worlds = [SMALLEST] if options.explore else []
     figures = run([*named, *seeds], options.workers, worlds, options.seconds)
     took = perf_counter() - began
     print(f"{figures.line}; {took:.0f} s")  # noqa: T201
+    if omitted := len(named) + len(seeds) - figures.runs:
+        print(f"{omitted} runs did not fit into {options.seconds:g} s.")  # noqa: T201
     for name, what in figures.broken.items():
         print(f"{name}: {what}")  # noqa: T201
     for story in stories(figures.broken):
