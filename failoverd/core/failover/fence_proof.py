@@ -426,4 +426,7 @@ def while_fence_is_pending(
         return Reverting(fencing.primary, False, None, f"the host of {fencing.primary} is back")
     # Skip the backoff once the host responds again, because it can now be fenced directly.
     due = due or (state.diagnosis is Diagnosis.UNREACHABLE and diagnosis in SEEN_DEAD)
+    if {diagnosis, fencing.incident.diagnosis} <= SEEN_DEAD:
+        # The mode may date from while the host was away. Its boot may be starting the server now.
+        fencing = replace(fencing, mode=StopMode.DEAD_ONLY)
     return fencing if due and may_fence_again(fencing.incident, machine, policy) else state
