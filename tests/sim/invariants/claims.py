@@ -108,7 +108,9 @@ class ClaimChecks:
             # A hung primary may wake up while it is being fenced, which no probe can see.
             records = self.records[d.name]
             until = next((at for at, e in records if e.to_state is StateName.FENCING), until)
-        last = next((c.at for c in reversed(commits) if c.node == old and c.at <= until), 0.0)
+        # An outage can begin with hanging commits, which sessions that do not wait never notice.
+        earlier = (c for c in reversed(commits) if c.node == old and not c.is_local)
+        last = next((commit.at for commit in earlier if commit.at <= until), 0.0)
         promoted_at = self.world.server(new).promoted_at
         if self.records[d.name][-1][1].commits_hang:
             # The outage includes the time in which only sessions that do not wait can commit.
