@@ -27,6 +27,15 @@ def _repeat(s: Stage, command: events.Command, is_done: Callable[[Machine], obje
         if d.alive:
             s.world.log(BY, f"{type(command).__name__}: {d.submit(command) or 'accepted'}")
         yield 1.0
+        _start_stopped_standby(s)
+
+
+def _start_stopped_standby(s: Stage) -> None:
+    """Start pg2 if an undone failover has stopped it, because a paused daemon starts nothing."""
+    host = s.world.hosts[NodeName("pg2")]
+    is_held = any(d.alive and d.machine.is_held for d in s.daemons)
+    if is_held and host.runs and not host.server.postmaster:
+        s.world.start_service(host, by="its operator")
 
 
 def _restore(s: Stage, host: Host) -> Steps:
