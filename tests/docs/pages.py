@@ -10,9 +10,7 @@ from failoverd.core.readiness.checks import NAMES
 from failoverd.core.readiness.checks import ROWS as CHECKS
 from failoverd.core.readiness.recovery_time import MEANING
 from failoverd.core.readiness.server_checks import SETTINGS
-from failoverd.core.reporting.explanation import RULES
 from failoverd.core.state.effect_traits import TRAITS
-from failoverd.core.state.states import StateName
 from tests.docs.configuration_page import page as configuration
 from tests.docs.manual import completion, manual
 from tests.docs.metrics_page import page as metrics
@@ -35,12 +33,6 @@ WHEN = {
     ),
     "by_unwritable_policy": "after the threshold, if `failover.on_unwritable: failover`",
 }
-
-
-def states() -> str:
-    """Return a table of the states and the rule of each."""
-    lines = ["| state | rule |", "|---|---|"]
-    return "\n".join([*lines, *(f"| `{state}` | {RULES[state]} |" for state in StateName)])
 
 
 def diagnoses() -> str:
@@ -122,7 +114,6 @@ outstanding now. The check `rto` fails if the total exceeds `failover.rto`.
 
 
 PAGES: Mapping[str, Callable[[], str]] = {
-    "design.md": lambda: with_part("design.md", "states", states),
     "detection.md": lambda: with_part("detection.md", "diagnoses", diagnoses),
     "configuration.md": configuration,
     "readiness.md": readiness,

@@ -12,7 +12,7 @@ from failoverd.cli.main import cli
 from failoverd.config.load import schema
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.state.jobs import Job
-from failoverd.core.state.states import BlockReason
+from failoverd.core.state.states import BlockReason, StateName
 from failoverd.daemon.notifications import NoticeKind
 from failoverd.observability.node_table import job_state
 from tests.docs import configuration_page
@@ -116,6 +116,11 @@ def test_every_block_reason_and_node_job_has_advice():
     rows = " ".join(re.findall(r"^\| `.*", text, re.MULTILINE))
     shown = {job_state(job) for job in Job}
     assert [item for item in (*BlockReason, *Job, *shown) if f"`{item}`" not in rows] == []
+
+
+def test_every_state_is_documented():
+    section = (ROOT / "docs" / "design.md").read_text().partition("## States\n")[2]
+    assert set(StateName) <= set(re.findall(r"\w+", section.partition("\n## ")[0]))
 
 
 def test_every_configuration_section_is_documented():
