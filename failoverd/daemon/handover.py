@@ -201,6 +201,8 @@ class Handover:
                 reach, text = Reach.FAILED, f"cannot archive WAL: {answer.row['fails']} failed"
             elif waited_s >= 60 and not has_failed:
                 text = "was not seen to archive WAL within a minute"
+            elif caveat and not has_failed:
+                text = "has not archived WAL yet"
             if not await self._wait_until(change, lambda _: True):
                 return
             if gap is not None and reach is Reach.VERIFIED:

@@ -86,7 +86,8 @@ def test_standby_whose_wal_ends_inside_a_record_is_promoted_after_the_bypass(lab
     w.pg1.sql("select pg_logical_emit_message(false, 'test', repeat('x', 100000))")
     w.pg2.wait_for_sql("select pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 50000", "t")
     w.pg1.kill9_all()
-    w.wait_until_failed_over(40)
+    w.wait(lambda: w.status().get("primary") == "pg2", 40, "pg2 is confirmed")
+    w.wait(lambda: w.status()["state"] == "watching", 10, "the failover ends")
     assert "bypassed with a restart" in lab.monitor.failoverd("report", "--full").stdout
     assert w.ledger.lost_on(w.pg2) == ()
     wait_until_all_stream(w)
