@@ -198,7 +198,7 @@ def test_rejoin_on_a_full_disk_names_the_cause_and_succeeds_once_there_is_room(l
     pg2.sql("create table wide as select generate_series(1, 100000)")
     site.reconfigure({"rejoin": "auto"})
 
-    assert "No space left on device" in wait_for_status(site, "is full")
+    wait_for_status(site, f"the disk of {DATA_DIR} is full")
     site.wait(lambda: "keeps trying slowly" in check_output(site), "the quick attempts end", 200)
     pg1.run(["rm", f"{disk}/filler"])
     site.wait_until_protected()
