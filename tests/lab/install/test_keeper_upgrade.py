@@ -90,6 +90,8 @@ def start_times(site):
 def lose_primary_and_recover(site):
     site.wait_until_protected()
     old, (new,) = site.primary, site.standbys
+    # The older release's setup does not flush what it installs.
+    old.run(["sync", "--file-system", "/etc", "/usr/local", "/var/lib/postgresql"])
     site.power_off(old)
     site.wait(lambda: site.primary is new, f"{new.name} takes over")
     site.power_on(old)
