@@ -205,7 +205,7 @@ soak-once: .venv/ready ## run each soak action once (about three minutes)
 .PHONY: bench-once bench-routes
 
 PAGE ?= docs/performance.md
-BENCHMARKS := failover routes sites slots switchover restart salvage keeper add health idle scale storms unattended
+BENCHMARKS := failover routes sites slots switchover restart salvage keeper add health idle scale production storms unattended
 
 bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about 100 minutes on a quiet machine)
 	$(MAKE) --keep-going --jobs 1 $(BENCHMARKS:%=bench-%)

@@ -19,7 +19,7 @@ LIMITS = {
         [README, DOCS / "index.md", DOCS / "install.md", DOCS / "before-production.md"],
         2500,
     ),
-    "performance": ([DOCS / "performance.md"], 1320),
+    "performance": ([DOCS / "performance.md"], 1400),
     "written pages": ([p for p in PAGES if p != README and p.name not in GENERATED], 30_000),
 }
 """The pages of each part, and the most words that they may have together."""
