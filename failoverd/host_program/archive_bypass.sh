@@ -70,7 +70,7 @@ remove_bypass_prefix() {
 }
 
 # A standby does not start if the newest history file is that of an unrelated timeline. It gets those of
-# its upstream again when it connects. Call this while the server is stopped.
+# its upstream again when it connects. Call this while the server is stopped or frozen.
 hide_later_timelines() {
 	read_own_timeline
 	each_entry "$DATA/pg_wal" hide_if_later

@@ -40,6 +40,8 @@ verb_freeze() {
 	forget_lease # A lease from an earlier time as the primary would kill the server once it is promoted.
 	[ -e "$DATA/standby.signal" ] || [ -e "$DATA/recovery.signal" ] || restore_signal_file 2>/dev/null
 	end_earlier_bypass
+	# A promotion must not use the number of a timeline that a hold has hidden.
+	[ "$FD_method" = hold ] || [ ! -d "$DATA/$LATER_TIMELINES" ] || ! is_frozen || show_later_timelines
 	[ "$FD_method" != hold ] || ! may_be_set restore_command || HOLD_SETTINGS=$WITHOUT_ARCHIVE$LINE_END
 	NEW_SETTINGS="primary_slot_name = '$FROZEN_SLOT'
 primary_conninfo = ''
@@ -67,6 +69,7 @@ max_standby_streaming_delay = '0'"
 		;;
 	*) not_done not_frozen "the server is not in recovery" ;;
 	esac
+	[ "$FD_method" != hold ] || { hide_later_timelines; sync "$DATA/pg_wal/"; }
 	printf '%s\n' "$query_output"
 	say_boot
 	finish 0 frozen ""

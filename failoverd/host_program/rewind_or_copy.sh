@@ -60,7 +60,10 @@ verb_rejoin_run() {
 	else
 		rewind_or_copy
 	fi
-	case $METHOD in rewind) put_back "$DATA" ;; copy | restore) configure_copy ;; esac
+	[ "$METHOD" != rewind ] || put_back "$DATA"
+	# The node keeps its own settings, which a freeze may have replaced.
+	! is_frozen || write_settings "$(settings_before_freeze)" || rejoin_failed "postgresql.auto.conf cannot be written"
+	case $METHOD in copy | restore) configure_copy ;; esac
 	configure_standby "$DATA"
 	if must_rejoin_without_archive; then
 		lock_and_check
