@@ -31,6 +31,8 @@ def hold_primary(obj: Context, node: str, purpose: str, reason: str) -> None:
     closed = sorted(status["targets"].keys() - set(hold["open_targets"]))
     held = f", and {they(closed, 'holds', 'hold')} applications back" if closed else ""
     click.echo(f"Failover is off{held}.")
+    if hold["responder_closed"]:
+        click.echo(f"{node} fails the health checks of load balancers.")
     for name in sorted(status["nodes"].keys() - {node}):
         if purpose == "upgrade" and status["nodes"][name]["receiver"] == "streaming":
             click.echo(
@@ -38,15 +40,15 @@ def hold_primary(obj: Context, node: str, purpose: str, reason: str) -> None:
             )
         elif name not in hold["detached"]:
             click.echo(f"Warning: {name} is not a running standby, and was not detached.")
+            if purpose == "restore":
+                click.echo("Start it before the restore, or it may be no way back.")
         elif lacks := hold["lacking_bytes"].get(name):
             click.echo(f"Warning: {name} is detached, but lacks the last {size(lacks)} of WAL.")
         else:
             click.echo(f"{name} is detached and keeps the present data.")
-    ways = ", through ".join(["directly", *hold["open_targets"]])
-    click.echo(
-        f"Stop any clients that connect {ways} or through a load balancer that asks the database"
-        " hosts: they are not held back."
-    )
+    balancer = [] if hold["responder_closed"] else ["a load balancer that asks the database hosts"]
+    ways = " or through ".join(["directly", *hold["open_targets"], *balancer])
+    click.echo(f"Stop any clients that connect {ways}: they are not held back.")
     last = "failoverd setup" if purpose == "upgrade" else f"failoverd adopt {shell_word(node)}"
     click.echo(f"Stop {node}, {purpose} it and start it. Then run: {last}")
 
@@ -100,7 +102,7 @@ def adopt_restored(obj: Context, status: Status, node: str) -> None:
     if refusal := restore["adoptable"][node]:
         fail(f"refused: {refusal}")
     copied = others if status["hold"] or node != status["primary"] else restore["other_history"]
-    plan = [restore["sentence"], f"Applications continue with the data of {node}."]
+    plan = [f"Applications continue with the data of {node}.", restore["sentence"]]
     if node != status["primary"]:
         plan.append(f"{status['primary']} is stopped first.")
     if copied:
@@ -112,7 +114,7 @@ def adopt_restored(obj: Context, status: Status, node: str) -> None:
         fail(f"{after['primary']} is the primary, not {node}.")
     click.echo(f"Applications reach {node}." if after["targets"] else f"{node} is the primary.")
     if copied == others and after["synchronous"]["mode"] == "strict" and not after["keeper"]:
-        click.echo("Commits wait until a standby streams.")
+        click.echo("Commits wait until a standby streams, unless you run: failoverd relax --for 1h")
     if not is_given("timeout_s"):
         obj.timeout_s = 0.0  # A copy can take hours.
     for name in copied:
@@ -129,6 +131,9 @@ def _print_verdict(obj: Context, copied: list[str]) -> None:
     deadline = time.monotonic() + VERDICT_S  # noqa: TID251 - CLI timing
     while _is_settling(status := obj.status()) and time.monotonic() < deadline:  # noqa: TID251
         time.sleep(POLL_S)
+    if (keeper := status["keeper"]) and keeper["set_aside"]:
+        places = listed(keeper["set_aside"])
+        click.echo(f"The keeper has set WAL aside. Delete it once you no longer need it: {places}")
     streaming = [name for name in copied if status["nodes"][name]["receiver"] == "streaming"]
     streams = f"{they(streaming, 'streams', 'stream')}. " if streaming else ""
     obstacles = status["outlook"]["obstacles"]

@@ -221,7 +221,7 @@ class Failover(Section):
     on_split_brain: Annotated[OnSplitBrain, Field(strict=False)] = OnSplitBrain.ALERT
     """Whether to `alert` or `fence` if a former primary accepts writes beside its successor.
 
-    A node that was fenced before is stopped with either setting.
+    A node that was fenced before, or restored, is stopped with either setting.
     """
 
 

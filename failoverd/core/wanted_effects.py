@@ -56,7 +56,7 @@ def wanted_effects(machine: Machine, policy: Policy) -> tuple[effects.Effect, ..
     wanted = (
         *(disarm_effects(machine) if only_disarms else effects_of_state(machine, policy)),
         *(() if observing else restart_effects(machine)),
-        *(() if observing else hold_effects(machine)),
+        *(() if observing else hold_effects(machine, policy)),
         *(() if observing else rolling_restart_effects(machine)),
         *(effect for effect in gate_effects(machine) if not (observing and effect.closed)),
         *(() if observing else primary_record_effects(machine)),

@@ -15,7 +15,8 @@ async def set_gate(effect: SetGate, context: EffectContext) -> GateSet:
     facts = context.view.report(effect.node).host.facts
     knows_boots = facts is not None and facts.recorded_timeline is not None
     mode = "open_this_boot" if effect.this_boot and knows_boots else state
-    answer = attempt.done(await attempt.act_now("gate", context.limits.freeze_s, mode=mode))
+    arguments = {"mode": mode, **({"method": "hold"} if effect.closes_responder else {})}
+    answer = attempt.done(await attempt.act_now("gate", context.limits.freeze_s, **arguments))
     if answer.field("verdict") != state:
         raise attempt.not_done("the node's start gate is no longer installed")
     sentence = f"The start gate of {effect.node} is {state}"

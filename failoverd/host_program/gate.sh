@@ -105,12 +105,16 @@ verb_gate_status() {
 }
 
 # Set the gate to FD_mode: closed, open or open_this_boot. The change is durable when this verb
-# succeeds. A disk image with a gate that is open for one boot is safe to restore.
+# succeeds. A disk image with a gate that is open for one boot is safe to restore. With the method
+# `hold`, the responder also fails the primary check until the next record is written.
 verb_gate() {
 	may_act
 	read_gate
 	[ "$GATE_STATE" != none ] || finish 0 none ""
 	find_lease
+	[ "$FD_method" != hold ] || [ ! -d "$LEASE/responder" ] ||
+		{ true >>"$LEASE/responder/standby" && sync "$LEASE/responder/standby" "$LEASE/responder/"; } 2>/dev/null ||
+		not_done not_closed "cannot write to $LEASE/responder"
 	[ "$FD_mode" != open_this_boot ] || gate_knows_lease || FD_mode=open
 	case $FD_mode in
 	closed)

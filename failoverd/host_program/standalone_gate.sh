@@ -133,11 +133,21 @@ wait_for_permit() {
 	hold "not starting $DATA yet. It will be started as soon as it is confirmed to be the primary."
 }
 
-# A node that starts as a standby is not the primary until failoverd confirms it, even if someone
-# promotes it.
+# A node that starts in recovery is not the primary until failoverd confirms it, even if someone
+# promotes it or a restore promotes itself.
 note_recovery() {
 	[ ! -e "$LEASE/record" ] || run_watcher forget
-	[ ! -e "$GATE/closed" ] || [ ! -e "$DATA/standby.signal" ] || { true >>"$LEASE/responder/standby"; } 2>/dev/null || :
+	[ ! -e "$GATE/closed" ] || { true >>"$LEASE/responder/standby"; } 2>/dev/null || :
+	! grep -q -s "^restore_command = 'false held by failoverd'" "$DATA/postgresql.auto.conf" || drop_later_timelines
+}
+
+# Version 13 reads its archive despite a hold. With a restored timeline's history file, the standby
+# would fail to start, or follow that timeline. These files sort after its newest WAL segment.
+drop_later_timelines() {
+	# shellcheck disable=SC2010 # only the names of WAL files are kept
+	for name in $(ls -r "$DATA/pg_wal/" | grep -E '^[0-9A-F]{8}(\.history|[0-9A-F]{16})$'); do
+		case $name in *.history) rm -f "$DATA/pg_wal/$name" ;; *) break ;; esac
+	done
 }
 
 # PostgreSQL does not start while a stale postmaster.pid names any process of the same user, or on

@@ -558,6 +558,8 @@ class HoldStatus(TypedDict):
     """The WAL from before the hold that each detached standby lacks."""
     open_targets: list[str]
     """The redirect targets that do not hold applications back."""
+    responder_closed: bool
+    """Whether the primary's host fails the health checks of load balancers."""
 
 
 class RestoreStatus(TypedDict):

@@ -95,9 +95,17 @@ def keeper_line(status: Status) -> str:
     return f"{line} To fix: {keeper['fix']}" if keeper["fix"] else line
 
 
+def _awaits_history(status: Status) -> bool:
+    """Return whether commits should wait, because an operator may give up the primary's data."""
+    restore = status.get("restore")
+    return bool(
+        status.get("hold") or (restore and restore["sentence"] and restore["other_history"])
+    )
+
+
 def advice_for_hanging_commits(status: Status) -> str:
     """Return advice for commits that hang waiting for a synchronous standby, or "" if none do."""
-    if not status.get("commits_hang") or status.get("hold"):
+    if not status.get("commits_hang") or _awaits_history(status):
         return ""
     primary, keeper = status["primary"], status.get("keeper")
     receiver = "a standby or the keeper" if keeper else "a synchronous standby"
@@ -110,7 +118,7 @@ def command_for_hanging_commits(status: Status) -> str:
     """Return the command that lets hanging commits continue, or ""."""
     return (
         status["synchronous"]["command"]
-        if "synchronous" in status and not status.get("hold")
+        if "synchronous" in status and not _awaits_history(status)
         else ""
     )
 

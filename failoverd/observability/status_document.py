@@ -27,6 +27,7 @@ from failoverd.core.readiness.slot_survival import slot_prospects
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.reconcile.coverage import coverage, is_configured
 from failoverd.core.reconcile.dead_man import is_being_armed, why_not_armed
+from failoverd.core.reconcile.hold import is_responder_closed
 from failoverd.core.reconcile.site_coverage import site_losses
 from failoverd.core.reporting.advice import (
     advice_to_unblock,
@@ -223,6 +224,7 @@ def _hold(machine: Machine) -> HoldStatus | None:
         "detached": sorted(machine.frozen),
         "lacking_bytes": {n: max(0, end - f.position) for n, f in machine.frozen.items() if end},
         "open_targets": sorted(machine.targets.keys() - hold.closed),
+        "responder_closed": is_responder_closed(machine),
     }
 
 
@@ -234,6 +236,7 @@ def _restore(machine: Machine, policy: Policy) -> RestoreStatus:
             node: command_refusal(machine, OperatorAdopts("", node), policy) or ""
             for node in policy.nodes
             if is_choice_of_history(machine, node)
+            or (machine.is_held and machine.view.report(node).is_standby)
         },
     }
 

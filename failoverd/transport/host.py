@@ -522,6 +522,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             oldest_wal=Lsn.parse(oldest_wal) if oldest_wal else None,
             missing_safeguards=_missing_safeguards(answer),
             is_restoring=answer.field("restoring") == "yes",
+            is_responder_open={"open": True, "closed": False}.get(answer.field("responder")),
         )
     except (ValueError, LookupError):
         return None

@@ -366,6 +366,8 @@ def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Poli
     if restore.is_choice_of_history(machine, node):
         refusal = None if node == machine.memory.primary else _refuse_action(machine, policy)
         return refusal or restore.why_not_to_adopt(machine, command)
+    if machine.hold is not None and machine.is_held and machine.view.report(node).is_standby:
+        return restore.hold_refusal(machine.hold)
     others = [writer for writer in machine.writers if writer != node]
     if machine.in_procedure and others:
         return f"{they(others, 'also accepts', 'also accept')} writes and must be stopped first"

@@ -21,7 +21,7 @@ from failoverd.core.state.hold import HoldPhase, HoldPurpose, PrimaryHold
 from failoverd.core.state.jobs import TRIES, Job, NodeJob
 from failoverd.core.state.machine import Machine, adopt_primary, with_epoch, with_primary
 from failoverd.core.state.states import Paused, State
-from failoverd.text import shell_word, they
+from failoverd.text import listed, shell_word, they
 
 Failover = TypeVar("Failover", events.OperatorFailover, events.OperatorVouches)
 
@@ -239,7 +239,7 @@ def going_back(machine: Machine, command: Failover) -> tuple[Machine, Failover]:
         facts and not facts.is_restoring and (facts.system_identifier, facts.control_timeline)
     )
     if memory.restore or identity != (memory.system_identifier, memory.timeline):
-        memory = with_former_history(memory, is_held=machine.is_held)
+        memory = with_former_history(memory)
     accepting = replace(command, accept_loss_bytes=command.accept_loss_bytes or 0)
     return replace(machine, memory=memory), accepting
 
@@ -260,14 +260,16 @@ def why_not_to_go_back(machine: Machine, command: events.OperatorFailover) -> st
             f"failoverd cannot verify that {report.name} is stopped. Make sure that it is and stays"
             f' stopped, then: failoverd confirm-fenced {shell_word(report.name)} --reason "..."'
         )
-    server = machine.view.server(command.to)
-    if machine.is_held or restore is None or restore.promise is None or server is None:
+    if restore is None or restore.was_announced or restore.promise is None:
         return None
+    candidates = [command.to] if command.to else sorted(machine.memory.forked)
+    servers = filter(None, map(machine.view.server, candidates))
+    received = max((server.received_lsn or Lsn(0) for server in servers), default=None)
     # The receivers have followed the restored primary, or cannot be compared with it any more.
     ends = (end for node, end in restore.flushed.items() if node != report.name)
-    if command.overrule_synchronous or (server.received_lsn or Lsn(0)) >= max(ends, default=Lsn(0)):
+    if command.overrule_synchronous or received is None or received >= max(ends, default=Lsn(0)):
         return None
     return (
-        f"{command.to} may lack synchronous commits that another receiver had. To give them up,"
-        ' add: --overrule-synchronous --reason "..."'
+        f"{listed(candidates)} may lack synchronous commits that another receiver had. To give them"
+        ' up, add: --overrule-synchronous --reason "..."'
     )

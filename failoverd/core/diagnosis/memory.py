@@ -285,6 +285,8 @@ class Restore:
     slots: tuple[Slot, ...]
     required: tuple[tuple[str, int], ...]
     keep_from: Lsn | None
+    was_announced: bool = stored(False, added=True)
+    """Whether it happened during a hold, so that no receiver has followed the restored primary."""
 
 
 @dataclass(frozen=True)

@@ -68,7 +68,7 @@ def detect_forks(
     ahead = dict(_standbys_ahead(memory, view, policy, jobs))
     restore = memory.restore
     if restore is None and (ahead or _has_other_history(before, server)):
-        restore = _former_state(before, server.written_lsn, policy)
+        restore = replace(_former_state(before, server.written_lsn, policy), was_announced=is_held)
     if restore is None:
         return _with_forks(memory, dict(_stranded_beyond_branch(memory, view, jobs)))
     restore = _with_branch(restore, server, server.written_lsn)
@@ -264,7 +264,9 @@ def forks_after_adopting(
     the previous primary are returned.
     """
     if primary not in memory.forked:
-        return memory.forked
+        restore = None if memory.is_primary_abandoned else memory.restore
+        unchecked = sorted(restore.unchecked - {primary}) if restore else []
+        return {**dict.fromkeys(unchecked, "may have WAL from before a restore"), **memory.forked}
     why = (
         f"may have WAL that {primary} lacks, because their WAL histories diverged when a server was"
         " restored to an earlier state"
@@ -272,7 +274,7 @@ def forks_after_adopting(
     return {node: why for node in nodes if node not in memory.forked}
 
 
-def with_former_history(memory: Memory, *, is_held: bool) -> Memory:
+def with_former_history(memory: Memory) -> Memory:
     """Return what was known before the restore, with the primary as the node that has forked.
 
     Outside a hold, the restored primary has had followers and has acknowledged commits, so the
@@ -282,12 +284,15 @@ def with_former_history(memory: Memory, *, is_held: bool) -> Memory:
     restore, why = memory.restore, "has a history that an operator has given up"
     if restore is None:
         return replace(memory, forked={**memory.forked, memory.primary: why})
+    is_held = restore.was_announced
     followers = (
-        node for node in memory.standby_timelines if not memory.may_have_lost_commits(node)
+        node
+        for node, timeline in memory.standby_timelines.items()
+        if not memory.may_have_lost_commits(node) and (timeline > restore.timeline or not is_held)
     )
     return replace(
         memory,
-        forked=dict.fromkeys([memory.primary, *(() if is_held else followers)], why),
+        forked=dict.fromkeys([memory.primary, *followers], why),
         timeline=restore.timeline,
         history=restore.history,
         primary_lsn=restore.position,

@@ -438,6 +438,8 @@ class HostFacts:
     """The safeguards that are not in place, or None if this probe did not verify them."""
     is_restoring: bool = stored(False, added=True)
     """Whether the data directory has `recovery.signal`, as after the restore of a backup."""
+    is_responder_open: bool | None = stored(None, added=True)
+    """Whether the responder lets a primary pass its check, or None without a responder."""
 
     @property
     def log_quote(self) -> str:

@@ -37,7 +37,7 @@ def _usable(wal: KeptWal | None, machine: Machine) -> KeptWal | None:
     memory = machine.memory
     if wal is None or wal.system_identifier != memory.system_identifier:
         return None
-    if memory.is_primary_abandoned and not machine.is_held:
+    if memory.is_primary_abandoned and memory.restore and not memory.restore.was_announced:
         return None  # It has followed the restored primary.
     if wal.timeline < memory.timeline:
         # It never connected to this primary, so it has acknowledged none of its commits.

@@ -20,13 +20,15 @@ from failoverd.core.reconcile.nodes import preserving_effect
 from failoverd.core.state import effects, results
 from failoverd.core.state.events import Event, Replied
 from failoverd.core.state.hold import HoldPhase, HoldPurpose, PrimaryHold
-from failoverd.core.state.jobs import Job, after_closing
+from failoverd.core.state.jobs import Job, restart_job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Paused
 
 RETRY_S = 3.0
 CATCH_UP_S = 10.0
 """How long a restore waits for a lagging standby. An upgrade waits without a limit."""
+BALANCER_S = 4.0
+"""How long a load balancer with the configuration from `setup` takes to end a node's sessions."""
 
 _NEXT_PHASE = {
     HoldPhase.CLOSING: HoldPhase.CATCHING_UP,
@@ -43,12 +45,15 @@ def update_hold(machine: Machine, event: Event, now: Now, policy: Policy) -> Mac
         return machine
     if machine.memory.primary != hold.node:
         return _after_replacement(machine, hold)
+    if machine.is_held and not isinstance(machine.state, Paused):
+        machine = replace(machine, frozen={})  # An undone failover has given them their archive.
     if isinstance(event, Replied) and isinstance(event.effect, _EFFECTS):
         hold = _after_reply(hold, event, now)
     hold = _after_probes(hold, machine)
     machine = replace(machine, hold=hold)
-    if machine.is_held and any(machine.targets[name].points_at for name in closable(machine)):
-        machine = replace(machine, targets=after_closing(machine.targets, pausing=True))
+    for name in closable(machine, policy) if machine.is_held else ():
+        if machine.targets[name].points_at:
+            machine = machine.with_target(name, restart_job(machine.targets[name]))
     if hold.phase is HoldPhase.READY or any(hold_obstacles(machine, policy)):
         return machine
     if hold.phase is HoldPhase.STARTING:
@@ -81,7 +86,8 @@ def _after_probes(hold: PrimaryHold, machine: Machine) -> PrimaryHold:
     """Note the position that the standbys must reach, and any target that a restart has opened."""
     report = machine.primary_report
     is_due = hold.phase is HoldPhase.CATCHING_UP and hold.position is None
-    if is_due and report.server is not None and report.began_at > hold.since:
+    quiet_at = hold.since + (BALANCER_S if is_responder_closed(machine) else 0.0)
+    if is_due and report.server is not None and report.began_at > quiet_at:
         hold = replace(hold, position=report.server.written_lsn)
     is_gone = report.fresh.outcome is Outcome.REFUSED or is_displaced(machine)
     if is_gone and hold.phase is HoldPhase.READY:
@@ -94,9 +100,31 @@ def _after_probes(hold: PrimaryHold, machine: Machine) -> PrimaryHold:
     return replace(hold, closed=hold.closed - reopened)
 
 
-def closable(machine: Machine) -> list[TargetName]:
-    """Return the redirect targets that can hold applications back."""
-    return sorted(name for name, job in machine.targets.items() if job.closes or job.pauses)
+def closable(machine: Machine, policy: Policy) -> list[TargetName]:
+    """Return the redirect targets that can hold applications back.
+
+    A virtual IP through which a standby streams is removed only once that standby is detached.
+    """
+    attached = (r.server for r in machine.view.nodes.values() if r.name not in machine.frozen)
+    needed = {server.upstream_host for server in attached if server and server.streams}
+    return sorted(
+        name
+        for name, target in policy.targets.items()
+        if target.closes or target.pauses or (target.virtual_ip and target.virtual_ip not in needed)
+    )
+
+
+def has_responder(machine: Machine) -> bool:
+    """Return whether the primary's host answers the health checks of load balancers."""
+    if machine.memory.primary not in machine.gates:
+        return False
+    facts = machine.primary_report.host.facts
+    return facts is not None and facts.is_responder_open is not None
+
+
+def is_responder_closed(machine: Machine) -> bool:
+    gate = machine.gates[machine.primary_report.name] if has_responder(machine) else None
+    return gate is not None and gate.closes_responder and gate.confirmed
 
 
 def _running_standbys(machine: Machine) -> list[NodeName]:
@@ -123,16 +151,23 @@ def hold_obstacles(machine: Machine, policy: Policy) -> Iterator[str]:
     elif hold.phase is HoldPhase.CATCHING_UP:
         yield from _lagging_standbys(machine, hold, policy)
     else:
-        for name in closable(machine):
-            seen = machine.targets_seen.get(name)
-            is_down = hold.purpose is HoldPurpose.RESTORE and seen and not seen.look.ok
-            if name not in hold.closed and not is_down:
-                yield f"{name} does not hold applications back"
+        yield from _open_routes(machine, hold, policy)
         # Frozen standbys do not vouch, so an armed switch could stop the primary.
         if machine.dead_man is not None and machine.primary_report.heard:
             yield f"the dead-man switch on {machine.dead_man.node} is not disarmed"
         if hold.detaches:
             yield from _attached_receivers(machine, policy)
+
+
+def _open_routes(machine: Machine, hold: PrimaryHold, policy: Policy) -> Iterator[str]:
+    for name in closable(machine, policy):
+        seen = machine.targets_seen.get(name)
+        is_down = hold.purpose is HoldPurpose.RESTORE and seen and not seen.look.ok
+        if name not in hold.closed and not is_down:
+            yield f"{name} does not hold applications back"
+    is_due = hold.closes_responder and has_responder(machine) and machine.primary_report.heard
+    if is_due and not is_responder_closed(machine):
+        yield f"{hold.node} may still pass the health checks of load balancers"
 
 
 def _lagging_standbys(machine: Machine, hold: PrimaryHold, policy: Policy) -> Iterator[str]:
@@ -176,7 +211,7 @@ def _rivals(machine: Machine) -> list[NodeName]:
     return sorted({*unfenced, *machine.other_writers})
 
 
-def hold_effects(machine: Machine) -> Iterator[effects.Effect]:
+def hold_effects(machine: Machine, policy: Policy) -> Iterator[effects.Effect]:
     """Yield the actions that are due for the hold."""
     hold, epoch = machine.hold, machine.epoch
     if hold is None or hold.retry_at is not None or not machine.looked_at:
@@ -185,7 +220,7 @@ def hold_effects(machine: Machine) -> Iterator[effects.Effect]:
         yield effects.Unfence(hold.node, epoch)
     if hold.is_adopted or not isinstance(machine.state, Paused):
         return
-    for name in closable(machine):
+    for name in closable(machine, policy):
         if name not in hold.closed:
             yield effects.CloseTarget(hold.node, name, epoch, force=True)
     for node in _running_standbys(machine) if hold.detaches else ():

@@ -25,11 +25,13 @@ LONGEST_RETRY_S = 30.0
 
 def update_primary_record(machine: Machine, policy: Policy) -> Machine:
     """Request a new record if the primary's host has none, or an outdated one."""
-    confirmed = _confirmed_primary(machine)
+    confirmed, old = _confirmed_primary(machine), machine.primary_record
+    if old is not None and old.confirmed and _is_withheld(machine, old.node):
+        return replace(machine, primary_record=replace(old, confirmed=False, number=old.number + 1))
     if confirmed is None or machine.in_procedure or mode_of(machine, policy) is Mode.OBSERVE:
         return machine
     node, timeline = confirmed
-    report, old = machine.view.report(node), machine.primary_record
+    report = machine.view.report(node)
     facts, peers = report.host.facts, frozenset(policy.nodes) - {node}
     # Right after a promotion no probe is valid yet, and load balancers are waiting for the record.
     is_supported = facts.recorded_timeline is not None if facts else old is not None
@@ -41,7 +43,11 @@ def update_primary_record(machine: Machine, policy: Policy) -> Machine:
     wanted = PrimaryRecord(node, timeline, peers, peers, stamp, restarts=restarts)
     if old is not None:
         is_news = facts is not None and old.confirmed and facts.seen_at > old.since
-        is_lost = is_news and facts is not None and facts.recorded_timeline != timeline
+        is_lost = (
+            is_news
+            and facts is not None
+            and (facts.recorded_timeline != timeline or facts.is_responder_open is False)
+        )
         if _content(old) == _content(wanted) and not is_lost:
             return machine
         known = peers & old.known_peers if old.node == node else peers
@@ -51,6 +57,14 @@ def update_primary_record(machine: Machine, policy: Policy) -> Machine:
 
 def _content(record: PrimaryRecord) -> object:
     return record.node, record.timeline, record.peers, record.login_stamp, record.restarts
+
+
+def _is_withheld(machine: Machine, node: NodeName) -> bool:
+    """Return whether the node's record must wait for the end of a hold. It opens the responder."""
+    hold = machine.hold
+    if hold is None or hold.node != node:
+        return False
+    return hold.closes_responder or machine.memory.restore is not None
 
 
 def _confirmed_primary(machine: Machine) -> tuple[NodeName, Timeline] | None:
@@ -65,8 +79,8 @@ def _confirmed_primary(machine: Machine) -> tuple[NodeName, Timeline] | None:
     server = machine.view.server(node)
     if node is None or server is None or node not in machine.writers:
         return None
-    if node == primary and machine.is_held and machine.memory.restore is not None:
-        return None  # Its history has not been adopted.
+    if _is_withheld(machine, node):
+        return None
     return (node, server.timeline) if server.timeline >= machine.memory.timeline else None
 
 

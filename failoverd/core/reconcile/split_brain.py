@@ -1,8 +1,8 @@
 """Handle a split brain: find the stale primary, fence it, and measure the WAL that only it has.
 
-failoverd automatically fences only a node that the journal records as fenced or replaced, never a
-node merely because its timeline number is lower. The stale node's divergent WAL is measured in
-every mode, since reading it changes nothing.
+failoverd automatically fences only a node that the journal records as fenced, replaced or restored,
+never a node merely because its timeline number is lower. The stale node's divergent WAL is measured
+in every mode, since reading it changes nothing.
 """
 
 from __future__ import annotations
@@ -145,8 +145,8 @@ def _awaits_measurement(machine: Machine) -> bool:
 
 
 def _fence_replaced_nodes(machine: Machine, policy: Policy) -> Machine:
-    """Fence former primaries that accept writes after being replaced, if the settings allow it."""
-    if policy.on_split_brain is not OnSplitBrain.FENCE or not machine.memory.seen_healthy:
+    """Fence restored nodes that accept writes, and replaced ones if the settings allow it."""
+    if not machine.memory.seen_healthy:
         return machine
     if mode_of(machine, policy) is not Mode.AUTOMATIC:
         return machine
@@ -156,10 +156,20 @@ def _fence_replaced_nodes(machine: Machine, policy: Policy) -> Machine:
     writers = machine.writers
     if machine.memory.primary not in writers:
         return machine
+    is_allowed = policy.on_split_brain is OnSplitBrain.FENCE
     fences = {
-        n: NodeJob(Job.OWED_FENCE, machine.epoch) for n in writers if _is_still_replaced(machine, n)
+        n: NodeJob(Job.OWED_FENCE, machine.epoch)
+        for n in machine.other_writers
+        if (is_allowed and _is_still_replaced(machine, n)) or _is_restored(machine, n)
     }
     return replace(machine, jobs={**machine.jobs, **fences}) if fences else machine
+
+
+def _is_restored(machine: Machine, node: NodeName) -> bool:
+    """Return whether an unfenced node has a history of its own, while the primary's is intact."""
+    memory = machine.memory
+    is_unfenced = node in memory.calibrations and not machine.kept_out(node)
+    return is_unfenced and node in memory.forked and memory.restore is None
 
 
 def _is_still_replaced(machine: Machine, node: NodeName) -> bool:

@@ -76,14 +76,21 @@ def gate_effects(machine: Machine) -> Iterator[effects.SetGate]:
     for node, gate in sorted(machine.gates.items()):
         is_due = not (gate.confirmed or Safeguard.STATE in gate.missing) and gate.retry_at is None
         if is_due and machine.view.report(node).host.look.ok:
-            yield effects.SetGate(node, machine.epoch, gate.closed, gate.attempt, gate.this_boot)
+            yield effects.SetGate(
+                node,
+                machine.epoch,
+                gate.closed,
+                gate.attempt,
+                gate.this_boot,
+                gate.closes_responder,
+            )
 
 
 def record_gate(machine: Machine, reply: Replied, effect: effects.SetGate, now: Now) -> Machine:
     """Record the result of opening or closing a node's start gate."""
     gate = machine.gates.get(effect.node)
-    asked = (effect.closed, effect.attempt, effect.this_boot)
-    if gate is None or (gate.closed, gate.attempt, gate.this_boot) != asked:
+    asked = (effect.closed, effect.attempt, effect.this_boot, effect.closes_responder)
+    if gate is None or (gate.closed, gate.attempt, gate.this_boot, gate.closes_responder) != asked:
         return machine
     if isinstance(reply.result, results.GateSet):
         gate = replace(gate, confirmed=True, since=now.monotonic)
@@ -110,10 +117,15 @@ def _next_gate(machine: Machine, node: NodeName, now: Now, policy: Policy) -> Ga
         return None  # Another daemon may rely on this gate.
     # A disk image that is taken during a pause must not contain an open gate.
     this_boot = not closed and mode_of(machine, policy) is not Mode.OBSERVE
-    if gate is None or (gate.closed, gate.this_boot) != (closed, this_boot):
-        return Gate(closed, since=now.monotonic, this_boot=this_boot)
-    if gate.confirmed and seen is not None and (seen is GateState.CLOSED) != closed:
-        return Gate(closed, since=now.monotonic, this_boot=this_boot)
+    hold = (
+        machine.hold if machine.is_held and mode_of(machine, policy) is not Mode.OBSERVE else None
+    )
+    is_held = hold is not None and hold.closes_responder and hold.node == node
+    has_reopened = is_held and facts is not None and facts.is_responder_open
+    is_wrong = seen is not None and ((seen is GateState.CLOSED) != closed or has_reopened)
+    asked = gate and (gate.closed, gate.this_boot, gate.closes_responder)
+    if gate is None or asked != (closed, this_boot, is_held) or (gate.confirmed and is_wrong):
+        return Gate(closed, since=now.monotonic, this_boot=this_boot, closes_responder=is_held)
     return gate
 
 

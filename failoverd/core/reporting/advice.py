@@ -231,7 +231,7 @@ def _why_not_streaming(machine: Machine, node: NodeName, policy: Policy) -> Iter
     rejoin = f"failoverd rejoin {shell_word(node)}"
     if is_stalled(server) and facts is not None and facts.last_error:
         yield f"The last error in the log of {node} is {facts.last_error}"
-    if job is not None and job.job in LEFT_OUT:
+    if (job is not None and job.job in LEFT_OUT) or node in machine.memory.forked:
         return
     if obstacle := start_obstacle(report, machine.memory.installations.get(node)):
         yield as_sentence(f"{node} {obstacle.problem}")
@@ -246,8 +246,7 @@ def _why_not_streaming(machine: Machine, node: NodeName, policy: Policy) -> Iter
     elif job is None and _is_replay_stuck(machine, node):
         yield f"{node} neither replays WAL nor tries to stream. Its restore_command may be hanging."
         command = f"If so, repair the archive, or restart the standby without it: {rejoin}"
-    is_harmless = command and node not in machine.memory.forked
-    if is_harmless and not command_refusal(machine, events.OperatorRejoins("", node), policy):
+    if command and not command_refusal(machine, events.OperatorRejoins("", node), policy):
         yield command
 
 

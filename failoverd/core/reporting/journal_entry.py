@@ -107,8 +107,8 @@ def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Ep
         ) if attempt <= MAX_RECORDED_ATTEMPTS:
             return epoch or None
         case events.Replied(
-            effect=effects.Rejoin(epoch=epoch, rebuild=None), result=results.Rejoined()
-        ):
+            effect=effects.Rejoin(node=node, epoch=epoch, rebuild=None), result=results.Rejoined()
+        ) if node not in before.memory.forked:
             return epoch or None
         case events.Replied(result=results.EffectFailed()):
             # Incident records are kept for good, and a failing job may be retried for weeks.

@@ -18,6 +18,7 @@ from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.dead_man import is_being_armed, why_not_armed
 from failoverd.core.reconcile.sync_standbys import unnamed_receivers
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
+from failoverd.core.reporting.restore import pending_reattachment, pending_responder
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Paused, Suspect, Watching
 from failoverd.text import listed
@@ -54,6 +55,8 @@ def pending_resume(machine: Machine, now: Now, policy: Policy) -> Iterator[str]:
         yield from _unread_setting(machine) if policy.synchronous_managed else ()
         return
     yield from _pending_gate(machine)
+    yield from pending_responder(machine)
+    yield from pending_reattachment(machine)
     yield from _pending_change(machine)
     arming = machine.dead_man
     is_requested = arming is not None and arming.phase is Phase.ASKED

@@ -4,10 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from failoverd.core.commands.restore import finishing_command, is_choice_of_history, returning_step
+from failoverd.core.commands.restore import (
+    finishing_command,
+    is_choice_of_history,
+    returning_step,
+    why_not_to_release,
+)
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.policy import Policy
-from failoverd.core.reconcile.hold import hold_obstacles
+from failoverd.core.reconcile.hold import has_responder, hold_obstacles
+from failoverd.core.reconcile.nodes import RECONNECT_S
 from failoverd.core.state.hold import HoldPhase, PrimaryHold
 from failoverd.core.state.machine import Machine
 from failoverd.text import listed, shell_word, size
@@ -61,6 +67,23 @@ def pending_adopt(machine: Machine, policy: Policy) -> Iterator[str]:
         yield from pending_hold(machine, policy)
     else:
         yield from (f"{name} does not point at it" for name in machine.targets_to_redirect)
+        yield from pending_responder(machine)
+
+
+def pending_reattachment(machine: Machine) -> Iterator[str]:
+    """Yield the standbys that are about to stream again after a cancelled hold."""
+    for node, report in sorted(machine.view.nodes.items()):
+        server, thawed_at = report.server, machine.memory.thawed_at.get(node)
+        if server is None or not server.in_recovery or server.streams or node in machine.jobs:
+            continue
+        if node in machine.saved or (thawed_at and server.seen_at < thawed_at + RECONNECT_S):
+            yield f"{node} is not streaming yet"
+
+
+def pending_responder(machine: Machine) -> Iterator[str]:
+    record = machine.primary_record
+    if record is not None and not record.confirmed and has_responder(machine):
+        yield f"{record.node} may still fail the health checks of load balancers"
 
 
 def hold_lines(machine: Machine, hold: PrimaryHold, policy: Policy) -> list[str]:
@@ -75,4 +98,11 @@ def hold_lines(machine: Machine, hold: PrimaryHold, policy: Policy) -> list[str]
         lines.append(
             f"To return to the data of {listed(sorted(machine.saved))}: {returning_step(hold)}"
         )
+    if why_not_to_release(machine) is None:
+        lines.append("To cancel: failoverd maintenance off")
+    lines += (
+        f"{node} is not running, so it is no way back. Start it yourself."
+        for node in sorted(policy.nodes.keys() - {hold.node})
+        if machine.view.report(node).fresh.outcome is Outcome.REFUSED and not machine.kept_out(node)
+    )
     return list(filter(None, lines))

@@ -363,6 +363,8 @@ class SetGate(OnNode):
     attempt: int = 0
     this_boot: bool = stored(False, added=True)
     """Whether an opened gate closes again when the host reboots."""
+    closes_responder: bool = stored(False, added=True)
+    """Whether the host also fails its primary check, until the next `WriteRecord`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,6 +50,11 @@ class PrimaryHold:
         return self.phase in (HoldPhase.STARTING, HoldPhase.ADMITTING)
 
     @property
+    def closes_responder(self) -> bool:
+        """Whether the primary's host must fail its health check. An upgraded server does anyway."""
+        return self.purpose is HoldPurpose.RESTORE
+
+    @property
     def detaches(self) -> bool:
         """Whether the standbys and the keeper must not follow the primary.
 

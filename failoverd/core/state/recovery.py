@@ -86,6 +86,8 @@ class Gate:
     """Whether the gate is open only until its host reboots."""
     missing: frozenset[Safeguard] = stored(frozenset[Safeguard](), added=True)
     """The safeguards that were not in place when the host was last inspected."""
+    closes_responder: bool = stored(False, added=True)
+    """Whether the same request makes the host fail its primary check, for a hold."""
 
     @property
     def holds(self) -> bool:

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 
 from failoverd.config import redirect_section as section
 from failoverd.core.facts.cluster import NodeName, Outcome
-from failoverd.core.state.effects import Redirect
+from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.jobs import TargetReport
 from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectTarget
 from failoverd.transport.host import HostAnswer
@@ -150,3 +150,19 @@ class VirtualIp(RedirectTarget):
             "root": " ".join(self.config.become),
         }
         return await attempt.call(connection.host, "virtual_ip", {**arguments, **extra})
+
+    async def close(self, effect: CloseTarget, attempt: RedirectAttempt) -> str:
+        """Remove the address for a hold. A lost host is probed again when it returns."""
+        node = effect.primary
+        if not self.can_be_on(node):
+            return f"{self.config.address} belongs to another site"
+        answer = await self._call(node, attempt, mode="look")
+        if answer.outcome is not Outcome.OK and not attempt.context.view.report(node).heard:
+            return f"{node} does not respond"
+        if _has_address(answer):
+            action = attempt.of_an_act(effect.epoch, answer)
+            answer = await self._call(node, attempt, mode="remove", ask="no", **action)
+        if not answer.done:
+            why = _failure_text(answer)
+            raise RedirectFailed(f"could not remove the virtual IP from {node}: {why}")
+        return f"{self.config.address} is not on {node}"

@@ -16,7 +16,8 @@ from failoverd.effects.freeze import read_settings, thaw
 from failoverd.text import sql_literal
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
-from tests.cluster.harness.servers import host_client
+from tests.cluster.harness.servers import host_client, wait_until
+from tests.cluster.harness.start_gate import install_gate
 from tests.support.waiting import until
 
 PG2 = NodeName("pg2")
@@ -376,3 +377,31 @@ async def test_freeze_during_a_promotion_leaves_no_signal_file_on_the_new_primar
     is_standby = "select pg_is_in_recovery()"
     servers.wait_until(lambda: postgres.sql(standby, is_standby) == "f", "it is promoted")
     assert not (standby.data_dir / "standby.signal").exists()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_archive", [False, True], ids=["streamed", "archived"])
+async def test_held_standby_restarts_after_a_restore_has_begun_a_timeline(pair, has_archive):
+    primary, standby = pair
+    client, wal = host_client(standby), standby.data_dir / "pg_wal"
+    history = (standby.directory if has_archive else wal) / "00000002.history"
+    if has_archive:
+        postgres.sql(standby, f"alter system set restore_command = 'cp {history.parent}/%f %p'")
+        postgres.sql(standby, "alter system set wal_retrieve_retry_interval = '100ms'")
+        postgres.stop(standby)
+        postgres.start(standby)
+        postgres.wait_until_streaming(primary, standby)
+        assert (await client.act("freeze", method="hold")).done
+    history.write_text("1\t0/28\trestored\n")
+    os.chown(history, wal.stat().st_uid, -1)
+    if not has_archive:
+        assert (await client.act("freeze", method="hold")).done
+    elif "failoverd" not in postgres.sql(standby, "show restore_command"):
+        wait_until((wal / history.name).exists, "version 13 has read its archive")
+    postgres.stop(standby)
+    assert install_gate(standby).run() == 0
+    postgres.start(standby)
+    if not has_archive:
+        assert (await client.act("freeze")).done
+        postgres.sql(standby, "select pg_promote()")
+        assert (wal / "00000003.history").exists()

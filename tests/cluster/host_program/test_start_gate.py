@@ -241,3 +241,10 @@ async def test_server_that_starts_as_a_standby_is_unconfirmed_until_its_next_rec
     (gated.server.data_dir / "standby.signal").unlink()
     await gated.record(standby)
     assert not (responder / "standby").exists()
+    (gated.server.data_dir / "recovery.signal").touch()
+    assert gated.gate.run() == 0
+    assert (await gated.host.facts()).is_responder_open is False
+    await gated.record(standby)
+    assert (await gated.host.facts()).is_responder_open
+    assert (await gated.host.act("gate", mode="open_this_boot", method="hold")).done
+    assert (await gated.host.facts()).is_responder_open is False

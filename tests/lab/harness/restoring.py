@@ -12,6 +12,8 @@ from tests.lab.harness.server import HOME, DatabaseHost
 
 RUNS = int(os.environ.get("RUNS", "2"))
 HAS_ORDERS = "select count(*) > 0 from orders"
+TIMELINE = "select left(pg_walfile_name(pg_current_wal_lsn()), 8)"
+WITH_RESPONDER = ("--health-port", "8008")
 RESTORE = f"""
 cp "$0"/pg_wal/0* {HOME}/archive/
 find "$0" -mindepth 1 -delete
@@ -35,7 +37,7 @@ def archived_site(lab: Lab, *, keeper: bool) -> FailoverdSite:
             server.run(["cp", f"{ARCHIVE}/pgbackrest.conf", "/etc/pgbackrest.conf"])
             server.run(["chmod", "644", "/etc/pgbackrest.conf"])
 
-    site = FailoverdSite.build(lab, keeper=keeper, create=create)
+    site = FailoverdSite.build(lab, keeper=keeper, create=create, setup_options=WITH_RESPONDER)
     site.primary.run([PGBACKREST, "backup", "--type=full"], user="postgres", timeout_s=120)
     sleep(2)  # pgBackRest chooses a backup by its end in whole seconds.
     return site
@@ -49,6 +51,8 @@ def take_base_backup(primary: DatabaseHost) -> None:
         f"rm -rf archive backup; mkdir archive; {primary.bin_dir}/pg_basebackup -D backup -Nc fast"
     )
     primary.run(["sh", "-ec", f"cd {HOME}; {script}"], user="postgres", timeout_s=120)
+    primary.run(["sed", "-i", "$d", primary.sql("show hba_file")])  # The standbys lack that rule.
+    primary.sql("select pg_reload_conf()")
 
 
 def make_mistake(primary: DatabaseHost, standby: DatabaseHost) -> str:

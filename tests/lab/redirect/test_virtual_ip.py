@@ -123,3 +123,14 @@ def test_address_with_other_prefix_length_is_removed_from_old_host(lab):
     assert not has_address(w.pg1)
     output = lab.monitor.run(["arping", "-c", "5", "-b", "-I", "eth0", ADDRESS], check=False).stdout
     assert len(set(re.findall(r"\[([0-9A-Fa-f:]+)\]", output))) == 1, output
+
+
+@pytest.mark.campaign
+def test_address_is_removed_during_a_hold(lab):
+    w = through_virtual_ip(lab)
+    output = lab.monitor.failoverd("maintenance", "on", "pg1", "--restore").stdout
+    assert "virtual_ip holds applications back" in output
+    assert not has_address(w.pg1)
+    assert not w.ledger.lost_on(w.pg2)
+    lab.monitor.failoverd("maintenance", "off")
+    wait_until(lambda: has_address(w.pg1), 10, "the address is back")

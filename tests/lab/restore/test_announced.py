@@ -8,9 +8,12 @@ import pytest
 
 from tests.lab.harness import pooler
 from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.health_checks import status_of
 from tests.lab.harness.planned import planned, wait_until_all_stream
 from tests.lab.harness.restoring import (
     HAS_ORDERS,
+    TIMELINE,
+    WITH_RESPONDER,
     archived_site,
     make_mistake,
     restart_clients,
@@ -20,7 +23,7 @@ from tests.lab.harness.restoring import (
 )
 from tests.support.written import block
 
-pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(600)]
 
 with_and_without_keeper = pytest.mark.parametrize("keeper", [False, True], ids=["plain", "keeper"])
 
@@ -45,6 +48,7 @@ def adopt_and_time_first_commit(site):
     began = time.monotonic()
     run_from_page(site.monitor, "adopt", "--yes", "--no-wait")
     site.wait(lambda: not site.status()["pending"]["adopt"], "applications are admitted")
+    assert is_in_balancer(site, site.servers[0])
     site.servers[0].sql("insert into orders values (2)")
     took_s = time.monotonic() - began
     print(f"first commit {took_s:.1f} s after adopt")  # noqa: T201
@@ -56,6 +60,11 @@ def assert_protected(site, *, has_orders):
     site.wait_until_protected()
     assert {server.sql(HAS_ORDERS) for server in site.servers} == {"t" if has_orders else "f"}
     assert all("failoverd" not in server.sql("show restore_command") for server in site.servers)
+    assert {server.sql("show max_standby_streaming_delay") for server in site.servers} == {"30s"}
+
+
+def is_in_balancer(site, server):
+    return status_of(site.monitor, server, "/primary") == 200
 
 
 def cut_power(site):
@@ -70,10 +79,16 @@ def test_commands_of_the_page_restore_with_pgbackrest(lab, keeper):
     pg1, pg2 = site.servers
     before = make_mistake(pg1, pg2)
     stop_clients(site)
+    assert "pg1 fails the health checks" in run_from_page(site.monitor, "maintenance")
+    assert not is_in_balancer(site, pg1)
+    run(site.monitor, "maintenance", "off")
+    assert is_in_balancer(site, pg1)
     assert "pg2 is detached and keeps" in run_from_page(site.monitor, "maintenance")
     restore_as_on_page(pg1, before)
+    assert not is_in_balancer(site, pg1)
     assert pg2.sql(HAS_ORDERS) == "f"
     output = run_from_page(site.monitor, "adopt", "--yes")
+    assert is_in_balancer(site, pg1)
     assert "of later WAL" in output
     assert "pg2 streams. Failover is on." in output
     assert "was restored" in run(site.monitor, "history")
@@ -84,7 +99,7 @@ def test_commands_of_the_page_restore_with_pgbackrest(lab, keeper):
 
 @with_and_without_keeper
 def test_second_restore_of_a_base_backup_survives_power_cuts(lab, keeper):
-    site = FailoverdSite.build(lab, keeper=keeper)
+    site = FailoverdSite.build(lab, keeper=keeper, setup_options=WITH_RESPONDER)
     pg1, pg2 = site.servers
     take_base_backup(pg1)
     too_early = pg1.sql("select clock_timestamp()")
@@ -125,9 +140,12 @@ def test_giving_up_after_a_power_cut_returns_to_the_standbys_data(lab, keeper):
     # A server can be fenced only if it was seen running since the boot.
     site.wait(lambda: site.status()["diagnosis"] == "healthy", "pg1 has been probed")
     site.wait(lambda: "fenced" not in str(site.status()["outlook"]), "so has its host")
+    assert not is_in_balancer(site, pg1)
     pg1.systemctl("stop", pg1.service)
     assert "failoverd rejoin pg1" in run(site.monitor, "failover", "--yes")
     assert not site.application.lost_on(pg2)
+    site.wait(lambda: is_in_balancer(site, pg2), "pg2 passes the primary check", 5)
+    assert pg2.sql(TIMELINE) == "00000003"
     run(site.monitor, "rejoin", "pg1", "--yes")
     assert_protected(site, has_orders=False)
 

@@ -92,12 +92,17 @@ def test_one_command_returns_to_the_standbys_history(lab, kind, sections):
     assert w.pg1.sql(HAS_ORDERS) == "f"
 
 
-def test_primary_that_is_restored_after_its_failover_is_fenced_until_it_is_adopted(lab):
+@pytest.mark.parametrize("has_rejoined", [False, True], ids=["fenced", "rejoined"])
+def test_primary_that_is_restored_after_its_failover_is_fenced_until_adopt(lab, has_rejoined):
     w = idle_pair(lab, rejoin="manual")
     take_base_backup(w.pg1)
     before = make_mistake(w.pg1, w.pg2)
     w.pg1.pg_ctl_stop()
     w.wait(lambda: w.status()["nodes"]["pg1"]["job"] == "quarantined", 60, "pg2 has taken over")
+    if has_rejoined:
+        lab.monitor.failoverd("rejoin", "pg1", "--yes", timeout_s=120)
+        wait_until_all_stream(w)
+        w.pg1.pg_ctl_stop()
     restore_base_backup(w.pg1, before)
     w.pg1.start()
     w.wait(lambda: not w.pg1.postmaster, 30, "pg1 is fenced again")

@@ -5,9 +5,20 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.commands.operator_commands import command_refusal
-from failoverd.core.facts.cluster import ControlState, Epoch, Frozen, Guard, Look, Lsn, Outcome
+from failoverd.core.facts.cluster import (
+    ControlState,
+    Epoch,
+    Frozen,
+    GateState,
+    Guard,
+    Look,
+    Lsn,
+    Outcome,
+)
 from failoverd.core.policy import TargetPolicy
 from failoverd.core.reconcile.keeper import keeper_order
+from failoverd.core.reporting.journal_entry import incident_of_step
+from failoverd.core.reporting.pending_effects import pending_resume
 from failoverd.core.routing.health import CheckKind, HealthCheck, why_check_fails
 from failoverd.core.state import effects, events, results
 from failoverd.core.state.hold import HoldPhase, HoldPurpose
@@ -15,6 +26,7 @@ from failoverd.core.state.jobs import Job, NodeJob, TargetReport
 from failoverd.core.state.states import Fencing, Paused, Watching
 from failoverd.observability.status_document import status_document
 from tests.support.builders import (
+    ALIVE,
     FAILED,
     HERE,
     HOSTS,
@@ -22,6 +34,8 @@ from tests.support.builders import (
     PAIR,
     PG1,
     PG2,
+    PG3,
+    TRIO,
     WORDS,
     Daemon,
     cut_off,
@@ -104,7 +118,10 @@ def test_hold_is_cancelled_only_while_the_primary_runs_with_its_old_data():
     resume = events.OperatorResume("ann")
     for primary in (STOPPED, restored()):
         assert "failoverd adopt pg1" in refusal(held().sees(primary, cut_off()), resume)
-    daemon = held().told(resume)
+    assert "failoverd maintenance off" in details(held())
+    assert "failoverd failover" in refusal(held(), replace(ADOPT, node=PG2))
+    daemon = held().sees(healthy(), cut_off()).told(resume)
+    assert "pg2 is not streaming yet" in pending_resume(daemon.machine, daemon.now, daemon.policy)
     assert {type(effect) for effect in daemon.asks} == {effects.Thaw, effects.Redirect}
 
 
@@ -117,6 +134,9 @@ def test_adopt_copies_the_standby_and_admits_applications_even_after_a_restart()
     assert daemon.asked(effects.Rejoin)[0].copied
     assert daemon.asked(effects.Redirect)
     assert refusal(daemon, ADOPT) is None
+    copy = replace(daemon.asked(effects.Rejoin)[0], epoch=Epoch(1))
+    copied = events.Replied(effect=copy, result=results.Rejoined(WORDS), visit=0)
+    assert incident_of_step(daemon.machine, copied, daemon.machine) is None
 
 
 def test_strict_admits_applications_only_once_commits_wait():
@@ -224,3 +244,65 @@ def test_fenced_node_that_is_restored_is_fenced_again_and_started_only_by_adopt(
     assert not daemon.asked(effects.Unfence)
     assert daemon.fenced(node=PG2).sees(fenced, fenced).asked(effects.Unfence)
     assert polls(daemon, restored(), fenced).asked(effects.Rejoin)[0].copied
+
+
+def test_standby_that_is_restored_and_promotes_itself_is_fenced_but_one_promoted_by_hand_is_not():
+    for branch, fenced in ((BRANCH, [PG2]), (Lsn(HERE - 8), [])):
+        daemon = polls(
+            polls(watching(POLICY), healthy(), streaming(8)), healthy(), restored(branch)
+        )
+        assert [fence.node for fence in daemon.asked(effects.Fence)] == fenced
+
+
+def with_responder(node, *, is_open):
+    def probed(name, at):
+        report = node(name, at)
+        facts = replace(
+            report.host.facts, start_gate=GateState.OPEN, recorded_timeline=1,
+            is_responder_open=is_open,
+        )  # fmt: skip
+        return replace(report, host=replace(report.host, facts=facts))
+
+    return probed
+
+
+def test_responder_is_kept_closed_during_a_hold_and_kept_open_after_it():
+    opened, closed = (with_responder(healthy(), is_open=state) for state in (True, False))
+    recorded = effects.WriteRecord, results.RecordWritten(WORDS)
+    daemon = watching(POLICY, primary=opened).answered(*recorded).told(RESTORE)
+    assert polls(daemon, opened, streaming()).machine.hold.phase is HoldPhase.CLOSING
+    daemon.answered(effects.SetGate, results.GateSet(WORDS))
+    assert daemon.sees(closed, streaming()).sees(closed, streaming()).asks == ()
+    polls(daemon, closed, streaming()).froze({PG2: HERE})
+    assert daemon.sees(opened, cut_off()).asked(effects.SetGate)[0].closes_responder
+    assert not daemon.asked(effects.WriteRecord)
+    daemon.told(events.OperatorResume("ann")).answered(*recorded)
+    assert daemon.sees(closed, streaming()).asked(effects.WriteRecord)
+
+
+def test_virtual_ip_is_removed_only_after_a_standby_that_uses_it_is_detached():
+    policy = replace(POLICY, targets={"address": TargetPolicy(virtual_ip="192.0.2.100")})
+    assert watching(policy).told(RESTORE).asked(effects.CloseTarget)
+    standby = streaming(upstream_host="192.0.2.100")
+    daemon = polls(watching(policy).sees(healthy(), standby).told(RESTORE), healthy(), standby)
+    assert not daemon.asked(effects.CloseTarget)
+    assert daemon.froze({PG2: HERE}).asked(effects.CloseTarget)
+
+
+def test_standby_is_detached_from_its_archive_again_after_a_failover_that_is_undone():
+    daemon = polls(held().sees(restored(), cut_off()), STOPPED, cut_off()).told(FAILOVER)
+    refrozen(daemon).answered(effects.Fence, ALIVE)
+    daemon.answered(effects.Unguard, results.Unguarded(WORDS))
+    assert polls(daemon, restored(), cut_off()).asked(effects.Freeze)[0].ignores_archive
+
+
+def test_status_asks_for_the_start_of_a_held_standby():
+    assert "pg2 is not running" in details(polls(held(), STOPPED, STOPPED))
+
+
+def test_standby_that_was_never_compared_stays_protected_when_the_primary_changes():
+    follower = streaming(timeline=2)
+    daemon = polls(watching(replace(POLICY, nodes=TRIO.nodes)), restored(), follower, gone())
+    daemon.sees(STOPPED, healthy(timeline=3), gone()).told(replace(ADOPT, node=PG2))
+    assert daemon.machine.memory.primary == PG2
+    assert daemon.machine.memory.may_have_lost_commits(PG3)
