@@ -22,9 +22,8 @@ THINKS_S = 10.0
 
 def _repeat(s: Stage, command: events.Command, is_done: Callable[[Machine], object]) -> Steps:
     """Give the same command until it has had its effect."""
-    d = s.daemons[0]
-    while not (d.alive and is_done(d.machine)):
-        if d.alive:
+    while not any(d.alive and is_done(d.machine) for d in s.daemons):
+        for d in (d for d in s.daemons if d.alive):
             s.world.log(BY, f"{type(command).__name__}: {d.submit(command) or 'accepted'}")
         yield 1.0
         _start_stopped_standby(s)
@@ -58,6 +57,7 @@ def _restore(s: Stage, host: Host) -> Steps:
 def _choose(s: Stage, f: Fault, host: Host) -> Steps:
     world, name, standby, choice = s.world, host.name, NodeName("pg2"), f.whom
     world.happened("history chosen", choice)
+    world.given_up_history = None if choice == "adopt" else name
     if choice == "adopt":
         yield from _repeat(
             s, events.OperatorAdopts(BY, name), lambda m: not (m.hold or m.memory.forked)
@@ -68,18 +68,27 @@ def _choose(s: Stage, f: Fault, host: Host) -> Steps:
         world.power_off(host)
         vouched_for(host)
         command = events.OperatorVouches(BY, name, "it is off")
-    elif f.kind == "announced restore":
+    elif f.kind != "unannounced restore":
         world.shut_down(host.server)
     yield from _repeat(s, command, lambda m: m.memory.primary != name)
-    yield from _repeat(s, events.OperatorRejoins(BY, name), lambda m: not m.memory.forked)
+    for node in world.hosts:
+        rejoin = events.OperatorRejoins(BY, node)
+        yield from _repeat(s, rejoin, lambda m, node=node: node not in m.memory.forked)
+
+
+def _hold(s: Stage, host: Host) -> Steps:
+    command = events.OperatorHolds(BY, host.name, HoldPurpose.RESTORE)
+    yield from _repeat(s, command, lambda m: m.hold and m.hold.phase is HoldPhase.READY)
+    s.world.happened("held", host)
 
 
 def _procedure(s: Stage, f: Fault, host: Host) -> Steps:
     if f.kind == "announced restore":
-        command = events.OperatorHolds(BY, host.name, HoldPurpose.RESTORE)
-        yield from _repeat(s, command, lambda m: m.hold and m.hold.phase is HoldPhase.READY)
+        yield from _hold(s, host)
     yield from _restore(s, host)
     yield THINKS_S
+    if f.kind == "restore announced too late":
+        yield from _hold(s, host)
     yield from _choose(s, f, host)
 
 
@@ -87,5 +96,7 @@ def _begin(s: Stage, f: Fault, host: Host) -> None:
     s.world.kernel.spawn(_procedure(s, f, s.world.hosts[NodeName("pg1")]))
 
 
-BACKUP_RESTORES: dict[str, Injector] = {"announced restore": _begin, "unannounced restore": _begin}
+BACKUP_RESTORES: dict[str, Injector] = dict.fromkeys(
+    ("announced restore", "unannounced restore", "restore announced too late"), _begin
+)
 """The fault's `whom` is the command with which the operator chooses a history."""

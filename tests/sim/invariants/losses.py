@@ -10,6 +10,7 @@ from failoverd.core.facts.loss_statement import NOT_KNOWN
 from failoverd.core.failover.election import ACKNOWLEDGED_ARE_SAFE
 from failoverd.core.reporting.journal_entry import loss_of
 from failoverd.core.state.events import DeadlinePassed, Observed
+from failoverd.core.state.hold import HoldPhase
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Confirming
@@ -79,7 +80,7 @@ class Losses:
         lost, acknowledged = self.lost[candidate]
         self.stated.append(loss)
         self._check_proof(candidate, loss)
-        if before.memory.is_primary_abandoned and not loss.proven:
+        if before.memory.primary == self.world.given_up_history and not loss.proven:
             return  # No figure covers the restored history. invariants/restores.py checks the rest.
         self._check_salvaged(d, before, lost)
         if loss.unverified and self.world.erased:
@@ -164,7 +165,7 @@ class Losses:
         world, primary = self.world, due.after.memory.primary
         if is_excused or primary is None or not isinstance(due.event, Observed | DeadlinePassed):
             return
-        if due.before.hold is not None and due.before.hold.is_adopted:
+        if due.before.hold is not None and due.before.hold.phase is HoldPhase.STARTING:
             return  # `adopt` ordered these copies, which waited for the adopted node to start.
         for node, job in due.after.jobs.items():
             before = due.before.jobs.get(node)

@@ -70,6 +70,8 @@ class World:
     """For each commit that creates or drops a watcher's view, the views that exist after it."""
     erased: set[int] = field(default_factory=set[int])
     """The commits of which a restore from an image has destroyed a copy, or all knowledge."""
+    given_up_history: NodeName | None = None
+    """The restored node whose history an operator has given up."""
     restored_in_life: dict[str, int] = field(default_factory=dict[str, int])
     """For each restored host, the last run of its server or daemon before that."""
     unaware_checkpointers: set[tuple[NodeName, int]] = field(

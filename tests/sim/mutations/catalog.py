@@ -16,8 +16,10 @@ from tests.sim.mutations.defects_in_primary_lease import PRIMARY_LEASE
 from tests.sim.mutations.defects_in_procedure import MACHINE, SITUATION, STEP
 from tests.sim.mutations.defects_in_receivers import RECEIVERS
 from tests.sim.mutations.defects_in_recovery import RECOVERY
+from tests.sim.mutations.defects_in_restores import RESTORES
 
 MUTATIONS: tuple[Mutation, ...] = (
     *DECISION, *PROOF, *ELECTION, *MEMORY, *DIAGNOSIS, *EVIDENCE, *STEP, *MACHINE, *SITUATION,
     *OTHERS, *DEAD_MAN, *TARGETS, *LEASES, *RECOVERY, *PRIMARY_LEASE, *RECEIVERS, *EFFECTS,
+    *RESTORES,
 )  # fmt: skip

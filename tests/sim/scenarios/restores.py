@@ -42,9 +42,40 @@ def restore_scenarios(plan: Planned, every: int) -> Scenarios:
         planned = restore_plan(plan, "asynchronous", Fault(AT, "crash"), late, failovers=1)
         policy = replace(planned.policy, quick_rejoin=False, rejoin_delay_s=8.0)
         yield f"restore: of a fenced primary, {choice}", replace(planned, policy=policy)
+    yield from itertools.islice(_coincidences(plan), 0, None, every)
     delays = (0.01, 0.5, 1.05, 1.5, 4.0, 12.01, 12.1, 12.3, 13.01, 13.1, 14.0)
     cases = itertools.product(("keeper", "asynchronous"), ("adopt", "failover"), FAULTS, delays)
     for mode, choice, (kind, whom), after_s in itertools.islice(cases, 0, None, 3 * every - 2):
         faults = Fault(AT, "announced restore", choice, 30.0), Fault(AT + after_s, kind, whom, 2.0)
         name = f"restore: {mode}, {choice}, {kind} ({whom}) after {after_s} s"
         yield name, restore_plan(plan, mode, *faults)
+
+
+def _coincidences(plan: Planned) -> Scenarios:
+    for choice in ("adopt", "failover"):
+        announced = Fault(AT, "announced restore", choice, 30.0)
+        unannounced = replace(announced, kind="unannounced restore")
+        too_late = replace(announced, kind="restore announced too late")
+        cases: dict[str, tuple[str, tuple[Fault, ...], dict[str, object]]] = {
+            "a rejoined node": (
+                "asynchronous", (Fault(AT, "crash"), replace(unannounced, at=AT + 15.0)), {},
+            ),
+            "a late hold": ("keeper", (too_late,), {}),
+            "a new leader": (
+                "managed",
+                (announced, Fault(AT + 4.0, "daemon dies", "writer", 20.0)),
+                {"daemons": 2, "lease_s": 5.0},
+            ),
+            "a standby that is down": (
+                "keeper", (Fault(AT - 1.0, "power loss", "a standby", 8.0), announced), {},
+            ),
+            "a crash before the choice": ("keeper", (unannounced, Fault(AT + 4.0, "crash")), {}),
+            "a power cut before the choice": (
+                "keeper", (unannounced, Fault(AT + 3.0, "power loss", "writer", 2.0)), {},
+            ),
+            "a lost monitor": (
+                "keeper", (Fault(AT - 1.0, "monitor loses power", "writer", 6.0), unannounced), {},
+            ),
+        }  # fmt: skip
+        for name, (mode, faults, changes) in cases.items():
+            yield f"restore: with {name}, {choice}", restore_plan(plan, mode, *faults, **changes)
