@@ -18,10 +18,12 @@ from urllib.parse import quote
 
 from failoverd import __version__
 from failoverd.core.diagnosis.standby_condition import Condition
+from failoverd.core.facts.keeper import KEEPER, KeeperState
 from failoverd.observability.documents import (
     CheckResult,
     IncidentSummary,
     IncidentWithTimeline,
+    KeeperStatus,
     LeadershipSummary,
     NodeStatus,
     Readiness,
@@ -35,12 +37,15 @@ from failoverd.observability.headline import (
     advice_for_hanging_commits,
     command_for_hanging_commits,
     end_to_end_notes,
+    has_open_incident,
     history_row,
     node_notes,
     read_routing_notes,
+    release_line,
     what_happened,
     what_happened_to,
 )
+from failoverd.observability.incident_summary import UNDER_WAY
 from failoverd.observability.node_table import RUNNING, node_columns, node_lag, node_row, node_state
 from failoverd.observability.recent_samples import FAILED, WRITE
 from failoverd.observability.verdict import Level
@@ -57,7 +62,6 @@ Document = Mapping[str, Any]
 @dataclass(frozen=True, slots=True)
 class _Card:
     name: str
-    node: NodeStatus
     note: str
     """The text in a node's box that describes its problem or the work in progress on it."""
     x: int
@@ -70,12 +74,12 @@ class _Card:
 
 
 def topology(status: Status) -> str:
-    """Draw the primary with its standbys below it. A node without an upstream stands alone."""
+    """Draw the primary with its receivers below it. A node without an upstream stands alone."""
     targets = status["targets"]
     cards = _lay_out_nodes(status, top=44 if targets else 1)
     right = WIDTH - (RAIL if targets else 1)
     height = max((card.y + card.height for card in cards), default=0) + 2
-    parts = [part for card in cards for part in (*_arrow(card), *_node(card, right))]
+    parts = [part for card in cards for part in _card(card, status, right)]
     label = (
         f"Replication topology of {status['cluster']}, and the node that applications are sent to"
     )
@@ -104,52 +108,85 @@ def _svg(label: str, height: int, parts: Sequence[str]) -> str:
 
 
 def _lay_out_nodes(status: Status, top: int) -> list[_Card]:
-    nodes = status["nodes"]
+    nodes, keepers = status["nodes"], [KEEPER] if status.get("keeper") else []
     cards: dict[str, _Card] = {}
 
     def place(name: str, above: _Card | None, depth: int) -> None:
         last = next(reversed(cards.values()), None)
         y = top if last is None else last.y + last.height + (ARROW if above else GAP)
-        x, note = min(depth, DEEPEST) * INDENT + 1, _note(nodes[name], status["diagnosis"])
-        cards[name] = _Card(name, nodes[name], note, x, y, above)
+        note = _note(nodes[name], status["diagnosis"]) if name in nodes else ""
+        cards[name] = _Card(name, note, min(depth, DEEPEST) * INDENT + 1, y, above)
         for other, node in nodes.items():
             if node["follows"] == name and other not in cards:
                 place(other, cards[name], depth + 1)
+        if keepers and name == status["primary"]:
+            place(KEEPER, cards[name], depth + 1)
 
     first = sorted(nodes, key=lambda name: (not nodes[name]["expected_primary"], name))
     roots = [name for name in first if nodes[name]["follows"] not in nodes]
-    for name in [*roots, *first]:  # Any nodes still unplaced form a cycle.
+    for name in [*roots, *first, *keepers]:  # Any nodes still unplaced form a cycle.
         if name not in cards:
             place(name, None, 0)
     return list(cards.values())
 
 
-def _arrow(card: _Card) -> Iterator[str]:
-    """Draw the arrow from the node's upstream, labelled with the node's lag."""
+def _card(card: _Card, status: Status, right: int) -> Iterator[str]:
+    """Draw a node or the keeper, with the arrow from its upstream."""
+    if node := status["nodes"].get(card.name):
+        yield from _node_arrow(card, node)
+        yield from _node(card, node, right)
+    elif keeper := status.get("keeper"):
+        is_primary_up = card.above is not None and status["nodes"][card.above.name]["up"]
+        streams = keeper["state"] == KeeperState.STREAMING and is_primary_up
+        yield from _arrow(card, "streaming" if streams else "not receiving", streams=streams)
+        yield from _keeper(card, keeper, right)
+
+
+def _arrow(card: _Card, label: str, *, streams: bool) -> Iterator[str]:
+    """Draw the arrow from the card's upstream, if it has one."""
     if card.above is None:
         return
     x, y = card.above.x + INDENT // 2, card.y + CARD // 2
-    streams = card.node["receiver"] == "streaming" and card.node["upstream_is_up"]
-    streams = streams and card.node["replication_fault"] != Condition.NOT_STREAMING.value.fault
     kind = "" if streams else " broken"
     yield f'<path class="wire{kind}" d="M{x} {card.above.y + card.above.height}V{y}H{card.x - 6}"/>'
     yield f'<path class="tip" d="M{card.x - 1} {y}l-7 -4v8z"/>'
-    behind_bytes = card.node["replay_lag_bytes"]
+    yield _text("small", card.x + 4, card.y - 9, label)
+
+
+def _node_arrow(card: _Card, node: NodeStatus) -> Iterator[str]:
+    """Draw the arrow to a standby, labelled with its lag."""
+    streams = node["receiver"] == "streaming" and node["upstream_is_up"]
+    streams = streams and node["replication_fault"] != Condition.NOT_STREAMING.value.fault
+    behind_bytes = node["replay_lag_bytes"]
     lag = f"{size(behind_bytes)} behind" if behind_bytes else "up to date"
-    lag = "not replaying" if card.node["replay_paused"] and not behind_bytes else lag
-    if not (streams and node_lag(card.node)):
+    lag = "not replaying" if node["replay_paused"] and not behind_bytes else lag
+    if not (streams and node_lag(node)):
         lag = "lag unknown" if streams else "not receiving"
-    how = ", synchronous" if card.node["synchronous"] else ""
-    yield _text("small", card.x + 4, card.y - 9, lag + how)
+    how = ", synchronous" if node["synchronous"] else ""
+    yield from _arrow(card, lag + how, streams=streams)
 
 
-def _node(card: _Card, right: int) -> Iterator[str]:
-    node, x, y = card.node, card.x, card.y
+def _box(card: _Card, kind: str, right: int) -> str:
+    bounds = f'x="{card.x}" y="{card.y}" width="{right - card.x}" height="{card.height}"'
+    return f'<rect class="card {kind}" {bounds} rx="8"/>'
+
+
+def _keeper(card: _Card, keeper: KeeperStatus, right: int) -> Iterator[str]:
+    x, y = card.x + 12, card.y
+    kind = "lost" if keeper["stopped"] else ""
+    yield f'{_box(card, kind, right)}<g class="{kind}">'
+    yield _text("name", x, y + 21, "keeper")
+    yield _text("role", right - 12, y + 21, keeper["state"] if keeper["stopped"] else "WAL only")
+    yield _text("small", x, y + 39, f"{size(keeper['used_bytes'])} on failoverd's host")
+    yield "</g>"
+
+
+def _node(card: _Card, node: NodeStatus, right: int) -> Iterator[str]:
+    x, y = card.x, card.y
     is_primary = node["expected_primary"]
     lost = not node["up"] and _is_known(node) and not node["maintenance"]
     kind = "lost" if lost else "lead" if is_primary else ""
-    size_of = f'x="{x}" y="{y}" width="{right - x}" height="{card.height}" rx="8"'
-    yield f'<rect class="card {kind}" {size_of}/>'
+    yield _box(card, kind, right)
     if lost:
         yield f'<path class="cross" d="M{right - 22} {y + 30}l10 10m0 -10l-10 10"/>'
     yield f'<g class="{kind}">'
@@ -424,7 +461,7 @@ def _overview_item(status: Status, *, drawn: bool) -> str:
 def _cluster(cluster: ClusterOnPage) -> str:
     status = cluster.status
     name = escape(status["cluster"])
-    now, forecast = map(escape, status["headline"])
+    now, forecast = map(_with_commands, _header_lines(status))
     columns = node_columns([status])
     nodes = [tuple(map(escape, node_row(*item, columns))) for item in status["nodes"].items()]
     return "".join(
@@ -432,14 +469,15 @@ def _cluster(cluster: ClusterOnPage) -> str:
             f'<article id="cluster-{name}" data-live aria-labelledby="heading-{name}">',
             f'<p class="name">{name}</p>',
             f'<h2 id="heading-{name}">{_icon(status)}<span>{now}</span></h2><p>{forecast}</p>',
-            *(f"<p>{_with_commands(line)}</p>" for line in status["details"]),
-            *_leadership(status.get("leadership")),
             *_problem_box(status),
+            f'<div class="pictures"><figure>{topology(status)}</figure><div class="notes">',
+            *(f"<p>{_with_commands(line)}</p>" for line in status["details"]),
+            *_diagnosis_detail(status),
+            *_leadership(status.get("leadership")),
             *(f"<p>{_with_commands(note)}</p>" for note in node_notes(status)),
             *(f"<p>{escape(note)}</p>" for note in end_to_end_notes(status)),
             *(f"<p>{escape(note)}</p>" for note in read_routing_notes(status)),
-            f'<div class="pictures"><figure>{topology(status)}</figure>',
-            f"{_last_hours(cluster)}</div>",
+            f"</div>{_last_hours(cluster)}</div>",
             *_last_incident(cluster),
             _details("nodes", "Nodes", _table(columns, nodes)),
             _details("protection", "Protection", _protection(status)),
@@ -448,6 +486,14 @@ def _cluster(cluster: ClusterOnPage) -> str:
             "</article>",
         )
     )
+
+
+def _header_lines(status: Status) -> tuple[str, str]:
+    """Return the verdict and the forecast, without a command that the box below them shows."""
+    now, forecast = status["headline"]
+    if advice_for_hanging_commits(status) and not status["blocked"]:
+        now = now.removesuffix(release_line("", command_for_hanging_commits(status)))
+    return now, forecast
 
 
 def _protection(status: Status) -> str:
@@ -485,11 +531,7 @@ def _leadership(leadership: LeadershipSummary | None) -> Iterator[str]:
 
 
 def _problem_box(status: Status) -> Iterator[str]:
-    """Yield HTML that tells the operator what is wrong.
-
-    If the failover is blocked, that is the advice and the command to run. Otherwise it is the
-    primary's last error.
-    """
+    """Yield the advice and the command to run, if the failover is blocked or commits hang."""
     blocked = status["blocked"]
     if blocked is not None and blocked["advice"]:
         before, command, after = blocked["advice"].partition(blocked["command"] or "\n")
@@ -503,7 +545,13 @@ def _problem_box(status: Status) -> Iterator[str]:
         if command := command_for_hanging_commits(status):
             paragraph += f"<p>{ALLOW_ASYNCHRONOUS}:</p>{_command(command)}"
         yield f'<div class="box" role="alert"><strong>What to do</strong>{paragraph}</div>'
-    elif status["state"] == "watching" and not is_well(status) and status["diagnosis_detail"]:
+
+
+def _diagnosis_detail(status: Status) -> Iterator[str]:
+    """Yield the primary's last error, unless the box already explains the problem."""
+    if status["blocked"] or advice_for_hanging_commits(status):
+        return
+    if status["state"] == "watching" and not is_well(status) and status["diagnosis_detail"]:
         yield f"<p>{escape(status['diagnosis_detail'])}</p>"
 
 
@@ -543,9 +591,12 @@ def _timeline(incident: IncidentWithTimeline) -> str:
 def _last_incident(shown: ClusterOnPage) -> Iterator[str]:
     if not shown.incidents:
         return
-    last = shown.incidents[0]
+    last, is_open = shown.incidents[0], has_open_incident(shown.status)
+    if is_open and last["outcome"] != UNDER_WAY:
+        return
+    title = "Current incident" if is_open else "Last incident"
     when, what, *_ = history_row(last)
-    yield f'<h3>Last incident</h3><p class="name">{when} UTC, {escape(what)}</p>{_timeline(last)}'
+    yield f'<h3>{title}</h3><p class="name">{when} UTC, {escape(what)}</p>{_timeline(last)}'
     yield f'<p><a id="last-incident" href="{_address(last["cluster"], last["id"])}">'
     yield "Full report, with next steps and evidence</a></p>"
 

@@ -41,7 +41,7 @@ def headline(status: Status, now: WallTime) -> tuple[tuple[str, str], list[str]]
         fits = not left_over and len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
         (first if fits else left_over).append(sentence)
     details = dict.fromkeys(line for p in verdict["problems"] for line in p["detail"].split("\n"))
-    last = "" if status["split_brain"] else _last_failover(status, now)
+    last = "" if has_open_incident(status) else _last_failover(status, now)
     lines = filter(None, (*details, " ".join(left_over), last))
     line = release_line(" ".join(first), command) if command else " ".join(first)
     return (line, _forecast(status)), list(lines)
@@ -189,6 +189,11 @@ _RESTART_NOTES = {
 }
 
 
+def has_open_incident(status: Status) -> bool:
+    """Return whether an incident is in progress, so that an earlier result would be misread."""
+    return bool(status["split_brain"]) or status["state"] not in ("starting", "watching", "paused")
+
+
 def _last_failover(status: Status, now: WallTime) -> str:
     """Describe the last incident, or return "" if it is old or changed nothing."""
     incident = status.get("last_incident")
@@ -208,8 +213,6 @@ def _last_failover(status: Status, now: WallTime) -> str:
         return ""
     if status["primary"] not in (None, incident["new_primary"]):
         return ""  # Another node has been promoted by hand since.
-    if status["state"] not in ("starting", "watching", "paused"):
-        return ""  # It would read like the result of the incident in progress.
     done = "Switched over" if incident["trigger"] == "switchover" else "Failed over"
     return f"{done} {span(max(0.0, ago_s))} ago: {account(incident)}"
 

@@ -12,6 +12,7 @@ import pytest
 
 from tests.lab.harness.browser import browsing
 from tests.lab.harness.cluster import watched
+from tests.lab.harness.keeper import kept
 from tests.lab.harness.monitor import LISTEN_ADDRESS, LISTEN_PORT
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]
@@ -45,15 +46,45 @@ return [...document.querySelectorAll('body *')]
   }).filter(([ratio]) => ratio < 4.5)
 """
 CROSSED_OUT = "return [...document.querySelectorAll('.lost .name')].map(one => one.textContent)"
+CONNECTION = "return document.getElementById('link').textContent"
 FOCUSED = "return document.activeElement.textContent"
 OUTLINED = "return parseFloat(getComputedStyle(document.activeElement).outlineWidth) >= 2"
 WIDER = "return document.documentElement.scrollWidth - document.documentElement.clientWidth"
 REQUESTED = "return performance.getEntriesByType('resource').map(one => one.name)"
+DRAWN = "return [...document.querySelectorAll('svg .name')].map(one => one.textContent)"
+HEADING_LINES = """
+const heading = document.querySelector('h2');
+return Math.round(heading.offsetHeight / parseFloat(getComputedStyle(heading).lineHeight))
+"""
 
 
-def photograph(browser, name, height):
-    if os.environ.get("FAILOVERD_PICTURES"):
-        browser.picture(PICTURES / f"{name}.png", height)
+def test_page_shows_keeper_short_header_and_only_the_current_incident(lab, tmp_path):
+    w = kept(lab, dead_man=False)
+    with browsing(lab.monitor) as browser:
+
+        def wait_for(*texts):
+            """Wait for the texts, check the layout, and leave screenshots for inspection."""
+            w.wait(lambda: all(text in browser.words for text in texts), 90, f"it shows {texts}")
+            assert sorted(browser.run(DRAWN)) == ["keeper", "pg1", "pg2"]
+            assert browser.run(HEADING_LINES) <= 2
+            browser.as_a_telephone()
+            assert browser.run(WIDER) <= 0
+            for width in (360, 1280):
+                browser.picture(tmp_path / f"{texts[0]} {width}.png", width, 1100)
+
+        browser.open(URL)
+        wait_for("All is well")
+        w.pg1.kill9_postmaster()
+        wait_for("pg2 took over", "Last incident")
+        lab.monitor.failoverd("ack")
+        wait_for("pg1 would take over", "All is well")
+        if os.environ.get("FAILOVERD_PICTURES"):
+            browser.picture(PICTURES / "status-page.png", 820, 604)
+        lab.monitor.private_file("off", "#!/bin/sh\nexit 1\n", mode=0o700)  # Block the fence.
+        lab.link_down(w.pg2)
+        wait_for("Needs you", "Current incident")
+        assert "took over" not in browser.words
+        assert "Last incident" not in browser.words
 
 
 def test_page_shows_failover_live(lab):
@@ -69,9 +100,6 @@ def test_page_shows_failover_live(lab):
         w.wait(lambda: browser.run(CROSSED_OUT) == ["pg1"], 30, "pg1 is crossed out")
         w.wait(lambda: "pg2 is now the primary" in browser.words, 10, "the page's log shows it")
         w.wait(lambda: "pg2 accepts writes" in browser.words, 15, "the page shows the incident")
-        browser.run("document.querySelector('#log').open = false")
-        photograph(browser, "status-page", 850)
-        browser.run("document.querySelector('#log').open = true")
         assert browser.run("return window.neverLoadedAgain") is True
         # An expanded section stays expanded while the page updates.
         w.pg1.start()
@@ -84,7 +112,7 @@ def test_page_shows_failover_live(lab):
             "the page shows the disconnection",
         )
         w.restart()
-        w.wait(lambda: "live" in browser.words.split("Skip")[0], 30, "it is live again")
+        w.wait(lambda: browser.run(CONNECTION) == "live", 30, "it is live again")
 
 
 @pytest.mark.parametrize("dark", [False, True])

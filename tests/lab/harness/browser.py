@@ -115,10 +115,10 @@ class Browser:
         body = {"actions": [{"type": "key", "id": "keyboard", "actions": actions}]}
         self._call("POST", f"/{self._session}/actions", body)
 
-    def picture(self, file: Path, height: int) -> None:
-        """Save the top `height` pixels of the page as a PNG file."""
+    def picture(self, file: Path, width: int, height: int) -> None:
+        """Save the page as a PNG file, as it appears in a window of this size."""
         self.develops("Emulation.setScrollbarsHidden", hidden=True)
-        size = {"width": self.run("return window.innerWidth"), "height": height}
+        size = {"width": width, "height": height}
         self.develops(
             "Emulation.setDeviceMetricsOverride", **size, deviceScaleFactor=1, mobile=False
         )

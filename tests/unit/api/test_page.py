@@ -24,9 +24,11 @@ from failoverd.core.state.events import Replied
 from failoverd.core.state.results import EffectFailed
 from failoverd.core.wanted_effects import effects_of_state
 from failoverd.observability import incident_report as report
+from failoverd.observability.headline import headline
 from failoverd.observability.recent_samples import WRITE, RecentHours
 from tests.support.scripted_failover import Story, failover
 from tests.support.status_source import Source, shown
+from tests.support.strict_pair import FULL, StrictPair
 
 EMPTY = {"meta", "img", "br", "link", "input"}
 
@@ -105,6 +107,26 @@ def test_cascading_standby_is_drawn_below_its_upstream():
     text = topology({**status, "nodes": {**nodes, "pg3": below}})
     assert text.count('class="wire"') == 2
     assert "5 MB behind, synchronous" in text
+
+
+def test_keeper_is_drawn_below_the_primary_and_marked_if_it_stops():
+    status = StrictPair().runs().status
+    assert drawn(status, "") == ["pg2", "keeper"]
+    assert "broken" not in topology(status)
+    assert "keeper" in drawn({**status, "primary": None}, "")
+    status = StrictPair().runs().runs(5, FULL).status
+    assert drawn(status, "lost") == ["keeper"]
+    assert topology(status).count("wire broken") == 1
+    assert "keeper" not in topology(shown(Story().all_well()).status)
+
+
+def test_header_leaves_the_command_and_the_details_to_the_body():
+    status = StrictPair().runs().runs(5, FULL, has_standby=False).status
+    header, _, body = page([ClusterOnPage(status)], []).partition('<div class="box"')
+    assert "Commits hang on pg1." in header
+    for text in ("failoverd relax", "Why: pg2 is down"):
+        assert text in body
+        assert text not in header
 
 
 def test_replication_cycle_is_drawn():
@@ -187,6 +209,26 @@ def test_last_incident_has_timeline_and_link_to_report():
     checked = parsed(shown(story, [report.line("main", 1, rows)]))
     assert "/?cluster=main&incident=1" in checked.addresses
     assert "pg2 is promoted" in checked.words
+
+
+def incident_of(story):
+    rows = [(now.wall, entry) for *_, entry, now in story.steps if entry is not None]
+    return report.line("main", 1, rows)
+
+
+def test_new_incident_replaces_the_timeline_of_the_last_one():
+    story, last = Story().all_well().primary_dies(), incident_of(failover())
+    assert "pg2 is promoted" not in parsed(shown(story, [last])).words
+    assert "Current incident" in parsed(shown(story, [incident_of(story), last])).words
+
+
+@pytest.mark.parametrize("outcome", ["succeeded", "reverted", "split_brain"])
+def test_new_incident_hides_the_result_of_the_last_one(outcome):
+    story = failover()
+    status = {**shown(story).status, "last_incident": {**incident_of(story), "outcome": outcome}}
+    for state, is_shown in (("watching", True), ("suspect", False)):
+        _, details = headline({**status, "state": state}, story.now.wall)
+        assert any(" ago" in line for line in details) is is_shown
 
 
 def test_incident_page_has_collapsed_evidence():
