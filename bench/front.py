@@ -3,7 +3,7 @@
 Polling a thousand clusters every second would cost the servers two and a half cores, but the
 benchmark is about the daemon. Clients log in to the proxy with SCRAM, as they would to a server.
 The proxy forwards each distinct request at most once per second and shares the response. The daemon
-therefore has separate sessions and sees only real responses.
+therefore has separate sessions and sees only real responses, except to `AWAIT_WAITER`.
 
     python -m bench.front FILE    # JSON: [{"port", "socket", "user", "password", "addresses"}]
 """
@@ -26,11 +26,19 @@ from pathlib import Path
 from typing import Any
 
 from failoverd.config.grants import ITERATIONS, verifier
+from failoverd.probe.commit_wait import AWAIT_WAITER
 
 CACHE_TTL_S = 1.0
 SSL_REQUEST, CANCEL_REQUEST = 80877103, 80877102
 READY = b"Z\x00\x00\x00\x05I"
 CLOSED = b"3\x00\x00\x00\x04"
+
+WAITER_SEEN = b"select true as is_waiting from (select $1::int, $2::float8) as arguments"
+"""The replacement for `AWAIT_WAITER`, which a real server passes at once.
+
+The proxy's only session cannot see its own commit wait. The daemon would repeat the trial for ever,
+and each one would delay the polls of all clusters.
+"""
 
 
 def message(kind: bytes, body: bytes) -> bytes:
@@ -174,7 +182,7 @@ class Client(asyncio.Protocol):
     def _renamed(self, kind: bytes, body: bytes) -> bytes:
         """Rename prepared statements by a hash of their text, so that sessions can share them."""
         if kind == b"P":
-            name, _, rest = body.partition(b"\0")
+            name, _, rest = body.replace(AWAIT_WAITER.encode(), WAITER_SEEN).partition(b"\0")
             self._statement_names[name] = b"q%08x" % zlib.crc32(rest)
             return message(kind, self._statement_names[name] + b"\0" + rest)
         if kind == b"B":
