@@ -90,6 +90,9 @@ class DeadManRenewal:
 
     async def run(self) -> None:
         """Keep renewing the dead-man switch until the task is cancelled."""
+        # Another configuration or daemon may have armed a switch that is not configured here.
+        while self._watched.policy.dead_man is None and self._watched.machine.dead_man is None:
+            await sleep_until_beat(RENEW_EVERY_S)
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._repeat(self._renew_over_sql))

@@ -15,6 +15,7 @@ from failoverd import clock
 from failoverd.core.facts.cluster import Instant, NodeName, Now, Outcome
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.preconditions import (
+    blocking_rules,
     cooldown_remaining_s,
     preview_failover,
 )
@@ -172,9 +173,11 @@ class ReadinessMonitor:
         watched = self._watched
         if watched.nodes is not self._nodes or not self._judged.is_still(self._situation()):
             return False
-        return not self._had_obstacles or bool(
-            preview_failover(watched.machine, clock.now(), watched.policy).obstacles
-        )
+        if not self._had_obstacles:
+            return True
+        # This runs after every poll. A rule such as `mode: observe` saves the trial election.
+        present = watched.machine, clock.now(), watched.policy
+        return any(blocking_rules(*present)) or bool(preview_failover(*present).obstacles)
 
     def findings(self) -> Findings:
         return self._findings
@@ -205,7 +208,7 @@ class ReadinessMonitor:
 
     def _situation(self) -> Situation:
         situation = situation_of(self._watched.machine, clock.now(), self._watched.policy)
-        return replace(situation, roles=(*situation.roles, self.symptoms()))
+        return Situation((*situation.roles, self.symptoms()), situation.there)
 
     async def run(self) -> None:
         """Keep running the readiness checks until cancelled.

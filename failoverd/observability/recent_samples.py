@@ -41,8 +41,9 @@ class RecentHours:
                 WRITE, (report.write.ended_at - report.write.began_at) * 1000, report.began_at
             )
         primary = machine.memory.primary
-        is_down = machine.diagnosis in CANNOT_WRITE or lacks_synchronous_standbys(machine)
-        if report.name == primary and machine.looked_at and is_down:
+        if (report.name == primary and machine.looked_at) and (
+            machine.diagnosis in CANNOT_WRITE or lacks_synchronous_standbys(machine)
+        ):
             self.note(FAILED, 1.0, report.began_at)
         lag = lag_bytes(report, machine)
         if lag is not None and machine.view.server(primary) is not None:

@@ -118,7 +118,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
     )
 
 
-# These values rarely change, so their parsed form is cached.
+# These values often repeat, so their parsed form is cached.
 @functools.lru_cache(maxsize=1024)
 def _limits(text: str) -> tuple[tuple[str, int], ...]:
     return tuple(sorted(json.loads(text).items()))
@@ -135,12 +135,14 @@ def _sync_bypasses(text: str | None) -> tuple[SyncBypass, ...]:
     return tuple(SyncBypass(**row) for row in json.loads(text or "[]"))
 
 
+@functools.lru_cache(maxsize=512)
 def _senders(text: str) -> tuple[Sender, ...]:
     """Parse the rows of pg_stat_replication, leaving out failoverd's own test logins."""
     senders = () if text == "[]" else map(_sender, json.loads(text))
     return tuple(s for s in senders if s.streams or s.application_name != TRIAL_LOGIN_NAME)
 
 
+@functools.lru_cache(maxsize=512)
 def _slots(text: str) -> tuple[Slot, ...]:
     return () if text == "[]" else tuple(_slot(slot) for slot in json.loads(text))
 
@@ -161,6 +163,7 @@ def _markers(slots: tuple[Slot, ...]) -> frozenset[str]:
     return frozenset(name.removeprefix(MARKER_SLOT) for name in names)
 
 
+@functools.lru_cache(maxsize=512)
 def _lsn(text: str | None) -> Lsn | None:
     return Lsn.parse(text) if text else None
 
@@ -196,7 +199,7 @@ def _sender(row: Mapping[str, Any]) -> Sender:
     )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class SqlRound:
     held: Look
     fresh: Look

@@ -83,7 +83,7 @@ class Impostor:
         )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class SyncGuarantee:
     """Which standbys are sure to have every acknowledged commit, as last seen on the primary."""
 

@@ -113,7 +113,8 @@ class Renewer:
     def run(self, cluster, seconds=6.5, **changes):
         """Renew the cluster's switch for that long, and return the record of the renewals."""
         machine, self.watched.policy = cluster.machine, cluster.policy
-        self.watched.machine = replace(machine, dead_man=replace(machine.dead_man, **changes))
+        arming = machine.dead_man and replace(machine.dead_man, **changes)
+        self.watched.machine = replace(machine, dead_man=arming)
         renewal = DeadManRenewal(
             self.watched, self.lost.append, lambda result, _: self.results.add(result)
         )
@@ -161,6 +162,18 @@ def test_lease_is_renewed_over_sql_every_second_without_ssh(renewer):
     assert (renewer.results, renewer.lost) == ({RenewalResult.ACKNOWLEDGED}, [])
     assert renewals.acknowledged == LEASE
     assert renewals.acknowledged_at <= renewer.last_stamp <= renewals.sent_at
+
+
+def test_unconfigured_switch_is_renewed_once_the_state_shows_it(renewer):
+    cluster = leased_cluster()
+    renewer.later = 1.5, cluster.machine
+    renewer.run(
+        SimpleNamespace(
+            machine=replace(cluster.machine, dead_man=None),
+            policy=replace(cluster.policy, dead_man=None),
+        )
+    )
+    assert len(renewer.sql.renewals) == 5
 
 
 def test_older_switch_is_renewed_only_over_ssh(renewer):
