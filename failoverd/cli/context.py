@@ -179,20 +179,18 @@ class Context:
         if timeout_s is None and not self.wait:
             sys.exit(0)
         deadline = time.monotonic() + (timeout_s or self.timeout_s)  # noqa: TID251 - CLI timing
-        printed = ""
+        printed: list[str] = []
         while True:
             status = self.status()
             details = (
                 node["job_detail"] for node in status["nodes"].values() if node["job_detail"]
             )
             advice = status["blocked"]["advice"] if status["blocked"] else ""
-            progress = " ".join(
-                [status["sentence"], *map(as_sentence, details), *drill_notes(status)]
-            )
-            progress += f" To do: {advice}" if advice else ""
-            if progress != printed:
-                printed = progress
-                click.echo(progress)
+            progress = [status["sentence"], *map(as_sentence, details), *drill_notes(status)]
+            progress += [f"To do: {advice}"] if advice else []
+            if changes := [sentence for sentence in progress if sentence not in printed]:
+                click.echo(" ".join(changes))
+            printed = progress
             if over(status):
                 return status
             if time.monotonic() >= deadline:  # noqa: TID251

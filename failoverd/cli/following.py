@@ -92,10 +92,17 @@ def over_since(accepted_at: float) -> Callable[[Status], bool]:
 
 
 def result(after: Status) -> str:
-    """Return a summary of the cluster's status, with the last failover's outage and data loss."""
-    return "\n".join([(after.get("headline") or [after["sentence"]])[0], *after.get("details", ())])
+    """Return the last failover's outage and data loss, and then the cluster's verdict."""
+    return "\n".join([*after.get("details", ()), verdict_text(after)])
 
 
+def verdict_text(status: Status) -> str:
+    return (status.get("headline") or [status["sentence"]])[0]
+
+
+verbose_option = click.option(
+    "--verbose", is_flag=True, help="With --dry-run: also show the commands of each step."
+)
 overrule_option = click.option(
     "--overrule-synchronous",
     is_flag=True,

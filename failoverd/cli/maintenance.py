@@ -6,6 +6,7 @@ import sys
 
 import click
 
+from failoverd.cli.application_effect import write_pause_text
 from failoverd.cli.context import (
     EXIT_USAGE,
     Context,
@@ -76,6 +77,7 @@ def maintenance(
     may_hang = False
     if node is not None and node == status["primary"]:
         if switchover:
+            click.echo(write_pause_text(status))
             warn_of_unreplicated_data(obj)
         if switchover or _wants_switchover(obj, status):
             may_hang = _confirm_hang(obj, status, node)
@@ -122,6 +124,7 @@ def _wants_switchover(obj: Context, status: Status) -> bool:
     if not sys.stdin.isatty():
         click.echo("To switch over to another node first, pass --switchover.")
         return False
+    click.echo(write_pause_text(status))
     if warn_of_unreplicated_data(obj):
         return click.confirm("Switch over to another node first?", default=False)
     return click.confirm("Switch over to another node first, without data loss?", default=True)

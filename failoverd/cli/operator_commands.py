@@ -15,6 +15,7 @@ from typing import Any, NoReturn
 
 import click
 
+from failoverd.cli.application_effect import failover_text, write_pause_text
 from failoverd.cli.context import (
     EXIT_REFUSED,
     EXIT_USAGE,
@@ -38,11 +39,12 @@ from failoverd.cli.following import (
     overrule_fields,
     overrule_option,
     result,
+    verbose_option,
     was_reverted,
     yes_option,
 )
 from failoverd.cli.restore import adopt_restored, current_status, going_back_text, is_about_restore
-from failoverd.cli.verification import VERIFY_S, pending, verify
+from failoverd.cli.verification import VERIFY_S, pending, print_verdict, verify
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time
 from failoverd.observability.node_table import node_state
@@ -234,7 +236,8 @@ def adopt(obj: Context, node: str) -> None:
 )
 @overrule_option
 @click.option("--reason", help="With --overrule-synchronous: why you accept losing commits.")
-@click.option("--dry-run", is_flag=True, help="Show each step and command without running it.")
+@click.option("--dry-run", is_flag=True, help="Show the steps and any obstacles; change nothing.")
+@verbose_option
 @follows(120.0)
 @yes_option
 @click.pass_obj
@@ -246,6 +249,7 @@ def failover(
     overrule_synchronous: bool,
     reason: str | None,
     dry_run: bool,
+    verbose: bool,
 ) -> None:
     """Promote a standby now, even if the primary is down."""
     accepted = _bytes_of(accept_loss)
@@ -259,10 +263,11 @@ def failover(
         click.echo(going_back)
         current_status(obj)
     else:
+        click.echo(failover_text(old))
         accepts_loss = accepted is not None or overrule_synchronous
         _say_what_would_be_done(before, to, accepts_loss=accepts_loss)
     if dry_run:
-        tell_dry_run(obj, body)
+        tell_dry_run(obj, body, verbose=verbose)
     target = to or "the best standby"
     obj.confirm(f"About to stop {old} of cluster {obj.cluster} and promote {target}.")
     accepted_at = time.monotonic()  # noqa: TID251 - CLI timing
@@ -355,6 +360,7 @@ def require_redirected(after: Status) -> None:
 @click.option("--site", help="Promote the best standby of this site.")
 @click.option("--at", "at", help="Start time, such as 2026-05-01T03:00 (local, or with an offset).")
 @click.option("--dry-run", is_flag=True, help="Show the steps and any obstacles; change nothing.")
+@verbose_option
 @click.option("--cancel", is_flag=True, help="Cancel a scheduled switchover, or stop a drill.")
 @lose_slots_option
 @force_option
@@ -368,6 +374,7 @@ def switchover(  # noqa: PLR0913 - one for each option
     site: str | None,
     at: str | None,
     dry_run: bool,
+    verbose: bool,
     cancel: bool,
     lose_slots: bool,
     force: bool,
@@ -384,13 +391,15 @@ def switchover(  # noqa: PLR0913 - one for each option
     body: dict[str, Any] = {"to": to, "lose_slots": lose_slots, "force": force}
     body |= {"site": site} if site else {}
     if dry_run:
-        tell_dry_run(obj, {**body, "switchover": True})
+        click.echo(write_pause_text(before, force=force))
+        tell_dry_run(obj, {**body, "switchover": True}, verbose=verbose)
     if to is not None and not obj.yes:
         _require_standby(before, to)
     if at is not None:
         body["at"] = _seconds(at)
     target = to or f"the best standby{f' in site {site}' if site else ''}"
     when = "" if at is None else f", starting at {at}"
+    click.echo(write_pause_text(before, force=force))
     warn_of_unreplicated_data(obj)
     _warn_of_waiting_successor(before)
     obj.confirm(f"About to stop {old} of cluster {obj.cluster} and promote {target}{when}.")
@@ -411,6 +420,7 @@ def switchover(  # noqa: PLR0913 - one for each option
 def drill(obj: Context, *, to: str | None, lose_slots: bool, force: bool) -> None:
     """Switch over and back, and report how long writes were unavailable."""
     before, home = obj.with_primary()
+    click.echo(write_pause_text(before, "each of the two switchovers", force=force))
     warn_of_unreplicated_data(obj)
     _warn_of_waiting_successor(before)
     obj.confirm(
@@ -429,6 +439,7 @@ def drill(obj: Context, *, to: str | None, lose_slots: bool, force: bool) -> Non
     if after["timeline"] == before["timeline"]:
         fail(f"No standby was promoted: {after['plan_ended']}")
     click.echo(after["plan_ended"])
+    print_verdict(obj)
 
 
 @click.command()
@@ -449,6 +460,7 @@ def rejoin(obj: Context, node: str) -> None:
     if after["nodes"][node]["job"] != "ok":
         fail(after["nodes"][node]["job_detail"])
     click.echo(f"{node} is a standby of {after['primary']} again.")
+    print_verdict(obj)
 
 
 def _seconds(at: str) -> float:
@@ -476,11 +488,12 @@ def _follow_switchover(obj: Context, old: str, timeout_s: float | None = None) -
     if after["primary"] == old:
         _print_incident_result(obj, after["epoch"])
         fail(current_state(old, after))
-    click.echo(result(after))
     job = after["nodes"][old]
+    if job["job"] == "ok":
+        click.echo(f"{old} is now a standby of {after['primary']}.")
+    click.echo(result(after))
     if job["job"] != "ok":
         fail(f"{old} is not a standby yet ({job['job_detail'] or node_state(job)}).")
-    click.echo(f"{old} is now a standby of {after['primary']}.")
     require_redirected(after)
 
 
@@ -525,7 +538,7 @@ def _print_warnings(plan: Mapping[str, Any]) -> bool:
     return bool(warnings)
 
 
-def tell_dry_run(obj: Context, request: dict[str, Any]) -> NoReturn:
+def tell_dry_run(obj: Context, request: dict[str, Any], *, verbose: bool) -> NoReturn:
     """Print what the daemon would do for a command, and exit.
 
     The exit status is 1 if the daemon would refuse the command, and 0 otherwise.
@@ -539,7 +552,7 @@ def tell_dry_run(obj: Context, request: dict[str, Any]) -> NoReturn:
             click.echo(f"  {node} {why}")
     for number, step in enumerate(plan["steps"], 1):
         click.echo(f"{number}. {step['node']} {step['does']}.")
-        for command in step["commands"]:
+        for command in step["commands"] if verbose else ():
             click.echo(f"     {command}")
     _print_warnings(plan)
     if plan["refused"] is not None:

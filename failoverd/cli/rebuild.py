@@ -6,9 +6,11 @@ from collections.abc import Callable
 
 import click
 
+from failoverd.cli.application_effect import standby_stop_text
 from failoverd.cli.context import Context, fail
 from failoverd.cli.copy_progress import follow_copy
 from failoverd.cli.following import follows, yes_option
+from failoverd.cli.verification import print_verdict
 from failoverd.text import as_sentence, shell_word, visible
 
 
@@ -105,6 +107,7 @@ def rebuild(
             if in_place
             else "Its old data is kept until you remove it."
         )
+        click.echo(standby_stop_text(node))
         obj.confirm(
             f"About to stop {node} of cluster {obj.cluster} and replace its data with a new"
             " copy.\n"
@@ -113,3 +116,4 @@ def rebuild(
     start_rebuild(obj, node, source, in_place=in_place, max_rate_bytes=max_rate_bytes)
     click.echo(f"Accepted. To cancel it: failoverd rebuild {shell_word(node)} --cancel")
     click.echo(follow_rebuild(obj, node))
+    print_verdict(obj)

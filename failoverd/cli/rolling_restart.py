@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from failoverd.cli.application_effect import standby_stop_text, write_pause_text
 from failoverd.cli.context import (
     EXIT_REFUSED,
     EXIT_TIMED_OUT,
@@ -27,6 +28,7 @@ from failoverd.cli.context import (
 )
 from failoverd.cli.following import follows, yes_option
 from failoverd.cli.operator_commands import warn_of_unreplicated_data
+from failoverd.cli.verification import print_verdict
 from failoverd.observability.documents import RestartPlan, RollingRestartStatus, Status
 from failoverd.text import as_sentence, listed, shell_word, span
 
@@ -196,8 +198,11 @@ def _follow_if_same(obj: Context, current: RollingRestartStatus, request: dict[s
 
 
 def _print_steps(obj: Context, request: dict[str, Any], plan: RestartPlan) -> None:
-    if plan["nodes"]:
-        click.echo(_effect_on_applications(plan))
+    if plan["nodes"] and plan["primary_by"]:
+        cause = "the switchover" if plan["primary_by"] == "switchover" else "the primary's restart"
+        click.echo(write_pause_text(obj.status(), cause, force=request.get("force", False)))
+    elif plan["nodes"]:
+        click.echo(standby_stop_text("a standby"))
     if plan["resumes"]:
         done = f" Already restarted: {listed(plan['done'])}." if plan["done"] else ""
         click.echo(f"Resuming the rolling restart that stopped.{done}")
@@ -213,16 +218,6 @@ def _print_steps(obj: Context, request: dict[str, Any], plan: RestartPlan) -> No
         click.echo(f"{subject} to apply a changed setting or a new PostgreSQL version.")
     if plan["primary_by"] == "switchover":
         warn_of_unreplicated_data(obj)
-
-
-def _effect_on_applications(plan: RestartPlan) -> str:
-    if plan["primary_by"] is None:
-        return "Applications keep writing. Sessions on a standby end when it stops."
-    cause = "switchover" if plan["primary_by"] == "switchover" else "primary's restart"
-    clients = "They must reconnect."
-    if targets := plan.get("pausing_targets"):
-        clients = f"Transaction-mode clients of {listed(targets)} wait, and others must reconnect."
-    return f"Applications see one pause in writes, for the {cause}. {clients}"
 
 
 def _confirmation_text(obj: Context, plan: RestartPlan) -> str:
@@ -265,9 +260,10 @@ def _follow(obj: Context, program: Program | None) -> None:
         lines = (rolling["sentence"], status["headline"][1], f"To resume it: {command}")
         fail("\n".join(lines))
     if program is not None and program.reboots:
-        _print_verdict(obj, status, rolling)
+        _print_reboot_verdict(obj, status, rolling)
     else:
-        click.echo(f"{rolling['sentence']} {status['primary']} is the primary.")
+        click.echo(rolling["sentence"])
+        print_verdict(obj)
 
 
 def _is_settling(status: Status) -> bool:
@@ -275,7 +271,7 @@ def _is_settling(status: Status) -> bool:
     return any(p["level"] == "pending" or p["kind"] == "coverage" for p in problems)
 
 
-def _print_verdict(obj: Context, status: Status, rolling: RollingRestartStatus) -> None:
+def _print_reboot_verdict(obj: Context, status: Status, rolling: RollingRestartStatus) -> None:
     from failoverd.cli.rolling_restart_reboot import monitor_advice
 
     click.echo(rolling["sentence"])
@@ -318,7 +314,7 @@ class _Milestones:
         elif self._old_primary not in (None, status["primary"]) and is_active(rolling):
             self._old_primary, incident = None, status["last_incident"]
             outage_s = incident["outage_max_s"] if incident else None
-            pause = f" Writes paused for about {span(outage_s)}." if outage_s else ""
+            pause = f" Writes paused for at most {span(outage_s)}." if outage_s else ""
             click.echo(f"{status['primary']} is the primary.{pause}")
 
 

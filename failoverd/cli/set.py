@@ -11,6 +11,7 @@ from failoverd.cli.client import Remote
 from failoverd.cli.context import EXIT_USAGE, Context, fail
 from failoverd.cli.following import yes_option
 from failoverd.cli.rolling_restart import offer_restart
+from failoverd.cli.verification import print_verdict
 
 
 @click.command("set")
@@ -58,6 +59,8 @@ def set_settings(
         fail("each setting may be named only once", EXIT_USAGE)
     if set_on_nodes(obj, changes, ssh_user, dry_run=dry_run):
         offer_restart(obj, is_confirmed=restart)
+    elif not dry_run:
+        print_verdict(obj)
 
 
 def _read_secret(name: str) -> str:

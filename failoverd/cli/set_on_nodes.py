@@ -147,12 +147,21 @@ def _previews(
     return previews
 
 
+def _effect_on_applications(primary: Preview, changes: Sequence[Change]) -> str:
+    if any(primary.warning(change.name) for change in changes):
+        return "Applications may be unable to write: see the warning below."
+    if any(primary.needs_restart(change.name) for change in changes):
+        return "Applications stay connected until the rolling restart, which pauses writes once."
+    return "Applications stay connected to the primary, which only reloads its settings."
+
+
 def _print_plan(
     previews: Mapping[str, Preview],
     away: Mapping[str, str],
     primary: str,
     changes: Sequence[Change],
 ) -> None:
+    click.echo(_effect_on_applications(previews[primary], changes))
     settings, nodes_by_text = previews[primary].running, dict[str, list[str]]()
     for node, server in previews.items():
         lines = (server.describe(c, settings.get(c.name, Running())) for c in changes)

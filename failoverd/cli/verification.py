@@ -9,10 +9,11 @@ from collections.abc import Callable, Sequence
 import click
 
 from failoverd.cli.context import EXIT_TIMED_OUT, POLL_S, Context, fail
-from failoverd.cli.following import SERVES
+from failoverd.cli.following import SERVES, verdict_text
 from failoverd.observability.documents import Status
 
 VERIFY_S = 30.0
+VERDICT_S = 10.0
 QUIET_S = 3.0
 """How long a command waits before it says what for."""
 
@@ -65,6 +66,18 @@ def verify(obj: Context, missing: Missing) -> Status:
             click.echo(f"Waiting: {reasons}")
             announced = reasons
         time.sleep(POLL_S)
+
+
+def print_verdict(obj: Context) -> None:
+    """End a successful command with the verdict of a later probe. The exit status is unaffected."""
+    ended_at = time.monotonic()  # noqa: TID251 - CLI timing
+    while (waited_s := time.monotonic() - ended_at) < VERDICT_S:  # noqa: TID251
+        status = obj.poll()
+        if not isinstance(status, str) and not _missing_probe(status, waited_s):
+            click.echo(verdict_text(status))
+            return
+        time.sleep(POLL_S)
+    click.echo("The cluster has not been probed since. To see its state: failoverd status")
 
 
 def _missing_probe(status: Status, waited_s: float) -> list[str]:

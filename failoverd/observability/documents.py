@@ -229,8 +229,6 @@ class RestartPlan(TypedDict):
     primary_by: str | None
     """How the primary is restarted: `switchover`, `in_place`, or None if it is not restarted."""
     reboots: NotRequired[bool]
-    pausing_targets: NotRequired[list[str]]
-    """The redirect targets that hold their clients while there is no primary."""
 
 
 class Outlook(TypedDict):
@@ -459,6 +457,8 @@ class TargetStatus(TypedDict):
     seen_s_ago: float | None
     failures: int
     retry_in_s: float | None
+    pauses: NotRequired[bool]
+    """Whether it makes clients wait during a planned stop of the primary."""
 
 
 class ReadersStatus(TypedDict):

@@ -396,17 +396,8 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
     )
 
 
-def lost_line(incident: IncidentSummary) -> str:
-    """Format the data loss for a report, which has more room than a table cell."""
-    is_proven = incident["loss_proven"] and incident["lost_bytes"] is not None
-    is_all = incident["outcome"] != "split_brain" and not incident.get("not_replicated")
-    if is_proven and is_all and incident.get("synchronous_only"):
-        return "nothing, unless a session turned `synchronous_commit` off"
-    return lost_text(incident)
-
-
 def lost_text(incident: IncidentSummary) -> str:
-    """Format the data loss for a table cell. Return "" if the primary did not change."""
+    """Format the data loss briefly. Return "" if the primary did not change."""
     if incident["outcome"] == "split_brain":
         return _diverged_text(incident)
     lost = _lost_wal_text(incident)
@@ -416,7 +407,7 @@ def lost_text(incident: IncidentSummary) -> str:
     has_all_wal = is_exact and not incident["lost_bytes"]
     if missing := incident.get("missing_data"):
         return missing if has_all_wal else f"{missing}; of the WAL: {lost}"
-    return "unreplicated data only" if has_all_wal else f"{lost}, plus unreplicated data"
+    return "unreplicated data only" if has_all_wal else f"unreplicated data; of the WAL: {lost}"
 
 
 def _lost_wal_text(incident: IncidentSummary) -> str:
@@ -427,7 +418,7 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
         return "unknown" if incident["outcome"] == "promoted_by_hand" else "not known yet"
     if incident.get("synchronous_only"):
         if proven:
-            return "no synchronous commit"
+            return "nothing, unless synchronous_commit was off"
         # Some role or database skips the wait, so acknowledged commits may be missing.
         return f"{f'{size(lost)} (estimate)' if lost else 'unknown'}, but no synchronous commit"
     if commits := incident.get("lost_commits"):

@@ -25,7 +25,7 @@ from failoverd.observability.documents import (
     IncidentWithTimeline,
 )
 from failoverd.observability.headline import (
-    lost_line,
+    lost_text,
     outage_text,
     outage_without_failover,
     what_happened,
@@ -226,7 +226,7 @@ def _figures(head: IncidentSummary, records: TimedEntries) -> Iterator[str]:
             outage += " (failoverd did not see all of it)"
         yield f"- Write outage: {outage}"
     if head["new_primary"] or head["outcome"] == SPLIT_BRAIN:
-        yield f"- Lost: {lost_line(head)}"
+        yield f"- Lost: {lost_text(head)}"
 
 
 def _first_page(head: IncidentSummary, records: TimedEntries) -> Iterator[tuple[str, list[str]]]:

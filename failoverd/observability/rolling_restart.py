@@ -55,5 +55,4 @@ def restart_plan_document(
         "resumes": restart_to_resume(machine, command.request) is not None,
         "primary_by": str(plan.method_for(plan.primary)) if restarts_primary else None,
         "reboots": plan.request.reboot,
-        "pausing_targets": sorted(name for name, job in machine.targets.items() if job.pauses),
     }

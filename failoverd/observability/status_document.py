@@ -392,4 +392,5 @@ def _target(name: TargetName, machine: Machine, now: Now, policy: Policy) -> Tar
         "seen_s_ago": None if report is None else round(now.monotonic - report.look.began_at, 3),
         "failures": job.failures,
         "retry_in_s": waits,
+        "pauses": job.pauses,
     }

@@ -123,7 +123,7 @@ def addition_advice(cluster: Cluster, node: str, host: Found, primary: Member) -
     else:
         yield f"Give {node} a port in health_checks.ports, and add it to your load balancer."
         return
-    yield f"Add {node} to your load balancer now. For HAProxy, add this line and reload it:"
+    yield f"Your load balancer must list {node}. If HAProxy lacks this line, add it and reload:"
     yield server_line(cluster, node, check)
 
 

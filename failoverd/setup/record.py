@@ -116,17 +116,20 @@ class Record:
         """Update the recorded checksum of a file that setup created and failoverd has now edited.
 
         Otherwise `setup --undo` would take the edit for the operator's, and refuse to remove the
-        file.
+        file. Setup's own edits since the creation are forgotten, because the removal undoes them.
         """
-
-        def followed(entry: Entry) -> Entry:
-            is_that_file = (entry.node, entry.kind, entry.path) == ("", Kind.FILE, path)
-            if not is_that_file or entry.arguments["sum"] != checksum(old):
-                return entry
-            step = Step("", entry.title, Kind.FILE, {**entry.arguments, "sum": checksum(new)})
-            return replace(entry, arguments=step.arguments, take_back=step.take_back)
-
-        self.save(map(followed, self.made))
+        expected_sum, edits = checksum(old), []
+        for entry in reversed(self.made):
+            if (entry.node, entry.path, entry.arguments.get("sum")) != ("", path, expected_sum):
+                continue
+            if entry.kind == Kind.EDIT:
+                expected_sum = entry.arguments["old_sum"]
+                edits.append(entry)
+            elif entry.kind == Kind.FILE:
+                step = Step("", entry.title, Kind.FILE, {**entry.arguments, "sum": checksum(new)})
+                updated = replace(entry, arguments=step.arguments, take_back=step.take_back)
+                self.save(updated if e is entry else e for e in self.made if e not in edits)
+                return
 
     def has_made(self, node: str, path: str) -> bool:
         return any(entry.path == path for entry in self.on_host_of(node))

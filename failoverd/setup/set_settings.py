@@ -126,9 +126,9 @@ class Preview:
         remark = " (needs a restart)" if self.needs_restart(change.name) else ""
         if change.value is None and self.old.get(change.name) == self.new.get(change.name):
             remark += " (not changed by a reset of postgresql.auto.conf)"
-        return f"{change.name}: {old} -> {new}{remark}{self._warning(change.name)}"
+        return f"{change.name}: {old} -> {new}{remark}{self.warning(change.name)}"
 
-    def _warning(self, name: str) -> str:
+    def warning(self, name: str) -> str:
         """Return a remark about a valid value that would lock applications out, or ""."""
         if name == "default_transaction_read_only" and self.new[name] == "on":
             return " (WARNING: applications can no longer write)"

@@ -253,11 +253,11 @@ def _settings_left(member: Member) -> Iterator[str]:
             "wal_keep_size = 1GB, which another setup may have set\n"
             "      To reset it: psql -c 'alter system reset wal_keep_size'"
         )
-    if own_mb := sql["own_slot_limit"]:
-        yield f"{member.server.data_dir}/{LIMIT_RECORD}, the record that failoverd set {own_mb}MB"
-    if limit := sql["slot_limit"]:
+    if sql["own_slot_limit"]:
+        yield f"{member.server.data_dir}/{LIMIT_RECORD}, failoverd's record of that setting"
+    if sql["slot_limit"]:
         yield (
-            f"max_slot_wal_keep_size = {limit}, which failoverd may have set\n"
+            "max_slot_wal_keep_size, which failoverd may have set\n"
             "      To reset it: psql -c 'alter system reset max_slot_wal_keep_size'"
         )
     if setting := sql["synchronous"]:

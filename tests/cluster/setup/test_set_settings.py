@@ -90,7 +90,9 @@ def site(shared_site):
 def test_commands_of_the_manual_set_and_reset(site):
     setting, resetting = block("rolling-restart.md", "failoverd set", __file__).splitlines()
     output = site.set(*shlex.split(setting)[2:])
-    assert output.startswith("pg1 and pg2:\n  work_mem: 4MB -> 64MB\n")
+    assert output.startswith("Applications stay connected to the primary")
+    assert "\npg1 and pg2:\n  work_mem: 4MB -> 64MB\n" in output
+    assert "pg1 is the primary" in output.splitlines()[-1]
     assert "restart" not in output
     site.wait_for_value("work_mem", "64MB")
     site.wait_for_value("search_path", '"$user", shop, public')
@@ -211,6 +213,7 @@ def test_interrupted_command_leaves_every_node_as_it_was(site, number):
 
 def test_lowering_max_connections_offers_to_restart_the_primary_first(site):
     output = site.set("max_connections=40")
+    assert output.startswith("Applications stay connected until the rolling restart")
     assert "max_connections: 50 -> 40 (needs a restart)" in output
     assert "1. Restart the primary pg1 in place (for max_connections" in output
     assert output.endswith("To apply the change: failoverd restart --if-pending\n")
@@ -261,6 +264,7 @@ def test_value_that_locks_applications_out_gets_a_warning(site):
     output = site.set("--dry-run", "max_connections=4", "default_transaction_read_only=yes")
     assert "connections are already open or reserved" in output
     assert "applications can no longer write" in output
+    assert output.startswith("Applications may be unable to write")
     assert "WARNING" not in site.set("--dry-run", "max_connections=200")
 
 

@@ -29,8 +29,8 @@ PATHS = (
 COMMANDS = (
     ("status",), ("status", "--json"), ("history",), ("report", NUMBER, "--full"),
     ("report", NUMBER, "--json"), ("report", NUMBER, "--svg"), ("check",), ("check", "--direct"),
-    ("switchover", "--dry-run"), ("failover", "--dry-run"), ("schema",), ("reload",), ("pause",),
-    ("resume",),
+    ("switchover", "--dry-run", "--verbose"), ("failover", "--dry-run", "--verbose"),
+    ("schema",), ("reload",), ("pause",), ("resume",),
     ("grants", "--password-file", "/etc/failoverd/password"),
 )  # fmt: skip
 

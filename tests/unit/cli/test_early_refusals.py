@@ -34,8 +34,8 @@ def test_refusal_comes_before_the_question(words, refusal, monkeypatch):
     ("report", "has_standby", "start"),
     [
         (FULL, True, "refused: commits on pg1 wait for pg2"),
-        (FULL, False, "About to stop pg2"),
-        (None, True, "About to stop pg2"),
+        (FULL, False, "Applications stay connected"),
+        (None, True, "Applications stay connected"),
     ],
 )
 def test_rebuild_of_the_last_receiver_is_refused_before_the_question(report, has_standby, start):

@@ -556,9 +556,8 @@ def test_synchronous_guarantee_alone_is_not_reported_as_no_data_lost():
     line = report.summary("main", number, [(r.at, r.entry) for r in cluster.happened[number]])
     assert (line["lost_bytes"], line["loss_proven"], line["synchronous_only"]) == (0, True, True)
     assert account(line).endswith("and no synchronous commit was lost.")
-    assert history_row(line)[HISTORY.index("LOST")] == "no synchronous commit"
-    assert report.lost_line(line) == "nothing, unless a session turned `synchronous_commit` off"
-    assert "nothing" not in report.lost_line({**line, "loss_proven": False})
+    assert history_row(line)[HISTORY.index("LOST")] == "nothing, unless synchronous_commit was off"
+    assert "nothing" not in report.lost_text({**line, "loss_proven": False})
 
 
 def test_repointing_is_done_only_when_every_other_standby_was_repointed(succeeded):

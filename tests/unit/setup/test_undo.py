@@ -91,6 +91,19 @@ def test_undo_succeeds_despite_overlapping_changes_and_deleted_or_edited_files(t
     assert [file.name for file in tmp_path.iterdir()] == ["config.yaml"]
 
 
+@pytest.mark.parametrize("own_line", ["", "# mine\n"])
+def test_configuration_that_only_setup_and_add_have_changed_is_removed(tmp_path, own_line):
+    file, before = tmp_path / "config.yaml", CONFIG.format(tmp_path) + own_line
+    make(tmp_path, config_step(tmp_path))
+    file.write_text(before)
+    record = make(tmp_path, steps.edited_file("keeper", str(file), before, f"{before}# keeper\n"))
+    file.write_text(f"{before}# keeper\n# pg3\n")
+    record.follow_edit(str(file), f"{before}# keeper\n", file.read_text())
+    result = undo(tmp_path)
+    assert result.exit_code == 0, result.output
+    assert file.exists() == ("was edited" in result.output) == bool(own_line)
+
+
 def test_changed_file_is_kept_and_a_second_undo_needs_no_daemon(tmp_path):
     key = tmp_path / "key"
     make(tmp_path, steps.new_file("", "the key", str(key), "x", mode="600"), config_step(tmp_path))

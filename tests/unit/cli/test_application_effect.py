@@ -1,0 +1,84 @@
+"""A plan begins with its effect on applications and fits a screen, and a verdict ends the run."""
+
+from __future__ import annotations
+
+import pytest
+from click.testing import CliRunner
+
+from failoverd.api.commands import COMMANDS
+from failoverd.cli import context, verification
+from failoverd.cli.application_effect import write_pause_text
+from failoverd.cli.following import result
+from failoverd.cli.main import cli
+from failoverd.daemon.dry_run import dry_run_document
+from tests.lab.harness.screens import ROWS, rows
+from tests.support.dry_run import nodes
+from tests.support.strict_pair import StrictPair
+from tests.support.unblocking import Cluster, ScriptedTime
+
+
+@pytest.fixture
+def pair(monkeypatch):
+    pair = StrictPair().runs()
+
+    def ask(daemon, method, where, body=None, *_):
+        if not where.endswith("rehearsal"):
+            return Cluster(pair, None, None).asked(daemon, method, where, body)
+        order = COMMANDS["switchover" if body.get("switchover") else "failover"]("ann", {})
+        return 200, dry_run_document(pair.machine, pair.now, pair.policy, nodes(), order)
+
+    monkeypatch.setattr(context, "ask", ask)
+    return pair
+
+
+@pytest.mark.usefixtures("pair")
+@pytest.mark.parametrize(
+    "command",
+    ["switchover", "switchover --dry-run", "drill", "failover", "failover --dry-run",
+     "rebuild pg2"],
+)  # fmt: skip
+def test_plan_begins_with_the_effect_and_fits_a_screen(command):
+    output = CliRunner().invoke(cli, command.split(), catch_exceptions=False).output
+    assert output.startswith("Applications ")
+    assert rows(output) < ROWS, output
+
+
+@pytest.mark.usefixtures("pair")
+@pytest.mark.parametrize("command", ["switchover", "failover"])
+def test_verbose_dry_run_shows_the_commands(command):
+    assert "pg_promote" in CliRunner().invoke(cli, [command, "--dry-run", "--verbose"]).output
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_only_clients_of_a_pausing_target_are_said_to_wait(force):
+    text = write_pause_text({"targets": {"pool": {"pauses": True}, "dns": {}}}, force=force)
+    assert "clients of pool wait" in text
+    assert ("are ended" in text) is force
+
+
+def test_result_ends_with_the_verdict():
+    status = {"headline": ["verdict", "forecast"], "details": ["outage"]}
+    assert result(status) == "outage\nverdict"
+
+
+@pytest.mark.usefixtures("pair")
+def test_progress_repeats_no_sentence(monkeypatch, capsys):
+    details = ["", "pg2 is rejoining", ""]
+    obj = context.Context("", "", "main")
+    status = obj.status()
+
+    def is_over(_):
+        status["nodes"]["pg2"]["job_detail"] = details.pop(0)
+        return not details
+
+    monkeypatch.setattr(context, "ask", lambda *_: (200, status))
+    obj.follow(is_over, 10)
+    assert capsys.readouterr().out.splitlines() == [status["sentence"], "pg2 is rejoining."]
+
+
+def test_verdict_comes_from_a_probe_after_the_command(pair, monkeypatch, capsys):
+    before = pair.status["headline"][0]
+    later = ScriptedTime(pair, lambda: pair.runs(5, has_standby=False))
+    monkeypatch.setattr(verification, "time", later)
+    verification.print_verdict(context.Context("", "", "main"))
+    assert before != capsys.readouterr().out.strip() == pair.status["headline"][0]
