@@ -103,6 +103,11 @@ def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
 
 
 def _step_after_promotion_by_hand(records: TimedEntries, old: str, new: str) -> str:
+    if old == new:
+        return (
+            f"A standby may have commits that {new} lacks. If `failoverd status` still offers both"
+            " histories, choose one. Then take a new backup."
+        )
     if rejoin_of(NodeName(old), records):
         return f"Check that applications have reconnected to {new}."
     return (

@@ -46,7 +46,8 @@ def outage(records: TimedEntries) -> OutageLength:
         return _length(_start_of_failover(records), _end_of_failover(records))
     if adoption := adoption_of(records):
         at, entry = adoption
-        if entry.last_worked_s_ago is None:
+        # Around a restore, applications are also held back while the server runs.
+        if entry.last_worked_s_ago is None or entry.adopted == entry.old_primary:
             return OutageLength()
         return OutageLength(entry.last_worked_s_ago, 0.0, entry.last_worked_s_ago)
     recoveries = [record for record in records if record[1].ends_outage]

@@ -91,7 +91,7 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
         IncidentOutcome.SUCCEEDED,
     ):
         yield on_one_line(entry.sentence)
-    if entry.ends_outage and not entry.restarts:
+    if entry.ends_outage and not (entry.restarts or entry.adopted):
         yield f"{old} accepts writes again"
     if entry.election is not None and entry.election.candidate is not None:
         yield f"{entry.election.candidate} is elected"

@@ -16,10 +16,12 @@ from failoverd.core.state.events import (
     OperatorAcknowledges,
     OperatorAdopts,
     OperatorFailover,
+    OperatorHolds,
     OperatorPause,
     OperatorUnfences,
     Trigger,
 )
+from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase, ServerRestart
 from failoverd.core.state.results import ANSWERS, Rejoined, Unfenced
@@ -285,6 +287,20 @@ async def test_promotion_by_hand_is_listed_once_and_has_a_report(situation, tmp_
     assert (old, new, lost) == ("pg1", "pg2", "unknown")
     assert situation == "split" or outage.startswith("at most")
     assert "pg2 was promoted by hand or by another program, and replaced pg1." in report
+
+
+async def test_report_of_a_restore_claims_neither_an_outage_nor_two_nodes(tmp_path):
+    cluster = reported(NO_RESTARTS).told(OperatorHolds("ann", PG1, HoldPurpose.RESTORE))
+    crashed(cluster, 4)
+    for _ in range(4):
+        cluster.sees(healthy(timeline=2, history=((1, Lsn(100)),)), cut_off())
+    journal = await cluster.written_to(tmp_path)
+    (row,) = Incidents(journal).listed("main")
+    report = Incidents(journal).text("main", row["id"], "full")
+    journal.close()
+    assert "A standby may have commits that pg1 lacks" in report
+    assert outage_text(row) == ""
+    assert "s pg1 accepts writes again" not in report
 
 
 async def test_commits_lost_by_hand_are_not_filed_under_the_previous_failover(tmp_path):
