@@ -262,7 +262,7 @@ def _follow(obj: Context, program: Program | None) -> None:
     if program is not None and program.reboots:
         _print_reboot_verdict(obj, status, rolling)
     else:
-        click.echo(rolling["sentence"])
+        click.echo(f"{rolling['sentence']} {status['primary']} is the primary.")
         print_verdict(obj)
 
 

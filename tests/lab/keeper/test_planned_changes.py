@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
 def test_rolling_restart_of_two_nodes_never_commits_asynchronously(lab):
     w = kept(lab)
     before = start_times(lab.servers)
-    assert "pg2 is the primary." in restart(w).stdout.partition("Restarted pg2 and pg1.")[2]
+    assert "Restarted pg2 and pg1. pg2 is the primary." in restart(w).stdout
     assert all(started > before[name] for name, started in start_times(lab.servers).items())
     wait_for_receivers(w.pg2)
     assert assert_guarantee_held(w, w.pg2).timelines == (1, 2)

@@ -63,7 +63,7 @@ def test_max_connections_is_raised_by_a_switchover_and_lowered_in_place(lab):
     set_everywhere(servers, max_connections="150")
     output = restart(w, "--if-pending").stdout
     assert "1. Restart the standby pg2 (for max_connections).\n2. Switch over to pg2" in output
-    assert "pg2 is the primary." in output.partition("Restarted pg2 and pg1.")[2]
+    assert "Restarted pg2 and pg1. pg2 is the primary." in output
     assert values(servers, "max_connections") == {"150"}
     ledger.wait_for(20)
     account = ledger.check(pg2, enough=40)
@@ -270,8 +270,7 @@ def test_long_running_program_survives_a_restart_of_the_daemon(lab):
     w.daemon.kill()
     w.restart()
     output, _ = command.communicate(timeout=ROLLS_WITHIN_S)
-    assert command.returncode == 0, output
-    assert "pg1 is the primary" in output.partition("Restarted pg2.")[2]
+    assert (command.returncode, "Restarted pg2. pg1 is the primary" in output) == (0, True), output
 
 
 @pytest.mark.campaign
