@@ -314,7 +314,7 @@ class _Milestones:
         elif self._old_primary not in (None, status["primary"]) and is_active(rolling):
             self._old_primary, incident = None, status["last_incident"]
             outage_s = incident["outage_max_s"] if incident else None
-            pause = f" Writes paused for at most {span(outage_s)}." if outage_s else ""
+            pause = f" It took over in at most {span(outage_s)}." if outage_s else ""
             click.echo(f"{status['primary']} is the primary.{pause}")
 
 
