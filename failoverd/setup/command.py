@@ -736,7 +736,8 @@ def _with_requested_keeper(
 
 def _offers_keeper(wanted: Wanted, draft: Draft) -> bool:
     is_pair = len(draft.cluster.nodes) + draft.new_nodes == 2
-    is_repair = draft.exists and wanted.start_gate
+    # At a terminal the question stays, because a script's later answers would shift.
+    is_repair = draft.exists and wanted.start_gate and not wanted.asks
     return is_pair and draft.cluster.keeper is None and wanted.keeper is None and not is_repair
 
 

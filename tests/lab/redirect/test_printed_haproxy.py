@@ -104,7 +104,7 @@ def test_replacement_monitor_recognizes_the_balancer(lab):
     operator.runs("failoverd setup pg1 pg2 --yes --applications balancer --keeper")
     operator.runs("systemctl stop failoverd failoverd-keeper")
     operator.runs("find /etc/failoverd /var/lib/failoverd/ -mindepth 1 -delete")
-    output = answer(operator, "setup pg1 pg2", YES, YES)
-    assert "How do applications" not in output
+    output = answer(operator, "setup pg1 pg2", BALANCER, YES, YES)
+    assert "so it is probably 4" in output
     assert operator.status()["mode"] == "automatic"
     assert_plans(output, 16)

@@ -1,8 +1,9 @@
-"""Numbers that a script pipes into `setup` keep their meaning, even if no question is needed."""
+"""Numbers that a script pipes into `setup` keep their meaning, even on a replacement monitor."""
 
 from __future__ import annotations
 
 import os
+import select
 import subprocess
 import sys
 
@@ -12,23 +13,24 @@ PROGRAM = """
 import click, sys
 from failoverd.setup.applications import ask_for_applications
 answer = ask_for_applications(has_responders={}, err=False)
-print(answer, click.confirm("Continue?"), sys.stdin.isatty(), file=sys.stderr)
+print(answer, click.confirm("Continue?"), file=sys.stderr)
 """
 
 
 def answers(typed, *, has_responders):
+    """Type only after the first output, as a script that uses expect or sleep does."""
     keyboard, terminal = os.openpty()
+    command = [sys.executable, "-c", PROGRAM.format(has_responders)]
     try:
-        os.write(keyboard, typed.encode())
-        done = subprocess.run(
-            [sys.executable, "-c", PROGRAM.format(has_responders)],
-            stdin=terminal, stdout=terminal, stderr=subprocess.PIPE, text=True, timeout=30,
-            check=True,
-        )  # fmt: skip
+        with subprocess.Popen(
+            command, stdin=terminal, stdout=terminal, stderr=subprocess.PIPE, text=True
+        ) as process:
+            select.select([keyboard], [], [], 30)
+            os.write(keyboard, f"{typed}\x04".encode())
+            return process.communicate(timeout=30)[1].split()[-2:]
     finally:
         os.close(keyboard)
         os.close(terminal)
-    return done.stderr.split()[-3:]
 
 
 @pytest.mark.parametrize("has_responders", [False, True])
@@ -36,8 +38,8 @@ def answers(typed, *, has_responders):
     ("number", "meaning"), [(1, "direct"), (2, "other"), (3, "other"), (4, "balancer")]
 )
 def test_released_numbers_keep_their_meaning(number, meaning, has_responders):
-    assert answers(f"{number}\ny\n", has_responders=has_responders) == [meaning, "True", "True"]
+    assert answers(f"{number}\ny\n", has_responders=has_responders) == [meaning, "True"]
 
 
-def test_installed_responders_answer_the_question_and_leave_the_next_answer_unread():
-    assert answers("y\n", has_responders=True) == ["balancer", "True", "True"]
+def test_empty_line_does_not_choose_automatic_failover():
+    assert answers("\n3\ny\n", has_responders=True) == ["other", "True"]
