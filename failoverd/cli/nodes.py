@@ -106,10 +106,10 @@ class Link:
                 click.echo(as_sentence(f"Waiting, because {awaited}"))
             time.sleep(POLL_S)
 
-    def start_copy(self, node: str) -> None:
+    def start_copy(self, node: str, source: str | None = None) -> None:
         not_loaded = "the daemon has not loaded the new configuration yet"
         self.wait(lambda now: _why_starting(now) if node in now["nodes"] else not_loaded)
-        start_rebuild(self.obj, node, source=self.source, max_rate_bytes=self.max_rate_bytes)
+        start_rebuild(self.obj, node, source or self.source, max_rate_bytes=self.max_rate_bytes)
 
     def follow_copy(self, node: str) -> None:
         click.echo(follow_rebuild(self.obj, node))

@@ -162,6 +162,7 @@ def _changed_node_lines(status: Status) -> list[str]:
         f" change is intended, run: failoverd accept {shell_word(name)}"
         for name, node in status["nodes"].items()
         if (changed := node.get("changed"))
+        if "host_key" in changed or not node.get("awaits_upgrade")
     ]
 
 

@@ -16,7 +16,7 @@ import hmac
 import re
 import secrets
 
-from failoverd.core.readiness.server_checks import grant_statements, wanted_privileges
+from failoverd.core.readiness.server_checks import PRIVILEGES, grant_statements, wanted_privileges
 from failoverd.text import sql_identifier, sql_literal
 
 ITERATIONS = 4096
@@ -115,6 +115,15 @@ def grants(
             f"GRANT pg_use_reserved_connections TO {name};",
         ]
     return "\n".join([*lines, "COMMIT;"])
+
+
+def predefined_roles(major: int) -> list[str]:
+    """Return the predefined roles that `grants` uses on this version, but not on the oldest."""
+    since = {
+        "pg_checkpoint": PRIVILEGES["pg_checkpoint"][0],
+        "pg_use_reserved_connections": RESERVED_CONNECTIONS_SINCE,
+    }
+    return [role for role in since if major >= since[role]]
 
 
 def _define_role(user: str, options: str, *, exists: bool | None) -> list[str]:

@@ -432,6 +432,8 @@ class NodeStatus(TypedDict):
 
     It is `standby_signal`, `start_gate` or `nothing`. For other nodes it is None.
     """
+    awaits_upgrade: NotRequired[bool]
+    """Whether `setup` has yet to finish a major upgrade on this node."""
     fence_confirmed: NotRequired[bool]
     """Whether an operator ran `confirm-fenced` for this node, which failoverd has yet to stop."""
     last_error: str

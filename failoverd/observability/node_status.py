@@ -68,7 +68,8 @@ def node_status(
         position = server.received_lsn if server.in_recovery else server.written_lsn
     follows, primary = _upstream_of(server, policy), machine.view.server(machine.memory.primary)
     upstream = None if follows is None else machine.view.nodes.get(NodeName(follows))
-    job, hold = machine.jobs.get(name), hold_of(machine, name)
+    job = machine.jobs.get(name)
+    hold = None if machine.awaits_upgrade(name) else hold_of(machine, name)
     return {
         "address": f"{policy.nodes[name].host}:{policy.nodes[name].port}",
         "site": policy.nodes[name].site,
@@ -116,7 +117,7 @@ def node_status(
         "job": str(job.job) if job is not None else "ok",
         "being_replaced": machine.incident is not None and name == machine.memory.primary,
         "job_detail": job.detail if job is not None else "",
-        "way_back": way_back(machine, name, policy),
+        "way_back": "" if machine.awaits_upgrade(name) else way_back(machine, name, policy),
         "rejoin_in_s": _rejoin_in_s(job, machine, now),
         "progress": _progress(job),
         "last_rebuild": _last_rebuild(name, machine),
@@ -126,6 +127,7 @@ def node_status(
         "rebuild_refusal": why_copy_blocks_commits(machine, name, policy) or "",
         "restart": _restart(name, machine, policy),
         "start_gate": _start_gate(name, machine),
+        "awaits_upgrade": machine.awaits_upgrade(name),
         "fence_confirmed": job is not None and job.is_confirmed_off,
         "held_by": None if hold is None else str(hold),
         "last_error": _last_error(report),

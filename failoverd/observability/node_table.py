@@ -46,7 +46,7 @@ def node_row(name: str, node: NodeStatus, columns: Sequence[str] = NODES) -> tup
             "VERSION": node.get("version") or UNKNOWN,
             PENDING_RESTART: ", ".join(node.get("pending_restart", ())),
         }
-    if node["role"] == "standby" and not node.get("stale"):
+    if node["role"] == "standby" and not (node.get("stale") or node.get("awaits_upgrade")):
         cells |= {
             "LAG": node_lag(node) or UNKNOWN,
             "REPLAY LAG": _replay_lag(node) or UNKNOWN,
@@ -65,8 +65,8 @@ def node_state(node: NodeStatus) -> str:
     window = node.get("maintenance")
     if window:
         return f"maintenance until {clock_time(window['until'])}"
-    if node.get("changed"):
-        return "changed, not accepted yet"
+    if (awaits_upgrade := node.get("awaits_upgrade")) or node.get("changed"):
+        return "upgrade not finished" if awaits_upgrade else "changed, not accepted yet"
     if node.get("role") == "primary" and not node["expected_primary"]:
         return "also accepts writes"
     if (rejoin_in_s := node.get("rejoin_in_s")) is not None:

@@ -506,7 +506,8 @@ def _fork_problem(machine: Machine, node: NodeName) -> Problem | None:
     is_copied = job is not None and job.job is Job.REJOINING and machine.memory.restore is None
     if node not in machine.memory.forked or is_copied:
         return None
-    sentence = f"After a restore, {node} may have commits that the primary lacks."
+    cause = "" if machine.memory.restore is None else "After a restore, "
+    sentence = f"{cause}{node} may have commits that the primary lacks."
     detail = "\n".join(filter(None, [restore_text(machine), *fork_choices(machine, node)]))
     return Problem(Kind.NODE, Level.DEGRADED, sentence, node, detail, needs_operator=True)
 
@@ -522,6 +523,9 @@ def _standby_problems(
             continue
         if not machine.view.report(node).round:
             yield Problem(Kind.STARTING, Level.PENDING, f"Probing {node}.", node)
+        elif machine.awaits_upgrade(node):
+            sentence, detail = f"{node} is not upgraded yet.", "To finish that: failoverd setup"
+            yield Problem(Kind.NODE, Level.DEGRADED, sentence, node, detail, needs_operator=True)
         elif problem := _fork_problem(machine, node):
             yield problem
         elif node in machine.jobs and is_held_back(machine.jobs[node]):
@@ -602,6 +606,8 @@ def _safeguard_problems(machine: Machine, policy: Policy) -> list[Problem]:
     found: list[tuple[NodeName, str]] = []
     for node in sorted(policy.nodes):
         look, gate = machine.view.report(node).host.look, machine.gates.get(node)
+        if machine.awaits_upgrade(node):
+            continue
         has_other_fix = look.code in (HOST_KEY, NO_HOST_KEY, BECOME)
         if look.outcome is Outcome.MISCONFIGURED and not has_other_fix:
             found.append((node, f"failoverd's SSH key or host program does not work on {node}."))

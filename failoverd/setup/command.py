@@ -294,6 +294,12 @@ def _print_haproxy(
 def _finish_upgrade(wanted: Wanted, confirm: Callable[[str], None], daemon: DaemonLink) -> int:
     if wanted.to_print:
         raise SetupError("the commands that finish a major upgrade cannot be printed")
+    changes = wanted.applications, wanted.health_port, wanted.keeper, wanted.auto_recovery
+    if any(changes) or wanted.hosts or wanted.before or wanted.start_gate is False:
+        raise SetupError(
+            "a major upgrade is in progress, so nothing was changed.\n"
+            "First finish it, without hosts or options: failoverd setup"
+        )
     file, verbose = wanted.file, wanted.verbose
     with open_session(file, wanted.cluster, daemon, confirm, verbose=verbose) as session:
         return finish_upgrade(session)

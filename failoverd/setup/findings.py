@@ -39,6 +39,8 @@ class Server:
     pid: str = ""
     """The process ID of the postmaster."""
     wal_free_mb: str = "0"
+    failed_upgrade: str = ""
+    """The log directory of a pg_upgrade that has left this server incomplete, or ""."""
 
     @property
     def major(self) -> int:

@@ -129,6 +129,11 @@ for process in /proc/[0-9]*; do
 	fi
 	say unit "$unit"
 	say debian_cluster "$cluster"
+	# pg_upgrade 15 and later leave their logs if they fail. They set the next transaction ID before
+	# restoring anything, and the next OID after moving the data. Source: src/bin/pg_upgrade/pg_upgrade.c.
+	for log in "$data_dir"/pg_upgrade_output.d/*/log/pg_upgrade_utility.log; do
+		[ ! -f "$log" ] || ! grep -q 'pg_resetwal" -f -x ' "$log" || grep -q 'pg_resetwal" -o ' "$log" || say failed_upgrade "${log%/*}"
+	done
 	ask
 done
 

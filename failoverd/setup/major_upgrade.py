@@ -9,6 +9,7 @@ repeated. The notes name the new system identifier, and are void if the operator
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 import click
 
@@ -38,6 +39,10 @@ def is_upgrading(daemon: DaemonLink, record: Record, name: str, cluster: Cluster
     status, unfinished = daemon.status(), Unfinished(record.local, record.folder, name)
     if status is None:
         return any(_IDENTIFIER in unfinished.of(node) for node in cluster.nodes)
+    for node in cluster.nodes if status["system_identifier"] else ():
+        noted = unfinished.of(node).get(_IDENTIFIER)
+        if noted and (noted == [status["system_identifier"]]) == _is_held(status):
+            unfinished.keep(node, {})  # It is left from an earlier upgrade, or an abandoned one.
     return bool(_is_held(status) or _unfinished_nodes(status, unfinished))
 
 
@@ -48,7 +53,11 @@ def _is_held(status: Status) -> bool:
 
 def _unfinished_nodes(status: Status, unfinished: Unfinished) -> list[str]:
     current = [status["system_identifier"]]
-    return [node for node in status["nodes"] if unfinished.of(node).get(_IDENTIFIER) == current]
+    return [
+        name
+        for name, node in status["nodes"].items()
+        if node.get("awaits_upgrade") or unfinished.of(name).get(_IDENTIFIER) == current
+    ]
 
 
 def finish_upgrade(session: Session) -> int:
@@ -58,8 +67,6 @@ def finish_upgrade(session: Session) -> int:
     """
     status = session.daemon.require("it finishes the major upgrade")
     refuse_unless_leading(status)
-    for node in _unfinished_nodes(status, session.unfinished) if _is_held(status) else ():
-        session.unfinished.keep(node, {})  # It is left from an upgrade to the previous version.
     upgrade = _inspect(session, status)
     primary, shells = upgrade.primary, upgrade.shells
     session.plan.propose(
@@ -81,13 +88,30 @@ def finish_upgrade(session: Session) -> int:
         session.unfinished.keep(standby.name, note)
     session.daemon.wait(_why_not_writable)
     click.echo(f"{primary.name} is the primary on PostgreSQL {primary.server.major}.")
-    for standby in upgrade.standbys:
-        _copy(session.daemon, standby.name)
-    session.plan.carry_out_together(upgrade.after_copies, shells)
-    for member in (primary, *upgrade.standbys):
-        update_record(session.record, member)
-        session.unfinished.keep(member.name, {})
+    _mark_finished(session, primary)
+    # Every backup is of the old version, and naming a source keeps the daemon from restoring one.
+    rebuild = upgrade.edit.cluster.rebuild
+    source = primary.name if rebuild.pgbackrest or rebuild.command else None
+    # A copy that keeps failing must not hold up the others.
+    tried = {name for name, node in status["nodes"].items() if node["last_rebuild"]}
+    for standby in sorted(upgrade.standbys, key=lambda member: member.name in tried):
+        try:
+            if standby in upgrade.to_copy:
+                _copy(session.daemon, standby.name, source)
+            _await_streaming(session.daemon, standby.name)
+        except SystemExit:
+            click.echo(f"Not finished: {standby.name} does not stream yet.")
+            click.echo("To continue the upgrade: failoverd setup")
+            raise
+        own = [step for step in upgrade.after_copies if step.node == standby.name]
+        session.plan.carry_out_together(own, shells)
+        _mark_finished(session, standby)
     return _report(session, upgrade)
+
+
+def _mark_finished(session: Session, member: Member) -> None:
+    update_record(session.record, member)
+    session.unfinished.keep(member.name, {})
 
 
 def _inspect(session: Session, status: Status) -> Upgrade:
@@ -112,6 +136,10 @@ def _inspect(session: Session, status: Status) -> Upgrade:
     if isinstance(primary, str):
         raise SetupError(f"{primary}.\nWhen {name} runs again, finish the upgrade: failoverd setup")
     prepared = [node for node in nodes if _PREPARED in session.unfinished.of(node)]
+    for node in () if is_held else nodes:
+        if status["nodes"][node]["job"] == "rejoining" and isinstance(host := hosts[node], Found):
+            prepared.append(node)
+            hosts[node] = replace(host, servers=())  # A rejoin may run a temporary server.
     return plan_upgrade(session, primary, hosts, old_servers, prepared, is_held=is_held)
 
 
@@ -143,22 +171,28 @@ def _why_not_writable(status: Status) -> str:
     return "" if primary and primary["role"] == "primary" else "the daemon sees no primary"
 
 
-def _copy(daemon: DaemonLink, node: str) -> None:
+def _copy(daemon: DaemonLink, node: str, source: str | None) -> None:
     """Have the daemon copy the primary to a node, unless an earlier run has done that."""
 
     def obstacle(status: Status) -> str:
         fields = status["nodes"][node]
-        if fields["job"] == "ok":
-            return "" if fields["receiver"] == "streaming" else f"{node} is not streaming"
-        is_begun = fields["job"] == "rejoining" or fields["last_rebuild"] is not None
+        is_begun = not fields.get("awaits_upgrade") or fields["last_rebuild"] is not None
         if not is_begun and (fields["version"] or fields["guard"] is not None):
             return f"the daemon still sees the old data on {node}"
         return _why_not_writable(status)
 
-    job = daemon.wait(obstacle)["nodes"][node]["job"]
-    if job not in ("ok", "rejoining"):
-        daemon.start_copy(node)
-    if job != "ok":
+    if daemon.wait(obstacle)["nodes"][node]["job"] not in ("ok", "rejoining", "repointing"):
+        daemon.start_copy(node, source)
+        daemon.follow_copy(node)
+
+
+def _await_streaming(daemon: DaemonLink, node: str) -> None:
+    def obstacle(status: Status) -> str:
+        fields = status["nodes"][node]
+        streams = (fields["job"], fields["receiver"]) == ("ok", "streaming")
+        return "" if streams or fields["job"] == "rejoining" else f"{node} is not streaming"
+
+    if daemon.wait(obstacle)["nodes"][node]["job"] == "rejoining":
         daemon.follow_copy(node)
 
 
@@ -171,8 +205,6 @@ def _report(session: Session, upgrade: Upgrade) -> int:
     leadership = status.get("leadership")
     if upgrade.edit.steps and leadership and leadership["kind"] != "none":
         click.echo("Change the same paths in the other daemons' configurations, and reload them.")
-    if (keeper := status.get("keeper")) and keeper["set_aside"] and upgrade.is_held:
-        click.echo("The keeper has set the old version's WAL aside. Delete it with the old data.")
     version = f"PostgreSQL {primary.server.major}"
     if upgrade.problems:
         click.echo("\n".join(["", *upgrade.warnings()]))
@@ -180,6 +212,7 @@ def _report(session: Session, upgrade: Upgrade) -> int:
             f"Not finished: {primary.name} runs {version}, but"
             f" {they(list(upgrade.problems), 'has', 'have')} no copy of it."
             "\nFix the above, then run: failoverd setup"
+            "\nIf a host is gone for good: failoverd remove NODE"
         )
         return 1
     streams = f", and {they(copied, 'streams', 'stream')} from it" if copied else ""

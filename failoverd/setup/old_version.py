@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from failoverd.config.document import Place
 from failoverd.config.models import Postgres
 from failoverd.config.policy import node_settings
 from failoverd.setup.config_edit import ConfigEdit
@@ -35,14 +34,18 @@ def find_old_server(
     return replace(server, unit=unit.removesuffix(".service"))
 
 
-def disable_step(old: Member, new: Server, postgres: Postgres, *, is_primary: bool) -> Step:
-    """Return the step that keeps a node's old server from starting, and stops a standby's."""
+def disable_step(old: Member, new: Server, postgres: Postgres, *, has_new: bool) -> Step:
+    """Return the step that stops a node's old server, and keeps it from starting.
+
+    `has_new` means that the new server runs on that host, perhaps under the old one's names.
+    """
     server, gate = old.server, StartGate(old, postgres)
+    both_run = any(server.data_dir == other.data_dir != new.data_dir for other in old.host.servers)
     arguments = {
         **server_arguments(old),
-        "stops": "" if is_primary else "yes",
+        "stops": "yes" if both_run or not has_new else "",
         "old_unit": "" if server.unit == new.unit else server.unit,
-        "successor": new.unit if is_primary and not new.debian_cluster else "",
+        "successor": new.unit if has_new and not new.debian_cluster else "",
         "drop_in": gate.drop_in,
         "watcher": gate.watcher_unit,
         "record": f"{gate.state_dir}/lease{server.data_dir}/record",
@@ -54,27 +57,56 @@ def disable_step(old: Member, new: Server, postgres: Postgres, *, is_primary: bo
     return Step(old.name, title, Kind.OLD_VERSION, arguments, reversible=False, summary=summary)
 
 
-def with_new_paths(edit: ConfigEdit, new: Server, nodes: Sequence[str]) -> ConfigEdit:
-    """Plan to update the paths that the configuration names, if any. Raises SetupError."""
-    values: dict[str, Any] = {
-        "data_dir": new.data_dir, "bin_dir": new.bin_dir, "port": new.port,
-        "socket_dir": new.socket_dir, "service": new.unit, "debian_cluster": new.debian_cluster,
+def why_unmanageable(old: Server, new: Server, postgres: Postgres) -> str:
+    """Return why failoverd could not gate, start or stop a node's new server, or ""."""
+    if old.unit and not new.unit:
+        return "the new server runs outside systemd, so it cannot be gated. Start its unit"
+    commands = " ".join([*postgres.start_command, *postgres.stop_command])
+    pairs = zip(_names(old), _names(new), strict=True)
+    if stale := [name for name, successor in pairs if name not in successor and name in commands]:
+        return f"postgres.start_command or stop_command names {stale[0]}. Correct that"
+    return ""
+
+
+def _names(server: Server) -> list[str]:
+    """Return the ways in which a command can name a server. pg_ctlcluster accepts three."""
+    clusters = (server.debian_cluster.replace("/", separator) for separator in "/- ")
+    return [server.data_dir, server.bin_dir, server.unit, *clusters]
+
+
+def _keys(server: Server) -> dict[str, Any]:
+    return {
+        "data_dir": server.data_dir, "bin_dir": server.bin_dir, "port": server.port,
+        "socket_dir": server.socket_dir, "service": server.unit,
+        "debian_cluster": server.debian_cluster,
     }  # fmt: skip
-    sections: dict[Place, Postgres] = {(): edit.cluster.postgres}
-    sections |= {("nodes", name): edit.cluster.nodes[name].postgres for name in nodes}
-    for place, section in sections.items():
-        for key in sorted(section.model_fields_set & values.keys()):
-            if str(getattr(section, key) or "") not in ("", str(values[key])):
-                edit = edit.with_value((*place, "postgres", key), values[key])
-    for name in nodes:
+
+
+def _outdated_keys(section: Postgres, values: Mapping[str, Any]) -> list[str]:
+    written = sorted(section.model_fields_set & values.keys())
+    return [
+        key for key in written if str(getattr(section, key) or "") not in ("", str(values[key]))
+    ]
+
+
+def with_new_paths(edit: ConfigEdit, servers: Mapping[str, Server], primary: str) -> ConfigEdit:
+    """Plan to update the paths that the configuration names for these nodes. Raises SetupError."""
+    shared = _keys(servers[primary]) if primary in servers else {}
+    for key in _outdated_keys(edit.cluster.postgres, shared):
+        edit = edit.with_value(("postgres", key), shared[key])
+    for name, server in servers.items():
+        values = _keys(server)
+        for key in _outdated_keys(edit.cluster.nodes[name].postgres, values):
+            edit = edit.with_value(("nodes", name, "postgres", key), values[key])
         settings = node_settings(edit.cluster, name)
-        needed = ["port"] if settings.postgres.port != new.port else []
-        if settings.ssh.user != new.owner and not settings.postgres.data_dir:
+        needed = _outdated_keys(settings.postgres, values)
+        needed += ["port"] if settings.postgres.port != server.port else []
+        if settings.ssh.user != server.owner and not settings.postgres.data_dir:
             # Without an installed host program, only the configuration can say where a copy goes.
-            needed = [key for key in values if key not in settings.postgres.model_fields_set]
-        if needed:
-            edit = edit.with_node(name, {"postgres": {k: values[k] for k in needed if values[k]}})
-    return replace(edit, subject=f"the paths of PostgreSQL {new.major}")
+            needed += [key for key in values if key not in settings.postgres.model_fields_set]
+        if keys := {key: values[key] for key in needed if values[key]}:
+            edit = edit.with_node(name, {"postgres": keys})
+    return replace(edit, subject="the paths of the new version")
 
 
 def update_record(record: Record, new: Member) -> None:

@@ -62,6 +62,7 @@ from failoverd.core.failover.switchover import (
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state import events, results
 from failoverd.core.state.effects import StopMode
+from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import Job, NodeJob, Scheduled
 from failoverd.core.state.machine import Machine, adopt_primary, mode_of, with_epoch, with_primary
 from failoverd.core.state.recovery import RestartPhase
@@ -291,6 +292,13 @@ def _refuse_hold(machine: Machine, command: events.OperatorHolds, policy: Policy
         return refusal
     if machine.in_procedure or machine.is_redirecting:
         return _IN_PROGRESS
+    for node in sorted(policy.nodes) if command.purpose is HoldPurpose.UPGRADE else ():
+        is_gated = node in machine.gates and machine.gates[node].holds
+        if _is_unfenced_former_primary(machine, node, policy) and not is_gated:
+            return (
+                f"{node} may start as a second primary, and could not be fenced after the upgrade."
+                f" Let it rejoin first or, if it is gone: failoverd remove {shell_word(node)}"
+            )
     return _refuse_despite_pause(machine, policy) or restore.why_not_to_hold(
         machine, command, policy
     )

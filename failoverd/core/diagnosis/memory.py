@@ -334,6 +334,10 @@ class Memory:
         factory=dict[NodeName, Installation], added=True
     )
     """Where each server is installed. This is remembered because a dead server cannot be asked."""
+    upgraded_from: SystemIdentifier | None = stored(None, added=True)
+    """The system identifier before the last major upgrade."""
+    not_upgraded: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
+    """The standbys that have not streamed since that upgrade."""
     moved: Mapping[NodeName, Installation] = stored(
         factory=dict[NodeName, Installation], added=True
     )
@@ -453,13 +457,16 @@ def writable_servers(view: ClusterView, memory: Memory) -> dict[NodeName, Server
     }
 
 
-def observe(memory: Memory, view: ClusterView, policy: Policy) -> Memory:
+def observe(
+    memory: Memory, view: ClusterView, policy: Policy, *, is_upgrading: bool = False
+) -> Memory:
     """Return what is remembered about the cluster, updated with the latest probe results."""
     replays = memory.replay_stands
     for report in view.nodes.values():
         memory = _remember_host(memory, report)
         memory = _remember_standby(memory, report, policy)
-        memory = _remember_installation(memory, report)
+        if not _has_other_version(memory, report, is_upgrading=is_upgrading):
+            memory = _remember_installation(memory, report)
         replays = update_replays(replays, report)
     since = {
         report.name: memory.writable_since.get(report.name, report.server.seen_at)
@@ -496,6 +503,13 @@ def _remember_host(memory: Memory, report: NodeReport) -> Memory:
     return replace(memory, other_managers={**others, **({report.name: manager} if manager else {})})
 
 
+def _has_other_version(memory: Memory, report: NodeReport, *, is_upgrading: bool) -> bool:
+    """Return whether a node runs an upgrade that is not admitted yet, or the version before one."""
+    seen = report.server or report.host.facts
+    is_same = seen is not None and seen.system_identifier == memory.system_identifier
+    return not is_same and (is_upgrading or report.name in memory.not_upgraded)
+
+
 def _remember_installation(memory: Memory, report: NodeReport) -> Memory:
     """Record the paths and port of a node's server.
 
@@ -504,9 +518,6 @@ def _remember_installation(memory: Memory, report: NodeReport) -> Memory:
     current, recorded = report.installation, memory.installations.get(report.name)
     if current is None or (current == recorded and report.name not in memory.moved):
         return memory
-    seen = report.server or report.host.facts
-    if seen is not None and memory.system_identifier not in (None, seen.system_identifier):
-        return memory  # As in a major upgrade, these are the paths of another cluster.
     if recorded is not None and current.data_dir != recorded.data_dir:
         return replace(memory, moved={**memory.moved, report.name: current})
     return with_installation(memory, report.name, current)
@@ -549,6 +560,8 @@ def _remember_standby(memory: Memory, report: NodeReport, policy: Policy) -> Mem
         return memory
     if server.system_identifier != memory.system_identifier or not server.timeline:
         return memory
+    if report.name in memory.not_upgraded and server.receiver.streams:
+        memory = replace(memory, not_upgraded=memory.not_upgraded - {report.name})
     if memory.primary is not None and server.receiver.streams:
         # Only cascading standbys need an entry.
         upstreams = {name: other for name, other in memory.upstreams.items() if name != report.name}

@@ -23,7 +23,8 @@ from failoverd.core.readiness import session_checks as session
 from failoverd.core.readiness import site_checks, slot_survival
 from failoverd.core.readiness import standby_checks as standby
 from failoverd.core.readiness import unreplicated_checks as unreplicated
-from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdict, not_known
+from failoverd.core.readiness.fixes import here
+from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdict, fails, not_known
 from failoverd.core.readiness.timeouts import with_timeouts
 
 ROWS: tuple[Row, ...] = (
@@ -53,7 +54,14 @@ def _results(row: Row, survey: Survey) -> Iterator[Check]:
         if result is None:
             continue
         is_full = name == "disk_space" and result.failed  # That would keep it from rejoining.
-        if row not in host.REACH_ROWS and not is_full and _is_out_of_service(survey, node):
+        if node in survey.awaiting_upgrade and not is_full and name != "ssh_host_key":
+            # Each check would advise its own repair for what is only the other major version.
+            problem = "the major upgrade of this node is not finished"
+            result = (
+                fails(problem, here("failoverd setup")) if name == "sql" else not_known(problem)
+            )
+            yield replace(result, name=name, node=node)
+        elif row not in host.REACH_ROWS and not is_full and _is_out_of_service(survey, node):
             # The reachability checks report that it is fenced, and other advice could do harm.
             result = not_known("this node is out of service until it has rejoined as a standby")
             yield replace(result, name=name, node=node)

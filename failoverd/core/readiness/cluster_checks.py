@@ -54,6 +54,8 @@ def one_primary(survey: Survey) -> Check | None:
         why = write.detail or write.outcome.words
         fix = as_postgres(writable[0], 'df -h "$PGDATA"', "also check the server log")
         return fails(f"{writable[0]} serves reads, but a test write failed ({why})", fix)
+    if not writable and survey.primary in survey.awaiting_upgrade:
+        return not_known("the upgraded primary is not admitted yet")
     if not writable and survey.primary is not None and survey.view.server(survey.primary) is None:
         return not_known("the primary is not responding")
     if not writable and all(survey.view.server(node) is None for node in survey.policy.nodes):

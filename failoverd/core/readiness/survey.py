@@ -404,6 +404,8 @@ class Survey:
     objectives: tuple[Objective, ...] = ()
     accepted_differences: tuple[str, ...] = ()
     """The setting `accept_differences`: patterns for node differences that checks should ignore."""
+    awaiting_upgrade: frozenset[NodeName] = frozenset()
+    """The nodes on which `setup` has yet to finish a major upgrade."""
     held_back: frozenset[NodeName] = frozenset()
     """The nodes that are not rejoined, because they may have the only copy of some data."""
     silent: frozenset[NodeName] = frozenset()

@@ -29,6 +29,7 @@ def forget_removed_nodes(machine: Machine, policy: Policy) -> Machine:
         memory.installations, memory.other_managers, memory.custom_slots, machine.restarts,
     )  # fmt: skip
     has_work = any(n not in nodes and j.job not in _JOBS_TO_KEEP for n, j in machine.jobs.items())
+    has_work = has_work or not memory.not_upgraded <= nodes.keys()
     if not has_work and all(facts.keys() <= nodes.keys() for facts in known):
         return machine
 
@@ -43,6 +44,7 @@ def forget_removed_nodes(machine: Machine, policy: Policy) -> Machine:
         custom_slots=configured(memory.custom_slots),
         installations=configured(memory.installations),
         moved=configured(memory.moved),
+        not_upgraded=memory.not_upgraded.intersection(nodes),
         other_managers=configured(memory.other_managers),
         upstreams={n: up for n, up in configured(memory.upstreams).items() if up in nodes},
     )

@@ -443,6 +443,8 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "application_names": "a standby's application_name",
     "maintenance": "which nodes are in maintenance",
     "installations": "the servers' directories",
+    "upgraded_from": "the system identifier before a major upgrade",
+    "not_upgraded": "which standbys lack the new major version",
     "moved": "that a server's data directory has changed",
     "slots_owed": "which replication slots the new primary lacks",
     "archive_gaps": "what the WAL archive may lack",

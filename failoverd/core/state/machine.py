@@ -72,7 +72,7 @@ from failoverd.core.facts.unreplicated import Inventory, UnreplicatedKind
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.state.effects import MaintainSlots
 from failoverd.core.state.events import Event, Observed, Trigger
-from failoverd.core.state.hold import PrimaryHold
+from failoverd.core.state.hold import HoldPurpose, PrimaryHold
 from failoverd.core.state.jobs import (
     KEPT_OUT,
     RECORDED,
@@ -242,7 +242,8 @@ class Machine:
         if not isinstance(event, Observed):
             return self
         view = seen_since(event.view, self.memory.primary_since)
-        memory = detect_impostor(observe(self.memory, view, policy), self.view, view, policy)
+        memory = observe(self.memory, view, policy, is_upgrading=self.is_upgrading)
+        memory = detect_impostor(memory, self.view, view, policy)
         jobs = _sorted_jobs(self.jobs)
         memory = detect_forks(self.memory, memory, view, policy, jobs, is_held=self.is_held)
         memory = detect_other_restores(memory, view, jobs, self.promotion_requested)
@@ -279,6 +280,17 @@ class Machine:
     def looked_at(self) -> bool:
         """Return whether the primary is known and has been probed since it became the primary."""
         return self.memory.primary is not None and self.primary_report.round > 0
+
+    @property
+    def is_upgrading(self) -> bool:
+        return self.hold is not None and self.hold.purpose is HoldPurpose.UPGRADE
+
+    def awaits_upgrade(self, node: NodeName) -> bool:
+        """Return whether `setup` has yet to admit this node's new version, or to copy it there."""
+        server, job = self.view.server(node), self.jobs.get(node)
+        if self.is_upgrading and server is not None and self.memory.is_of_another_cluster(server):
+            return True
+        return node in self.memory.not_upgraded and (job is None or job.job is not Job.REJOINING)
 
     @property
     def is_held(self) -> bool:
@@ -896,6 +908,9 @@ def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
             highest_epoch=previous.highest_epoch,
             other_managers=previous.other_managers,
         )
+        if machine.is_upgrading:
+            old, standbys = machine.memory.system_identifier, machine.view.nodes.keys() - {name}
+            previous = replace(previous, upgraded_from=old, not_upgraded=frozenset(standbys))
         machine = replace(machine, memory=previous, jobs={})
     memory = replace(previous, system_identifier=server.system_identifier, version=server.version)
     return with_primary(replace(machine, memory=memory), name, server.timeline, since)

@@ -60,6 +60,7 @@ give_up() {
 check_access() {
 	as_account test -r /proc/1/cgroup ||
 		give_up "/proc is mounted with hidepid, so $account cannot see which unit runs PostgreSQL"
+	[ -e "$data_dir/global/pg_control" ] || return 0 # In a major upgrade, the copy comes later.
 	attempts=50
 	until error=$(as_account "$bin_dir/psql" -Xw -h "$socket_dir" -p "$port" -U "$account" -d postgres -c '' 2>&1 </dev/null); do
 		[ "$((attempts -= 1))" -gt 0 ] || give_up "$account cannot connect to PostgreSQL: $error"

@@ -47,6 +47,8 @@ act() {
 	done
 	[ -n "$unit" ] || return 0
 	[ "$(systemctl is-enabled "$unit" 2>/dev/null)" != masked ] || systemctl unmask --quiet "$unit"
+	blocker=/etc/systemd/system/$unit.service.d/failoverd-upgraded.conf # from an abandoned upgrade
+	[ ! -e "$blocker" ] || remove_files "$blocker"
 	# Debian's generator starts the cluster at boot, as its start.conf says.
 	if [ -n "$debian_cluster" ]; then systemctl daemon-reload; else systemctl enable --quiet "$unit"; fi
 	sync_unit_links

@@ -16,7 +16,12 @@ from tests.lab.harness.majors import programs_of_conda
 from tests.lab.harness.monitor import CONFIG
 from tests.lab.harness.power_cuts import PowerCuts, add_users_own_lines
 from tests.lab.harness.powered import PGDG_UNIT, DebianServer, PgdgServer
-from tests.lab.harness.server import APPLICATION_ROLE, SOCKET_DIR
+from tests.lab.harness.server import (
+    APPLICATION_ROLE,
+    REPLICATION_PASSWORD,
+    REPLICATION_ROLE,
+    SOCKET_DIR,
+)
 from tests.support.written import block
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(3600)]
@@ -28,12 +33,11 @@ NEW_UNIT = PGDG_UNIT.replace("15", "17").replace("Type=notify", "Type=simple")
 """conda-forge's server does not notify systemd."""
 PLAIN_UPGRADE = f"""
 cd
-{NEW_BIN}/initdb -N -D {NEW_DATA} $({OLD_BIN}/pg_controldata {OLD_DATA} |
-    sed -n 's/.*checksum version: *1/-k/p')
-{NEW_BIN}/pg_upgrade --link -b {OLD_BIN} -d {OLD_DATA} -D {NEW_DATA}
-cp {OLD_DATA}/postgresql.conf {NEW_DATA}/
-grep -v failoverd {OLD_DATA}/pg_hba.conf >{NEW_DATA}/pg_hba.conf
+{NEW_BIN}/initdb -N -D $2 $({OLD_BIN}/pg_controldata $1 | sed -n 's/.*checksum version: *1/-k/p')
+trap "cp $1/postgresql.conf $2/; grep -v failoverd $1/pg_hba.conf >$2/pg_hba.conf" EXIT
+{NEW_BIN}/pg_upgrade --link --retain -b {OLD_BIN} -d $1 -D $2
 """
+HAS_NEW_PRIVILEGE = "select pg_has_role('failoverd', 'pg_use_reserved_connections', 'usage')"
 HEALTH_CHECK = r"exec 3<>/dev/tcp/$0/8008; printf 'GET /%s HTTP/1.0\r\n\r\n' $1 >&3; cat <&3"
 
 
@@ -74,6 +78,33 @@ def upgrade_primary(site: FailoverdSite) -> None:
     run_page(site.server("pg1"), "pg_upgradecluster")
 
 
+def run_pg_upgrade(server, old=OLD_DATA, new=NEW_DATA, *, check=True) -> None:
+    command = ["sh", "-ec", PLAIN_UPGRADE, "sh", old, new]
+    server.run(command, user="postgres", timeout_s=200, check=check)
+
+
+def run_setup_until(site: FailoverdSite, number: int):
+    """Run `setup`, and kill it at that external call."""
+    program = Path(interrupted_command.__file__).read_text()
+    words = [python_tree.PYTHON, "-c", program, str(number), "0", "-c", CONFIG, "setup"]
+    return site.monitor.run(words, check=False, timeout_s=200)
+
+
+def advice(site: FailoverdSite) -> list[str]:
+    site.wait(lambda: any(n["awaits_upgrade"] for n in site.status()["nodes"].values()), "a probe")
+    outputs = [site.monitor.failoverd_output(command) for command in ("status", "check")]
+    print(*outputs)  # noqa: T201
+    return outputs
+
+
+def assert_advises_only_setup(outputs: list[str]) -> None:
+    for output in outputs:
+        assert "failoverd setup" in output
+        assert not re.search(
+            "failoverd (accept|rebuild|rejoin)|  fenced|reinstall|exactly one", output
+        )
+
+
 def passes(server, check: str) -> bool:
     reply = server.run(["bash", "-c", HEALTH_CHECK, server.address, check], check=False)
     return "200 OK" in reply.stdout
@@ -83,13 +114,20 @@ def assert_upgraded(site: FailoverdSite) -> None:
     site.wait_until_protected()
     site.assert_nothing_lost()
     assert not (site.monitor.etc / "unfinished.json").exists()
+    assert not site.has_keeper or site.status()["keeper"]["set_aside"] == []
     for server in site.servers:
+        assert server.sql(HAS_NEW_PRIVILEGE) == "t"
         assert server.sql("show server_version").startswith("17")
         assert (server.data / "PG_VERSION").read_text() == "15\n"
         assert server.run(["systemctl", "start", server.service], check=False).returncode != 0
         unit = server.run(["systemctl", "cat", server.service.replace("15", "17")]).stdout
         assert re.search(f"ExecStartPre=.*failoverd-start-gate .* {NEW_DATA}", unit)
         assert not list(server.path("/etc/systemd/system").rglob("failoverd-watcher*15*"))
+
+
+def assert_balanced(site: FailoverdSite) -> None:
+    site.wait(lambda: passes(site.primary, "primary"), "the balancer admits writers")
+    site.wait(lambda: passes(site.standbys[0], "replica"), "the balancer admits readers")
 
 
 def assert_survives_host_loss(site: FailoverdSite) -> None:
@@ -105,13 +143,14 @@ def assert_survives_host_loss(site: FailoverdSite) -> None:
 @with_and_without_keeper
 def test_two_commands_upgrade_the_cluster(lab, keeper):
     site = build(lab, keeper=keeper, setup_options=["--health-port", "8008"])
-    (pg1, pg2), configuration = site.servers, (site.monitor.etc / "config.yaml").read_text()
+    pg1, configuration = site.server("pg1"), (site.monitor.etc / "config.yaml").read_text()
     began = time.time()
     run_page(site.monitor, "--upgrade")
     hold_s = time.time() - began
     assert "the old server still runs" in site.monitor.failoverd_output("setup", "--yes")
     run_page(pg1, "pg_upgradecluster")
     assert not passes(pg1, "primary")
+    outputs = advice(site)
     assert "failoverd setup" in site.monitor.failoverd_output("accept", "pg1", "--yes")
 
     with ThreadPoolExecutor() as pool:
@@ -127,10 +166,14 @@ def test_two_commands_upgrade_the_cluster(lab, keeper):
     assert lines[-1].startswith("main: ")
     assert (site.monitor.etc / "config.yaml").read_text() == configuration
     assert_upgraded(site)
-    assert passes(pg2, "replica")
+    assert_balanced(site)
     assert "already set up" in site.monitor.failoverd("setup", "--yes", timeout_s=120).stdout
+    for server in site.servers:
+        server.run(["sh", "-c", "pg_dropcluster 15 main && sync"])
     assert_survives_host_loss(site)
+    assert_balanced(site)
     site.monitor.failoverd("setup", "--undo", "--yes", timeout_s=120)
+    assert_advises_only_setup(outputs)
     assert hold_s + admission_s < 15
 
 
@@ -142,6 +185,9 @@ def test_standby_takes_over_on_the_old_version(lab, keeper):
     restarted_at = float(pg1.sql("select extract(epoch from pg_postmaster_start_time())"))
     for words in (["failover"], ["confirm-fenced", "pg1", "--reason", "too early"]):
         assert site.monitor.failoverd(*words, "--yes", check=False).returncode == 1
+    if not keeper:
+        run_setup_until(site, 5)  # That call would admit applications.
+        assert pg1.run(["systemctl", "is-enabled", pg1.service], check=False).stdout == "masked\n"
 
     run_page(pg1, "pg_dropcluster")
     run_page(site.monitor, "confirm-fenced")
@@ -156,7 +202,7 @@ def test_standby_takes_over_on_the_old_version(lab, keeper):
 def test_plain_pg_upgrade_with_configured_paths_a_tablespace_and_an_absent_standby(lab):
     paths = {"data_dir": OLD_DATA, "bin_dir": OLD_BIN, "service": "postgresql-15"}
     paths["socket_dir"] = SOCKET_DIR
-    site = build(lab, PgdgServer, keeper=True, settings={"postgres": paths})
+    site = build(lab, PgdgServer, settings={"postgres": paths})
     other, primary = site.servers
     for server in site.servers:
         server.run(["mkdir", "/var/lib/postgresql/space"], user="postgres")
@@ -169,7 +215,7 @@ def test_plain_pg_upgrade_with_configured_paths_a_tablespace_and_an_absent_stand
     while lab.ledgers:  # The lab would take the return to timeline 1 for a second primary.
         lab.ledgers.pop().stop()
     primary.systemctl("stop", "postgresql-15")
-    primary.run(["sh", "-ec", PLAIN_UPGRADE], user="postgres", timeout_s=200)
+    run_pg_upgrade(primary)
     primary.systemctl("start", "postgresql-17")
     wait_until_up(primary)
     site.power_off(other)
@@ -179,10 +225,9 @@ def test_plain_pg_upgrade_with_configured_paths_a_tablespace_and_an_absent_stand
     site.application = lab.app.start_ledger(site.servers, **CLIENT_SETTINGS)
     site.power_on(other)
     other.wait_for_systemd()
-    status = site.monitor.failoverd_output("status")
-    print(first.stdout, status)  # noqa: T201
-    assert "No automatic failover is possible" in status
-    assert "failoverd setup" in status
+    wait_until_up(other)
+    outputs = advice(site)
+    (site.monitor.etc / "unfinished.json").unlink()  # Another daemon's host would not have it.
     run_page(site.monitor, "failoverd setup")
 
     assert_upgraded(site)
@@ -191,17 +236,75 @@ def test_plain_pg_upgrade_with_configured_paths_a_tablespace_and_an_absent_stand
     assert list(other.home.rglob("PG_15_*/*/*"))
     assert OLD_DATA not in (site.monitor.etc / "config.yaml").read_text()
     assert primary.run(["systemctl", "is-enabled", "postgresql-17"]).stdout == "enabled\n"
+    assert "No automatic failover is possible" in outputs[0]
+    assert_advises_only_setup(outputs)
+
+
+def test_failed_pg_upgrade_is_refused_and_the_old_server_returns(lab):
+    site = build(lab, PgdgServer)
+    pg1 = site.server("pg1")
+    pg1.sql("create view outdated as select checkpoints_timed from pg_stat_bgwriter")
+    run_page(site.monitor, "--upgrade")
+    pg1.systemctl("stop", "postgresql-15")
+    run_pg_upgrade(pg1, check=False)
+    pg1.run(["sed", "-i", f"/ {APPLICATION_ROLE} /d", f"{NEW_DATA}/pg_hba.conf"], user="postgres")
+    pg1.systemctl("start", "postgresql-17")
+    wait_until_up(pg1)
+
+    assert "pg_upgrade has failed" in site.monitor.failoverd_output("setup", "--yes")
+
+    pg1.systemctl("stop", "postgresql-17")
+    pg1.systemctl("start", "postgresql-15")
+    site.wait(lambda: site.status()["diagnosis"] == "healthy", "the old server is seen")
+    site.monitor.failoverd("maintenance", "off", "pg1", timeout_s=120)
+    site.wait_until_protected()
+    site.assert_nothing_lost()
+
+
+def test_new_version_takes_over_the_unit_and_directory_and_one_standby_is_made_by_hand(lab):
+    """Red Hat's own packages upgrade like this. A standby can also be upgraded with rsync."""
+    site = build(lab, PgdgServer, standbys=2, settings={"synchronous": "managed"})
+    (pg1, pg2, pg3), aside = site.servers, f"{OLD_DATA}-old"
+    run_page(site.monitor, "--upgrade")
+    pg1.systemctl("stop", "postgresql-15")
+    pg3.systemctl("stop", "postgresql-15")
+    for server in site.servers:
+        unit = NEW_UNIT.replace(NEW_DATA, OLD_DATA)
+        server.run(["tee", "/etc/systemd/system/postgresql-15.service"], input=unit)
+        server.systemctl("daemon-reload")
+    pg1.run(["mv", OLD_DATA, aside])
+    run_pg_upgrade(pg1, aside, OLD_DATA)
+    pg1.run(["cp", f"{aside}/postgresql.auto.conf", f"{aside}/pg_hba.conf", OLD_DATA])
+    pg1.systemctl("start", "postgresql-15")
+    wait_until_up(pg1)
+    pg3.run(["mv", OLD_DATA, aside])
+    source = f"host={pg1.address} user={REPLICATION_ROLE} application_name=pg3"
+    copy = [f"{NEW_BIN}/pg_basebackup", "-NR", "-c", "fast", "-D", OLD_DATA, "-d", source]
+    pg3.run(copy, user="postgres", env={"PGPASSWORD": REPLICATION_PASSWORD}, timeout_s=120)
+    pg3.systemctl("start", "postgresql-15")
+    wait_until_up(pg3)
+    started_at = pg3.sql("select pg_postmaster_start_time()")
+
+    first = site.monitor.failoverd("setup", "--yes", check=False, timeout_s=200)
+    assert "but pg2 has no copy" in first.stdout, first
+    site.wait_for_writes()
+    pg2.run(re.search(r"(?m)^ +(mv .*)", first.stdout)[1].split())
+    run_page(site.monitor, "failoverd setup")
+
+    site.wait_until_protected()
+    assert pg3.sql("select pg_postmaster_start_time()") == started_at
+    assert pg2.sql("show server_version").startswith("17")
+    site.assert_nothing_lost()
 
 
 @with_and_without_keeper
 def test_setup_continues_after_it_and_the_daemon_are_killed(lab, keeper):
     """Each run gets one call further than the last, until one finishes."""
-    site = build(lab, keeper=keeper)
+    site = build(lab, keeper=keeper, setup_options=["--health-port", "8008"])
     upgrade_primary(site)
-    program = Path(interrupted_command.__file__).read_text()
+    outputs = advice(site)
     for number in itertools.count(1, int(os.environ.get("EVERY_STEP_STRIDE", "1"))):
-        words = [python_tree.PYTHON, "-c", program, str(number), "0", "-c", CONFIG, "setup"]
-        result = site.monitor.run(words, check=False, timeout_s=200)
+        result = run_setup_until(site, number)
         if interrupted_command.KILLED not in result.stderr:
             break
         site.monitor.systemctl("kill", "--signal=KILL", "failoverd")
@@ -210,6 +313,8 @@ def test_setup_continues_after_it_and_the_daemon_are_killed(lab, keeper):
     print(f"finished before call {number}")  # noqa: T201
     assert (result.returncode, number > 3) == (0, True), result.stdout + result.stderr
     assert_upgraded(site)
+    assert_balanced(site)
+    assert_advises_only_setup(outputs)
 
 
 @with_and_without_keeper

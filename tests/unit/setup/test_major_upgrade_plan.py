@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from failoverd.setup.config_edit import read_configuration
 from failoverd.setup.findings import Server
 from failoverd.setup.hosts import SetupError
-from failoverd.setup.major_upgrade_plan import upgraded_primary
+from failoverd.setup.major_upgrade_plan import plan_upgrade, upgraded_primary
 from failoverd.setup.old_version import with_new_paths
 from failoverd.setup.plan import cluster_of
 from tests.support.inspected_hosts import host, lines, query_result
 
-OLD = Server("/15/data", "/15/bin", unit="postgresql-15")
+OLD = Server("/15/data", "/15/bin", unit="postgresql-15", debian_cluster="15/main")
 UPGRADED = query_result(system_identifier="8", version=170002, passwords={"failoverd": "secret"})
 NEW = {"data_dir": "/17/data", "bin_dir": "/17/bin", "unit": "postgresql-17", "sql": UPGRADED}
 TEXT = """\
@@ -28,11 +30,13 @@ def primary(servers, text=TEXT):
     return upgraded_primary(host("pg1", servers), "pg1", cluster_of(text), "7", OLD)
 
 
-def edited(tmp_path, text):
+def edited(tmp_path, text, **own):
     file = tmp_path / "config.yaml"
     file.write_text(text)
     new = primary(lines(**NEW)).server
-    return with_new_paths(read_configuration(file, None), new, ["pg1", "pg2"])
+    return with_new_paths(
+        read_configuration(file, None), {"pg1": new, "pg2": replace(new, **own)}, "pg1"
+    )
 
 
 @pytest.mark.parametrize(
@@ -43,17 +47,32 @@ def edited(tmp_path, text):
         (lines(**NEW | {"sql": UPGRADED | {"passwords": {}}}), "not an upgraded copy"),
         (lines(**NEW | {"sql": UPGRADED | {"in_recovery": True}}), "not an upgraded copy"),
         (lines(**NEW | {"unit": ""}), "outside systemd"),
+        (lines(**NEW, failed_upgrade="/log"), "pg_upgrade has failed"),
     ],
-    ids=["both", "port", "empty", "standby", "pg_ctl"],
+    ids=["both", "port", "empty", "standby", "pg_ctl", "failed"],
 )
 def test_server_that_cannot_take_over_is_refused(servers, problem):
     with pytest.raises(SetupError, match=problem):
         primary(servers)
 
 
-def test_start_command_of_the_old_version_is_refused():
-    with pytest.raises(SetupError, match="names /15/bin"):
-        primary(lines(**NEW), TEXT + "    postgres: {start_command: [/15/bin/pg_ctl, start]}\n")
+@pytest.mark.parametrize("command", ["/15/bin/pg_ctl", "pg_ctlcluster, '15', main"])
+def test_start_command_of_the_old_version_is_refused(command):
+    with pytest.raises(SetupError, match=r"names /?15"):
+        primary(lines(**NEW), TEXT + f"    postgres: {{start_command: [{command}, start]}}\n")
+
+
+def test_standby_that_was_copied_without_standby_signal_is_refused():
+    hosts = {"pg2": host("pg2", lines(**NEW))}
+    with pytest.raises(SetupError, match="pg2 also runs the upgraded cluster as a primary"):
+        plan_upgrade(None, primary(lines(**NEW)), hosts, {"pg2": OLD}, (), is_held=True)
+
+
+def test_standby_that_was_made_by_hand_keeps_its_own_directory(tmp_path):
+    text = TEXT + "    postgres: {data_dir: /15/data}\n"
+    cluster = edited(tmp_path, text, data_dir="/own").cluster
+    assert str(cluster.postgres.data_dir) == "/17/data"
+    assert str(cluster.nodes["pg2"].postgres.data_dir) == "/own"
 
 
 def test_configuration_without_paths_is_not_edited(tmp_path):
