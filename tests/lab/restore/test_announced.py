@@ -135,6 +135,9 @@ def test_giving_up_after_a_power_cut_returns_to_the_standbys_data(lab, keeper):
     restore_as_on_page(pg1, before)
     pg1.wait_for_sql("select last_archived_wal like '00000002%' from pg_stat_archiver", "t")
     cut_power(site)  # pg2 must not follow the timeline that is now in its archive.
+    # The start at boot gives up if the daemon opens the gate late, and nothing repeats it.
+    run_from_page(site.monitor, "maintenance")
+    pg1.systemctl("start", pg1.service)
     pg1.wait_for_sql(HAS_ORDERS, "t", 60)
     pg2.wait_for_sql(HAS_ORDERS, "f")
     # A server can be fenced only if it was seen running since the boot.
