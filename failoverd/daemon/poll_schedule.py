@@ -121,8 +121,8 @@ class PollSchedule:
     def __init__(self, budget: PollBudget) -> None:
         self._budget = budget
         self._host_at = self._fresh_at = self._wrote_at = Instant(-math.inf)
-        self._was_silent = False
-        """Whether the server was not responding when its host was last probed."""
+        self._may_retry_host = False
+        """Whether a failed host probe is repeated once, because the host may be back."""
         self._stalled_polls = 0
         """For how many polls in a row the standby has not been streaming."""
 
@@ -150,7 +150,7 @@ class PollSchedule:
             or name not in machine.memory.calibrations
             or _is_fenced_but_streaming(machine, name)
             or self._stalled_polls == EXPLAIN_STALL_AFTER_POLLS
-            or (self._was_silent and report.heard and not report.host.look.ok)
+            or (self._may_retry_host and report.heard and not report.host.look.ok)
             or (soon - self._host_at >= DOWN_HOST_EVERY_S and _may_be_down(machine, name))
             or needs_boot_id(machine, name)
         )
@@ -166,7 +166,7 @@ class PollSchedule:
         # A poll that starts slightly early must not skip the probe.
         fresh = now - self._fresh_at >= fresh_every_s - policy.interval_s / 2
         if host:
-            self._host_at, self._was_silent = now, not report.heard
+            self._host_at, self._may_retry_host = now, report.host.look.ok or not report.heard
         self._wrote_at = now if write else self._wrote_at
         self._fresh_at = now if fresh else self._fresh_at
         return Attention(

@@ -64,7 +64,7 @@ def obstacles(
         "failoverd only monitors this cluster (because of failover.mode or another failover"
         " manager)": (policy.mode is Mode.OBSERVE or bool(machine.memory.other_managers)),
         describe(primary, diagnosis): diagnosis not in FINE,
-        f"the host of {primary} is unreachable, so {primary} cannot be stopped": not reached,
+        f"the host of {primary} failed its last probe, so {primary} cannot be stopped": not reached,
         f"{primary} could not rejoin as a standby: the configuration lacks"
         " replication: {user: ...}": not policy.can_rejoin,
     }

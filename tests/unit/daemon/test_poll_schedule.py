@@ -11,7 +11,15 @@ from dataclasses import replace
 import pytest
 
 from failoverd.clock import monotonic
-from failoverd.core.facts.cluster import DaemonReport, Epoch, Instant, NodeName, NodeReport, Outcome
+from failoverd.core.facts.cluster import (
+    DaemonReport,
+    Epoch,
+    HostReport,
+    Instant,
+    NodeName,
+    NodeReport,
+    Outcome,
+)
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.states import Suspect
 from failoverd.core.transitions import TWO_LOOKS_APART_S
@@ -280,3 +288,18 @@ def test_log_of_a_standby_is_read_soon_after_it_has_stopped_streaming():
         ).explains_stall
     ]
     assert explained == [3]
+
+
+def test_host_of_a_working_server_is_probed_once_more_after_a_timeout():
+    def busy(name, at):
+        return replace(healthy()(name, at), host=HostReport(look(Outcome.TIMED_OUT, at)))
+
+    schedule, timed_out = PollSchedule(PollBudget()), watching().sees(busy, streaming()).machine
+    probed = [
+        after
+        for after, machine in enumerate([watching().machine, *[timed_out] * 5])
+        if schedule.attention(
+            PG1, Instant(100.0 + after), machine, PAIR, doubt=False, primary_address=None
+        ).host
+    ]
+    assert probed == [0, 1]
