@@ -12,6 +12,7 @@ from failoverd.cli.context import (
     Context,
     duration_s,
     fail,
+    force_option,
     require_node,
 )
 from failoverd.cli.following import (
@@ -38,6 +39,7 @@ from failoverd.observability.headline import clock_time, pause_warning
 )
 @click.option("--reason", default="", help="Reason to record in the log.")
 @click.option("--switchover", is_flag=True, help="If NODE is the primary, switch over first.")
+@force_option
 @click.option(
     "--restore", is_flag=True, help="Prepare to restore NODE, the primary, from a backup."
 )
@@ -54,12 +56,15 @@ def maintenance(
     duration: str,
     reason: str,
     switchover: bool,
+    force: bool,
     **purposes: bool,
 ) -> None:
     """Put NODE into maintenance before working on it: it is not promoted or reported as down.
 
     Without NODE, failovers are suspended for the whole cluster, as with `failoverd pause`.
     """
+    if force and not switchover:
+        fail("--force requires --switchover", EXIT_USAGE)
     if chosen := [purpose for purpose, is_set in purposes.items() if is_set]:
         if on_or_off == "off" or node is None:
             fail(f"expected: failoverd maintenance on NODE --{chosen[0]}", EXIT_USAGE)
@@ -81,7 +86,7 @@ def maintenance(
             warn_of_unreplicated_data(obj)
         if switchover or _wants_switchover(obj, status):
             may_hang = _confirm_hang(obj, status, node)
-            switch_over(obj, node)
+            switch_over(obj, node, force=force)
         else:
             click.echo(f"{node} stays the primary. Writes will be unavailable while it is down.")
             node = None

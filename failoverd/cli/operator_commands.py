@@ -470,9 +470,9 @@ def _seconds(at: str) -> float:
         fail("--at: expected a time such as 2026-05-01T03:00 or 2026-05-01T03:00+02:00", EXIT_USAGE)
 
 
-def switch_over(obj: Context, old: str) -> None:
+def switch_over(obj: Context, old: str, *, force: bool) -> None:
     """Switch over to the best standby and wait for the result. Exit with 1 if it fails."""
-    obj.act("switchover", {"to": None})
+    obj.act("switchover", {"to": None, "force": force})
     _follow_switchover(obj, old, SWITCHOVER_S)
 
 

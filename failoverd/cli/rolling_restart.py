@@ -127,6 +127,10 @@ def restart(  # noqa: PLR0913 - one for each option
     if reboot and not plan.get("reboots"):
         fail(DAEMON_TOO_OLD)
     _print_steps(obj, request, plan)
+    if reboot and current is not None and current["step"] == "finished":
+        click.echo(
+            f"This is a new run. The previous one has completed on {listed(current['done'])}."
+        )
     with contextlib.ExitStack() as stack:
         runner = None
         if plan["nodes"] and (reboot or (logs_in and not dry_run)):
@@ -257,6 +261,10 @@ def _follow(obj: Context, program: Program | None) -> None:
         command = rolling["command"]
         if program is not None and program.text:
             command = command.removesuffix("PROGRAM") + shell_word(program.text)
+        given = click.get_current_context().params
+        for option in ("ssh-user", "reboot-timeout"):
+            if value := given.get(option.replace("-", "_")):
+                command += f" --{option} {shell_word(value)}"
         lines = (rolling["sentence"], status["headline"][1], f"To resume it: {command}")
         fail("\n".join(lines))
     if program is not None and program.reboots:

@@ -19,7 +19,12 @@ import click
 
 from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import POLL_S, Context, fail
-from failoverd.cli.rolling_restart_reboot import send_reboot, why_not_ready, why_not_to_reboot
+from failoverd.cli.rolling_restart_reboot import (
+    needed_servers,
+    send_reboot,
+    why_not_ready,
+    why_not_to_reboot,
+)
 from failoverd.config.policy import node_settings
 from failoverd.core.state.rolling_restart import PROGRAM_LEASE_S, ProgramOutcome, RollingStep
 from failoverd.observability.documents import RollingRestartStatus
@@ -31,6 +36,15 @@ from failoverd.text import listed, visible
 REPORT_EVERY_S = PROGRAM_LEASE_S / 3
 NOT_IN_PLAN = "this command has not logged in there, because its plan did not need that"
 INTERRUPTED = "\nInterrupted. The rolling restart stops here. To resume it, repeat the command."
+UNBROKEN_OUTPUT = """
+exec 3>&1
+status=$(
+  exec 4>&1
+  {{ ({command}) 2>&1 3>&- 4>&-; echo $? >&4; }} | {{ cat >&3 || cat >/dev/null; }}
+)
+exit "${{status:-1}}"
+"""
+"""Runs a command to its end even if the terminal is lost. SIGPIPE would stop it half-way."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +71,8 @@ class Program:
                 failure = self._run(node) if is_program else why_not_ready(self.obj, node)
         except KeyboardInterrupt:
             self._report(rolling, ProgramOutcome.FAILED, "it was interrupted")
+            if step is RollingStep.PROGRAM:
+                click.echo(f"\nThe --run command may still be running on {node}.", nl=False)
             fail(INTERRUPTED)
         self._report_result(rolling, failure)
 
@@ -67,6 +83,11 @@ class Program:
         on a host that is down or has rebooted.
         """
         if not rolling["boot_id"] or node in self.rebooted:
+            return
+        # Another cluster may have failed over to this host since the plan was checked.
+        if rolling["awaits_client"] and (servers := needed_servers(self.obj, node)) != []:
+            if servers is not None:
+                self._report_result(rolling, f"its host now also runs {listed(servers)}")
             return
         if not self._report_result(rolling, ""):
             return
@@ -102,7 +123,7 @@ class Program:
         # A power cut would count as the reboot, so the command's changes must be durable first.
         sync = " && sync" if self.reboots else ""
         status = self.shells[node].stream(
-            f"{shlex.join([*words, self.text])} </dev/null{sync}",
+            UNBROKEN_OUTPUT.format(command=f"{shlex.join([*words, self.text])} </dev/null{sync}"),
             lambda line: click.echo(f"  {node}: {visible(line)}"),
         )
         return f"exit status {status}" if status else ""
@@ -168,6 +189,7 @@ def logged_in_to(
             for node in nodes:
                 with contextlib.suppress(*([SetupError] if node in may_be_down else [])):
                     shells[node] = log_in(logins, targets[node])
+                    stack.enter_context(shells[node].kept_open())
             for node in nodes if reboots else ():
                 if node not in may_be_down and (why := why_not_to_reboot(obj, node, shells[node])):
                     fail(f"refused: {why}")

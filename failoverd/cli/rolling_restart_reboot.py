@@ -55,13 +55,23 @@ def why_not_to_reboot(obj: Context, node: str, shell: Shell) -> str:
     )
 
 
+def needed_servers(obj: Context, node: str) -> list[str] | None:
+    """Name the other servers that forbid a reboot, or return None if the daemon does not answer."""
+    try:
+        http_status, answer = ask(obj.daemon, "GET", "/api/v1/clusters")
+    except (Unreachable, TimedOut):
+        return None
+    is_listed = http_status == 200 and any(s["cluster"] == obj.cluster for s in answer["clusters"])
+    return servers_beside(answer["clusters"], obj.cluster, node) if is_listed else None
+
+
 def servers_beside(clusters: Sequence[Status], cluster: str, node: str) -> list[str]:
-    """Name the nodes of this cluster, and the primaries of others, at the node's address."""
+    """Name the servers at the node's address that are in this cluster, or that commits need."""
     hosts = {
         (status["cluster"], name): fields["address"].rpartition(":")[0]
         for status in clusters
         for name, fields in status["nodes"].items()
-        if status["cluster"] == cluster or name == status["primary"]
+        if status["cluster"] == cluster or name == status["primary"] or fields.get("stop_warning")
     }
     own = hosts.pop((cluster, node))
     return [f"{name} of cluster {of}" for (of, name), host in hosts.items() if host == own]

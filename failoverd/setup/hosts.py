@@ -118,6 +118,18 @@ class Shell:
         )  # fmt: skip
         return process, script.encode(errors="surrogateescape")
 
+    @contextlib.contextmanager
+    def kept_open(self) -> Iterator[None]:
+        """Keep the shared connection from closing when idle, as a new login may ask a question."""
+        with subprocess.Popen(
+            [*self.words, "cat"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        ) as session:  # fmt: skip
+            try:
+                yield
+            finally:
+                session.kill()
+
     def _invocation(self, script: str, read: str = "cat") -> tuple[list[str], str]:
         """Return the command that runs a script, and the text for its standard input."""
         if self.password is not None:
@@ -239,6 +251,8 @@ class Logins:
             options += ["-o", "RemoteCommand=none"]
         errors = control.with_suffix(".errors")
         command = ["ssh", "-M", "-N", "-f", *options, "-o", f"ConnectTimeout={CONNECT_S}"]
+        if configured.get("serveraliveinterval", "0") == "0":  # A lost host would go unnoticed.
+            command += ["-o", f"ServerAliveInterval={CONNECT_S}"]
         if not sys.stdin.isatty():
             command += ["-o", "BatchMode=yes"]
         # Capture output in a file, because the background ssh would hold a pipe open forever.

@@ -52,7 +52,7 @@ def plan_restart(
 ) -> RollingRestart | str:
     """Return the rolling restart that the command would start or resume, or why it is refused."""
     if (running := restart_to_take_over(machine, command.request)) is not None:
-        return replace(running, by=command.by, request=command.request)
+        return replace(running, by=command.by, request=command.request, cancelled_by="")
     if refusal := _why_cluster_not_ready(machine, command.request, policy):
         return refusal
     primary, resumed = machine.primary_report.name, restart_to_resume(machine, command.request)
@@ -105,7 +105,7 @@ def restart_to_take_over(machine: Machine, request: RestartRequest) -> RollingRe
     if plan is None or not (plan.is_active and request.reboot and plan.request == request):
         return None
     is_busy = plan.step in (RollingStep.PROGRAM, RollingStep.RESTARTING)
-    return None if is_busy or plan.cancelled_by else plan
+    return None if is_busy else plan
 
 
 def restart_to_resume(machine: Machine, request: RestartRequest) -> RollingRestart | None:

@@ -48,7 +48,8 @@ def test_open_transaction_fails_no_other_client_of_a_switchover(lab):
         assert w.pg1.sql(f"select pid {OPEN_TRANSACTIONS}") == pid
         wait_until_all_stream(w)
 
-        lab.monitor.failoverd("switchover", "--yes", "--force", timeout_s=120)
+        lab.monitor.failoverd("maintenance", "on", "pg1", "--switchover", "--force", timeout_s=120)
+        lab.monitor.failoverd("maintenance", "off", "pg1")
         clients.wait_for_commits(w.pg2)
         session.communicate("commit;\n", timeout=10)
         assert session.returncode != 0

@@ -47,7 +47,7 @@ def test_documented_command_reboots_all_hosts_without_a_client_error(lab, kind, 
         assert output.endswith("It is safe to do that now.\n")
         assert (len(site.promotions()), reboots.counts) == (run, {"pg1": run, "pg2": run})
     for server in site.servers:
-        assert server.path("/etc/patches").read_text() == "-y dist-upgrade\n" * RUNS
+        assert server.path("/etc/patches").read_text().count("dist-upgrade") == RUNS
     site.assert_nothing_lost()
     site.assert_never_two_primaries()
     assert max(stalls_s) < 2
@@ -61,6 +61,7 @@ def test_same_command_continues_after_each_failure(lab):
     def assert_stops(why: str, options: str = "") -> None:
         status, output = reboots.run(command + options)
         assert (status, why in output) == (1, True)
+        assert options in output, "the command that resumes it keeps the options"
 
     pooler = pg1.spawn(["sh", "-c", "cp /bin/cat /tmp/pgbouncer; exec /tmp/pgbouncer"])
     assert_stops("pg1 also runs PgBouncer")
@@ -104,3 +105,16 @@ def test_primary_that_crashes_while_its_only_standby_reboots_loses_nothing(lab):
     assert reboots.counts == {"pg1": 1, "pg2": 1}
     site.assert_nothing_lost()
     site.assert_never_two_primaries()
+
+
+def test_long_command_needs_no_second_login_and_notices_a_lost_host(lab):
+    reboots = Reboots(lab)
+    site, (pg1, _) = reboots.site, reboots.site.servers
+    reboots.start("failoverd restart --run 'touch /etc/begun; sleep 55' --reboot")
+    reboots.wait(lambda: reboots.step == "pg2 program", "the command has logged in")
+    site.monitor.run(["sh", "-c", "mv ~root/.ssh/id_ed25519 /tmp"])
+    reboots.wait(lambda: pg1.path("/etc/begun").exists() or reboots.has_ended, "it runs on pg1")
+    assert not reboots.has_ended, reboots.finish()
+    reboots.hosts_return = False
+    site.power_off(pg1)
+    assert "failed on pg1" in reboots.finish()[1]

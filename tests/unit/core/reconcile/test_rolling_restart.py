@@ -424,3 +424,9 @@ def test_standby_that_is_about_to_reboot_is_promoted_only_once_it_is_back():
 def test_rebooted_standby_is_started_even_without_automatic_restarts():
     daemon = rebooting(replace(TWO, restart=False)).sees(PRIMARY, booted(STOPPED))
     assert daemon.asked(StopAndStart)
+
+
+def test_same_command_continues_a_reboot_that_was_just_interrupted():
+    daemon = rebooting().told(OperatorCancelsRestart("ann")).sees(PRIMARY, STANDBY)
+    daemon.told(OperatorRestarts("ann", REBOOT))
+    assert steps_after_boot(daemon) == {RollingStep.VERIFYING, RollingStep.CHECKING}
