@@ -266,7 +266,7 @@ def fencing_effects(
     if state.preparation is states.Preparation.CHECKPOINT:
         return (effects.Checkpoint(state.primary, machine.epoch), *unread)
     if state.preparation is states.Preparation.PAUSE:
-        return (*pause_effects(state, machine), *unread)
+        return (*(disarm or pause_effects(state, machine)), *unread)  # Hold no client meanwhile.
     if state.mode is effects.StopMode.FAST and disarm:
         # Disarm first, or the dead-man switch would mistake a clean shutdown for isolation.
         return disarm

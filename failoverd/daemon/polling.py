@@ -31,12 +31,15 @@ from failoverd.daemon.poll_schedule import (
     next_look_at,
 )
 from failoverd.effects.context import EffectContext, Node
-from failoverd.effects.redirect.redirect import look_at
+from failoverd.effects.redirect.redirect import anticipate, look_at
 from failoverd.probe.node import NodeProbe
 from failoverd.transport.host import Priority
 from failoverd.transport.postgres import SqlSession
 
 LOOK_EVERY_S = 30.0
+
+ANTICIPATE_S = 1.0
+"""The shortest interval between the checks that precede an expected redirect."""
 
 TOGETHER_S = 0.02
 """How long the probe results of healthy nodes are collected before they are processed together."""
@@ -61,14 +64,27 @@ class TargetLooks:
     def __init__(self, context: Callable[[], EffectContext]) -> None:
         self._context = context
         self._hurry: dict[TargetName, asyncio.Event] = {}
+        self._is_redirect_expected = asyncio.Event()
         self.seen: Mapping[TargetName, TargetReport] = {}
 
     def begin(self, group: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
-        """Start one polling task for each redirect target. The caller must cancel the tasks."""
+        """Start the tasks for each redirect target. The caller must cancel them."""
         names = self._context().targets
         self.seen = {name: report for name, report in self.seen.items() if name in names}
         self._hurry = {name: asyncio.Event() for name in names}
-        return [group.create_task(self._watch(name)) for name in names]
+        loops = self._watch, self._anticipate
+        return [group.create_task(loop(name)) for name in names for loop in loops]
+
+    def expect_redirect(self, *, is_expected: bool) -> None:
+        """Start or stop repeating the slow checks of a redirect in advance."""
+        if is_expected:
+            self._is_redirect_expected.set()
+        else:
+            self._is_redirect_expected.clear()
+
+    async def _anticipate(self, name: TargetName) -> None:
+        while await self._is_redirect_expected.wait():
+            await asyncio.gather(anticipate(name, self._context()), asyncio.sleep(ANTICIPATE_S))
 
     def hasten(self) -> None:
         """Poll all redirect targets now, because there is a new primary or a node is back."""

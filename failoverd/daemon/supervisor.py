@@ -29,7 +29,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import HostClockReading, Phase
 from failoverd.core.facts.keeper import KeeperOrder
 from failoverd.core.facts.unreplicated import Inventory
-from failoverd.core.failover.redirection import hosts_presumed_lost
+from failoverd.core.failover.redirection import hosts_presumed_lost, is_fencing_lost_host
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.comparison.missing_data import nodes_lacking_data
 from failoverd.core.readiness.end_to_end import Verification
@@ -431,6 +431,7 @@ class Supervisor:
             self.machine.memory.primary,
             isinstance(self.machine.state, Starting),
         )
+        was_redirecting = self.machine.is_redirecting
         turn = self._journaled.turn(event, clock.now(), self.policy)
         done, written = False, None
         while True:
@@ -458,14 +459,16 @@ class Supervisor:
         self.stepped_at = clock.monotonic()
         self.read_routing.stepped()
         self.end_to_end.stepped()
-        if done and primary != self.machine.memory.primary:
+        if has_new_primary := done and primary != self.machine.memory.primary:
             self._polling.poll_all_nodes()
-            self._target_probes.hasten()
+        if (has_new_primary or was_redirecting) and not self.machine.is_redirecting:
+            self._target_probes.hasten()  # Earlier, these probes would slow the redirects down.
         if done and was_starting and isinstance(self.machine.state, Watching):
             # The first probes may already show a failure, so do not wait for the next poll.
             self._queue.put_nowait(DeadlinePassed())
         if done:
             self._polling.hasten()
+            self._target_probes.expect_redirect(is_expected=is_fencing_lost_host(self.machine))
             self._effects.begin_ahead(group, effects_ahead(self.machine, self.policy))
         return done
 

@@ -527,8 +527,15 @@ class RedirectAttempt:
     context: EffectContext
     timeout_s: float
     runs: list[CommandRun] = field(default_factory=list)
-    file_read: HostAnswer | None = None
-    """The first successful read of the target's file. Clients would wait for each further one."""
+    probes: dict[str, HostAnswer] = field(default_factory=dict)
+    """The hosts' replies to this attempt's last probe. Clients would wait for each further one."""
+    probed_at: float = 0.0
+
+    def recent_probe(self, host: str) -> HostAnswer | None:
+        """Return a host's successful probe, unless an action based on it might expire."""
+        is_recent = self.context.monotonic() - self.probed_at < ACT_LIFETIME_S / 2
+        answer = self.probes.get(host)
+        return answer if is_recent and answer is not None and answer.done else None
 
     async def ran(self, command: str, operation: Awaitable[str]) -> str:
         """Wait for a command sent to a redirect target, log it, and return its output.
@@ -620,6 +627,12 @@ class RedirectTarget:
 
         This does nothing for targets that cannot be prepared.
         """
+
+    async def anticipate(self, attempt: RedirectAttempt) -> None:
+        """Run the slow checks of a redirect while a lost host is being fenced. Change nothing."""
+
+    async def clean_up(self, attempt: RedirectAttempt) -> None:
+        """Undo what an interrupted redirect has left behind after it reached the primary."""
 
     async def close(self, _effect: CloseTarget, _attempt: RedirectAttempt) -> str:
         """Stop routing applications to the given primary."""

@@ -159,6 +159,7 @@ verb_virtual_ip() {
 	if [ "$FD_mode" = look ]; then
 		say_boot
 		[ "$FD_port" = 0 ] || say_obstacles # only a readiness check names the server's port
+		[ "$FD_ask" != ahead ] || somebody_answers || say unused yes
 		[ -n "$HERE" ] || finish 0 absent ""
 		[ ! -e "$not_announced" ] || say announced no
 		finish 0 here ""

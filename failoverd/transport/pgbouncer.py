@@ -15,6 +15,7 @@ from typing import Any, cast
 
 import asyncpg
 
+from failoverd.core.facts.cluster import Outcome
 from failoverd.transport.error_outcomes import sql_outcome
 from failoverd.transport.postgres import SqlAddress
 
@@ -47,8 +48,9 @@ async def connect(address: SqlAddress, timeout_s: float) -> Console:
     except TimeoutError:
         raise
     except Exception as error:  # noqa: BLE001  # sql_outcome classifies every error
-        kind = ConnectionRefusedError if isinstance(error, ConnectionRefusedError) else OSError
-        raise kind(sql_outcome(error, connecting=True).words) from None
+        failure = sql_outcome(error, connecting=True)
+        kind = ConnectionRefusedError if failure.outcome is Outcome.REFUSED else OSError
+        raise kind(failure.words) from None
     return Console(connection, timeout_s)
 
 

@@ -52,6 +52,8 @@ class FakeHost:
     keeps: bool = False
     """Whether removing the address fails."""
     announced: str = ""
+    unused: str = "yes"
+    """The result of an ARP probe in advance. It is empty if a host answers for the address."""
     asked: list[tuple[str, str]] = field(default_factory=list)
     waited_s: float = 0.0
     """The sum of the timeouts of the calls that it has not answered."""
@@ -67,7 +69,11 @@ class FakeHost:
         self.has = {"add": True, "remove": False}.get(arguments["mode"], self.has)
         self.announced = "" if arguments["mode"] == "add" else self.announced
         fields = {"verdict": ("here" if self.has else "absent",), "announced": (self.announced,)}
+        fields["unused"] = (self.unused,)
         return HostAnswer(Outcome.OK, 0, {**fields, "boot_id": ("b",), "uptime": ("5.0",)}, run)
+
+    def open_ahead(self, timeout_s):
+        pass
 
     async def close(self):
         pass

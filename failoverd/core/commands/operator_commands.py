@@ -54,6 +54,7 @@ from failoverd.core.failover.preconditions import (
 from failoverd.core.failover.redirection import settling_until
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.failover.switchover import (
+    is_preparing,
     no_such_node,
     no_such_site,
     refuse_switchover,
@@ -248,8 +249,9 @@ def _refuse_resume(machine: Machine, *_: object) -> str | None:
 
 
 def _refuse_cancel(machine: Machine, *_: object) -> str | None:
-    if machine.scheduled is not None:
-        return None
+    if (plan := machine.scheduled) is not None:
+        has_begun = plan.home is None and is_preparing(machine.state)
+        return "the switchover has already begun" if has_begun else None
     return "no switchover is scheduled. To abort a failover in progress: failoverd unfence NODE"
 
 

@@ -42,10 +42,20 @@ def redirect_effects(machine: Machine) -> tuple[Redirect, ...]:
 def hosts_presumed_lost(machine: Machine) -> frozenset[NodeName]:
     """Return the nodes whose hosts must not hold up the redirect that follows a promotion.
 
-    They were fenced from outside, and have not been reached since.
+    They were fenced from outside and have not been reached since, or are standbys that are down.
     """
-    unreached = (node for node, job in machine.jobs.items() if job.job is Job.OWED_GUARD)
-    return frozenset(unreached if machine.is_redirecting else ())
+    if not machine.is_redirecting:
+        return frozenset()
+    others = machine.view.others(machine.primary_report.name)
+    silent = {report.name for report in others if not (report.heard or report.host.look.ok)}
+    stopped = {node for node, job in machine.jobs.items() if job.job is Job.QUARANTINED}
+    unreached = {node for node, job in machine.jobs.items() if job.job is Job.OWED_GUARD}
+    return frozenset(unreached | (silent - stopped))
+
+
+def is_fencing_lost_host(machine: Machine) -> bool:
+    """Return whether a redirect is likely to follow without the old primary's host."""
+    return isinstance(machine.state, states.Fencing) and not machine.primary_report.host.look.ok
 
 
 def close_effects(
@@ -67,14 +77,17 @@ def close_effects(
 def pause_effects(state: states.Fencing, machine: Machine) -> tuple[CloseTarget, ...]:
     """Return the actions that a switchover awaits next before it stops the primary.
 
-    Targets that end sessions are closed last, because a failed pause undoes the switchover.
+    Targets that end sessions are closed last, because a failed pause undoes the switchover. A
+    proxy that is known to fail goes first, so that the clients of others do not await its timeout.
     """
     pending = tuple(
         replace(effect, force=state.incident.force)
         for effect in close_effects(state.primary, machine, pausing=True)
         if effect.target not in state.paused
     )
-    return tuple(effect for effect in pending if machine.targets[effect.target].pauses) or pending
+    pausing = tuple(effect for effect in pending if machine.targets[effect.target].pauses)
+    failing = {name for name, report in machine.targets_seen.items() if not report.look.ok}
+    return tuple(effect for effect in pausing if effect.target in failing) or pausing or pending
 
 
 def why_not_paused(effect: CloseTarget, result: Result, machine: Machine) -> str:

@@ -312,7 +312,7 @@ def _end_failed_drill(before: Machine, after: Machine, now: Now) -> Machine:
     return replace(after, scheduled=None, plan_ended=why)
 
 
-def _is_preparing(state: states.State) -> bool:
+def is_preparing(state: states.State) -> bool:
     return isinstance(state, states.Fencing) and state.preparation is not states.Preparation.DONE
 
 
@@ -325,7 +325,7 @@ def _settle_schedule(before: Machine, after: Machine, now: Now) -> Machine:
     if plan is None or incident is None or incident.trigger is not Trigger.SWITCHOVER:
         return after
     is_resumed = isinstance(before.state, states.Starting) and state != before.state
-    has_ended = _is_preparing(before.state) and not _is_preparing(state)
+    has_ended = is_preparing(before.state) and not is_preparing(state)
     if not (has_ended or is_resumed) or now.wall < plan.at:
         return after
     if not isinstance(state, states.Reverting):

@@ -134,6 +134,20 @@ def _unreachable(error: OSError) -> str:
     return f"cannot connect to PgBouncer's admin console: {os_error_text(error)}"
 
 
+@contextlib.asynccontextmanager
+async def _console_errors() -> AsyncIterator[None]:
+    try:
+        yield
+    except OSError as error:
+        kind = TargetDown if isinstance(error, ConnectionRefusedError) else RedirectFailed
+        raise kind(_unreachable(error)) from None
+
+
+def _has_server(pool: Mapping[str, str], states: Sequence[str]) -> bool:
+    """Return whether a row of SHOW POOLS counts a server connection in one of these states."""
+    return any(pool.get(f"sv_{state}", "0") != "0" for state in states)
+
+
 def _content(read: HostAnswer) -> str:
     try:
         return base64.b64decode(read.field("content_b64")).decode(errors="replace")
@@ -174,13 +188,9 @@ class PgBouncer(RedirectTarget):
         file is checked here so that a problem is noticed before a failover has to rewrite it.
         """
         began = attempt.context.monotonic()
-        try:
-            async with self._processes(attempt) as processes:
-                shown = [await _databases(console, attempt) for (console,) in processes]
-        except OSError as error:
-            raise RedirectFailed(_unreachable(error)) from None
-        read = attempt.file_read or await self._call(attempt, mode="read")
-        attempt.file_read = read if read.done else None
+        async with _console_errors(), self._processes(attempt) as processes:
+            shown = [await _databases(console, attempt) for (console,) in processes]
+        read = await self._read_file(attempt)
         if read.outcome is Outcome.OK and not read.done:
             raise RedirectFailed(self._not_written(read))
         missing = [
@@ -277,11 +287,18 @@ class PgBouncer(RedirectTarget):
 
         The file is written first, so that the change also applies if PgBouncer restarts.
         """
-        async with self._resuming_on_failure(attempt):
+        async with _console_errors(), self._resuming_on_failure(attempt):
             await self.prepare(effect, attempt)
             async with self._processes(attempt, len(self.databases) + 1) as processes:
                 await asyncio.gather(*(self._move(p, effect.primary, attempt) for p in processes))
         return ""
+
+    async def clean_up(self, attempt: RedirectAttempt) -> None:
+        """Restore a `server_login_retry` that is still lowered, from PgBouncer's own files."""
+        async with _console_errors(), self._processes(attempt) as processes:
+            for (console,) in processes:
+                if (await _settings(console)).get("server_login_retry") == str(LOGIN_RETRY_S):
+                    await _run(console, "RELOAD", attempt, ignore=(RELOAD_FAILED,))
 
     async def _move(
         self, consoles: list[Console], primary: NodeName, attempt: RedirectAttempt
@@ -304,40 +321,47 @@ class PgBouncer(RedirectTarget):
         console.send(*commands)
         for command in commands:
             await _receive(console, command, attempt, ignore=(RELOAD_FAILED, "not paused"))
-        if moving:
-            await self._hasten_login(console, attempt)
+        await self._hasten_logins(console, attempt)
 
-    async def _hasten_login(self, console: Console, attempt: RedirectAttempt) -> None:
-        """Lower `server_login_retry` until PgBouncer has connected to the new primary."""
+    async def _hasten_logins(self, console: Console, attempt: RedirectAttempt) -> None:
+        """Lower `server_login_retry` until each pool has begun to connect to the primary."""
         configured = (await _settings(console)).get("server_login_retry", "0")
-        if configured == "0":
+        if configured in ("0", str(LOGIN_RETRY_S)):  # Another cluster's redirect will restore it.
             return
+        states = ("login", "active", "idle", "used", "tested")
         try:
             await _run(console, f"SET server_login_retry = '{LOGIN_RETRY_S}'", attempt)
-            await self._wait_for_servers(console, attempt, bool)
+            await self._wait_for_pools(console, attempt, lambda pool: _has_server(pool, states))
         finally:
             await _run(console, f"SET server_login_retry = '{configured}'", attempt)
 
-    async def _wait_for_servers(
-        self, console: Console, attempt: RedirectAttempt, is_done: Callable[[set[str]], bool]
+    async def _wait_for_pools(
+        self,
+        console: Console,
+        attempt: RedirectAttempt,
+        is_done: Callable[[Mapping[str, str]], bool],
     ) -> None:
-        """Wait briefly until the states of the databases' server connections meet a condition."""
+        """Wait briefly until every pool of the databases meets a condition."""
         deadline = attempt.context.monotonic() + LOGIN_WITHIN_S
         while attempt.context.monotonic() < deadline:
-            await asyncio.sleep(POLL_S)
-            rows = (await console.run("SHOW SERVERS")).rows
-            if is_done({r.get("state", "") for r in rows if r.get("database") in self.databases}):
+            pools = (await console.run("SHOW POOLS")).rows
+            if all(is_done(pool) for pool in pools if pool.get("database") in self.databases):
                 return
+            await asyncio.sleep(POLL_S)
 
     async def close(self, effect: CloseTarget, attempt: RedirectAttempt) -> str:
         """Pause the databases. Clients stay connected, and running transactions continue.
 
-        If a transaction outlasts `pause_timeout`, resume them and fail, unless the pause is forced.
+        Unless the pause is forced, fail if a transaction outlasts `pause_timeout`, or if the file
+        cannot be written, which would leave the clients with the stopped primary.
         """
         async with (
-            self._resuming_on_failure(attempt),
+            _console_errors(),
             self._processes(attempt, len(self.databases) + 1) as processes,
+            self._resuming_on_failure(attempt),
         ):
+            if not effect.force:
+                await self._write_file(effect, await self._read_file(attempt), attempt)
             results = await asyncio.gather(*(self._drain(p, attempt) for p in processes))
             transactions = [text for result in results for text in result]
             named = transactions[:NAMED_TRANSACTIONS]
@@ -352,10 +376,10 @@ class PgBouncer(RedirectTarget):
     async def _drain(self, consoles: list[Console], attempt: RedirectAttempt) -> list[str]:
         """Pause one process, and describe each transaction that outlasts `pause_timeout`.
 
-        Session pools are left out, because their clients hold a server even between transactions.
+        Session pools and replication connections are left out, because they never release a server.
         """
         console = consoles[-1]
-        await self._wait_for_servers(console, attempt, lambda states: "new" not in states)
+        await self._wait_for_pools(console, attempt, lambda pool: not _has_server(pool, ["login"]))
         busy = await self._pause(consoles, self.databases, self.config.pause_timeout, attempt)
         pools = {(p["database"], p.get("user")) for p in busy if p.get("pool_mode") != "session"}
         servers = (await _run(console, "SHOW SERVERS", attempt)).rows if pools else ()
@@ -366,6 +390,7 @@ class PgBouncer(RedirectTarget):
             )
             for row in servers
             if (row.get("database"), row.get("user")) in pools
+            and row.get("replication", "none") == "none"
         ]
 
     async def _pause(
@@ -389,20 +414,15 @@ class PgBouncer(RedirectTarget):
         return [
             pool
             for pool in (await _run(consoles[-1], "SHOW POOLS", attempt)).rows
-            if pool.get("database") in names
-            and any(pool.get(count, "0") != "0" for count in ("sv_active", "sv_tested"))
+            if pool.get("database") in names and _has_server(pool, ("active", "tested"))
         ]
 
     @contextlib.asynccontextmanager
     async def _resuming_on_failure(self, attempt: RedirectAttempt) -> AsyncIterator[None]:
         try:
             yield
-        except ConnectionRefusedError as error:
-            raise TargetDown(_unreachable(error)) from None
-        except BaseException as error:
+        except BaseException:
             await self._resume(attempt)
-            if isinstance(error, OSError):
-                raise RedirectFailed(_unreachable(error)) from None
             raise
 
     async def _resume(self, attempt: RedirectAttempt) -> None:
@@ -420,11 +440,23 @@ class PgBouncer(RedirectTarget):
 
     async def prepare(self, effect: Redirect, attempt: RedirectAttempt) -> None:
         """Write only the databases file, which PgBouncer reads when it starts."""
-        wanted = self.lines(effect.primary)
-        read = attempt.file_read or await self._call_or_fail(attempt, mode="read")
-        if _content(read) != wanted:
-            action = attempt.of_an_act(effect.epoch, read)
-            await self._call_or_fail(attempt, mode="write", lines=wanted, **action)
+        read = await self._read_file(attempt)
+        if _content(read) != self.lines(effect.primary):
+            await self._write_file(effect, read, attempt)
+
+    async def _read_file(self, attempt: RedirectAttempt) -> HostAnswer:
+        if (read := attempt.recent_probe(self.config.host)) is None:
+            attempt.probed_at = attempt.context.monotonic()
+            read = attempt.probes[self.config.host] = await self._call(attempt, mode="read")
+        return read
+
+    async def _write_file(
+        self, effect: Redirect | CloseTarget, read: HostAnswer, attempt: RedirectAttempt
+    ) -> None:
+        if not read.done:
+            raise RedirectFailed(self._not_written(read))
+        action = attempt.of_an_act(effect.epoch, read)
+        await self._call_or_fail(attempt, mode="write", lines=self.lines(effect.primary), **action)
 
     async def _call(self, attempt: RedirectAttempt, **extra: str) -> HostAnswer:
         return await attempt.call(self.host, "databases", {"file": str(self.config.file), **extra})

@@ -38,6 +38,12 @@ async def look_at(name: TargetName, context: EffectContext) -> TargetReport | No
     return TargetReport(name, Look(Outcome.UNKNOWN, began, context.monotonic(), why), sentence=why)
 
 
+async def anticipate(name: TargetName, context: EffectContext) -> None:
+    """Run a redirect's slow checks in advance. The redirect repeats any that did not pass."""
+    if (target := context.targets.get(name)) is not None:
+        await target.anticipate(RedirectAttempt(name, context, target.timeout_s))
+
+
 async def redirect(effect: Redirect, context: EffectContext) -> Result:
     """Point a redirect target, such as HAProxy, at the primary if needed, and verify the result."""
     target = context.targets.get(effect.target)
@@ -51,6 +57,7 @@ async def redirect(effect: Redirect, context: EffectContext) -> Result:
             await target.prepare(effect, attempt)
             raise
         if before is not None and before.leads_to(effect.primary) and not before.paused:
+            await target.clean_up(attempt)
             return Redirected(_evidence(attempt, f"no change needed: {before.sentence}"))
         description = await target.lead(effect, attempt)
         after = await target.look(attempt)

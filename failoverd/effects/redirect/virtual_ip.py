@@ -10,10 +10,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from failoverd.config import redirect_section as section
-from failoverd.core.facts.cluster import NodeName, Outcome
+from failoverd.core.facts.cluster import Epoch, NodeName, Outcome
 from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.jobs import TargetReport
 from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectTarget
@@ -21,6 +21,9 @@ from failoverd.transport.host import HostAnswer
 
 LOST_HOST_TIMEOUT_S = 0.25
 """How long applications wait for a probe of a host that is presumed to be lost."""
+
+UNUSED_FOR_S = 2.5
+"""How long an unanswered ARP probe counts. The next one ends just over 2 s later."""
 
 
 def _has_address(answer: HostAnswer) -> bool:
@@ -42,6 +45,8 @@ class VirtualIp(RedirectTarget):
     config: section.VirtualIp
     limited_to: frozenset[NodeName] = frozenset()
     """The nodes of the address's site, if it has one. No other node is given the address."""
+    _unused_until: dict[NodeName, float] = field(default_factory=dict, init=False, compare=False)
+    """For each node whose host has probed the network in advance, when that result expires."""
 
     def can_be_on(self, node: NodeName | None) -> bool:
         return not self.limited_to or node in self.limited_to
@@ -49,6 +54,7 @@ class VirtualIp(RedirectTarget):
     async def look(self, attempt: RedirectAttempt) -> TargetReport:
         began = attempt.context.monotonic()
         answers = await self._probe_all_hosts(attempt)
+        attempt.probes, attempt.probed_at = {str(n): a for n, a in answers.items()}, began
         holders = {node for node, answer in answers.items() if _has_address(answer)}
         unannounced = {node for node in holders if answers[node].field("announced") == "no"}
         responded = [node for node, answer in answers.items() if answer.done]
@@ -72,17 +78,19 @@ class VirtualIp(RedirectTarget):
         return replace(report, limited_to=self.limited_to)
 
     async def lead(self, effect: Redirect, attempt: RedirectAttempt) -> str:
-        primary = effect.primary
-        answers = await self._probe_all_hosts(attempt)
+        """Move the address, on the basis of the probe with which the attempt began."""
+        primary, context = effect.primary, attempt.context
+        answers = {NodeName(node): answer for node, answer in attempt.probes.items()}
         if self.can_be_on(primary) and not answers[primary].done:
             raise RedirectFailed(
                 f"cannot add the virtual IP to {primary}: {_failure_text(answers[primary])}"
             )
-        unknown = [node for node, answer in answers.items() if not answer.done]
+        unknown = {node for node, answer in answers.items() if not answer.done}
         holder = primary if self.can_be_on(primary) else None
         for node in [n for n, answer in answers.items() if n != holder and _has_address(answer)]:
-            action = attempt.of_an_act(effect.epoch, answers[node])
-            removed = await self._call(node, attempt, mode="remove", ask="no", **action)
+            # A client that connects while no host has the address waits a second for its next try.
+            context.nodes[primary].host.open_ahead(attempt.timeout_s)
+            removed = await self._change(node, effect.epoch, attempt, mode="remove", ask="no")
             for arguments in removed.fields.get("not_restored", ()):
                 logging.getLogger(__name__).error(
                     "Linux removed another address from %s together with the virtual IP. To restore"
@@ -95,14 +103,35 @@ class VirtualIp(RedirectTarget):
                 )
         if holder is None:
             return ""
-        fresh = await self._call(primary, attempt, mode="look") if unknown else answers[primary]
-        action, ask = attempt.of_an_act(effect.epoch, fresh), "yes" if unknown else "no"
-        added = await self._call(primary, attempt, mode="add", ask=ask, **action)
+        if context.monotonic() < self._unused_until.pop(primary, 0.0):
+            unknown -= context.presumed_lost
+        ask = "yes" if unknown else "no"
+        added = await self._change(primary, effect.epoch, attempt, mode="add", ask=ask)
         if not added.done:
             raise RedirectFailed(
                 f"could not add the virtual IP to {primary}: {_failure_text(added)}"
             )
         return ""
+
+    async def _change(
+        self, node: NodeName, epoch: Epoch, attempt: RedirectAttempt, **extra: str
+    ) -> HostAnswer:
+        probe = attempt.recent_probe(node) or await self._call(node, attempt, mode="look")
+        if not probe.done:
+            return probe
+        return await self._call(node, attempt, **extra, **attempt.of_an_act(epoch, probe))
+
+    async def anticipate(self, attempt: RedirectAttempt) -> None:
+        """Probe the network for the address from each host that may be given it."""
+        context = attempt.context
+
+        async def probe_network(node: NodeName) -> None:
+            answer = await self._call(node, attempt, mode="look", ask="ahead")
+            is_unused = answer.done and answer.field("unused") == "yes"
+            self._unused_until[node] = context.monotonic() + UNUSED_FOR_S if is_unused else 0.0
+
+        reached = (node for node in context.nodes if context.view.report(node).host.look.ok)
+        await asyncio.gather(*map(probe_network, filter(self.can_be_on, reached)))
 
     def interface_of(self, node: NodeName) -> str:
         return self.config.interfaces.get(node, self.config.interface)

@@ -6,13 +6,14 @@ import subprocess
 from contextlib import closing
 from pathlib import Path
 
+import asyncpg
 import pytest
 
 from failoverd.config import redirect_section as section
 from failoverd.core.facts.cluster import Epoch, NodeName, Outcome
 from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.results import EffectFailed, Redirected, TargetClosed
-from failoverd.effects.redirect.pgbouncer import MARK, PgBouncer
+from failoverd.effects.redirect.pgbouncer import LOGIN_RETRY_S, MARK, PgBouncer
 from failoverd.effects.redirect.redirect import close_target, look_at, redirect
 from failoverd.transport.local import LocalHost
 from failoverd.transport.pgbouncer import connect as connect_console
@@ -149,9 +150,43 @@ async def test_redirect_keeps_idle_clients_and_the_configured_login_retry(pooled
     assert isinstance(await led(target), Redirected)
     assert (await session.run("select 1", timeout_s=5)).ok
     await session.close()
+    assert await login_retry(target) == "7"
+
+
+async def login_retry(target: PgBouncer) -> str:
     with closing(await connect_console(target.admin, 5)) as admin:
         settings = {row["key"]: row["value"] for row in (await admin.run("SHOW CONFIG")).rows}
-    assert settings["server_login_retry"] == "7"
+    return settings["server_login_retry"]
+
+
+async def test_repeated_redirect_restores_a_login_retry_that_was_left_lowered(pooled):
+    target = pooled()
+    await led(target)
+    await console(target, f"SET server_login_retry = '{LOGIN_RETRY_S}'")
+    assert isinstance(await led(target), Redirected)
+    assert await login_retry(target) == "15"
+
+
+async def test_pause_fails_if_no_redirect_could_follow_it(pooled, work_dir):
+    target = pooled()
+    (work_dir / "databases.ini.new").mkdir()
+    closed = await close_target(CloseTarget(PG1, WAY, Epoch(1)), world(target))
+    assert "cannot be written" in closed.evidence.sentence
+    assert not (await probe_target(target)).paused
+
+
+async def test_replication_connection_does_not_fail_the_pause(pooled):
+    target = pooled()
+    try:
+        session = await asyncpg.connect(
+            f"postgres://postgres@127.0.0.1:{target.admin.port}/app?replication=database"
+        )
+    except asyncpg.ProtocolViolationError:
+        pytest.skip("PgBouncer supports replication connections since 1.23")
+    await session.execute("select 1")
+    closed = await close_target(CloseTarget(PG1, WAY, Epoch(1)), world(target))
+    session.terminate()
+    assert isinstance(closed, TargetClosed)
 
 
 async def test_disabled_database_is_reported(pooled):

@@ -12,7 +12,7 @@ from pathlib import Path
 from failoverd.demo import postgres
 from tests.support.waiting import wait_until
 
-PROGRAM = Path("/usr/sbin/pgbouncer")
+PROGRAM = Path(os.environ.get("PGBOUNCER", "/usr/sbin/pgbouncer"))
 
 
 @contextlib.contextmanager

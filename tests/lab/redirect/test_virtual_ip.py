@@ -31,11 +31,15 @@ FAULTS = {
 }
 
 
+def grant(lab, rights):
+    for host in lab.servers:
+        host.run(["sh", "-c", "cat >/etc/sudoers.d/failoverd"], input=rights)
+        host.run(["chmod", "440", "/etc/sudoers.d/failoverd"])
+
+
 def through_virtual_ip(lab, *, there_already="", rights=RIGHTS, **sections):
     def prepare(lab):
-        for host in lab.servers:
-            host.run(["sh", "-c", "cat >/etc/sudoers.d/failoverd"], input=rights)
-            host.run(["chmod", "440", "/etc/sudoers.d/failoverd"])
+        grant(lab, rights)
         if there_already:
             lab.servers[0].run_in_network(["ip", "addr", "add", there_already, "dev", "eth0"])
 
@@ -134,3 +138,28 @@ def test_address_is_removed_during_a_hold(lab):
     assert not w.ledger.lost_on(w.pg2)
     lab.monitor.failoverd("maintenance", "off")
     wait_until(lambda: has_address(w.pg1), 10, "the address is back")
+
+
+@pytest.mark.campaign
+def test_address_moves_while_a_third_host_is_silent(lab):
+    """The wait for that host outlasts the time for which the others' probes justify an action."""
+
+    def prepare(lab):
+        lab.database_host("pg3", "192.0.2.13").clone_from(lab.servers[0], slot="pg3")
+        grant(lab, RIGHTS)
+
+    w = coming_by(lab, Way("address", ADDRESS), [TARGET], prepare=prepare)
+    lab.part(lab.monitor, lab.servers[2])
+    w.pg1.kill9_postmaster()
+    wait_for_timeline(w.ledger, 2, w, 40)
+    assert (has_address(w.pg1), has_address(w.pg2)) == (False, True)
+
+
+@pytest.mark.campaign
+def test_arp_probe_for_a_lost_host_ends_before_the_promotion(lab):
+    w = through_virtual_ip(lab)
+    w.wait(lambda: w.status()["dead_man"]["armed"], 30, "the dead-man switch is armed")
+    lab.link_down(w.pg1)
+    w.wait(lambda: "pg2 is now the primary" in w.daemon.log_text, 60, "it is confirmed")
+    w.wait(lambda: has_address(w.pg2), 1.8, "the address is added sooner than an ARP probe takes")
+    wait_for_timeline(w.ledger, 2, w)

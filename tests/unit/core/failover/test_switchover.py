@@ -15,6 +15,7 @@ from failoverd.core.state.effects import (
     Checkpoint,
     CloseTarget,
     Confirm,
+    DisarmDeadMan,
     Fence,
     Promote,
     ReadSettings,
@@ -34,7 +35,7 @@ from failoverd.core.state.events import (
     Replied,
     Trigger,
 )
-from failoverd.core.state.jobs import Job, Scheduled
+from failoverd.core.state.jobs import Job, Scheduled, TargetReport
 from failoverd.core.state.results import (
     TARGET_DOWN,
     Checkpointed,
@@ -55,6 +56,7 @@ from failoverd.core.state.states import (
     Starting,
     Watching,
 )
+from failoverd.core.wanted_effects import fencing_effects
 from tests.support.builders import (
     FAILED,
     HERE,
@@ -380,3 +382,23 @@ def test_unattended_switchover_retries_a_failed_pause_and_then_gives_up(home):
         assert isinstance(daemon.answered(Unguard, Unguarded(WORDS)).state, Watching)
     assert daemon.machine.scheduled is None
     assert daemon.machine.plan_ended
+
+
+def test_failing_pooler_is_tried_before_the_clients_of_another_are_held():
+    daemon = asked(replace(READY, targets=dict.fromkeys("ab", TargetPolicy(pauses=True))))
+    daemon.machine = replace(daemon.machine, targets_seen={"b": TargetReport("b")})
+    daemon.answered(Checkpoint, Checkpointed(WORDS))
+    assert [effect.target for effect in daemon.asked(CloseTarget)] == ["b"]
+
+
+def test_clients_are_not_held_while_the_dead_man_switch_is_disarmed():
+    daemon, disarm = checkpointed(POOLED), DisarmDeadMan(PG1, 1, 1)
+    kinds = set(map(type, fencing_effects(daemon.state, daemon.machine, (disarm,))))
+    assert kinds - {ReadSettings} == {DisarmDeadMan}
+
+
+def test_scheduled_switchover_is_not_reported_as_cancelled_once_it_has_begun():
+    daemon = watching(READY)
+    daemon.machine = replace(daemon.machine, scheduled=Scheduled("ann", at=daemon.now.wall))
+    assert daemon.sees(healthy(), streaming()).asked(Checkpoint)
+    assert daemon.told(OperatorCancels("ann")).machine.scheduled is not None

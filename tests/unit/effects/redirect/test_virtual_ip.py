@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from failoverd.config import redirect_section
 from failoverd.core.facts.cluster import Epoch, TargetName
 from failoverd.core.state.effects import Redirect
 from failoverd.core.state.results import EffectFailed, Redirected
-from failoverd.effects.redirect.redirect import look_at, redirect
+from failoverd.effects.redirect.redirect import anticipate, look_at, redirect
 from failoverd.effects.redirect.virtual_ip import VirtualIp
-from tests.support.builders import PG1, PG2
+from tests.support.builders import PG1, PG2, gone, streaming, view
 from tests.support.fake_targets import HOSTS, WAY, FakeHost, led, world
 
 VIP = VirtualIp(redirect_section.VirtualIp(address="192.0.2.100/24", interface="eth0"))
@@ -21,7 +23,7 @@ async def test_address_is_removed_from_old_host_before_it_is_added():
     result = await led(VIP, hosts)
     assert isinstance(result, Redirected)
     assert result.evidence.sentence == "way: 192.0.2.100/24 is on pg2"
-    assert [mode for mode, _ in hosts[PG1].asked] == ["look", "look", "remove", "look"]
+    assert [mode for mode, _ in hosts[PG1].asked] == ["look", "remove", "look"]
 
 
 async def test_address_is_not_added_if_old_host_keeps_it():
@@ -47,6 +49,28 @@ async def test_lost_host_is_awaited_briefly_and_the_network_is_still_probed():
     assert isinstance(await redirect(Redirect(PG2, WAY, Epoch(3), 1), context), Redirected)
     assert 0 < hosts[PG1].waited_s < 1
     assert ("add", "yes") in hosts[PG2].asked
+
+
+@pytest.mark.parametrize(
+    ("results", "age_s", "lost", "probes_again"),
+    [
+        (["yes"], 2, {PG1}, "no"),
+        (["yes"], 3, {PG1}, "yes"),
+        (["yes", ""], 0, {PG1}, "yes"),
+        (["yes"], 0, set(), "yes"),
+    ],
+)
+async def test_arp_probe_in_advance_counts_only_if_fresh_and_unanswered(
+    results, age_s, lost, probes_again
+):
+    hosts = {PG1: FakeHost(PG1, answers=False), PG2: FakeHost(PG2)}
+    context = replace(world(replace(VIP), hosts), view=view(gone(), streaming()))
+    for hosts[PG2].unused in results:
+        await anticipate(WAY, replace(context, monotonic=lambda: 100))
+    later = replace(context, monotonic=lambda: 100 + age_s, presumed_lost=lost)
+    await redirect(Redirect(PG2, WAY, Epoch(3), 1), later)
+    assert hosts[PG2].asked[0] == ("look", "ahead")
+    assert ("add", probes_again) in hosts[PG2].asked
 
 
 async def test_address_on_two_hosts_does_not_count_as_redirected():
