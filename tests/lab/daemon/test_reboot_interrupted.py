@@ -51,6 +51,7 @@ def assert_complete(reboots: Reboots) -> None:
 @pytest.mark.parametrize("moment", ["before", "after"])
 def test_daemon_killed_at_each_journal_write_reboots_each_host_once(lab, moment):
     reboots = Reboots(lab)
+    reboots.timeout_s = 900  # One command can outlive dozens of daemons.
     monitor = reboots.site.monitor
     monitor.run(["sh", "-ec", MORTAL, moment, DEATHS])
     reboots.site.wait_until_protected()

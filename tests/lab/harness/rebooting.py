@@ -36,6 +36,7 @@ class Reboots:
         self.counts: Counter[str] = Counter()
         """How often each host has shut down for a reboot."""
         self.hosts_return = True
+        self.timeout_s = 240
         self._command: subprocess.Popen[str] | None = None
 
     @property
@@ -54,7 +55,7 @@ class Reboots:
                     self.site.power_on(server)
             return condition()
 
-        self.site.wait(check, what, 240)
+        self.site.wait(check, what, self.timeout_s)
 
     def start(self, command: str = RESTART) -> None:
         script = f"echo $$ >/run/command.pid; exec {command} --yes >{COMMAND_LOG} 2>&1"
