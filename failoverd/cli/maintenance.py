@@ -82,7 +82,7 @@ def maintenance(
     may_hang = False
     if node is not None and node == status["primary"]:
         if switchover:
-            click.echo(write_pause_text(status))
+            click.echo(write_pause_text(status, force=force))
             warn_of_unreplicated_data(obj)
         if switchover or _wants_switchover(obj, status):
             may_hang = _confirm_hang(obj, status, node)
