@@ -111,7 +111,7 @@ def test_long_command_needs_no_second_login_and_notices_a_lost_host(lab):
     reboots = Reboots(lab)
     site, (pg1, _) = reboots.site, reboots.site.servers
     reboots.start("failoverd restart --run 'touch /etc/begun; sleep 55' --reboot")
-    reboots.wait(lambda: reboots.step == "pg2 program", "the command has logged in")
+    reboots.wait(lambda: reboots.step == "pg2 program" or reboots.has_ended, "it has logged in")
     site.monitor.run(["sh", "-c", "mv ~root/.ssh/id_ed25519 /tmp"])
     reboots.wait(lambda: pg1.path("/etc/begun").exists() or reboots.has_ended, "it runs on pg1")
     assert not reboots.has_ended, reboots.finish()
