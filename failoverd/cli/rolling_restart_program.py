@@ -196,7 +196,10 @@ def logged_in_to(
         except SetupError as error:
             fail(f"refused: {error}\nTo log in as another user, add: --ssh-user USER")
         if text and shells:
-            users = listed(f"as {shell.user} on {node}" for node, shell in shells.items())
+            nodes_of: dict[str, list[str]] = {}
+            for node, shell in shells.items():
+                nodes_of.setdefault(shell.user, []).append(node)
+            users = listed(f"as {user} on {listed(names)}" for user, names in nodes_of.items())
             click.echo(f"The --run command runs {users}.")
         yield Program(obj, text, shells, reboots)
 

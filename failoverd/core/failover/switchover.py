@@ -28,6 +28,7 @@ from failoverd.core.state.events import Event, Observed, OperatorSwitchover, Rep
 from failoverd.core.state.jobs import after_closing
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import STALE_EPOCH, Checkpointed, EffectFailed
+from failoverd.core.state.rolling_restart import RollingStep
 from failoverd.text import as_sentence, capital, listed, size
 
 GRACE_S = 60.0
@@ -348,7 +349,10 @@ def note_switchover(before: Machine, after: Machine, now: Now) -> Machine:
     if before.incident is None and after.incident is not None:
         after = replace(after, plan_ended="")
     after = _end_failed_drill(before, _settle_schedule(before, after, now), now)
-    state = after.state
+    state, rolling = after.state, after.rolling_restart
+    is_awaited = rolling is not None and rolling.step is RollingStep.SWITCHING
+    if is_awaited and isinstance(state, states.Reverting) and after.scheduled is None:
+        after = replace(after, plan_ended=capital(as_sentence(state.why)))
     if not isinstance(state, states.Fencing) or state.incident.trigger is not Trigger.SWITCHOVER:
         return after
     fenced_now = state.preparation is states.Preparation.DONE and after.stopping_since is None

@@ -16,7 +16,14 @@ from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.redirection import PAUSE_AGAIN_S, PAUSE_ATTEMPTS
 from failoverd.core.policy import NodePolicy, TargetPolicy
 from failoverd.core.reporting.rolling_restart import step_detail
-from failoverd.core.state.effects import Checkpoint, CloseTarget, Redirect, Restart, StopAndStart
+from failoverd.core.state.effects import (
+    Checkpoint,
+    CloseTarget,
+    Fence,
+    Redirect,
+    Restart,
+    StopAndStart,
+)
 from failoverd.core.state.events import (
     OperatorCancelsRestart,
     OperatorMaintains,
@@ -403,6 +410,15 @@ def test_switchover_needs_the_rebooted_host_to_pass_its_checks(outcome):
     steps_after_boot(daemon)
     steps = steps_after_boot(daemon.told(client_report(daemon, outcome)))
     assert (RollingStep.SWITCHING in steps) is (outcome is ProgramOutcome.SUCCEEDED)
+
+
+def test_failed_stop_of_the_primary_is_kept_as_the_reason():
+    daemon = rebooting()
+    steps_after_boot(daemon)
+    steps_after_boot(daemon.told(client_report(daemon)))
+    daemon.answered(Checkpoint, Checkpointed(WORDS)).sees(PRIMARY, STANDBY)
+    late = EffectFailed(NOT_STARTED, replace(WORDS, sentence="the request arrived too late"))
+    assert daemon.answered(Fence, late).machine.plan_ended == "The request arrived too late."
 
 
 def test_same_command_takes_a_reboot_over_from_its_earlier_client():
