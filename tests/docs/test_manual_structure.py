@@ -20,7 +20,7 @@ LIMITS = {
         2500,
     ),
     "performance": ([DOCS / "performance.md"], 1400),
-    "written pages": ([p for p in PAGES if p != README and p.name not in GENERATED], 30_000),
+    "written pages": ([p for p in PAGES if p != README and p.name not in GENERATED], 28_300),
 }
 """The pages of each part, and the most words that they may have together."""
 
