@@ -72,7 +72,7 @@ def test_cli_prints_dry_run_as_numbered_steps():
     @click.command()
     def shown():
         daemon = SimpleNamespace(cluster="main", ask=lambda *_: (200, dry_run(watching(TRIO))))
-        tell_dry_run(daemon, {})
+        tell_dry_run(daemon, {}, verbose=False)
 
     output = CliRunner().invoke(shown).output
     assert "pg2 would take over" in output
