@@ -30,7 +30,8 @@ def wait_for_poll(w):
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_failed_primary_is_replaced_without_losing_commits(lab, fault):
-    w = watched(lab, rate=None)
+    # On a busy machine, a kill and two immediate probes can take longer than the default interval.
+    w = watched(lab, rate=None, detection={"interval": "3s" if fault == "crashed" else "1s"})
     wait_for_poll(w)
     FAULTS[fault](w.pg1)
     w.wait_until_failed_over()

@@ -159,7 +159,8 @@ def _false_maximum(
     """
     most, down_at, promoted_at = report.get("outage_max_s"), old.down_at, _promoted_at(new)
     began, ended = _time(report["began"]), _time(report["ended"])
-    if most is None or down_at is None or promoted_at is None or not down_at < began:
+    # The incident can begin before the test has recorded `down_at`.
+    if most is None or down_at is None or promoted_at is None or promoted_at < down_at:
         return
     later_nodes = {commit.node for commit in itertools.chain(*runs) if commit.at > promoted_at}
     served_again = any(down_at < _time(other["ended"]) < began for other in reports) or any(

@@ -365,8 +365,8 @@ class DatabaseHost(Host):
     def kill9_all(self) -> None:
         """Send SIGKILL to every process of the server."""
         signal_all(self, "postgres", signal.SIGKILL)
-        wait_until(lambda: not self.processes("postgres"), 20, f"{self.name} has no server left")
         self.down_at = time.time()
+        wait_until(lambda: not self.processes("postgres"), 20, f"{self.name} has no server left")
 
     def sigstop_all(self) -> None:
         """Suspend every process of the server. Its ports stay open, but nothing responds."""
