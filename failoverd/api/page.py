@@ -56,6 +56,9 @@ CARD, NOTE, GAP, ARROW, INDENT, DEEPEST = 50, 18, 14, 32, 24, 4
 RAIL = 26
 """The width of the topology diagram's right margin, which holds the applications' arrows."""
 
+HEADING_COLUMNS, TEXT_COLUMNS = 76, 104
+"""How many characters of a wide font fit on one line of the page at its full width."""
+
 Document = Mapping[str, Any]
 
 
@@ -461,17 +464,21 @@ def _overview_item(status: Status, *, drawn: bool) -> str:
 def _cluster(cluster: ClusterOnPage) -> str:
     status = cluster.status
     name = escape(status["cluster"])
-    now, forecast = map(_with_commands, _header_lines(status))
+    now, forecast = _header_lines(status)
+    # The header has two lines. A forecast that would need a third goes below the diagram.
+    fits = len(now) <= HEADING_COLUMNS and len(forecast) <= TEXT_COLUMNS
+    notes = filter(None, ["" if fits else forecast, *status["details"]])
     columns = node_columns([status])
     nodes = [tuple(map(escape, node_row(*item, columns))) for item in status["nodes"].items()]
     return "".join(
         (
             f'<article id="cluster-{name}" data-live aria-labelledby="heading-{name}">',
             f'<p class="name">{name}</p>',
-            f'<h2 id="heading-{name}">{_icon(status)}<span>{now}</span></h2><p>{forecast}</p>',
+            f'<h2 id="heading-{name}">{_icon(status)}<span>{_with_commands(now)}</span></h2>',
+            f"<p>{_with_commands(forecast) if fits else ''}</p>",
             *_problem_box(status),
             f'<div class="pictures"><figure>{topology(status)}</figure><div class="notes">',
-            *(f"<p>{_with_commands(line)}</p>" for line in status["details"]),
+            *(f"<p>{_with_commands(line)}</p>" for line in notes),
             *_diagnosis_detail(status),
             *_leadership(status.get("leadership")),
             *(f"<p>{_with_commands(note)}</p>" for note in node_notes(status)),

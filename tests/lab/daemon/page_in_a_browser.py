@@ -53,8 +53,8 @@ WIDER = "return document.documentElement.scrollWidth - document.documentElement.
 REQUESTED = "return performance.getEntriesByType('resource').map(one => one.name)"
 DRAWN = "return [...document.querySelectorAll('svg .name')].map(one => one.textContent)"
 HEADING_LINES = """
-const heading = document.querySelector('h2');
-return Math.round(heading.offsetHeight / parseFloat(getComputedStyle(heading).lineHeight))
+const lines = part => Math.round(part.offsetHeight / parseFloat(getComputedStyle(part).lineHeight));
+return lines(document.querySelector('h2')) + lines(document.querySelector('h2 + p'))
 """
 
 
