@@ -204,7 +204,7 @@ def suspect(
         )
     if successor.diagnosis is not state.diagnosis:
         return replace(successor, counted=state.counted or bool(state.would))
-    if is_restarting_primary(machine) or not _is_failover_due(state, machine, now, policy):
+    if is_restarting_primary(machine, policy) or not _is_failover_due(state, machine, now, policy):
         busy_too_long = (
             state.diagnosis is Diagnosis.BUSY and now.monotonic - state.since >= policy.busy_limit_s
         )

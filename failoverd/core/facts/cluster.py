@@ -535,6 +535,11 @@ class NodeReport:
         return self.host.look.ok and self.host_of_now
 
     @property
+    def is_host_slow(self) -> bool:
+        """Return whether the host's probe timed out, although a refused port shows it to be up."""
+        return self.fresh.outcome is Outcome.REFUSED and self.host.look.outcome is Outcome.TIMED_OUT
+
+    @property
     def current_host_facts(self) -> HostFacts | None:
         """Return what the host reported in this round, if it answered."""
         return self.host.facts if self.host_answers else None

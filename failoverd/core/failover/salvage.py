@@ -14,7 +14,6 @@ from failoverd.core.facts.cluster import (
     FenceProof,
     Lsn,
     NodeName,
-    Outcome,
     ProofKind,
     WalEnd,
     WalLoss,
@@ -84,8 +83,7 @@ def _is_host_only_slow(state: Salvaging, machine: Machine) -> bool:
     return (
         state.proof.kind is ProofKind.DEAD_MAN_EXPIRED
         and (not state.loss.nothing or bool(state.loss.unverified))
-        and report.fresh.outcome is Outcome.REFUSED
-        and report.host.look.outcome is Outcome.TIMED_OUT
+        and report.is_host_slow
     )
 
 

@@ -1,8 +1,8 @@
 """Keep servers running: restart crashed standbys, and primaries that are not to be replaced.
 
 Restarts are tracked per node, separately from the failover state machine. While the primary is
-being restarted, no automatic failover begins. failover/restart_safety.py decides which restarts are
-safe.
+being restarted, no automatic failover begins. failover/crash_restart_safety.py decides which
+restarts are safe.
 """
 
 from __future__ import annotations
@@ -64,15 +64,22 @@ def restart_effects(machine: Machine) -> Iterator[effects.Restart]:
             yield restart.request
 
 
-def is_restarting_primary(machine: Machine) -> bool:
-    """Return whether a restart of the primary is in progress, so that no failover may begin."""
+def is_restarting_primary(machine: Machine, policy: Policy) -> bool:
+    """Return whether a restart of the primary is in progress, so that no failover may begin.
+
+    The primary has been silent since its crash, so after a slow start one failed probe would
+    exceed the threshold. The new server therefore gets a threshold of its own.
+    """
     restart = (
         None if machine.memory.primary is None else machine.restarts.get(machine.memory.primary)
     )
-    if restart is None or machine.diagnosis is Diagnosis.UNREACHABLE:
+    if restart is None:
+        return False
+    report = machine.primary_report
+    if machine.diagnosis is Diagnosis.UNREACHABLE and not report.is_host_slow:
         return False
     if restart.phase is RestartPhase.STARTED:
-        return machine.primary_report.began_at <= restart.since
+        return report.began_at < restart.since + policy.threshold_s
     return restart.phase in (RestartPhase.REQUESTED, RestartPhase.FAILED)
 
 

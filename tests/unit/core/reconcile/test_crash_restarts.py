@@ -4,7 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import ControlState, Evidence, GateState, Guard, Lsn, WallTime
+from failoverd.core.facts.cluster import (
+    ControlState,
+    Evidence,
+    GateState,
+    Guard,
+    Lsn,
+    Outcome,
+    WallTime,
+)
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.policy import CooldownMode, Mode, OnCrash
@@ -14,7 +22,7 @@ from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Suspect, Watching
-from tests.support.builders import HERE, PAIR, PG1, PG2, WORDS, gone, healthy
+from tests.support.builders import HERE, PAIR, PG1, PG2, WORDS, gone, healthy, hung, look
 from tests.support.failover_stages import NOTHING
 from tests.support.lease import leased_cluster, witness
 from tests.support.unattended import (
@@ -286,6 +294,36 @@ def test_crash_during_the_cooldown_is_restarted_in_place(mode):
     assert restarted_nodes(cluster) == [(PG1, True)]
     cluster.answered(Restart, Restarted(WORDS)).sees(primary(), standby())
     assert isinstance(cluster.state, Watching)
+
+
+def slow_restart():
+    """Return a cluster in its cooldown, whose primary's start has outlasted the threshold."""
+    cluster = crash(in_cooldown(WITHOUT_SWITCH))
+    for _ in range(4):
+        cluster.sees(down_primary(), detached_standby())
+    return cluster
+
+
+def test_restarted_primary_that_hangs_gets_the_threshold_again():
+    cluster = slow_restart().answered(Restart, Restarted(WORDS))
+    for state in (Suspect, Suspect, Fencing):
+        cluster.sees(on_host(hung()), detached_standby(reach=Outcome.TIMED_OUT), after=1.1)
+        assert isinstance(cluster.wakes(0).state, state)
+
+
+def slow_host(name, at):
+    return replace(gone()(name, at), fresh=look(Outcome.REFUSED, at))
+
+
+@pytest.mark.parametrize(("node", "state"), [(slow_host, Suspect), (gone(), Fencing)])
+def test_restart_is_awaited_on_a_slow_host_but_not_on_a_lost_one(node, state):
+    assert isinstance(slow_restart().sees(node, detached_standby()).wakes(0).state, state)
+
+
+def test_slow_host_is_replaced_once_its_restart_has_timed_out():
+    cluster = slow_restart().sees(slow_host, detached_standby())
+    cluster.answered(Restart, EffectFailed("unsafe", Evidence("timed out")))
+    assert isinstance(cluster.wakes(0).state, Fencing)
 
 
 def test_lost_host_during_the_cooldown_is_replaced_only_with_prefer_restart():
