@@ -196,7 +196,7 @@ select pid, target - '0/0',
        case when replayed >= target then 0
             when age_ms <= ${MAX_MS:-age_ms} then age_ms
             when ${MAX_MS:-null} is null or pg_sleep(0.02) is null then null
-            when pg_last_wal_replay_lsn() >= target then 20
+            when pg_last_wal_replay_lsn() >= target then 0
             else age_ms end,
        (extract(epoch from silence) * 1000)::int8, replayed - '0/0', sender_port, sender_host,
        encode(convert_to(coalesce(substring(conninfo from '(?:^| )application_name=(.*)'),
@@ -321,6 +321,7 @@ note_receiver() {
 	[ "${1:-0}" = "$RECEIVER_PID" ] || forget_replication
 	QUERIED_AT=$NOW_MS
 	[ $# -gt 0 ] || return 0
+	replayed_before=$REPLAYED
 	RECEIVER_PID=$1 REPLAYED=$5 SENDER_PORT=$6 SENDER_HOST=$7 NAME_HEX=${8-}
 	lag_ms=$3 silence_ms=$4
 	if [ "$((NOW_MS - silence_ms))" -ge "$HEARD_AT" ]; then
@@ -329,6 +330,8 @@ note_receiver() {
 		UPSTREAM=$2
 	fi
 	[ -n "$lag_ms" ] || return 0
+	# While a huge record crosses a slow link, its old send times keep lag_ms small.
+	[ "$lag_ms" = 0 ] || [ "$REPLAYED" != "$replayed_before" ] || return 0
 	current_at=$((NOW_MS - (lag_ms > silence_ms ? lag_ms : silence_ms)))
 	[ "$current_at" -le "$CURRENT_AT" ] || CURRENT_AT=$current_at
 }
