@@ -503,7 +503,9 @@ def _print_incident_result(obj: Context, number: int) -> None:
     if http_status != 200:
         return
     for entry in incident["entries"]:
-        if entry["to_state"] in ("settling", "reverting") and entry["kind"] == "transition":
+        ends_redirect = entry["from_state"] == "settling" and entry["target"]
+        is_result = ends_redirect or entry["to_state"] in ("settling", "reverting")
+        if is_result and entry["kind"] == "transition":
             loss = (entry.get("loss") or {}).get("sentence")
             click.echo(f"{entry['sentence']} {capital(loss)}." if loss else entry["sentence"])
 

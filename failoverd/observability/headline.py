@@ -249,8 +249,9 @@ def outage_text(incident: IncidentSummary) -> str:
         return ""
     if incident.get("outage_observed"):
         # A healthy primary commits until the request to stop takes effect, which nobody sees.
-        is_bound = incident["trigger"] == "switchover"
-        return f"at most {_seconds(outage)}" if is_bound else _seconds(outage)
+        if incident["trigger"] == "switchover":
+            return f"at most {_seconds(incident.get('outage_max_s') or outage)}"
+        return _seconds(outage)
     if incident.get("outage_open"):
         return f"over {_seconds(outage)}"
     least, most = incident.get("outage_min_s"), incident.get("outage_max_s", outage)

@@ -107,7 +107,8 @@ def _start_of_failover(records: TimedEntries) -> _Moment:
     )
     if decided.diagnosis in FINE:  # The primary served until failoverd stopped it.
         was_blocked = any(entry.to_state is StateName.BLOCKED for entry in while_fencing)
-        return _Moment(began, began, max(began, fenced_at), is_observed and not was_blocked)
+        held_at = min([began, *_preparation_times(records)])  # A proxy pauses its clients first.
+        return _Moment(began, held_at, max(began, fenced_at), is_observed and not was_blocked)
     failed_s_ago = decided_at - began if decided.failed_s_ago is None else decided.failed_s_ago
     start = _start(records, decided_at, decided.last_worked_s_ago, failed_s_ago)
     served_until: float
@@ -137,13 +138,16 @@ def _end_of_failover(records: TimedEntries) -> _Moment:
         for at, entry in records
         if earliest < at < confirmed_at
     )
-    redirected = [
-        at
+    redirected = {
+        entry.target: at
         for at, entry in records
         if entry.from_state is StateName.SETTLING and entry.answer == ANSWERS[results.Redirected]
-    ]
+    }
     resumed = [at for at, entry in records if entry.answer == COMMITS_RESUMED]
-    ended = max([confirmed_at, *redirected, *resumed])
+    ended = max([confirmed_at, *redirected.values(), *resumed])
+    targets = {entry.target for _, entry in records if entry.target and not entry.adopted}
+    if confirmed.trigger is Trigger.SWITCHOVER and targets - redirected.keys():
+        return _Moment(ended, earliest, None, is_observed=False)  # Some clients still wait.
     if confirmed.commits_hang:
         return _Moment(ended, confirmed_at, ended if resumed else None, is_observed=True)
     return _Moment(ended, earliest, ended, is_observed)
@@ -151,14 +155,19 @@ def _end_of_failover(records: TimedEntries) -> _Moment:
 
 def _outage_began(records: TimedEntries) -> WallTime:
     """Return when the primary was first suspected or, in a switchover, was told to stop."""
-    prepared = [
+    prepared = _preparation_times(records)
+    return prepared[-1] if prepared else records[0][0]
+
+
+def _preparation_times(records: TimedEntries) -> list[WallTime]:
+    """Return when a switchover's checkpoint ended, and then when each target was closed."""
+    return [
         at
         for at, entry in records
         if entry.trigger is Trigger.SWITCHOVER
         and entry.to_state is StateName.FENCING
         and (entry.answer == ANSWERS[results.Checkpointed] or entry.target)
     ]
-    return prepared[-1] if prepared else records[0][0]
 
 
 def _fence_times(records: TimedEntries) -> list[WallTime]:

@@ -344,7 +344,7 @@ def _settle_schedule(before: Machine, after: Machine, now: Now) -> Machine:
 def note_switchover(before: Machine, after: Machine, now: Now) -> Machine:
     """Update the cluster's record as a switchover progresses.
 
-    When its preparation ends, the time at which the old primary is asked to stop is recorded.
+    The end of its checkpoint is recorded, because clients may be held from then on.
     """
     if before.incident is None and after.incident is not None:
         after = replace(after, plan_ended="")
@@ -355,9 +355,9 @@ def note_switchover(before: Machine, after: Machine, now: Now) -> Machine:
         after = replace(after, plan_ended=capital(as_sentence(state.why)))
     if not isinstance(state, states.Fencing) or state.incident.trigger is not Trigger.SWITCHOVER:
         return after
-    fenced_now = state.preparation is states.Preparation.DONE and after.stopping_since is None
+    begins = state.preparation is not states.Preparation.CHECKPOINT and after.stopping_since is None
     if state.preparation is states.Preparation.PAUSE:
         after = replace(after, targets=after_closing(after.targets, pausing=True))
     if not (isinstance(before.state, states.Fencing) or state.incident.slot_copies):
         return replace(after, stopping_since=None)
-    return replace(after, stopping_since=now.monotonic) if fenced_now else after
+    return replace(after, stopping_since=now.monotonic) if begins else after

@@ -218,8 +218,8 @@ def state_change_text(before: Machine, after: Machine, election: Election | None
             return f"Checking that {state.candidate} accepts writes."
         case states.Settling() as state:
             redirects = f"Redirecting applications to {state.primary}."
-            text = redirects if after.targets else f"{state.primary} has taken over."
-            return text + _outage_text(before, after)
+            taken_over = f"{state.primary} has taken over.{_outage_text(before, after)}"
+            return redirects if after.targets else taken_over
         case states.Reverting() as state:
             return _reverting_text(state)
         case states.Paused(by=by):
@@ -248,8 +248,8 @@ def _salvaging_text(state: states.Salvaging, election: Election | None) -> str:
 
 
 def _outage_text(before: Machine, after: Machine) -> str:
-    """Describe a switchover's outage, from the stop request to the promotion's confirmation."""
-    if before.stopping_since is None or isinstance(before.state, states.Settling):
+    """Describe a switchover's outage, which has ended with this step."""
+    if before.stopping_since is None or type(before.state) is type(after.state):
         return ""
     longest_s = after.entered_at - before.stopping_since
     return f" Writes were unavailable for at most {span(longest_s)}."
@@ -367,6 +367,9 @@ def _watching_text(before: Machine, after: Machine) -> str:
         case states.Settling() if after.targets_to_redirect:
             late = they(after.targets_to_redirect, "does", "do")
             return f"{primary} is the primary, but {late} not point at it yet. Retrying."
+        case states.Settling() if after.targets:
+            text = f"{primary} is the primary, on timeline {after.memory.timeline}."
+            return text + _outage_text(before, after)
         case _:
             return f"{primary} is the primary, on timeline {after.memory.timeline}."
 

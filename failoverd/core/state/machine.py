@@ -189,7 +189,7 @@ class Machine:
     It is empty if a scheduled switchover simply started as planned.
     """
     stopping_since: Instant | None = stored(None, on_restart=CLEAR, timer=None)
-    """In a switchover, the earliest time at which the old primary stopped accepting writes."""
+    """In a switchover, the earliest time at which clients were paused or turned away."""
     unproved_since: Instant | None = stored(None, added=True, on_restart=CLEAR, timer=None)
     """When the current failover was first blocked because the old primary could not be fenced.
 

@@ -6,11 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import CommandRun, GateState, Lsn, Outcome
+from failoverd.core.facts.cluster import CommandRun, ControlState, GateState, Lsn, Outcome
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.facts.divergence import Divergence
+from failoverd.core.policy import TargetPolicy
 from failoverd.core.reporting.journal_entry import ADOPTED
-from failoverd.core.state.effects import Redirect, Unfence
+from failoverd.core.state.effects import Checkpoint, CloseTarget, Redirect, Unfence
 from failoverd.core.state.events import (
     Observed,
     OperatorAcknowledges,
@@ -18,13 +19,21 @@ from failoverd.core.state.events import (
     OperatorFailover,
     OperatorHolds,
     OperatorPause,
+    OperatorSwitchover,
     OperatorUnfences,
     Trigger,
 )
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase, ServerRestart
-from failoverd.core.state.results import ANSWERS, Rejoined, Unfenced
+from failoverd.core.state.results import (
+    ANSWERS,
+    Checkpointed,
+    Redirected,
+    Rejoined,
+    TargetClosed,
+    Unfenced,
+)
 from failoverd.core.state.states import Blocked
 from failoverd.observability.headline import account, cause, history_row, outage_text
 from failoverd.observability.history import Incidents
@@ -32,6 +41,7 @@ from failoverd.observability.incident_report import markdown
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.ongoing_problems import Ongoing
 from tests.support.builders import (
+    HERE,
     PAIR,
     PG1,
     PG2,
@@ -341,3 +351,16 @@ async def test_outage_is_no_false_alarm_if_the_primary_starts_slowly_after_unfen
     row = Incidents(journal).listed("main")[0]
     journal.close()
     assert history_row(row)[1:5] == ("writes were down on pg1", "", "", "4.0 s")
+
+
+def test_outage_of_a_switchover_includes_the_pause_and_the_redirect():
+    policy = replace(PAIR, can_rejoin=True, targets={"pooler": TargetPolicy(pauses=True)})
+    cluster = reported(policy, GateState.NONE).told(OperatorSwitchover("ann"))
+    cluster.answered(Checkpoint, Checkpointed(WORDS)).at += 2
+    cluster.answered(CloseTarget, TargetClosed(WORDS)).at += 1
+    cluster.promotes_pg2(control_state=ControlState.SHUT_DOWN, shutdown_checkpoint=Lsn(HERE - 100))
+    assert "at most" not in outage_text(summary_of(cluster)) + cluster.journal[-1][1].entry.sentence
+    cluster.at += 0.5
+    cluster.answered(Redirect, Redirected(WORDS))
+    assert outage_text(summary_of(cluster)) == "at most 3.5 s"
+    assert "unavailable for at most 3.5 s" in cluster.journal[-1][1].entry.sentence
