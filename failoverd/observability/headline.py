@@ -355,6 +355,7 @@ _ENDED = {
     "refused": "no failover was possible: {cause}",
     "observed": "only observed: {cause}",
     "promoted_by_hand": "promotion by hand or by another program",
+    "upgraded": "major upgrade of {old}",
     "false_alarm": "false alarm about {old}",
     "restarted": "{nodes} restarted as the primary",
     "standby_restarted": "{nodes} restarted as a standby",

@@ -38,6 +38,7 @@ from failoverd.observability.incident_summary import (
     RESTART_FAILED,
     RESTARTS,
     SPLIT_BRAIN,
+    UPGRADED,
 )
 from failoverd.text import listed, shell_word
 
@@ -84,7 +85,7 @@ def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
             return [f"No action is needed: all changes were undone, and {old} was not replaced."]
         case IncidentOutcome.REVERTED | IncidentOutcome.REFUSED | IncidentOutcome.OBSERVED:
             return [f"If {old} is still down, run `failoverd status` for the command to use."]
-        case outcome if outcome == PROMOTED_BY_HAND:
+        case outcome if outcome in (PROMOTED_BY_HAND, UPGRADED):
             return [_step_after_promotion_by_hand(records, old, new)]
         case outcome if outcome == RESTART_FAILED:
             return ["Fix the cause that the server logged. To try again, run `failoverd ack`."]
@@ -103,6 +104,8 @@ def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
 
 
 def _step_after_promotion_by_hand(records: TimedEntries, old: str, new: str) -> str:
+    if any(entry.upgraded_to for _, entry in records):
+        return "Once `failoverd setup` has finished, run `ANALYZE` and take a new base backup."
     if old == new:
         return (
             f"A standby may have commits that {new} lacks. If `failoverd status` still offers both"

@@ -8,7 +8,7 @@ from failoverd.core.facts.logical_slots import SlotFate
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.failover.election import Election
 from failoverd.core.reporting.bypassed_commits import with_unflushed
-from failoverd.core.reporting.journal_entry import JournalEntry
+from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
 from failoverd.core.state import results
 from failoverd.core.state.results import ANSWERS, Result
 from failoverd.core.state.states import StateName
@@ -58,8 +58,17 @@ def is_split(records: TimedEntries) -> bool:
 
 
 def adoption_of(records: TimedEntries) -> tuple[WallTime, JournalEntry] | None:
-    """Return the record of the promotion by someone else that ended the incident, or None."""
-    return next(((at, entry) for at, entry in records if entry.adopted and not entry.split), None)
+    """Return the record of the promotion by someone else that ended the incident, or None.
+
+    A restore that was noticed during a failover counts only once that failover has been undone.
+    """
+    adoptions = [(at, entry) for at, entry in records if entry.adopted and not entry.split]
+    if others := [record for record in adoptions if record[1].adopted != record[1].old_primary]:
+        return others[0]
+    undone = (IncidentOutcome.CANCELLED, IncidentOutcome.REVERTED)
+    has_begun = any(entry.to_state is StateName.FENCING for _, entry in records)
+    is_kept = not has_begun or any(entry.outcome in undone for _, entry in records)
+    return adoptions[0] if adoptions and is_kept else None
 
 
 def is_still_split(records: TimedEntries) -> bool:

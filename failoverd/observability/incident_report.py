@@ -60,6 +60,7 @@ from failoverd.observability.incident_summary import (
     SPLIT_BRAIN,
     STANDBY_RESTARTED,
     UNDER_WAY,
+    UPGRADED,
     summary,
 )
 from failoverd.observability.incident_timeline import course
@@ -103,7 +104,7 @@ def _stale_nodes(records: TimedEntries) -> list[str]:
 
 
 WITHOUT_PROCEDURE = frozenset(
-    {FALSE_ALARM, SPLIT_BRAIN, PROMOTED_BY_HAND, "observed", "refused", *RESTARTS}
+    {FALSE_ALARM, SPLIT_BRAIN, PROMOTED_BY_HAND, UPGRADED, "observed", "refused", *RESTARTS}
 )
 
 
@@ -116,6 +117,7 @@ _TITLES = {
     "false_alarm": "False alarm",
     "refused": "Refusal",
     PROMOTED_BY_HAND: "Promotion",
+    UPGRADED: "Upgrade",
     RESTARTED: "Restart",
     STANDBY_RESTARTED: "Restart",
     RESTART_FAILED: "Failed restart",
@@ -215,7 +217,7 @@ def _figures(head: IncidentSummary, records: TimedEntries) -> Iterator[str]:
     began = head["suspected"][:19].replace("T", " ")
     is_over = head["outcome"] != UNDER_WAY and not is_still_split(records)
     took = f"took {head['duration_s']:.1f} s" if is_over else "has not ended"
-    if head["outcome"] == PROMOTED_BY_HAND:
+    if head["outcome"] in (PROMOTED_BY_HAND, UPGRADED):
         yield f"- Recorded {head['ended'][:19].replace('T', ' ')} UTC"
     else:
         yield f"- Began {began} UTC and {took}; {head['trigger']}"

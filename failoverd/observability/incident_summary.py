@@ -42,7 +42,7 @@ FALSE_ALARM = "false_alarm"
 UNDER_WAY = "under_way"
 
 
-PROMOTED_BY_HAND = "promoted_by_hand"
+PROMOTED_BY_HAND, UPGRADED = "promoted_by_hand", "upgraded"
 
 
 RESTARTED, STANDBY_RESTARTED, RESTART_FAILED = "restarted", "standby_restarted", "restart_failed"
@@ -58,13 +58,14 @@ def outcome(records: TimedEntries) -> str:
 
     - `split_brain`: there were two primaries, and no failover of ours caused that.
     - `promoted_by_hand`: an operator or another program has replaced the primary.
+    - `upgraded`: `setup` has admitted a new major version.
     - A value in `RESTARTS`: failoverd restarted a server, or tried to.
     - `false_alarm`: the primary was suspected of failing, but recovered.
     """
     if is_split(records):
         return SPLIT_BRAIN
-    if adoption_of(records):
-        return PROMOTED_BY_HAND
+    if adoption := adoption_of(records):
+        return UPGRADED if adoption[1].upgraded_to else PROMOTED_BY_HAND
     ends = [entry.outcome for _, entry in records if entry.outcome is not None]
     if ends:
         return str(ends[-1])
@@ -99,6 +100,8 @@ def summary(cluster: str, number: Number, records: TimedEntries) -> IncidentSumm
     ended_at, ended = _final_record(records)
     restarts = _restarts(records) if outcome(records) in RESTARTS else []
     own_text = " ".join(result.sentence for result in restarts) or _split_brain_text(records)
+    if ended.upgraded_to:
+        own_text = f"{ended.adopted} was upgraded to PostgreSQL {ended.upgraded_to}."
     block = _lasting_block(records)
     ended = block or ended
     diverged = latest(records) if is_split(records) else []
@@ -169,7 +172,7 @@ def _takeover(records: TimedEntries) -> Takeover:
     adoption = adoption_of(records)
     return {
         "old_primary": old,
-        "new_primary": adoption[1].adopted if adoption else new,
+        "new_primary": adoption[1].adopted if adoption and not adoption[1].upgraded_to else new,
         "outage_s": length.measured_s,
         "outage_min_s": length.min_s,
         "outage_max_s": length.max_s,

@@ -59,7 +59,9 @@ def _milestones(entry: JournalEntry, old: str, new: str, *, first: bool) -> Iter
     if entry.command and not first:
         yield on_one_line(entry.command)
     if entry.adopted:
-        yield f"{entry.adopted} is recognized as the primary"
+        is_restored = entry.adopted == entry.old_primary and not entry.upgraded_to
+        news = "has a new history" if is_restored else "is recognized as the primary"
+        yield f"{entry.adopted} {news}"
     elif entry.restarts:
         yield from (on_one_line(result.sentence) for result in entry.restarts)
     elif first and entry.to_state is StateName.SUSPECT:

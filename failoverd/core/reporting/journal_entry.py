@@ -249,6 +249,8 @@ class JournalEntry:
     """
     slot_fates: tuple[SlotFate, ...] = stored((), added=True)
     """What became of each logical slot, if this entry completes a failover."""
+    upgraded_to: int = stored(0, added=True)
+    """The new major version, if this entry admits an upgraded primary."""
 
     @property
     def statement(self) -> str:
@@ -340,7 +342,10 @@ def journal_entry(
         commits_hang=confirmed.sync_blocked if confirmed else lacks_synchronous_standbys(after),
     )
     old, new = before.memory.primary, after.memory.primary or after.only_writer
-    if old and new and (new != old or _is_restore_news(before, after)) and not succeeded:
+    if after.memory.upgraded_from not in (None, before.memory.upgraded_from):
+        entry = replace(entry, upgraded_to=after.memory.version // 10_000)
+    has_changed = new != old or entry.upgraded_to or _is_restore_news(before, after)
+    if old and new and has_changed and not succeeded:
         entry = replace(entry, answer=ADOPTED, target=new, old_primary=old)
     return _with_outage(entry, before, after, policy)
 
@@ -348,9 +353,9 @@ def journal_entry(
 def _is_restore_news(before: Machine, after: Machine) -> bool:
     """Return whether the primary was just seen to have been restored, or promoted again by hand."""
     old, new = before.memory, after.memory
-    has_changed = new.restore is not None or 0 < old.timeline < new.timeline
+    is_promoted = 0 < old.timeline < new.timeline and before.incident is None
     is_same = (old.primary, old.system_identifier) == (new.primary, new.system_identifier)
-    return has_changed and is_same and old.restore is None and before.incident is None
+    return (new.restore is not None or is_promoted) and is_same and old.restore is None
 
 
 class EntryPart(NamedTuple):

@@ -11,7 +11,7 @@ from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.policy import TargetPolicy
 from failoverd.core.reporting.journal_entry import ADOPTED
-from failoverd.core.state.effects import Checkpoint, CloseTarget, Redirect, Unfence
+from failoverd.core.state.effects import Checkpoint, CloseTarget, Fence, Redirect, Unfence, Unguard
 from failoverd.core.state.events import (
     Observed,
     OperatorAcknowledges,
@@ -33,6 +33,7 @@ from failoverd.core.state.results import (
     Rejoined,
     TargetClosed,
     Unfenced,
+    Unguarded,
 )
 from failoverd.core.state.states import Blocked
 from failoverd.observability.headline import account, cause, history_row, outage_text
@@ -41,6 +42,7 @@ from failoverd.observability.incident_report import markdown
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.ongoing_problems import Ongoing
 from tests.support.builders import (
+    ALIVE,
     HERE,
     PAIR,
     PG1,
@@ -364,3 +366,31 @@ def test_outage_of_a_switchover_includes_the_pause_and_the_redirect():
     cluster.answered(Redirect, Redirected(WORDS))
     assert outage_text(summary_of(cluster)) == "at most 3.5 s"
     assert "unavailable for at most 3.5 s" in cluster.journal[-1][1].entry.sentence
+
+
+async def test_major_upgrade_is_listed_and_has_a_report(tmp_path):
+    cluster = reported(NO_RESTARTS).told(OperatorHolds("ann", PG1, HoldPurpose.UPGRADE))
+    upgraded = healthy(system_identifier="42", version=170002)
+    crashed(cluster, 4).sees(upgraded, cut_off())
+    cluster.told(OperatorAdopts("ann", PG1, accepts_identity=True)).sees(upgraded, cut_off())
+    journal = await cluster.written_to(tmp_path)
+    (row,) = Incidents(journal).listed("main")
+    report = Incidents(journal).text("main", row["id"], "full")
+    assert Incidents(journal).text("main", row["id"], "svg")
+    journal.close()
+    assert history_row(row)[1:6] == ("major upgrade of pg1", "", "", "", "")
+    assert "pg1 was upgraded to PostgreSQL 17." in report
+
+
+@pytest.mark.parametrize("is_undone", [True, False])
+async def test_restore_during_a_failover_is_listed_if_that_is_undone(is_undone, tmp_path):
+    cluster, restored = after_crash("fencing"), healthy(timeline=2, history=((1, Lsn(100)),))
+    if is_undone:
+        cluster.answered(Fence, ALIVE)
+    assert cluster.sees(restored, cut_off()).machine.memory.restore
+    if is_undone:
+        cluster.answered(Unguard, Unguarded(WORDS)).sees(restored, cut_off())
+    journal = await cluster.written_to(tmp_path)
+    (row,) = Incidents(journal).listed("main")
+    journal.close()
+    assert history_row(row)[1].startswith("pg1 was restored" if is_undone else "in progress")
