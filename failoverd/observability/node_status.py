@@ -69,7 +69,8 @@ def node_status(
     follows, primary = _upstream_of(server, policy), machine.view.server(machine.memory.primary)
     upstream = None if follows is None else machine.view.nodes.get(NodeName(follows))
     job = machine.jobs.get(name)
-    hold = None if machine.awaits_upgrade(name) else hold_of(machine, name)
+    needs_setup = machine.awaits_upgrade(name) or machine.must_be_added_again(name)
+    hold = None if needs_setup else hold_of(machine, name)
     return {
         "address": f"{policy.nodes[name].host}:{policy.nodes[name].port}",
         "site": policy.nodes[name].site,
@@ -117,7 +118,7 @@ def node_status(
         "job": str(job.job) if job is not None else "ok",
         "being_replaced": machine.incident is not None and name == machine.memory.primary,
         "job_detail": job.detail if job is not None else "",
-        "way_back": "" if machine.awaits_upgrade(name) else way_back(machine, name, policy),
+        "way_back": "" if needs_setup else way_back(machine, name, policy),
         "rejoin_in_s": _rejoin_in_s(job, machine, now),
         "progress": _progress(job),
         "last_rebuild": _last_rebuild(name, machine),
@@ -290,4 +291,6 @@ def lag_bytes(report: NodeReport, machine: Machine) -> int | None:
         return None
     if machine.memory.primary_lsn is None or machine.memory.may_have_lost_commits(report.name):
         return None
+    if machine.is_upgrading and machine.hold and machine.hold.has_stopped:
+        return None  # The upgrade's tools restart the old server, and write WAL of their own.
     return max(0, machine.memory.primary_lsn - server.received_lsn)

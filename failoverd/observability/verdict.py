@@ -606,7 +606,7 @@ def _safeguard_problems(machine: Machine, policy: Policy) -> list[Problem]:
     found: list[tuple[NodeName, str]] = []
     for node in sorted(policy.nodes):
         look, gate = machine.view.report(node).host.look, machine.gates.get(node)
-        if machine.awaits_upgrade(node):
+        if machine.awaits_upgrade(node) or machine.must_be_added_again(node):
             continue
         has_other_fix = look.code in (HOST_KEY, NO_HOST_KEY, BECOME)
         if look.outcome is Outcome.MISCONFIGURED and not has_other_fix:

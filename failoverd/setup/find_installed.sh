@@ -21,6 +21,12 @@ for file in /etc/systemd/system/*.service.d/*failoverd-start-gate.conf; do
 	say gate_unit "${unit##*/}"
 	sed -n 's/^ExecStartPre=\(.*failoverd-start-gate.*\)/\1/p' "$file" | say_lines gate_command
 done
+for file in /etc/systemd/system/*postgres*[0-9]*.service; do
+	[ "$(readlink "$file")" != /dev/null ] || say masked_unit "${file##*/}"
+done
+for file in /etc/systemd/system/*.service.d/failoverd-upgraded.conf; do
+	[ ! -e "$file" ] || say blocking_drop_in "$file"
+done
 [ -n "$data_dir" ] || exit 0
 
 for name in standby.signal failoverd.guard replication.pgpass; do

@@ -226,6 +226,10 @@ def _files_left(host: Installed) -> Iterator[str]:
             f"standby.signal and failoverd.guard in {data_dir}, which keep this former primary"
             " read-only. Its service may be disabled too\n      To bring it back: docs/recovery.md"
         )
+    for unit in host.facts.get("masked_unit", ()):
+        yield f"the mask of {unit}, which a major upgrade may have set"
+    for path in host.facts.get("blocking_drop_in", ()):
+        yield f"{path}, which keeps the previous major version from starting"
     if host.has_file(PASSFILE):
         yield f"{data_dir}/{PASSFILE}, the password file for primary_conninfo"
     if old_data := host.value("old_data"):

@@ -86,6 +86,7 @@ def survey_of(
             else ()
         ),
         awaiting_upgrade=frozenset(filter(machine.awaits_upgrade, policy.nodes)),
+        to_add_again=frozenset(filter(machine.must_be_added_again, policy.nodes)),
         held_back=frozenset(node for node, job in machine.jobs.items() if is_held_back(job)),
         to_do=next_step(machine, policy),
         by_hand=command_by_hand(machine, policy),

@@ -338,6 +338,8 @@ class Memory:
     """The system identifier before the last major upgrade."""
     not_upgraded: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
     """The standbys that have not streamed since that upgrade."""
+    abandoned_upgrades: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
+    """The nodes that were replaced during their upgrade, and have not been copied since."""
     moved: Mapping[NodeName, Installation] = stored(
         factory=dict[NodeName, Installation], added=True
     )

@@ -54,12 +54,13 @@ def _results(row: Row, survey: Survey) -> Iterator[Check]:
         if result is None:
             continue
         is_full = name == "disk_space" and result.failed  # That would keep it from rejoining.
-        if node in survey.awaiting_upgrade and not is_full and name != "ssh_host_key":
+        is_upgraded = node in survey.awaiting_upgrade or node in survey.to_add_again
+        if is_upgraded and not is_full and name != "ssh_host_key":
             # Each check would advise its own repair for what is only the other major version.
-            problem = "the major upgrade of this node is not finished"
-            result = (
-                fails(problem, here("failoverd setup")) if name == "sql" else not_known(problem)
-            )
+            problem, fix = "the major upgrade of this node is not finished", "failoverd setup"
+            if node in survey.to_add_again:
+                problem, fix = "this node's major upgrade was abandoned", f"failoverd add {node}"
+            result = fails(problem, here(fix)) if name == "sql" else not_known(problem)
             yield replace(result, name=name, node=node)
         elif row not in host.REACH_ROWS and not is_full and _is_out_of_service(survey, node):
             # The reachability checks report that it is fenced, and other advice could do harm.

@@ -140,7 +140,8 @@ def history(survey: Survey, node: NodeName) -> Check | None:
             discards = (
                 f"this discards the commits that only {standby} has; see docs/restore.md first"
             )
-            command = f"adopt {node}" if survey.memory.restore else f"rejoin {standby}"
+            verb = "add" if standby in survey.to_add_again else "rejoin"
+            command = f"adopt {node}" if survey.memory.restore else f"{verb} {standby}"
             return fails(f"{standby} {why}", here(f"failoverd {command}", discards))
     return passes("no standby has WAL that the primary lacks")
 

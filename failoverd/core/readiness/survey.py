@@ -406,6 +406,8 @@ class Survey:
     """The setting `accept_differences`: patterns for node differences that checks should ignore."""
     awaiting_upgrade: frozenset[NodeName] = frozenset()
     """The nodes on which `setup` has yet to finish a major upgrade."""
+    to_add_again: frozenset[NodeName] = frozenset()
+    """The nodes whose major upgrade was abandoned."""
     held_back: frozenset[NodeName] = frozenset()
     """The nodes that are not rejoined, because they may have the only copy of some data."""
     silent: frozenset[NodeName] = frozenset()

@@ -70,6 +70,8 @@ def _after_replacement(machine: Machine, hold: PrimaryHold) -> Machine:
     forked = {**machine.memory.forked, hold.node: f"was replaced during its {hold.purpose}"}
     paused_by = machine.paused_by if isinstance(machine.state, Paused) else None
     memory = replace(machine.memory, forked=forked)
+    if hold.purpose is HoldPurpose.UPGRADE:
+        memory = replace(memory, abandoned_upgrades=memory.abandoned_upgrades | {hold.node})
     return replace(machine, hold=None, paused_by=paused_by, memory=memory)
 
 

@@ -43,7 +43,9 @@ def record_rejoin(
             )
         case results.Rejoined():
             forked = {name: why for name, why in machine.memory.forked.items() if name != node}
-            machine = replace(machine, memory=replace(machine.memory, forked=forked))
+            abandoned = machine.memory.abandoned_upgrades.intersection(forked)
+            memory = replace(machine.memory, forked=forked, abandoned_upgrades=abandoned)
+            machine = replace(machine, memory=memory)
             if job.rebuild is not None:
                 machine = with_result(machine, node, RebuildResult(True, polled.detail))
             return machine.without_freeze(node).without_job(node)

@@ -39,6 +39,8 @@ def fork_choices(machine: Machine, node: NodeName) -> list[str]:
     """Return one line for each history that can be kept, with the command that keeps it."""
     primary, name = machine.memory.primary or "the primary", shell_word(node)
     keep = f"To keep the data of {primary}, and copy {node} again: failoverd"
+    if machine.must_be_added_again(node):
+        return [f"To copy {node} again, as in docs/major-upgrade.md: failoverd add {name}"]
     instead = f"To keep the data of {node} instead: failoverd"
     if machine.memory.restore is not None:
         back = [] if machine.kept_out(node) else [f"{instead} failover --to {name}"]

@@ -448,6 +448,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "installations": "the servers' directories",
     "upgraded_from": "the system identifier before a major upgrade",
     "not_upgraded": "which standbys lack the new major version",
+    "abandoned_upgrades": "which node was replaced during its upgrade",
     "moved": "that a server's data directory has changed",
     "slots_owed": "which replication slots the new primary lacks",
     "archive_gaps": "what the WAL archive may lack",

@@ -292,6 +292,12 @@ class Machine:
             return True
         return node in self.memory.not_upgraded and (job is None or job.job is not Job.REJOINING)
 
+    def must_be_added_again(self, node: NodeName) -> bool:
+        """Return whether only `add` restores this node, because an upgrade has changed its unit."""
+        job, memory = self.jobs.get(node), self.memory
+        is_abandoned = node in memory.abandoned_upgrades and node in memory.forked
+        return is_abandoned and (job is None or job.job is not Job.REJOINING)
+
     @property
     def is_held(self) -> bool:
         """Return whether an operator is restoring or upgrading the primary."""

@@ -172,7 +172,9 @@ def test_two_commands_upgrade_the_cluster(lab, keeper):
         server.run(["sh", "-c", "pg_dropcluster 15 main && sync"])
     assert_survives_host_loss(site)
     assert_balanced(site)
-    site.monitor.failoverd("setup", "--undo", "--yes", timeout_s=120)
+    assert "major upgrade of pg1" in site.monitor.failoverd_output("history")
+    undone = site.monitor.failoverd("setup", "--undo", "--yes", timeout_s=120)
+    assert "the mask of postgresql@15-main.service" in undone.stdout
     assert_advises_only_setup(outputs)
     assert hold_s + admission_s < 15
 

@@ -267,3 +267,9 @@ def test_undo_does_not_take_a_full_server_for_a_stopped_one(gate):
         survey(node("pg1", runs=False), full).refuse_without_primary()
     assert "Start the primary" not in str(refusal.value)
     survey(node("pg1"), replace(full, facts={**gate, **STANDBY})).refuse_without_primary()
+
+
+@pytest.mark.parametrize("fact", ["masked_unit", "blocking_drop_in"])
+def test_blocked_unit_of_the_previous_version_is_listed_as_left(fact):
+    left = survey(node("pg1", {fact: ["postgresql-15.service"]}, runs=False)).leftovers()
+    assert any("postgresql-15.service" in note for _, note in left)

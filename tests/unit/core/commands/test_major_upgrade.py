@@ -11,7 +11,9 @@ from failoverd.core.state import events
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.observability.status_document import status_document
-from tests.support.builders import HERE, PAIR, PG1, PG2, cut_off, healthy, streaming, watching
+from tests.support.builders import HERE, PAIR, PG1, PG2, cut_off, dead, healthy, streaming, watching
+from tests.support.on_call import Watched
+from tests.support.unblocking import Cluster
 
 POLICY = replace(PAIR, can_rejoin=True)
 UPGRADE = events.OperatorHolds("ann", PG1, HoldPurpose.UPGRADE)
@@ -66,3 +68,21 @@ def test_upgrade_is_refused_while_a_former_primary_has_neither_a_guard_nor_a_gat
     machine = watching(POLICY).machine
     machine = machine.with_job(PG2, NodeJob(Job.OWED_GUARD, machine.epoch))
     assert "second primary" in command_refusal(machine, UPGRADE, POLICY)
+
+
+def test_wal_that_the_upgrade_writes_on_the_old_server_is_no_lag():
+    daemon = polls(watching(POLICY).told(UPGRADE), healthy(), streaming())
+    assert "50 kB" in screen(daemon.sees(healthy(), streaming(50 << 10)))
+    daemon.sees(dead(), cut_off()).froze({PG2: HERE}).sees(healthy(HERE + (50 << 10)), cut_off())
+    assert "50 kB" not in screen(daemon.sees(UPGRADED, cut_off()))
+
+
+def test_only_add_is_advised_after_going_back():
+    before = polls(upgraded(), dead(), cut_off())
+    daemon = Watched(POLICY, before.machine, before.at)
+    Cluster(daemon.told(events.OperatorVouches("ann", PG1, "off")), dead(), cut_off()).goes_on()
+    assert daemon.machine.memory.primary == PG2
+    for command in ("status", "check"):
+        text = daemon.reads()[command]
+        assert "failoverd add pg1" in text
+        assert "failoverd rejoin" not in text
