@@ -19,7 +19,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.reconcile.crash_restarts import update_restarts
 from failoverd.core.reconcile.dead_man import after_late_thaw, update_dead_man
 from failoverd.core.reconcile.forgotten_freezes import update_forgotten_freezes
-from failoverd.core.reconcile.hold import update_hold
+from failoverd.core.reconcile.hold import update_given_up_wal, update_hold
 from failoverd.core.reconcile.keeper import update_keep_from
 from failoverd.core.reconcile.logical_slots import update_logical_slots
 from failoverd.core.reconcile.membership import forget_removed_nodes
@@ -71,7 +71,7 @@ def update_duties(machine: Machine, event: events.Event, now: Now, policy: Polic
     machine = adapt(machine, now, policy)
     machine = resume_due(machine, now)
     if isinstance(event, events.Observed):
-        machine = update_targets(machine)
+        machine = update_given_up_wal(update_targets(machine))
         if not machine.in_procedure:
             machine = forget_removed_nodes(machine, policy)
             machine = update_split_brain(machine, policy)

@@ -363,7 +363,7 @@ def keeper_notices(
         news.append((NoticeKind.KEEPER_STOPPED, sentence, fix))
     elif watch.has_changed:
         news.append((NoticeKind.KEEPER_RESUMED, "the keeper is streaming again", ""))
-    if watch.newly_set_aside:
+    if not machine.given_up_wal.issuperset(watch.newly_set_aside):
         sentence = set_aside_text(watch.newly_set_aside)
         news.append((NoticeKind.COMMITS_AT_RISK, sentence, SET_ASIDE_FIX))
     for kind, sentence, advice in news:

@@ -407,7 +407,7 @@ def _guarantee_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> I
     elif keeper and machine.keeper_seen is not None and machine.keeper_seen.lacks_room:
         detail = "Free space on the keeper's disk. If that is not full, raise keeper.max_size."
         yield Problem(Kind.DISK_FULL, Level.DEGRADED, "The keeper has no space.", KEEPER, detail)
-    if keeper and keeper["set_aside"]:
+    if keeper and not machine.given_up_wal.issuperset(keeper["set_aside"]):
         sentence = "The keeper has WAL that the primary lacks: see `failoverd check`."
         yield Problem(Kind.KEEPER, Level.DEGRADED, sentence, "set_aside")
 

@@ -75,6 +75,18 @@ def _after_replacement(machine: Machine, hold: PrimaryHold) -> Machine:
     return replace(machine, hold=None, paused_by=paused_by, memory=memory)
 
 
+def update_given_up_wal(machine: Machine) -> Machine:
+    """Record the WAL that the keeper sets aside until it streams from an adopted primary."""
+    keeper = machine.keeper_seen
+    if not machine.is_giving_up_wal or keeper is None:
+        return machine
+    if machine.incident or machine.memory.restore:  # The operator has not chosen that loss.
+        return replace(machine, is_giving_up_wal=False)
+    is_aligned = keeper.wal is not None and keeper.wal.timeline == machine.memory.timeline
+    follows = is_aligned and keeper.state is KeeperState.STREAMING
+    return replace(machine, given_up_wal=frozenset(keeper.set_aside), is_giving_up_wal=not follows)
+
+
 def _after_reply(hold: PrimaryHold, reply: Replied, now: Now) -> PrimaryHold:
     if isinstance(reply.result, results.EffectFailed):
         failure = reply.result.evidence.sentence

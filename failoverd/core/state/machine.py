@@ -224,6 +224,10 @@ class Machine:
     """The keeper's latest report. A change of it alone is not journaled."""
     keeper_frozen: KeptWal | None = stored(None, added=True)
     """The keeper's WAL, read after the old primary was last fenced in the current failover."""
+    given_up_wal: frozenset[str] = stored(frozenset[str](), added=True)
+    """The keeper's directories of set-aside WAL that an operator has given up with `adopt`."""
+    is_giving_up_wal: bool = stored(False, added=True)
+    """Whether the keeper has yet to follow that adopted primary, and so to set its WAL aside."""
     relaxed: Relaxation | None = stored(None, added=True)
     restores_receivers: bool = stored(False, added=True)
     """Whether a pause has yet to put the absent receivers back into `synchronous_standby_names`."""

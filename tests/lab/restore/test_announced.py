@@ -58,6 +58,7 @@ def adopt_and_time_first_commit(site):
 def assert_protected(site, *, has_orders):
     restart_clients(site)
     site.wait_until_protected()
+    assert "set_aside" not in [p["subject"] for p in site.status()["verdict"]["problems"]]
     assert {server.sql(HAS_ORDERS) for server in site.servers} == {"t" if has_orders else "f"}
     assert all("failoverd" not in server.sql("show restore_command") for server in site.servers)
     assert {server.sql("show max_standby_streaming_delay") for server in site.servers} == {"30s"}

@@ -9,13 +9,20 @@ import pytest
 
 from failoverd.api.page import ClusterOnPage, page
 from failoverd.cli.status import _at_rest
-from failoverd.core.facts.cluster import WallTime
+from failoverd.core.facts.cluster import Lsn, WallTime
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.policy import Mode
-from failoverd.core.state.events import DeadlinePassed, OperatorPause, OperatorRelaxes
+from failoverd.core.state.events import (
+    DeadlinePassed,
+    OperatorAdopts,
+    OperatorHolds,
+    OperatorPause,
+    OperatorRelaxes,
+)
+from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.observability.metrics import Metrics
-from tests.support.builders import HERE, PAIR, PG2, cut_off, hung, sender
+from tests.support.builders import HERE, PAIR, PG1, PG2, cut_off, hung, sender
 from tests.support.metrics import served
 from tests.support.strict_pair import FULL, MB, NAME, STRICT, StrictPair, keeper
 
@@ -206,3 +213,18 @@ def test_metrics_exist_only_for_clusters_that_use_them():
         "keeper_flush_seconds": 0.002,
         "synchronous_relaxed": 1,
     }
+
+
+def test_only_wal_that_adopt_has_given_up_is_no_problem():
+    def following(*set_aside):
+        return replace(keeper(set_aside=set_aside), wal=replace(keeper().wal, timeline=2))
+
+    restored = {"timeline": 2, "history": ((1, Lsn(100)),), "has_standby": False}
+    pair = StrictPair().runs().told(OperatorHolds("ann", PG1, HoldPurpose.RESTORE))
+    pair.runs(3, keeper(KeeperState.DETACHED), **restored).told(OperatorAdopts("ann", PG1))
+    pair.runs(1, **restored).restarted().runs(3, following("/chosen"), **restored)
+    assert "The keeper has WAL" not in pair.screen
+    assert "commits_at_risk" not in pair.noticed
+    pair.runs(3, following("/chosen", "/later"), **restored)
+    assert "The keeper has WAL" in pair.screen
+    assert "commits_at_risk" in pair.noticed
