@@ -130,6 +130,8 @@ wait_for_permit() {
 		fi
 		[ "$((NOW - began))" -lt "$WAIT_CS" ] || break
 	done
+	# Without a record, only the daemon repeats this start, and not during a pause.
+	[ -e "$LEASE/record" ] || hold "not starting $DATA yet. If failoverd is paused, as for a restore, repeat this start. See: failoverd status"
 	hold "not starting $DATA yet. It will be started as soon as it is confirmed to be the primary."
 }
 

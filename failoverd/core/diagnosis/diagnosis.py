@@ -401,6 +401,8 @@ def how_it_stopped(primary: NodeReport, diagnosis: Diagnosis | None) -> str:
         return ""
     if was_stopped_by_switch(primary, diagnosis):
         return f"{primary.name} was stopped by its dead-man switch"
+    if facts.is_restoring:
+        return f"{primary.name} is down, and is being restored from a backup"
     ran_as_standby = facts.control_state is ControlState.IN_ARCHIVE_RECOVERY
     return f"{primary.name} is down, and last ran as a standby" if ran_as_standby else ""
 

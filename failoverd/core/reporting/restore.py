@@ -10,7 +10,7 @@ from failoverd.core.commands.restore import (
     returning_step,
     why_not_to_release,
 )
-from failoverd.core.facts.cluster import NodeName, Outcome
+from failoverd.core.facts.cluster import GateState, NodeName, Outcome
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.hold import has_responder, hold_obstacles
 from failoverd.core.reconcile.nodes import RECONNECT_S
@@ -100,6 +100,9 @@ def hold_lines(machine: Machine, hold: PrimaryHold, policy: Policy) -> list[str]
         lines.append(
             f"To return to the data of {listed(sorted(machine.saved))}: {returning_step(hold)}"
         )
+    facts = machine.view.report(hold.node).host.facts
+    if facts and facts.start_requested and facts.start_gate is GateState.OPEN:
+        lines.append(f"The start gate held {hold.node} back, and is open now. Start it again.")
     if why_not_to_release(machine) is None:
         lines.append("To cancel: failoverd maintenance off")
     lines += (

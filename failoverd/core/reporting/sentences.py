@@ -285,6 +285,8 @@ def diagnosis_text(machine: Machine) -> str:
 def _diagnosis_sentence(primary: str, diagnosis: Diagnosis, machine: Machine) -> str:
     report = machine.primary_report
     stopped = how_it_stopped(report, diagnosis)
+    if machine.is_held and diagnosis is Diagnosis.CRASHED and not stopped:
+        stopped = f"{primary} is down"  # A backup's control file looks like that of a crash.
     return (
         f"{stopped}." if stopped else f"{describe(primary, diagnosis)}{primary_message(machine)}."
     )

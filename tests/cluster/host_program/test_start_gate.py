@@ -248,3 +248,13 @@ async def test_server_that_starts_as_a_standby_is_unconfirmed_until_its_next_rec
     assert (await gated.host.facts()).is_responder_open
     assert (await gated.host.act("gate", mode="open_this_boot", method="hold")).done
     assert (await gated.host.facts()).is_responder_open is False
+
+
+async def test_gate_promises_no_later_start_without_a_record(primary):
+    gate = await closed_gate(primary)
+    program = primary.directory / "failoverd-start-gate"
+    program.write_text(program.read_text().replace("WAIT_CS=2000", "WAIT_CS=10"))
+    with gate.spawn() as start:
+        _, errors = start.communicate(timeout=40)
+    assert (start.returncode, "will be started" in errors) == (1, False)
+    assert "repeat this start" in errors

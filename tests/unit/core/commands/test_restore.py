@@ -19,6 +19,7 @@ from failoverd.core.policy import TargetPolicy
 from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.reporting.journal_entry import incident_of_step
 from failoverd.core.reporting.pending_effects import pending_resume
+from failoverd.core.reporting.sentences import diagnosis_text
 from failoverd.core.routing.health import CheckKind, HealthCheck, why_check_fails
 from failoverd.core.state import effects, events, results
 from failoverd.core.state.hold import HoldPhase, HoldPurpose
@@ -46,6 +47,7 @@ from tests.support.builders import (
     streaming,
     watching,
 )
+from tests.support.unattended import down_primary
 
 POLICY = replace(PAIR, can_rejoin=True, rejoin_delay_s=0.0, rebuilds_automatically=True)
 PROXIED = replace(POLICY, targets={"proxy": TargetPolicy(closes=True)})
@@ -306,3 +308,15 @@ def test_standby_that_was_never_compared_stays_protected_when_the_primary_change
     daemon.sees(STOPPED, healthy(timeline=3), gone()).told(replace(ADOPT, node=PG2))
     assert daemon.machine.memory.primary == PG2
     assert daemon.machine.memory.may_have_lost_commits(PG3)
+
+
+def test_control_file_of_a_backup_is_not_called_a_crash():
+    assert diagnosis_text(polls(held(), dead(), cut_off()).machine) == "pg1 is down."
+    unannounced = watching(POLICY).sees(down_primary(is_restoring=True), cut_off())
+    assert "is being restored" in diagnosis_text(unannounced.machine)
+
+
+@pytest.mark.parametrize("gate", [GateState.OPEN, GateState.CLOSED])
+def test_status_asks_to_repeat_a_start_once_the_gate_has_opened(gate):
+    daemon = polls(held(), down_primary(gate, start_requested=True), cut_off())
+    assert ("Start it again" in details(daemon)) is (gate is GateState.OPEN)
