@@ -22,7 +22,7 @@ from failoverd.cli.following import (
 )
 from failoverd.cli.operator_commands import switch_over, warn_of_unreplicated_data
 from failoverd.cli.restore import current_status, hold_primary
-from failoverd.cli.verification import VERIFY_S, pending, verify
+from failoverd.cli.verification import VERIFY_S, await_host_probes, pending, verify
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time, pause_warning
 
@@ -81,6 +81,8 @@ def maintenance(
     body = {"on": True, "for_s": duration_s(duration), "reason": reason}
     may_hang = False
     if node is not None and node == status["primary"]:
+        if switchover or sys.stdin.isatty():
+            status = await_host_probes(obj)
         if switchover:
             click.echo(write_pause_text(status, force=force))
             warn_of_unreplicated_data(obj)

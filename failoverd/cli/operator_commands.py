@@ -44,7 +44,7 @@ from failoverd.cli.following import (
     yes_option,
 )
 from failoverd.cli.restore import adopt_restored, current_status, going_back_text, is_about_restore
-from failoverd.cli.verification import VERIFY_S, pending, print_verdict, verify
+from failoverd.cli.verification import VERIFY_S, await_host_probes, pending, print_verdict, verify
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time
 from failoverd.observability.node_table import node_state
@@ -385,6 +385,8 @@ def switchover(  # noqa: PLR0913 - one for each option
         return
     if to and site:
         fail("--to and --site cannot be used together", EXIT_USAGE)
+    if at is None:
+        await_host_probes(obj)
     before, old = obj.with_primary()
     if site is not None and site not in {node.get("site") for node in before["nodes"].values()}:
         fail(f"refused: there is no node in site {site!r}")  # An older daemon would ignore it.
@@ -419,6 +421,7 @@ def switchover(  # noqa: PLR0913 - one for each option
 @click.pass_obj
 def drill(obj: Context, *, to: str | None, lose_slots: bool, force: bool) -> None:
     """Switch over and back, and report how long writes were unavailable."""
+    await_host_probes(obj)
     before, home = obj.with_primary()
     click.echo(write_pause_text(before, "each of the two switchovers", force=force))
     warn_of_unreplicated_data(obj)

@@ -14,6 +14,7 @@ from failoverd.observability.documents import Status
 
 VERIFY_S = 30.0
 VERDICT_S = 10.0
+FIRST_PROBE_S = 15.0
 QUIET_S = 3.0
 """How long a command waits before it says what for."""
 
@@ -66,6 +67,33 @@ def verify(obj: Context, missing: Missing) -> Status:
             click.echo(f"Waiting: {reasons}")
             announced = reasons
         time.sleep(POLL_S)
+
+
+def _wait_at_most(obj: Context, missing: Missing, limit_s: float) -> Status:
+    """Return the first status in which nothing is missing, or else the last one."""
+    began, is_announced = time.monotonic(), False  # noqa: TID251 - CLI timing
+    while reasons := missing(status := obj.status()):
+        waited_s = time.monotonic() - began  # noqa: TID251
+        if waited_s >= limit_s:
+            break
+        if waited_s >= QUIET_S and not is_announced:
+            click.echo(f"Waiting: {'; '.join(reasons)}")
+            is_announced = True
+        time.sleep(POLL_S)
+    return status
+
+
+def await_host_probes(obj: Context) -> Status:
+    """Give a daemon that has just started or reloaded time to probe the running servers' hosts."""
+
+    def missing(status: Status) -> list[str]:
+        return [
+            f"the host of {name} is being probed"
+            for name, node in status["nodes"].items()
+            if node["host"] == "not_tried" and node["up"]
+        ]
+
+    return _wait_at_most(obj, missing, FIRST_PROBE_S if obj.wait else 0.0)
 
 
 def print_verdict(obj: Context) -> None:

@@ -20,7 +20,7 @@ from failoverd.config.models import Configuration
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver
 from failoverd.core.diagnosis.starting_standby import is_starting
 from failoverd.core.diagnosis.stranded import is_stalled
-from failoverd.core.facts.cluster import Cause, Instant, NodeName
+from failoverd.core.facts.cluster import Cause, Instant, NodeName, Outcome
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.rolling_restart import needs_boot_id
 from failoverd.core.state.jobs import RECORDED
@@ -32,6 +32,7 @@ from failoverd.probe.node import Attention
 from failoverd.transport.ssh import SshConnectionPool
 
 HOST_LOOK_EVERY_S = 10.0
+UNSEEN_HOST_EVERY_S = 4.0
 STREAMING_STANDBY_EVERY_S = 25.0
 """Seconds between the costly probes of a standby that works: of its host, and of a new session.
 
@@ -145,8 +146,13 @@ class PollSchedule:
         if calm and _is_working_standby(machine, name):
             routine_s = max(routine_s, STREAMING_STANDBY_EVERY_S)
         self._stalled_polls = self._stalled_polls + 1 if is_stalled(report.server) else 0
+        # A reload forgets the host's last answer, and a timeout of a busy host is discarded.
+        if report.host.look.outcome is Outcome.NOT_TRIED:
+            routine_host_s = min(routine_s, UNSEEN_HOST_EVERY_S)
+        else:
+            routine_host_s = routine_s
         due = (
-            soon - self._host_at >= routine_s
+            soon - self._host_at >= routine_host_s
             or name not in machine.memory.calibrations
             or _is_fenced_but_streaming(machine, name)
             or self._stalled_polls == EXPLAIN_STALL_AFTER_POLLS

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, describe, diagnose
 from failoverd.core.diagnosis.memory import backlog_bytes, streams_directly
-from failoverd.core.facts.cluster import NodeName, Now, WallTime
+from failoverd.core.facts.cluster import NodeName, Now, Outcome, WallTime
 from failoverd.core.failover.election import Election, ElectionTerms, elect, remote_sources
 from failoverd.core.failover.logical_slots import why_slots_forbid
 from failoverd.core.failover.preconditions import incident_by_order, start_failover
@@ -65,12 +65,23 @@ def obstacles(
         "failoverd only monitors this cluster (because of failover.mode or another failover"
         " manager)": (policy.mode is Mode.OBSERVE or bool(machine.memory.other_managers)),
         describe(primary, diagnosis): diagnosis not in FINE,
-        f"the host of {primary} failed its last probe, so {primary} cannot be stopped": not reached,
+        f"{_host_problem(machine, primary)}, so {primary} cannot be stopped": not reached,
         f"{primary} could not rejoin as a standby: the configuration lacks"
         " replication: {user: ...}": not policy.can_rejoin,
     }
     present = (obstacle for obstacle, holds in conditions.items() if holds)
     return (*present, *_candidate_obstacles(machine, to, policy, lose_slots=lose_slots))
+
+
+def _host_problem(machine: Machine, node: NodeName) -> str:
+    """Say why a host cannot be used, for a caller that has found that it cannot."""
+    match machine.view.report(node).host.look.outcome:
+        case Outcome.NOT_TRIED:
+            return f"the host of {node} has not answered a probe yet"
+        case Outcome.OK:
+            return f"the processes of {node} have not been found on its host"
+        case _:
+            return f"the host of {node} failed its last probe"
 
 
 def _why_busy(machine: Machine) -> str:
@@ -142,7 +153,7 @@ def _candidate_obstacles(
     conditions = {
         f"{name} does not stream from {primary}": name not in direct,
         f"{name} is not ready yet (see failoverd status)": name in machine.jobs,
-        f"the host of {name} is unreachable": not machine.view.report(name).host.look.ok,
+        _host_problem(machine, name): not machine.view.report(name).host.look.ok,
         f"{name} {behind}": lag is None or lag > max_lag,
         f"{name} still has {size(backlog)} of WAL to replay": lag is not None
         and lag <= max_lag < backlog,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from click.testing import CliRunner
 
@@ -10,8 +12,10 @@ from failoverd.cli import context, verification
 from failoverd.cli.application_effect import write_pause_text
 from failoverd.cli.following import result
 from failoverd.cli.main import cli
+from failoverd.core.facts.cluster import HostReport
 from failoverd.daemon.dry_run import dry_run_document
 from tests.lab.harness.screens import ROWS, rows
+from tests.support.builders import healthy, streaming
 from tests.support.dry_run import nodes
 from tests.support.strict_pair import StrictPair
 from tests.support.unblocking import Cluster, ScriptedTime
@@ -82,3 +86,16 @@ def test_verdict_comes_from_a_probe_after_the_command(pair, monkeypatch, capsys)
     monkeypatch.setattr(verification, "time", later)
     verification.print_verdict(context.Context("", "", "main"))
     assert before != capsys.readouterr().out.strip() == pair.status["headline"][0]
+
+
+@pytest.mark.parametrize("answers", [True, False])
+def test_switchover_waits_for_the_first_probe_of_a_host(answers, pair, monkeypatch):
+    def reloaded():
+        pair.sees(lambda *seen: replace(healthy()(*seen), host=HostReport()), streaming())
+
+    reloaded()
+    later = ScriptedTime(pair, pair.runs if answers else reloaded)
+    monkeypatch.setattr(verification, "time", later)
+    output = CliRunner().invoke(cli, ["switchover", "--dry-run"], catch_exceptions=False).output
+    assert ("cannot be stopped" in output) is not answers
+    assert ("has not answered a probe yet" in output) is not answers

@@ -303,3 +303,17 @@ def test_host_of_a_working_server_is_probed_once_more_after_a_timeout():
         ).host
     ]
     assert probed == [0, 1]
+
+
+def test_host_that_has_not_answered_since_a_reload_is_probed_again_soon():
+    def unseen(name, at):
+        return replace(streaming()(name, at), host=HostReport())
+
+    schedule, machine = PollSchedule(PollBudget()), watching().sees(healthy(), unseen).machine
+    polls = (
+        schedule.attention(
+            PG2, Instant(100.0 + at), machine, PAIR, doubt=False, primary_address=None
+        )
+        for at in range(10)
+    )
+    assert sum(poll.host for poll in polls) == 3
