@@ -22,7 +22,7 @@ from failoverd.cli.following import (
 )
 from failoverd.cli.operator_commands import switch_over, warn_of_unreplicated_data
 from failoverd.cli.restore import current_status, hold_primary
-from failoverd.cli.verification import VERIFY_S, await_host_probes, pending, verify
+from failoverd.cli.verification import VERIFY_S, await_checks, await_host_probes, pending, verify
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time, pause_warning
 
@@ -195,4 +195,6 @@ def _end_maintenance(obj: Context, status: Status, node: str | None) -> None:
     for name in nodes:
         obj.act("maintenance", {"on": False, "node": name})
     if status["paused_by"] is not None or nodes:
-        click.echo("\n".join(verify(obj, pending("resume"))["headline"]))
+        verify(obj, pending("resume"))
+        verdict, forecast = await_checks(obj)["headline"]
+        click.echo("\n".join(filter(None, (forecast, verdict))))

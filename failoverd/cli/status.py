@@ -67,7 +67,8 @@ def _dead_man_lines(status: Status, second_line: str) -> list[str]:
     if not dead_man or dead_man["armed"]:
         return []
     if dead_man.get("arming"):
-        return ["The dead-man switch is being armed."]
+        is_forecast = second_line and status["coverage"]["host_loss"]["node"] is None
+        return [] if is_forecast else ["The dead-man switch is being armed."]
     forecasts_no_failover = second_line and not status["blocked"] and status["outlook"]["obstacles"]
     if forecasts_no_failover or dead_man["why"] in second_line:
         return []

@@ -96,6 +96,16 @@ def await_host_probes(obj: Context) -> Status:
     return _wait_at_most(obj, missing, FIRST_PROBE_S if obj.wait else 0.0)
 
 
+def await_checks(obj: Context) -> Status:
+    """Return the status once its verdict no longer depends on running checks, or at --timeout."""
+
+    def missing(status: Status) -> list[str]:
+        kinds = {problem["kind"] for problem in status.get("verdict", {}).get("problems", ())}
+        return ["the checks are running"] if kinds == {"starting"} else []
+
+    return _wait_at_most(obj, missing, obj.timeout_s)
+
+
 def print_verdict(obj: Context) -> None:
     """End a successful command with the verdict of a later probe. The exit status is unaffected."""
     ended_at = time.monotonic()  # noqa: TID251 - CLI timing

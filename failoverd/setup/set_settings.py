@@ -126,7 +126,8 @@ class Preview:
         remark = " (needs a restart)" if self.needs_restart(change.name) else ""
         if change.value is None and self.old.get(change.name) == self.new.get(change.name):
             remark += " (not changed by a reset of postgresql.auto.conf)"
-        return f"{change.name}: {old} -> {new}{remark}{self.warning(change.name)}"
+        values = f"stays {new}" if old == new and not is_hidden else f"{old} -> {new}"
+        return f"{change.name}: {values}{remark}{self.warning(change.name)}"
 
     def warning(self, name: str) -> str:
         """Return a remark about a valid value that would lock applications out, or ""."""

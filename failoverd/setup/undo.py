@@ -388,7 +388,8 @@ class _Undo:
             reason = f"it has not stopped. See: systemctl status {keeper_service.UNIT}"
         result = Result.KEPT if reason else Result.UNDONE
         if self._has_lasting_keeper:
-            click.echo(f"{result}  this machine: the keeper's process\n      {reason}".rstrip())
+            kept = f"{result}  this machine: the keeper's process\n      {reason}"
+            click.echo(kept if reason else "The keeper has stopped.")
         return result
 
     def run(self, plan: ConfirmedPlan) -> bool:

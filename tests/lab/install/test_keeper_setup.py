@@ -153,5 +153,5 @@ def test_rerun_starts_the_keepers_unit_and_undo_ends_it_without_making_commits_w
     site.wait_for_writes()
     with site.commits_flowing("the undo"):
         undo = monitor.failoverd("setup", "--undo", "--yes", timeout_s=200)
-    assert "undone  this machine: the keeper's process" in undo.stdout
+    assert "The keeper has stopped." in undo.stdout
     assert monitor.run(["pgrep", "-a", "-u", "failoverd"], check=False).stdout == ""

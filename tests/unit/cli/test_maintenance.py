@@ -6,8 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.state.events import OperatorPause
-from tests.support.builders import PAIR, PG2, gone, healthy, sender, streaming
+from failoverd.observability.status_document import readiness_document, status_document
+from tests.support import unblocking
+from tests.support.builders import PAIR, PG2, gone, healthy, sender, streaming, watching
 from tests.support.dead_man import armed
 from tests.support.strict_pair import FULL, StrictPair
 from tests.support.unblocking import run_command
@@ -65,3 +68,18 @@ def test_maintenance_asks_if_a_synchronous_primary_cannot_be_queried(is_synchron
     result = run_command(pair, ON, lambda: pair.sees(gone(), streaming()), answer="n")
     assert result.stdout.startswith("Warning: pg1 cannot be queried") is is_synchronous
     assert (PG2 in pair.machine.memory.maintenance) is not is_synchronous
+
+
+def test_maintenance_off_ends_with_the_verdict_of_the_checks(monkeypatch):
+    daemon = watching().told(OperatorPause("ann"))
+    checked_at = daemon.at + 8
+
+    def with_checks(*arguments):
+        checks = (Check(Verdict.PASS, "", name="lag"),) if daemon.at >= checked_at else ()
+        return status_document(*arguments, readiness=readiness_document(checks, (), 0.0))
+
+    monkeypatch.setattr(unblocking, "status_document", with_checks)
+    result = run_command(
+        daemon, ["maintenance", "off"], lambda: daemon.sees(healthy(), streaming())
+    )
+    assert result.stdout.endswith("All is well: pg1 is the primary.\n")

@@ -72,7 +72,7 @@ def test_switch_that_is_being_armed_raises_no_alarm():
         cluster.sees(primary(GateState.CLOSED), standby(GateState.CLOSED)).set_gates()
     lines = status_screen(cluster.status()).splitlines()
     assert lines[0].endswith("Protection against a lost host starts in a few seconds.")
-    assert "The dead-man switch is being armed." in lines
+    assert [line for line in lines if "dead-man switch" in line] == [lines[1]]
     assert cluster.metric("covered", fault="host_loss") == 0
 
 

@@ -26,3 +26,12 @@ def test_value_that_makes_commits_wait_gets_a_warning(assignment, setting, recei
     preview = Preview({}, {name: value}, {}, synchronous=setting, receivers=receivers)
     line = preview.describe(Change(name, value), Running("enum"))
     assert (warning in line, "WARNING" in line) == (True, bool(warning))
+
+
+@pytest.mark.parametrize(
+    ("old", "is_secret", "text"),
+    [("on", False, "stays on"), ("off", False, "off -> on"), ("off", True, "(hidden) -> (hidden)")],
+)
+def test_only_an_unchanged_value_is_said_to_stay(old, is_secret, text):
+    preview, change = Preview({"jit": old}, {"jit": "on"}, {}), Change("jit", "on", is_secret)
+    assert preview.describe(change, Running("bool")) == f"jit: {text}"

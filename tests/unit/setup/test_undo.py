@@ -163,7 +163,7 @@ def order(tmp_path):
 def test_undo_ends_only_its_own_keeper(tmp_path, order):
     make(tmp_path, config_step(tmp_path))
     result = undo(tmp_path)
-    assert "undone  this machine: the keeper's process" in result.output
+    assert "The keeper has stopped." in result.output
     assert (result.exit_code, order.exists()) == (0, False)
 
 
