@@ -40,12 +40,16 @@ AT_ONCE = 100
     help="Also list the checks that passed, and the worst-case outage for each kind of fault.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@click.option("--results-only", is_flag=True, hidden=True, help="Used by setup.")
 @click.pass_obj
-def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> None:
+def check(
+    obj: Context, *, direct: bool, everything: bool, as_json: bool, results_only: bool
+) -> None:
     """Check the configuration and whether a failover would work now. Changes nothing."""
     configuration = obj.configuration()
     echo = click.echo if not as_json else lambda _: None
-    echo(f"{obj.config}: valid, {len(configuration.clusters)} cluster(s)")
+    if not results_only:
+        echo(f"{obj.config}: valid, {len(configuration.clusters)} cluster(s)")
     obj.warn_of_pitfalls(configuration)
     if obj.wanted is not None and obj.wanted not in configuration.clusters:
         fail(f"unknown cluster {obj.wanted}")
@@ -59,7 +63,7 @@ def check(obj: Context, *, direct: bool, everything: bool, as_json: bool) -> Non
     def check_cluster(name: str) -> tuple[list[str], Readiness, str]:
         status = running.get(name)
         if status is not None and set(status["nodes"]) == set(configuration.clusters[name].nodes):
-            return _fresh_status(obj, name)
+            return _fresh_status(obj, name, names_source=not results_only)
         import asyncio
 
         from failoverd.cli.check_direct import check_without_daemon
@@ -100,7 +104,9 @@ def _verdict_of_checks(readiness: Readiness, *, is_unmonitored: bool = False) ->
     return f"No check fails{', but no daemon monitors this cluster' if is_unmonitored else ''}."
 
 
-def _fresh_status(obj: Context, name: str) -> tuple[list[str], Readiness, str]:
+def _fresh_status(
+    obj: Context, name: str, *, names_source: bool
+) -> tuple[list[str], Readiness, str]:
     """Have the daemon run all checks now. Return the opening lines, the results and the verdict."""
     http_status, document = ask(
         obj.daemon, "POST", f"/api/v1/clusters/{name}/check", timeout_s=CHECK_S
@@ -110,7 +116,7 @@ def _fresh_status(obj: Context, name: str) -> tuple[list[str], Readiness, str]:
     _, status = ask(obj.daemon, "GET", f"/api/v1/clusters/{name}")
     source = f"{name}: checked by the running daemon (use --direct to check from this host)"
     verdict, forecast = verdict_of(status, document)
-    return [source, *filter(None, [forecast])], document, verdict
+    return list(filter(None, [source if names_source else "", forecast])), document, verdict
 
 
 def verdict_of(status: Status, document: Readiness) -> tuple[str, str]:

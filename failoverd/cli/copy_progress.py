@@ -24,14 +24,16 @@ LINE_EVERY_S = 10.0
 """How often the progress is printed if the output is not a terminal."""
 
 
-def follow_copy(obj: Context, node: str, *, is_rebuild: bool = False) -> Status:
+def follow_copy(
+    obj: Context, node: str, *, is_rebuild: bool = False, verbose: bool = True
+) -> Status:
     """Show a node's progress while it is being made a standby, then return the cluster's status.
 
     Exit immediately with --no-wait, and with status 4 once --timeout has passed.
     """
     if not obj.wait:
         sys.exit(0)
-    began, display = time.monotonic(), _Display()  # noqa: TID251 - CLI timing
+    began, display = time.monotonic(), _Display(verbose=verbose)  # noqa: TID251 - CLI timing
     try:
         while True:
             status = obj.status_despite_restart(
@@ -66,10 +68,13 @@ def _poll_s(node: NodeStatus) -> float:
 class _Display:
     """Prints the progress of a base backup or rewind: one line per phase, and a progress bar.
 
-    On a terminal, the bar is redrawn in place.
+    On a terminal, the bar is redrawn in place. Unless `verbose`, a later phase is named only once
+    it has lasted for LINE_EVERY_S.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, verbose: bool) -> None:
+        self._verbose = verbose
+        self._phase, self._phase_since = "", 0.0
         self._redraws = sys.stdout.isatty()
         self._sentence = self._bar = ""
         self._printed_at = 0.0
@@ -80,17 +85,25 @@ class _Display:
             click.echo(visible(sentence))
         self._sentence = sentence
 
+    def _name_phase(self, sentence: str) -> None:
+        now = time.monotonic()  # noqa: TID251 - CLI timing
+        if sentence != self._phase:
+            self._phase, self._phase_since = sentence, now
+        is_first = self._sentence in ("", WAITING)
+        if self._verbose or is_first or now - self._phase_since >= LINE_EVERY_S:
+            self.say(sentence)
+
     def show(self, node: NodeStatus) -> None:
         progress, detail = node.get("progress"), node["job_detail"]
         if progress is None:
             if detail:
-                self.say(as_sentence(detail))
+                self._name_phase(as_sentence(detail))
             return
         # The sentence ends with the amounts in parentheses, which the bar shows instead.
         amounts = progress_suffix(progress["done_bytes"], progress["total_bytes"])
-        self.say(as_sentence(detail.removesuffix(amounts)))
+        self._name_phase(as_sentence(detail.removesuffix(amounts)))
         bar, now = progress_bar(progress), time.monotonic()  # noqa: TID251 - CLI timing
-        if self._redraws and bar != self._bar:
+        if self._redraws and bar != self._bar and (self._verbose or progress["done_bytes"]):
             click.echo(f"\r{bar.ljust(len(self._bar))}", nl=False)
             self._bar = bar
         elif (

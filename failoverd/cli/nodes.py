@@ -30,7 +30,7 @@ WAIT_S = 60.0
 SETTLE_S = 10.0
 """How long a verdict waits for the dead-man switch to be armed for a new set of nodes."""
 
-POLL_S, NOTICE_S = 0.1, 3.0
+POLL_S, NOTICE_S, QUIET_S = 0.1, 3.0, 10.0
 AGAIN = "Then run the same command again. It continues where it stopped."
 
 verbose_option = click.option(
@@ -101,7 +101,7 @@ class Link:
                     f"Gave up waiting: {awaited}. For the cause, see: failoverd check\n{AGAIN}",
                     code,
                 )
-            if waited_s > NOTICE_S and awaited != printed:
+            if waited_s > (NOTICE_S if self.verbose else QUIET_S) and awaited != printed:
                 printed = awaited
                 click.echo(as_sentence(f"Waiting, because {awaited}"))
             time.sleep(POLL_S)
@@ -112,7 +112,7 @@ class Link:
         start_rebuild(self.obj, node, source or self.source, max_rate_bytes=self.max_rate_bytes)
 
     def follow_copy(self, node: str) -> None:
-        click.echo(follow_rebuild(self.obj, node))
+        click.echo(follow_rebuild(self.obj, node, verbose=self.verbose))
 
     def settle(self) -> Status | None:
         """Return the status once the dead-man switch is no longer changing, or after SETTLE_S."""

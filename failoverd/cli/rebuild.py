@@ -57,12 +57,12 @@ def start_rebuild(
     obj.act("rebuild", body)
 
 
-def follow_rebuild(obj: Context, node: str) -> str:
+def follow_rebuild(obj: Context, node: str, *, verbose: bool = True) -> str:
     """Show the progress until the node streams, and return a sentence that describes the result.
 
     Exit with status 1 if the rebuild fails.
     """
-    result = follow_copy(obj, node, is_rebuild=True)["nodes"][node]["last_rebuild"]
+    result = follow_copy(obj, node, is_rebuild=True, verbose=verbose)["nodes"][node]["last_rebuild"]
     if result is None:
         fail(f"The rebuild of {node} has ended without a result. See: failoverd status")
     if not result["succeeded"]:

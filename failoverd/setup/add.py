@@ -335,7 +335,7 @@ def _check_host(addition: _Addition) -> tuple[requirements.Requirements, require
     if problems:
         lines = "".join(f"\n  - {problem}" for problem in problems)
         raise SetupError(f"{host} cannot become a standby, so nothing was changed:{lines}")
-    click.echo(f"Checked on {host}: the version, extensions, collations and free space.")
+    session.plan.detail(f"Checked on {host}: the version, extensions, collations and free space.")
     for warning in warnings:
         click.echo(f"WARNING: {host}: {warning}", err=True)
     return needs, empty

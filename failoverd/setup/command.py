@@ -114,6 +114,8 @@ class Wanted:
     """The port for load balancer health checks on each database host, if one was given."""
     keeper: bool | None = None
     """Whether to add the keeper, or None if no flag was given."""
+    is_second_pass: bool = False
+    """Whether this run has already shown the hosts, and now only offers the keeper."""
     unanswered: list[str] = field(default_factory=list)
     """The questions at which the input had ended. A terminal reports that only once."""
 
@@ -207,8 +209,8 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: AddHost, daemon:
         )
         if to_add and existing is None:
             wanted.say(
-                f"{they(to_add, 'runs', 'run')} no PostgreSQL server that belongs to this cluster."
-                f"\nOnce {servers[0].name} is set up, setup offers to create a standby there."
+                f"{they(to_add, 'runs', 'run')} no server of this cluster."
+                " Setup will offer to create a standby there."
             )
         if servers:
             refuse(servers, record.has_made)
@@ -248,12 +250,13 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: AddHost, daemon:
                 auto_recovery=False,
                 applications=None,
                 health_port=None,
+                is_second_pass=True,
             ),
             confirm,
             add,
             daemon,
         )
-    status = _run_check(record.local, wanted.file, managers)
+    status = _run_check(record.local, wanted, managers)
     if not (to_add or _has_service(record.local) or daemon.status()):
         click.echo(f"Start it: failoverd -c {shlex.quote(str(wanted.file))} run")
     return status
@@ -386,7 +389,7 @@ def _carry_out(
     for step in plan.carry_out(pending, shells):
         if wanted.verbose:
             wanted.say(step.report)
-    wanted.say(f"\nChanged {hosts_of(pending)}.")
+    wanted.say(f"Changed {hosts_of(pending)}.")
 
 
 def _mode_notes(wanted: Wanted, draft: Draft, servers: Sequence[Member]) -> Iterator[str]:
@@ -447,9 +450,11 @@ class _Inspection:
 
     def add(self, targets: Sequence[str]) -> list[Found]:
         """Inspect those SSH destinations that are new, and return all distinct hosts so far."""
-        for target in targets:
-            if target not in self._by_target:
-                self._by_target[target] = self._inspect(target)
+        new = [target for target in dict.fromkeys(targets) if target not in self._by_target]
+        if new and (self._wanted.verbose or not self._wanted.is_second_pass):
+            self._wanted.say(f"Inspecting {listed(new)} ...")
+        for target in new:
+            self._by_target[target] = self._inspect(target)
         return list(self._hosts)
 
     def at(self, address: str) -> Found:
@@ -460,7 +465,6 @@ class _Inspection:
         return self._by_target[address]
 
     def _inspect(self, target: str) -> Found:
-        self._wanted.say(f"Inspecting {target} ...")
         host = look_at(self._logins.to(target), self._roles)
         for earlier in self._hosts:
             if earlier.is_same_host(host):
@@ -989,7 +993,7 @@ def _has_service(local: Shell) -> bool:
     return local.run(script).status == 0
 
 
-def _run_check(local: Shell, file: Path, managers: Sequence[str]) -> int:
+def _run_check(local: Shell, wanted: Wanted, managers: Sequence[str]) -> int:
     """Run `failoverd check`, print its output and return its exit status.
 
     `managers` names the other failover managers because of which failoverd only observes.
@@ -997,7 +1001,8 @@ def _run_check(local: Shell, file: Path, managers: Sequence[str]) -> int:
     program = (
         [sys.argv[0]] if os.access(sys.argv[0], os.X_OK) else [sys.executable, "-m", "failoverd"]
     )
-    command = shlex.join([*program, "-c", str(file), "check"])
+    options = [] if wanted.verbose else ["--results-only"]
+    command = shlex.join([*program, "-c", str(wanted.file), "check", *options])
     result = local.run(command)
     if result.status != 0 and _has_service(local):
         # A daemon that has just started may not have probed the hosts yet.

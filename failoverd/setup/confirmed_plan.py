@@ -61,11 +61,15 @@ class ConfirmedPlan:
         if not (new or removals or before or after):
             return
         lines = ["", *map(wrapped, effect), *before] if effect or not before else [*before]
-        if self._listed:
+        if self._listed and (self._verbose or not effect):
             lines.append("These changes come in addition to the plan above.")
         if new:
             refuse_impossible([step for step in new if step not in later], shells)
-            lines += describe_plan(new, shells) if self._verbose else summarize_plan(new)
+            lines += (
+                describe_plan(new, shells)
+                if self._verbose
+                else summarize_plan(new, is_addition=bool(self._listed))
+            )
         lines += describe_removals(removals) if self._verbose else summarize_removals(removals)
         self.confirm("\n".join([*lines, *after]))
         self._listed |= {*map(_key, new), *((label(entry),) for entry in removals)}
@@ -79,8 +83,12 @@ class ConfirmedPlan:
         """Run the steps on all hosts at once. Raises SetupError."""
         self.propose(steps, shells)
         for step in carry_out_together(steps, shells, self._record):
-            if self._verbose:
-                click.echo(step.report)
+            self.detail(step.report)
+
+    def detail(self, text: str) -> None:
+        """Print a step that went as planned, if --verbose was given."""
+        if self._verbose:
+            click.echo(text)
 
     def report(self, undone: Undone) -> None:
         """Print the result of a removal. One that went as planned is shown only with --verbose."""

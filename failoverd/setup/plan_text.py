@@ -45,9 +45,9 @@ def describe_plan(pending: Sequence[Step], shells: Mapping[str, Shell]) -> Itera
     yield ""
 
 
-def summarize_plan(pending: Sequence[Step]) -> Iterator[str]:
+def summarize_plan(pending: Sequence[Step], *, is_addition: bool = False) -> Iterator[str]:
     """Yield a short plan: routine steps are only named, and every other step is given in full."""
-    yield f"To be changed {_SEE_VERBOSE}:"
+    yield "To be changed as well:" if is_addition else f"To be changed {_SEE_VERBOSE}:"
     yield from _summary_items((step.node, step.summary) for step in pending if step.summary)
     in_full = hosts_by_text((step.node, step.description) for step in pending if not step.summary)
     yield from (_item(wrapped(f"{hosts}: {text}", WIDTH - 6)) for text, hosts in in_full.items())

@@ -62,6 +62,8 @@ def test_printed_configuration_follows_switchovers_and_changes_of_nodes(lab):
 
     output = answer(operator, "setup pg1 pg2", BALANCER, *[YES] * 5)
     assert_plans(output, 12, 12, 12)
+    assert not re.search("Checked on|: valid|checked by", output)
+    assert output.count("Inspecting") == 2
     assert output.splitlines()[-1] == "main: All is well: pg1 is the primary."
     (configuration,) = re.findall(r"(?m)^listen main\n(?:    .*\n)+", output)
     run_haproxy(operator, proxy, configuration)
