@@ -219,10 +219,12 @@ def _last_failover(status: Status, now: WallTime) -> str:
 
 def account(incident: IncidentSummary) -> str:
     """Describe a successful failover: its cause, the new primary, the outage and the loss."""
-    took = outage_text(incident)
+    took = f" in {outage_text(incident)}"
     if incident.get("outage_open"):
-        took = f"{_seconds(incident['outage_s'] or 0.0)} (commits then hung)"
-    took_over = f"{incident['new_primary']} took over in {took}"
+        took = f" in {_seconds(incident['outage_s'] or 0.0)} (commits then hung)"
+    elif incident["trigger"] == "switchover" and incident.get("outage_max_s", 0.0) is None:
+        took = ""  # Some clients have not been redirected yet.
+    took_over = f"{incident['new_primary']} took over{took}"
     if kept_bytes := incident.get("keeper_bytes"):
         took_over += f" with {size(kept_bytes)} of WAL from the keeper"
     exceptions = incident.get("not_replicated")

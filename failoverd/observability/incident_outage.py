@@ -146,7 +146,8 @@ def _end_of_failover(records: TimedEntries) -> _Moment:
     resumed = [at for at, entry in records if entry.answer == COMMITS_RESUMED]
     ended = max([confirmed_at, *redirected.values(), *resumed])
     targets = {entry.target for _, entry in records if entry.target and not entry.adopted}
-    if confirmed.trigger is Trigger.SWITCHOVER and targets - redirected.keys():
+    still_hangs = confirmed.commits_hang and not resumed
+    if confirmed.trigger is Trigger.SWITCHOVER and targets - redirected.keys() and not still_hangs:
         return _Moment(ended, earliest, None, is_observed=False)  # Some clients still wait.
     if confirmed.commits_hang:
         return _Moment(ended, confirmed_at, ended if resumed else None, is_observed=True)

@@ -362,6 +362,7 @@ def test_outage_of_a_switchover_includes_the_pause_and_the_redirect():
     cluster.answered(CloseTarget, TargetClosed(WORDS)).at += 1
     cluster.promotes_pg2(control_state=ControlState.SHUT_DOWN, shutdown_checkpoint=Lsn(HERE - 100))
     assert "at most" not in outage_text(summary_of(cluster)) + cluster.journal[-1][1].entry.sentence
+    assert account(summary_of(cluster)).startswith("pg2 took over, and")
     cluster.at += 0.5
     cluster.answered(Redirect, Redirected(WORDS))
     assert outage_text(summary_of(cluster)) == "at most 3.5 s"
