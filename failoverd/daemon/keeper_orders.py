@@ -52,7 +52,6 @@ def order_for_process(
         keep_from=None if order.keep_from is None else order.keep_from.bytes,
         standbys=tuple(filter(None, standbys)),
         lease=order.lease,
-        upgraded_from=order.upgraded_from,
         lease_login=_monitoring_login(nodes[order.node], order) if order.lease else None,
     )
 

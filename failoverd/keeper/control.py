@@ -52,8 +52,6 @@ class Order:
     lease: str = ""
     """The ID of the primary's lease, which the keeper extends while no daemon runs."""
     lease_login: Source | None = None
-    upgraded_from: str | None = None
-    """The system identifier before a major upgrade. That WAL is deleted instead of set aside."""
 
 
 def _known(kind: Any, fields: dict[str, Any]) -> dict[str, Any]:

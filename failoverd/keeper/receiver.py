@@ -164,7 +164,7 @@ class Keeper:
         elif fork := store.layout.fork_from(server.layout):
             store.follow_timeline(server.layout, fork)
         elif store.layout != server.layout or store.end > server.flushed:
-            store.abandon(keeps_wal=store.layout.system_identifier != self._order.upgraded_from)
+            store.abandon()
         if store.layout is None or store.name != old_name:
             return False
         if keep_from is not None and server.layout.segment_of(needed_from) > store.end:

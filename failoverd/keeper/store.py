@@ -221,10 +221,10 @@ class Store:
             self.directory.extend(held[-1], self.layout.segment_bytes)
         self.directory.sync()
 
-    def abandon(self, *, keeps_wal: bool = True) -> None:
-        """Give up the name and the stored WAL, which the primary lacks. Kept WAL is set aside."""
+    def abandon(self) -> None:
+        """Set the stored WAL aside and give up the name, because the primary lacks that WAL."""
         self._give_up_name()
-        self.directory.move_aside(self._held() if keeps_wal else ())
+        self.directory.move_aside(self._held())
         self.directory.remove([*self.directory.segments, IDENTITY])
         self.layout = self._identity = None
 

@@ -179,11 +179,11 @@ def admit_restored_primary(machine: Machine, now: Now, policy: Policy) -> Machin
         forked = {**{node: why for node in doubtful if node != report.name}, **memory.forked}
         slots = {s.name: s for s in (*(restore.slots if restore else ()), *memory.slots_owed)}
         memory = replace(memory, forked=forked, keep_from=None, slots_owed=tuple(slots.values()))
-        machine = replace(machine, memory=memory, is_giving_up_wal=policy.keeper)
-        machine = _with_copies(machine, policy)
+        machine = _with_copies(replace(machine, memory=memory), policy)
     if hold is not None:
         hold = PrimaryHold(hold.node, hold.purpose, HoldPhase.ADMITTING, now.monotonic)
     machine = replace(machine.with_losses_to_measure(()), hold=hold, frozen={}, synchronous=None)
+    machine = replace(machine, is_giving_up_wal=policy.keeper)
     machine = adopt_primary(machine, report.name, now.monotonic)
     is_upgrade = hold is not None and hold.purpose is HoldPurpose.UPGRADE
     is_new = machine.memory.system_identifier != memory.system_identifier

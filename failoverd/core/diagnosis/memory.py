@@ -334,10 +334,8 @@ class Memory:
         factory=dict[NodeName, Installation], added=True
     )
     """Where each server is installed. This is remembered because a dead server cannot be asked."""
-    upgraded_from: SystemIdentifier | None = stored(None, added=True)
-    """The system identifier before the last major upgrade."""
     not_upgraded: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
-    """The standbys that have not streamed since that upgrade."""
+    """The standbys that have not streamed since the last major upgrade."""
     abandoned_upgrades: frozenset[NodeName] = stored(frozenset[NodeName](), added=True)
     """The nodes that were replaced during their upgrade, and have not been copied since."""
     moved: Mapping[NodeName, Installation] = stored(

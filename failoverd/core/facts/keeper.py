@@ -129,8 +129,6 @@ class KeeperOrder:
     """
     lease: str = ""
     """The ID of that server's lease, if the daemon renews it."""
-    upgraded_from: SystemIdentifier | None = None
-    """The cluster that the server was upgraded from, whose WAL is no longer needed."""
 
 
 def advance_keep_from(keep_from: int, groups: Iterable[Iterable[int]]) -> int:

@@ -82,7 +82,8 @@ def update_given_up_wal(machine: Machine) -> Machine:
         return machine
     if machine.incident or machine.memory.restore:  # The operator has not chosen that loss.
         return replace(machine, is_giving_up_wal=False)
-    is_aligned = keeper.wal is not None and keeper.wal.timeline == machine.memory.timeline
+    wal, history = keeper.wal, (machine.memory.system_identifier, machine.memory.timeline)
+    is_aligned = wal is not None and (wal.system_identifier, wal.timeline) == history
     follows = is_aligned and keeper.state is KeeperState.STREAMING
     return replace(machine, given_up_wal=frozenset(keeper.set_aside), is_giving_up_wal=not follows)
 

@@ -63,9 +63,7 @@ def keeper_order(machine: Machine) -> KeeperOrder | None:
         return None
     arming = arming_to_renew(machine)
     lease = (arming.name or arming.marker) if arming is not None and arming.node == node else ""
-    return KeeperOrder(
-        node, memory.system_identifier, timeline, keep_from, lease, memory.upgraded_from
-    )
+    return KeeperOrder(node, memory.system_identifier, timeline, keep_from, lease)
 
 
 def keeps_last_order(machine: Machine) -> bool:

@@ -342,7 +342,7 @@ def journal_entry(
         commits_hang=confirmed.sync_blocked if confirmed else lacks_synchronous_standbys(after),
     )
     old, new = before.memory.primary, after.memory.primary or after.only_writer
-    if after.memory.upgraded_from not in (None, before.memory.upgraded_from):
+    if before.is_upgrading and before.memory.system_identifier != after.memory.system_identifier:
         entry = replace(entry, upgraded_to=after.memory.version // 10_000)
     has_changed = new != old or entry.upgraded_to or _is_restore_news(before, after)
     if old and new and has_changed and not succeeded:

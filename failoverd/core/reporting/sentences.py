@@ -448,7 +448,6 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "application_names": "a standby's application_name",
     "maintenance": "which nodes are in maintenance",
     "installations": "the servers' directories",
-    "upgraded_from": "the system identifier before a major upgrade",
     "not_upgraded": "which standbys lack the new major version",
     "abandoned_upgrades": "which node was replaced during its upgrade",
     "moved": "that a server's data directory has changed",

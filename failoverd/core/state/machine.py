@@ -225,7 +225,7 @@ class Machine:
     keeper_frozen: KeptWal | None = stored(None, added=True)
     """The keeper's WAL, read after the old primary was last fenced in the current failover."""
     given_up_wal: frozenset[str] = stored(frozenset[str](), added=True)
-    """The keeper's directories of set-aside WAL that an operator has given up with `adopt`."""
+    """The keeper's directories of set-aside WAL from before an adopted restore or upgrade."""
     is_giving_up_wal: bool = stored(False, added=True)
     """Whether the keeper has yet to follow that adopted primary, and so to set its WAL aside."""
     relaxed: Relaxation | None = stored(None, added=True)
@@ -919,8 +919,7 @@ def adopt_primary(machine: Machine, name: NodeName, since: Instant) -> Machine:
             other_managers=previous.other_managers,
         )
         if machine.is_upgrading:
-            old, standbys = machine.memory.system_identifier, machine.view.nodes.keys() - {name}
-            previous = replace(previous, upgraded_from=old, not_upgraded=frozenset(standbys))
+            previous = replace(previous, not_upgraded=frozenset(machine.view.nodes) - {name})
         machine = replace(machine, memory=previous, jobs={})
     memory = replace(previous, system_identifier=server.system_identifier, version=server.version)
     return with_primary(replace(machine, memory=memory), name, server.timeline, since)

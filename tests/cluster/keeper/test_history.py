@@ -139,14 +139,12 @@ async def test_record_that_the_primary_lost_in_a_crash_is_skipped(primary, keepe
     await keeper.assert_holds(primary, begin)
 
 
-@pytest.mark.parametrize("is_upgrade", [False, True])
-async def test_wal_of_another_cluster_is_deleted_only_after_an_upgrade(
-    primary, keeper, installation, work_dir, running, is_upgrade
+async def test_wal_of_another_cluster_is_set_aside(
+    primary, keeper, installation, work_dir, running
 ):
     name = await keeper.follow(primary)
     successor = running(servers.start_primary(installation, work_dir, "pg2"))
-    old = source_of(primary).system_identifier if is_upgrade else "42"
 
-    assert await keeper.follow(successor, upgraded_from=old) != name
+    assert await keeper.follow(successor) != name
 
-    assert bool(keeper.set_aside()) is not is_upgrade
+    assert keeper.set_aside()

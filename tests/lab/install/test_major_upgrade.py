@@ -114,7 +114,8 @@ def assert_upgraded(site: FailoverdSite) -> None:
     site.wait_until_protected()
     site.assert_nothing_lost()
     assert not (site.monitor.etc / "unfinished.json").exists()
-    assert not site.has_keeper or site.status()["keeper"]["set_aside"] == []
+    assert not site.has_keeper or site.status()["keeper"]["set_aside"]
+    assert "set_aside" not in [p["subject"] for p in site.status()["verdict"]["problems"]]
     for server in site.servers:
         assert server.sql(HAS_NEW_PRIVILEGE) == "t"
         assert server.sql("show server_version").startswith("17")

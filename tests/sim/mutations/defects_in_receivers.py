@@ -38,7 +38,7 @@ RECEIVERS = of(
         "    return min(slowest, default=keep_from)\n", "    return keep_from\n",
      "Without the daemon, the keeper releases no WAL."),
     ("keeper-without-lease",
-        "timeline, keep_from, lease,", 'timeline, keep_from, "",',
+        "timeline, keep_from, lease)", 'timeline, keep_from, "")',
      "After a crash of the daemon, the switch stops a primary whose commits the keeper acknowledges."),
     ("keeper-is-no-receiver",
         "    total = len(promised) + len(unknown)\n",

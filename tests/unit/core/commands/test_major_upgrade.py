@@ -6,13 +6,13 @@ from failoverd.cli.status import status_screen
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.diagnosis.memory import changed_identity, observe
 from failoverd.core.facts.cluster import ClusterView, Installation
-from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.state import events
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.observability.status_document import status_document
 from tests.support.builders import HERE, PAIR, PG1, PG2, cut_off, dead, healthy, streaming, watching
 from tests.support.on_call import Watched
+from tests.support.strict_pair import StrictPair, keeper
 from tests.support.unblocking import Cluster
 
 POLICY = replace(PAIR, can_rejoin=True)
@@ -47,12 +47,16 @@ def test_status_advises_only_setup_until_the_standby_streams():
     )
 
 
-def test_keeper_may_delete_the_old_wal_only_after_an_announced_upgrade():
-    daemon = upgraded()
-    old = daemon.machine.memory.system_identifier
-    assert keeper_order(polls(daemon.told(ADMIT), UPGRADED, cut_off()).machine).upgraded_from == old
-    daemon = polls(watching(POLICY), UPGRADED, cut_off()).told(ADMIT)
-    assert keeper_order(polls(daemon, UPGRADED, cut_off()).machine).upgraded_from is None
+def test_old_wal_of_the_keeper_is_given_up_only_by_an_announced_upgrade():
+    for is_announced in (True, False):
+        pair = StrictPair().runs()
+        polls(pair.told(UPGRADE) if is_announced else pair, UPGRADED, cut_off()).told(ADMIT)
+        pair.runs(system_identifier="42", has_standby=False)
+        report = replace(
+            keeper(set_aside=("/old",)), wal=replace(keeper().wal, system_identifier="42")
+        )
+        pair.runs(3, report, system_identifier="42", has_standby=False)
+        assert ("The keeper has WAL" in pair.screen) is not is_announced
 
 
 def test_directory_of_another_cluster_is_reported_as_changed_except_during_an_upgrade():
