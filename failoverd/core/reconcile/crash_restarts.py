@@ -231,14 +231,17 @@ def _track_restart(
 def _track_request(
     restart: ServerRestart, machine: Machine, node: NodeName, now: Now, policy: Policy
 ) -> ServerRestart:
-    """Withdraw a restart request that has not been sent yet, if it is no longer safe or wanted."""
+    """Withdraw a restart request that has not been sent yet, if it is unsafe, unwanted or late."""
     armed = machine.dead_man is not None and machine.dead_man.node == node
     is_held_back = armed or not _state_allows(machine, node)
     if restart.request is not None and not is_held_back:
         return restart
     why = why_not_restart(machine, node, policy)
     if restart.request is not None and _state_allows(machine, node) and not why:
-        return restart
+        if now.monotonic - restart.since < policy.limits.start_s:
+            return restart
+        overdue = replace(restart, request=None, since=now.monotonic)
+        return _after_refused_start(overdue, "its dead-man switch could not be disarmed", now)
     withdrawn = replace(restart, request=None, since=now.monotonic)
     return replace(
         _after_refused_start(withdrawn, why or "the start was interrupted", now), retry_at=None

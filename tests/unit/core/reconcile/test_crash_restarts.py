@@ -326,6 +326,14 @@ def test_slow_host_is_replaced_once_its_restart_has_timed_out():
     assert isinstance(cluster.wakes(0).state, Fencing)
 
 
+def test_primary_whose_switch_cannot_be_disarmed_is_replaced_after_the_start_limit():
+    cluster = crash(in_cooldown(UNATTENDED))
+    for _ in range(int(UNATTENDED.limits.start_s)):
+        assert (type(cluster.state), restarted_nodes(cluster)) == (Suspect, [])
+        cluster.sees(down_primary(), detached_standby())
+    assert isinstance(crash(cluster).state, Fencing)
+
+
 def test_lost_host_during_the_cooldown_is_replaced_only_with_prefer_restart():
     assert isinstance(in_cooldown(UNATTENDED).loses_primary_host().state, Fencing)
     strict = in_cooldown(replace(UNATTENDED, cooldown_mode=CooldownMode.STRICT))
