@@ -12,6 +12,7 @@ from failoverd.core.state.events import Trigger
 from failoverd.core.state.results import ANSWERS
 from failoverd.core.state.states import StateName
 from failoverd.journal.records import COMMITS_RESUMED, TimedEntries
+from failoverd.observability.end_to_end_report import is_result
 from failoverd.observability.incident_records import adoption_of, decision_record
 
 
@@ -145,7 +146,7 @@ def _end_of_failover(records: TimedEntries) -> _Moment:
     }
     resumed = [at for at, entry in records if entry.answer == COMMITS_RESUMED]
     ended = max([confirmed_at, *redirected.values(), *resumed])
-    targets = {entry.target for _, entry in records if entry.target and not entry.adopted}
+    targets = {e.target for _, e in records if e.target and not (e.adopted or is_result(e))}
     still_hangs = confirmed.commits_hang and not resumed
     if confirmed.trigger is Trigger.SWITCHOVER and targets - redirected.keys() and not still_hangs:
         return _Moment(ended, earliest, None, is_observed=False)  # Some clients still wait.

@@ -10,6 +10,7 @@ from failoverd.core.facts.cluster import CommandRun, ControlState, GateState, Ls
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.policy import TargetPolicy
+from failoverd.core.readiness.end_to_end import HANDOVER_ANSWERS, Duty, Reach
 from failoverd.core.reporting.journal_entry import ADOPTED
 from failoverd.core.state.effects import Checkpoint, CloseTarget, Fence, Redirect, Unfence, Unguard
 from failoverd.core.state.events import (
@@ -366,7 +367,11 @@ def test_outage_of_a_switchover_includes_the_pause_and_the_redirect():
     cluster.at += 0.5
     cluster.answered(Redirect, Redirected(WORDS))
     assert outage_text(summary_of(cluster)) == "at most 3.5 s"
-    assert "unavailable for at most 3.5 s" in cluster.journal[-1][1].entry.sentence
+    number, last = cluster.journal[-1]
+    assert "unavailable for at most 3.5 s" in last.entry.sentence
+    duty = replace(last.entry, target=min(Duty), answer=HANDOVER_ANSWERS[Reach.FAILED])
+    cluster.journal.append((number, replace(last, entry=duty)))
+    assert outage_text(summary_of(cluster)) == "at most 3.5 s"
 
 
 async def test_major_upgrade_is_listed_and_has_a_report(tmp_path):
