@@ -24,7 +24,7 @@ from failoverd.observability.documents import IncidentSummary, IncidentWithTimel
 from failoverd.observability.end_to_end_report import is_result
 from failoverd.observability.headline import WELL
 from failoverd.observability.incident_records import Number
-from failoverd.observability.incident_summary import summary
+from failoverd.observability.incident_summary import FALSE_ALARM, summary
 
 KEPT_REPORTS = 200
 
@@ -48,6 +48,8 @@ class IncidentReader:
             report.line(cluster, epoch, self.records_of(cluster, epoch))
             for epoch in self._reader.incidents(cluster)
         ]
+        # Work after `adopt` or `fence` has an epoch too, although nothing was suspected.
+        begun = [incident for incident in begun if incident["outcome"] != FALSE_ALARM]
         suspicions = [
             report.line(cluster, f"s{doubt.number}", doubt.told)
             for doubt in self._reader.doubts(cluster)

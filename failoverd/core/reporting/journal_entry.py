@@ -98,6 +98,8 @@ def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Ep
             effect=effects.MeasureDivergence(node=node), result=results.DivergenceMeasured()
         ):
             job = after.jobs.get(node)
+            if job is not None and job.job is not Job.QUARANTINED and node in after.memory.forked:
+                job = None  # A restore has caused this divergence, not the last failover.
             return after.split_brain or (job.epoch if job is not None else None) or None
         case events.Replied(
             effect=effects.Repoint(epoch=epoch, attempt=attempt)

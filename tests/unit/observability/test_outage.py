@@ -400,3 +400,9 @@ async def test_restore_during_a_failover_is_listed_if_that_is_undone(is_undone, 
     (row,) = Incidents(journal).listed("main")
     journal.close()
     assert history_row(row)[1].startswith("pg1 was restored" if is_undone else "in progress")
+
+
+async def test_epoch_without_a_suspicion_is_no_false_alarm(tmp_path):
+    cluster = reported(NO_RESTARTS)
+    cluster.journal.append((1, cluster.journal[-1][1]))
+    assert await history_of(cluster, tmp_path) == []

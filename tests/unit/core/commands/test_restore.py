@@ -139,6 +139,10 @@ def test_adopt_copies_the_standby_and_admits_applications_even_after_a_restart()
     copy = replace(daemon.asked(effects.Rejoin)[0], epoch=Epoch(1))
     copied = events.Replied(effect=copy, result=results.Rejoined(WORDS), visit=0)
     assert incident_of_step(daemon.machine, copied, daemon.machine) is None
+    machine = daemon.machine.with_job(PG2, NodeJob(Job.REJOINING, Epoch(1)))
+    (measure,) = (e for e in daemon.last.effects if isinstance(e, effects.MeasureDivergence))
+    measured = events.Replied(0, measure, results.DivergenceMeasured(None, WORDS))
+    assert incident_of_step(machine, measured, machine) is None
 
 
 def test_strict_admits_applications_only_once_commits_wait():
