@@ -219,9 +219,9 @@ bench-unattended: .venv/ready ## measure the 13 unattended scenarios, against Pa
 bench-sites: .venv/ready ## measure what a remote standby adds to a local failover; updates docs/performance.md (root)
 	$(BIN)/python -m bench.sites --trials $(or $(TRIALS),7) --write $(PAGE)
 
-bench-storms: .venv/ready ## seconds without a write under overlapping faults, against Patroni; resumable; updates docs/performance.md (root; SEEDS=20, FIRST, LABS=4)
-	$(BIN)/python -m bench.storms --seeds $(or $(SEEDS),20) --first $(or $(FIRST),1) --labs $(or $(LABS),4) \
-	  --write $(PAGE)
+bench-storms: .venv/ready ## seconds without a write under overlapping faults, against Patroni; resumable; updates docs/performance.md (root; SEEDS=20, FIRST="1 501", LABS=4)
+	$(BIN)/python -m bench.storms --seeds $(or $(SEEDS),20) --first $(or $(FIRST),1 501) --labs $(or $(LABS),4) \
+	  --write $(PAGE) $(if $(DIRECTORY),--directory $(DIRECTORY))
 
 bench-production: .venv/ready ## outages and rejoins of a large, busy cluster, against Patroni; resumable; updates docs/performance.md (root; 12 GB of memory)
 	$(BIN)/python -m bench.production --trials $(or $(TRIALS),5) --write $(PAGE)

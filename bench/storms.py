@@ -1,6 +1,6 @@
 """Measures the seconds without a write in storms of overlapping faults, for failoverd and Patroni.
 
-    python -m bench.storms [--seeds 20] [--first 1] [--labs 4] [--write FILE]
+    python -m bench.storms [--seeds 20] [--first 1 501] [--labs 4] [--write FILE]
     python -m bench.storms --seeds 100 --first 101 --mix --without-patroni
     python -m bench.storms --seeds 50 --keeper
     python -m bench.storms --sites
@@ -17,6 +17,9 @@ directory is named after failoverd's source code, so a change to the code starts
 bench/storm_causes.py attributes each second without a write to a cause. That is computed from the
 storm's facts.json whenever the command runs, also for the storms of an earlier run.
 
+Each series of seeds is summed up separately. failoverd was tuned on seeds 1 to 40, so keep those
+from 501 for measurements.
+
 No setting is shortened. A cluster is reused for another storm if all its nodes stream again.
 `failoverd ack` is run between two storms, so that none inherits a cooldown or a used-up
 max_per_day. After a failover that lost commits, the verdict takes the 60 s of rejoin_delay.
@@ -30,6 +33,7 @@ bench/keeper_trial.py describes --waits, which plays keeper storms. It also sets
 from __future__ import annotations
 
 import argparse
+import compileall
 import contextlib
 import hashlib
 import json
@@ -257,7 +261,7 @@ def run_storms(storms: Sequence[Storm], labs: int) -> None:
 
 
 PAGE_COLUMNS = {
-    0: "tool", 1: "storms", 2: "seconds down", 4: "recovered", 5: "two primaries",
+    0: "tool", 7: "seeds", 2: "seconds down", 4: "recovered", 5: "two primaries",
     6: "lost commits",
 }  # fmt: skip
 
@@ -273,8 +277,8 @@ def summary(outcomes: Mapping[Storm, Outcome], tools: Sequence[str], labs: int) 
         return "No seed was completed."
     lines = [
         "| tool | storms | seconds without a write | seconds with a write | all nodes streamed"
-        " again | two primaries | lost commits |",
-        "|---|---|---|---|---|---|---|",
+        " again | two primaries | lost commits | seeds |",
+        "|---|---|---|---|---|---|---|---|",
     ]
     down_s = {}
     for tool in tools:
@@ -288,6 +292,7 @@ def summary(outcomes: Mapping[Storm, Outcome], tools: Sequence[str], labs: int) 
             sum(outcome.streaming_after_s is not None for outcome in results),
             sum(outcome.stale > 0 for outcome in results),
             sum(outcome.lost or 0 for outcome in results),
+            f"{min(seeds)}-{max(seeds)}",
         )
         lines.append(f"| {' | '.join(map(str, cells))} |")
     lines.append("")
@@ -295,10 +300,7 @@ def summary(outcomes: Mapping[Storm, Outcome], tools: Sequence[str], labs: int) 
         ratio = down_s[FAILOVERD] / down_s[PATRONI]
         lines.append(f"failoverd's seconds without a write are {ratio:.2f} of Patroni's.")
     layouts = ", ".join(sorted({storm.cluster.layout for storm in outcomes}))
-    lines.append(
-        f"Seeds: {min(seeds)} to {max(seeds)}. Clusters: {layouts}."
-        f" Labs running at once: {labs}, on {os.cpu_count()} cores."
-    )
+    lines.append(f"Clusters: {layouts}. Labs running at once: {labs}, on {os.cpu_count()} cores.")
     return "\n".join(lines)
 
 
@@ -372,8 +374,10 @@ def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--seeds", type=int, default=20, help="how many seeds to play")
-    parser.add_argument("--first", type=int, default=1, help="the first seed")
+    parser.add_argument("--seeds", type=int, default=20, help="how many seeds a series has")
+    parser.add_argument(
+        "--first", type=int, nargs="+", default=[1], help="the first seed of each series"
+    )
     parser.add_argument("--labs", type=int, default=4, help="how many storms run at once")
     parser.add_argument("--without-patroni", action="store_true")
     parser.add_argument("--standbys", type=int, choices=(1, 2), default=1)
@@ -420,6 +424,7 @@ def main() -> int:
     layouts = MIX if options.mix else [(options.standbys, options.synchronous)]
     layouts = [(1, True), (3, True)] if options.sites else layouts
     cluster_of = harsh_cluster if options.harsh else keeper_cluster if options.waits else None
+    series = [range(first, first + options.seeds) for first in options.first]
     storms = [
         Storm(
             seed,
@@ -428,24 +433,30 @@ def main() -> int:
             else Cluster(tool, *layouts[seed % len(layouts)], options.keeper, options.sites),
             directory,
         )
-        for seed in range(options.first, options.first + options.seeds)
+        for seed in sorted(set().union(*series))
         for tool in tools
     ]
     print(f"Results and logs: {directory}", flush=True)
     for storm in storms:
         if outcome := storm.saved_outcome():
             print(f"{storm.describe(outcome)} (earlier run)", flush=True)
+    # An installation is precompiled. Lab hosts would compile the daemon again at each start.
+    compileall.compile_dir(CHECKOUT / "failoverd", quiet=1)
     with contextlib.suppress(KeyboardInterrupt):
         run_storms([storm for storm in storms if not storm.saved_outcome()], options.labs)
     outcomes = {storm: outcome for storm in storms if (outcome := storm.saved_outcome())}
     summarize = harsh_summary if options.harsh else keeper_summary if options.waits else None
-    text = summarize(outcomes) if summarize else summary(outcomes, tools, options.labs)
-    print(text if summarize else f"{text}\n\n{causes_summary(outcomes, tools)}")
+    page_lines: list[str] = []
+    for seeds in series:
+        played = {storm: outcome for storm, outcome in outcomes.items() if storm.seed in seeds}
+        text = summarize(played) if summarize else summary(played, tools, options.labs)
+        print(text if summarize else f"\n{text}\n\n{causes_summary(played, tools)}")
+        page_lines += text.splitlines()[2 if page_lines else 0 :]  # The page has one header.
     if missing := len(storms) - len(outcomes):
         print(f"Storms without a result: {missing}. Repeat the command to play them.")
         return 1
     if options.write is not None:
-        write(options.write, medians([text], PAGE_COLUMNS), "storms")
+        write(options.write, medians(page_lines, PAGE_COLUMNS), "storms")
     ours = [storm for storm in storms if storm.cluster.tool == FAILOVERD]
     return int(any(storm.has_failed(outcomes[storm]) for storm in ours))
 
