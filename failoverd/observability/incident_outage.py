@@ -58,6 +58,8 @@ def outage(records: TimedEntries) -> OutageLength:
     start = _start(records, at, entry.last_worked_s_ago, entry.failed_s_ago or 0.0)
     last_failed = at - (entry.last_failed_s_ago or 0.0)
     end = _Moment(at, last_failed, None if entry.commits_hang else at, not entry.outage_has_gap)
+    if entry.down_s_ago is not None:
+        start = start._replace(latest=at - min(entry.down_s_ago, entry.failed_s_ago or 0.0))
     if not entry.restarts and all(e.diagnosis not in _SEEN_DOWN for _, e in records):
         # A primary that was only unreachable may have served other clients all the time.
         start = start._replace(latest=at, is_observed=False)
@@ -116,7 +118,7 @@ def _start_of_failover(records: TimedEntries) -> _Moment:
     if len(fences) > 1:  # Its peers may have let it start between two fences.
         served_until = fenced_at
     elif decided.diagnosis in _SERVES_NO_CLIENT:
-        served_until = 0.0
+        served_until = 0.0 if decided.down_s_ago is None else decided_at - decided.down_s_ago
     elif decided.diagnosis == Diagnosis.STOPPED:  # Sessions keep committing in a smart shutdown.
         served_until = decided_at
     else:  # It may have served other clients until it was fenced.

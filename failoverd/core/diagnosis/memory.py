@@ -256,6 +256,12 @@ class Outage:
     """The number of the last failover that was attempted during the outage, or 0."""
     hangs_since: Instant | None = None
     """Since when commits have been hanging, if the primary has not failed yet."""
+    was_unseen: bool = stored(False, added=True)
+    """Whether failoverd lost sight of the primary since it last saw it working or failing."""
+    is_only_unreachable: bool = stored(False, added=True)
+    """Whether the primary has not been seen down yet, so that it may still serve some clients."""
+    down_by: Instant | None = stored(None, added=True, timer=None)
+    """When the primary was first seen down, if it was only unreachable before."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,13 @@ first that failed. Both times are kept. They are only reported, and affect no de
 
 from __future__ import annotations
 
-from failoverd.core.diagnosis.diagnosis import FINE, GONE, Diagnosis, waits_without_receiver
+from failoverd.core.diagnosis.diagnosis import (
+    FINE,
+    GONE,
+    Diagnosis,
+    waits_without_receiver,
+    was_stopped_by_switch,
+)
 from failoverd.core.diagnosis.memory import Memory, Outage
 from failoverd.core.facts.cluster import Instant, NodeReport
 from failoverd.core.policy import Policy
@@ -16,6 +22,9 @@ CANNOT_WRITE = GONE | {Diagnosis.RECOVERING, Diagnosis.UNWRITABLE}
 """Diagnoses in which the primary accepts no writes."""
 
 _FELL_SILENT = frozenset({Diagnosis.CRASHED, Diagnosis.HUNG, Diagnosis.UNREACHABLE})
+
+_OUT_OF_SIGHT = frozenset({Diagnosis.BLIND, Diagnosis.PARTITIONED})
+"""Diagnoses in which a failed probe says nothing about the clients."""
 
 
 def accepts_no_writes(diagnosis: Diagnosis | None, memory: Memory) -> bool:
@@ -47,7 +56,26 @@ def track_outage(
     if not accepts_no_writes(diagnosis, memory):
         if diagnosis is Diagnosis.BUSY and waits_without_receiver(primary):
             return _hang_on_full_server(before, primary.began_at, policy)
-        return known or Outage(before.primary_lsn_at)
+        outage = known or Outage(before.primary_lsn_at)
+        return _out_of_sight(outage, primary, policy) if diagnosis in _OUT_OF_SIGHT else outage
+    outage = _while_failing(before, memory, primary, diagnosis, policy)
+    is_unreachable = diagnosis is Diagnosis.UNREACHABLE
+    if known is None or known.failed_by is None or known.was_unseen:
+        return replace(outage, is_only_unreachable=is_unreachable)
+    if known.is_only_unreachable and not is_unreachable:
+        # A switch that has fired shows that the primary kept running after it was cut off.
+        has_gap = outage.has_gap or was_stopped_by_switch(primary, diagnosis)
+        return replace(outage, is_only_unreachable=False, down_by=primary.began_at, has_gap=has_gap)
+    return replace(outage, is_only_unreachable=known.is_only_unreachable, down_by=known.down_by)
+
+
+def _while_failing(
+    before: Memory, memory: Memory, primary: NodeReport, diagnosis: Diagnosis, policy: Policy
+) -> Outage:
+    """Return the outage of a primary that has just been seen to accept no writes."""
+    known = before.outage
+    if known is not None and known.was_unseen:
+        return Outage(known.last_worked, primary.began_at, primary.began_at, has_gap=True)
     if known is not None and not is_gap(known.last_failed, primary.began_at, policy):
         return replace(known, last_failed=primary.began_at)
     last_worked: Instant | None
@@ -62,9 +90,22 @@ def track_outage(
     if known is not None and known.failed_by is not None and known.last_worked is not None:
         last_worked = min(known.last_worked, last_worked or known.last_worked)
     has_gap = is_gap(last_worked, failed_by, policy)
+    if known is not None and known.failed_by is not None and known.has_gap:
+        failed_by, has_gap = max(failed_by, known.failed_by), True
     if known is not None and known.hangs_since is not None and not has_gap:
         last_worked, failed_by = known.last_worked, known.hangs_since
     return Outage(last_worked, failed_by, primary.began_at, has_gap)
+
+
+def _out_of_sight(outage: Outage, primary: NodeReport, policy: Policy) -> Outage:
+    """Record that the primary may have failed or recovered unseen.
+
+    The first such round does not count: a crash or a start in the middle of one looks the same.
+    """
+    seen_at = outage.last_failed or outage.last_worked
+    if seen_at is not None and primary.began_at - seen_at < 1.5 * policy.interval_s:
+        return outage
+    return replace(outage, has_gap=True, was_unseen=True)
 
 
 def _hang_on_full_server(before: Memory, now: Instant, policy: Policy) -> Outage:

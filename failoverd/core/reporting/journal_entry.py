@@ -232,6 +232,8 @@ class JournalEntry:
     """
     failed_s_ago: float | None = stored(None, added=True)
     """The seconds since the primary was first seen failing."""
+    down_s_ago: float | None = stored(None, added=True)
+    """The seconds since the primary was first seen down, if it was only unreachable before."""
     last_failed_s_ago: float | None = stored(None, added=True)
     """The seconds since the primary was last seen failing, if this entry ends an outage."""
     outage_has_gap: bool = stored(False, added=True)
@@ -463,14 +465,15 @@ def _with_outage(
         now, has_gap, outage = max(seen), True, replace(outage, last_failed=None)
     else:
         return entry
-    worked, failed, last_failed = (
+    worked, failed, down, last_failed = (
         None if at is None else round(max(0.0, now - at), 3)
-        for at in (outage.last_worked, outage.failed_by, outage.last_failed)
+        for at in (outage.last_worked, outage.failed_by, outage.down_by, outage.last_failed)
     )
     return replace(
         entry,
         last_worked_s_ago=worked,
         failed_s_ago=failed,
+        down_s_ago=down,
         last_failed_s_ago=last_failed,
         outage_has_gap=has_gap,
     )

@@ -51,6 +51,7 @@ from tests.support.builders import (
     WORDS,
     cut_off,
     dead,
+    gone,
     healthy,
     says,
     sender,
@@ -149,6 +150,44 @@ async def test_primary_that_comes_back_by_itself_has_an_outage(tmp_path):
         cluster.sees(says(Outcome.STARTING_UP), cut_off())
     cluster.sees(healthy(), streaming())
     assert await history_of(cluster, tmp_path) == [("false_alarm", "6.0 s", 6)]
+
+
+@pytest.mark.parametrize(
+    "witness", [gone(), streaming(reach=Outcome.OK)], ids=["blind", "partitioned"]
+)
+@pytest.mark.parametrize("rounds", [2, 8])
+@pytest.mark.parametrize("unseen", ["start", "middle", "end"])
+async def test_time_out_of_sight_counts_only_toward_the_maximum(witness, rounds, unseen, tmp_path):
+    cluster = crashed(reported(NO_RESTARTS, GateState.NONE), unseen != "start")
+    for _ in range(rounds):
+        cluster.sees(gone(), witness)
+    if unseen != "end":
+        cluster.sees(says(Outcome.STARTING_UP), cut_off())
+    journal = await cluster.sees(healthy(), streaming()).written_to(tmp_path)
+    (row,) = Incidents(journal).listed("main")
+    journal.close()
+    assert not row["outage_observed"]
+    assert row["outage_min_s"] < 1 < rounds < row["outage_max_s"]
+
+
+@pytest.mark.parametrize("has_fired", [False, True])
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_minimum_begins_when_an_unreachable_primary_is_seen_down(
+    has_fired, is_replaced, tmp_path
+):
+    cluster = reported(NO_RESTARTS, GateState.NONE)
+    for _ in range(2):
+        cluster.sees(gone(), cut_off(reach=Outcome.TIMED_OUT))
+    cluster.sees(down_primary(GateState.NONE, dead_man=FIRED) if has_fired else dead(), cut_off())
+    if is_replaced:
+        crashed(cluster, 1).promotes_pg2()
+    else:
+        cluster.sees(says(Outcome.STARTING_UP), cut_off()).sees(healthy(), streaming())
+    journal = await cluster.written_to(tmp_path)
+    (row,) = Incidents(journal).listed("main")
+    journal.close()
+    assert row["outage_min_s"] == pytest.approx(1, abs=0.1)
+    assert row["outage_observed"] == (not has_fired)
 
 
 async def test_refused_failover_has_an_outage_once_the_primary_is_back(tmp_path):
