@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
 from failoverd.core.facts.cluster import WallTime
+from failoverd.core.reporting.journal_entry import JournalEntry
 from failoverd.core.state import results
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.results import ANSWERS
@@ -46,7 +47,7 @@ def outage(records: TimedEntries) -> OutageLength:
     if any(entry.to_state is StateName.SETTLING for _, entry in records):
         return _length(_start_of_failover(records), _end_of_failover(records))
     if adoption := adoption_of(records):
-        at, entry = adoption
+        _, entry = adoption
         # Around a restore, applications are also held back while the server runs.
         if entry.last_worked_s_ago is None or entry.adopted == entry.old_primary:
             return OutageLength()
@@ -54,7 +55,24 @@ def outage(records: TimedEntries) -> OutageLength:
     recoveries = [record for record in records if record[1].ends_outage]
     if not recoveries:
         return OutageLength()
-    at, entry = recoveries[-1]
+    # If commits hang after a recovery, the next one covers the same outage again.
+    earlier = [record for record in recoveries[:-1] if not record[1].commits_hang]
+    lengths = [_until_recovery(records, *record) for record in (*earlier, recoveries[-1])]
+    return _combined(lengths) if earlier else lengths[0]
+
+
+def _combined(lengths: list[OutageLength]) -> OutageLength:
+    """Return the range from the longest of several outages in one incident to their sum."""
+    limits_s = [length.max_s for length in lengths if length.max_s is not None]
+    return OutageLength(
+        round(sum(length.measured_s or 0.0 for length in lengths), 3),
+        max(length.min_s or 0.0 for length in lengths),
+        round(sum(limits_s), 3) if len(limits_s) == len(lengths) else None,
+    )
+
+
+def _until_recovery(records: TimedEntries, at: float, entry: JournalEntry) -> OutageLength:
+    """Return the length of the outage that this entry ends without a promotion."""
     start = _start(records, at, entry.last_worked_s_ago, entry.failed_s_ago or 0.0)
     last_failed = at - (entry.last_failed_s_ago or 0.0)
     end = _Moment(at, last_failed, None if entry.commits_hang else at, not entry.outage_has_gap)

@@ -190,6 +190,12 @@ async def test_minimum_begins_when_an_unreachable_primary_is_seen_down(
     assert row["outage_observed"] == (not has_fired)
 
 
+def test_second_outage_during_a_fence_does_not_hide_the_first():
+    cluster = crashed(reported(NO_RESTARTS, GateState.NONE), 10).sees(healthy(), streaming())
+    row = summary_of(crashed(cluster, 1).sees(healthy(), streaming()))
+    assert outage_text(row) == "9.0 to 13.0 s"
+
+
 async def test_refused_failover_has_an_outage_once_the_primary_is_back(tmp_path):
     cluster = reported(NO_RESTARTS, GateState.NONE)
     cluster.machine = replace(cluster.machine, last_confirmed=cluster.now.wall)
