@@ -64,6 +64,7 @@ from tests.lab.harness.booted_cluster import FailoverdSite, Site
 from tests.lab.harness.disk import NoLoopDevicesError, require_loop_devices
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.python_tree import CHECKOUT
+from tests.lab.harness.safeguards import kill_watcher
 from tests.lab.unattended.scenarios import SHORTENED_SETTINGS
 from tests.lab.unattended.storms import STORM_S, harsh_schedule, keeper_schedule, schedule
 
@@ -204,7 +205,7 @@ class Storm:
         )
 
 
-def is_reusable(site: Site, outcome: Outcome) -> bool:
+def is_reusable(site: Site, cluster: Cluster, outcome: Outcome) -> bool:
     """Return whether the cluster is as good as new, and wait until it is ready for a fault."""
     if outcome.streaming_after_s is None or outcome.stale:
         return False
@@ -213,6 +214,9 @@ def is_reusable(site: Site, outcome: Outcome) -> bool:
     if isinstance(site, FailoverdSite) and site.monitor.failoverd("ack", check=False).returncode:
         return False
     try:
+        if cluster.tool == FAILOVERD and cluster.is_benchmark:
+            for server in site.servers:
+                kill_watcher(server)  # Its successor has not used up any of its three restarts.
         site.wait_until_protected(120)  # On a busy machine, a new cluster takes longer still.
     except AssertionError:
         return False
@@ -245,7 +249,7 @@ def run_lab(pending: MutableSequence[Storm], pending_lock, build_lock) -> None:
                 while storm:
                     outcome = storm.play(site)
                     print(storm.describe(outcome), flush=True)
-                    if not pending or not is_reusable(site, outcome):
+                    if not pending or not is_reusable(site, storm.cluster, outcome):
                         break
                     storm = take_storm(pending, pending_lock, storm.cluster)
         except Exception:  # noqa: BLE001 - the other storms are still worth playing
