@@ -259,7 +259,8 @@ class Supervisor:
             keeper.cancel()
 
     async def _monitor(self) -> None:
-        while not self._stopping:
+        is_last_run = self._stopping
+        while not is_last_run:
             pending, self._pending_setup = self._pending_setup, None
             if pending is not None:
                 await self._close_connections()
@@ -279,6 +280,8 @@ class Supervisor:
                 background.append(group.create_task(self._renewals.run()))
                 background.append(group.create_task(self.leadership.run(self._queue.put_nowait)))
                 await self._consume(group)
+                # A stop that arrives later in a reload needs another run, in order to let go.
+                is_last_run = self._stopping
                 await self._let_go(group)
                 for task in background:
                     task.cancel()
@@ -307,7 +310,11 @@ class Supervisor:
         """Handle queued events until it is safe to stop or to apply a pending reload."""
         self._effects.begin(group, self._journaled.resume(self.policy))
         while not (self._stopping and self._journaled.may_stop) or self._awaits_last_probe:
-            if self._pending_setup is not None and self._journaled.may_reload:
+            if (
+                self._pending_setup is not None
+                and self._journaled.may_reload
+                and not self._stopping
+            ):
                 return
             event = await self._next_event()
             match event:
@@ -366,6 +373,7 @@ class Supervisor:
     def _follow(self, shared: Machine | None) -> None:
         """Stop acting as the leader. Work in progress is cancelled before its next operation."""
         self._effects.end()
+        self._target_probes.expect_redirect(is_expected=False)
         now = clock.monotonic()
         self._journaled.follow(
             self.machine if shared is None else follower_machine(shared, self.machine, now)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -26,6 +27,8 @@ from failoverd.transport.postgres import SqlAddress
 from failoverd.transport.ssh import SshConnectionPool
 from tests.support.builders import PG1
 from tests.support.config_files import SHORT
+from tests.support.lease import fencing_cluster, leased_cluster
+from tests.support.unattended import UNATTENDED
 from tests.support.waiting import until
 
 ADDRESS = SqlAddress("127.0.0.1", 1, "failoverd", "postgres", lambda: None, "disable")
@@ -105,6 +108,45 @@ async def test_first_probes_are_diagnosed_without_waiting_for_a_second_poll(tmp_
     supervisor.request_stop()
     await running
     journal.close()
+
+
+@pytest.fixture
+def supervising(tmp_path):
+    """Return a factory for a supervisor with silent hosts, and for its setup."""
+
+    def create(machine):
+        shared = SharedResources(LoopLag(), PollBudget(), SshConnectionPool(clock.monotonic))
+        nodes = {name: Node(name, Host(hangs=False), ADDRESS, {}) for name in UNATTENDED.nodes}
+        setup, alone = ClusterSetup(UNATTENDED, nodes, {}), Leadership(journal, "main")
+        return Supervisor("main", setup, machine, alone, NullListener(), shared), setup
+
+    with closing(Journal(tmp_path)) as journal:
+        yield create
+
+
+async def test_stop_in_the_middle_of_a_reload_still_probes_the_primary(supervising):
+    supervisor, setup = supervising(leased_cluster().restarted(10).machine)
+    supervisor.reload(setup)
+    asyncio.get_running_loop().call_soon(supervisor.request_stop)
+    await supervisor.run()
+    assert supervisor.machine.view.report(PG1).round > 0
+    assert supervisor.machine.dead_man.can_prove
+
+
+async def test_reload_does_not_cut_the_last_probe_short(supervising):
+    supervisor, setup = supervising(leased_cluster().restarted(10).machine)
+    asyncio.get_running_loop().call_soon(supervisor.reload, setup)
+    asyncio.get_running_loop().call_soon(supervisor.request_stop)
+    await supervisor.run()
+    assert supervisor.machine.dead_man.can_prove
+
+
+async def test_former_leader_stops_preparing_for_a_redirect(supervising):
+    supervisor, _ = supervising(fencing_cluster().machine)
+    is_expected = supervisor._target_probes._is_redirect_expected
+    is_expected.set()
+    supervisor._follow(None)
+    assert not is_expected.is_set()
 
 
 async def test_changed_configuration_file_is_reported_with_command_to_apply_it(tmp_path):
