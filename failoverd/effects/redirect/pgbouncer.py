@@ -287,10 +287,15 @@ class PgBouncer(RedirectTarget):
 
         The file is written first, so that the change also applies if PgBouncer restarts.
         """
-        async with _console_errors(), self._resuming_on_failure(attempt):
+        async with (
+            _console_errors(),
+            self._resuming_on_failure(attempt),
+            self._processes(attempt, len(self.databases) + 1) as processes,
+        ):
+            # Once the file is written, another cluster's RELOAD would hide which databases move.
+            before = [(p, await _databases(p[-1], attempt)) for p in processes]
             await self.prepare(effect, attempt)
-            async with self._processes(attempt, len(self.databases) + 1) as processes:
-                await asyncio.gather(*(self._move(p, effect.primary, attempt) for p in processes))
+            await asyncio.gather(*(self._move(*pair, effect.primary, attempt) for pair in before))
         return ""
 
     async def clean_up(self, attempt: RedirectAttempt) -> None:
@@ -301,11 +306,14 @@ class PgBouncer(RedirectTarget):
                     await _run(console, "RELOAD", attempt, ignore=(RELOAD_FAILED,))
 
     async def _move(
-        self, consoles: list[Console], primary: NodeName, attempt: RedirectAttempt
+        self,
+        consoles: list[Console],
+        shown: Mapping[str, Mapping[str, str]],
+        primary: NodeName,
+        attempt: RedirectAttempt,
     ) -> None:
         """Make one process use the new file. Transactions on the primary itself continue."""
         console = consoles[-1]
-        shown = await _databases(console, attempt)
         nodes = {name: self._node_of(shown[name]) for name in self.databases if name in shown}
         moving = [name for name, node in nodes.items() if node != primary]
         # An unknown address may be another name of the primary.

@@ -132,6 +132,19 @@ async def test_open_transaction_fails_the_pause_and_is_ended_by_a_redirect(poole
     assert (await session.run("select 1", timeout_s=5)).look.outcome is not Outcome.OK
 
 
+async def test_transaction_is_ended_even_if_another_cluster_reloads_first(pooled, monkeypatch):
+    target, write_file = pooled(), PgBouncer.prepare
+
+    async def write_file_and_reload(*arguments):
+        await write_file(*arguments)
+        await console(target, "RELOAD")
+
+    monkeypatch.setattr(PgBouncer, "prepare", write_file_and_reload)
+    session = await client_of(target, "begin; select 1")
+    assert isinstance(await led(target), Redirected)
+    assert not (await session.run("select 1", timeout_s=5)).ok
+
+
 @pytest.mark.parametrize(("mode", "force"), [("transaction", True), ("session", False)])
 async def test_pause_that_is_kept_and_then_undone_ends_no_transaction(pooled, mode, force):
     target = pooled(f"pool_mode = {mode}")
