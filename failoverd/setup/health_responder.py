@@ -71,6 +71,7 @@ Description=Health checks of PostgreSQL
 Requires=failoverd-health.socket
 After=failoverd-health.socket
 # In a shutdown, checks are answered for as long as PostgreSQL runs.
+Before={unit}.service
 DefaultDependencies=no
 StartLimitIntervalSec=0
 
@@ -202,7 +203,7 @@ def responder_step(gate: StartGate, address: str) -> Step:
         "path": path, "sum": checksum(program), "content": program,
         "python": python, "server_sum": checksum(server_program), "server_content": server_program,
         "socket_text": SOCKET.format(address=address, accept=accept),
-        "service_text": service.format(path=path, python=python, sandbox=SANDBOX),
+        "service_text": service.format(path=path, python=python, unit=gate.unit, sandbox=SANDBOX),
         "starts": "" if "patroni" in member.host.managers else "yes",
     }  # fmt: skip
     title = f"{path}: the health check responder, with its user {ACCOUNT} and its socket unit"

@@ -27,7 +27,7 @@ MAX_READS=64
 SILENCE_MS=10000 # a byte limit relies on the upstream's last message for this long
 CACHE_MS=10000  # the role and the synchronous state are reused for this long
 FAILURE_MS=4000 # a lasting failure is reused for this long
-PRIMARY_MS=$CACHE_MS CONNECT_S=2 STATEMENT_S=1 # see allow_for_overload
+PRIMARY_MS=$CACHE_MS CONNECT_S=2 STATEMENT_S=1 PING_S=1 # see allow_for_overload
 STANDBY_MS=60000 # a standby fails the primary check for this long without a query
 REFUSAL_MS=500 # a refused connection is reused for this long; a timeout takes longer, so it never is
 LASTING_FAILURES=3
@@ -235,8 +235,11 @@ find_process() {
 # A server that has no free connection is still up. Failing its check would make the load balancer
 # drop every session, so its role is taken from its processes: only a primary has a WAL writer.
 read_role_from_processes() {
-	"$bin_dir/pg_isready" -q -t 1 -h "$socket_dir" -p "$port" -U "$role" -d postgres </dev/null 2>/dev/null ||
+	"$bin_dir/pg_isready" -q -t "$PING_S" -h "$socket_dir" -p "$port" -U "$role" -d postgres </dev/null 2>/dev/null || {
+		# Status 1 is a rejection, as in a smart shutdown. Unlike a timeout, it ends every cached pass.
+		[ $? != 1 ] || [ ! -f "$cache_file" ] || rm -f "$cache_file" 2>/dev/null
 		fail 'PostgreSQL does not accept connections'
+	}
 	if find_process walwriter; then
 		ROLE=primary LIFETIME_MS=$PRIMARY_MS
 	elif find_process walreceiver; then
@@ -268,6 +271,7 @@ note_role() {
 	*) return 1 ;;
 	esac
 	LIFETIME_MS=$(($1 + valid_ms - NOW_MS))
+	exists "$cache_file"
 	note_fact contains "/proc/$SERVER_PID/cmdline" " $ROLE_PROCESS"
 }
 
@@ -359,16 +363,23 @@ query_local_server() {
 	unset IFS
 	ROLE=replica HAS_STREAMED=${2:-f} SERVER_PID=${3:-0}
 	[ "${1-}" != f ] || ROLE=primary HAS_STREAMED=t
-	note_role "$NOW_MS"
 	{ echo "$NOW_MS $ROLE $SERVER_PID $HAS_STREAMED" >"$cache_file"; } 2>/dev/null
+	note_role "$NOW_MS"
 }
+
+# Succeed unless the process is an orphan. One that waits for a hung disk outlives a fence.
+has_postmaster() {
+	read -r _ _ _ parent process_group _ <"/proc/$1/stat" && read -r name <"/proc/$parent/comm" || return 1
+	note_fact contains "/proc/$1/stat" " $parent $process_group "
+	case $name in *postgres* | *postmaster*) ;; *) return 1 ;; esac
+} 2>/dev/null
 
 # Pass the primary check only for a server that was started through the start gate. Any other server
 # could be an old primary that has been replaced.
 check_primary() {
 	exists "$gate_file" || fail 'the start gate is not installed, so a replaced primary could start; run failoverd setup again'
 	! exists "$standby_file" || fail 'this node was promoted, but failoverd has not confirmed it as the primary'
-	[ "$SERVER_PID" != 0 ] || fail 'PostgreSQL is starting or stopping'
+	has_postmaster "$SERVER_PID" || fail 'PostgreSQL is starting or stopping'
 	is_in_unit "$SERVER_PID" || fail 'PostgreSQL was started outside its systemd unit, which bypasses the start gate (the check that it has not been replaced as primary)'
 	pass
 }
@@ -469,7 +480,7 @@ check_role() {
 # session. Under health_server.py, its renewal therefore starts early and may take long.
 allow_for_overload() {
 	PRIMARY_MS=30000 RENEW_MS=15000
-	[ "$MARGIN_MS" = 0 ] || MARGIN_MS=$RENEW_MS CONNECT_S=15 STATEMENT_S=10
+	[ "$MARGIN_MS" = 0 ] || MARGIN_MS=$RENEW_MS CONNECT_S=15 STATEMENT_S=10 PING_S=15
 }
 
 run_check() {

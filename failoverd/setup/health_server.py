@@ -3,7 +3,7 @@
     python3 health_server.py SCRIPT    # with listening sockets from systemd
 
 This program decides nothing. It passes each request to SCRIPT (health_responder.sh), which prints
-the facts that its response rests on, an empty line, and the response. An identical request gets
+the facts that its response rests on, an empty line, and the response. The same request line gets
 that response again if all of these facts still hold:
 
     expires MS           fewer milliseconds have passed since the script started
@@ -35,6 +35,7 @@ SCRIPT_TIMEOUT_S = 30
 """An answer that comes too late for its own client can still serve the next one."""
 
 _CLEANUP_INTERVAL_S = 0.5
+_RENEW_AGAIN_S = 1.0
 _FIRST_SYSTEMD_DESCRIPTOR = 3
 _CLOCK_BOOTTIME = 7
 _NEVER = float("inf")
@@ -96,6 +97,9 @@ class Client:
             part = self.request = b""
         self.request += part
         is_complete = b"\n\r\n" in self.request or b"\n\n" in self.request
+        if is_complete and self.request[:1].isalpha():
+            # The script ignores headers, and some load balancers vary them with each check.
+            self.request = self.request.partition(b"\n")[0] + b"\n\n"
         return is_complete or not part or len(self.request) == MAX_REQUEST_BYTES
 
     def respond(self, response: bytes) -> None:
@@ -179,7 +183,8 @@ class Server:
     def _start_script(self, client: Client, *, is_renewal: bool) -> bool:
         """Start the script for the client's request, and return whether that was possible."""
         self._reap_scripts()
-        sources = [run.client.source for run in self._runs]
+        # Renewals are counted apart, or slow checks of other paths would let a pass expire.
+        sources = [run.client.source for run in self._runs if run.is_renewal == is_renewal]
         if len(sources) >= MAX_SCRIPTS or sources.count(client.source) >= MAX_SCRIPTS_PER_SOURCE:
             return False
         try:
@@ -206,6 +211,8 @@ class Server:
             self._answers[run.client.request] = answer
             if len(self._answers) > MAX_ANSWERS:
                 del self._answers[next(iter(self._answers))]
+        elif run.is_renewal and run.client.request in self._answers:
+            self._answers[run.client.request].renew_at = now_s() + _RENEW_AGAIN_S
 
     def _drop_slow_clients(self) -> None:
         while self._unfinished and (

@@ -15,7 +15,7 @@ import pytest
 
 from failoverd.demo import postgres
 from failoverd.setup import health_server
-from failoverd.setup.health_responder import role_statements
+from failoverd.setup.health_responder import ACCOUNT, role_statements
 from tests.cluster.harness.responder import program_for
 from tests.cluster.harness.servers import wait_until
 from tests.support.health_checks import request, status_of
@@ -108,6 +108,71 @@ def test_hung_postmaster_fails_once_the_answer_expires_and_passes_when_it_resume
         finally:
             os.kill(pid, signal.SIGCONT)
         assert responder.status("/primary") == 200
+
+
+def test_primary_fails_without_its_postmaster_even_if_the_wal_writer_is_stuck(primary, tmp_path):
+    writer = "select pid from pg_stat_activity where backend_type = 'walwriter'"
+    pid = int((primary.data_dir / "postmaster.pid").read_text().split()[0])
+    with Responder(tmp_path, program_for(primary)) as responder:
+        # The second answer comes from the script's own cache.
+        assert responder.status("/primary") == responder.status("/master") == 200
+        os.kill(int(postgres.sql(primary, writer)), signal.SIGSTOP)
+        os.kill(pid, signal.SIGKILL)
+        wait_until(lambda: responder.status("/primary") == 503, "the check fails", 5)
+        assert responder.status("/master") == 503
+
+
+@pytest.mark.long
+def test_primary_that_was_seen_shutting_down_does_not_pass_again(primary, tmp_path):
+    psql = [primary.binaries.directory / "psql", "-XAt", "-h", primary.socket_dir]
+    psql += ["-p", str(primary.port), "-U", "postgres"]
+    with (
+        Responder(tmp_path, program_for(primary)) as responder,
+        subprocess.Popen(psql, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as client,
+    ):
+        client.stdin.write(b"select 1;\n")
+        assert client.stdout.readline() == b"1\n"
+        assert responder.status("/primary") == 200
+        postgres.pg_ctl(primary, "stop", "--no-wait", "--mode=smart")
+        wait_until(lambda: responder.status("/health") == 503, "a login is rejected", 20)
+        assert responder.status("/primary") == 503
+
+
+@pytest.mark.long
+def test_renewal_waits_for_a_primary_that_is_both_full_and_slow(primary):
+    postgres.sql(primary, f"alter role {ACCOUNT} connection limit 0")
+    postgres.sql(primary, "alter system set pre_auth_delay = 3; select pg_reload_conf()")
+    wait_until(lambda: postgres.sql(primary, "show pre_auth_delay") == "3s", "logins are slow")
+    command = ["sh", "-c", program_for(primary), "sh", "--renew"]
+    assert OK.encode() in subprocess.check_output(command, input=request("/primary"), timeout=40)
+
+
+def test_answer_is_repeated_whatever_the_headers_but_not_for_an_incomplete_request(tmp_path):
+    with Responder(tmp_path, f"printf 'expires 60000\\n\\n{OK}'") as responder:
+        for number in range(5):
+            data = b"GET / HTTP/1.0\r\nX-Haproxy-Server-State: scur=%d\r\n\r\n" % number
+            assert status_of(responder.send(data).recv(4096)) == 200
+        assert len(responder.runs) == 1
+        for incomplete in (b"GET / HTTP/1.0\r", b"GET / HTTP/1.0\r\n"):
+            connection = responder.send(incomplete)
+            connection.shutdown(socket.SHUT_WR)
+            connection.recv(4096)
+        assert len(responder.runs) == 3
+
+
+def test_renewal_is_repeated_after_a_failure_and_needs_no_slot_of_the_requests(tmp_path):
+    program = f"""
+! grep -q slow || exec tail --pid=$PPID -f /dev/null
+[ "$1" = --renew ] || exec printf 'expires 60000\\nrenew 0\\n\\n{OK}'"""
+    with Responder(tmp_path, program) as responder:
+        assert responder.status("/") == 200
+        for _ in range(health_server.MAX_SCRIPTS_PER_SOURCE):
+            responder.send(request("/slow"))
+        wait_until(
+            lambda: responder.status("/") == 200 and responder.runs.count("--renew") > 1,
+            "a second renewal has started",
+            15,
+        )
 
 
 def test_one_renewal_runs_in_the_background_and_replaces_the_answer(tmp_path):

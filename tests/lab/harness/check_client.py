@@ -2,8 +2,8 @@
 
     check_client.py ADDRESS PORT PATH COUNT PER_SECOND THREADS
 
-A rate of 0 sends as fast as possible. The status is 0 if there was no answer. This runs as a
-standalone program.
+A rate of 0 sends as fast as possible. The status is 0 if there was no answer. In PATH, {} stands
+for the number of the check. This runs as a standalone program.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def main() -> None:
         began = time.monotonic()
         try:
             with socket.create_connection((address, int(port)), timeout=10) as connection:
-                connection.sendall(f"OPTIONS {path} HTTP/1.0\r\n\r\n".encode())
+                connection.sendall(f"OPTIONS {path.format(number)} HTTP/1.0\r\n\r\n".encode())
                 with connection.makefile("rb") as response:
                     status = int(response.readline()[9:12] or 0)
         except OSError:

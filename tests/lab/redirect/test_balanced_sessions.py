@@ -12,7 +12,7 @@ from failoverd.config.models import Cluster
 from failoverd.setup.balancer_text import Check, haproxy_section
 from failoverd.setup.health_responder import ACCOUNT
 from tests.lab.harness.booted_cluster import FailoverdSite
-from tests.lab.harness.health_checks import PORT, PrintedProxy, status_of
+from tests.lab.harness.health_checks import PORT, PrintedProxy, send_checks, status_of
 from tests.lab.harness.powered import DebianServer
 from tests.lab.harness.server import APPLICATION_ROLE
 from tests.support.releases import BEFORE_SCHEMA_7, package_before
@@ -79,6 +79,30 @@ def test_session_survives_packet_loss_a_killed_responder_and_a_starved_host(lab)
         for client in [pg1.spawn(busy, user="postgres") for _ in range(40)]:
             assert "statement timeout" in client.communicate(timeout=200)[0]
         pg1.limit_cpu(None)
+
+
+def test_session_lasts_while_a_shutdown_waits_for_a_service_that_needs_postgresql(lab):
+    site = FailoverdSite(lab, 1, DebianServer)
+    site.create_cluster()
+    site.run_setup(*BALANCER)
+    site.monitor.systemctl("stop", "failoverd")
+    proxy, pg1 = PrintedProxy(lab, site.setup_output), site.servers[0]
+    unit = (
+        f"[Unit]\nAfter={pg1.service.removesuffix('.service')}.service\n"
+        "[Service]\nExecStart=sleep infinity\nExecStop=sleep 80\n"
+    )
+    pg1.run(["tee", "/etc/systemd/system/worker.service"], input=unit)
+    pg1.systemctl("start", "worker")
+    with session_kept(site, proxy):
+        pg1.run(["systemctl", "poweroff"], check=False)
+        site.wait(lambda: pg1.show("SubState", "worker") == "stop", "the shutdown has begun")
+        checks = send_checks(proxy, pg1.address, "/primary", count=10, per_s=2)
+        assert {status for status, _ in checks} == {200}
+    pg1.run(["systemctl", "kill", "worker"], check=False)
+    site.wait(lambda: pg1.has_halted, "pg1 has shut down")
+    site.power_off(pg1)
+    site.power_on(pg1)
+    site.wait(lambda: status_of(proxy, pg1, "/primary") == 200, "pg1 passes after its boot")
 
 
 def test_session_survives_an_upgrade_of_the_responder_and_the_removal_of_python(lab):

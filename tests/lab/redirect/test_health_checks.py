@@ -115,15 +115,19 @@ def test_flood_leaves_other_balancers_and_postgresql_unaffected(lab):
     site.run_setup("--health-port", "8008")
     pg1, pg2 = site.servers
     sessions = f"select count(*) from pg_stat_activity where usename = '{ACCOUNT}'"
-    with ThreadPoolExecutor() as pool:
-        flood = pool.submit(send_checks, pg2, pg1.address, "/primary", count=8000, threads=100)
-        statuses, most_sessions = [], 0
-        while not flood.done():
-            statuses.append(status_of(site.monitor, pg1, "/primary"))
-            most_sessions = max(most_sessions, int(pg1.sql(sessions)))
-    assert {status for status, _ in flood.result()} - {0} == {200}
-    assert set(statuses) == {200}
-    assert most_sessions <= 2 * MAX_CONNECTIONS_PER_SOURCE
+    assert status_of(site.monitor, pg1, "/primary") == 200
+    # A repeated request is always answered. Distinct ones each need the script, which is rationed.
+    for path, expected in (("/primary", {200}), ("/primary?n={}", {0, 200})):
+        with ThreadPoolExecutor() as pool:
+            flood = pool.submit(send_checks, pg2, pg1.address, path, count=8000, threads=100)
+            statuses, most_sessions = [], 0
+            while not flood.done():
+                checks = ("/primary", f"/health?n={len(statuses)}")
+                statuses += [status_of(site.monitor, pg1, check) for check in checks]
+                most_sessions = max(most_sessions, int(pg1.sql(sessions)))
+        assert {status for status, _ in flood.result()} == expected
+        assert set(statuses) == {200}
+        assert most_sessions <= 2 * MAX_CONNECTIONS_PER_SOURCE
     site.wait(lambda: status_of(pg2, pg1, "/primary") == 200, "the flood's source is served again")
     assert "failoverd-health" not in pg1.systemctl("list-units", "--failed")
 
