@@ -134,6 +134,9 @@ def leadership_document(standing: LeadershipStatus) -> LeadershipSummary:
     }
 
 
+_ALONE = LeadershipStatus("none", leads=True)
+
+
 class Leadership:
     """The leadership of a daemon that runs alone, and therefore may always act.
 
@@ -160,7 +163,7 @@ class Leadership:
 
     @property
     def standing(self) -> LeadershipStatus:
-        return LeadershipStatus("none", leads=True)
+        return _ALONE
 
     @property
     def others(self) -> Mapping[str, DaemonReport]:

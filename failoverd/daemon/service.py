@@ -213,6 +213,7 @@ class Service:
         """
         microseconds = int(os.environ.get("WATCHDOG_USEC", "0") or "0")
         pause = min(STATUS_EVERY_S, microseconds / 2e6) if microseconds else STATUS_EVERY_S
+        reported: list[str] = []
         while True:
             if microseconds and self._clusters.alive():
                 notify("WATCHDOG=1")
@@ -220,7 +221,9 @@ class Service:
             if self._stop_signals and self._clusters.in_procedure:
                 lines = [*lines, "finishing the failover before stopping"]
                 notify("EXTEND_TIMEOUT_USEC=30000000")
-            notify(f"STATUS={'; '.join(lines)}".replace("\n", " "))
+            if lines != reported:
+                notify(f"STATUS={'; '.join(lines)}".replace("\n", " "))
+                reported = lines
             await sleep_until_beat(pause)
 
     def _begin(self, work: Coroutine[None, None, None]) -> None:

@@ -39,12 +39,13 @@ read_request() {
 
 # This file runs in three stages: as the SSH user, then as the data directory's owner, and finally
 # under the timeout. The timeout must run as the owner to be allowed to kill the owner's processes.
-case ${1-} in
-'')
+if [ -z "${1-}" ]; then
 	read_request "${SSH_ORIGINAL_COMMAND-}"
-	# shellcheck disable=SC2086 # may be empty
-	exec $BECOME "$0" as_owner "$LIMIT" "$LENGTH"
-	;;
+	set -- as_owner "$LIMIT" "$LENGTH"
+	# shellcheck disable=SC2086 # split the command prefix into words
+	[ -z "$BECOME" ] || exec $BECOME "$0" "$@"
+fi
+case $1 in
 as_owner)
 	is_count "${2-}" || refuse "the request has no timeout"
 	# Ubuntu's default timeout, from uutils, would add up to 100 ms to each call.

@@ -22,6 +22,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
+from operator import attrgetter
 
 from failoverd.core.diagnosis.overload import Overload, update_overload
 from failoverd.core.facts.cluster import (
@@ -100,7 +101,7 @@ def update_calibrations(
     server, before = report.server, calibrations.get(report.name)
     if server is None:
         return calibrations
-    calibration = _calibration(report) or before
+    calibration = before if _is_unchanged(before, report) else _calibration(report) or before
     if calibration is None or not same_start(
         server.postmaster_started, calibration.postmaster_started
     ):
@@ -110,6 +111,15 @@ def update_calibrations(
             else calibrations
         )
     return calibrations if calibration == before else {**calibrations, report.name: calibration}
+
+
+def _is_unchanged(known: Calibration | None, report: NodeReport) -> bool:
+    """Return whether the report could only repeat a calibration, which saves a pass over PIDs."""
+    facts = report.host.facts
+    return known is not None and facts is not None and _CALIBRATED(known) == _CALIBRATED(facts)
+
+
+_CALIBRATED = attrgetter(*(part.name for part in fields(Calibration)))
 
 
 def _calibration(report: NodeReport) -> Calibration | None:

@@ -62,11 +62,11 @@ def _results(row: Row, survey: Survey) -> Iterator[Check]:
                 problem, fix = "this node's major upgrade was abandoned", f"failoverd add {node}"
             result = fails(problem, here(fix)) if name == "sql" else not_known(problem)
             yield replace(result, name=name, node=node)
-        elif row not in host.REACH_ROWS and not is_full and _is_out_of_service(survey, node):
+        elif _is_out_of_service(survey, node) and not is_full and row not in host.REACH_ROWS:
             # The reachability checks report that it is fenced, and other advice could do harm.
             result = not_known("this node is out of service until it has rejoined as a standby")
             yield replace(result, name=name, node=node)
-        elif row not in host.REACH_ROWS and not is_full and node in survey.preserved:
+        elif node in survey.preserved and not is_full and row not in host.REACH_ROWS:
             result = not_known("this standby keeps the earlier data; see failoverd status")
             yield replace(result, name=name, node=node)
         else:
