@@ -16,6 +16,7 @@ from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import SlotCopy
+from failoverd.core.failover.logical_slots import restarted_for_slots
 from failoverd.core.failover.redirection import close_effects, pause_effects, redirect_effects
 from failoverd.core.failover.salvage import known_end, received_by_source
 from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion, strict_receivers
@@ -299,6 +300,7 @@ def freezes_beside_fence(state: states.Fencing, machine: Machine) -> tuple[effec
     else:
         dead_only = state.mode is effects.StopMode.DEAD_ONLY
         to_freeze = state.standbys if dead_only else standbys_counted_on(state, machine)
-        wanted = [node for node in state.standbys if node in to_freeze]
+        restarted = restarted_for_slots(state)
+        wanted = [node for node in state.standbys if node in to_freeze or node in restarted]
     freezable = machine.saved.keys() - machine.frozen.keys()
     return tuple(detach_effect(node, machine) for node in wanted if node in freezable)

@@ -183,13 +183,19 @@ may_retain() {
 choose_slots() {
 	CHOSEN=''
 	candidates=$(ls "$STAGED/slot" 2>/dev/null) && [ -n "$candidates" ] && find_postmaster || return 0
-	check_would_come_back
-	keep_megabytes=$(configured max_slot_wal_keep_size)
-	[ "$(configured wal_level)" = logical ] || refuse_restart "the standby's wal_level is not logical"
-	# shellcheck disable=SC2010 # slot names are plain
-	room=$(($(configured max_replication_slots) - $(ls "$DATA/pg_replslot" | grep -c -v -x -F "$candidates")))
+	check_would_come_back & # It may end the reply, so print nothing until it has passed.
+	checking=$!
+	keep_megabytes=$(configured max_slot_wal_keep_size) wal_level=$(configured wal_level)
+	max_slots=$(configured max_replication_slots) with_plugin=' '
 	for slot_name in $candidates; do
-		if ! has_plugin "$(slot_plugin "$STAGED/slot/$slot_name")"; then
+		! has_plugin "$(slot_plugin "$STAGED/slot/$slot_name")" || with_plugin="$with_plugin$slot_name "
+	done
+	wait "$checking" || exit
+	[ "$wal_level" = logical ] || refuse_restart "the standby's wal_level is not logical"
+	# shellcheck disable=SC2010 # slot names are plain
+	room=$((max_slots - $(ls "$DATA/pg_replslot" | grep -c -v -x -F "$candidates")))
+	for slot_name in $candidates; do
+		if [ "${with_plugin#*" $slot_name "}" = "$with_plugin" ]; then
 			say skipped "$slot_name the standby lacks its output plugin"
 		elif ! may_retain "$slot_name"; then
 			say skipped "$slot_name its backlog exceeds the standby's max_slot_wal_keep_size"

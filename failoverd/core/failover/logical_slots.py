@@ -158,6 +158,16 @@ def after_copy(
     )
 
 
+def restarted_for_slots(state: Fencing) -> frozenset[NodeName]:
+    """Return the standbys whose new freeze need not wait for the fence that follows a copy.
+
+    They are still detached from the stopped primary. Before a later attempt, they may be thawed.
+    """
+    if state.earlier is None or state.earlier.kind is not ProofKind.STOPPED or state.attempt != 1:
+        return frozenset()
+    return frozenset(copy.node for copy in state.incident.slot_copies)
+
+
 def with_earlier_proof(event: Event, state: Fencing, machine: Machine, now: Now) -> Event:
     """Replace a fence that could not reach the disk with the proof from before the copy, if valid.
 

@@ -157,6 +157,12 @@ def test_copy_is_followed_by_a_fence_a_freeze_and_the_promotion(result, outcome)
     assert bool(daemon.asked(MaintainSlots)) == (outcome == "lost")
 
 
+def test_restarted_standby_is_frozen_beside_the_fence_but_elected_only_after_it():
+    daemon = frozen_again(copying().answered(SalvageSlots, SAVED))
+    assert isinstance(daemon.state, Fencing)
+    assert isinstance(with_all_wal(daemon.fenced_at().wakes(0)).state, Promoting)
+
+
 def test_standby_that_is_replaying_is_waited_for_without_another_copy():
     daemon = copying().answered(SalvageSlots, replace(FAILED, reason=REPLAYING))
     assert daemon.asked(SalvageSlots)[0].source is None
