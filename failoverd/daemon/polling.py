@@ -30,7 +30,8 @@ from failoverd.daemon.poll_schedule import (
     next_beat,
     next_look_at,
 )
-from failoverd.effects.context import EffectContext, Node
+from failoverd.effects.context import LOCAL_ROUND_TRIP_S, ROLE, EffectContext, Node
+from failoverd.effects.fence import STREAMS
 from failoverd.effects.redirect.redirect import anticipate, look_at
 from failoverd.probe.node import NodeProbe
 from failoverd.transport.host import Priority
@@ -114,6 +115,17 @@ class _NodePolling:
     """The reason for the next poll."""
     died_at: Instant | None = None
     """When this node was last polled early because failoverd's session on it had closed."""
+    prepared_in: SqlSession | None = None
+    """The session in which a failover's checks have been prepared."""
+
+    async def prepare_checks(self, timeout_s: float) -> None:
+        """Prepare what a failover asks a distant standby, which saves it two round trips."""
+        session = self.probe.held
+        is_distant = self.probe.round_trip_s >= LOCAL_ROUND_TRIP_S
+        if is_distant and session is not None and session is not self.prepared_in:
+            self.prepared_in = session
+            for statement in (STREAMS, ROLE):
+                await session.again(statement, timeout_s=timeout_s)
 
 
 class Polling:
@@ -248,6 +260,8 @@ class Polling:
                 )
             self._in_flight.discard(name)
             self._handle_report(report)
+            if report.is_standby and self._is_calm and not watch.hurry.is_set():
+                await watch.prepare_checks(policy.timeout_s)
             due = max(beat, clock.monotonic())
             on_beat = loop.call_at(due, watch.hurry.set)
             try:

@@ -17,13 +17,18 @@ from tests.support.waiting import until
 
 
 @contextlib.asynccontextmanager
-async def polled(monkeypatch, together_s):
+async def polled(monkeypatch, together_s, held=None, round_trip_s=0.0):
     """Poll two nodes. Yield a function that finishes a probe, and the views passed on so far."""
     rounds = {PG1: asyncio.Queue(), PG2: asyncio.Queue()}
     reports, views = [], []
 
     def probe(name, *_, **__):
-        return SimpleNamespace(round=lambda *_: rounds[name].get(), close=lambda: asyncio.sleep(0))
+        return SimpleNamespace(
+            round=lambda *_: rounds[name].get(),
+            close=lambda: asyncio.sleep(0),
+            held=held,
+            round_trip_s=round_trip_s,
+        )
 
     async def finish_probe(name, seen, at=100.0):
         report = seen(name, at)
@@ -62,6 +67,21 @@ async def test_unhealthy_report_is_passed_on_immediately(monkeypatch, node):
     async with polled(monkeypatch, 600) as (finish_probe, views):
         report = await finish_probe(node, dead())
         assert views == [{node: report}]
+
+
+@pytest.mark.parametrize(
+    ("round_trip_s", "primary", "count"), [(0.04, healthy, 2), (0.001, healthy, 0), (0.04, dead, 0)]
+)
+async def test_checks_of_a_distant_standby_are_prepared_once_while_all_is_well(
+    monkeypatch, round_trip_s, primary, count
+):
+    statements = []
+    held = SimpleNamespace(again=lambda text, **_: asyncio.sleep(0, statements.append(text)))
+    async with polled(monkeypatch, 600, held, round_trip_s) as (finish_probe, _):
+        await finish_probe(PG1, primary())
+        for at in (100.0, 101.0, 102.0):
+            await finish_probe(PG2, streaming(), at)
+    assert len(statements) == count
 
 
 async def test_hung_standby_does_not_block_the_primarys_report(monkeypatch):
