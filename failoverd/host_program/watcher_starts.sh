@@ -6,10 +6,9 @@ RETRY_START=300 MOST_STARTS=20
 # How long a crash is left to the daemon. With an armed lease, a daemon that cannot reach this host
 # fails over too, but needs longer to begin. That would lose the restarted server's commits.
 CRASH_WAIT=250 ARMED_CRASH_WAIT=500
-AT_ONCE_WITHIN=150 # a start that is permitted this soon answers the standbys before that failover begins
 MOST_CRASH_STARTS=3 CRASH_STARTS_EXPIRE=60000
 
-# Request a start check once the postmaster, SERVER, has been gone for long enough. A daemon that
+# Request a start check once the postmaster, SERVER, has been gone for CRASH_WAIT. A daemon that
 # renews the lease can see the crash, and decides itself. While the server runs, this starts no process.
 notice_exit() {
 	[ "$RESTARTS" = yes ] || { SERVER='' GONE=0 EXITED=no && return; }
@@ -23,26 +22,11 @@ notice_exit() {
 	scan
 	each_process note_postmaster
 	[ -z "$SERVER" ] && [ "$KILLED" = 0 ] || GONE=0 EXITED=no
-	[ "$GONE" != 0 ] || return 0
-	if has_waited_for_daemon; then
-		GONE=0
-	else # An early check is repeated, because systemd may not have recorded the crash yet.
-		[ "$WANTS_START" = no ] && may_restart_at_once || return 0
-	fi
+	[ "$GONE" != 0 ] && [ "$((NOW - GONE))" -ge "$CRASH_WAIT" ] || return 0
+	! is_armed_phase "$PHASE" || { is_missed && [ "$((NOW - GONE))" -ge "$ARMED_CRASH_WAIT" ]; } || return 0
 	[ "$((NOW - CRASH_STARTED))" -lt "$CRASH_STARTS_EXPIRE" ] || CRASH_STARTS=0
-	EXITED=yes
+	GONE=0 EXITED=yes
 	want_start
-}
-
-has_waited_for_daemon() {
-	[ "$((NOW - GONE))" -ge "$CRASH_WAIT" ] || return 1
-	! is_armed_phase "$PHASE" || { is_missed && [ "$((NOW - GONE))" -ge "$ARMED_CRASH_WAIT" ]; }
-}
-
-# Succeed if the daemon was already missing at the crash. It could fail over only by the lease, and
-# without this disk's WAL.
-may_restart_at_once() {
-	is_armed_phase "$PHASE" && [ "$((GONE - RENEWED))" -ge "$MISSED_AFTER" ] && [ "$((NOW - GONE))" -lt "$AT_ONCE_WITHIN" ]
 }
 
 note_postmaster() { ! is_in_scan "$3" || SERVER=$3; }
@@ -82,7 +66,6 @@ handle_start_event() {
 	permitted | opened)
 		[ "$first $WANTS_START" = "$ID yes" ] && [ "$second" -ge "$WANTED_SINCE" ] && [ "$((NOW - second))" -lt "$((WITNESS_GRANT - 50))" ] ||
 			return 0
-		[ "$EXITED" = no ] || [ "$GONE" = 0 ] || may_restart_at_once || return 0
 		expiry=0 cause='its start gate is open'
 		[ "$event" = opened ] || expiry=$((second + WITNESS_GRANT)) cause='every other node is still a standby of this primary'
 		! is_armed_phase "$PHASE" || extend "$expiry"

@@ -33,12 +33,6 @@ def test_watcher_restarts_a_primary_that_crashes_without_a_daemon(absence):
     assert run_plan(scenarios[f"lease: a crash after the {absence}"]).broken == ""
 
 
-@pytest.mark.parametrize("absence", ["cut from daemon", "monitor loses power"])
-def test_immediate_restart_by_the_watcher_causes_no_failover(absence):
-    scenarios = dict(primary_lease_scenarios(plan, 1))
-    assert run_plan(scenarios[f"lease: a crash is restarted at once: {absence}"]).broken == ""
-
-
 def test_blocked_deadline_does_not_cause_a_busy_loop():
     """In this seed a revert is due while no standby can take over."""
     found = run(452)

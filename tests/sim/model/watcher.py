@@ -28,7 +28,6 @@ HOLD_SUFFIX = "_held"
 CLEAN_EVERY_S = 5.0
 CRASH_WAIT_S = 3.0
 ARMED_CRASH_WAIT_S = 5.0
-AT_ONCE_WITHIN_S = 1.5
 MOST_CRASH_STARTS = 3
 RESTART_S = 0.2
 """How soon systemd restarts a watcher that has died."""
@@ -91,8 +90,6 @@ class Watcher:
     _asked: float = -math.inf
     _checked: float = -math.inf
     _has_exited: bool = False
-    _gone: float | None = None
-    """When the server's exit was noticed, until the wait for the daemon is over."""
     _crash_starts: int = 0
     _is_spared: bool = False
     _suspended: float = -math.inf
@@ -435,28 +432,12 @@ class Watcher:
             self._spawn(self._wait_for_daemon(self.host.server.life))
 
     def _wait_for_daemon(self, life: int) -> Steps:
-        due = self.world.now + (ARMED_CRASH_WAIT_S if self.is_armed else CRASH_WAIT_S)
-        yield ASK_EVERY_S  # The real watcher notices the exit at its next tick.
-        self._gone = self.world.now
-        if (
-            self._may_restart_at_once
-            and self.wanted_since is None
-            and self.host.server.life == life
-        ):
-            self._has_exited = True
-            self.want_start()
-        yield max(0.0, due - self.world.now)
+        yield ARMED_CRASH_WAIT_S if self.is_armed else CRASH_WAIT_S
         while not self.host.runs or (self.is_armed and not self._is_missed):
             yield ASK_EVERY_S
         if self.host.server.life == life:
-            self._has_exited, self._gone = True, None
+            self._has_exited = True
             self.want_start()
-
-    @property
-    def _may_restart_at_once(self) -> bool:
-        if self._gone is None or self.world.now - self._gone >= AT_ONCE_WITHIN_S:
-            return False
-        return self.is_armed and self._gone - self.renewed >= MISSED_AFTER_S
 
     @property
     def _has_crashed(self) -> bool:
@@ -486,9 +467,6 @@ class Watcher:
         is_current = self.wanted_since is not None and self.wanted_since <= began
         is_current = is_current and lease == self.lease and world.now - began < ASK_LIMIT_S
         if not is_current or host.kept_down or server.guard is not Guard.NONE:
-            return
-        is_early = self._has_exited and self._gone is not None and not host.start_requested
-        if is_early and not self._may_restart_at_once:
             return
         if self.is_armed:
             self._extend(began + WITNESS_GRANT_S)

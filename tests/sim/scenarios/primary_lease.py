@@ -117,10 +117,6 @@ def _unattended_crashes(plan: Planned, every: int) -> Scenarios:
         late = Fault(AT, "peers answer late", FIRST, 20.0, n)
         crash = replace(CRASH, at=AT + n * 0.3)
         yield f"a crash out of the daemon's reach {n}", plan(NO_DAEMON, crash, late, seed=n)
-    later = replace(CRASH, at=AT + 4.0)
-    for away in (NO_DAEMON, Fault(AT, "monitor loses power", FIRST, 15.0)):
-        restarted = plan(away, later, failovers=0, serves_at=later.at + 2.0)
-        yield f"a crash is restarted at once: {away.kind}", restarted
 
 
 def _late_grants(plan: Planned, every: int) -> Scenarios:
