@@ -10,6 +10,7 @@ from failoverd.core.state.results import NOT_STARTED, Restarted
 from failoverd.effects.context import LAST_LOOK_S, Attempt, EffectContext, failure_text
 from failoverd.effects.guard import START_GRACE_S
 from failoverd.effects.own_primary import accepts_our_writes
+from failoverd.effects.rolling_restart import timeline_to_follow
 from failoverd.transport.host import HostAnswer
 
 STANDBY = """
@@ -34,6 +35,8 @@ async def restart(effect: Restart, context: EffectContext) -> Restarted:
         known = [lsn for lsn in (effect.required_position, *positions.values()) if lsn is not None]
         arguments |= {"mode": "primary", "seconds": f"{WAL_CHECK_S:g}"}
         arguments |= {"until": str(max(known))} if known else {}
+    else:
+        arguments |= timeline_to_follow(context)
     timeout_s = WAL_CHECK_S + context.limits.start_s + START_GRACE_S
     answer = await attempt.act_now("restart", timeout_s, **arguments)
     if not answer.done:

@@ -114,6 +114,18 @@ def longest_restart_s(node: NodeName, context: EffectContext) -> float:
     return _clean_stop_s(node, context) + commands_s + math.ceil(context.limits.start_s) + CHECKS_S
 
 
+def timeline_to_follow(context: EffectContext) -> dict[str, str]:
+    """Return the arguments that keep a starting standby from later timelines in its archive.
+
+    There are none unless the primary accepts writes, because such a timeline may then be the only
+    evidence that another node was promoted (rule 20).
+    """
+    primary = context.view.server(context.memory.primary)
+    if primary is None or primary.in_recovery or primary.timeline != context.memory.timeline:
+        return {}
+    return {"method": "follow", "timeline": str(primary.timeline)}
+
+
 async def stop_and_start(effect: StopAndStart, context: EffectContext) -> Restarted:
     """Stop and start a server in its current role, as one step of a rolling restart.
 
@@ -143,6 +155,7 @@ async def _restart(attempt: Attempt, effect: StopAndStart) -> Restarted:
         mode="primary" if effect.as_primary else "standby",
         since=str(effect.restart_id),
         fast_seconds=str(_clean_stop_s(effect.node, attempt.context)),
+        **timeline_to_follow(attempt.context),
     )
     if not answer.done:
         has_answered = answer.outcome is Outcome.OK and answer.exit_status != HostExit.EXPIRED

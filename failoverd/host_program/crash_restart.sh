@@ -56,6 +56,17 @@ check_not_held_down() {
 	esac
 }
 
+# A starting standby follows the newest timeline in its archive, even if a restored test server left it.
+# The method `follow` says that the primary accepts writes on FD_timeline, so no later one is wanted.
+avoid_later_timelines() {
+	{ [ "$FD_method" = follow ] && ! is_frozen && may_be_set restore_command; } || return 0
+	{ RESTORE_COMMAND=$(configured restore_command) && [ -n "$RESTORE_COMMAND" ]; } || return 0
+	SERVER_ENVIRONMENT=$(print_launcher | sed '$d')
+	limit_fetches 3
+	find_later_timelines "$FD_timeline"
+	[ "$ARCHIVE_TIMELINE" = "$FD_timeline" ] || { begin_bypass && hide_later_timelines; }
+}
+
 # FD_mode is the role: primary or standby.
 verb_restart() {
 	need setsid
@@ -73,7 +84,7 @@ verb_restart() {
 	check_not_held_down
 	note_log
 	say_last_error
-	[ "$FD_mode" != primary ] || permit_or_finish
+	if [ "$FD_mode" = primary ]; then permit_or_finish; else avoid_later_timelines; fi
 	exec 9<&- # recovery may take long, and a fence must not wait for it
 	start_and_finish
 }

@@ -428,6 +428,10 @@ class Memory:
     sessions: Mapping[NodeName, Session] = stored(
         factory=dict[NodeName, Session], added=True, on_restart=CLEAR, timer=None
     )
+    followed_sessions: Mapping[NodeName, Instant] = stored(
+        factory=dict[NodeName, Instant], added=True, on_restart=CLEAR, timer=None
+    )
+    """For each standby, the primary's `session_since` when it was last seen to follow it."""
 
     @property
     def is_primary_abandoned(self) -> bool:

@@ -6,7 +6,8 @@ and each node is compared with the point at which the two histories branch. Time
 nothing, because a restore that sees no later history file uses a number again.
 
 A snapshot keeps even its history, so neither PostgreSQL nor pg_rewind can find the branch point.
-But a primary sends only WAL that it has flushed, so no standby can be ahead of it otherwise.
+But a primary sends only WAL that it has flushed, so a standby that is ahead of it shows a restore,
+unless an unbroken monitoring session proves that the standby got that WAL elsewhere.
 """
 
 from __future__ import annotations
@@ -66,8 +67,14 @@ def detect_forks(
     if is_news and server.timeline == memory.timeline and server.history != memory.history:
         memory = replace(memory, history=server.history)
     ahead = dict(_standbys_ahead(memory, view, policy, jobs))
-    restore = memory.restore
-    if restore is None and (ahead or _has_other_history(before, server)):
+    memory = _with_followers(memory, server, view)
+    strays = {
+        node: f"has replayed WAL that {primary.name} did not write, perhaps from its archive"
+        for node in ahead
+        if memory.followed_sessions.get(node) == server.session_since
+    }
+    memory, restore = _with_forks(memory, strays), memory.restore
+    if restore is None and (ahead.keys() - strays or _has_other_history(before, server)):
         restore = replace(_former_state(before, server.written_lsn, policy), was_announced=is_held)
     if restore is None:
         return _with_forks(memory, dict(_stranded_beyond_branch(memory, view, jobs)))
@@ -76,6 +83,21 @@ def detect_forks(
     is_open = restore.unchecked.union(memory.forked) & policy.nodes.keys()
     is_kept = is_held or is_open or server.timeline < memory.timeline
     return replace(memory, restore=restore if is_kept else None)
+
+
+def _with_followers(memory: Memory, primary: ServerFacts, view: ClusterView) -> Memory:
+    """Record the standbys that stream without being ahead during the primary's present session."""
+    since, written = primary.session_since, primary.written_lsn
+    followers = {
+        node: since
+        for node, report in view.nodes.items()
+        if since and memory.followed_sessions.get(node) != since
+        if (standby := report.server) and standby.streams and standby.seen_at > since
+        if standby.received_lsn and written and standby.received_lsn <= written
+    }
+    if not followers:
+        return memory
+    return replace(memory, followed_sessions={**memory.followed_sessions, **followers})
 
 
 def _with_forks(memory: Memory, forks: Mapping[NodeName, str]) -> Memory:

@@ -10,11 +10,19 @@ from pathlib import Path
 import pytest
 
 from failoverd.config.models import Replication
-from failoverd.core.facts.cluster import Epoch, Lsn
+from failoverd.core.facts.cluster import Epoch, Lsn, Timeline
 from failoverd.core.policy import StepLimits
 from failoverd.core.readiness.end_to_end import Reach
-from failoverd.core.state.effects import PreparePrimary, Promote, ReadSettings, Repoint, Thaw
-from failoverd.core.state.results import Promoted
+from failoverd.core.state.effects import (
+    PreparePrimary,
+    Promote,
+    ReadSettings,
+    Repoint,
+    Restart,
+    StopAndStart,
+    Thaw,
+)
+from failoverd.core.state.results import Promoted, Restarted
 from failoverd.demo import postgres
 from failoverd.effects.archive_bypass import bypass_archive
 from failoverd.effects.context import Attempt, wal_on_disk
@@ -23,7 +31,7 @@ from failoverd.text import sql_literal
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
 from tests.lab.harness.majors import programs_of_conda
-from tests.support.builders import PG1, PG2, proof
+from tests.support.builders import PG1, PG2, dead, healthy, proof, view
 
 pytestmark = [pytest.mark.campaign, pytest.mark.timeout(200)]
 
@@ -264,3 +272,16 @@ async def test_synchronous_standby_that_restarts_with_a_hanging_archive_is_promo
     pair.context = replace(pair.context, limits=StepLimits(salvage_s=HANGS))
     assert "with a restart" in await pair.promote(restart, is_guaranteed=True)
     assert postgres.sql(pair.pg2, "table first;") == "1"
+
+
+@pytest.mark.parametrize("has_crashed", [True, False])
+async def test_restarted_standby_ignores_a_later_timeline_in_the_archive(pair, has_crashed):
+    (pair.archive / "00000002.history").write_text(FOREIGN_HISTORY)
+    effect = StopAndStart(PG2, EPOCH, as_primary=False, restart_id=1)
+    if has_crashed:
+        postgres.kill(pair.pg2)
+        effect = Restart(PG2, EPOCH, Timeline(1))
+    result = await perform(effect, replace(pair.context, view=view(healthy(), dead())))
+    assert isinstance(result, Restarted), result
+    postgres.wait_until_streaming(pair.pg1, pair.pg2)
+    servers.wait_until(lambda: not pair.has_prefix(), "the prefix to be removed")

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from failoverd.core.facts.cluster import Epoch, Lsn
 from failoverd.core.reporting.advice import command_to_unblock
 from failoverd.core.reporting.journal_entry import EntryKind, journal_entry
@@ -101,3 +103,15 @@ def test_standby_beyond_a_point_in_time_restore_is_not_rebuilt_automatically():
             daemon.answered(Repoint, EffectFailed(WAL_GONE, WORDS))
     assert daemon.asked(Rejoin) == []
     assert PG2 in daemon.machine.memory.forked
+
+
+@pytest.mark.parametrize("is_same_session", [True, False])
+def test_standby_that_gets_ahead_shows_a_restore_only_if_the_session_broke(is_same_session):
+    daemon = watching(POLICY).sees(healthy(session_since=1.0), streaming())
+    primary = healthy(session_since=1.0 if is_same_session else daemon.at)
+    for _ in range(5):
+        daemon.sees(primary, cut_off(-5000))
+    memory = daemon.machine.memory
+    assert (memory.restore is None) is is_same_session
+    assert ("was restored" in memory.forked[PG2]) is not is_same_session
+    assert daemon.asked(Rejoin) == []
