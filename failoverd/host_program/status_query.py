@@ -80,6 +80,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
                           (0, (select oid from pg_database where datname = current_database())))) b
          where b.value not in ('on', 'true', 'yes', '1', 'remote_apply')) end as sync_bypasses,
        current_setting('primary_slot_name') as primary_slot_name,
+       current_setting('archive_mode') <> 'off' as archives,
        (extract(epoch from current_setting('recovery_min_apply_delay')::interval) * 1000)::int
          as apply_delay,
        concat(current_setting('recovery_target'), current_setting('recovery_target_time'),

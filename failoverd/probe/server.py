@@ -97,6 +97,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         limits=_limits(row["limits"]),
         position_unknown=row["position_unknown"],
         is_replaying=bool(row.get("is_replaying")),
+        archives=bool(row.get("archives")),
         read_only=row["read_only"] and not row["in_recovery"],
         read_only_databases=tuple(row.get("read_only_databases") or ()),
         receiver=_receiver(receiver) if readable else None,

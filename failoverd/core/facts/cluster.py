@@ -337,6 +337,8 @@ class ServerFacts:
     """Whether a primary has `synchronous_standby_names`, but no commit was seen to wait yet."""
     history: TimelineHistory | None = stored(None, added=True)
     """A primary's timeline history, once it has been read on its host."""
+    archives: bool = stored(False, added=True)
+    """Whether `archive_mode` is enabled."""
 
     @property
     def streams(self) -> bool:

@@ -201,7 +201,11 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
             machine = machine.with_job(node, NodeJob(Job.REPOINTING, machine.epoch))
             continue
         done = streams_on(report.server, machine.memory)
-        if job.job in RECORDED - {Job.REJOINING}:
+        if job.job is Job.EQUIPPING:
+            done = mode_of(machine, policy) is Mode.OBSERVE and not (
+                machine.memory.slots_owed or node in machine.saved
+            )  # The archive is left to whoever promoted the node.
+        elif job.job in RECORDED - {Job.REJOINING}:
             done = done and not report.has_our_guard and streams_directly(report, primary, policy)
         else:
             done = done and job.job in TO_FOLLOW and is_listed(report, primary, machine, policy)
@@ -562,9 +566,10 @@ def _may_skip_delay(machine: Machine, node: NodeName, policy: Policy) -> bool:
     if divergence is None:
         has_no_commit = _has_followed_at_boot(machine.view.report(node), machine.memory)
     else:
-        measured = (divergence.against, divergence.timeline + 1)
+        history = machine.memory.history  # A promotion skips the numbers that the archive has.
+        parent = history[-1][0] if history else machine.memory.timeline - 1
         is_final = divergence.complete and not divergence.running
-        is_current = measured == (primary, machine.memory.timeline)
+        is_current = (divergence.against, divergence.timeline) == (primary, parent)
         is_expendable = not divergence.commits or _were_unacknowledged(machine, divergence)
         has_no_commit = is_current and is_final and is_expendable
     is_disk_needed = any(loss.node == node for loss in machine.losses_to_measure) or any(

@@ -946,7 +946,10 @@ def with_primary(machine: Machine, name: NodeName, timeline: Timeline, since: In
     superseded = {n: _superseded_job(machine, n) for n in others if n is not None}
     jobs = {n: j for n, j in {**machine.jobs, **superseded}.items() if n != name}
     slots = previous.slots_owed if name == previous.primary else slots_to_inherit(previous)
-    if owed := consumer_slots(slots, previous, {name, *jobs, *machine.view.nodes}):
+    owed = consumer_slots(slots, previous, {name, *jobs, *machine.view.nodes})
+    server = machine.view.server(name)
+    is_successor = name != previous.primary and any(job.job in RECORDED for job in jobs.values())
+    if owed or (is_successor and server is not None and server.archives):
         memory, jobs[name] = replace(memory, slots_owed=owed), NodeJob(Job.EQUIPPING, machine.epoch)
     return replace(machine, view=seen_since(machine.view, since), memory=memory, jobs=jobs)
 

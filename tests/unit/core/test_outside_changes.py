@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from failoverd.core.facts.cluster import ControlState, Guard, Instant, Outcome
+from failoverd.core.policy import Mode
 from failoverd.core.state.effects import (
     Confirm,
     Fence,
     Freeze,
+    PreparePrimary,
     Promote,
     ReadSettings,
     Redirect,
@@ -30,6 +34,7 @@ from tests.support.builders import (
     FAILED,
     HERE,
     OWN,
+    PAIR,
     PG1,
     PG2,
     TRIO,
@@ -246,3 +251,14 @@ def test_other_fence_failure_still_requires_proof():
     assert daemon.machine.memory.primary == PG1
     daemon.sees(dead(), NEW_PRIMARY, after=40)
     assert isinstance(daemon.state, Fencing)
+
+
+@pytest.mark.parametrize("mode", [Mode.AUTOMATIC, Mode.OBSERVE])
+def test_node_promoted_by_hand_takes_over_the_archive_unless_only_observed(mode):
+    daemon = watching(replace(PAIR, mode=mode), primary=healthy(archives=True))
+    assert not daemon.machine.jobs
+    for _ in range(4):
+        daemon.sees(dead(), healthy(timeline=2, archives=True))
+    assert daemon.machine.memory.primary == PG2
+    assert bool(daemon.asked(PreparePrimary)) is (mode is Mode.AUTOMATIC)
+    assert (PG2 in daemon.machine.jobs) is (mode is Mode.AUTOMATIC)

@@ -441,3 +441,13 @@ async def test_copy_progress_is_capped_at_total(tmp_path, total_kb, expected):
         answer = await rejoin(Rejoin(PG2, PG1, Epoch(7), begun=True), world)
     assert isinstance(answer, Rejoining)
     assert answer.evidence.sentence == f"pg2 is rejoining: taking a new base backup ({expected})"
+
+
+@pytest.mark.parametrize("parents", [[1], [1, 2]])
+def test_quick_rejoin_needs_the_parent_timeline_whatever_its_number(parents):
+    history = tuple((Timeline(parent), Lsn(100 * parent)) for parent in parents)
+    primary = healthy(timeline=3, history=history)
+    daemon = watching(QUICK, primary=primary)
+    count = DivergenceCount(divergence(node=PG2, against=PG1, commits=0))
+    daemon.machine = replace(daemon.machine, jobs={PG2: KEPT_DOWN}, divergences={PG2: count})
+    assert bool(daemon.sees(primary, dead()).asked(Rejoin)) is (parents == [1])
