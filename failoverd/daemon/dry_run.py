@@ -34,6 +34,7 @@ from failoverd.core.failover.sync_setting import setting_at_promotion
 from failoverd.core.policy import Policy
 from failoverd.core.readiness.difference_checks import breaking_differences
 from failoverd.core.readiness.rehearsal_checks import rejoin_login
+from failoverd.core.readiness.server_checks import restore_command
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.reconcile.nodes import upstream_for
 from failoverd.core.state.events import OperatorSwitchover, Order, Trigger
@@ -112,10 +113,11 @@ def _expected_fates(machine: Machine, node: NodeName | None, policy: Policy) -> 
 def check_warnings(
     machine: Machine, checks: Sequence[Check], candidate: str | None, *, is_switchover: bool
 ) -> list[str]:
-    """Return what the candidate lacks, and why the primary could not rejoin after a switchover."""
+    """Return what the candidate lacks, and what could hold up a switchover or its rejoin."""
     wanted = {(breaking_differences.__name__, candidate, Verdict.FAIL)}
     if is_switchover:
         wanted.add((rejoin_login.__name__, machine.memory.primary, Verdict.WARN))
+        wanted.add((restore_command.__name__, candidate, Verdict.WARN))
     return [
         f"on {check.node}, the last readiness check found that {check.sentence}"
         for check in checks

@@ -141,8 +141,9 @@ def node_status(
 
 def _boot_warning(report: NodeReport, job: NodeJob | None, hold: Hold | None) -> str:
     """Return what happens if a replaced primary that has no guard boots, or ""."""
-    will_rejoin = job is not None and job.job is Job.QUARANTINED and job.rejoin_at
-    if hold is None or hold is Hold.STANDBY_SIGNAL or report.heard or will_rejoin:
+    if job is not None and job.job is Job.QUARANTINED and (job.rejoin_at or not report.round):
+        return ""  # It is about to rejoin, or no probe has looked for its guard yet.
+    if hold is None or hold is Hold.STANDBY_SIGNAL or report.heard:
         return ""
     return hold_text(report.name, hold)
 

@@ -202,7 +202,10 @@ class Ongoing:
         """Return for how long writes have been failing or hanging, or None if they are not."""
         since, outage = self._hang_since, machine.memory.outage
         is_down = accepts_no_writes(machine.diagnosis, machine.memory)
-        if outage is not None and is_down and not machine.promoted_by_others:
+        is_replaced = machine.promoted_by_others or (
+            machine.memory.primary is None and machine.writers
+        )
+        if outage is not None and is_down and not is_replaced:
             since = outage.failed_by
         return None if since is None else round(max(0.0, now.monotonic - since), 1)
 

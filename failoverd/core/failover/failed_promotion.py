@@ -29,7 +29,7 @@ def after_failed_promotion(
     standby was in fact promoted and has stopped since, the operator is advised to start it.
     """
     why = f"the promotion of {state.candidate} has not completed: {failed.evidence.sentence}"
-    advice = failed.advice
+    advice = "wait for the next attempt" if failed.reason == REPLAYING else failed.advice
     if _was_promoted(machine, state.candidate):
         why = f"{state.candidate} was promoted but has since stopped"
         advice = start_advice(state.candidate)

@@ -15,6 +15,8 @@ def resume_warning(machine: Machine, policy: Policy) -> str:
     """Return why ending the pause may start a failover, or "" if it would not."""
     if not isinstance(machine.state, Paused) or machine.diagnosis is None or machine.is_held:
         return ""
+    if machine.promoted_by_others:
+        return ""
     row = ROW_OF[machine.diagnosis]
     choice = {
         FailsOver.NEVER: Choice.WAIT,

@@ -80,7 +80,8 @@ def _directory_problems(
 def _signal_problems(
     survey: Survey, node: NodeName, role: RoleFacts, data_dir: str, *, is_standby: bool
 ) -> Iterator[Check]:
-    if is_standby and not role.signal_files:
+    # The node may have been promoted during its rehearsal.
+    if is_standby and not role.signal_files and not survey.view.report(node).writable:
         yield warns(
             "standby.signal is missing: after a restart this standby would be a second primary",
             as_postgres(node, f"touch {shell_word(f'{data_dir}/standby.signal')}"),

@@ -112,3 +112,9 @@ def test_dry_run_of_a_switchover_names_the_kept_slots_and_no_lost_wal(version, d
     steps = {step["step"]: step["does"] for step in plan["steps"]}
     assert steps["slots"] == f"{does} the old primary's logical slots (cdc)"
     assert plan["election"]["loss"] == "no data loss is expected"
+
+
+def test_switchover_warns_of_the_candidates_slow_archive():
+    checks = [Check(Verdict.WARN, "it is slow", name="restore_command", node="pg2")]
+    (warning,) = check_warnings(watching().machine, checks, "pg2", is_switchover=True)
+    assert warning.endswith("it is slow")

@@ -20,6 +20,7 @@ from failoverd.core.state.events import (
     OperatorFailover,
     OperatorHolds,
     OperatorPause,
+    OperatorResume,
     OperatorSwitchover,
     OperatorUnfences,
     Trigger,
@@ -451,3 +452,13 @@ async def test_epoch_without_a_suspicion_is_no_false_alarm(tmp_path):
     cluster = reported(NO_RESTARTS)
     cluster.journal.append((1, cluster.journal[-1][1]))
     assert await history_of(cluster, tmp_path) == []
+
+
+def test_resuming_after_a_promotion_by_hand_claims_neither_a_failover_nor_an_outage():
+    cluster = reported(NO_RESTARTS, GateState.NONE).told(OperatorPause("ann"))
+    assert crashed(cluster).status()["resume_warning"]
+    assert not cluster.sees(dead(), healthy(timeline=2)).status()["resume_warning"]
+    cluster.told(OperatorResume("ann"))
+    for _ in range(3):
+        assert cluster.status()["writes_down_s"] is None
+        cluster.sees(dead(), healthy(timeline=2))

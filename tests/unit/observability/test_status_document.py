@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
-from failoverd.core.facts.cluster import Evidence, Outcome
+from failoverd.core.facts.cluster import ClusterView, Evidence, Outcome
 from failoverd.core.state.events import Replied
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.machine import Machine
@@ -178,3 +178,11 @@ def test_old_primary_that_is_about_to_rejoin_has_no_warning_about_its_boot():
 
     assert "start gate" in warning(NodeJob(Job.QUARANTINED, 1))
     assert not warning(NodeJob(Job.QUARANTINED, 1, rejoin_at=cluster.at + 60))
+
+
+def test_fenced_node_has_no_warning_about_its_boot_before_it_is_probed():
+    cluster = reported()
+    fenced = cluster.machine.with_job(PG2, NodeJob(Job.QUARANTINED, 1))
+    machine = replace(fenced, view=ClusterView({}))
+    document = status_document("main", machine, cluster.now, cluster.policy)
+    assert not document["nodes"]["pg2"]["boot_warning"]

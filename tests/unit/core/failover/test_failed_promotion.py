@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import Lsn
+from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.sentences import state_sentence
 from failoverd.core.state.effects import (
     Confirm,
@@ -328,3 +329,8 @@ def test_candidate_stopped_after_promotion_is_never_retired():
         if daemon.asked(Fence):
             daemon.fenced()
     assert daemon.machine.promotion_requested == {PG2}
+
+
+def test_operator_is_told_to_wait_for_a_candidate_that_is_making_progress():
+    daemon = promoting().answered(Promote, EffectFailed(REPLAYING, WORDS))
+    assert advice_to_unblock(daemon.machine, daemon.policy).startswith("wait")

@@ -45,3 +45,7 @@ def test_recovery_target_is_intended_on_a_node_that_is_never_promoted():
     never = replace(survey.policy.nodes[PG2], never=True)
     survey = policy(nodes={**survey.policy.nodes, PG2: never})(survey)
     assert result_of(survey, PG2).verdict is Verdict.PASS
+
+
+def test_node_promoted_during_its_rehearsal_is_not_told_to_create_standby_signal():
+    assert result_of(rehearsed(PG1, in_recovery=True)(healthy()), PG1).verdict is Verdict.PASS
