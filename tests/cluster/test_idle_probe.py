@@ -73,6 +73,7 @@ async def idle(binaries, installations, work_dir, running):
     await idle.settle()
     yield idle
     await asyncio.gather(idle.probe.close(), *(session.close() for session in idle.sessions))
+    await asyncio.sleep(0.2)  # asyncio ends the TLS of a connection test in the background.
 
 
 @pytest.mark.parametrize("binaries", servers.each_major())

@@ -155,6 +155,7 @@ async def test_witness_keeps_the_primary_running_until_it_is_frozen(pair):
     assert (await host_client(standby).act("freeze")).done
     frozen_at = uptime_cs()
     gated.wait_until_down()
+    gated.wait_for_phase("expired")  # The watcher kills before it writes its state.
     assert gated.watcher().deadline <= frozen_at + 300
     assert (await gated.switch_state(), markers(standby)) == ("fired", [name])
     assert not (gated.server.data_dir / "standby.signal").exists()

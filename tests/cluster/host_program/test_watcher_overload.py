@@ -68,7 +68,8 @@ async def test_server_is_killed_if_another_node_may_have_been_promoted(
         pid = postgres.postmaster_pid(primary.server)
     wait_until(lambda: state_of(pid) == "T", "the server is suspended")
     primary.wait_until_down()
-    assert (primary.watcher().phase, len(markers(standby))) == ("expired", 1)
+    primary.wait_for_phase("expired")
+    assert len(markers(standby)) == 1
 
 
 async def test_next_watcher_continues_a_suspended_server(primary, standby):
