@@ -171,6 +171,8 @@ class Replay:
     """
     rate: float = 0.0
     """The replay rate in bytes per second, measured when the position last advanced."""
+    confirmed_at: Instant | None = stored(None, added=True)
+    """When the second probe that found this position began. The first had ended by then."""
 
 
 def update_replays(
@@ -185,7 +187,8 @@ def update_replays(
         if at <= before.seen_at:
             return replays
         if (server.replayed_lsn, server.position_unknown) == (before.position, before.restarted):
-            return {**replays, report.name: replace(before, seen_at=at)}
+            replay = replace(before, seen_at=at, confirmed_at=before.confirmed_at or at)
+            return {**replays, report.name: replay}
         rate = max(0, server.replayed_lsn - before.position) / (at - before.seen_at)
     replay = Replay(server.replayed_lsn, at, at, server.position_unknown, rate)
     return {**replays, report.name: replay}

@@ -66,7 +66,7 @@ def detect_forks(
     is_news = server.history is not None or memory.timeline != before.timeline
     if is_news and server.timeline == memory.timeline and server.history != memory.history:
         memory = replace(memory, history=server.history)
-    ahead = dict(_standbys_ahead(memory, view, policy, jobs))
+    ahead = dict(_standbys_ahead(memory, view, jobs))
     memory = _with_followers(memory, server, view)
     strays = {
         node: f"has replayed WAL that {primary.name} did not write, perhaps from its archive"
@@ -196,7 +196,7 @@ def _last_record_end(standby: ServerFacts) -> Lsn:
 
 
 def _standbys_ahead(
-    memory: Memory, view: ClusterView, policy: Policy, jobs: Jobs
+    memory: Memory, view: ClusterView, jobs: Jobs
 ) -> Iterator[tuple[NodeName, str]]:
     """Yield the standbys that have replayed more of the primary's timeline than it has written."""
     assert memory.primary is not None
@@ -208,7 +208,8 @@ def _standbys_ahead(
         if (
             replay.position > server.written_lsn
             # The standby's probe must have ended before the primary's began.
-            and replay.since + policy.timeout_s < primary.began_at
+            and replay.confirmed_at is not None
+            and replay.confirmed_at <= primary.began_at
             and memory.standby_timelines.get(node) == memory.timeline
             and (standby := view.server(node)) is not None
             and standby.in_recovery

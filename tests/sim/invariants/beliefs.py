@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from failoverd.core.diagnosis.restored_primary import rewound_bytes
 from failoverd.core.facts.cluster import (
     FROZEN_SLOT,
     PROOF_LIFETIME_S,
@@ -169,6 +170,7 @@ class Beliefs:
             case Observed():
                 self._check_failed_rounds(d, before, after, event)
                 self._promise_changes(d, before, after)
+                self._check_restore(d, before, after)
                 if after.memory.primary is not None and after.diagnosis is not None:
                     self._check_diagnosis(d, after, after.memory.primary)
             case Replied(effect=Thaw(node=node)) if {*before.saved} - {*after.saved, node}:
@@ -225,6 +227,12 @@ class Beliefs:
             look = due.after.primary_report.began_at
             if isinstance(before, Blocked) and look < before.since:
                 self.fail(f"{d.name} goes on by a look from before its fence failed")
+
+    def _check_restore(self, d: Daemon, before: Machine, after: Machine) -> None:
+        """Check that a restore is reported only if someone has changed a server's history."""
+        is_reported = after.memory.restore or rewound_bytes(before.memory, after.memory)
+        if is_reported and not (self.world.restored_in_life or self.world.hands):
+            self.fail(f"{d.name} reports a restore that did not happen")
 
     def _promise_changes(self, d: Daemon, before: Machine, after: Machine) -> None:
         """Check that the daemon remembers a synchronous guarantee until it is replaced or void."""
