@@ -297,9 +297,7 @@ class SqlProbe:
                 renewed = f"monitoring session opened ({held.detail or 'first connection'})"
                 held = replace(fresh, detail=renewed) if fresh.ok else held
             elif session is not None:
-                # This still sends the Terminate message. Unlike `close`, it does not wake the
-                # daemon again when the backend has exited.
-                session.terminate()
+                await self._end_test_login(session, timeout_s, is_routine=is_routine)
             self._last_fresh = fresh
         write = NOT_TRIED
         if write_check and self._write_check and server is not None and not server.in_recovery:
@@ -311,6 +309,17 @@ class SqlProbe:
         if server is not None and server.may_skip_wait and is_trial_due and is_working:
             server = await self._after_trial_commits(server, timeout_s)
         return SqlRound(held, self._last_fresh, write, server)
+
+    async def _end_test_login(
+        self, session: SqlSession, timeout_s: float, *, is_routine: bool
+    ) -> None:
+        try:
+            if is_routine:
+                await self._last_login.read_logging(session, timeout_s)
+        finally:
+            # This still sends the Terminate message. Unlike `close`, it does not wake the daemon
+            # again when the backend has exited.
+            session.terminate()
 
     def _needs_login(self) -> bool:
         is_working = self._last_fresh.ok and self.held is not None

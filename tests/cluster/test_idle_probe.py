@@ -17,12 +17,17 @@ from failoverd.probe import last_login
 from failoverd.probe.server import SqlProbe
 from failoverd.transport.postgres import SqlAddress, connect
 from tests.cluster.harness import servers
+from tests.lab.harness.majors import programs_of_conda
 
 pytestmark = pytest.mark.long
 
 TIMEOUT_S = 10.0
 RULES = "local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\n"
 SETTINGS = {"log_connections": "on", "max_connections": "8", "autovacuum": "off"}
+
+with_each_major = pytest.mark.parametrize(
+    "binaries", [*servers.each_major(), pytest.param(13, marks=pytest.mark.campaign)], indirect=True
+)
 
 
 class IdleServer:
@@ -55,16 +60,18 @@ class IdleServer:
 
 
 @pytest.fixture
-def binaries():
-    return servers.binaries_by_major()[0]
+def binaries(request):
+    wanted = getattr(request, "param", servers.binaries_by_major()[0])
+    return postgres.Binaries(programs_of_conda(13) / "bin", "13.0") if wanted == 13 else wanted
 
 
 @pytest.fixture
 async def idle(binaries, installations, work_dir, running):
     server = running(servers.start_primary(installations(binaries), work_dir, **SETTINGS))
     idle = IdleServer(server)
-    idle.sql(grants(binaries.major, "failoverd", password=idle.password))
-    idle.sql("set password_encryption = 'scram-sha-256'; create role app login password 'secret';")
+    scram = "set password_encryption = 'scram-sha-256';\n"
+    idle.sql(scram + grants(binaries.major, "failoverd", password=idle.password))
+    idle.sql(scram + "create role app login password 'secret';")
     (server.data_dir / "pg_hba.conf").write_text(RULES)
     servers.install_certificate(server)
     idle.sql("alter system set ssl = on; select pg_reload_conf();")
@@ -76,7 +83,7 @@ async def idle(binaries, installations, work_dir, running):
     await asyncio.sleep(0.2)  # asyncio ends the TLS of a connection test in the background.
 
 
-@pytest.mark.parametrize("binaries", servers.each_major())
+@with_each_major
 async def test_idle_server_writes_no_wal_and_logs_one_line_for_each_connection_test(idle):
     logged = len(idle.server.log.read_text())
     rounds = [await idle.poll() for _ in range(5)]
@@ -178,10 +185,10 @@ async def test_failed_write_is_repeated_until_it_passes(idle):
     assert (await idle.poll()).write.ok
 
 
-@pytest.mark.parametrize("binaries", servers.each_major())
+@with_each_major
 async def test_application_login_that_fails_after_the_password_is_noticed_at_once(idle, binaries):
     if binaries.major < 15:
-        pytest.skip("reading the statistics is too expensive in this version")
+        idle.sql("alter system set log_connections = off; select pg_reload_conf(), pg_sleep(1);")
     database = idle.sql("select oid from pg_database where datname = 'postgres'")
     await idle.application()  # A role's first login may write hint bits.
     await idle.settle()
