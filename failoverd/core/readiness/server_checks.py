@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 
@@ -202,7 +203,17 @@ def restore_command(survey: Survey, node: NodeName, server: ServerReadiness) -> 
                 " archive",
                 here(f"keep the archive on another host, and change restore_command of {node}"),
             )
+    if _ENDS_WITH_SSH.search(server.restore_command):
+        return warns(
+            "this node's restore_command uses SSH, which exits with status 255 if the archive is"
+            " unreachable: a standby would then shut down as soon as it loses its primary",
+            as_postgres(node, psql("show restore_command"), "append `|| exit 1` to this command"),
+        )
     return passes("this node's restore_command does not mention the host of another node")
+
+
+_ENDS_WITH_SSH = re.compile(r"(^|[\s/])((ssh|scp|sftp)\s|rsync\s[^|;:]*:(?!:|//))[^|;]*$")
+"""Matches a command whose exit status can be that of ssh."""
 
 
 def _names_host(command: str, host: str) -> bool:

@@ -558,8 +558,24 @@ def test_restore_command_secret_is_never_shown():
     assert "hunter2" not in repr(survey)
 
 
+@pytest.mark.parametrize(
+    ("command", "can_abort"),
+    [
+        ("/usr/bin/scp vault:/a/%f %p", True),
+        ("rsync -a vault:/a/%f %p", True),
+        ("ssh vault cat /a/%f >%p", True),
+        ("rsync -a vault:/a/%f %p || exit 1", False),
+        ("rsync /a/%f %p", False),
+        ("rsync rsync://vault/a/%f %p", False),
+    ],
+)
+def test_restore_command_that_passes_on_the_status_of_ssh_is_named(command, can_abort):
+    checks = checks_of(of_server(PG2, restore_command=command)(healthy()), "restore_command")
+    assert any("status 255" in check.sentence for check in checks) == can_abort
+
+
 def test_restore_command_matches_only_whole_addresses():
-    survey = of_server(PG2, restore_command="scp 192.0.2.110:/a/%f %p")(healthy())
+    survey = of_server(PG2, restore_command="scp 192.0.2.110:/a/%f %p || exit 1")(healthy())
     assert all(check.verdict is Verdict.PASS for check in checks_of(survey, "restore_command"))
 
 
