@@ -23,18 +23,24 @@ UNANSWERED = {
 
 
 async def bypass_archive(
-    attempt: Attempt, may_lack_from: Lsn | None = None, *, is_guaranteed: bool = False
+    attempt: Attempt,
+    may_lack_from: Lsn | None = None,
+    *,
+    is_guaranteed: bool = False,
+    only_if_truncated: bool = False,
 ) -> HostAnswer:
     """Bypass the archive if the standby is waiting for it. This may restart the standby.
 
     If the archive has WAL after `may_lack_from`, it stays in use. Like any other source of missing
     WAL, it gets `limits.salvage` to answer. Under the synchronous guarantee it gets only a moment,
     because it can add nothing but commits whose sessions chose to risk them.
+
+    With `only_if_truncated`, the reason is instead a truncated copy of the standby's last segment.
     """
     context = attempt.context
     wait_s = min(context.limits.salvage_s, BRIEF_WAIT_S if is_guaranteed else math.inf)
     return await attempt.act_now(
-        "bypass_archive",
+        "bypass_truncated" if only_if_truncated else "bypass_archive",
         context.limits.salvage_s + longest_restart_s(attempt.name, context),
         timeline=str(context.memory.timeline),
         start="" if may_lack_from is None else str(may_lack_from),
@@ -47,7 +53,9 @@ async def bypass_archive(
 def bypass_note(answer: HostAnswer) -> str:
     """Return a clause to append to an effect's result, or "" if the archive was left alone."""
     if answer.field("verdict") == "bypassed":
-        note = "; its restore_command was too slow and was bypassed"
+        segment = answer.field("truncated")
+        fault = f"returned a truncated {segment}" if segment else "was too slow"
+        note = f"; its restore_command {fault} and was bypassed"
         note += " with a restart" if answer.field("restarted") else ""
     elif answer.outcome is Outcome.OK and not answer.done:
         note = f"; bypassing its restore_command failed ({failure_text(answer)})"

@@ -141,7 +141,13 @@ async def _search_archive(attempt: Attempt) -> str:
         )
         return _record_gap(attempt, Reach.UNVERIFIED, note)
     segments = sorted(answer.fields.get("unarchived", ()))
-    return (await _take_over_archive(attempt, segments))[0] if segments else ""
+    # The promotion's checkpoint may remove these files, so they do not wait for the longer search.
+    note = (await _take_over_archive(attempt, segments))[0] if segments else ""
+    if start := answer.field("archived"):
+        answer = await attempt.ask("search_archive", limit_s, seconds=str(SEARCH_S), start=start)
+        if skipped := answer.fields.get("unarchived"):
+            note, _ = await _take_over_archive(attempt, sorted([*skipped, *segments]))
+    return note
 
 
 def _record_gap(attempt: Attempt, reach: Reach, note: str) -> str:
@@ -179,8 +185,8 @@ async def _take_over_archive(attempt: Attempt, segments: list[str]) -> tuple[str
         " ..." if len(missing) > MAX_LISTED_FILES else ""
     )
     note = (
-        f"{len(missing)} WAL files are MISSING from the archive: copy them there from pg_wal on"
-        f" the old primary, or take a new base backup ({named})"
+        f"{len(missing)} WAL files are MISSING from the archive: take a new base backup, because"
+        f" the old primary keeps them only until it rejoins ({named})"
     )
     return _record_gap(attempt, Reach.FAILED, note), retention
 

@@ -168,7 +168,12 @@ class _StandbyRestarted(Exception):  # noqa: N818  # named after the outcome
     """Raised when a restart has ended the session and discarded the promote request."""
 
 
-HAS_ARCHIVE = "select current_setting('restore_command') <> '' as has_archive"
+HAS_ARCHIVE = """
+select current_setting('restore_command') <> '' as has_archive,
+       current_setting('restore_command') !~ '^$|pgbackrest|wal-g|barman' as may_truncate
+"""
+"""A query for the kind of archive. The named programs store each file atomically."""
+
 ARCHIVE_PATIENCE_S = 1.0
 
 
@@ -194,18 +199,31 @@ class _ArchiveWait:
         if setting.row.get("has_archive"):
             await self.bypass()
 
-    async def bypass(self) -> None:
+    async def avoid_truncated_segment(self, session: SqlSession) -> None:
+        """Bypass a segment that a lost primary was archiving. It would abort the promotion."""
+        context = self._attempt.context
+        if self._may_lack_from is None or self.verdict:
+            return
+        setting = await session.row(HAS_ARCHIVE, timeout_s=context.poll_timeout_s)
+        if setting.row.get("may_truncate"):
+            await self.bypass(only_if_truncated=True)
+
+    async def bypass(self, *, only_if_truncated: bool = False) -> None:
         if self._may_lack_from is not None:
             replayed = await replay_position(self._attempt)
             self._may_lack_from = max(self._may_lack_from, replayed or self._may_lack_from)
         answer = await bypass_archive(
-            self._attempt, self._may_lack_from, is_guaranteed=self._is_guaranteed
+            self._attempt,
+            self._may_lack_from,
+            is_guaranteed=self._is_guaranteed,
+            only_if_truncated=only_if_truncated,
         )
         self._due_at = math.inf
         self.note, self.verdict = bypass_note(answer), answer.field("verdict")
         if answer.field("restarted"):
             raise _StandbyRestarted
-        if self.verdict in ("needed", "not_waiting", "busy"):
+        is_wait_untested = only_if_truncated and self.verdict != "bypassed"
+        if is_wait_untested or self.verdict in ("needed", "not_waiting", "busy"):
             self._due_at = self._attempt.context.monotonic() + ARCHIVE_PATIENCE_S
 
 
@@ -232,6 +250,7 @@ async def _connect_and_ask(effect: Promote, attempt: Attempt, archive: _ArchiveW
             raise attempt.not_done(f"{node.name} is not responding")
         if not opened.ok:
             runs.add_sql(node.name, "connect (falling back to the monitoring session)", opened)
+        await archive.avoid_truncated_segment(session)
         promoted = await _ask_until_promoted(effect, attempt, session, archive)
     return Promoted(runs.evidence(promoted.evidence.sentence + archive.note))
 

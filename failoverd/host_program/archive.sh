@@ -3,14 +3,17 @@
 
 # List the complete WAL segments that the old primary, which this failover stopped, had not
 # archived. Its standbys have marked them as archived, because archiving was the primary's job.
+# History files are listed too, without their suffix: a restore silently ignores all timelines from
+# the first one whose history is missing.
 verb_unarchived() {
 	check_identity
 	read_guard
 	{ [ "$GUARD" = ours ] && [ "$GUARD_EPOCH" = "$FD_epoch" ]; } || finish 0 not_stopped_for_it ""
 	set +f
-	for file in "$DATA"/pg_wal/archive_status/????????????????????????.ready; do
+	for file in "$DATA"/pg_wal/archive_status/*.ready; do
 		file=${file##*/}
-		case ${file%.ready} in *[!0-9A-F]*) ;; *) say unarchived "${file%.ready}" ;; esac
+		file=${file%.ready}
+		case ${file%.history} in *[!0-9A-F]*) ;; *) say unarchived "${file%.history}" ;; esac
 	done
 	set -f
 	finish 0 read ""
@@ -28,13 +31,14 @@ verb_take_over() {
 	taken_file=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.taken_over
 	taken_before=$(grep -s "^$OWN_TIMELINE " "$taken_file") taken=''
 	for segment in $FD_segments; do
+		case $segment in ????????) ending=$segment.history segment=$segment.history ;; *) ending=${segment#????????} ;; esac
 		case $taken_before in *"$segment"*) continue ;; esac
 		status=$DATA/pg_wal/archive_status/$segment
 		if [ -f "$DATA/pg_wal/$segment" ]; then
 			[ ! -e "$status.done" ] || mv -f "$status.done" "$status.ready" || cannot "$status.done cannot be renamed"
 			taken="$taken $segment"
 		else
-			case $there in *"${segment#????????}"*) ;; *) say missing "$segment" ;; esac
+			case $there in *"$ending"*) ;; *) say missing "$segment" ;; esac
 		fi
 	done
 	[ -z "$taken" ] || {
@@ -43,16 +47,16 @@ verb_take_over() {
 	finish 0 taken_over ""
 }
 
-# Mark a rejoined node's segments as archived, like those of any standby. Its successor has taken them
+# Mark a rejoined node's WAL files as archived, like those of any standby. Its successor has taken them
 # over, so the node would archive them a second time if it were promoted again.
 give_up_archiving() {
 	{ [ "$(count_unarchived)" != 0 ] && [ "$(echo 'show archive_mode' | sql 3)" = on ]; } || return 0
-	each_entry "$DATA/pg_wal/archive_status" give_up_segment
+	each_entry "$DATA/pg_wal/archive_status" give_up_file
 	sync "$DATA/pg_wal/archive_status"
 }
 
-give_up_segment() {
-	case ${1##*/} in ????????????????????????.ready) mv -f "$1" "${1%.ready}.done" 2>/dev/null || : ;; esac
+give_up_file() {
+	case $1 in *.ready) mv -f "$1" "${1%.ready}.done" 2>/dev/null || : ;; esac
 }
 
 # This file holds the megabytes of the last limit that failoverd set. Its name makes a rewind or a

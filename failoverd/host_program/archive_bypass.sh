@@ -90,6 +90,8 @@ show_later_timelines() {
 
 show_timeline() { [ -e "$DATA/pg_wal/${1##*/}" ] || { sync "$1" && ln "$1" "$DATA/pg_wal/"; }; }
 
+can_reload_command() { read -r major <"$DATA/PG_VERSION" && [ "$major" -ge 14 ]; }
+
 accepts_connections() { read_pid_file && [ "$PID_FILE_STATUS" = ready ]; }
 
 # Succeed if the archive could keep a standby of timeline FD_timeline from starting.
@@ -129,12 +131,13 @@ is_restoring() {
 	[ "$FAMILY" != " $STARTUP" ] && [ -e "$DATA/standby.signal" ]
 }
 
-# Succeed if one call of restore_command lasts for a second. The first call seen may be about to end.
+# waits_for_archive CENTISECONDS: succeed if one call of restore_command lasts that long. The first call
+# seen may be about to end.
 waits_for_archive() {
 	for _ in 1 2; do
 		wait_for 10 0.02 is_restoring || return 1
 		restore_pid=${FAMILY#" $STARTUP "}
-		wait_for 100 0.05 has_call_ended || return 0
+		wait_for "$1" 0.05 has_call_ended || return 0
 	done
 	return 1
 }
@@ -161,7 +164,7 @@ print_if_different() { [ "$(cksum <"$1")" = "$(cksum 2>/dev/null <"$DATA/pg_wal/
 consult_archive() {
 	if [ -n "$FD_start" ]; then
 		limit_fetches "$FD_seconds"
-		has_more_wal &
+		{ exec </dev/null >/dev/null 2>&1 3<&- && has_more_wal; } &
 		wal_search=$!
 	else
 		limit_fetches 5
@@ -169,6 +172,11 @@ consult_archive() {
 	find_later_timelines "$FD_timeline"
 	[ "$?" -lt "$TIMED_OUT" ] || say unanswered timelines
 	[ -n "$FD_start" ] || return 0
+	# Of two calls for one segment, an asynchronous pgBackRest may answer only the server's.
+	while read_stat "/proc/$wal_search"; do
+		[ -e "$DATA/standby.signal" ] || finish 0 not_waiting ""
+		sleep 0.05
+	done
 	wait "$wal_search" && finish 0 needed ""
 	[ "$?" -lt "$TIMED_OUT" ] || say unanswered wal
 }
@@ -182,7 +190,7 @@ restart_without_archive() {
 	read_guard
 	check_standby_restart
 	if accepts_connections; then check_would_come_back; else check_not_held_down; fi
-	is_restoring || return 0
+	[ "$FD_verb" = bypass_truncated ] || is_restoring || return 0
 	# A clean shutdown would remove WAL that the old primary may not have archived.
 	stop_immediately || kill_all
 	stop_fast || kill_all # This tells the service manager, which may have started the server again.
@@ -208,6 +216,34 @@ bypass_during_start() {
 	finish 0 bypassed ""
 }
 
+# A standby ignores a truncated segment, but a promotion fetches the last one again, and then ends with a
+# fatal error. Source: src/backend/access/transam/xlogarchive.c, RestoreArchivedFile.
+verb_bypass_truncated() {
+	need setsid ln cksum
+	may_act
+	exec 9<&-
+	read_restore_command || finish 0 not_waiting ""
+	read_position "$FD_start"
+	segment_name "$FD_timeline" "$(((BYTES - 1) / WAL_SEGMENT))"
+	limit_fetches 1
+	fetch_archived "$SEGMENT"
+	[ "$?" = "$TRUNCATED" ] || finish 0 not_waiting ""
+	say truncated "$SEGMENT"
+	bypass_while_running
+	can_reload_command || restart_without_archive
+	finish 0 bypassed ""
+}
+
+# Begin the bypass, and keep the data directory's lock.
+bypass_while_running() {
+	! is_frozen || consult_archive
+	take_lock
+	take_epoch
+	[ -e "$DATA/standby.signal" ] || finish 0 not_waiting ""
+	! is_frozen || show_later_timelines
+	{ begin_bypass && reload true >/dev/null; } || not_done not_bypassed "restore_command could not be changed"
+}
+
 # Free a standby that waits for its archive. If it may lack WAL, FD_start is its position, and the archive
 # gets FD_seconds to answer. FD_rate is the speed of replay in bytes per second.
 verb_bypass_archive() {
@@ -217,20 +253,17 @@ verb_bypass_archive() {
 	STARTUP=$(titles_match -l '^postgres: (.*: )?startup' | head -n 1 | tr -c -d 0-9)
 	read_now
 	stalled_at=$NOW
-	waits_for_archive || finish 0 not_waiting ""
+	# Short calls add up, because a promotion makes one for each segment that it replays.
+	if [ -z "$FD_start" ] && is_frozen && accepts_connections && can_reload_command; then patience=25; else patience=100; fi
+	waits_for_archive "$patience" || finish 0 not_waiting ""
 	accepts_connections || bypass_during_start
 	read_restore_command || finish 0 not_waiting ""
-	! is_frozen || consult_archive
-	take_lock
-	take_epoch
-	[ -e "$DATA/standby.signal" ] || finish 0 not_waiting ""
-	! is_frozen || show_later_timelines
-	{ begin_bypass && reload true >/dev/null; } || not_done not_bypassed "restore_command could not be changed"
+	bypass_while_running
 	exec 9<&-
 	# A restart replays WAL again, so the call in progress gets as long as that would take.
 	query not_bypassed "select 3 + least(30, (pg_last_wal_replay_lsn() - redo_lsn) / $FD_rate)::int from pg_control_checkpoint()"
 	restart_at=$((stalled_at + output * 100))
-	while waits_for_archive; do
+	while waits_for_archive 100; do
 		[ "$NOW" -ge "$restart_at" ] || continue
 		take_lock
 		take_epoch

@@ -1,6 +1,6 @@
 # Ask the WAL archive for files through the server's restore_command, which is in RESTORE_COMMAND.
 # Source: PostgreSQL documentation, "Archive Recovery".
-TIMED_OUT=124
+TRUNCATED=122 TIMED_OUT=124
 
 # The history files of later timelines are kept here, so that a promotion can avoid their numbers even
 # if the archive no longer answers.
@@ -19,8 +19,8 @@ limit_fetches() {
 }
 
 # fetch_archived NAME [COMMAND...]: fetch a file, call COMMAND with its path, and remove it. Return the
-# exit status of restore_command, or TIMED_OUT. The script travels through a pipe, because it may
-# contain secrets.
+# exit status of restore_command, TRUNCATED or TIMED_OUT. The script travels through a pipe, because it
+# may contain secrets.
 fetch_archived() {
 	fetched=pg_wal/failoverd.tried.$$.$1
 	read_now
@@ -33,11 +33,19 @@ fetch_archived() {
 		timeout -k 1 "$(((FETCH_UNTIL - NOW + 99) / 100))" $FD_become sh -s -- "$DATA" >/dev/null 2>&1 8<&- 9<&-
 	fetch_status=$?
 	case $fetch_status in
-	0) if [ -s "$DATA/$fetched" ]; then [ "$#" = 0 ] || "$@" "$DATA/$fetched"; else fetch_status=1; fi ;;
+	0) check_fetched_size || fetch_status=$? ;;
 	137) fetch_status=$TIMED_OUT ;;
 	esac
+	[ "$fetch_status" != 0 ] || [ "$#" = 0 ] || "$@" "$DATA/$fetched"
 	rm -f "$DATA/$fetched"
 	return "$fetch_status"
+}
+
+# An archive_command like cp leaves a truncated file if its host is lost or the archive is full.
+check_fetched_size() {
+	fetched_bytes=$(stat -L -c %s "$DATA/$fetched" 2>/dev/null) || return 1
+	case $fetched in *.history) least_bytes=1 ;; *) least_bytes=${WAL_SEGMENT:-1} ;; esac
+	[ "$fetched_bytes" -ge "$least_bytes" ] || return "$TRUNCATED"
 }
 
 # Set OWN_TIMELINE to the newest timeline of which this server has WAL.
@@ -92,21 +100,56 @@ try_restore_command() {
 	[ "$ARCHIVE_TIMELINE" = "$OWN_TIMELINE" ] || say archive_timeline "$ARCHIVE_TIMELINE"
 }
 
-# List the segments before this server's promotion that the archive lacks, back to the last one that it
-# has. Without such a segment nothing is known, because an unreachable archive seems to lack everything.
+# pgBackRest and WAL-G can archive several segments at once, and finish them in any order.
+PARALLEL_SEGMENTS=16
+
+# List the files from before this server's promotion that the archive lacks, like verb_unarchived. Unless
+# the archive returns some segment, nothing is known, because an unreachable one seems to lack everything.
+# The search ends at that segment. With its position in FD_start, it covers the segments just before it.
 verb_search_archive() {
 	check_identity
-	read_restore_command || not_done not_read "the new primary has no restore_command"
 	read_own_timeline
+	[ "$OWN_TIMELINE" != 1 ] || finish 0 read ""
+	read_restore_command || not_done not_read "the new primary has no restore_command"
 	FD_timeline=$OWN_TIMELINE
 	read_history || not_done not_read "the history of timeline $FD_timeline is missing"
 	limit_fetches "$FD_seconds"
-	while [ "$begins" -gt 1 ]; do
+	[ -z "$FD_start" ] || search_skipped_segments
+	search_back_to 1 || not_done not_read "restore_command returned no earlier WAL within $FD_seconds s"
+	# A timeline's history is archived before its segments.
+	timeline=$((0x${SEGMENT%????????????????}))
+	while [ "$((timeline += 1))" -lt "$OWN_TIMELINE" ]; do
+		fetch_archived "$(printf '%08X' "$timeline").history" && continue
+		[ "$?" -lt "$TIMED_OUT" ] || not_done not_read "restore_command did not answer within $FD_seconds s"
+		say unarchived "$(printf '%08X' "$timeline")"
+	done
+	name_position "$((begins * WAL_SEGMENT))"
+	say archived "$POSITION"
+	finish 0 read ""
+}
+
+search_skipped_segments() {
+	read_position "$FD_start"
+	begins=$((BYTES / WAL_SEGMENT))
+	oldest_number=$((begins > PARALLEL_SEGMENTS ? begins - PARALLEL_SEGMENTS : 1))
+	while search_back_to "$oldest_number"; do :; done
+	finish 0 read ""
+}
+
+# search_back_to NUMBER: move `begins` back to the previous archived segment, and list those in between.
+# Fail without listing any if there is none, because the archive may begin there.
+search_back_to() {
+	absent=''
+	while [ "$begins" -gt "$1" ]; do
 		begins=$((begins - 1))
 		find_segment "$begins" || :
-		fetch_archived "$SEGMENT" && finish 0 read ""
-		[ "$?" -lt "$TIMED_OUT" ] || break
-		say unarchived "$SEGMENT"
+		fetch_archived "$SEGMENT" || {
+			[ "$?" -lt "$TIMED_OUT" ] || return 1
+			absent="$absent $SEGMENT"
+			continue
+		}
+		for absent_name in $absent; do say unarchived "$absent_name"; done
+		return 0
 	done
-	not_done not_read "restore_command returned no earlier WAL within $FD_seconds s"
+	return 1
 }

@@ -31,6 +31,7 @@ UNREACHED_STATEMENTS = ("pg_blocking_pids", "pg_terminate_backend")
 """Parts of the statements about sessions that block replay, which the model does not have."""
 UNREACHED_VERBS = {
     "end_readers": "no session blocks replay",
+    "bypass_truncated": "there is no archive",
     "search_archive": "there is no archive",
     "advance_slots": "no copy of a slot is temporary",
     "page_positions": "there are no tables",
@@ -60,7 +61,8 @@ def test_every_statement_of_an_effect_is_simulated():
 
 def test_every_verb_of_an_effect_is_simulated():
     calls = called("ask", "act", "act_now", "call", "_act", "_call")
-    sent = strings(argument for call in calls for argument in call.args[:2]) & program.verbs()
+    arguments = (argument for call in calls for argument in call.args[:2])
+    sent = strings(node for argument in arguments for node in ast.walk(argument)) & program.verbs()
     assert sent - VERBS.keys() == UNREACHED_VERBS.keys(), "see tests/sim/model/host_program.py"
 
 

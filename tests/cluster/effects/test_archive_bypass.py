@@ -114,6 +114,40 @@ async def test_commits_that_only_a_slow_archive_has_are_replayed(pair, is_guaran
     assert postgres.sql(pair.pg2, "table third;") == "1"
 
 
+@pytest.mark.parametrize("pair", ["newest"], indirect=True)
+async def test_backlog_is_replayed_without_a_short_wait_for_each_segment(pair):
+    postgres.sql(pair.pg2, "select pg_wal_replay_pause();")
+    for number in range(12):
+        pair.write_segment(f"table{number}")
+    end = postgres.sql(pair.pg1, "create table latest (); select pg_current_wal_flush_lsn();")
+    received = f"select pg_last_wal_receive_lsn() >= '{end}';"
+    servers.wait_until(lambda: postgres.sql(pair.pg2, received) == "t", "pg2 to receive")
+    pair.delay(0.6)
+    assert (await pair.promote(has_all_wal=True)).endswith("was bypassed")
+    assert postgres.sql(pair.pg2, "select count(*) from latest;") == "0"
+
+
+@pytest.mark.parametrize("size_bytes", [0, 8192])
+async def test_truncated_copy_of_the_last_segment_does_not_abort_the_promotion(pair, size_bytes):
+    name = postgres.sql(
+        pair.pg1, "create table first as select 1; select pg_walfile_name(pg_current_wal_lsn());"
+    )
+    pair.wait_for_replay()
+    (pair.archive / name).write_bytes(bytes(size_bytes))
+    assert f"truncated {name}" in await pair.promote(has_all_wal=False)
+    assert postgres.sql(pair.pg2, "table first;") == "1"
+    servers.wait_until(lambda: not pair.has_prefix(), "the prefix to be removed")
+
+
+@pytest.mark.parametrize("pair", ["newest"], indirect=True)
+async def test_completed_promotion_does_not_wait_for_our_own_call_of_the_archive(pair):
+    command = "case %p in *history) ;; *tried*) sleep 60 ;; *XLOG) sleep 3 ;; esac; false"
+    postgres.sql(pair.pg2, f"alter system set restore_command = '{command}';")
+    began_at = pair.context.monotonic()
+    await pair.promote(has_all_wal=False)
+    assert pair.context.monotonic() - began_at < 40
+
+
 async def test_archive_that_may_have_more_wal_is_given_up_after_the_limit_and_reported(pair):
     pair.delay(HANGS)
     pair.context = replace(pair.context, limits=StepLimits(salvage_s=2))
@@ -178,6 +212,25 @@ async def test_wal_that_a_lost_primary_had_not_archived_is_archived_or_reported(
     if gap is None:
         postgres.sql(pair.pg2, "select pg_switch_wal();")
         servers.wait_until(lambda: all((pair.archive / s).exists() for s in segments), "no gap")
+
+
+async def test_history_file_that_a_lost_primary_had_not_archived_is_archived(pair):
+    done = pair.pg1.data_dir / f"pg_wal/archive_status/{pair.write_segment('first')}.done"
+    servers.wait_until(done.exists, "archiving")
+    (pair.archive / "full").touch()
+    postgres.stop(pair.pg1, "immediate")
+    (pair.pg1.data_dir / "recovery.signal").touch()  # This begins timeline 2.
+    postgres.pg_ctl(pair.pg1, "start", "-l", pair.pg1.log)
+    timeline = "select received_tli from pg_stat_wal_receiver;"
+    servers.wait_until(lambda: postgres.sql(pair.pg2, timeline) == "2", "pg2 to follow")
+    postgres.sql(pair.pg1, "create table second ();")
+    pair.wait_for_replay()
+    await pair.promote(has_all_wal=False)
+    (pair.archive / "full").unlink()
+    result = await perform(PreparePrimary(PG2, EPOCH, ()), pair.context)
+    assert not result.archive_gap
+    postgres.sql(pair.pg2, "select pg_switch_wal();")
+    servers.wait_until((pair.archive / "00000002.history").exists, "the history file", 15)
 
 
 async def test_unarchived_wal_of_a_stopped_primary_survives_the_first_checkpoint(pair):

@@ -12,6 +12,7 @@ from tests.lab.harness.planned import planned, wait_until_all_stream
 from tests.lab.harness.production import Production
 from tests.lab.harness.rebuilding import rebuilt
 from tests.lab.harness.server import DatabaseHost
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(400)]
 
@@ -78,6 +79,25 @@ def test_all_nodes_follow_and_a_restore_has_every_commit(lab, fault, change):
     assert_restore_has_every_commit(w, archive)
 
 
+def test_restore_crosses_two_switchovers_during_an_outage_of_the_archive(lab):
+    w, archive = archiving(lab, lab.pair(synchronous=False))
+    for server in lab.servers:
+        server.configure({"wal_keep_size": "256MB"})
+        server.reload()
+    archive.disconnect()
+    for name in ("pg2", "pg1"):
+        lab.monitor.failoverd("switchover", "--to", name, "--yes", timeout_s=120)
+        wait_until_all_stream(w)
+    w.ledger.stop()
+    archive.repair()
+    w.pg1.sql("create table latest ()")
+    last = w.pg1.sql("select pg_walfile_name(pg_switch_wal())")
+    w.wait(lambda: last in archive.files(), 90, "the archiver has caught up")
+    assert "gap in the WAL archive" not in lab.monitor.failoverd("status", check=False).stdout
+    assert w.ledger.lost_on(restored(lab, archive)) == ()
+    assert not list(w.pg2.data.glob("pg_wal/archive_status/*.ready"))
+
+
 def test_standby_whose_wal_ends_inside_a_record_is_promoted_after_the_bypass(lab):
     w, archive = archiving(lab, lab.pair(synchronous=False))
     archive.slow_down(HANGS)
@@ -141,6 +161,45 @@ def site_with_hanging_archive(lab, **options):
     site = FailoverdSite.build(lab, create=create, **options)
     archives[0].slow_down(HANGS)
     return site, archives[0]
+
+
+@pytest.mark.systemd
+def test_segment_that_a_parallel_archiver_skipped_is_archived_after_a_lost_host(lab):
+    site, archive = site_with_hanging_archive(lab)
+    pg1, pg2 = site.servers
+    archive.repair()
+    archive.work_in_parallel()
+    pg2.sql("alter system set wal_keep_size = '128MB'")  # Otherwise the gap may only be reported.
+    pg2.sql("select pg_reload_conf()")
+    archive.wait_until_complete(pg1)
+    archive.slow_down(HANGS)
+    noise = "select string_agg(sha512(n::text::bytea), '') from generate_series(1, 230000) n"
+    names = []
+    for content in (noise, "'small'"):
+        pg1.sql(f"select pg_logical_emit_message(true, 'test', ({content}))")
+        names.append(pg1.sql("select pg_walfile_name(pg_switch_wal())"))
+    end = pg1.sql("select pg_logical_emit_message(true, 'test', '')")
+    pg2.wait_for_sql(f"select pg_last_wal_replay_lsn() >= '{end}'", "t")
+    archive.repair()
+    wait_until(lambda: names[1] in archive.files(), 30, "the later file", interval_s=0.02)
+    site.power_off(pg1)
+    assert names[0] not in archive.files()
+    site.wait(lambda: "archives WAL." in site.monitor.failoverd_output("report"), "no gap")
+    archive.wait_until_complete(pg2, 40)
+
+
+@pytest.mark.systemd
+def test_primary_that_is_lost_while_it_copies_a_segment_to_the_archive_is_replaced(lab):
+    site = FailoverdSite.build(lab)
+    pg1, pg2 = site.servers
+    pg2.sql("alter system set restore_command = 'cp /var/lib/postgresql/%f %p'")
+    pg2.sql("select pg_reload_conf()")
+    name = pg1.sql("select pg_walfile_name(pg_current_wal_lsn())")
+    pg2.run(["truncate", "-s", "8192", f"/var/lib/postgresql/{name}"], user="postgres")
+    site.power_off(pg1)
+    site.wait(lambda: site.status()["primary"] == "pg2", "pg2 takes over", 50)
+    assert f"truncated {name}" in site.monitor.failoverd_output("report", "--full")
+    site.wait(lambda: not is_bypassed(pg2), "the prefix is removed")
 
 
 def is_bypassed(server):

@@ -113,7 +113,7 @@ class Archive:
     def files(self) -> set[str]:
         """Return the names of the archived WAL and history files."""
         paths = self.repository.glob("archive/main/*/**/0*")
-        return {p.name.partition("-")[0] for p in paths if p.suffix in (".lz4", ".history")}
+        return {p.name.partition("-")[0] for p in paths if p.suffix in (".lz4", ".bz2", ".history")}
 
     def wait_until_complete(self, primary: DatabaseHost, timeout_s: float = 60) -> None:
         """Wait until the archive has all WAL that the primary has written, without a gap."""
@@ -122,6 +122,12 @@ class Archive:
     def slow_down(self, seconds: int) -> None:
         """Delay every call by that long, or until `repair`."""
         (self._directory / "delay").write_text(f"{seconds}\n")
+
+    def work_in_parallel(self) -> None:
+        """Transfer several files at once, with a compression that is slow for random data."""
+        options = "bz2\narchive-async=y\nprocess-max=2\nspool-path=/tmp/spool"
+        settings = PGBACKREST_SETTINGS.replace("lz4", options)
+        (self._directory / "pgbackrest.conf").write_text(settings)
 
     def disconnect(self) -> None:
         """Make every call fail at once, as if the storage were not mounted."""

@@ -240,7 +240,7 @@ STATEMENTS: dict[str, Simulate] = {
     repoint.RETAINED: lambda q: {"retained": lsn(q.server.oldest).bytes <= q.arguments[0]},
     rejoin.SENDS: _sender,
     lease_session.READ_WATCHER: _watcher_session,
-    promote.HAS_ARCHIVE: lambda q: {"has_archive": False},
+    promote.HAS_ARCHIVE: lambda q: {"has_archive": False, "may_truncate": False},
     # The model has no readers on standbys, no collations, and no consumer that delays a shutdown.
     promote.REPLAY_IS_BLOCKED: lambda q: {"held_up": False},
     prepare_primary.COLLATION_MISMATCHES: lambda q: {"names": []},
