@@ -35,9 +35,14 @@ listen {name}
     timeout client 24h
     timeout server 24h
     retries 0
+    option clitcpka
     option httpchk OPTIONS /primary
     default-server {timing} on-marked-down shutdown-sessions"""
-"""Retries are off, because HAProxy would hold a client for a second after each refusal."""
+"""Retries are off, because HAProxy would hold a client for a second after each refusal.
+
+PostgreSQL's keepalives reach only HAProxy. Without `clitcpka`, a client whose host is lost would
+keep its session and its locks until `timeout client`.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -54,6 +54,8 @@ def test_session_survives_packet_loss_a_killed_responder_and_a_starved_host(lab)
     site.monitor.systemctl("stop", "failoverd")
     proxy, pg1 = PrintedProxy(lab, site.setup_output), site.servers[0]
     with session_kept(site, proxy) as check:
+        client_side = ["ss", "--tcp", "--numeric", "--options", "sport = :5432"]
+        site.wait(lambda: "keepalive" in proxy.run_in_network(client_side), "keepalives", 10)
         for seconds in (1, 2, 2):
             with lab.network.blackout([pg1]):
                 time.sleep(seconds)
