@@ -233,7 +233,7 @@ select max(sender_host) as host, max(sender_port) as port from pg_stat_wal_recei
 """
 
 
-async def stop(effect: Fence, attempt: Attempt) -> FenceProof:
+async def stop(effect: Fence, attempt: Attempt, *, is_retry: bool = False) -> FenceProof:
     """Stop the server, let it start only as a standby, and return the evidence that it stopped.
 
     An exit status alone proves nothing. The evidence requires all of the following:
@@ -268,6 +268,9 @@ async def stop(effect: Fence, attempt: Attempt) -> FenceProof:
     arguments = {"mode": str(effect.mode), **_wal_arguments(effect, context)}
     arguments |= consumer_arguments(consumers)
     answer = await attempt.act("stop", before, context.limits.fence_s, **arguments)
+    if answer.exit_status == HostExit.EXPIRED and not is_retry:
+        # The host is slow but answers. The next method would wait for its lease, or power it off.
+        return await stop(effect, attempt, is_retry=True)
     if answer.exit_status == HostExit.ALIVE:
         raise Alive(failure_text(answer))
     if not answer.done:

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import Epoch, NodeName
+from failoverd.core.facts.cluster import Epoch, NodeName, ProofKind
 from failoverd.core.state.effects import Fence, StopMode
 from failoverd.demo import postgres
 from failoverd.effects.context import Attempt
-from failoverd.effects.fence import Alive, stop
+from failoverd.effects.fence import Alive, NoProof, stop
 from failoverd.transport.postgres import connect
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
@@ -47,3 +47,18 @@ async def test_primary_refusing_connections_is_seen_alive_through_the_open_sessi
         for _ in range(2):  # the second pass shows that the session stays open
             assert await Attempt(watched, name, "").answers_as_primary()
         await held.close()
+
+
+@pytest.mark.long
+async def test_stop_that_arrives_too_late_is_repeated_once(installation, monkeypatch):
+    of_an_act, delays = Attempt.of_an_act, iter([{"expires": "1"}] * 3)
+    monkeypatch.setattr(Attempt, "of_an_act", lambda *args: of_an_act(*args) | next(delays, {}))
+    monkeypatch.setattr("failoverd.effects.fence._check_same_server", lambda *_: None)
+    with servers.cluster(installation, "pg2") as cluster:
+        context, name = effect_context(cluster.pg1, cluster["pg2"]), NodeName("pg1")
+        fence = Fence(name, StopMode.FAST, Epoch(7))
+        with pytest.raises(NoProof, match="too late"):
+            await stop(fence, Attempt(context, name, "no_proof", fence.epoch))
+        assert postgres.processes(cluster.pg1)
+        proof = await stop(fence, Attempt(context, name, "no_proof", fence.epoch))
+        assert (proof.kind, postgres.processes(cluster.pg1)) == (ProofKind.STOPPED, ())
