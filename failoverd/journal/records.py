@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
+from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.facts.cluster import ClusterView, Epoch, Now, WallTime
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.explanation import Explanation, explain
@@ -115,7 +116,7 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
             alarms.append(FalseAlarm(first, suspected))  # It says what failoverd would have done.
             suspected = ()
         first = first if suspected else number
-        if timed.entry.to_state is StateName.SUSPECT:
+        if timed.entry.to_state is StateName.SUSPECT or (suspected and _resumes(timed.entry)):
             suspected = (*suspected, timed)
         elif suspected or timed.entry.outcome or timed.entry.restarts or timed.entry.adopted:
             alarms.append(FalseAlarm(first, (*suspected, timed)))
@@ -123,6 +124,12 @@ def false_alarms(records: Iterable[tuple[int, bool, TimedEntry]]) -> tuple[False
         elif (index := _alarm_ended_by(timed, alarms)) is not None:
             alarms[index] = replace(alarms[index], told=(*alarms[index].told, timed))
     return (*alarms, *([FalseAlarm(first, suspected)] if suspected else []))
+
+
+def _resumes(entry: JournalEntry) -> bool:
+    """Return whether a restarted daemon still finds the primary failing, and will suspect it."""
+    has_started = (entry.from_state, entry.to_state) == (StateName.STARTING, StateName.WATCHING)
+    return has_started and entry.diagnosis not in FINE and not entry.adopted
 
 
 def _alarm_ended_by(end: TimedEntry, alarms: Sequence[FalseAlarm]) -> int | None:

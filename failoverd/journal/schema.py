@@ -606,9 +606,11 @@ def _is_suspicion(entry: JournalEntry) -> bool:
 def may_repeat(record: Record) -> bool:
     """Return whether identical copies of this record may be stored as one row with a count.
 
-    False alarms and refused failovers always get a row each.
+    False alarms and refused failovers always get a row each, as does a startup, which may end one.
     """
-    return record.epoch > 0 or not _is_suspicion(record.entry)
+    entry = record.entry
+    ends_startup = entry.from_state is StateName.STARTING and entry.to_state != entry.from_state
+    return record.epoch > 0 or not (ends_startup or _is_suspicion(entry))
 
 
 SUSPICION_SEARCH_RECORDS = 20
@@ -834,9 +836,15 @@ _MAY_BE_SEQUEL = (
     " OR json_extract(entry, '$.to_state') = 'fencing')"
 )
 
+_ENDS_STARTUP = (
+    "(json_extract(entry, '$.from_state') = 'starting'"
+    " AND json_extract(entry, '$.to_state') != 'starting')"
+)
+"""If the daemon was restarted during a suspicion, no entry leaves the state `suspect`."""
+
 _IS_SUSPICION = (
     "(json_extract(entry, '$.from_state') = 'suspect' OR json_extract(entry, '$.to_state') ="
     " 'suspect' OR (epoch = 0 AND coalesce(json_extract(entry, '$.outcome'),"
     " json_extract(entry, '$.restarts'), json_extract(entry, '$.last_failed_s_ago')) IS NOT NULL)"
-    f" OR {_IS_ADOPTION})"
+    f" OR {_IS_ADOPTION} OR {_ENDS_STARTUP})"
 )

@@ -372,7 +372,8 @@ def outage_without_failover(incident: IncidentSummary) -> str:
     if incident["outcome"] != "false_alarm" or not is_refusing:
         return ""
     primary = incident["old_primary"] or "the primary"
-    if incident.get("outage_min_s"):
+    is_unmeasured = incident["outage_s"] is None and incident["diagnosis"] != "busy"
+    if incident.get("outage_min_s") or is_unmeasured:
         return f"writes were down on {primary}"
     return f"{primary} did not accept new sessions" if incident["diagnosis"] == "busy" else ""
 

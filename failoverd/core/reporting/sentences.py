@@ -252,7 +252,10 @@ def _outage_text(before: Machine, after: Machine) -> str:
     if before.stopping_since is None or type(before.state) is type(after.state):
         return ""
     longest_s = after.entered_at - before.stopping_since
-    return f" Writes were unavailable for at most {span(longest_s)}."
+    hosts = (report.host.facts for report in before.view.nodes.values())
+    is_balanced = any(facts and facts.is_responder_open is not None for facts in hosts)
+    delay = ", plus the wait for the load balancer's health checks" if is_balanced else ""
+    return f" Writes were unavailable for at most {span(longest_s)}{delay}."
 
 
 def state_sentence(machine: Machine) -> str:

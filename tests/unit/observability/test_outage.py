@@ -60,7 +60,7 @@ from tests.support.builders import (
 )
 from tests.support.failover_stages import CONFIRMED, NOTHING
 from tests.support.reported import reported
-from tests.support.unattended import detached_standby, down_primary, primary, standby
+from tests.support.unattended import detached_standby, down_primary, on_host, primary, standby
 
 NO_RESTARTS = replace(PAIR, restart=False)
 
@@ -462,3 +462,38 @@ def test_resuming_after_a_promotion_by_hand_claims_neither_a_failover_nor_an_out
     for _ in range(3):
         assert cluster.status()["writes_down_s"] is None
         cluster.sees(dead(), healthy(timeline=2))
+
+
+async def history_lines(cluster, directory):
+    journal = await cluster.written_to(directory)
+    incidents = Incidents(journal)
+    rows = incidents.listed("main")
+    for row in rows:
+        assert incidents.text("main", row["id"], "full")
+        assert incidents.explained_in_words("main", row["id"])
+    journal.close()
+    return [history_row(row)[1] for row in rows]
+
+
+@pytest.mark.parametrize(
+    ("fault", "line"), [(gone, "false alarm about pg1"), (dead, "writes were down on pg1")]
+)
+async def test_suspicion_ends_if_a_restarted_daemon_finds_a_healthy_primary(fault, line, tmp_path):
+    cluster = reported(NO_RESTARTS, GateState.NONE).sees(fault(), cut_off())
+    cluster.restarted(away_s=5).sees(healthy(), streaming()).sees(healthy(), streaming())
+    assert await history_lines(cluster, tmp_path) == [line]
+
+
+async def test_suspicion_that_outlasts_a_daemon_restart_is_listed_only_as_a_failover(tmp_path):
+    cluster = crashed(after_crash("suspected").restarted(away_s=5), 4).promotes_pg2()
+    assert await history_lines(cluster, tmp_path) == ["failover: pg1 crashed"]
+
+
+@pytest.mark.parametrize(("responder", "is_balanced"), [(False, True), (None, False)])
+def test_bound_of_a_switchover_excludes_the_load_balancer(responder, is_balanced):
+    cluster = reported(replace(PAIR, can_rejoin=True), GateState.NONE)
+    candidate = on_host(streaming(), GateState.NONE, is_responder_open=responder)
+    cluster.sees(healthy(), candidate).told(OperatorSwitchover("ann"))
+    cluster.answered(Checkpoint, Checkpointed(WORDS))
+    cluster.promotes_pg2(control_state=ControlState.SHUT_DOWN, shutdown_checkpoint=Lsn(HERE - 100))
+    assert ("load balancer" in cluster.journal[-1][1].entry.sentence) == is_balanced
