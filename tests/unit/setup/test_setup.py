@@ -263,23 +263,23 @@ def test_valid_ssh_destinations_are_accepted(target):
 
 
 @pytest.mark.parametrize(
-    ("incident", "job", "detail"),
-    [(None, "quarantined", "(pg1)"), ({"number": 1}, "ok", "(fencing)")],
+    ("fields", "refusal"),
+    [
+        ({"nodes": {"pg1": {"job": "quarantined"}}}, "failover of main has unfinished work (pg1)"),
+        ({"incident": {"number": 1}}, "failover of main has unfinished work (fencing)"),
+        ({"hold": {"node": "pg1", "purpose": "upgrade"}}, "The upgrade of pg1 is in progress"),
+    ],
 )
-def test_undo_is_refused_while_a_failover_has_pending_work(
-    tmp_path, monkeypatch, incident, job, detail
-):
+def test_undo_is_refused_while_the_daemon_has_pending_work(tmp_path, monkeypatch, fields, refusal):
     made = new_file("", "a file", str(tmp_path / "made"), "text", mode="600")
     Record(Shell(""), str(tmp_path)).add(made, "")
     run(made.act)
-    status = {
-        "cluster": "main", "state": "fencing", "incident": incident, "nodes": {"pg1": {"job": job}},
-    }  # fmt: skip
+    status = {"cluster": "main", "state": "fencing", "incident": None, "nodes": {}, **fields}
     monkeypatch.setattr("failoverd.cli.setup.ask", lambda *_: (200, {"clusters": [status]}))
     words = ["-c", str(tmp_path / "config.yaml"), "setup", "--undo", "--yes"]
     refused = CliRunner().invoke(cli, words)
     assert refused.exit_code == 1
-    assert f"The last failover of main has unfinished work {detail}" in refused.output
+    assert refusal in refused.output
     assert (tmp_path / "made").read_text() == "text"
 
 
