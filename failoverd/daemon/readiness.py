@@ -345,7 +345,7 @@ class ReadinessMonitor:
             background.create_task(self._wait_until_stable(probed))
             await findings.collect(cluster, self._watched.policy, self._probe_own_host(), scope)
             probed.set()
-        if self.checks and self._must_wait() and not is_requested:
+        if self._must_wait() and not is_requested:
             return  # The checks would take the steps of the failover for faults.
         if again_if_outdated and not situation.is_still(self._situation()):
             await self._probe(nodes)

@@ -159,7 +159,8 @@ def test_results_are_outdated_when_a_full_disk_has_room_again():
     assert not judged.is_still(checks._situation())
 
 
-async def test_probes_that_end_during_a_failover_are_not_judged():
+@pytest.mark.parametrize("earlier", [(passes("earlier"),), ()], ids=["later", "first"])
+async def test_probes_that_end_during_a_failover_are_not_judged(earlier):
     daemon, judged = watching(), []
 
     async def own_host():
@@ -167,7 +168,7 @@ async def test_probes_that_end_during_a_failover_are_not_judged():
 
     watched = SimpleNamespace(machine=daemon.machine, policy=daemon.policy, nodes={})
     readiness = ReadinessMonitor(watched, FailoverTiming, own_host, None, None, PollBudget())
-    readiness.checks, readiness.judge = (passes("earlier"),), lambda: judged.append(True)
+    readiness.checks, readiness.judge = earlier, lambda: judged.append(True)
     await readiness._probe(())
     assert judged == []
 
