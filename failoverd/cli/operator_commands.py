@@ -326,6 +326,12 @@ def _require_standby(status: Status, to: str) -> None:
         fail(f"refused: {to} is already the primary")
 
 
+def _refuse_while_paused(obj: Context, status: Status) -> None:
+    """Exit with status 1 instead of asking about a switchover that the daemon would refuse."""
+    if status["state"] == "paused" and not obj.yes:
+        fail(f"refused: failoverd is paused by {status['paused_by']}")
+
+
 def _follow_failover(obj: Context, old: str, over: Callable[[Status], bool]) -> None:
     after = obj.follow(over)
     if after["state"] == "blocked":
@@ -399,6 +405,8 @@ def switchover(  # noqa: PLR0913 - one for each option
         _require_standby(before, to)
     if at is not None:
         body["at"] = _seconds(at)
+    else:
+        _refuse_while_paused(obj, before)
     target = to or f"the best standby{f' in site {site}' if site else ''}"
     when = "" if at is None else f", starting at {at}"
     click.echo(write_pause_text(before, force=force))
@@ -423,6 +431,7 @@ def drill(obj: Context, *, to: str | None, lose_slots: bool, force: bool) -> Non
     """Switch over and back, and report how long writes were unavailable."""
     await_host_probes(obj)
     before, home = obj.with_primary()
+    _refuse_while_paused(obj, before)
     click.echo(write_pause_text(before, "each of the two switchovers", force=force))
     warn_of_unreplicated_data(obj)
     _warn_of_waiting_successor(before)

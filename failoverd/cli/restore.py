@@ -6,11 +6,13 @@ import time
 
 import click
 
+from failoverd import clock
 from failoverd.cli.context import POLL_S, Context, fail
 from failoverd.cli.copy_progress import follow_copy
-from failoverd.cli.following import is_given, result
+from failoverd.cli.following import is_given
 from failoverd.cli.verification import pending, verify
 from failoverd.observability.documents import Status
+from failoverd.observability.headline import headline
 from failoverd.text import listed, shell_word, size, they
 
 PROBE_S = 5.0
@@ -138,7 +140,9 @@ def _print_verdict(obj: Context, copied: list[str]) -> None:
     streams = f"{they(streaming, 'streams', 'stream')}. " if streaming else ""
     obstacles = status["outlook"]["obstacles"]
     click.echo(streams + (f"Failover is off: {obstacles[0]}." if obstacles else "Failover is on."))
-    click.echo(result(status))
+    # An earlier failover's "no data was lost" would be read as the result of the restore.
+    (verdict, _), details = headline({**status, "last_incident": None}, clock.wall())
+    click.echo("\n".join([*details, verdict]))
 
 
 def _is_settling(status: Status) -> bool:

@@ -378,7 +378,7 @@ has_postmaster() {
 # could be an old primary that has been replaced.
 check_primary() {
 	exists "$gate_file" || fail 'the start gate is not installed, so a replaced primary could start; run failoverd setup again'
-	! exists "$standby_file" || fail 'this node was promoted, but failoverd has not confirmed it as the primary'
+	! exists "$standby_file" || fail 'failoverd has not confirmed this node as the primary since a promotion or a restore began'
 	has_postmaster "$SERVER_PID" || fail 'PostgreSQL is starting or stopping'
 	is_in_unit "$SERVER_PID" || fail 'PostgreSQL was started outside its systemd unit, which bypasses the start gate (the check that it has not been replaced as primary)'
 	pass

@@ -93,16 +93,17 @@ class Shell:
         """
         command, script = self._invocation(script)
         with subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-            text=True, errors="surrogateescape",
-        ) as process:  # fmt: skip
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        ) as process:
             assert process.stdin is not None
             assert process.stdout is not None
             with contextlib.suppress(BrokenPipeError), process.stdin:
-                process.stdin.write(script)
-            for line in process.stdout:
-                if line != f"{_OUTPUT_BEGINS}\n":
-                    show(line.rstrip("\n"))
+                process.stdin.write(script.encode(errors="surrogateescape"))
+            for raw in process.stdout:
+                # A progress meter, such as dpkg's, overwrites its line after a carriage return.
+                line = raw.decode(errors="surrogateescape").rstrip("\r\n").rpartition("\r")[2]
+                if line != _OUTPUT_BEGINS:
+                    show(line)
         return process.returncode
 
     def spawn(self, script: str) -> tuple[subprocess.Popen[bytes], bytes]:

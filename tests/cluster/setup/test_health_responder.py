@@ -77,6 +77,7 @@ def test_role_is_reused_without_a_connection_until_the_server_stops(primary):
 
 def test_primary_that_is_unconfirmed_or_may_have_bypassed_the_gate_is_not_reported(primary):
     assert passed(primary, standby_file=__file__) == {"/health"}
+    assert "a restore" in answer(primary, "/primary", standby_file=__file__)[1]
     assert passed(primary, gate_file="/nonexistent") == {"/health"}
     assert passed(primary, unit="postgresql-other.service") == {"/health"}
 

@@ -103,7 +103,10 @@ def test_debian_package_installs_fails_over_upgrades_and_purges(lab, built, tmp_
     lab.monitor.wait_ready()
     assert monitor.failoverd("history").stdout == incidents
 
-    assert "failoverd setup --undo" in monitor.dpkg("--remove", "failoverd")
+    monitor.systemctl("stop", "failoverd-keeper")  # as `setup --undo` does
+    removal = monitor.run(["dpkg", "--remove", "failoverd"], timeout_s=180)
+    assert "failoverd setup --undo" in removal.stdout
+    assert "Failed" not in removal.stderr
     assert monitor.run(["test", "-e", "/var/lib/failoverd/journal.sqlite3"]).returncode == 0
     assert monitor.run(["test", "-e", "/usr/lib/failoverd"], check=False).returncode == 1
     monitor.dpkg("--purge", "failoverd")

@@ -7,6 +7,7 @@ from click.testing import CliRunner
 
 from failoverd.cli import context
 from failoverd.cli.main import cli
+from failoverd.core.state.events import OperatorPause
 from tests.support.builders import healthy, streaming, watching
 from tests.support.strict_pair import FULL, StrictPair
 from tests.support.unblocking import Cluster, run_command
@@ -41,3 +42,11 @@ def test_refusal_comes_before_the_question(words, refusal, monkeypatch):
 def test_rebuild_of_the_last_receiver_is_refused_before_the_question(report, has_standby, start):
     pair = StrictPair().runs().runs(5, report, has_standby=has_standby)
     assert run_command(pair, ["rebuild", "pg2"], pair.runs, answer="n").output.startswith(start)
+
+
+@pytest.mark.parametrize("command", ["switchover", "drill"])
+def test_pause_refuses_a_switchover_before_the_question(command, monkeypatch):
+    daemon = watching().told(OperatorPause("ann"))
+    monkeypatch.setattr(context, "ask", Cluster(daemon, healthy(), streaming()).asked)
+    result = CliRunner().invoke(cli, [command])
+    assert (result.exit_code, result.output) == (1, "refused: failoverd is paused by ann\n")

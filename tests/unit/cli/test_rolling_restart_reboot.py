@@ -9,6 +9,7 @@ import pytest
 
 from failoverd.cli.rolling_restart_program import UNBROKEN_OUTPUT
 from failoverd.cli.rolling_restart_reboot import failed_checks, monitor_advice, servers_beside
+from failoverd.setup.hosts import Shell
 
 
 @pytest.mark.parametrize(("primary", "others"), [("a", ["a of cluster shop"]), ("b", [])])
@@ -49,3 +50,9 @@ def test_command_runs_to_its_end_after_its_terminal_is_lost():
     with subprocess.Popen(["sh", "-c", script], stdout=subprocess.PIPE) as shell:
         assert shell.stdout.readline() == b"1\n"
     assert shell.returncode == 7
+
+
+def test_progress_meter_of_a_command_takes_one_line():
+    lines = []
+    assert Shell("").stream(r"printf '1 of 2\r2 of 2\r\ndone\n'", lines.append) == 0
+    assert list(filter(None, lines)) == ["2 of 2", "done"]

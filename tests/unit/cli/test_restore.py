@@ -1,0 +1,23 @@
+"""What `failoverd adopt` prints after a restore."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from failoverd.cli import restore
+from failoverd.observability.incident_summary import summary
+from failoverd.observability.status_document import status_document
+from tests.support.scripted_failover import failover
+
+
+def test_result_of_adopt_omits_the_loss_of_an_earlier_failover(monkeypatch, capsys):
+    story = failover()
+    entries = [(now.wall, entry) for *_, entry, now in story.steps if entry is not None]
+    last = summary("main", 1, entries)
+    status = status_document("main", story.machine, story.now, story.policy, last)
+    assert status["details"][-1].startswith("Failed over")
+    monkeypatch.setattr(restore, "VERDICT_S", 0.0)
+    monkeypatch.setattr("failoverd.clock.wall", lambda: story.now.wall)
+    restore._print_verdict(SimpleNamespace(status=lambda: status), [])
+    lines = capsys.readouterr().out.splitlines()
+    assert lines[1:] == [*status["details"][:-1], status["headline"][0]]
