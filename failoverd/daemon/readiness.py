@@ -104,6 +104,8 @@ AGAIN_AFTER_CHANGE_S = 3.0
 
 It makes a burst of changes cause only one round.
 """
+MAX_REPEATS = 3
+"""How often an outdated round is repeated. A rejoin changes the cluster several times."""
 PAUSED_S = 1.0
 AGAIN_S = 0.2
 
@@ -238,13 +240,13 @@ class ReadinessMonitor:
         if nodes is not self._nodes:
             await self._pace.survey_turn(len(nodes))
             self._reset_if_reconfigured()
-            await self._probe(nodes.values(), again_if_outdated=True)
+            await self._probe(nodes.values(), repeats=MAX_REPEATS)
             await self._try_rungs()
         elif not self.is_of_now:
             if self.judged_at is not None:
                 await asyncio.sleep(self.judged_at + AGAIN_AFTER_CHANGE_S - clock.monotonic())
             await self._pace.survey_turn(len(nodes))
-            await self._probe(nodes.values(), again_if_outdated=True)
+            await self._probe(nodes.values(), repeats=MAX_REPEATS)
         for node in list(nodes.values()):
             ready = not any(check.in_verdict for check in self.checks)
             await self._wait_between_probes(self._pace.survey_every_s(ready=ready) / len(nodes))
@@ -324,12 +326,12 @@ class ReadinessMonitor:
         self,
         nodes: Collection[Node],
         *,
-        again_if_outdated: bool = False,
+        repeats: int = 0,
         is_requested: bool = False,
     ) -> None:
         """Run the readiness probes on the given nodes, and evaluate the checks.
 
-        With `again_if_outdated`, the probes are repeated once if the cluster changed while they
+        The probes are repeated, up to `repeats` times, if the cluster changed while they
         ran, so that a fault that has ended is not logged as a failed check. With `is_requested`,
         everything is probed, whether or not it is due; `nodes` must then be all nodes.
         """
@@ -347,8 +349,8 @@ class ReadinessMonitor:
             probed.set()
         if self._must_wait() and not is_requested:
             return  # The checks would take the steps of the failover for faults.
-        if again_if_outdated and not situation.is_still(self._situation()):
-            await self._probe(nodes)
+        if repeats and not situation.is_still(self._situation()):
+            await self._probe(nodes, repeats=repeats - 1)
             return
         if is_requested:
             await comparisons.update(self._watched.machine)

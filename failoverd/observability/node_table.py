@@ -68,7 +68,7 @@ def node_state(node: NodeStatus) -> str:
     if (awaits_upgrade := node.get("awaits_upgrade")) or node.get("changed"):
         return "upgrade not finished" if awaits_upgrade else "changed, not accepted yet"
     if node.get("role") == "primary" and not node["expected_primary"]:
-        return "also accepts writes"
+        return "accepts writes"
     if (rejoin_in_s := node.get("rejoin_in_s")) is not None:
         return f"rejoins within {span(rejoin_in_s)}"
     if node.get("stale"):

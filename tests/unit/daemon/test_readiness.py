@@ -192,3 +192,18 @@ def test_results_of_one_bad_poll_are_outdated_by_the_next_good_one(fault, monkey
     assert checks.is_of_now
     watched.machine = daemon.sees(healthy(), streaming()).machine
     assert not checks.is_of_now
+
+
+async def test_probes_that_are_outdated_twice_are_repeated_before_they_are_judged():
+    daemon, judged = watching(), asyncio.Queue()
+    changes = [OperatorPause("ann"), OperatorMaintains("ann", PG2, HOUR, "")]
+
+    async def own_host():
+        if changes:
+            watched.machine = daemon.told(changes.pop()).machine
+
+    watched = SimpleNamespace(machine=daemon.machine, policy=daemon.policy, nodes={})
+    readiness = ReadinessMonitor(watched, FailoverTiming, own_host, None, None, PollBudget())
+    readiness.judge = lambda: judged.put_nowait(readiness.is_of_now)
+    await readiness._round()
+    assert judged.get_nowait()

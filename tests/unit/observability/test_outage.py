@@ -42,6 +42,7 @@ from failoverd.observability.headline import account, cause, history_row, outage
 from failoverd.observability.history import Incidents
 from failoverd.observability.incident_report import markdown
 from failoverd.observability.incident_summary import summary
+from failoverd.observability.node_table import node_state
 from failoverd.observability.ongoing_problems import Ongoing
 from tests.support.builders import (
     ALIVE,
@@ -497,3 +498,8 @@ def test_bound_of_a_switchover_excludes_the_load_balancer(responder, is_balanced
     cluster.answered(Checkpoint, Checkpointed(WORDS))
     cluster.promotes_pg2(control_state=ControlState.SHUT_DOWN, shutdown_checkpoint=Lsn(HERE - 100))
     assert ("load balancer" in cluster.journal[-1][1].entry.sentence) == is_balanced
+
+
+def test_only_writer_is_not_described_as_a_second_one():
+    cluster = reported().told(OperatorPause("ann")).sees(dead(), healthy(timeline=2))
+    assert node_state(cluster.status()["nodes"]["pg2"]) == "accepts writes"
