@@ -338,3 +338,7 @@ async def test_restarted_standby_ignores_a_later_timeline_in_the_archive(pair, h
     assert isinstance(result, Restarted), result
     postgres.wait_until_streaming(pair.pg1, pair.pg2)
     servers.wait_until(lambda: not pair.has_prefix(), "the prefix to be removed")
+
+
+async def test_primary_that_was_never_promoted_has_no_gap_to_report(pair):
+    assert not (await perform(PreparePrimary(PG1, EPOCH, ()), pair.context)).archive_gap
