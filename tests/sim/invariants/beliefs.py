@@ -230,7 +230,8 @@ class Beliefs:
 
     def _check_restore(self, d: Daemon, before: Machine, after: Machine) -> None:
         """Check that a restore is reported only if someone has changed a server's history."""
-        is_reported = after.memory.restore or rewound_bytes(before.memory, after.memory)
+        memory = after.memory
+        is_reported = memory.restore or memory.forked or rewound_bytes(before.memory, memory)
         if is_reported and not (self.world.restored_in_life or self.world.hands):
             self.fail(f"{d.name} reports a restore that did not happen")
 
