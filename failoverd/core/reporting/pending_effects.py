@@ -20,7 +20,7 @@ from failoverd.core.reconcile.sync_standbys import unnamed_receivers
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.reporting.restore import pending_reattachment, pending_responder
 from failoverd.core.state.machine import Machine, mode_of
-from failoverd.core.state.states import Paused, Suspect, Watching
+from failoverd.core.state.states import Paused, Starting, Suspect, Watching
 from failoverd.text import listed
 
 
@@ -48,6 +48,8 @@ def pending_pause(machine: Machine, policy: Policy) -> Iterator[str]:
 
 def pending_resume(machine: Machine, now: Now, policy: Policy) -> Iterator[str]:
     """Yield what is not restored after a pause or a maintenance, unless the primary has failed."""
+    if isinstance(machine.state, Starting) and len(machine.writers) == 1:
+        yield f"{machine.writers[0]} is not confirmed as the primary yet"
     is_watching = isinstance(machine.state, (Watching, Suspect)) and machine.looked_at
     if not is_watching or mode_of(machine, policy) is Mode.OBSERVE:
         return

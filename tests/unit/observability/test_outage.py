@@ -503,3 +503,12 @@ def test_bound_of_a_switchover_excludes_the_load_balancer(responder, is_balanced
 def test_only_writer_is_not_described_as_a_second_one():
     cluster = reported().told(OperatorPause("ann")).sees(dead(), healthy(timeline=2))
     assert node_state(cluster.status()["nodes"]["pg2"]) == "accepts writes"
+
+
+def test_resume_is_pending_until_a_node_that_was_promoted_by_hand_is_the_primary():
+    cluster = crashed(reported(NO_RESTARTS, GateState.NONE).told(OperatorPause("ann")))
+    cluster.sees(dead(), healthy(timeline=2)).told(OperatorResume("ann"))
+    cluster.sees(dead(), healthy(timeline=2))  # Every command waits for one probe.
+    assert cluster.status()["pending"]["resume"] == ["pg2 is not confirmed as the primary yet"]
+    cluster.sees(dead(), healthy(timeline=2))
+    assert (cluster.status()["primary"], cluster.status()["pending"]["resume"]) == ("pg2", [])
