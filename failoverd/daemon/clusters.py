@@ -331,15 +331,15 @@ class Clusters:
             for supervisor in self.supervisors.values()
         )
 
-    def request_stop(self) -> None:
+    def request_stop(self, *, is_restart: bool = False) -> None:
         self._stopping = True
         self._tasks.cancel_readiness_checks()
         for name in self.supervisors:
-            self._stop_cluster(name)
+            self._stop_cluster(name, is_restart=is_restart)
 
-    def _stop_cluster(self, name: str) -> None:
+    def _stop_cluster(self, name: str, *, is_restart: bool = False) -> None:
         self._tasks.hurry(name)
-        self.supervisors[name].request_stop()
+        self.supervisors[name].request_stop(is_restart=is_restart)
 
     @property
     def in_procedure(self) -> bool:

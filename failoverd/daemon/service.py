@@ -139,7 +139,8 @@ class Service:
         loop = asyncio.get_running_loop()
         handlers = {
             signal.SIGTERM: self._stop,
-            signal.SIGINT: self._stop,
+            # Under systemd this is the unit's RestartKillSignal, and elsewhere it is Ctrl-C.
+            signal.SIGINT: lambda: self._stop(is_restart="NOTIFY_SOCKET" in os.environ),
             signal.SIGHUP: lambda: self._begin(self._reload()),
             signal.SIGUSR1: lambda: self._begin(self._fail_over()),
             signal.SIGUSR2: lambda: self._begin(self._pause_or_resume()),
@@ -231,7 +232,7 @@ class Service:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def _stop(self) -> None:
+    def _stop(self, *, is_restart: bool = False) -> None:
         self._stop_signals += 1
         if self._stop_signals > 1:
             if self._main is not None:
@@ -242,7 +243,7 @@ class Service:
                 "waiting for the failover in progress to finish before shutting down; a second"
                 " signal stops failoverd immediately"
             )
-        self._clusters.request_stop()
+        self._clusters.request_stop(is_restart=is_restart)
 
     async def _reload(self) -> None:
         microseconds = int(clock.monotonic() * 1e6)

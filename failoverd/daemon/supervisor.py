@@ -192,6 +192,7 @@ class Supervisor:
         """A callback that returns the results of the latest readiness probes."""
         self._login_stamp, self._login_stamp_due = "", 0.0
         self._stop_requested_at: Instant | None = None
+        self._is_restart = False
         self._stopped = False
         self._pending_setup: ClusterSetup | None = None
         self.stepped_at = clock.monotonic()
@@ -226,8 +227,8 @@ class Supervisor:
         """Apply a new configuration, after any failover in progress has finished."""
         self._queue.put_nowait(setup)
 
-    def request_stop(self) -> None:
-        self._stop_requested_at = clock.monotonic()
+    def request_stop(self, *, is_restart: bool = False) -> None:
+        self._stop_requested_at, self._is_restart = clock.monotonic(), is_restart
         if self._awaits_last_probe:
             self._polling.poll_primary()
             asyncio.get_running_loop().call_later(LAST_PROBE_WITHIN_S, self._queue.put_nowait, None)
@@ -239,7 +240,7 @@ class Supervisor:
 
     @property
     def _awaits_last_probe(self) -> bool:
-        if self._stop_requested_at is None or not self._journaled.leads:
+        if self._stop_requested_at is None or self._is_restart or not self._journaled.leads:
             return False
         return awaits_probe_before_stop(self.machine, self._stop_requested_at, clock.monotonic())
 
@@ -384,7 +385,8 @@ class Supervisor:
         if not (self._stopping and self._journaled.leads):
             return
         has_work = self.machine.synchronous or unnamed_receivers(self.machine, self.policy)
-        if not (self._disarm_pending or has_work) or not await self._step(DaemonStops(), group):
+        stop = DaemonStops(self._is_restart)
+        if not (self._disarm_pending or has_work) or not await self._step(stop, group):
             return
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LET_GO_WITHIN_S):
@@ -406,7 +408,7 @@ class Supervisor:
         After a failed attempt to disarm it, this is False.
         """
         armed = self.machine.dead_man
-        if armed is None or stays_armed_on_stop(self.machine):
+        if armed is None or stays_armed_on_stop(self.machine, is_restart=self._is_restart):
             return False
         return not (armed.phase is Phase.DISARMING and armed.failed)
 

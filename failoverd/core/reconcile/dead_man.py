@@ -76,7 +76,7 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
     """Arm or disarm the dead-man switch as the current state requires."""
     arming = machine.dead_man
     match event:
-        case DaemonStops() if stays_armed_on_stop(machine):
+        case DaemonStops() if stays_armed_on_stop(machine, is_restart=event.is_restart):
             return machine
         case DaemonStops():
             return disarm_dead_man(machine, "failoverd is shutting down")
@@ -104,16 +104,16 @@ def update_dead_man(machine: Machine, event: Event, now: Now, policy: Policy) ->
     return _arm_or_disarm(machine, policy.dead_man, now, policy)
 
 
-def stays_armed_on_stop(machine: Machine) -> bool:
+def stays_armed_on_stop(machine: Machine, *, is_restart: bool = False) -> bool:
     """Return whether a daemon that shuts down leaves the switch to its successor.
 
-    It does if another daemon is running, or if the primary may be lost and the switch is needed.
+    It does if another daemon is running or about to start, or if the primary may be lost.
     """
     arming = machine.dead_man
     if arming is None or not arming.marker:
         return False
     report = machine.view.report(arming.node)
-    return bool(machine.view.daemons) or (report.round > 0 and not report.answers)
+    return is_restart or bool(machine.view.daemons) or (report.round > 0 and not report.answers)
 
 
 def awaits_probe_before_stop(machine: Machine, requested_at: Instant, now: Instant) -> bool:

@@ -133,6 +133,8 @@ class DeadManLost:
 class DaemonStops:
     """The event that the daemon is shutting down cleanly, and must leave nothing that needs it."""
 
+    is_restart: bool = stored(False, added=True)
+
 
 @dataclass(frozen=True, slots=True)
 class Progressed:

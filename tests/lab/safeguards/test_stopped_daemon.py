@@ -14,9 +14,24 @@ def test_primary_that_loses_power_just_before_a_restart_of_the_daemon_is_replace
     site = FailoverdSite.build(lab)
     primary, (standby,) = site.primary, site.standbys
     site.isolate(primary)  # The lab's power cut may return only after a probe has timed out.
-    site.monitor.systemctl("restart", "--no-block", "failoverd")
+    site.monitor.systemctl("kill", "--kill-whom=main", "--signal=TERM", "failoverd")
     site.power_off(primary)
     site.wait_until_recovered(30)
+    assert site.primary is standby
+    site.assert_never_two_primaries()
+
+
+def test_primary_that_loses_power_during_a_restart_of_the_daemon_is_replaced(lab):
+    site = FailoverdSite.build(lab)
+    primary, (standby,) = site.primary, site.standbys
+    delay = site.monitor.path("/etc/systemd/system/failoverd.service.d/delay.conf")
+    delay.write_text("[Service]\nExecStartPre=/bin/sleep 4\n")
+    site.monitor.systemctl("daemon-reload")
+    site.monitor.systemctl("restart", "--no-block", "failoverd")
+    state = ["systemctl", "show", "--value", "--property=SubState", "failoverd"]
+    site.wait(lambda: site.monitor.run(state).stdout == "start-pre\n", "the daemon has stopped")
+    site.power_off(primary)
+    site.wait_until_recovered(40)
     assert site.primary is standby
     site.assert_never_two_primaries()
 

@@ -30,7 +30,7 @@ def _forgets(s: Stage, f: Fault, host: Host) -> None:
 
 
 def _stops_in_order(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
-    """Send SIGTERM to a daemon, and kill it if it is still running after 3 s."""
+    """Stop or restart a daemon, and kill it if it is still running after 3 s."""
     d = s.daemons[f.number % len(s.daemons)]
     life, requested_at = d.life, Instant(d.monotonic())
 
@@ -42,7 +42,9 @@ def _stops_in_order(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
             yield 0.005
         d.happens(DaemonStops())
 
-    if life is not None and awaits_probe():
+    if f.number % 3 == 2:
+        d.happens(DaemonStops(is_restart=True))
+    elif life is not None and awaits_probe():
         life.rounds.poll_primary()
         d.spawn(stop_after_probe())
     else:

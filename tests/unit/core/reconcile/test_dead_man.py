@@ -264,8 +264,9 @@ def test_pause_during_arming_disarms_afterwards():
 
 
 @pytest.mark.parametrize("answer", [DeadManDisarmed(WORDS), FAILED])
-def test_daemon_shutdown_disarms(answer):
-    daemon = armed().told(DaemonStops())
+@pytest.mark.parametrize("is_restart", [False, True])
+def test_daemon_shutdown_disarms(answer, is_restart):
+    daemon = armed().told(DaemonStops(is_restart))
     assert not daemon.machine.dead_man.can_prove
     daemon.answered(DisarmDeadMan, answer)
     assert daemon.machine.dead_man is None or daemon.machine.dead_man.failed == 1

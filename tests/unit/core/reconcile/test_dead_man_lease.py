@@ -171,6 +171,10 @@ def test_last_daemon_releases_the_lease_when_it_stops():
     assert cluster.happens(DaemonStops()).asked(DisarmDeadMan)
 
 
+def test_restart_keeps_a_marked_lease():
+    assert leased_cluster().happens(DaemonStops(is_restart=True)).machine.dead_man.can_prove
+
+
 def test_daemon_that_stops_keeps_the_lease_of_a_primary_that_may_be_lost():
     cluster = leased_cluster().sees(gone(), witness(receiver=None))
     assert cluster.happens(DaemonStops()).machine.dead_man.can_prove
