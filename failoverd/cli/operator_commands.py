@@ -44,7 +44,14 @@ from failoverd.cli.following import (
     yes_option,
 )
 from failoverd.cli.restore import adopt_restored, current_status, going_back_text, is_about_restore
-from failoverd.cli.verification import VERIFY_S, await_host_probes, pending, print_verdict, verify
+from failoverd.cli.verification import (
+    VERIFY_S,
+    await_host_probes,
+    await_rejoined,
+    pending,
+    print_verdict,
+    verify,
+)
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time
 from failoverd.observability.node_table import node_state
@@ -503,6 +510,7 @@ def _follow_switchover(obj: Context, old: str, timeout_s: float | None = None) -
     job = after["nodes"][old]
     if job["job"] == "ok":
         click.echo(f"{old} is now a standby of {after['primary']}.")
+        after = after if job["up"] else await_rejoined(obj, old)
     click.echo(result(after))
     if job["job"] != "ok":
         fail(f"{old} is not a standby yet ({job['job_detail'] or node_state(job)}).")

@@ -96,6 +96,16 @@ def await_host_probes(obj: Context) -> Status:
     return _wait_at_most(obj, missing, FIRST_PROBE_S if obj.wait else 0.0)
 
 
+def await_rejoined(obj: Context, node: str) -> Status:
+    """Give the daemon time to probe a node that has just rejoined, and still seems to be down."""
+
+    def missing(status: Status) -> list[str]:
+        is_down = node in status["nodes"] and not status["nodes"][node]["up"]
+        return [f"{node} is being probed"] if is_down else []
+
+    return _wait_at_most(obj, missing, VERDICT_S)
+
+
 def await_checks(obj: Context) -> Status:
     """Return the status once its verdict no longer depends on running checks, or at --timeout."""
 

@@ -99,3 +99,12 @@ def test_switchover_waits_for_the_first_probe_of_a_host(answers, pair, monkeypat
     output = CliRunner().invoke(cli, ["switchover", "--dry-run"], catch_exceptions=False).output
     assert ("cannot be stopped" in output) is not answers
     assert ("has not answered a probe yet" in output) is not answers
+
+
+@pytest.mark.parametrize("is_back", [True, False])
+def test_verdict_after_a_rejoin_waits_briefly_for_a_probe_of_that_node(is_back, pair, monkeypatch):
+    assert not pair.runs(1, has_standby=False).status["nodes"]["pg2"]["up"]
+    later = ScriptedTime(pair, lambda: pair.runs(1, has_standby=is_back))
+    monkeypatch.setattr(verification, "time", later)
+    status = verification.await_rejoined(context.Context("", "", "main"), "pg2")
+    assert ("pg2 is down" in result(status)) is not is_back
