@@ -83,7 +83,7 @@ def test_root_only_secrets_are_readable_at_documented_paths(started):
 
 LATER_THAN_239 = (
     "LoadCredential", "ProtectClock", "ProtectHostname", "ProtectKernelLogs", "ProtectProc",
-    "RestrictSUIDSGID", "TimeoutAbortSec",
+    "RestartKillSignal", "RestrictSUIDSGID", "TimeoutAbortSec",
 )  # fmt: skip
 """Source: systemd's NEWS. The specifier %d came with 251."""
 
