@@ -123,7 +123,7 @@ async def _stopped_nodes(attempt: Attempt) -> dict[NodeName, tuple[str, ...]]:
 
 
 MAX_LISTED_FILES = 20
-SEARCH_S = 10
+SEARCH_S, LONG_SEARCH_S = 10, 30
 TAKE_OVER_RETRIES = 3
 
 
@@ -135,19 +135,26 @@ async def _search_archive(attempt: Attempt) -> str:
     limit_s = SEARCH_S + attempt.context.limits.freeze_s
     answer = await attempt.ask("search_archive", limit_s, seconds=str(SEARCH_S))
     if not answer.done:
-        note = (
-            f"the archive may lack the old primary's last WAL files ({failure_text(answer)}):"
-            " verify it, or take a new base backup"
-        )
-        return _record_gap(attempt, Reach.UNVERIFIED, note)
+        return _record_unfinished_search(attempt, failure_text(answer))
     segments = sorted(answer.fields.get("unarchived", ()))
     # The promotion's checkpoint may remove these files, so they do not wait for the longer search.
     note = (await _take_over_archive(attempt, segments))[0] if segments else ""
     if start := answer.field("archived"):
-        answer = await attempt.ask("search_archive", limit_s, seconds=str(SEARCH_S), start=start)
+        seconds, limit_s = str(LONG_SEARCH_S), LONG_SEARCH_S + attempt.context.limits.freeze_s
+        answer = await attempt.ask("search_archive", limit_s, seconds=seconds, start=start)
         if skipped := answer.fields.get("unarchived"):
             note, _ = await _take_over_archive(attempt, sorted([*skipped, *segments]))
+        if not answer.done and attempt.epoch not in attempt.context.archive_gaps:
+            return _record_unfinished_search(attempt, failure_text(answer))
     return note
+
+
+def _record_unfinished_search(attempt: Attempt, why: str) -> str:
+    note = (
+        f"the archive may lack the old primary's last WAL files ({why}):"
+        " verify it, or take a new base backup"
+    )
+    return _record_gap(attempt, Reach.UNVERIFIED, note)
 
 
 def _record_gap(attempt: Attempt, reach: Reach, note: str) -> str:

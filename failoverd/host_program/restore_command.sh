@@ -115,7 +115,7 @@ verb_search_archive() {
 	read_history || not_done not_read "the history of timeline $FD_timeline is missing"
 	limit_fetches "$FD_seconds"
 	[ -z "$FD_start" ] || search_skipped_segments
-	search_back_to 1 || not_done not_read "restore_command returned no earlier WAL within $FD_seconds s"
+	search_back_to 1 || not_done not_read "restore_command returned no earlier WAL"
 	# A timeline's history is archived before its segments.
 	timeline=$((0x${SEGMENT%????????????????}))
 	while [ "$((timeline += 1))" -lt "$OWN_TIMELINE" ]; do
@@ -144,7 +144,7 @@ search_back_to() {
 		begins=$((begins - 1))
 		find_segment "$begins" || :
 		fetch_archived "$SEGMENT" || {
-			[ "$?" -lt "$TIMED_OUT" ] || return 1
+			[ "$?" -lt "$TIMED_OUT" ] || not_done not_read "restore_command did not answer within $FD_seconds s"
 			absent="$absent $SEGMENT"
 			continue
 		}

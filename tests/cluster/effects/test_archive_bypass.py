@@ -214,6 +214,20 @@ async def test_wal_that_a_lost_primary_had_not_archived_is_archived_or_reported(
         servers.wait_until(lambda: all((pair.archive / s).exists() for s in segments), "no gap")
 
 
+@pytest.mark.parametrize("pair", ["newest"], indirect=True)
+async def test_search_for_skipped_segments_that_times_out_is_reported(pair, monkeypatch):
+    monkeypatch.setattr("failoverd.effects.prepare_primary.LONG_SEARCH_S", 1)
+    for table in ("first", "second"):
+        done = pair.pg1.data_dir / f"pg_wal/archive_status/{pair.write_segment(table)}.done"
+        servers.wait_until(done.exists, "archiving")
+    postgres.sql(pair.pg1, "create table third ();")
+    pair.wait_for_replay()
+    await pair.promote(has_all_wal=False)
+    pair.delay(2)
+    result = await perform(PreparePrimary(PG2, EPOCH, ()), pair.context)
+    assert "did not answer within 1 s" in result.archive_gap
+
+
 async def test_history_file_that_a_lost_primary_had_not_archived_is_archived(pair):
     done = pair.pg1.data_dir / f"pg_wal/archive_status/{pair.write_segment('first')}.done"
     servers.wait_until(done.exists, "archiving")
