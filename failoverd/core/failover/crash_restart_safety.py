@@ -242,7 +242,9 @@ def _recent_facts(report: NodeReport) -> HostFacts | None:
 def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, requested: bool) -> str:
     mode, job = mode_of(machine, policy), machine.jobs.get(node)
     facts = machine.view.report(node).host.facts
-    if machine.paused_by is not None:
+    # An operator's failover ends a hold, but only once the promoted node runs and is confirmed.
+    ends_hold = machine.hold is not None and node in machine.promotion_requested
+    if machine.paused_by is not None and not ends_hold:
         return f"failoverd is paused by {machine.paused_by}"
     if mode is Mode.OBSERVE or (mode is Mode.MANUAL and not requested):
         return machine.other_managers_text or f"failover.mode is {policy.mode}"

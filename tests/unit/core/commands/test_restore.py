@@ -15,6 +15,7 @@ from failoverd.core.facts.cluster import (
     Lsn,
     Outcome,
 )
+from failoverd.core.failover.crash_restart_safety import why_not_restart_if_down
 from failoverd.core.policy import TargetPolicy
 from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.reporting.journal_entry import incident_of_step
@@ -197,6 +198,14 @@ def test_failover_that_is_undone_returns_to_the_hold():
     assert isinstance(daemon.sees(STOPPED, cut_off()).state, Paused)
     assert [*daemon.machine.memory.forked] == [PG2]
     assert refusal(daemon, FAILOVER) is None
+
+
+def test_hold_restarts_only_a_node_that_went_down_after_its_promotion():
+    daemon = polls(held().sees(restored(), cut_off()), STOPPED, cut_off()).told(FAILOVER)
+    daemon.sees(down_primary(guard=Guard.OURS), down_primary())
+    assert "paused" in why_not_restart_if_down(daemon.machine, PG2, daemon.policy, requested=True)
+    promoted = replace(daemon.machine, promotion_requested=frozenset({PG2}))
+    assert why_not_restart_if_down(promoted, PG2, daemon.policy, requested=True) == ""
 
 
 def test_lost_host_needs_confirm_fenced():
