@@ -271,7 +271,8 @@ async def test_failover_ends_the_bypass_of_a_standby_that_never_got_to_stream(pa
     while not pair.has_prefix():
         assert (await bypass_archive(Attempt(pair.context, PG2, "", EPOCH))).done
     pair.delay(0)
-    servers.wait_until((pair.archive / pair.write_segment("archived")).exists, "archiving")
+    done = pair.pg1.data_dir / f"pg_wal/archive_status/{pair.write_segment('archived')}.done"
+    servers.wait_until(done.exists, "archiving")
     await pair.promote(has_all_wal=False)
     assert postgres.sql(pair.pg2, "table archived;") == "1"
 
