@@ -31,6 +31,7 @@ from failoverd.core.facts.cluster import (
     WalEnd,
     WalLoss,
 )
+from failoverd.core.facts.dead_man import Phase
 from failoverd.core.facts.loss_statement import NOT_KNOWN
 from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.election import Election, eligible_position
@@ -63,7 +64,13 @@ def is_valid(proof: FenceProof, state: Fencing, machine: Machine, now: Now) -> b
     The evidence must be for the old primary, come from this failover, and be at most 30 s old.
     """
     ours = proof.node == state.primary and proof.epoch == machine.epoch
-    return ours and not is_expired(proof, now)
+    return ours and not is_expired(proof, now) and not is_refuted(proof, machine)
+
+
+def is_refuted(proof: FenceProof, machine: Machine) -> bool:
+    """Return whether the dead-man switch was seen to be gone while the fence waited for it."""
+    is_lost = machine.dead_man is not None and machine.dead_man.phase is Phase.LOST
+    return is_lost and proof.kind is ProofKind.DEAD_MAN_EXPIRED
 
 
 def is_expired(proof: FenceProof, now: Now) -> bool:

@@ -20,6 +20,7 @@ from failoverd.core.facts.cluster import (
     ProofKind,
 )
 from failoverd.core.facts.keeper import KeptWal
+from failoverd.core.failover.fence_proof import is_refuted
 from failoverd.core.leadership import frozen_slot
 from failoverd.core.state import effects, results
 from failoverd.core.state.effects import StopMode, node_of
@@ -197,7 +198,8 @@ class EffectChecks:
             case results.StillAlive() | results.Rejoining():
                 return
             case results.Fenced(proof=proof) if proof.kind is ProofKind.DEAD_MAN_EXPIRED:
-                self.world.happened("expired", (self.world.server(node), running.d))
+                if not is_refuted(proof, running.d.machine):
+                    self.world.happened("expired", (self.world.server(node), running.d))
                 return
             case results.Fenced(proof=proof) if proof.kind is not ProofKind.STOPPED:
                 is_true = node not in (truth.hosts_reached if self.world.lied else truth.hosts_up)

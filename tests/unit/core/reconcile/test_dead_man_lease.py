@@ -304,3 +304,9 @@ def test_lease_is_not_held_through_a_witness_in_maintenance():
     arming = cluster.machine.dead_man
     cluster.told(OperatorMaintains("dba", PG3, WallTime(2e9)))
     assert not is_worth_holding(arming, cluster.machine, cluster.now, cluster.policy)
+
+
+def test_expiry_proves_nothing_if_the_switch_was_lost_during_the_wait():
+    cluster = fencing_cluster().happens(DeadManLost(LEASE, "its host was rebooted"))
+    state = cluster.fenced(kind=ProofKind.DEAD_MAN_EXPIRED).state
+    assert (type(state), state.attempt) == (Fencing, 1)
