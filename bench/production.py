@@ -9,8 +9,8 @@ A lost host is powered on after that commit.
 
 The part `footprint` compares the daemon with one that watches an empty database at the same time.
 
-Every result is saved at once, so the same command resumes an interrupted run. Remove the directory
-to start again. The exit status is 1 if a target is missed. Needs root and 12 GB of memory.
+Every result is saved at once, so the same command resumes an interrupted run, unless the source
+code has changed. The exit status is 1 if a target is missed. Needs root and 12 GB of memory.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from bench import patroni
 from bench.idle import SETTLED_S, process_cpu_s
 from bench.page import write
 from bench.patroni_site import RECEIVED_TIMELINE, PatroniSite
+from bench.saved_results import results_directory
 from bench.unattended import FAILOVERD, PATRONI
 from tests.lab.harness.backups import ARCHIVE_SETTINGS, BackupServer
 from tests.lab.harness.booted_cluster import FailoverdSite, Site
@@ -261,7 +262,7 @@ def main() -> int:
     parser.add_argument("--trials", type=int, default=5)
     parser.add_argument("--only", choices=PARTS, action="append", help="measure this part")
     parser.add_argument("--scale", choices=SCALES, default="full")
-    parser.add_argument("--directory", type=Path, default=Path(".cache/production"))
+    parser.add_argument("--directory", type=Path, default=results_directory("production"))
     parser.add_argument("--write", type=Path, help="the page to update once all parts have run")
     options = parser.parse_args()
     parts, scale = options.only or PARTS, SCALES[options.scale]

@@ -35,7 +35,6 @@ from __future__ import annotations
 import argparse
 import compileall
 import contextlib
-import hashlib
 import json
 import multiprocessing
 import os
@@ -55,6 +54,7 @@ from bench.harsh_trial import HarshTrial
 from bench.keeper_trial import KeeperTrial
 from bench.page import medians, write
 from bench.patroni_site import PatroniSite
+from bench.saved_results import results_directory
 from bench.storm_causes import Cause, attribute, table
 from bench.storm_facts import Facts
 from bench.storm_trial import Outcome, Trial
@@ -366,14 +366,6 @@ def keeper_summary(outcomes: Mapping[Storm, Outcome]) -> str:
     return "\n".join([*lines, *(f"FAILED: {storm.directory}" for storm in failed)])
 
 
-def default_directory() -> Path:
-    digest = hashlib.sha256()
-    for file in sorted((CHECKOUT / "failoverd").rglob("*")):
-        if file.suffix in (".py", ".sh"):
-            digest.update(file.read_bytes())
-    return CHECKOUT / ".cache/storms" / digest.hexdigest()[:12]
-
-
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -424,7 +416,7 @@ def parse_options() -> argparse.Namespace:
 def main() -> int:
     options = parse_options()
     tools = [FAILOVERD] if options.without_patroni else [FAILOVERD, PATRONI]
-    directory = (options.directory or default_directory()).resolve()
+    directory = (options.directory or results_directory("storms")).resolve()
     layouts = MIX if options.mix else [(options.standbys, options.synchronous)]
     layouts = [(1, True), (3, True)] if options.sites else layouts
     cluster_of = harsh_cluster if options.harsh else keeper_cluster if options.waits else None

@@ -1,0 +1,17 @@
+"""Names the directory in which a resumable benchmark keeps its results."""
+
+from __future__ import annotations
+
+import hashlib
+from pathlib import Path
+
+from tests.lab.harness.python_tree import CHECKOUT
+
+
+def results_directory(benchmark: str) -> Path:
+    """Return a directory that depends on the source code, so that a change is measured afresh."""
+    digest = hashlib.sha256()
+    for file in sorted((CHECKOUT / "failoverd").rglob("*")):
+        if file.suffix in (".py", ".sh"):
+            digest.update(file.read_bytes())
+    return CHECKOUT / ".cache" / benchmark / digest.hexdigest()[:12]
