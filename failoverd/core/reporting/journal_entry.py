@@ -37,6 +37,7 @@ from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.failover import salvage
 from failoverd.core.failover.election import Election
+from failoverd.core.failover.fence_proof import is_refuted
 from failoverd.core.failover.preconditions import final_election
 from failoverd.core.failover.salvage import exact_loss
 from failoverd.core.failover.sync_setting import has_fallen_back, is_strict
@@ -288,6 +289,7 @@ def journal_entry(
     is_command_or_reply = not isinstance(event, (events.Observed, events.DeadlinePassed))
     if not is_command_or_reply and not owed and not durable_change(before, after):
         return None
+    event = _as_judged(event, before)
     election = _election_of_step(before, after, policy)
     described = entry_parts(before, event, after, policy, election)
     # Alerts quote this entry. That a new state also disarms the switch is left to the log.
@@ -371,6 +373,16 @@ class EntryPart(NamedTuple):
     """Whether it describes the state that the cluster has entered."""
 
 
+def _as_judged(event: events.Event, before: Machine) -> events.Event:
+    """Return the event, with a failure in place of a fence proof that later probes refuted."""
+    match event:
+        case events.Replied(result=results.Fenced(proof)) if is_refuted(proof, before):
+            evidence = replace(proof.evidence, sentence="its dead-man switch is no longer armed")
+            return replace(event, result=results.EffectFailed("stale_proof", evidence))
+        case _:
+            return event
+
+
 def entry_parts(
     before: Machine, event: events.Event, after: Machine, policy: Policy, election: Election | None
 ) -> list[EntryPart]:
@@ -383,7 +395,7 @@ def entry_parts(
         # A command may only move the next retry forward, which is not a state change.
         moved = moved and (is_poll or is_reply or before.state.why != after.state.why)
     own_kind = EntryKind.REPLY if is_reply else EntryKind.COMMAND
-    parts = [EntryPart(own_kind, event_text(event, before))]
+    parts = [EntryPart(own_kind, event_text(_as_judged(event, before), before))]
     if moved:
         advice = as_sentence(advice_to_unblock(after, policy))
         text = with_advice(state_change_text(before, after, election), advice)

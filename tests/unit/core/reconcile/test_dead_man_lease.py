@@ -25,6 +25,7 @@ from failoverd.core.reconcile.dead_man import (
     why_no_proof,
     why_not_armed,
 )
+from failoverd.core.reporting.journal_entry import entry_parts, journal_entry
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, Fence, Unguard
 from failoverd.core.state.events import (
     DaemonStops,
@@ -32,13 +33,14 @@ from failoverd.core.state.events import (
     OperatorFailover,
     OperatorMaintains,
     OperatorPause,
+    Replied,
     Trigger,
 )
 from failoverd.core.state.jobs import Job
-from failoverd.core.state.results import StillAlive
+from failoverd.core.state.results import Fenced, StillAlive
 from failoverd.core.state.states import Blocked, Electing, Fencing, Reverting, Suspect, Watching
 from failoverd.journal.codec import decode, encode
-from tests.support.builders import FAILED, HERE, PG1, PG2, PG3, gone, says
+from tests.support.builders import FAILED, HERE, PG1, PG2, PG3, gone, proof, says
 from tests.support.lease import (
     LEASE,
     UNATTENDED_TRIO,
@@ -310,3 +312,16 @@ def test_expiry_proves_nothing_if_the_switch_was_lost_during_the_wait():
     cluster = fencing_cluster().happens(DeadManLost(LEASE, "its host was rebooted"))
     state = cluster.fenced(kind=ProofKind.DEAD_MAN_EXPIRED).state
     assert (type(state), state.attempt) == (Fencing, 1)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_expiry_is_reported_as_a_fence_only_if_it_proves_one(is_lost):
+    cluster = fencing_cluster()
+    if is_lost:
+        cluster.happens(DeadManLost(LEASE, "its host was rebooted"))
+    before, (fence,) = cluster.machine, cluster.asked(Fence)
+    expiry = proof(cluster.at, epoch=before.epoch, kind=ProofKind.DEAD_MAN_EXPIRED)
+    reply = Replied(before.visit, fence, Fenced(expiry))
+    step = before, reply, cluster.happens(reply).machine, cluster.policy
+    assert journal_entry(*step).answer == ("EffectFailed" if is_lost else "Fenced")
+    assert entry_parts(*step, None)[0].text.startswith("Could not" if is_lost else "Fenced")
