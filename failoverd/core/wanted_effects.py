@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
+from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import SlotCopy
@@ -181,7 +181,10 @@ def effects_ahead(machine: Machine, policy: Policy) -> tuple[effects.Effect, ...
     state = machine.state
     if not isinstance(state, states.Suspect) or mode_of(machine, policy) is not Mode.AUTOMATIC:
         return ()
-    if ROW_OF[state.diagnosis].fails_over is not FailsOver.AFTER_TWO_LOOKS:
+    facts = machine.primary_report.host.facts
+    # A distant standby needs several round trips to report that its stream has ended.
+    awaits_standby = state.diagnosis is Diagnosis.UNCLEAR and facts and not facts.processes
+    if ROW_OF[state.diagnosis].fails_over is not FailsOver.AFTER_TWO_LOOKS and not awaits_standby:
         return ()
     excluded = {*machine.saved, *map(effects.node_of, wanted_effects(machine, policy))}
     standbys = (n for n in machine.standbys(policy) if n not in excluded)

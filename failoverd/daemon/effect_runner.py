@@ -62,7 +62,8 @@ class EffectRunner:
             task = group.create_task(perform(effect, self._context()))
             self._ahead[effect] = (clock.monotonic(), task)
         if new:
-            self._open_shells()
+            # The new tasks must start first, or they would take the shells.
+            asyncio.get_running_loop().call_soon(self._open_shells)
 
     def _open_shells(self) -> None:
         """Open a shell on every host in advance, so that a failover can start sooner.

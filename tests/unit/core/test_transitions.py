@@ -89,6 +89,12 @@ def test_settings_are_prefetched_while_confirming_crash():
     assert not effects_ahead(daemon.machine, daemon.policy)
 
 
+def test_settings_are_prefetched_before_the_standby_has_noticed_the_crash():
+    daemon = watching().sees(dead(), streaming())
+    assert daemon.state.diagnosis == "unclear"
+    assert [effect.node for effect in effects_ahead(daemon.machine, daemon.policy)] == [PG2]
+
+
 def test_settings_are_not_prefetched_in_manual_mode_or_for_hang():
     manual = replace(watching().policy, mode=Mode.MANUAL)
     daemon = watching(manual).sees(dead(), cut_off())

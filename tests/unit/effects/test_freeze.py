@@ -30,14 +30,14 @@ class Standby:
     node = PG2
 
     def __init__(self, *, hangs=False):
-        self.asked, self.hangs = 0, hangs
+        self.asked, self.hangs, self.has_shell = 0, hangs, False
 
     def open_ahead(self, timeout_s):
-        """Do nothing, because this host has no connection to open."""
+        self.has_shell = True
 
     async def call(self, verb, arguments, *, timeout_s, data=None):
         assert timeout_s > 0
-        self.asked += 1
+        self.asked, self.has_shell = self.asked + 1, False
         if self.hangs:
             await asyncio.Event().wait()
         if verb == "freeze":
@@ -71,6 +71,13 @@ async def test_prefetched_result_is_delivered_on_request_unless_stale(monkeypatc
     assert (reply.visit, reply.effect) == (7, READ)
     assert isinstance(reply.result, SettingsRead)
     assert standby.asked == asked
+
+
+async def test_prefetch_leaves_the_open_shell_to_the_freeze():
+    standby = Standby()
+    async with asyncio.TaskGroup() as group:
+        runner_of(standby, []).begin_ahead(group, [READ])
+    assert (standby.asked, standby.has_shell) == (1, True)
 
 
 async def test_prefetched_result_is_available_once():
