@@ -207,6 +207,7 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
             )  # The archive is left to whoever promoted the node.
         elif job.job in RECORDED - {Job.REJOINING}:
             done = done and not report.has_our_guard and streams_directly(report, primary, policy)
+            done = done and not _is_host_probe_outdated(report)
         else:
             done = done and job.job in TO_FOLLOW and is_listed(report, primary, machine, policy)
             done = done and not follows_old_primary(report, machine, policy)
@@ -224,6 +225,13 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
         if not is_kept and (repoint := _repoint_job(machine, node, policy)):
             machine = machine.with_job(node, repoint)
     return machine
+
+
+def _is_host_probe_outdated(report: NodeReport) -> bool:
+    """Return whether the server may have been guarded and restarted since its host was probed."""
+    server = report.server
+    predates_session = server is None or report.host.look.began_at < server.session_since
+    return predates_session and not report.host_of_now
 
 
 def _is_back_as_standby(report: NodeReport, policy: Policy) -> bool:

@@ -111,6 +111,15 @@ def test_standby_that_was_confirmed_off_is_repointed_when_it_returns():
     assert daemon.machine.jobs[PG2].job is Job.REPOINTING
 
 
+def test_fenced_node_is_not_released_on_a_host_probe_from_before_its_restart():
+    def restarted(name, at):
+        return replace(streaming(session_since=at)(name, at), host=streaming()(name, at - 1).host)
+
+    daemon = with_job(Job.QUARANTINED, PG2).sees(healthy(), restarted)
+    assert PG2 in daemon.machine.jobs
+    assert PG2 not in daemon.sees(healthy(), streaming()).machine.jobs
+
+
 def repointed():
     """Return a daemon that has repointed pg3 but has not seen it stream yet."""
     daemon = three_failed_over().answered(Thaw, Thawed(WORDS))
