@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import NamedTuple
 
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
 from failoverd.core.facts.cluster import WallTime
-from failoverd.core.reporting.journal_entry import JournalEntry
 from failoverd.core.state import results
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.results import ANSWERS
@@ -52,12 +51,13 @@ def outage(records: TimedEntries) -> OutageLength:
         if entry.last_worked_s_ago is None or entry.adopted == entry.old_primary:
             return OutageLength()
         return OutageLength(entry.last_worked_s_ago, 0.0, entry.last_worked_s_ago)
-    recoveries = [record for record in records if record[1].ends_outage]
-    if not recoveries:
+    ends = [count for count, (_, entry) in enumerate(records, 1) if entry.ends_outage]
+    if not ends:
         return OutageLength()
     # If commits hang after a recovery, the next one covers the same outage again.
-    earlier = [record for record in recoveries[:-1] if not record[1].commits_hang]
-    lengths = [_until_recovery(records, *record) for record in (*earlier, recoveries[-1])]
+    earlier = [end for end in ends[:-1] if not records[end - 1][1].commits_hang]
+    spans = pairwise((0, *earlier, ends[-1]))
+    lengths = [_until_recovery(records[start:end]) for start, end in spans]
     return _combined(lengths) if earlier else lengths[0]
 
 
@@ -71,8 +71,9 @@ def _combined(lengths: list[OutageLength]) -> OutageLength:
     )
 
 
-def _until_recovery(records: TimedEntries, at: float, entry: JournalEntry) -> OutageLength:
-    """Return the length of the outage that this entry ends without a promotion."""
+def _until_recovery(records: TimedEntries) -> OutageLength:
+    """Return the length of one outage, whose last record ends it without a promotion."""
+    at, entry = records[-1]
     start = _start(records, at, entry.last_worked_s_ago, entry.failed_s_ago or 0.0)
     last_failed = at - (entry.last_failed_s_ago or 0.0)
     end = _Moment(at, last_failed, None if entry.commits_hang else at, not entry.outage_has_gap)

@@ -198,6 +198,14 @@ def test_second_outage_during_a_fence_does_not_hide_the_first():
     assert outage_text(row) == "9.0 to 13.0 s"
 
 
+def test_later_crash_does_not_prove_that_an_unreachable_primary_was_down():
+    cluster = reported(NO_RESTARTS, GateState.NONE)
+    for _ in range(10):
+        cluster.sees(gone(), cut_off(reach=Outcome.TIMED_OUT))
+    crashed(cluster.sees(healthy(), streaming()), 3)
+    assert summary_of(cluster.sees(healthy(), streaming()))["outage_min_s"] == pytest.approx(2)
+
+
 async def test_refused_failover_has_an_outage_once_the_primary_is_back(tmp_path):
     cluster = reported(NO_RESTARTS, GateState.NONE)
     cluster.machine = replace(cluster.machine, last_confirmed=cluster.now.wall)
