@@ -38,7 +38,7 @@ class Cause(enum.StrEnum):
     UNSEEN_STANDBY = "a start held for an unreachable standby"
     """The daemon reaches the primary's host, but cannot rule out a promotion (rule 20)."""
     BOOT = "a boot"
-    """A database host or its server is starting."""
+    """A database host or its server is starting, or the only reachable server is stopped."""
     DAEMON_START = "the daemon's start"
     """This lasts until the first polls have ended, and includes a boot of the monitor's host."""
     CLIENT = "the client"

@@ -454,7 +454,10 @@ def main() -> int:
     if options.write is not None:
         write(options.write, medians(page_lines, PAGE_COLUMNS), "storms")
     ours = [storm for storm in storms if storm.cluster.tool == FAILOVERD]
-    return int(any(storm.has_failed(outcomes[storm]) for storm in ours))
+    failed = [storm for storm in ours if storm.has_failed(outcomes[storm])]
+    for storm in () if summarize else failed:
+        print(f"FAILED: {storm.describe(outcomes[storm])}")
+    return int(bool(failed))
 
 
 if __name__ == "__main__":
