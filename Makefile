@@ -207,7 +207,7 @@ soak-once: .venv/ready ## run each soak action once (about three minutes)
 PAGE ?= docs/performance.md
 BENCHMARKS := failover routes sites slots switchover restart salvage keeper add health idle scale production storms unattended
 
-bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about 100 minutes on a quiet machine)
+bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about 130 minutes on a quiet machine)
 	$(MAKE) --keep-going --jobs 1 $(BENCHMARKS:%=bench-%)
 
 bench-failover: .venv/ready ## measure the write outage per fault, against Patroni; updates docs/performance.md (root)

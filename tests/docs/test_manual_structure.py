@@ -68,8 +68,10 @@ def trial_counts(section):
         for line in section.splitlines()
         if line.startswith("|")
     )
-    columns = [index for index, title in enumerate(header) if title in ("trials", "storms")]
+    columns = [index for index, title in enumerate(header) if title == "trials"]
     in_table = [row[index] for row in rows for index in columns]
+    seeds = re.findall(r"\| (\d+)-(\d+) \|", section)
+    in_table += [int(last) - int(first) + 1 for first, last in seeds]
     return list(map(int, in_table or re.findall(r"^Trials: (\d+)", section, re.MULTILINE)))
 
 
