@@ -14,6 +14,7 @@ SIGNALS = {
     "SIGUSR2": "Pause failovers, or resume them if paused. A pause survives restarts.",
     "SIGHUP": "Reload the whole configuration or none of it. Deferred during a failover.",
     "SIGTERM": "Stop. A failover in progress, from fencing to confirmation, is finished first.",
+    "SIGINT": "Like SIGTERM. Under systemd, the dead-man switch stays armed for a restart.",
 }
 EXIT_STATUSES = {
     "0": "Success.",
