@@ -1,6 +1,6 @@
 """Checks in the background, one node at a time, whether a failover would work.
 
-The checks never change the cluster state, and background probes pause during an incident.
+The checks never change the cluster state, and no background round starts during an incident.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from failoverd.core.readiness.survey import (
     Verdict,
 )
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.states import Blocked
+from failoverd.core.state.states import Blocked, Suspect
 from failoverd.daemon.cluster_tasks import is_out_of_memory
 from failoverd.daemon.poll_schedule import PollBudget
 from failoverd.daemon.polling import WatchedCluster
@@ -108,6 +108,8 @@ MAX_REPEATS = 3
 """How often an outdated round is repeated. A rejoin changes the cluster several times."""
 PAUSED_S = 1.0
 AGAIN_S = 0.2
+SUSPICION_S = 5.0
+"""How long background probes wait to see whether a suspected failure leads to a failover."""
 
 
 def _may_recover_soon(machine: Machine) -> Iterator[NodeName]:
@@ -238,25 +240,39 @@ class ReadinessMonitor:
             await asyncio.sleep(PAUSED_S)
             return
         if nodes is not self._nodes:
-            await self._pace.survey_turn(len(nodes))
+            if not await self._wait_for_turn(len(nodes)):
+                return
             self._reset_if_reconfigured()
             await self._probe(nodes.values(), repeats=MAX_REPEATS)
             await self._try_rungs()
         elif not self.is_of_now:
             if self.judged_at is not None:
                 await asyncio.sleep(self.judged_at + AGAIN_AFTER_CHANGE_S - clock.monotonic())
-            await self._pace.survey_turn(len(nodes))
+            if not await self._wait_for_turn(len(nodes)):
+                return
             await self._probe(nodes.values(), repeats=MAX_REPEATS)
         for node in list(nodes.values()):
             ready = not any(check.in_verdict for check in self.checks)
             await self._wait_between_probes(self._pace.survey_every_s(ready=ready) / len(nodes))
-            await self._pace.survey_turn(1)
-            if self._must_wait() or nodes is not self._watched.nodes or not self.is_of_now:
+            has_turn = self.is_of_now and await self._wait_for_turn(1)
+            if not has_turn or nodes is not self._watched.nodes or not self.is_of_now:
                 return
             await self._probe([node])
             # Management controllers are slow, so query them less often.
             if clock.monotonic() - self._rungs_at >= RUNGS_EVERY_S:
                 await self._try_rungs()
+
+    async def _wait_for_turn(self, nodes: int) -> bool:
+        """Wait until this many nodes may be probed. Return False if an incident has begun.
+
+        A failure outdates the checks, but probing the hosts at once would slow down its failover.
+        """
+        await self._pace.survey_turn(nodes)
+        for _ in range(math.ceil(SUSPICION_S / AGAIN_S)):
+            if not isinstance(self._watched.machine.state, Suspect):
+                break
+            await asyncio.sleep(AGAIN_S)
+        return not self._must_wait()
 
     async def _wait_between_probes(self, seconds: float) -> None:
         """Wait for the given number of seconds, or until the cluster changes.

@@ -194,6 +194,29 @@ def test_results_of_one_bad_poll_are_outdated_by_the_next_good_one(fault, monkey
     assert not checks.is_of_now
 
 
+@pytest.mark.parametrize("is_first", [True, False], ids=["first", "later"])
+@pytest.mark.parametrize(
+    ("outcome", "is_probed"), [("failover", False), ("recovery", True), ("undecided", True)]
+)
+async def test_round_waits_to_see_whether_a_suspicion_leads_to_a_failover(
+    is_first, outcome, is_probed, monkeypatch
+):
+    monkeypatch.setattr("failoverd.daemon.readiness.SUSPICION_S", 0.3)
+    daemon, probed_in = watching().sees(dead(), cut_off()), []
+    after = {"failover": confirming(), "recovery": watching(), "undecided": daemon}[outcome].machine
+
+    async def own_host():
+        probed_in.append(watched.machine)
+
+    watched = SimpleNamespace(machine=daemon.machine, policy=daemon.policy, nodes={})
+    readiness = ReadinessMonitor(watched, FailoverTiming, own_host, None, None, PollBudget())
+    readiness.judge = lambda: None
+    readiness._nodes = {} if is_first else watched.nodes
+    asyncio.get_running_loop().call_later(0.05, setattr, watched, "machine", after)
+    await readiness._round()
+    assert probed_in == ([after] if is_probed else [])
+
+
 async def test_probes_that_are_outdated_twice_are_repeated_before_they_are_judged():
     daemon, judged = watching(), asyncio.Queue()
     changes = [OperatorPause("ann"), OperatorMaintains("ann", PG2, HOUR, "")]
