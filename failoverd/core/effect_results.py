@@ -26,6 +26,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.divergence import DivergenceCount
 from failoverd.core.facts.storage import RETRY, MarkedFields
 from failoverd.core.facts.sync_guarantee import after_overwriting
+from failoverd.core.failover.fence_proof import standbys_to_await
 from failoverd.core.failover.logical_slots import awaits_probe
 from failoverd.core.failover.power_off import record_power_off
 from failoverd.core.failover.preconditions import needs_newer_look, retry_at
@@ -442,10 +443,10 @@ def wake_at(machine: Machine, now: Now, policy: Policy) -> Instant | None:
             deadlines.append(at)
         case states.Reverting(retry_at=at) if at is not None:
             deadlines.append(at)
-        case states.Electing(standbys=standbys, awaits_keeper=False) if all(
-            n in machine.frozen for n in standbys
-        ) and not awaits_probe(machine):
-            deadlines.append(now.monotonic)  # All were frozen during the fence.
+        case states.Electing(awaits_keeper=False) as state if not (
+            standbys_to_await(state, machine, policy) or awaits_probe(machine)
+        ):
+            deadlines.append(now.monotonic)  # The standbys were frozen during the fence.
         case states.Paused() if machine.paused_until is not None:
             deadlines.append(in_seconds(now, max(0.0, machine.paused_until - now.wall)))
         case _:

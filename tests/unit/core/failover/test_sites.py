@@ -8,6 +8,7 @@ import pytest
 
 from failoverd.cli.status import status_screen
 from failoverd.core.commands.operator_commands import command_refusal
+from failoverd.core.effect_results import wake_at
 from failoverd.core.facts.cluster import Frozen, Lsn, Outcome, Timeline, WalEnd, WalLoss
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.failover.sync_setting import sync_setting
@@ -106,6 +107,25 @@ def test_election_waits_for_a_remote_standby_only_if_it_could_matter(
         asked = next(other for other in daemon.asked(effect) if other.node == PG2)
         daemon.happens(Replied(daemon.machine.visit, asked, result))
     assert isinstance(daemon.state, Electing) is is_awaited
+
+
+@pytest.mark.parametrize(("remote_site", "is_due"), [("west", True), ("east", False)])
+def test_election_is_due_with_the_fence_if_only_a_remote_standby_is_not_frozen(remote_site, is_due):
+    daemon = crashed(sites("east", "east", remote_site))
+    frozen = FrozenAt(Frozen(PG2, Lsn(HERE), Timeline(0), OWN), WORDS)
+    read = SettingsRead(OWN, WORDS)
+    for node, effect, result in (
+        (PG2, ReadSettings, read),
+        (PG3, ReadSettings, read),
+        (PG2, Freeze, frozen),
+    ):
+        asked = next(other for other in daemon.asked(effect) if other.node == node)
+        daemon.happens(Replied(daemon.machine.visit, asked, result))
+    end = WalEnd(Timeline(1), Lsn(HERE - 50), Lsn(HERE))
+    stopped = replace(proof(daemon.at, epoch=daemon.machine.epoch), wal_end=end)
+    daemon.answered(Fence, Fenced(stopped))
+    assert isinstance(daemon.state, Electing)
+    assert (wake_at(daemon.machine, daemon.now, daemon.policy) == daemon.at) is is_due
 
 
 def test_failover_does_not_leave_the_site_by_itself():
