@@ -8,6 +8,7 @@ Fails if the outage is more than 1.5 times as long with a standby that is 40 ms 
 from __future__ import annotations
 
 import argparse
+import random
 import statistics
 import sys
 import tempfile
@@ -20,14 +21,16 @@ from tests.lab.harness.lab import Lab
 from tests.lab.harness.sites import EAST, WEST, in_sites
 
 LIMIT = 1.5
+SETTLED_S = 10
+"""The time for the readiness probes that follow the previous trial, which would share the cores."""
 HEAD = "| cluster | trials | outage |\n|---|---|---|"
 LAYOUTS = {"two local nodes": (EAST, EAST), "and a remote standby": (EAST, EAST, WEST)}
 
 
 def crash(cluster: FailoverdSite) -> float:
     """Return the time between the application's commits on the old and on the new primary."""
-    old, since = cluster.primary, time.time()
-    time.sleep(2)
+    time.sleep(SETTLED_S + random.random())  # Pick a moment in the polling cycle.
+    old, since = cluster.primary, time.time() - 1
     cluster.kill_postmasters(old)
     time.sleep(3)  # Polling would take CPU time from the failover.
     cluster.wait_until_protected()
