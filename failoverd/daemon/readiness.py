@@ -240,7 +240,7 @@ class ReadinessMonitor:
             await asyncio.sleep(PAUSED_S)
             return
         if nodes is not self._nodes:
-            if not await self._wait_for_turn(len(nodes)):
+            if not await self._wait_for_turn(nodes, len(nodes)):
                 return
             self._reset_if_reconfigured()
             await self._probe(nodes.values(), repeats=MAX_REPEATS)
@@ -248,31 +248,31 @@ class ReadinessMonitor:
         elif not self.is_of_now:
             if self.judged_at is not None:
                 await asyncio.sleep(self.judged_at + AGAIN_AFTER_CHANGE_S - clock.monotonic())
-            if not await self._wait_for_turn(len(nodes)):
+            if not await self._wait_for_turn(nodes, len(nodes)):
                 return
             await self._probe(nodes.values(), repeats=MAX_REPEATS)
         for node in list(nodes.values()):
             ready = not any(check.in_verdict for check in self.checks)
             await self._wait_between_probes(self._pace.survey_every_s(ready=ready) / len(nodes))
-            has_turn = self.is_of_now and await self._wait_for_turn(1)
-            if not has_turn or nodes is not self._watched.nodes or not self.is_of_now:
+            has_turn = self.is_of_now and await self._wait_for_turn(nodes, 1)
+            if not has_turn or not self.is_of_now:
                 return
             await self._probe([node])
             # Management controllers are slow, so query them less often.
             if clock.monotonic() - self._rungs_at >= RUNGS_EVERY_S:
                 await self._try_rungs()
 
-    async def _wait_for_turn(self, nodes: int) -> bool:
-        """Wait until this many nodes may be probed. Return False if an incident has begun.
+    async def _wait_for_turn(self, nodes: Mapping[NodeName, Node], count: int) -> bool:
+        """Wait until `count` of the nodes may be probed. Return False on an incident or a reload.
 
         A failure outdates the checks, but probing the hosts at once would slow down its failover.
         """
-        await self._pace.survey_turn(nodes)
+        await self._pace.survey_turn(count)
         for _ in range(math.ceil(SUSPICION_S / AGAIN_S)):
             if not isinstance(self._watched.machine.state, Suspect):
                 break
             await asyncio.sleep(AGAIN_S)
-        return not self._must_wait()
+        return nodes is self._watched.nodes and not self._must_wait()
 
     async def _wait_between_probes(self, seconds: float) -> None:
         """Wait for the given number of seconds, or until the cluster changes.
@@ -319,6 +319,7 @@ class ReadinessMonitor:
             self._nodes, self._findings = self._watched.nodes, ReadinessFindings()
             self._comparisons = ComparisonUpdater(self._findings, self._nodes)
             self._rehearsed_at.clear()
+            self._judged = Situation()
 
     def _take_rehearsal_turn(self, node: NodeName) -> bool:
         """Return whether the node's next probe should also test the steps of a failover.

@@ -217,6 +217,39 @@ async def test_round_waits_to_see_whether_a_suspicion_leads_to_a_failover(
     assert probed_in == ([after] if is_probed else [])
 
 
+async def test_round_that_waited_through_a_reload_does_not_probe_the_old_nodes():
+    probed = []
+
+    async def own_host():
+        probed.append(watched.nodes)
+
+    def reload():
+        watched.machine, watched.nodes = watching().machine, {}
+
+    daemon = watching().sees(dead(), cut_off())
+    watched = SimpleNamespace(machine=daemon.machine, policy=daemon.policy, nodes={})
+    readiness = ReadinessMonitor(watched, FailoverTiming, own_host, None, None, PollBudget())
+    readiness.judge = lambda: None
+    asyncio.get_running_loop().call_later(0.05, reload)
+    await readiness._round()
+    assert (probed, readiness.is_of_now) == ([], False)
+
+
+async def test_checks_from_before_a_reload_stay_outdated_while_the_new_nodes_are_probed():
+    daemon, was_current = watching(), []
+
+    async def own_host():
+        was_current.append(readiness.is_of_now)
+
+    watched = SimpleNamespace(machine=daemon.machine, policy=daemon.policy, nodes={})
+    readiness = ReadinessMonitor(watched, FailoverTiming, own_host, None, None, PollBudget())
+    readiness.judge = lambda: None
+    await readiness._round()
+    watched.nodes = {}
+    await readiness._round()
+    assert (was_current, readiness.is_of_now) == ([False, False], True)
+
+
 async def test_probes_that_are_outdated_twice_are_repeated_before_they_are_judged():
     daemon, judged = watching(), asyncio.Queue()
     changes = [OperatorPause("ann"), OperatorMaintains("ann", PG2, HOUR, "")]
