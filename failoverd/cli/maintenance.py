@@ -22,7 +22,14 @@ from failoverd.cli.following import (
 )
 from failoverd.cli.operator_commands import switch_over, warn_of_unreplicated_data
 from failoverd.cli.restore import current_status, hold_primary
-from failoverd.cli.verification import VERIFY_S, await_checks, await_host_probes, pending, verify
+from failoverd.cli.verification import (
+    VERIFY_S,
+    await_checks,
+    await_host_probes,
+    pending,
+    verify,
+    warn_of_rejoins,
+)
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time, pause_warning
 
@@ -110,11 +117,12 @@ def _confirm_hang(obj: Context, status: Status, node: str) -> bool:
 
 
 def verify_pause(obj: Context) -> Status:
-    """Wait until a pause is in effect, and warn of what it could not do on a lost host."""
+    """Wait until a pause is in effect, and warn of what it could not stop."""
     status = verify(obj, pending("pause"))
     dead_man = status["dead_man"]
     if status["paused_by"] and dead_man and dead_man["node"]:
         click.echo(f"The dead-man switch on {dead_man['node']} is not disarmed yet.", err=True)
+    warn_of_rejoins(status)
     return status
 
 

@@ -10,7 +10,7 @@ from failoverd import clock
 from failoverd.cli.context import POLL_S, Context, fail
 from failoverd.cli.copy_progress import follow_copy
 from failoverd.cli.following import is_given
-from failoverd.cli.verification import pending, verify
+from failoverd.cli.verification import pending, verify, warn_of_rejoins
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import headline
 from failoverd.text import listed, shell_word, size, they
@@ -48,6 +48,7 @@ def hold_primary(obj: Context, node: str, purpose: str, reason: str) -> None:
             click.echo(f"Warning: {name} is detached, but lacks the last {size(lacks)} of WAL.")
         else:
             click.echo(f"{name} is detached and keeps the present data.")
+    warn_of_rejoins(status)
     balancer = [] if hold["responder_closed"] else ["a load balancer that asks the database hosts"]
     ways = " or through ".join(["directly", *hold["open_targets"], *balancer])
     click.echo(f"Stop any clients that connect {ways}: they are not held back.")

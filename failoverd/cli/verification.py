@@ -69,6 +69,17 @@ def verify(obj: Context, missing: Missing) -> Status:
         time.sleep(POLL_S)
 
 
+def warn_of_rejoins(status: Status) -> None:
+    """Warn of each rejoin or rebuild, because its host carries on with it during a pause."""
+    for name, node in status["nodes"].items():
+        if status["paused_by"] and node["job"] == "rejoining":
+            click.echo(
+                f"A rejoin or rebuild may still stop {name}, replace its data and start it."
+                " A pause does not interrupt it.",
+                err=True,
+            )
+
+
 def _wait_at_most(obj: Context, missing: Missing, limit_s: float) -> Status:
     """Return the first status in which nothing is missing, or else the last one."""
     began, is_announced = time.monotonic(), False  # noqa: TID251 - CLI timing

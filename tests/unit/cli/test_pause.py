@@ -1,4 +1,4 @@
-"""Commands that pause a cluster say when commits will wait."""
+"""Commands that pause a cluster say when commits will wait, and what work continues."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import WallTime
-from failoverd.core.state.events import OperatorRelaxes
+from failoverd.core.state.events import OperatorRebuilds, OperatorRelaxes
 from tests.support.builders import PAIR, PG1, PG2
 from tests.support.strict_pair import FULL, STRICT, StrictPair
 from tests.support.unblocking import run_command
@@ -56,3 +56,17 @@ def test_pause_does_not_warn_after_relax():
     pair = StrictPair().runs()
     pair.told(OperatorRelaxes("ann", WallTime(pair.now.wall + 3600)))
     assert warning_of(["pause"], pair.runs(3, FULL, sync="", has_standby=False)) == ""
+
+
+@EACH_COMMAND
+def test_pause_warns_that_a_rebuild_continues(command):
+    pair = StrictPair(replace(PAIR, can_rejoin=True)).runs(sync="")
+    pair.told(OperatorRebuilds("ann", PG2))
+    assert pair.status["nodes"][PG2]["job"] == "rejoining"
+    assert "may still stop pg2, replace its data" in warning_of(command, pair)
+
+
+def test_maintenance_for_a_restore_warns_that_a_rebuild_continues():
+    pair = StrictPair(replace(PAIR, can_rejoin=True)).runs(sync="")
+    pair.told(OperatorRebuilds("ann", PG2)).runs(2, sync="", has_standby=False)
+    assert "may still stop pg2" in warning_of(["maintenance", "on", PG1, "--restore"], pair)
