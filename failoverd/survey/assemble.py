@@ -78,6 +78,7 @@ def survey_of(
             if keeps_failing_to_rejoin(job, policy)
         },
         retried=frozenset(n for n in machine.jobs if rejoins_by_itself(machine, n, policy)),
+        is_held=machine.is_held,
         preserved=frozenset(
             machine.saved
             if machine.is_held

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from failoverd.core.diagnosis.standby_condition import has_stream
-from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.readiness import client_checks as client
 from failoverd.core.readiness import cluster_checks as cluster
 from failoverd.core.readiness import difference_checks as difference
@@ -47,7 +47,7 @@ def _results(row: Row, survey: Survey) -> Iterator[Check]:
     if isinstance(row, OfCluster):
         result = row.judge(survey)
         if result is not None:
-            yield with_timeouts(replace(result, name=name), row, survey)
+            yield with_timeouts(_respect_hold(replace(result, name=name), survey), row, survey)
         return
     for node in sorted(survey.policy.nodes):
         result = row.judged(survey, node)
@@ -70,7 +70,22 @@ def _results(row: Row, survey: Survey) -> Iterator[Check]:
             result = not_known("this standby keeps the earlier data; see failoverd status")
             yield replace(result, name=name, node=node)
         else:
-            yield with_timeouts(replace(result, name=name, node=node), row, survey)
+            result = _respect_hold(replace(result, name=name, node=node), survey)
+            yield with_timeouts(result, row, survey)
+
+
+def _respect_hold(check: Check, survey: Survey) -> Check:
+    """Replace advice that would undo what a restore or an upgrade does on purpose."""
+    is_primary = check.node == survey.primary
+    if check.name == "synchronous":
+        is_intended = is_primary and (survey.is_held or bool(survey.preserved))
+    elif check.name == "sql" and survey.primary is not None:
+        is_stopped = survey.server_look(survey.primary).outcome is Outcome.REFUSED
+        is_intended = survey.is_held and is_primary and is_stopped
+    else:
+        is_intended = survey.is_held and check.name == "failover_possible"
+    fix = here("failoverd status", "it shows how to finish the restore or upgrade")
+    return replace(check, fixes=(fix,)) if is_intended and check.fixes else check
 
 
 def _is_out_of_service(survey: Survey, node: NodeName) -> bool:

@@ -446,9 +446,10 @@ def _fenced_node_result(survey: Survey, node: NodeName) -> Check:
     automatic = survey.policy.rejoin is RejoinChoice.AUTO and survey.policy.can_rejoin
     automatic = automatic and node not in survey.memory.forked
     when = "automatically" if automatic else "when you request it"
+    once = "" if survey.view.report(node).host.look.ok else "once its host is back; "
     return fails(
         f"this old primary must not run as a primary: it rejoins as a standby {when}",
-        here(f"failoverd rejoin {shell_word(node)}", "never start this node manually"),
+        here(f"failoverd rejoin {shell_word(node)}", f"{once}never start this node manually"),
     )
 
 

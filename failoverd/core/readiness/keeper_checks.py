@@ -58,14 +58,14 @@ def _summary(survey: Survey, report: KeeperReport) -> str:
     untried = [node for node in _promotable(survey) if node not in survey.found.keeper_logins]
     return (
         f"the keeper is streaming, flushes in {report.flush_s * 1000:.1f} ms, and has"
-        f" {_room_text(survey, report)}"
+        f" room for {_room_text(survey, report)}"
         + ("; it shares its disk with the journal" if report.shares_disk else "")
         + (f"; its login to {listed(untried)} is untested" if untried else "")
     )
 
 
 def _room_text(survey: Survey, report: KeeperReport) -> str:
-    room, rate = f"room for {size(report.room_bytes)}", survey.memory.peak_wal_rate
+    room, rate = size(report.room_bytes), survey.memory.peak_wal_rate
     if report.room_bytes >= rate * 86400:
         return f"{room} (over a day of WAL at the recent peak rate)" if rate else room
     return f"{room} ({span(float(int(report.room_bytes / rate)))} of WAL at the recent peak rate)"
@@ -77,8 +77,8 @@ def _own_problems(survey: Survey, report: KeeperReport) -> Iterator[Check]:
             fix = here(
                 "free space on the keeper's disk; if that is not full, raise keeper.max_size"
             )
-            room = f"only {_room_text(survey, report)}" if report.room_bytes else "no space"
-            yield warns(f"the keeper has {room}", fix)
+            room = f"room for only {_room_text(survey, report)}"
+            yield warns(f"the keeper has {room if report.room_bytes else 'no space'}", fix)
         if report.flush_s > SLOW_FLUSH_S:
             yield warns(
                 f"the keeper takes {report.flush_s * 1000:.0f} ms to flush, as does every commit"

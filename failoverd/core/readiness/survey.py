@@ -384,6 +384,8 @@ class Survey:
     """The nodes that keep failing to rejoin, each with the last error."""
     retried: frozenset[NodeName] = frozenset()
     """The nodes that are left out, and that failoverd will try to rejoin by itself."""
+    is_held: bool = False
+    """Whether an operator is restoring or upgrading the primary."""
     preserved: frozenset[NodeName] = frozenset()
     """The standbys that keep their data until an operator has finished a restore or an upgrade."""
     rejoining: frozenset[NodeName] = frozenset()

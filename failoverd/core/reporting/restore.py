@@ -104,7 +104,11 @@ def hold_lines(machine: Machine, hold: PrimaryHold, policy: Policy) -> list[str]
     if facts and facts.start_requested and facts.start_gate is GateState.OPEN:
         lines.append(f"The start gate held {hold.node} back, and is open now. Start it again.")
     if why_not_to_release(machine) is None:
-        lines.append("To cancel: failoverd maintenance off")
+        cancel = "To cancel: failoverd maintenance off"
+        if hold.has_stopped:  # pg_upgradecluster starts the old server again when it fails.
+            lines.insert(0, f"{hold.node} is running with its earlier data again. {cancel}")
+        else:
+            lines.append(cancel)
     lines += (
         f"{node} is not running, so it is no way back. Start it yourself."
         for node in sorted(policy.nodes.keys() - {hold.node})

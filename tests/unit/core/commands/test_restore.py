@@ -102,6 +102,15 @@ def test_standby_is_detached_only_after_applications_are_held_back_and_it_has_ca
     assert why_check_fails(HealthCheck(CheckKind.PRIMARY), daemon.machine, PG1)
 
 
+def test_status_begins_with_the_way_to_cancel_once_the_old_server_runs_again():
+    daemon = held(command=UPGRADE)
+    assert "earlier data" not in details(daemon)
+    polls(daemon, STOPPED, STALLED).froze({PG2: HERE})
+    assert "earlier data" not in details(daemon)
+    first, *_ = details(polls(daemon, healthy(), STALLED)).splitlines()
+    assert first.endswith("earlier data again. To cancel: failoverd maintenance off")
+
+
 def test_target_that_has_reopened_is_closed_again():
     daemon = held().wakes(1.0)
     seen = TargetReport("proxy", Look(Outcome.OK, daemon.at), frozenset({PG1}))

@@ -79,7 +79,7 @@ REFUSED = finds(keeper_logins={PG1: "", PG2: "no pg_hba.conf entry"})
 @pytest.mark.parametrize(
     ("changes", "verdict", "sentence", "fix"),
     [
-        ([whole(keeper=keeper(room_bytes=60 * MB))], "warn", "room for 60 MB", "max_size"),
+        ([whole(keeper=keeper(room_bytes=60 * MB))], "warn", "room for only 60 MB", "max_size"),
         ([whole(keeper=keeper(room_bytes=0))], "warn", "has no space", "if that is not full"),
         ([whole(keeper=keeper(flush_s=0.25))], "warn", "takes 250 ms", "faster disk"),
         ([whole(keeper=keeper(set_aside=("/wal/aside",)))], "warn", "/wal/aside", "pg_waldump"),

@@ -16,6 +16,7 @@ from failoverd.core.policy import Choice, CooldownMode, Mode
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.recovery_time import FailoverTiming
 from failoverd.core.state import events
+from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import TRIES, Job, NodeJob, TargetJob, TargetReport
 from failoverd.core.state.states import Fencing
 from failoverd.observability.status_document import status_document
@@ -124,6 +125,27 @@ def test_advice_that_starts_a_failover_says_so(restraint, primary, rounds):
                 assert SAYS_SO.search(advice), advice
     if restraint is cluster_maintenance or primary != "healthy":
         assert "failoverd resume" not in " ".join(fixes)
+
+
+@pytest.mark.parametrize("purpose", HoldPurpose)
+def test_check_does_not_advise_starting_a_primary_that_is_held(purpose):
+    daemon = watching().told(events.OperatorHolds("ann", PG1, purpose))
+    daemon.sees(*PRIMARIES["stopped"])
+    fixes = {check.name: check.fixes for check in checks_of(daemon) if check.failed}
+    assert fixes.keys() == {"sql", "failover_possible"}
+    assert all("failoverd status" in str(fix) for (fix,) in fixes.values())
+
+
+@pytest.mark.parametrize(
+    ("restore", "is_released"),
+    [({}, True), ({"is_held": True}, False), ({"preserved": frozenset({PG2})}, False)],
+)
+def test_check_does_not_advise_releasing_commits_during_a_restore(restore, is_released):
+    waiting = readiness.setting(PG1, "synchronous_standby_names", "absent")(readiness.healthy())
+    checks = readiness.checks_of(replace(waiting, **restore), "synchronous")
+    (check,) = (check for check in checks if check.node == PG1)
+    assert check.sentence.startswith("commits hang")
+    assert ("synchronous_standby_names" in str(check.fixes[0])) == is_released
 
 
 def test_no_fix_or_advice_suggests_status_watch():
