@@ -25,7 +25,9 @@ FIRST_LINE_WORDS = 24
 """The most words in the headline, between the cluster's name and any way to release commits."""
 
 
-def headline(status: Status, now: WallTime) -> tuple[tuple[str, str], list[str]]:
+def headline(
+    status: Status, now: WallTime, *, is_balanced: bool = False
+) -> tuple[tuple[str, str], list[str]]:
     """Return the verdict and what would happen if the primary failed now, and then the details."""
     verdict = status["verdict"]
     opening, *rest = verdict_sentences(status)
@@ -41,7 +43,7 @@ def headline(status: Status, now: WallTime) -> tuple[tuple[str, str], list[str]]
         fits = not left_over and len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
         (first if fits else left_over).append(sentence)
     details = dict.fromkeys(line for p in verdict["problems"] for line in p["detail"].split("\n"))
-    last = "" if has_open_incident(status) else _last_failover(status, now)
+    last = "" if has_open_incident(status) else _last_failover(status, now, is_balanced=is_balanced)
     lines = filter(None, (*details, " ".join(left_over), last))
     line = release_line(" ".join(first), command) if command else " ".join(first)
     return (line, _forecast(status)), list(lines)
@@ -194,7 +196,7 @@ def has_open_incident(status: Status) -> bool:
     return bool(status["split_brain"]) or status["state"] not in ("starting", "watching", "paused")
 
 
-def _last_failover(status: Status, now: WallTime) -> str:
+def _last_failover(status: Status, now: WallTime, *, is_balanced: bool) -> str:
     """Describe the last incident, or return "" if it is old or changed nothing."""
     incident = status.get("last_incident")
     if incident is None:
@@ -214,7 +216,8 @@ def _last_failover(status: Status, now: WallTime) -> str:
     if status["primary"] not in (None, incident["new_primary"]):
         return ""  # Another node has been promoted by hand since.
     done = "Switched over" if incident["trigger"] == "switchover" else "Failed over"
-    return f"{done} {span(max(0.0, ago_s))} ago: {account(incident)}"
+    delay = " The load balancer's health checks add to that outage." if is_balanced else ""
+    return f"{done} {span(max(0.0, ago_s))} ago: {account(incident)}{delay}"
 
 
 def account(incident: IncidentSummary) -> str:

@@ -37,7 +37,7 @@ from failoverd.core.reporting.advice import (
 )
 from failoverd.core.reporting.pending_effects import pending_pause, pending_relax, pending_resume
 from failoverd.core.reporting.restore import pending_adopt, pending_hold, restore_text
-from failoverd.core.reporting.sentences import primary_message, state_sentence
+from failoverd.core.reporting.sentences import is_balanced, primary_message, state_sentence
 from failoverd.core.state.events import OperatorAdopts
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, Suspect, name_of
@@ -208,7 +208,8 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         document["readiness"] = readiness
     verdict = judge(machine, now, policy, ongoing, preview, _failed_checks(readiness))
     document["verdict"] = verdict_document(verdict)
-    document["headline"], document["details"] = headline(document, now.wall)
+    lines = headline(document, now.wall, is_balanced=is_balanced(machine))
+    document["headline"], document["details"] = lines
     return document
 
 

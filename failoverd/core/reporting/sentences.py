@@ -247,14 +247,18 @@ def _salvaging_text(state: states.Salvaging, election: Election | None) -> str:
     return f"{elected} It {behind} {size(state.loss.lost_bytes)} of WAL behind the old primary."
 
 
+def is_balanced(machine: Machine) -> bool:
+    """Return whether a database host answers the health checks of a load balancer."""
+    hosts = (report.host.facts for report in machine.view.nodes.values())
+    return any(facts and facts.is_responder_open is not None for facts in hosts)
+
+
 def _outage_text(before: Machine, after: Machine) -> str:
     """Describe a switchover's outage, which has ended with this step."""
     if before.stopping_since is None or type(before.state) is type(after.state):
         return ""
     longest_s = after.entered_at - before.stopping_since
-    hosts = (report.host.facts for report in before.view.nodes.values())
-    is_balanced = any(facts and facts.is_responder_open is not None for facts in hosts)
-    delay = ", plus the wait for the load balancer's health checks" if is_balanced else ""
+    delay = ", plus the wait for the load balancer's health checks" if is_balanced(before) else ""
     return f" Writes were unavailable for at most {span(longest_s)}{delay}."
 
 

@@ -11,7 +11,7 @@ from failoverd.observability.headline import node_notes
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.node_table import node_state
 from failoverd.observability.status_document import status_document
-from tests.support.builders import PG2
+from tests.support.builders import PG2, host
 from tests.support.scripted_failover import Story, failover
 from tests.support.unattended import down_primary, healthy_cluster, standby
 
@@ -46,6 +46,17 @@ def test_headline_after_failover_gives_its_age_and_data_loss():
     assert "\nFailed over 3 min ago: pg1 crashed, pg2 took over" in now
     assert now.endswith("the amount of data lost is unknown.")
     assert "no standby would take over: failoverd is still probing pg1" in forecast
+
+
+def test_last_failover_says_that_a_load_balancer_adds_to_the_outage():
+    story = failover()
+    assert "load balancer" not in headline_of(story)[0]
+    view, report = story.machine.view, story.machine.view.report(PG2)
+    probe = host(story.at)
+    probe = replace(probe, facts=replace(probe.facts, is_responder_open=True))
+    nodes = {**view.nodes, PG2: replace(report, host=probe)}
+    story.machine = replace(story.machine, view=replace(view, nodes=nodes))
+    assert headline_of(story)[0].endswith("The load balancer's health checks add to that outage.")
 
 
 def test_headline_during_failover_names_the_current_step():
