@@ -63,6 +63,7 @@ def survey_of(
         site_losses=site_losses(machine, now, policy),
         keeper=keeper_report(machine, policy),
         keeper_fix=keeper_fix(machine, policy),
+        given_up_wal=machine.given_up_wal,
         release_commits=way_to_release_commits(machine, policy),
         fenced=frozenset(node for node in policy.nodes if _is_held_down(machine, node)),
         rejoining=frozenset(n for n, job in machine.jobs.items() if job.job is Job.REJOINING),

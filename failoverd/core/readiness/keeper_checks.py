@@ -71,6 +71,9 @@ def _room_text(survey: Survey, report: KeeperReport) -> str:
     return f"{room} ({span(float(int(report.room_bytes / rate)))} of WAL at the recent peak rate)"
 
 
+_GIVEN_UP_FIX = "delete that WAL once you no longer need data from before the restore or upgrade"
+
+
 def _own_problems(survey: Survey, report: KeeperReport) -> Iterator[Check]:
     if report.state is KeeperState.STREAMING:
         if report.room_bytes < survey.memory.peak_wal_rate * LEAST_ROOM_S:
@@ -98,7 +101,9 @@ def _own_problems(survey: Survey, report: KeeperReport) -> Iterator[Check]:
             ),
         )
     if report.set_aside:
-        yield warns(set_aside_text(report.set_aside), here(SET_ASIDE_FIX))
+        is_given_up = survey.given_up_wal.issuperset(report.set_aside)
+        fix = here(_GIVEN_UP_FIX if is_given_up else SET_ASIDE_FIX)
+        yield warns(set_aside_text(report.set_aside), fix)
 
 
 def _placement_problems(survey: Survey) -> Iterator[Check]:

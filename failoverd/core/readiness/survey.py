@@ -376,6 +376,8 @@ class Survey:
     keeper: KeeperReport | None = None
     keeper_fix: str = ""
     """What makes the keeper stream again, if it does not."""
+    given_up_wal: frozenset[str] = frozenset()
+    """The keeper's set-aside directories from a restore or an upgrade that an operator chose."""
     release_commits: str = ""
     """The command that allows asynchronous commits despite `synchronous: strict`."""
     fenced: frozenset[NodeName] = frozenset()

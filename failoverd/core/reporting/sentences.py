@@ -311,7 +311,9 @@ def primary_message(machine: Machine) -> str:
         message = f"replaying {facts.recovering}"
     elif other := other_cluster_at(machine.memory, report):
         ours = machine.memory.system_identifier
-        message = f"another cluster has taken its place: system identifier {other}, not {ours}"
+        expected = ", as expected in an upgrade" if machine.is_upgrading else ""
+        identifiers = f"system identifier {other}, not {ours}"
+        message = f"another cluster has taken its place{expected}: {identifiers}"
     message = machine.view.journal_failing or message
     return f" ({' '.join(message.split())})" if message else ""
 

@@ -20,7 +20,7 @@ from failoverd.core.policy import TargetPolicy
 from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.reporting.journal_entry import incident_of_step
 from failoverd.core.reporting.pending_effects import pending_resume
-from failoverd.core.reporting.sentences import diagnosis_text
+from failoverd.core.reporting.sentences import diagnosis_text, primary_message
 from failoverd.core.routing.health import CheckKind, HealthCheck, why_check_fails
 from failoverd.core.state import effects, events, results
 from failoverd.core.state.hold import HoldPhase, HoldPurpose
@@ -182,6 +182,7 @@ def test_upgrade_detaches_the_standby_once_the_primary_stops_and_adopts_the_new_
     daemon.sees(STOPPED, cut_off()).froze({PG2: HERE}).sees(upgraded, cut_off())
     assert "not off" in refusal(daemon, events.OperatorVouches("ann", PG1, "it is off"))
     assert "failoverd setup" in refusal(daemon, ADOPT)
+    assert "as expected in an upgrade" in primary_message(daemon.machine)
     polls(daemon.told(replace(ADOPT, accepts_identity=True)), upgraded, cut_off())
     assert daemon.machine.kept_out(PG2)
     assert [type(effect) for effect in daemon.asks] == [effects.Redirect]

@@ -73,6 +73,7 @@ def test_healthy_keeper_is_described_and_shared_disk_is_only_mentioned():
     )
 
 
+GIVEN_UP = whole(keeper=keeper(set_aside=("/wal/aside",)), given_up_wal=frozenset({"/wal/aside"}))
 REFUSED = finds(keeper_logins={PG1: "", PG2: "no pg_hba.conf entry"})
 
 
@@ -83,6 +84,7 @@ REFUSED = finds(keeper_logins={PG1: "", PG2: "no pg_hba.conf entry"})
         ([whole(keeper=keeper(room_bytes=0))], "warn", "has no space", "if that is not full"),
         ([whole(keeper=keeper(flush_s=0.25))], "warn", "takes 250 ms", "faster disk"),
         ([whole(keeper=keeper(set_aside=("/wal/aside",)))], "warn", "/wal/aside", "pg_waldump"),
+        ([GIVEN_UP], "warn", "/wal/aside", "before the restore or upgrade"),
         ([whole(keeper=keeper(KeeperState.DETACHED))], "unknown", "is detached", ""),
         ([keeper_at("127.0.0.1")], "warn", "host of pg1, so losing that host can lose", "host"),
         ([keeper_at("192.0.2.12")], "warn", "host of pg2", "host"),
