@@ -33,6 +33,10 @@ for name in standby.signal failoverd.guard replication.pgpass; do
 	! { [ -e "$data_dir/$name" ] || [ -L "$data_dir/$name" ]; } || say data_file "$name"
 done
 [ -z "$(ls -A "$data_dir.failoverd" 2>/dev/null)" ] || say old_data "$data_dir.failoverd"
+# A major upgrade leaves that directory behind if the path contains the version, as in 17/main.
+for file in "${data_dir%/[1-9][0-9]/*}"/[1-9][0-9]/"${data_dir##*/}.failoverd"; do
+	[ "$file" = "$data_dir.failoverd" ] || [ -z "$(ls -A "$file" 2>/dev/null)" ] || say old_data "$file"
+done
 state_dir=${state_dir:-$home/.failoverd}
 [ ! -d "$state_dir" ] || say state_dir "$state_dir"
 [ ! -e "$state_dir/lease$data_dir/armed" ] || say armed yes

@@ -232,7 +232,7 @@ def _files_left(host: Installed) -> Iterator[str]:
         yield f"{path}, which keeps the previous major version from starting"
     if host.has_file(PASSFILE):
         yield f"{data_dir}/{PASSFILE}, the password file for primary_conninfo"
-    if old_data := host.value("old_data"):
+    for old_data in host.facts.get("old_data", ()):
         yield f"{old_data}, which holds WAL or data that a rejoin or a rebuild has saved"
     rules = [rule for rule in host.facts.get("hba", ()) if "failoverd" in rule.partition("#")[0]]
     if rules and not host.rule_blocks:

@@ -81,6 +81,20 @@ def test_data_that_a_rejoin_saved_is_named_as_a_leftover():
     assert [note for _, note in cluster.leftovers() if note.startswith("/data.failoverd, ")]
 
 
+def test_data_that_was_saved_under_an_earlier_major_version_is_found(tmp_path):
+    saved = [tmp_path / "18/main.failoverd", tmp_path / "17/main.failoverd"]
+    for directory in (*saved, tmp_path / "17/other.failoverd"):
+        (directory / "old-9").mkdir(parents=True)
+    script = Path(installed.__file__).with_name("find_installed.sh").read_text()
+    files_only = script.partition("\nstate_dir=")[0]
+    output = subprocess.run(
+        ["sh", "-c", f"data_dir=$1\n{files_only}", "sh", tmp_path / "18/main"],
+        capture_output=True, text=True, check=True,
+    ).stdout  # fmt: skip
+    found = [line for line in output.splitlines() if line.startswith("old_data=")]
+    assert found == [f"old_data={directory}" for directory in saved]
+
+
 @pytest.mark.parametrize("runs", [True, False])
 def test_undo_says_that_it_cannot_list_what_a_stopped_server_keeps(runs):
     notes = [note for _, note in survey(node("pg1", runs=runs)).leftovers()]
