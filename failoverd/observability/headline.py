@@ -254,7 +254,9 @@ def outage_text(incident: IncidentSummary) -> str:
         return ""
     if incident.get("outage_observed"):
         # A healthy primary commits until the request to stop takes effect, which nobody sees.
-        if incident["trigger"] == "switchover":
+        # So may an isolated one, if it has commits that its successor lacks.
+        was_isolated = incident["diagnosis"] == "unreachable" and incident.get("lost_commits")
+        if incident["trigger"] == "switchover" or was_isolated:
             return f"at most {_seconds(incident.get('outage_max_s') or outage)}"
         return _seconds(outage)
     if incident.get("outage_open"):

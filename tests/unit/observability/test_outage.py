@@ -88,6 +88,7 @@ def test_unreachable_primary_may_have_served_until_it_was_fenced():
     records = cluster.happened[cluster.machine.epoch]
     row = summary("main", 1, [(r.at, replace(r.entry, diagnosis="unreachable")) for r in records])
     assert (outage_text(row), row["outage_min_s"]) == ("2.0 s", 0.0)
+    assert outage_text({**row, "lost_commits": 245}) == "at most 2.0 s"
 
 
 def test_outage_includes_the_time_blocked_by_the_cooldown():
