@@ -137,6 +137,8 @@ class IncidentSummary(Takeover):
     """Whether the diagnosis is `crashed` because the dead-man switch stopped the primary."""
     lacks_data_directory: NotRequired[bool]
     """Whether the primary was replaced because its data directory was gone."""
+    announced_restore: NotRequired[bool]
+    """Whether the outcome `promoted_by_hand` is a restore that an operator had announced."""
     suspected: str
     began: str
     ended: str

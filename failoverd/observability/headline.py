@@ -276,14 +276,17 @@ def _seconds(seconds: float) -> str:
     return f"{seconds:.1f} s" if seconds < 120 else span(seconds)
 
 
-_RESTORED = "{old} was restored, or promoted again by hand"
+def _restore_text(incident: IncidentSummary) -> str:
+    # Without an announcement, a second promotion looks the same.
+    doubt = "" if incident.get("announced_restore") else ", or promoted again by hand"
+    return "{old} was restored" + doubt
 
 
 def what_happened(incident: IncidentSummary) -> str:
     """Summarize an incident in a sentence or two."""
     if incident["outcome"] == "promoted_by_hand":
         if incident["new_primary"] == incident["old_primary"]:
-            return f"{_RESTORED.format(old=incident['old_primary'])}."
+            return f"{_restore_text(incident).format(old=incident['old_primary'])}."
         return (
             f"{incident['new_primary']} was promoted by hand or by another program, and replaced"
             f" {incident['old_primary']}."
@@ -389,7 +392,8 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
     old = incident["old_primary"] or ("the old primary" if new else "the primary")
     ended = _ENDED.get(str(incident["outcome"]), str(incident["outcome"]))
     ended = "blocked: {cause}" if incident.get("blocked") else ended
-    ended = _RESTORED if incident["outcome"] == "promoted_by_hand" and new == old else ended
+    if incident["outcome"] == "promoted_by_hand" and new == old:
+        ended = _restore_text(incident)
     happened = outage_without_failover(incident) or ended.format(
         old=old, cause=cause(incident), nodes=listed(incident.get("restarted", ()))
     )

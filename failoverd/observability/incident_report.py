@@ -181,6 +181,8 @@ def title(cluster: str, number: Number, records: TimedEntries) -> str:
     head = summary(cluster, number, records)
     if outage_without_failover(head):
         return f"Outage {number} of cluster {cluster}"
+    if head.get("announced_restore"):
+        return f"Restore {number} of cluster {cluster}"
     if head["outcome"] in _TITLES:
         return f"{_TITLES[head['outcome']]} {number} of cluster {cluster}"
     called = _TITLES.get(head["trigger"], "Incident")

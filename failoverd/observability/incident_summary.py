@@ -117,6 +117,7 @@ def summary(cluster: str, number: Number, records: TimedEntries) -> IncidentSumm
         "trigger": str(decided.trigger),
         "diagnosis": decided.diagnosis,
         "switch_fired": decided.switch_fired,
+        "announced_restore": any(entry.is_announced_restore for _, entry in records),
         "lacks_data_directory": decided.lacks_data_directory,
         "suspected": iso_time(suspected_at),
         "began": iso_time(decided_at),

@@ -256,6 +256,8 @@ class JournalEntry:
     """What became of each logical slot, if this entry completes a failover."""
     upgraded_to: int = stored(0, added=True)
     """The new major version, if this entry admits an upgraded primary."""
+    is_announced_restore: bool = stored(False, added=True)
+    """Whether this entry records a restore of the primary that an operator had announced."""
 
     @property
     def statement(self) -> str:
@@ -353,6 +355,8 @@ def journal_entry(
     has_changed = new != old or entry.upgraded_to or _is_restore_news(before, after)
     if old and new and has_changed and not succeeded:
         entry = replace(entry, answer=ADOPTED, target=new, old_primary=old)
+        if new == old and after.memory.restore and after.memory.restore.was_announced:
+            entry = replace(entry, is_announced_restore=True)
     return _with_outage(entry, before, after, policy)
 
 

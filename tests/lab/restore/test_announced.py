@@ -92,7 +92,7 @@ def test_commands_of_the_page_restore_with_pgbackrest(lab, keeper):
     assert is_in_balancer(site, pg1)
     assert "of later WAL" in output
     assert "pg2 streams. Failover is on." in output
-    assert "was restored" in run(site.monitor, "history")
+    assert "pg1 was restored  " in run(site.monitor, "history")
     assert_protected(site, has_orders=True)
     site.power_off(pg1)
     site.wait_until_recovered()

@@ -444,6 +444,21 @@ async def test_major_upgrade_is_listed_and_has_a_report(tmp_path):
     assert "pg1 was upgraded to PostgreSQL 17." in report
 
 
+@pytest.mark.parametrize("is_announced", [True, False])
+async def test_only_an_announced_restore_is_certainly_a_restore(is_announced, tmp_path):
+    cluster = reported(NO_RESTARTS)
+    if is_announced:
+        cluster.told(OperatorHolds("ann", PG1, HoldPurpose.RESTORE))
+    cluster.sees(healthy(timeline=2, history=((1, Lsn(100)),)), cut_off())
+    journal = await cluster.written_to(tmp_path)
+    (row,) = Incidents(journal).listed("main")
+    report = Incidents(journal).text("main", row["id"], "full")
+    journal.close()
+    assert (history_row(row)[1] == "pg1 was restored") == is_announced
+    assert ("promoted again by hand" in report) != is_announced
+    assert report.startswith("# Restore " if is_announced else "# Promotion ")
+
+
 @pytest.mark.parametrize("is_undone", [True, False])
 async def test_restore_during_a_failover_is_listed_if_that_is_undone(is_undone, tmp_path):
     cluster, restored = after_crash("fencing"), healthy(timeline=2, history=((1, Lsn(100)),))
