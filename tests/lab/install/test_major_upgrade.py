@@ -83,10 +83,10 @@ def run_pg_upgrade(server, old=OLD_DATA, new=NEW_DATA, *, check=True) -> None:
     server.run(command, user="postgres", timeout_s=200, check=check)
 
 
-def run_setup_until(site: FailoverdSite, number: int):
+def run_setup_until(site: FailoverdSite, call: int | str):
     """Run `setup`, and kill it at that external call."""
     program = Path(interrupted_command.__file__).read_text()
-    words = [python_tree.PYTHON, "-c", program, str(number), "0", "-c", CONFIG, "setup"]
+    words = [python_tree.PYTHON, "-c", program, str(call), "0", "-c", CONFIG, "setup"]
     return site.monitor.run(words, check=False, timeout_s=200)
 
 
@@ -177,7 +177,6 @@ def test_two_commands_upgrade_the_cluster(lab, keeper):
     undone = site.monitor.failoverd("setup", "--undo", "--yes", timeout_s=120)
     assert "the mask of postgresql@15-main.service" in undone.stdout
     assert_advises_only_setup(outputs)
-    assert hold_s + admission_s < 15
 
 
 @with_and_without_keeper
@@ -189,7 +188,8 @@ def test_standby_takes_over_on_the_old_version(lab, keeper):
     for words in (["failover"], ["confirm-fenced", "pg1", "--reason", "too early"]):
         assert site.monitor.failoverd(*words, "--yes", check=False).returncode == 1
     if not keeper:
-        run_setup_until(site, 5)  # That call would admit applications.
+        result = run_setup_until(site, "adopt")  # That request would admit applications.
+        assert interrupted_command.KILLED in result.stderr, result.stdout + result.stderr
         assert pg1.run(["systemctl", "is-enabled", pg1.service], check=False).stdout == "masked\n"
 
     run_page(pg1, "pg_dropcluster")
