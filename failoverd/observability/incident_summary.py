@@ -108,6 +108,7 @@ def summary(cluster: str, number: Number, records: TimedEntries) -> IncidentSumm
     suspected_at, first = records[0]
     if first.ends_outage:  # The suspicion is listed with the failover that was refused.
         suspected_at = WallTime(suspected_at - (first.failed_s_ago or 0.0))
+    adoption = None if is_split(records) else adoption_of(records)
     is_exact = bool(diverged) and all(node.complete and not node.running for node in diverged)
     return {
         "id": number,
@@ -117,7 +118,7 @@ def summary(cluster: str, number: Number, records: TimedEntries) -> IncidentSumm
         "trigger": str(decided.trigger),
         "diagnosis": decided.diagnosis,
         "switch_fired": decided.switch_fired,
-        "announced_restore": any(entry.is_announced_restore for _, entry in records),
+        "announced_restore": adoption is not None and adoption[1].is_announced_restore,
         "lacks_data_directory": decided.lacks_data_directory,
         "suspected": iso_time(suspected_at),
         "began": iso_time(decided_at),

@@ -459,6 +459,16 @@ async def test_only_an_announced_restore_is_certainly_a_restore(is_announced, tm
     assert report.startswith("# Restore " if is_announced else "# Promotion ")
 
 
+def test_announced_restore_does_not_rename_a_failover_that_continues():
+    cluster = after_crash("fencing")
+    cluster.sees(healthy(timeline=2, history=((1, Lsn(100)),)), cut_off())
+    number, last = cluster.journal[-1]
+    assert last.entry.adopted == PG1
+    announced = replace(last.entry, is_announced_restore=True)
+    cluster.journal[-1] = (number, replace(last, entry=announced))
+    assert not summary_of(cluster)["announced_restore"]
+
+
 @pytest.mark.parametrize("is_undone", [True, False])
 async def test_restore_during_a_failover_is_listed_if_that_is_undone(is_undone, tmp_path):
     cluster, restored = after_crash("fencing"), healthy(timeline=2, history=((1, Lsn(100)),))
