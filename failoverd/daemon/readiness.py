@@ -243,21 +243,21 @@ class ReadinessMonitor:
             if not await self._wait_for_turn(nodes, len(nodes)):
                 return
             self._reset_if_reconfigured()
-            await self._probe(nodes.values(), repeats=MAX_REPEATS)
+            await self._probe(nodes, repeats=MAX_REPEATS)
             await self._try_rungs()
         elif not self.is_of_now:
             if self.judged_at is not None:
                 await asyncio.sleep(self.judged_at + AGAIN_AFTER_CHANGE_S - clock.monotonic())
             if not await self._wait_for_turn(nodes, len(nodes)):
                 return
-            await self._probe(nodes.values(), repeats=MAX_REPEATS)
-        for node in list(nodes.values()):
+            await self._probe(nodes, repeats=MAX_REPEATS)
+        for name in nodes:
             ready = not any(check.in_verdict for check in self.checks)
             await self._wait_between_probes(self._pace.survey_every_s(ready=ready) / len(nodes))
             has_turn = self.is_of_now and await self._wait_for_turn(nodes, 1)
             if not has_turn or not self.is_of_now:
                 return
-            await self._probe([node])
+            await self._probe([name])
             # Management controllers are slow, so query them less often.
             if clock.monotonic() - self._rungs_at >= RUNGS_EVERY_S:
                 await self._try_rungs()
@@ -306,11 +306,15 @@ class ReadinessMonitor:
         return self.checks
 
     async def _probe_everything(self) -> None:
-        self._rehearsed_at.clear()
-        self._reset_if_reconfigured()
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._probe(self._nodes.values(), is_requested=True))
-            group.create_task(self._try_rungs(then_judge=False))
+        for _ in range(MAX_REPEATS):
+            self._rehearsed_at.clear()
+            self._reset_if_reconfigured()
+            nodes = self._nodes
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._probe(nodes, is_requested=True))
+                group.create_task(self._try_rungs(then_judge=False))
+            if nodes is self._watched.nodes:
+                break
         self.judge()
 
     def _reset_if_reconfigured(self) -> None:
@@ -341,7 +345,7 @@ class ReadinessMonitor:
 
     async def _probe(
         self,
-        nodes: Collection[Node],
+        names: Collection[NodeName],
         *,
         repeats: int = 0,
         is_requested: bool = False,
@@ -350,32 +354,33 @@ class ReadinessMonitor:
 
         The probes are repeated, up to `repeats` times, if the cluster changed while they
         ran, so that a fault that has ended is not logged as a failed check. With `is_requested`,
-        everything is probed, whether or not it is due; `nodes` must then be all nodes.
+        everything is probed, whether or not it is due; `names` must then be all nodes. A
+        reload ends the round, whose results would describe the previous configuration.
         """
-        findings, probed, situation = self._findings, asyncio.Event(), self._situation()
-        comparisons = self._comparisons
-        names = [node.name for node in nodes]
+        nodes, findings, comparisons = self._nodes, self._findings, self._comparisons
+        probed, situation = asyncio.Event(), self._situation()
         bases = {name: basis_of(self._watched.machine, name) for name in names}
         rehearsed = set(filter(self._take_rehearsal_turn, names))
         scope = Scope(names, rehearsed, self.is_of_now and not is_requested, bases)
-        # A reload may have replaced the nodes while this round was waiting for its turn.
-        cluster = {**self._nodes, **{node.name: node for node in nodes}}
         async with asyncio.TaskGroup() as background:
             background.create_task(self._wait_until_stable(probed))
-            await findings.collect(cluster, self._watched.policy, self._probe_own_host(), scope)
+            await findings.collect(nodes, self._watched.policy, self._probe_own_host(), scope)
             probed.set()
+        if nodes is not self._watched.nodes:
+            return
         if self._must_wait() and not is_requested:
             return  # The checks would take the steps of the failover for faults.
         if repeats and not situation.is_still(self._situation()):
-            await self._probe(nodes, repeats=repeats - 1)
+            await self._probe(names, repeats=repeats - 1)
             return
         if is_requested:
             await comparisons.update(self._watched.machine)
         elif not self._must_wait():
             is_failing = any(c.failed and c.name in NOT_IN_ELECTION for c in self.checks)
             await comparisons.update_if_due(self._watched.machine, is_failing=is_failing)
-        self._judged = situation
-        self.judge()
+        if nodes is self._watched.nodes:
+            self._judged = situation
+            self.judge()
 
     async def _wait_until_stable(self, probed: asyncio.Event) -> None:
         """Wait until any obstacle to a failover has either disappeared or lasted for a while.

@@ -6,6 +6,7 @@ import asyncio
 import subprocess
 import sys
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -22,6 +23,8 @@ from failoverd.daemon.poll_schedule import PollBudget
 from failoverd.daemon.readiness import ReadinessMonitor, situation_of
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.verdict import symptoms
+from failoverd.survey.comparison import ComparisonUpdater
+from failoverd.survey.findings import ReadinessFindings
 from tests.support.builders import (
     HOSTS,
     PG2,
@@ -169,6 +172,7 @@ async def test_probes_that_end_during_a_failover_are_not_judged(earlier):
     watched = SimpleNamespace(machine=daemon.machine, policy=daemon.policy, nodes={})
     readiness = ReadinessMonitor(watched, FailoverTiming, own_host, None, None, PollBudget())
     readiness.checks, readiness.judge = earlier, lambda: judged.append(True)
+    readiness._reset_if_reconfigured()
     await readiness._probe(())
     assert judged == []
 
@@ -248,6 +252,42 @@ async def test_checks_from_before_a_reload_stay_outdated_while_the_new_nodes_are
     watched.nodes = {}
     await readiness._round()
     assert (was_current, readiness.is_of_now) == ([False, False], True)
+
+
+async def test_round_that_a_reload_outdates_is_not_repeated_on_the_old_nodes(monkeypatch):
+    """A requested round has meanwhile probed the new nodes, and its results must stay."""
+    daemon, probed = watching(), []
+    old, new = ({PG2: SimpleNamespace(name=PG2, rungs=())} for _ in range(2))
+
+    async def collect(_findings, nodes, *_):
+        probed.append("old" if nodes[PG2] is old[PG2] else "new")
+        if len(probed) == 1:
+            watched.machine, watched.nodes = daemon.told(OperatorPause("ann")).machine, new
+            await readiness.look_now()
+
+    monkeypatch.setattr(ReadinessFindings, "collect", collect)
+    monkeypatch.setattr(ComparisonUpdater, "update", AsyncMock())
+    monkeypatch.setattr(ComparisonUpdater, "update_if_due", AsyncMock())
+    watched = SimpleNamespace(machine=daemon.machine, policy=daemon.policy, nodes=old)
+    readiness = ReadinessMonitor(watched, FailoverTiming, tuple, None, None, PollBudget())
+    readiness.judge, readiness._wait_between_probes = lambda: None, AsyncMock()
+    await readiness._round()
+    assert probed == ["old", "new"]
+
+
+async def test_requested_round_is_repeated_after_a_reload():
+    daemon, probed = watching(), []
+
+    async def own_host():
+        probed.append(watched.nodes)
+        if len(probed) == 1:
+            watched.nodes = {}
+
+    watched = SimpleNamespace(machine=daemon.machine, policy=daemon.policy, nodes={})
+    readiness = ReadinessMonitor(watched, FailoverTiming, own_host, None, None, PollBudget())
+    readiness.judge = lambda: None
+    await readiness.look_now()
+    assert (probed[-1] is watched.nodes, readiness.is_of_now) == (True, True)
 
 
 async def test_probes_that_are_outdated_twice_are_repeated_before_they_are_judged():
