@@ -194,12 +194,24 @@ class _RuleComparison:
             else:
                 yield difference
         if on_primary == on_standby and not harms:
-            yield Difference(
+            order = Difference(
                 "pg_hba:order",
                 "the primary's rule order",
                 "a different order",
                 summary="the standby's pg_hba.conf has the primary's rules in a different order",
             )
+            if self._applies_same_rules():
+                reason = "every application matches the same rule on both servers"
+                order = replace(order, consequence=Consequence.EXPECTED, effect=reason)
+            yield order
+
+    def _applies_same_rules(self) -> bool:
+        """Return whether both servers certainly apply the same rule to each connection."""
+        if any(_widened(rule) != rule for rule in self._rules):
+            return False
+        addresses = set(map(self._rules_matching_address, self._sample_addresses()))
+        masks = {login & address for login, _ in self._rules_by_login() for address in addresses}
+        return all(first == second for first, second in map(self._first_rules, masks))
 
     def _harmful(self, difference: Difference, rule: AccessRule, harm: _Harm) -> Difference:
         text = rule_text(rule)

@@ -12,6 +12,8 @@ from failoverd.core.readiness.comparison.access_rules import access_differences
 from tests.support.descriptions import access_rules, pair_of
 
 APP = "host shop ann 10.0.0.0/16 md5"
+SETUP = ["host postgres failoverd 192.0.2.1/32 md5", "host replication r 192.0.2.1/32 md5"]
+HEALTH = ["local postgres failoverd_health peer", "host postgres failoverd_health all md5"]
 
 
 def differences(primary, standby):
@@ -47,7 +49,11 @@ def worst(primary, standby):
         ([APP], [f"{APP} clientcert=verify-ca"], "failure"),
         (["host all all all ldap ldapserver=a"], ["host all all all ldap ldapserver=b"], "warning"),
         ([APP, "host all all all reject"], ["host all all all reject", APP], "failure"),
-        ([APP, "local all all peer"], ["local all all peer", APP], "other"),
+        ([APP, "local all all peer"], ["local all all peer", APP], "expected"),
+        ([*SETUP, *HEALTH, APP], [*HEALTH, *SETUP, APP], "expected"),
+        ([APP, "host all all all trust"], ["host all all all trust", APP], "other"),
+        (["host all all all reject", APP], [APP, "host all all all reject"], "other"),
+        ([APP, "host all /^a all trust"], ["host all /^a all trust", APP], "other"),
         (["host ann ann all md5"], ["host sameuser all all md5"], "other"),
         (["host sameuser all all md5"], ["host all all all md5"], "other"),
         (["host sameuser all all md5"], [], "failure"),
