@@ -54,9 +54,10 @@ class EffectRunner:
     def begin_ahead(self, group: asyncio.TaskGroup, likely: Collection[Effect]) -> None:
         """Start actions that the state machine will probably request soon, to save time.
 
-        Their results are kept until it does request them.
+        Their results are kept until it does request them. An action whose result has expired
+        meanwhile runs again.
         """
-        self._cancel_ahead(but=likely)
+        self._cancel_ahead(but=[effect for effect in likely if not self._has_expired(effect)])
         new = [effect for effect in likely if effect not in self._ahead]
         for effect in new:
             task = group.create_task(perform(effect, self._context()))
@@ -64,6 +65,12 @@ class EffectRunner:
         if new:
             # The new tasks must start first, or they would take the shells.
             asyncio.get_running_loop().call_soon(self._open_shells)
+
+    def _has_expired(self, effect: Effect) -> bool:
+        if effect not in self._ahead:
+            return False
+        began, task = self._ahead[effect]
+        return task.done() and clock.monotonic() - began > JUST_NOW_S
 
     def _open_shells(self) -> None:
         """Open a shell on every host in advance, so that a failover can start sooner.

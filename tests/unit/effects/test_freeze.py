@@ -73,6 +73,21 @@ async def test_prefetched_result_is_delivered_on_request_unless_stale(monkeypatc
     assert standby.asked == asked
 
 
+@pytest.mark.parametrize(("hangs", "asked"), [(False, 2), (True, 1)])
+async def test_prefetch_is_renewed_once_its_result_has_expired(monkeypatch, hangs, asked):
+    standby = Standby(hangs=hangs)
+    runner = runner_of(standby, [])
+    async with asyncio.TaskGroup() as group:
+        for _ in range(2):
+            later = Instant(clock.monotonic() + JUST_NOW_S + 0.1)
+            monkeypatch.setattr(clock, "monotonic", lambda later=later: later)
+            runner.begin_ahead(group, [READ])
+            await until(lambda: standby.asked if hangs else runner._ahead[READ][1].done(), "asked")
+            await asyncio.sleep(0)
+        assert (standby.asked, runner.known(READ) is None) == (asked, hangs)
+        runner.end()
+
+
 async def test_prefetch_leaves_the_open_shell_to_the_freeze():
     standby = Standby()
     async with asyncio.TaskGroup() as group:
