@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from datetime import time as time_of_day
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 import click
 
@@ -267,9 +267,13 @@ def failover(
     if before["incident"] and (block := before["blocked"]) and block["advice"] and not dry_run:
         fail(f"refused: a failover has already begun, and is blocked. To do: {block['advice']}")
     if going_back := going_back_text(before, to):
-        click.echo(going_back)
         current_status(obj)
+        if not dry_run and (refusal := _rehearse(obj, body)["refused"]):
+            fail(f"refused: {refusal}")
+        click.echo(going_back)
     else:
+        if not dry_run:
+            _refuse_while_paused(obj, before)
         click.echo(failover_text(old))
         accepts_loss = accepted is not None or overrule_synchronous
         _say_what_would_be_done(before, to, accepts_loss=accepts_loss)
@@ -334,7 +338,7 @@ def _require_standby(status: Status, to: str) -> None:
 
 
 def _refuse_while_paused(obj: Context, status: Status) -> None:
-    """Exit with status 1 instead of asking about a switchover that the daemon would refuse."""
+    """Exit with status 1 instead of asking about a command that the daemon would refuse."""
     if status["state"] == "paused" and not obj.yes:
         fail(f"refused: failoverd is paused by {status['paused_by']}")
 
@@ -549,8 +553,12 @@ def ack(obj: Context) -> None:
 
 def warn_of_unreplicated_data(obj: Context) -> bool:
     """Print the unreplicated data that a switchover would discard. Return True if there is any."""
-    _, plan = obj.ask("POST", f"/api/v1/clusters/{obj.cluster}/rehearsal", {"switchover": True})
-    return _print_warnings(plan)
+    return _print_warnings(_rehearse(obj, {"switchover": True}))
+
+
+def _rehearse(obj: Context, request: dict[str, Any]) -> Mapping[str, Any]:
+    _, plan = obj.ask("POST", f"/api/v1/clusters/{obj.cluster}/rehearsal", request)
+    return cast("Mapping[str, Any]", plan)
 
 
 def _print_warnings(plan: Mapping[str, Any]) -> bool:
@@ -565,7 +573,7 @@ def tell_dry_run(obj: Context, request: dict[str, Any], *, verbose: bool) -> NoR
 
     The exit status is 1 if the daemon would refuse the command, and 0 otherwise.
     """
-    _, plan = obj.ask("POST", f"/api/v1/clusters/{obj.cluster}/rehearsal", request)
+    plan = _rehearse(obj, request)
     election = plan["election"]
     if election is not None:
         lost = f": {election['loss']}" if election["loss"] else ""

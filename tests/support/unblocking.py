@@ -99,8 +99,11 @@ class Cluster:
         daemon = self.daemon
         if method == "GET":
             return 200, {"clusters": [self.status]} if where.endswith("clusters") else self.status
-        command = COMMANDS[where.rpartition("/")[2]]("ann", body)
+        name = where.rpartition("/")[2]
+        command = COMMANDS[name.replace("rehearsal", "failover")]("ann", body)
         refused = command_refusal(daemon.machine, command, daemon.policy)
+        if name == "rehearsal":
+            return 200, {"refused": refused}
         daemon.told(command)
         return 200, {"ok": refused is None, "message": refused or "done"}
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 from click.testing import CliRunner
 
-from failoverd.cli import context
+from failoverd.cli import context, restore
 from failoverd.cli.main import cli
-from failoverd.core.state.events import OperatorPause
-from tests.support.builders import healthy, streaming, watching
+from failoverd.core.state.events import OperatorHolds, OperatorPause
+from failoverd.core.state.hold import HoldPurpose
+from tests.support.builders import PG1, healthy, streaming, watching
 from tests.support.strict_pair import FULL, StrictPair
 from tests.support.unblocking import Cluster, run_command
 
@@ -44,9 +45,19 @@ def test_rebuild_of_the_last_receiver_is_refused_before_the_question(report, has
     assert run_command(pair, ["rebuild", "pg2"], pair.runs, answer="n").output.startswith(start)
 
 
-@pytest.mark.parametrize("command", ["switchover", "drill"])
-def test_pause_refuses_a_switchover_before_the_question(command, monkeypatch):
+@pytest.mark.parametrize("command", ["switchover", "drill", "failover"])
+def test_pause_refuses_a_promotion_before_the_question(command, monkeypatch):
     daemon = watching().told(OperatorPause("ann"))
     monkeypatch.setattr(context, "ask", Cluster(daemon, healthy(), streaming()).asked)
     result = CliRunner().invoke(cli, [command])
     assert (result.exit_code, result.output) == (1, "refused: failoverd is paused by ann\n")
+
+
+@pytest.mark.parametrize("flags", [[], ["--yes"]])
+def test_upgrade_refuses_a_failover_before_it_is_announced(flags, monkeypatch):
+    daemon = watching().told(OperatorHolds("ann", PG1, HoldPurpose.UPGRADE))
+    monkeypatch.setattr(context, "ask", Cluster(daemon, healthy(), streaming()).asked)
+    monkeypatch.setattr(restore, "PROBE_S", 0.0)
+    result = CliRunner().invoke(cli, ["failover", *flags])
+    assert result.exit_code == 1
+    assert result.output.startswith("refused: failoverd cannot fence the new version")
