@@ -26,7 +26,7 @@ SKIPPED = frozenset(
         "looked_at", "primary_lsn_at", "frozen_at", "targets_seen", "number", "dead_man_number",
         "name", "reading", "armed_for", "failed",
         "stopping_since", "unproved_since", "off_since", "said", "plan_ended", "failures", "paused",
-        "freezes_from", "inherited_at", "keep_power_on",
+        "freezes_from", "inherited_at", "keep_power_on", "mean_wal_rate",
     }
 )  # fmt: skip
 ENOUGH = 3

@@ -399,6 +399,8 @@ class Memory:
     """When the primary's WAL position was last read over SQL, or None if that time is unknown."""
     peak_wal_rate: float = stored(0.0, lazy=True)
     """The recent peak WAL rate in bytes per second. It carries over to a new primary."""
+    mean_wal_rate: float = stored(0.0, lazy=True, added=True, omitted=True, compare=False)
+    """The moving average of the WAL rate in bytes per second. Only readiness checks use it."""
     last_alive_at: Instant | None = stored(None, on_restart=CLEAR, timer=None)
     failed_rounds: int = stored(0, on_restart=CLEAR)
     replay_stands: Mapping[NodeName, Replay] = stored(
@@ -611,8 +613,10 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
     if server is None or server.in_recovery or memory.is_of_another_cluster(server):
         return memory
     lsn, lsn_at, rate = memory.primary_lsn, memory.primary_lsn_at, memory.peak_wal_rate
+    mean_rate = memory.mean_wal_rate
     if server.written_lsn is not None:
         rate = _peak_wal_rate(memory, server, server.written_lsn, policy)
+        mean_rate = _mean_wal_rate(memory, server, server.written_lsn)
         lsn, lsn_at = server.written_lsn, server.seen_at
     waits_from = None if server.may_skip_wait else server.written_lsn
     guarantee = update_guarantee(
@@ -633,6 +637,7 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
         primary_lsn=lsn,
         primary_lsn_at=lsn_at,
         peak_wal_rate=rate,
+        mean_wal_rate=mean_rate,
     )
 
 
@@ -663,6 +668,17 @@ def _peak_wal_rate(memory: Memory, server: ServerFacts, written: Lsn, policy: Po
             faded = rate * 0.5 ** (seconds / RATE_HALVES_S)
             rate = max(faded, (written - memory.primary_lsn) / seconds)
     return rate
+
+
+def _mean_wal_rate(memory: Memory, server: ServerFacts, written: Lsn) -> float:
+    if memory.primary_lsn is None or memory.primary_lsn_at is None:
+        return memory.mean_wal_rate
+    seconds = server.seen_at - memory.primary_lsn_at
+    if seconds <= 0:
+        return memory.mean_wal_rate
+    weight: float = 0.5 ** (seconds / RATE_HALVES_S)
+    current = max(0, written - memory.primary_lsn) / seconds
+    return weight * memory.mean_wal_rate + (1 - weight) * current
 
 
 def _remember_checkpoint(memory: Memory, report: NodeReport) -> Memory:

@@ -29,7 +29,8 @@ LEAST_ROOM_S = 300.0
 def keeper(survey: Survey) -> Check | None:
     """The [keeper](keeper.md) streams from another host, and could follow any new primary.
 
-    It flushes within 0.1 s, has room for five minutes of WAL, and has set no WAL aside.
+    It flushes within 0.1 s, has room for five minutes of WAL at the recent average rate, and has
+    set no WAL aside.
     """
     if not survey.policy.keeper:
         return None
@@ -58,17 +59,17 @@ def _summary(survey: Survey, report: KeeperReport) -> str:
     untried = [node for node in _promotable(survey) if node not in survey.found.keeper_logins]
     return (
         f"the keeper is streaming, flushes in {report.flush_s * 1000:.1f} ms, and has"
-        f" room for {_room_text(survey, report)}"
+        f" room for {_room_text(report, survey.memory.peak_wal_rate, 'peak')}"
         + ("; it shares its disk with the journal" if report.shares_disk else "")
         + (f"; its login to {listed(untried)} is untested" if untried else "")
     )
 
 
-def _room_text(survey: Survey, report: KeeperReport) -> str:
-    room, rate = size(report.room_bytes), survey.memory.peak_wal_rate
+def _room_text(report: KeeperReport, rate: float, measure: str) -> str:
+    room, at_rate = size(report.room_bytes), f"of WAL at the recent {measure} rate"
     if report.room_bytes >= rate * 86400:
-        return f"{room} (over a day of WAL at the recent peak rate)" if rate else room
-    return f"{room} ({span(float(int(report.room_bytes / rate)))} of WAL at the recent peak rate)"
+        return f"{room} (over a day {at_rate})" if rate else room
+    return f"{room} ({span(float(int(report.room_bytes / rate)))} {at_rate})"
 
 
 _GIVEN_UP_FIX = "delete that WAL once you no longer need data from before the restore or upgrade"
@@ -76,11 +77,13 @@ _GIVEN_UP_FIX = "delete that WAL once you no longer need data from before the re
 
 def _own_problems(survey: Survey, report: KeeperReport) -> Iterator[Check]:
     if report.state is KeeperState.STREAMING:
-        if report.room_bytes < survey.memory.peak_wal_rate * LEAST_ROOM_S:
+        # The peak would take each WAL switch, as in a backup, for 16 MB per second.
+        rate = survey.memory.mean_wal_rate
+        if report.lacks_room or report.room_bytes < rate * LEAST_ROOM_S:
             fix = here(
                 "free space on the keeper's disk; if that is not full, raise keeper.max_size"
             )
-            room = f"room for only {_room_text(survey, report)}"
+            room = f"room for only {_room_text(report, rate, 'average')}"
             yield warns(f"the keeper has {room if report.room_bytes else 'no space'}", fix)
         if report.flush_s > SLOW_FLUSH_S:
             yield warns(

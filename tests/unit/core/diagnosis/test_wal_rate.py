@@ -45,6 +45,14 @@ def test_burst_counts_fully_then_decays_within_ten_minutes():
     assert daemon.machine.memory.peak_wal_rate < peak / 1000
 
 
+def test_mean_wal_rate_ignores_a_wal_switch_and_follows_a_lasting_load():
+    daemon = watching().sees(healthy(HERE + 16 * MEGABYTE), streaming())
+    assert daemon.machine.memory.mean_wal_rate < MEGABYTE / 4
+    for second in range(2, 241):
+        daemon.sees(healthy(HERE + second * 16 * MEGABYTE), streaming())
+    assert daemon.machine.memory.mean_wal_rate == pytest.approx(15 * MEGABYTE, rel=0.02)
+
+
 def test_peak_wal_rate_does_not_decay_while_primary_is_unreachable():
     daemon = watching().sees(healthy(HERE + 30 * MEGABYTE), streaming())
     peak = daemon.machine.memory.peak_wal_rate

@@ -49,7 +49,7 @@ def strict(*changes):
         setting(PG2, "synchronous_standby_names", DORMANT),
         differs("synchronous_standby_names", WITH_KEEPER, DORMANT),
         finds(keeper_logins={PG1: "", PG2: ""}),
-        remembers(peak_wal_rate=MB),
+        remembers(peak_wal_rate=MB, mean_wal_rate=MB),
         whole(keeper=keeper()),
         *changes,
     )
@@ -81,6 +81,7 @@ REFUSED = finds(keeper_logins={PG1: "", PG2: "no pg_hba.conf entry"})
     ("changes", "verdict", "sentence", "fix"),
     [
         ([whole(keeper=keeper(room_bytes=60 * MB))], "warn", "room for only 60 MB", "max_size"),
+        ([remembers(peak_wal_rate=32 * MB)], "pass", "2 min of WAL at the recent peak rate", ""),
         ([whole(keeper=keeper(room_bytes=0))], "warn", "has no space", "if that is not full"),
         ([whole(keeper=keeper(flush_s=0.25))], "warn", "takes 250 ms", "faster disk"),
         ([whole(keeper=keeper(set_aside=("/wal/aside",)))], "warn", "/wal/aside", "pg_waldump"),
