@@ -28,7 +28,7 @@ clusters:
       become: []                        # e.g. [sudo, -n, -u, postgres]; empty: the SSH user owns the data
       superuser: postgres
       socket_dir: /var/run/postgresql
-      server_log: ""                    # log file quoted in reports; if empty, queried from the server
+      server_log: ""                    # log file quoted in reports; if empty, detected
       unrelated_managers: []            # e.g. [pacemakerd], if it only moves an IP address
       host_state_dir: ""                # failoverd's state on each database host; empty: ~/.failoverd
     sql:

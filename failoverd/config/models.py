@@ -94,7 +94,7 @@ class Postgres(Section):
     socket_dir: AbsolutePath = Path("/var/run/postgresql")
     """Directory of PostgreSQL's Unix socket."""
     server_log: MaybePath = ""
-    """Server log file, quoted in reports. If empty, the path is queried from the server."""
+    """Server log file, quoted in reports. If empty, it is detected."""
     unrelated_managers: list[Manager] = []
     """Failover managers that run on the host but do not manage this server.
 

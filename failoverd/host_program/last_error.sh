@@ -101,9 +101,12 @@ error_among_refusals() {
 }
 
 # The server rewrites postmaster.opts at each start, so an older log belongs to an earlier run.
-say_last_error() {
+current_log() {
 	newest=$(newest_log)
 	# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -nt
-	[ ! "$DATA/postmaster.opts" -nt "$newest" ] || newest=''
-	say last_error "$(tail -n 50 "$newest" 2>/dev/null | last_words running)"
+	[ "$DATA/postmaster.opts" -nt "$newest" ] || printf '%s' "$newest"
+}
+
+say_last_error() {
+	say last_error "$(tail -n 50 "$(current_log)" 2>/dev/null | last_words running)"
 }

@@ -241,6 +241,12 @@ async def test_promote_requires_a_freeze_for_this_epoch_and_appears_in_the_log(s
     assert (unreadable.done, unreadable.field("readable")) == (True, "no")
     nameless = await client.call("log")
     assert (nameless.done, nameless.field("readable")) == (True, "no")
+    collected = standby.data_dir / "collected.log"
+    collected.write_text(standby.log.read_text() * 2)
+    (standby.data_dir / "current_logfiles").write_text("stderr collected.log\n")
+    assert (await client.call("log")).fields["line_b64"] == log.fields["line_b64"]
+    os.utime(collected, (0, 0))  # An earlier run wrote it.
+    assert (await client.call("log")).field("readable") == "no"
 
 
 def paused(primary, standby):

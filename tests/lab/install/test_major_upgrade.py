@@ -165,6 +165,7 @@ def test_two_commands_upgrade_the_cluster(lab, keeper):
     assert lines[1].startswith("Applications are admitted to PostgreSQL 17 on pg1")
     assert setup.result().count("To be changed") == 1
     assert lines[-1].startswith("main: ")
+    assert "room for only" not in setup.result()
     assert (site.monitor.etc / "config.yaml").read_text() == configuration
     assert_upgraded(site)
     assert_balanced(site)
@@ -173,6 +174,7 @@ def test_two_commands_upgrade_the_cluster(lab, keeper):
         server.run(["sh", "-c", "pg_dropcluster 15 main && sync"])
     assert_survives_host_loss(site)
     assert_balanced(site)
+    assert "received promote request" in site.monitor.failoverd_output("report", "--full")
     assert "major upgrade of pg1" in site.monitor.failoverd_output("history")
     undone = site.monitor.failoverd("setup", "--undo", "--yes", timeout_s=120)
     assert "the mask of postgresql@15-main.service" in undone.stdout
