@@ -268,12 +268,13 @@ def failover(
         fail(f"refused: a failover has already begun, and is blocked. To do: {block['advice']}")
     if going_back := going_back_text(before, to):
         current_status(obj)
-        if not dry_run and (refusal := _rehearse(obj, body)["refused"]):
-            fail(f"refused: {refusal}")
+    # An urgent failover must not wait for a rehearsal, so only a suspended daemon is asked.
+    is_suspended = going_back or before["state"] == "paused"
+    if is_suspended and not dry_run and (refusal := _rehearse(obj, body)["refused"]):
+        fail(f"refused: {refusal}")
+    if going_back:
         click.echo(going_back)
     else:
-        if not dry_run:
-            _refuse_while_paused(obj, before)
         click.echo(failover_text(old))
         accepts_loss = accepted is not None or overrule_synchronous
         _say_what_would_be_done(before, to, accepts_loss=accepts_loss)
@@ -338,7 +339,7 @@ def _require_standby(status: Status, to: str) -> None:
 
 
 def _refuse_while_paused(obj: Context, status: Status) -> None:
-    """Exit with status 1 instead of asking about a command that the daemon would refuse."""
+    """Exit with status 1 instead of asking about a switchover that the daemon would refuse."""
     if status["state"] == "paused" and not obj.yes:
         fail(f"refused: failoverd is paused by {status['paused_by']}")
 
@@ -558,6 +559,8 @@ def warn_of_unreplicated_data(obj: Context) -> bool:
 
 def _rehearse(obj: Context, request: dict[str, Any]) -> Mapping[str, Any]:
     _, plan = obj.ask("POST", f"/api/v1/clusters/{obj.cluster}/rehearsal", request)
+    if "message" in plan:
+        fail(f"refused: {plan['message']}")
     return cast("Mapping[str, Any]", plan)
 
 

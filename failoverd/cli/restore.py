@@ -89,9 +89,7 @@ def is_about_restore(status: Status, node: str) -> bool:
 def going_back_text(status: Status, to: str | None) -> str:
     """Say what a failover gives up if it returns to the data before a restore, or return ""."""
     restore = status.get("restore")
-    if not restore or not (
-        status["hold"] or (restore["sentence"] and to in restore["other_history"])
-    ):
+    if not restore or not (status["hold"] or to in restore["other_history"]):
         return ""
     return (
         f"Applications return to the data of {to or 'the standby'}. Whatever only"

@@ -45,8 +45,8 @@ def test_rebuild_of_the_last_receiver_is_refused_before_the_question(report, has
     assert run_command(pair, ["rebuild", "pg2"], pair.runs, answer="n").output.startswith(start)
 
 
-@pytest.mark.parametrize("command", ["switchover", "drill", "failover"])
-def test_pause_refuses_a_promotion_before_the_question(command, monkeypatch):
+@pytest.mark.parametrize("command", ["switchover", "drill"])
+def test_pause_refuses_a_switchover_before_the_question(command, monkeypatch):
     daemon = watching().told(OperatorPause("ann"))
     monkeypatch.setattr(context, "ask", Cluster(daemon, healthy(), streaming()).asked)
     result = CliRunner().invoke(cli, [command])
@@ -61,3 +61,23 @@ def test_upgrade_refuses_a_failover_before_it_is_announced(flags, monkeypatch):
     result = CliRunner().invoke(cli, ["failover", *flags])
     assert result.exit_code == 1
     assert result.output.startswith("refused: failoverd cannot fence the new version")
+
+
+def test_pause_refuses_a_failover_before_the_question_and_says_how_to_resume():
+    result = run_command(watching().told(OperatorPause("ann")), ["failover"], None)
+    assert result.output == "refused: failoverd is paused by ann. To resume: failoverd resume\n"
+
+
+def test_rehearsal_of_a_bad_request_is_refused_without_a_traceback(monkeypatch):
+    cluster = Cluster(watching(), healthy(), streaming())
+
+    def ask(daemon, method, *request):
+        bad_request = 400, {"ok": False, "message": "bad request: too large"}
+        return cluster.asked(daemon, method, *request) if method == "GET" else bad_request
+
+    monkeypatch.setattr(context, "ask", ask)
+    result = CliRunner().invoke(cli, ["failover", "--dry-run"])
+    assert (result.exit_code, result.output.splitlines()[-1]) == (
+        1,
+        "refused: bad request: too large",
+    )

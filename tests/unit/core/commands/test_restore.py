@@ -49,6 +49,7 @@ from tests.support.builders import (
     watching,
 )
 from tests.support.unattended import down_primary
+from tests.support.unblocking import run_command
 
 POLICY = replace(PAIR, can_rejoin=True, rejoin_delay_s=0.0, rebuilds_automatically=True)
 PROXIED = replace(POLICY, targets={"proxy": TargetPolicy(closes=True)})
@@ -343,3 +344,11 @@ def test_control_file_of_a_backup_is_not_called_a_crash():
 def test_status_asks_to_repeat_a_start_once_the_gate_has_opened(gate):
     daemon = polls(held(), down_primary(gate, start_requested=True), cut_off())
     assert ("Start it again" in details(daemon)) is (gate is GateState.OPEN)
+
+
+def test_pause_does_not_refuse_the_way_back_from_a_stopped_restored_primary():
+    daemon = polls(watching(POLICY), restored(), STALLED).froze({PG2: HERE})
+    polls(polls(daemon, restored(), STALLED).told(events.OperatorPause("ann")), STOPPED, cut_off())
+    result = run_command(daemon, ["failover", "--to", "pg2"], None, answer="n")
+    assert result.output.startswith("Applications return to the data of pg2.")
+    assert "Continue?" in result.output
