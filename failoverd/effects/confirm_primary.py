@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import re
 
 from failoverd.core.facts.cluster import Lsn, Outcome, Timeline
 from failoverd.core.state.effects import Confirm
@@ -82,7 +83,7 @@ async def _check_primary(effect: Confirm, attempt: Attempt, session: SqlSession)
         # so that an ordinary failover can follow.
         sync_blocked = sync_blocked and (await attempt.select(ROLE, at_hand=True)).ok
     (lines, unreadable), switch_point = await asyncio.gather(
-        _server_log(attempt), _switch_point(effect, attempt, timeline)
+        _server_log(attempt, timeline), _switch_point(effect, attempt, timeline)
     )
     return Confirmed(
         timeline=timeline,
@@ -97,7 +98,7 @@ async def _check_primary(effect: Confirm, attempt: Attempt, session: SqlSession)
     )
 
 
-async def _server_log(attempt: Attempt) -> tuple[tuple[str, ...], str]:
+async def _server_log(attempt: Attempt, timeline: Timeline) -> tuple[tuple[str, ...], str]:
     """Return the server log since the last promote request, or the reason it is unreadable."""
     answer = await attempt.ask("log", attempt.context.limits.freeze_s)
     if not answer.done or answer.field("readable") == "no":
@@ -107,7 +108,11 @@ async def _server_log(attempt: Attempt) -> tuple[tuple[str, ...], str]:
         for line in answer.fields.get("line_b64", ())
     ]
     starts = [n for n, line in enumerate(lines) if "received promote request" in line]
-    return tuple(lines[starts[-1] :] if starts else lines[-4:]), ""
+    lines = lines[starts[-1] :] if starts else lines[-4:]
+    selected = re.findall(r"selected new timeline ID: (\d+)", "\n".join(lines))
+    if selected and int(selected[-1]) != timeline:
+        return (), "the log shows only an earlier promotion"
+    return tuple(lines), ""
 
 
 async def _switch_point(effect: Confirm, attempt: Attempt, timeline: Timeline) -> Lsn | None:

@@ -15,7 +15,7 @@ verb_log() {
 	[ "$((size - from))" -le 200000 ] || from=$((size - 200000))
 	# The redirect waits for this reply, so only the latest promotion is encoded.
 	tail -c "+$((from + 1))" "$file" |
-		grep -E 'received promote request|redo done|selected new timeline ID|archive recovery complete|ready to accept connections|recovery stopping' |
+		grep -a -E 'received promote request|redo done|selected new timeline ID|archive recovery complete|ready to accept connections|recovery stopping' |
 		sed -n 'H; 1h; /received promote request/h; $!d; x; p' | tail -n 20 | while IFS= read -r line; do
 		say line_b64 "$(printf '%s' "$line" | base64 | tr -d '\n')"
 	done

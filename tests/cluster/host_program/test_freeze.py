@@ -242,7 +242,7 @@ async def test_promote_requires_a_freeze_for_this_epoch_and_appears_in_the_log(s
     nameless = await client.call("log")
     assert (nameless.done, nameless.field("readable")) == (True, "no")
     collected = standby.data_dir / "collected.log"
-    collected.write_text(standby.log.read_text() * 2)
+    collected.write_text(f"\0\n{standby.log.read_text()}" * 2)  # A power cut can leave NUL bytes.
     (standby.data_dir / "current_logfiles").write_text("stderr collected.log\n")
     assert (await client.call("log")).fields["line_b64"] == log.fields["line_b64"]
     os.utime(collected, (0, 0))  # An earlier run wrote it.

@@ -1,6 +1,9 @@
-"""Reading the switch point from the history file of the new timeline."""
+"""Reading the switch point and the server log after a promotion."""
 
 from __future__ import annotations
+
+import base64
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,7 +12,7 @@ from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ClusterView, CommandRun, Lsn, Outcome, Timeline
 from failoverd.core.policy import StepLimits
 from failoverd.core.state.effects import Confirm
-from failoverd.effects.confirm_primary import _switch_point
+from failoverd.effects.confirm_primary import _server_log, _switch_point
 from failoverd.effects.context import Attempt, EffectContext, Node
 from failoverd.transport.host import HostAnswer
 from failoverd.transport.postgres import SqlAddress
@@ -29,12 +32,16 @@ class Host:
         return HostAnswer(Outcome.OK, 0, {"parent": self.parents}, run)
 
 
-async def switch_point(*parents):
-    node = Node(PG2, Host(*parents), ADDRESS, {})
+def attempt_on(host):
+    node = Node(PG2, host, ADDRESS, {})
     world = EffectContext(
         {PG2: node}, Memory(), ClusterView({}), StepLimits(), clock.monotonic, clock.boottime, 1.0
     )
-    return await _switch_point(Confirm(PG2, Timeline(2)), Attempt(world, PG2, ""), Timeline(4))
+    return Attempt(world, PG2, "")
+
+
+async def switch_point(*parents):
+    return await _switch_point(Confirm(PG2, Timeline(2)), attempt_on(Host(*parents)), Timeline(4))
 
 
 async def test_switch_point_after_two_promotions_is_end_of_old_primarys_timeline():
@@ -46,3 +53,15 @@ async def test_switch_point_after_two_promotions_is_end_of_old_primarys_timeline
 @pytest.mark.parametrize("history", [(), ("3 0/6000000",), ("2 nowhere",), ("2",)])
 async def test_missing_or_malformed_history_gives_no_switch_point(history):
     assert await switch_point(*history) is None
+
+
+@pytest.mark.parametrize(("timeline", "is_quoted"), [(3, True), (4, False)])
+async def test_log_is_quoted_only_if_it_shows_this_promotion(timeline, is_quoted):
+    lines = ("LOG:  received promote request", "LOG:  selected new timeline ID: 3")
+
+    async def call(verb, *_, **__):
+        fields = {"line_b64": [base64.b64encode(line.encode()).decode() for line in lines]}
+        return HostAnswer(Outcome.OK, 0, fields, CommandRun(PG2, verb, "", 0.1, 0))
+
+    quoted, why_not = await _server_log(attempt_on(SimpleNamespace(call=call)), Timeline(timeline))
+    assert (quoted, bool(why_not)) == ((lines, False) if is_quoted else ((), True))
