@@ -201,7 +201,7 @@ class _RuleComparison:
                 summary="the standby's pg_hba.conf has the primary's rules in a different order",
             )
             if self._applies_same_rules():
-                reason = "every application matches the same rule on both servers"
+                reason = "every connection matches the same rule on both servers"
                 order = replace(order, consequence=Consequence.EXPECTED, effect=reason)
             yield order
 
@@ -210,7 +210,8 @@ class _RuleComparison:
         if any(_widened(rule) != rule for rule in self._rules):
             return False
         addresses = set(map(self._rules_matching_address, self._sample_addresses()))
-        masks = {login & address for login, _ in self._rules_by_login() for address in addresses}
+        logins = self._rules_by_login(ignored_users=())
+        masks = {login & address for login, _ in logins for address in addresses}
         return all(first == second for first, second in map(self._first_rules, masks))
 
     def _harmful(self, difference: Difference, rule: AccessRule, harm: _Harm) -> Difference:
@@ -281,7 +282,7 @@ class _RuleComparison:
         }
         from_primary = [mask for mask, node in addresses if node == self._pair.primary_name]
         harms: dict[AccessRule, _Harm] = {}
-        for login, replicates in sorted(self._rules_by_login()):
+        for login, replicates in sorted(self._rules_by_login(self._pair.monitoring_roles)):
             for address, node in sorted(addresses):
                 if not login & address & self._unshared or (node and replicates):
                     continue
@@ -344,7 +345,7 @@ class _RuleComparison:
     def _mask(self, matches: Callable[[AccessRule], bool]) -> int:
         return _bits(map(matches, self._rules))
 
-    def _rules_by_login(self) -> set[tuple[int, bool]]:
+    def _rules_by_login(self, ignored_users: Iterable[str]) -> set[tuple[int, bool]]:
         """Return a bit mask of the matching pg_hba.conf rules for each distinct kind of login.
 
         A kind of login is a combination of user, database and connection type. Each mask is paired
@@ -362,7 +363,7 @@ class _RuleComparison:
             for types in self._transports()
         ]
         databases = {_ANY_OTHER, _REPLICATION, *naming_database} - {"all"}
-        users = {_ANY_OTHER, *naming_user} - {"all", *self._pair.monitoring_roles}
+        users = {_ANY_OTHER, *naming_user} - {"all", *ignored_users}
         if "sameuser" in databases:
             users |= databases - {_REPLICATION, "sameuser"}
         logins: set[tuple[int, bool]] = set()

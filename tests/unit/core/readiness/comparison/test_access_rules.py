@@ -51,6 +51,7 @@ def worst(primary, standby):
         ([APP, "host all all all reject"], ["host all all all reject", APP], "failure"),
         ([APP, "local all all peer"], ["local all all peer", APP], "expected"),
         ([*SETUP, *HEALTH, APP], [*HEALTH, *SETUP, APP], "expected"),
+        ([SETUP[0], "host all all all reject"], ["host all all all reject", SETUP[0]], "other"),
         ([APP, "host all all all trust"], ["host all all all trust", APP], "other"),
         (["host all all all reject", APP], [APP, "host all all all reject"], "other"),
         ([APP, "host all /^a all trust"], ["host all /^a all trust", APP], "other"),
