@@ -411,11 +411,11 @@ class ReadinessMonitor:
         """
         self._rungs_at = clock.monotonic()
         await self._findings.try_rungs(self._nodes.values())
-        if then_judge and not self._must_wait():
-            self.judge()
+        if then_judge:
+            self.judge_again()
 
     def judge_again(self) -> None:
-        """Evaluate the readiness checks again after a connection test or news of the keeper.
+        """Evaluate the readiness checks again after a single test or news of the keeper.
 
         This does nothing if the nodes are about to be probed again anyway.
         """

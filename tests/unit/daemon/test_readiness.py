@@ -275,6 +275,19 @@ async def test_round_that_a_reload_outdates_is_not_repeated_on_the_old_nodes(mon
     assert probed == ["old", "new"]
 
 
+async def test_fencing_tests_do_not_judge_the_findings_that_a_reload_has_emptied():
+    daemon, judged = watching(), []
+    watched = SimpleNamespace(machine=daemon.machine, policy=daemon.policy, nodes={})
+    readiness = ReadinessMonitor(watched, FailoverTiming, AsyncMock(), None, None, PollBudget())
+    readiness.checks, readiness.judge = (passes("earlier"),), lambda: judged.append(True)
+    await readiness._round()
+    assert judged == [True, True]
+    watched.nodes = {}
+    readiness._reset_if_reconfigured()
+    await readiness._try_rungs()
+    assert judged == [True, True]
+
+
 async def test_requested_round_is_repeated_after_a_reload():
     daemon, probed = watching(), []
 
