@@ -69,7 +69,7 @@ count_commits() {
 # read_end MESSAGE: set WAL_END from pg_waldump's final error. Fail if it gives no position.
 read_end() {
 	case $1 in
-	*'could not find a valid record after '*)
+	*'could not find a valid record after '* | *'WAL segment size'*"\"$OLDEST\""*[\ \(]'0 byte'*)
 		read_position "$FD_start"
 		WAL_END=$BYTES
 		;;
@@ -95,6 +95,19 @@ may_be_replaced() {
 		[ "$label" -nt "$DATA/pg_wal/$(printf '%08X' "$FD_timeline").history" ]
 }
 
+# Set FILES to the first and last segment to read, for the reason given in wal_read.sh. pg_waldump
+# reads nothing if the last one is missing, so FILES then stays empty.
+name_files() {
+	if [ -n "$FD_until" ]; then
+		read_position "$FD_until"
+		segment_name "$FD_timeline" "$(((BYTES - 1) / WAL_SEGMENT))"
+		LAST_NAME=$SEGMENT
+	else
+		find_last
+	fi
+	[ ! -f "$DATA/pg_wal/$LAST_NAME" ] || is_before "$LAST_NAME" "$OLDEST" || FILES="$OLDEST $LAST_NAME"
+}
+
 # Count the transactions committed on FD_timeline from FD_start to FD_until, or to the end of the
 # WAL. Also report the exact command that lists them.
 verb_diverged() {
@@ -104,7 +117,7 @@ verb_diverged() {
 	is_lsn "$FD_start" || cannot "internal error: the daemon's request has no WAL start position"
 	[ -x "$FD_bin_dir/pg_waldump" ] || cannot "$FD_bin_dir/pg_waldump is missing on this host"
 	find_oldest
-	start=$FD_start complete=yes
+	start=$FD_start complete=yes FILES=''
 	if [ -z "$OLDEST" ]; then
 		# The WAL was either never written or removed. A later checkpoint shows that it was removed.
 		written=$BYTES
@@ -126,7 +139,9 @@ verb_diverged() {
 	fi
 	set -- -p "$DATA/pg_wal" -t "$FD_timeline" -s "$start" -r Transaction
 	[ -z "$FD_until" ] || set -- "$@" -e "$FD_until"
-	counted=$(timeout -k 1 "${FD_seconds%.*}" "$FD_bin_dir/pg_waldump" "$@" 2>&1 | count_commits)
+	name_files
+	# shellcheck disable=SC2086 # two file names, or none
+	counted=$(timeout -k 1 "${FD_seconds%.*}" "$FD_bin_dir/pg_waldump" "$@" $FILES 2>&1 | count_commits)
 	printf '%s\n' "$counted" | grep -v '^said='
 	output=$(printf '%s\n' "$counted" | sed -n 's/^said=//p')
 	if [ -n "$FD_until" ] && [ -z "$output" ]; then
@@ -145,6 +160,6 @@ verb_diverged() {
 }
 
 waldump_words() {
-	printf '%s --path=%s --timeline=%s --start=%s%s --rmgr=Transaction' "$FD_bin_dir/pg_waldump" "$DATA/pg_wal" \
-		"$FD_timeline" "$FD_start" "${FD_until:+ --end=$FD_until}"
+	printf '%s --path=%s --timeline=%s --start=%s%s --rmgr=Transaction%s' "$FD_bin_dir/pg_waldump" "$DATA/pg_wal" \
+		"$FD_timeline" "$FD_start" "${FD_until:+ --end=$FD_until}" "${FILES:+ $FILES}"
 }

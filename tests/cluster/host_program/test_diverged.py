@@ -1,6 +1,8 @@
 """Counting the commits that a server wrote after the timeline fork, from its own WAL."""
 
+import asyncio
 import dataclasses
+import subprocess
 
 import pytest
 
@@ -82,8 +84,29 @@ async def test_commits_after_the_fork_are_counted_to_the_end_of_wal(diverged_eac
     # Only a final flush after our query can extend past that position.
     assert 0 <= Lsn.parse(dead.field("end")) - Lsn.parse(end) < 8192
     command = dead.field("command")
-    assert command.endswith(f"--timeline=1 --start={fork} --rmgr=Transaction")
+    assert f"--timeline=1 --start={fork} --rmgr=Transaction" in command
     assert f"--path={primary.data_dir}/pg_wal" in command
+
+
+async def test_segments_that_were_never_written_do_not_disturb_the_count(diverged_each_major):
+    """pg_waldump takes the segment size from the first file that the directory lists."""
+    primary, standby = diverged_each_major
+    fork = await fork_of(standby)
+    commits(primary, 2)
+    until = postgres.sql(primary, "select pg_current_wal_lsn();")
+    commits(primary, 1)
+    postgres.kill(primary)
+    wal = primary.data_dir / "pg_wal"
+    for number in range(0x10, 0xF0):
+        with (wal / f"{1:08X}{0:08X}{number:08X}").open("wb") as segment:
+            segment.truncate(16 << 20)
+    client = await client_for(primary)
+    for bounds, count in (({"until": until}, "2"), ({"start": "0/20000000"}, "0"), ({}, "3")):
+        answer = await client.call("diverged", timeline="1", **{"start": fork, **bounds})
+        assert (answer.field("commits"), answer.field("complete")) == (count, "yes"), answer.run
+    words = answer.field("command").split()
+    listing = await asyncio.to_thread(subprocess.run, words, capture_output=True, check=False)
+    assert listing.stdout.count(b" COMMIT ") == 3
 
 
 async def test_server_without_writes_after_the_fork_has_no_commits_to_lose(diverged):
