@@ -670,13 +670,17 @@ def _peak_wal_rate(memory: Memory, server: ServerFacts, written: Lsn, policy: Po
     return rate
 
 
+MEAN_RATE_WINDOW_S = 300.0
+"""The time constant of the mean WAL rate. Over this period, a burst counts at most as its size."""
+
+
 def _mean_wal_rate(memory: Memory, server: ServerFacts, written: Lsn) -> float:
     if memory.primary_lsn is None or memory.primary_lsn_at is None:
         return memory.mean_wal_rate
     seconds = server.seen_at - memory.primary_lsn_at
     if seconds <= 0:
         return memory.mean_wal_rate
-    weight: float = 0.5 ** (seconds / RATE_HALVES_S)
+    weight = math.exp(-seconds / MEAN_RATE_WINDOW_S)
     current = max(0, written - memory.primary_lsn) / seconds
     return weight * memory.mean_wal_rate + (1 - weight) * current
 

@@ -47,10 +47,10 @@ def test_burst_counts_fully_then_decays_within_ten_minutes():
 
 def test_mean_wal_rate_ignores_a_wal_switch_and_follows_a_lasting_load():
     daemon = watching().sees(healthy(HERE + 16 * MEGABYTE), streaming())
-    assert daemon.machine.memory.mean_wal_rate < MEGABYTE / 4
-    for second in range(2, 241):
+    assert daemon.machine.memory.mean_wal_rate * 300 <= 16 * MEGABYTE
+    for second in range(2, 901):
         daemon.sees(healthy(HERE + second * 16 * MEGABYTE), streaming())
-    assert daemon.machine.memory.mean_wal_rate == pytest.approx(15 * MEGABYTE, rel=0.02)
+    assert daemon.machine.memory.mean_wal_rate == pytest.approx(16 * MEGABYTE, rel=0.06)
 
 
 def test_peak_wal_rate_does_not_decay_while_primary_is_unreachable():
