@@ -147,6 +147,16 @@ class Context:
         if accepted:
             click.echo(accepted)
 
+    def announce(self, what: str) -> str:
+        """Ask whether to do `what`, and return the text to print once the daemon has accepted it.
+
+        With --yes, nothing is printed yet, so that a refused command announces nothing.
+        """
+        if self.yes:
+            return f"{what}\n"
+        self.confirm(what)
+        return ""
+
     def confirm(self, what: str, *, err: bool = False) -> None:
         """Print what is about to happen and ask for confirmation, unless --yes was given."""
         click.echo(what, err=err)

@@ -174,8 +174,10 @@ It exceeds the time that a promotion can take, or fencing with an unresponsive f
 @click.pass_obj
 def fence(obj: Context, node: str) -> None:
     """Stop NODE, which must not be the primary, and keep it stopped until it rejoins."""
-    obj.confirm(f"About to stop PostgreSQL on {node} of cluster {obj.cluster} and keep it stopped.")
-    message = f"Accepted: stopping {node}."
+    plan = obj.announce(
+        f"About to stop PostgreSQL on {node} of cluster {obj.cluster} and keep it stopped."
+    )
+    message = f"{plan}Accepted: stopping {node}."
     _act_between_attempts(obj, "fence", {"node": node}, message)
 
     def over(now: Status) -> bool:
@@ -200,8 +202,8 @@ def fence(obj: Context, node: str) -> None:
 @click.pass_obj
 def unfence(obj: Context, node: str) -> None:
     """Abandon a failover and restart NODE, the old primary."""
-    obj.confirm(f"About to restart {node} of cluster {obj.cluster} as the primary.")
-    message = f"Accepted: restarting {node} as the primary."
+    plan = obj.announce(f"About to restart {node} of cluster {obj.cluster} as the primary.")
+    message = f"{plan}Accepted: restarting {node} as the primary."
     _act_between_attempts(obj, "unfence", {"node": node}, message)
     after = obj.follow(was_reverted)
     if after["state"] == "blocked":
@@ -281,9 +283,9 @@ def failover(
     if dry_run:
         tell_dry_run(obj, body, verbose=verbose)
     target = to or "the best standby"
-    obj.confirm(f"About to stop {old} of cluster {obj.cluster} and promote {target}.")
+    plan = obj.announce(f"About to stop {old} of cluster {obj.cluster} and promote {target}.")
     accepted_at = time.monotonic()  # noqa: TID251 - CLI timing
-    obj.act("failover", body, f"Accepted: failing over to {target}.")
+    obj.act("failover", body, f"{plan}Accepted: failing over to {target}.")
     _follow_failover(obj, old, over_since(accepted_at))
 
 
@@ -424,11 +426,11 @@ def switchover(  # noqa: PLR0913 - one for each option
     click.echo(write_pause_text(before, force=force))
     warn_of_unreplicated_data(obj)
     _warn_of_waiting_successor(before)
-    obj.confirm(f"About to stop {old} of cluster {obj.cluster} and promote {target}{when}.")
+    plan = obj.announce(f"About to stop {old} of cluster {obj.cluster} and promote {target}{when}.")
     if at is not None:
-        obj.act("switchover", body, "Scheduled. To cancel it: failoverd switchover --cancel")
+        obj.act("switchover", body, f"{plan}Scheduled. To cancel it: failoverd switchover --cancel")
         return
-    obj.act("switchover", body, f"Accepted: switching over to {target}.")
+    obj.act("switchover", body, f"{plan}Accepted: switching over to {target}.")
     _follow_switchover(obj, old)
 
 
@@ -447,13 +449,13 @@ def drill(obj: Context, *, to: str | None, lose_slots: bool, force: bool) -> Non
     click.echo(write_pause_text(before, "each of the two switchovers", force=force))
     warn_of_unreplicated_data(obj)
     _warn_of_waiting_successor(before)
-    obj.confirm(
+    plan = obj.announce(
         f"About to switch cluster {obj.cluster} over from {home} to a standby, and back again."
     )
     obj.act(
         "switchover",
         {"to": to, "drill": True, "lose_slots": lose_slots, "force": force},
-        f"Accepted: switching over, and then back to {home}.",
+        f"{plan}Accepted: switching over, and then back to {home}.",
     )
     after = obj.follow(lambda now: now["scheduled"] is None)
     for number in range(before["epoch"] + 1, after["epoch"] + 1):
@@ -473,11 +475,11 @@ def drill(obj: Context, *, to: str | None, lose_slots: bool, force: bool) -> Non
 @click.pass_obj
 def rejoin(obj: Context, node: str) -> None:
     """Make NODE a standby of the current primary, by pg_rewind or a new base backup."""
-    obj.confirm(
+    plan = obj.announce(
         f"About to make {node} of cluster {obj.cluster} a standby of the current primary.\n"
         "Any WAL that no other node has will be saved next to its data directory."
     )
-    obj.act("rejoin", {"node": node}, f"Accepted: rejoining {node}.")
+    obj.act("rejoin", {"node": node}, f"{plan}Accepted: rejoining {node}.")
     if not obj.timeout_s:  # The first release used --timeout 0 for --no-wait.
         return
     after = follow_copy(obj, node)

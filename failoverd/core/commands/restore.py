@@ -248,6 +248,8 @@ def going_back(machine: Machine, command: Failover) -> tuple[Machine, Failover]:
 def why_not_to_go_back(machine: Machine, command: events.OperatorFailover) -> str | None:
     report, restore = machine.primary_report, machine.memory.restore
     if machine.is_held and machine.hold and machine.hold.purpose is HoldPurpose.UPGRADE:
+        if why_not_to_release(machine) is None:
+            return f"{report.name} is unchanged. To cancel the upgrade: failoverd maintenance off"
         return (
             f"failoverd cannot fence the new version. Stop every server on {report.name}"
             " and keep it from starting at boot (docs/major-upgrade.md), then: failoverd"

@@ -7,9 +7,10 @@ from click.testing import CliRunner
 
 from failoverd.cli import context, restore
 from failoverd.cli.main import cli
-from failoverd.core.state.events import OperatorHolds, OperatorPause
+from failoverd.core.facts.cluster import WallTime
+from failoverd.core.state.events import OperatorHolds, OperatorMaintains, OperatorPause
 from failoverd.core.state.hold import HoldPurpose
-from tests.support.builders import PG1, healthy, streaming, watching
+from tests.support.builders import PG1, PG2, gone, healthy, streaming, watching
 from tests.support.strict_pair import FULL, StrictPair
 from tests.support.unblocking import Cluster, run_command
 
@@ -60,7 +61,7 @@ def test_upgrade_refuses_a_failover_before_it_is_announced(flags, monkeypatch):
     monkeypatch.setattr(restore, "PROBE_S", 0.0)
     result = CliRunner().invoke(cli, ["failover", *flags])
     assert result.exit_code == 1
-    assert result.output.startswith("refused: failoverd cannot fence the new version")
+    assert result.output.startswith("refused: pg1 is unchanged")
 
 
 def test_pause_refuses_a_failover_before_the_question_and_says_how_to_resume():
@@ -81,3 +82,11 @@ def test_rehearsal_of_a_bad_request_is_refused_without_a_traceback(monkeypatch):
         1,
         "refused: bad request: too large",
     )
+
+
+@pytest.mark.parametrize("words", ["failover --to pg2", "switchover", "drill", "rejoin pg1"])
+def test_refused_command_with_yes_announces_nothing(words):
+    daemon = watching().told(OperatorMaintains("ann", PG2, WallTime(1_700_003_700.0), ""))
+    result = run_command(daemon.sees(healthy(), gone()), [*words.split(), "--yes"], None)
+    assert result.output.splitlines()[-1].startswith("refused: ")
+    assert "About to" not in result.output
