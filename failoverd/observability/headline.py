@@ -216,18 +216,24 @@ def _last_failover(status: Status, now: WallTime, *, is_balanced: bool) -> str:
     if status["primary"] not in (None, incident["new_primary"]):
         return ""  # Another node has been promoted by hand since.
     done = "Switched over" if incident["trigger"] == "switchover" else "Failed over"
-    delay = " The load balancer's health checks add to that outage." if is_balanced else ""
+    is_longer = is_balanced and _duration_clause(incident)
+    delay = " The load balancer's health checks add to that outage." if is_longer else ""
     return f"{done} {span(max(0.0, ago_s))} ago: {account(incident)}{delay}"
+
+
+def _duration_clause(incident: IncidentSummary) -> str:
+    if incident["outage_s"] is None:
+        return ""
+    if incident.get("outage_open"):
+        return f" in {_seconds(incident['outage_s'])} (commits then hung)"
+    if incident["trigger"] == "switchover" and incident.get("outage_max_s", 0.0) is None:
+        return ""  # Some clients have not been redirected yet.
+    return f" in {outage_text(incident)}"
 
 
 def account(incident: IncidentSummary) -> str:
     """Describe a successful failover: its cause, the new primary, the outage and the loss."""
-    took = f" in {outage_text(incident)}"
-    if incident.get("outage_open"):
-        took = f" in {_seconds(incident['outage_s'] or 0.0)} (commits then hung)"
-    elif incident["trigger"] == "switchover" and incident.get("outage_max_s", 0.0) is None:
-        took = ""  # Some clients have not been redirected yet.
-    took_over = f"{incident['new_primary']} took over{took}"
+    took_over = f"{incident['new_primary']} took over{_duration_clause(incident)}"
     if kept_bytes := incident.get("keeper_bytes"):
         took_over += f" with {size(kept_bytes)} of WAL from the keeper"
     exceptions = incident.get("not_replicated")

@@ -90,23 +90,9 @@ def _salvaged(records: TimedEntries) -> StepDone:
     failed = _checklist_item(records, ProcedureStep.SALVAGE, results.NotSalvaged)
     if failed.done:
         return failed._replace(done=False)
-    return _not_configured(records, StateName.SALVAGING, "salvage", done)
-
-
-def _not_configured(
-    records: TimedEntries, state: StateName, section: str, otherwise: StepDone
-) -> StepDone:
-    """Mark an item of the report's failover checklist as "not configured", if that applies.
-
-    `otherwise` is the item, which is returned unchanged unless failoverd skipped the stage `state`
-    because it was not configured. `section` is the configuration section to name in the note.
-    """
-    if not is_unconfigured(records, state):
-        return otherwise
-    return otherwise._replace(evidence=NOT_CONFIGURED.format(section))
-
-
-NOT_CONFIGURED = "{}: not configured"
+    if is_unconfigured(records, StateName.SALVAGING):
+        return done._replace(evidence="not read: it was unavailable, or salvage is off")
+    return done
 
 
 def _redirected(records: TimedEntries) -> StepDone:
@@ -121,7 +107,8 @@ def _redirected(records: TimedEntries) -> StepDone:
     step = ProcedureStep.REDIRECT
     if not last:
         done = _checklist_item(records, step, results.Redirected)
-        return done if done.done else _not_configured(records, StateName.SETTLING, "redirect", done)
+        is_skipped = not done.done and is_unconfigured(records, StateName.SETTLING)
+        return done._replace(evidence="redirect: not configured") if is_skipped else done
     redirected = {name: entry.answer == ANSWERS[results.Redirected] for name, entry in last.items()}
     verdicts = end_to_end.verdicts(records)
     outcomes = [

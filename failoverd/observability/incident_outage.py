@@ -43,6 +43,8 @@ def outage(records: TimedEntries) -> OutageLength:
     It includes any time in which the failover was blocked, and any time in which commits hung after
     the promotion.
     """
+    if any(entry.leaves_hold for _, entry in records):
+        return OutageLength()  # Applications were held back while the server ran.
     if any(entry.to_state is StateName.SETTLING for _, entry in records):
         return _length(_start_of_failover(records), _end_of_failover(records))
     if adoption := adoption_of(records):

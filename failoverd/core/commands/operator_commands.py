@@ -835,10 +835,11 @@ def _rejoin(machine: Machine, command: events.OperatorRejoins, *_: object) -> Ap
         forked = dict.fromkeys(memory.restore.unchecked, "may have WAL that the primary has lost")
         memory = replace(memory, restore=None, forked={**forked, **memory.forked})
         machine = replace(machine, memory=memory)
-    job = NodeJob(
-        Job.REJOINING, machine.epoch, detail=f"{command.by} requested the rejoin of {command.node}"
-    )
-    return machine.with_job(command.node, job), machine.state
+    node, earlier = command.node, machine.jobs.get(command.node)
+    was_replaced = node in memory.forked and earlier is not None and earlier.job is Job.QUARANTINED
+    detail = f"{command.by} requested the rejoin of {node}"
+    job = NodeJob(Job.REJOINING, machine.epoch, detail=detail, was_replaced=was_replaced)
+    return machine.with_job(node, job), machine.state
 
 
 def _rebuild(

@@ -111,13 +111,17 @@ def incident_of_step(before: Machine, event: events.Event, after: Machine) -> Ep
             return epoch or None
         case events.Replied(
             effect=effects.Rejoin(node=node, epoch=epoch, rebuild=None), result=results.Rejoined()
-        ) if node not in before.memory.forked:
+        ) if node not in before.memory.forked or _was_replaced(before, node):
             return epoch or None
         case events.Replied(result=results.EffectFailed()):
             # Incident records are kept for good, and a failing job may be retried for weeks.
             return None
         case _:
             return after.split_brain or before.split_brain or None
+
+
+def _was_replaced(machine: Machine, node: NodeName) -> bool:
+    return node in machine.jobs and machine.jobs[node].was_replaced
 
 
 def earlier_incident(event: events.Event) -> Epoch | None:
@@ -258,6 +262,8 @@ class JournalEntry:
     """The new major version, if this entry admits an upgraded primary."""
     is_announced_restore: bool = stored(False, added=True)
     """Whether this entry records a restore of the primary that an operator had announced."""
+    leaves_hold: bool = stored(False, added=True)
+    """Whether this entry starts a failover that abandons a restore or an upgrade."""
 
     @property
     def statement(self) -> str:
@@ -344,6 +350,7 @@ def journal_entry(
         lacks_data_directory=before.incident is None
         and after.incident is not None
         and after.primary_report.lacks_data_directory,
+        leaves_hold=before.is_held and before.incident is None and after.incident is not None,
         command=event_text(event)
         if number and isinstance(event, events.Command) and is_held
         else "",

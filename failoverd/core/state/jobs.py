@@ -203,6 +203,8 @@ class NodeJob:
     """How often this rejoin has tried in vain to compare the node's data with the primary's."""
     is_stranded: bool = stored(False, added=True)
     """Whether the standby lost its WAL or slot outside a failover, so that a copy needs a key."""
+    was_replaced: bool = stored(False, added=True)
+    """Whether this rejoin of a forked node belongs to the failover that has fenced it."""
     retries_slowly: bool = stored(False, added=True)
     """Whether the rejoin is tried again although its quick attempts have failed.
 

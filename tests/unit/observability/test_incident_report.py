@@ -104,7 +104,7 @@ def test_each_procedure_step_is_done_or_gives_a_reason(succeeded):
         ProcedureStep.REPOINT: True,
         ProcedureStep.REJOIN: False,
     }
-    assert lines[ProcedureStep.SALVAGE][1] == "salvage: not configured"
+    assert lines[ProcedureStep.SALVAGE][1] == "not read: it was unavailable, or salvage is off"
     assert lines[ProcedureStep.REDIRECT][1] == "redirect: not configured"
     assert lines[ProcedureStep.REPOINT][1] == "there is no other standby"
 

@@ -372,6 +372,14 @@ async def test_report_of_a_restore_claims_neither_an_outage_nor_two_nodes(tmp_pa
     assert "s pg1 accepts writes again" not in report
 
 
+def test_failover_from_a_hold_claims_no_outage_because_applications_waited_before():
+    cluster = reported(NO_RESTARTS, GateState.NONE)
+    crashed(cluster.told(OperatorHolds("ann", PG1, HoldPurpose.RESTORE)), 4)
+    row = summary_of(cluster.told(OperatorFailover(Trigger.COMMAND, "ann")).promotes_pg2())
+    assert (row["outcome"], row["outage_s"], row["outage_max_s"]) == ("succeeded", None, None)
+    assert "pg2 took over, " in account(row)
+
+
 async def test_commits_lost_by_hand_are_not_filed_under_the_previous_failover(tmp_path):
     cluster = crashed(reported(NO_RESTARTS)).promotes_pg2().answered(Redirect, NOTHING)
     journal = await cluster.written_to(tmp_path)

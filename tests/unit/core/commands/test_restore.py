@@ -49,7 +49,7 @@ from tests.support.builders import (
     watching,
 )
 from tests.support.unattended import down_primary
-from tests.support.unblocking import run_command
+from tests.support.unblocking import Cluster, run_command
 
 POLICY = replace(PAIR, can_rejoin=True, rejoin_delay_s=0.0, rebuilds_automatically=True)
 PROXIED = replace(POLICY, targets={"proxy": TargetPolicy(closes=True)})
@@ -194,11 +194,24 @@ def test_way_back_from_an_upgrade_needs_a_confirmation_although_the_old_server_i
     assert "confirm-fenced pg1" in refusal(daemon, FAILOVER)
 
 
+def test_failover_before_the_upgrade_has_begun_names_the_way_to_cancel():
+    assert refusal(held(command=UPGRADE), FAILOVER).endswith("failoverd maintenance off")
+
+
 def test_failover_from_a_hold_never_reads_the_restored_disk():
     daemon = polls(held().sees(restored(), cut_off()), STOPPED, cut_off()).told(FAILOVER)
     refrozen(daemon).fenced(control=ControlState.SHUT_DOWN, checkpoint=BRANCH.bytes).wakes(0)
     assert daemon.asked(effects.Salvage)[0].source is None
     assert not daemon.state.loss.proven
+
+
+def test_rejoin_after_going_back_is_filed_under_that_failover():
+    daemon = polls(held().sees(restored(), cut_off()), STOPPED, cut_off()).told(FAILOVER)
+    Cluster(refrozen(daemon), STOPPED, cut_off()).goes_on()
+    assert (daemon.machine.memory.primary, [*daemon.machine.memory.forked]) == (PG2, [PG1])
+    (copy,) = daemon.told(events.OperatorRejoins("ann", PG1)).asked(effects.Rejoin)
+    copied = events.Replied(0, copy, results.Rejoined(WORDS))
+    assert incident_of_step(daemon.machine, copied, daemon.machine) == daemon.machine.epoch > 0
 
 
 def test_failover_that_is_undone_returns_to_the_hold():
