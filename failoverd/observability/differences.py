@@ -20,6 +20,15 @@ def differences_document(survey: Survey) -> Differences:
 
 
 def _standby(survey: Survey, node: NodeName) -> StandbyDifferences:
+    is_candidate = not survey.policy.nodes[node].never
+    if survey.awaiting_upgrade & {survey.primary, node}:
+        gap = "everything (the major upgrade is not finished; run failoverd setup)"
+        return {
+            "candidate": is_candidate,
+            "compared": False,
+            "not_compared": [gap],
+            "differences": [],
+        }
     comparison = comparison_of(survey, node)
     gaps = [_why_not_compared(survey, node)] if comparison is None else comparison.not_compared
     timeouts = [
@@ -29,7 +38,7 @@ def _standby(survey: Survey, node: NodeName) -> StandbyDifferences:
         if name == node and step in (COMPARISON, *OF_COMPARISON)
     ]
     return {
-        "candidate": not survey.policy.nodes[node].never,
+        "candidate": is_candidate,
         "compared": comparison is not None and (node, COMPARISON) not in survey.timeouts,
         "not_compared": [*gaps, *timeouts],
         "differences": [_difference(survey, item) for item in differences_of(survey, node)],

@@ -37,6 +37,9 @@ done
 for file in "${data_dir%/[1-9][0-9]/*}"/[1-9][0-9]/"${data_dir##*/}.failoverd"; do
 	[ "$file" = "$data_dir.failoverd" ] || [ -z "$(ls -A "$file" 2>/dev/null)" ] || say old_data "$file"
 done
+for file in "${data_dir%/[1-9][0-9]/*}"/[1-9][0-9]/"${data_dir##*/}"; do
+	[ "$file" = "$data_dir" ] || [ ! -f "$file/PG_VERSION" ] || [ -e "$file/postmaster.pid" ] || say other_version "$file"
+done
 state_dir=${state_dir:-$home/.failoverd}
 [ ! -d "$state_dir" ] || say state_dir "$state_dir"
 [ ! -e "$state_dir/lease$data_dir/armed" ] || say armed yes

@@ -230,6 +230,9 @@ def _files_left(host: Installed) -> Iterator[str]:
         yield f"the mask of {unit}, which a major upgrade may have set"
     for path in host.facts.get("blocking_drop_in", ()):
         yield f"{path}, which keeps the previous major version from starting"
+    if host.value("masked_unit") or host.value("blocking_drop_in"):
+        for path in host.facts.get("other_version", ()):
+            yield f"{path}, which may hold the data from before a major upgrade"
     if host.has_file(PASSFILE):
         yield f"{data_dir}/{PASSFILE}, the password file for primary_conninfo"
     for old_data in host.facts.get("old_data", ()):

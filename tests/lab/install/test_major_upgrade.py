@@ -152,6 +152,8 @@ def test_two_commands_upgrade_the_cluster(lab, keeper):
     run_page(pg1, "pg_upgradecluster")
     assert not passes(pg1, "primary")
     outputs = advice(site)
+    outputs.append(site.monitor.failoverd_output("diff"))
+    assert "alter system" not in outputs[-1]
     assert "failoverd setup" in site.monitor.failoverd_output("accept", "pg1", "--yes")
 
     with ThreadPoolExecutor() as pool:
@@ -170,14 +172,14 @@ def test_two_commands_upgrade_the_cluster(lab, keeper):
     assert_upgraded(site)
     assert_balanced(site)
     assert "already set up" in site.monitor.failoverd("setup", "--yes", timeout_s=120).stdout
-    for server in site.servers:
-        server.run(["sh", "-c", "pg_dropcluster 15 main && sync"])
+    pg1.run(["sh", "-c", "pg_dropcluster 15 main && sync"])
     assert_survives_host_loss(site)
     assert_balanced(site)
     assert "received promote request" in site.monitor.failoverd_output("report", "--full")
     assert "major upgrade of pg1" in site.monitor.failoverd_output("history")
     undone = site.monitor.failoverd("setup", "--undo", "--yes", timeout_s=120)
     assert "the mask of postgresql@15-main.service" in undone.stdout
+    assert undone.stdout.count(f"{OLD_DATA}, which may hold") == 1
     assert_advises_only_setup(outputs)
 
 

@@ -81,6 +81,13 @@ def test_data_that_a_rejoin_saved_is_named_as_a_leftover():
     assert [note for _, note in cluster.leftovers() if note.startswith("/data.failoverd, ")]
 
 
+@pytest.mark.parametrize("masks", [[], ["postgresql@15-main.service"]])
+def test_data_of_another_version_is_a_leftover_only_after_an_upgrade(masks):
+    facts = {"other_version": ["/15/main"], **({"masked_unit": masks} if masks else {})}
+    notes = [note for _, note in survey(node("pg1", facts, runs=False)).leftovers()]
+    assert any(note.startswith("/15/main, ") for note in notes) is bool(masks)
+
+
 def test_data_that_was_saved_under_an_earlier_major_version_is_found(tmp_path):
     saved = [tmp_path / "18/main.failoverd", tmp_path / "17/main.failoverd"]
     for directory in (*saved, tmp_path / "17/other.failoverd"):
