@@ -66,10 +66,21 @@ count_commits() {
 		}'
 }
 
+# Succeed if WAL is known to follow FD_start, because the timeline ends or has a checkpoint later.
+must_have_wal() {
+	read_position "$FD_start"
+	written=$BYTES
+	read_position "${FD_until:-$FD_start}"
+	[ "$BYTES" -le "$written" ] || return 0
+	read_position "$CHECKPOINT_LSN"
+	[ "$CONTROL_TIMELINE" = "$FD_timeline" ] && [ "$BYTES" -gt "$written" ]
+}
+
 # read_end MESSAGE: set WAL_END from pg_waldump's final error. Fail if it gives no position.
 read_end() {
 	case $1 in
 	*'could not find a valid record after '* | *'WAL segment size'*"\"$OLDEST\""*[\ \(]'0 byte'*)
+		! must_have_wal || return 1
 		read_position "$FD_start"
 		WAL_END=$BYTES
 		;;
@@ -95,8 +106,13 @@ may_be_replaced() {
 		[ "$label" -nt "$DATA/pg_wal/$(printf '%08X' "$FD_timeline").history" ]
 }
 
-# Set FILES to the first and last segment to read, for the reason given in wal_read.sh. pg_waldump
-# reads nothing if the last one is missing, so FILES then stays empty.
+dump_commits() {
+	# shellcheck disable=SC2086 # two file names, or none
+	timeout -k 1 "${FD_seconds%.*}" "$FD_bin_dir/pg_waldump" "$@" $FILES 2>&1 | count_commits
+}
+
+# Set FILES to the first and last segment to read, or fail if the last one is missing. This is only
+# a second attempt (see wal_read.sh), because pg_waldump then stops silently after the last one.
 name_files() {
 	if [ -n "$FD_until" ]; then
 		read_position "$FD_until"
@@ -105,7 +121,7 @@ name_files() {
 	else
 		find_last
 	fi
-	[ ! -f "$DATA/pg_wal/$LAST_NAME" ] || is_before "$LAST_NAME" "$OLDEST" || FILES="$OLDEST $LAST_NAME"
+	[ -f "$DATA/pg_wal/$LAST_NAME" ] && ! is_before "$LAST_NAME" "$OLDEST" && FILES="$OLDEST $LAST_NAME"
 }
 
 # Count the transactions committed on FD_timeline from FD_start to FD_until, or to the end of the
@@ -119,11 +135,8 @@ verb_diverged() {
 	find_oldest
 	start=$FD_start complete=yes FILES=''
 	if [ -z "$OLDEST" ]; then
-		# The WAL was either never written or removed. A later checkpoint shows that it was removed.
-		written=$BYTES
-		read_position "$CHECKPOINT_LSN"
-		[ "$CONTROL_TIMELINE" != "$FD_timeline" ] || [ "$BYTES" -le "$written" ] || complete=no
-		has_wal || complete=no
+		# The WAL was either never written, or removed or renamed.
+		{ has_wal && ! must_have_wal; } || complete=no
 		say commits 0
 		[ "$complete" = no ] || say end "$FD_start"
 		say complete "$complete"
@@ -139,9 +152,8 @@ verb_diverged() {
 	fi
 	set -- -p "$DATA/pg_wal" -t "$FD_timeline" -s "$start" -r Transaction
 	[ -z "$FD_until" ] || set -- "$@" -e "$FD_until"
-	name_files
-	# shellcheck disable=SC2086 # two file names, or none
-	counted=$(timeout -k 1 "${FD_seconds%.*}" "$FD_bin_dir/pg_waldump" "$@" $FILES 2>&1 | count_commits)
+	counted=$(dump_commits "$@")
+	case $counted in *'WAL segment size'*) name_files && counted=$(dump_commits "$@") ;; esac
 	printf '%s\n' "$counted" | grep -v '^said='
 	output=$(printf '%s\n' "$counted" | sed -n 's/^said=//p')
 	if [ -n "$FD_until" ] && [ -z "$output" ]; then
@@ -160,6 +172,9 @@ verb_diverged() {
 }
 
 waldump_words() {
+	# A running server may write beyond the last file before an operator runs this command.
+	read_pid_file
+	[ -n "$FD_until" ] || [ ! -d "/proc/${PID_FILE_PID:-none}/cwd" ] || FILES=''
 	printf '%s --path=%s --timeline=%s --start=%s%s --rmgr=Transaction%s' "$FD_bin_dir/pg_waldump" "$DATA/pg_wal" \
 		"$FD_timeline" "$FD_start" "${FD_until:+ --end=$FD_until}" "${FILES:+ $FILES}"
 }

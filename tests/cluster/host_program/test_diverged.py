@@ -13,6 +13,8 @@ from tests.cluster.harness.servers import host_client
 
 pytestmark = pytest.mark.long
 
+CURRENT_SEGMENT = "select pg_walfile_name(pg_current_wal_lsn());"
+
 
 def split_brain(installation, work_dir, running):
     """Return two primaries of one cluster, by promoting pg2 while pg1 is running."""
@@ -145,6 +147,26 @@ async def test_removed_wal_makes_the_count_incomplete(diverged):
     (primary.data_dir / "pg_wal" / f"{1:08X}{0:08X}{segment:08X}").unlink()
     answer = await client.call("diverged", timeline="1", start=fork)
     assert (answer.field("commits"), answer.field("complete")) == ("4", "no"), answer.run
+
+
+@pytest.mark.parametrize("fate", ["zeroed", "partial"])
+async def test_wal_that_must_exist_but_is_not_found_makes_the_count_incomplete(diverged, fate):
+    primary, standby = diverged
+    bounds = {"start": await fork_of(standby)}
+    commits(primary, 3)
+    segment = primary.data_dir / "pg_wal" / postgres.sql(primary, CURRENT_SEGMENT)
+    if fate == "zeroed":
+        postgres.stop(primary)  # Its checkpoint shows that there was later WAL.
+        segment.write_bytes(bytes(16 << 20))
+    else:
+        bounds["until"] = postgres.sql(primary, "select pg_current_wal_lsn();")
+        postgres.kill(primary)
+        segment.rename(f"{segment}.partial")  # As a promotion does with archive_mode on.
+        for later in segment.parent.glob("?" * 24):
+            if later.name > segment.name:
+                later.unlink()
+    answer = await (await client_for(primary)).call("diverged", timeline="1", **bounds)
+    assert (answer.field("commits"), answer.field("complete")) == ("0", "no"), answer.run
 
 
 async def test_count_works_with_a_non_default_segment_size(installations, work_dir, running):
