@@ -836,7 +836,9 @@ def _rejoin(machine: Machine, command: events.OperatorRejoins, *_: object) -> Ap
         memory = replace(memory, restore=None, forked={**forked, **memory.forked})
         machine = replace(machine, memory=memory)
     node, earlier = command.node, machine.jobs.get(command.node)
-    was_replaced = node in memory.forked and earlier is not None and earlier.job is Job.QUARANTINED
+    # A failed copy leaves a node quarantined too.
+    is_fenced = earlier is not None and earlier.job is Job.QUARANTINED and not earlier.failures
+    was_replaced = (node in memory.forked and is_fenced) or bool(earlier and earlier.was_replaced)
     detail = f"{command.by} requested the rejoin of {node}"
     job = NodeJob(Job.REJOINING, machine.epoch, detail=detail, was_replaced=was_replaced)
     return machine.with_job(node, job), machine.state

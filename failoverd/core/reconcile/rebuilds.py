@@ -87,7 +87,12 @@ def _after_failure(
     is_harmless = (job.rebuild is not None or job.is_stranded) and not report.has_our_guard
     kind = Job.DIVERGED if is_intact and job.is_stranded else Job.QUARANTINED
     left_out = NodeJob(
-        kind, machine.epoch, told=is_harmless, detail=job.detail, is_stranded=job.is_stranded
+        kind,
+        machine.epoch,
+        told=is_harmless,
+        detail=job.detail,
+        is_stranded=job.is_stranded,
+        was_replaced=job.was_replaced,
     )
     if failure.reason == results.ONLY_COPY:
         return machine.with_job(node, replace(left_out, failures=TRIES))

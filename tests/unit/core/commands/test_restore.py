@@ -209,9 +209,25 @@ def test_rejoin_after_going_back_is_filed_under_that_failover():
     daemon = polls(held().sees(restored(), cut_off()), STOPPED, cut_off()).told(FAILOVER)
     Cluster(refrozen(daemon), STOPPED, cut_off()).goes_on()
     assert (daemon.machine.memory.primary, [*daemon.machine.memory.forked]) == (PG2, [PG1])
-    (copy,) = daemon.told(events.OperatorRejoins("ann", PG1)).asked(effects.Rejoin)
+    rejoin, failure = (
+        events.OperatorRejoins("ann", PG1),
+        replace(FAILED, reason=results.REJOIN_FAILED),
+    )
+    (copy,) = (
+        daemon.told(rejoin).answered(effects.Rejoin, failure).told(rejoin).asked(effects.Rejoin)
+    )
     copied = events.Replied(0, copy, results.Rejoined(WORDS))
     assert incident_of_step(daemon.machine, copied, daemon.machine) == daemon.machine.epoch > 0
+
+
+def test_repeated_copy_after_a_restore_is_filed_under_no_failover():
+    daemon = polls(held(), restored(), cut_off())
+    polls(daemon.told(ADOPT), restored(), cut_off())
+    daemon.answered(effects.Rejoin, replace(FAILED, reason=results.REJOIN_FAILED))
+    assert daemon.machine.jobs[PG2].job is Job.QUARANTINED
+    (copy,) = daemon.told(events.OperatorRejoins("ann", PG2)).asked(effects.Rejoin)
+    copied = events.Replied(0, replace(copy, epoch=Epoch(7)), results.Rejoined(WORDS))
+    assert incident_of_step(daemon.machine, copied, daemon.machine) is None
 
 
 def test_failover_that_is_undone_returns_to_the_hold():
