@@ -253,9 +253,15 @@ class Handover:
         def responds(machine: Machine) -> bool:
             return machine.view.report(change.old).host.look.ok
 
+        def is_overwritten(machine: Machine) -> bool:
+            job, result = machine.jobs.get(change.old), machine.rebuilds.get(change.old)
+            has_ended = result is not None and result is not earlier_rebuild and result.succeeded
+            return has_ended or (job is not None and job.rebuild is not None)
+
         def is_probed(machine: Machine) -> bool:
             return machine.view.report(change.old).host.look.outcome is not Outcome.NOT_TRIED
 
+        earlier_rebuild = self._watched.machine.rebuilds.get(change.old)
         # The probes from before the promotion were discarded.
         if not await self._wait_until(change, is_probed):
             return
@@ -263,6 +269,12 @@ class Handover:
         if self._watched.machine.view.report(change.old).lacks_data_directory:
             reason = f"{change.old} has no data directory"
         for _ in range(MOST_ATTEMPTS):
+            if is_overwritten(self._watched.machine):
+                # A copy of the new primary would prove nothing.
+                self._report_data(
+                    change, change.missing_data, f"a rebuild of {change.old} came first"
+                )
+                return
             if responds(self._watched.machine):
                 try:
                     missing = await missing_on_successor(self._context(), change.old, change.new)

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from types import SimpleNamespace
+
 import pytest
 
 from failoverd.core.facts.cluster import Epoch, TargetName, WallTime
 from failoverd.core.facts.logical_slots import Obstacle, SlotFate, SlotOutcome
 from failoverd.core.readiness.end_to_end import Duty, Reach, Verification
+from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.machine import Machine
+from failoverd.core.state.rebuild import RebuildRequest, RebuildResult
+from failoverd.daemon import handover
 from failoverd.daemon.handover import DutyResult, slot_faults
 from failoverd.observability import end_to_end_report as report
+from tests.support.builders import PG1, PG2, healthy, streaming, watching
 from tests.support.logical_slots import CDC
 
 
@@ -47,3 +54,28 @@ def test_later_result_replaces_an_earlier_one_and_only_failures_need_a_step():
 )
 def test_slot_is_verified_only_if_it_exists_and_has_no_gap(outcome, why, present, fault):
     assert slot_faults("pg1", [CDC], [SlotFate("cdc", outcome, why)], present) == fault
+
+
+@pytest.mark.parametrize("phase", ["untouched", "copying", "copied"])
+async def test_old_primary_is_not_compared_once_a_rebuild_replaces_its_data(phase, monkeypatch):
+    daemon, results = watching(), []
+    machine = daemon.sees(healthy(), streaming()).machine
+    watched = SimpleNamespace(machine=machine, nodes={PG1: None, PG2: None})
+    afterwards = {
+        "untouched": machine,
+        "copying": machine.with_job(PG2, NodeJob(Job.REJOINING, 1, rebuild=RebuildRequest(1))),
+        "copied": replace(machine, rebuilds={PG2: RebuildResult(True, "copied")}),
+    }
+
+    async def compare(*_):
+        if results:
+            return ()
+        watched.machine = afterwards[phase]
+        raise handover.NotCompared("its disk does not respond", is_transient=True)
+
+    monkeypatch.setattr(handover, "missing_on_successor", compare)
+    monkeypatch.setattr(handover, "RETRY_S", 0.0)
+    verifier = handover.Handover(watched, lambda: None, results.append)
+    verifier._change = handover._Change(Epoch(1), PG2, PG1, (), False, "", ())
+    await verifier._data(verifier._change)
+    assert (results[-1].result.reach is Reach.VERIFIED) == (phase == "untouched")
