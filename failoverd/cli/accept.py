@@ -66,16 +66,16 @@ def _accept_server(obj: Context, node: str, changed: Mapping[str, str]) -> None:
     `adopt`, which also covers a new data directory.
     """
     if SYSTEM_IDENTIFIER not in changed:
-        obj.confirm(f"About to accept the new data directory of {node}.")
-        obj.act("accept", {"node": node})
+        plan = obj.announce(f"About to accept the new data directory of {node}.")
+        obj.act("accept", {"node": node}, plan.rstrip())
         return
     if (hold := obj.status().get("hold")) and hold["purpose"] == "upgrade":
         fail("refused: a major upgrade is in progress. To finish it: failoverd setup")
-    obj.confirm(
+    plan = obj.announce(
         f"About to adopt {node} as the primary of {obj.cluster} and stop monitoring the previous"
         " cluster. Do this only after an upgrade, or if the whole cluster was reinitialized."
     )
-    obj.act("adopt", {"node": node, "accept_identity": True})
+    obj.act("adopt", {"node": node, "accept_identity": True}, plan.rstrip())
 
 
 def _accept_host_key(obj: Context, node: str) -> None:

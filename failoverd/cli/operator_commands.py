@@ -224,12 +224,12 @@ def adopt(obj: Context, node: str) -> None:
     if is_about_restore(status, node):
         adopt_restored(obj, status, node)
         return
-    obj.confirm(
+    plan = obj.announce(
         f"About to adopt {node} as the primary of cluster {obj.cluster}. Writes that exist only on"
         f" another server will be lost.\nIf {node} was reinitialized or upgraded, failoverd stops"
         " monitoring the previous cluster."
     )
-    _act_between_attempts(obj, "adopt", {"node": node}, f"Accepted: adopting {node}.")
+    _act_between_attempts(obj, "adopt", {"node": node}, f"{plan}Accepted: adopting {node}.")
     after = verify(obj, lambda now: [] if now["primary"] == node else [f"{node} is not adopted"])
     if after["nodes"][node]["role"] == "primary":
         click.echo(f"{node} is now the primary.")

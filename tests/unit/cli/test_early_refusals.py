@@ -84,7 +84,9 @@ def test_rehearsal_of_a_bad_request_is_refused_without_a_traceback(monkeypatch):
     )
 
 
-@pytest.mark.parametrize("words", ["failover --to pg2", "switchover", "drill", "rejoin pg1"])
+@pytest.mark.parametrize(
+    "words", ["failover --to pg2", "switchover", "drill", "rejoin pg1", "adopt pg2"]
+)
 def test_refused_command_with_yes_announces_nothing(words):
     daemon = watching().told(OperatorMaintains("ann", PG2, WallTime(1_700_003_700.0), ""))
     result = run_command(daemon.sees(healthy(), gone()), [*words.split(), "--yes"], None)
