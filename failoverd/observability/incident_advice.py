@@ -24,6 +24,7 @@ from failoverd.observability.incident_records import (
     bypasses_of,
     confirmations_of,
     entries_with_result,
+    final_divergence,
     is_still_split,
     is_unconfigured,
     last_loss,
@@ -163,14 +164,14 @@ def _manual_step(step: StepDone, old: str, new: str, records: TimedEntries) -> s
             )
         case ProcedureStep.REJOIN if missing_data(records):
             return f"Do not start {old} by hand. Once the data is saved: `failoverd rebuild {old}`."
+        case ProcedureStep.REJOIN if any(entry.leaves_hold for _, entry in records):
+            return (
+                f"Do not start {old} by hand. Run `failoverd status` for the way to bring it back."
+            )
         case ProcedureStep.REJOIN if any(entry.lacks_data_directory for _, entry in records):
             return (
                 f"Mount the data directory of {old}, but do not start it by hand. If the data is"
                 f" lost, run `failoverd rebuild {shell_word(old)}`."
-            )
-        case ProcedureStep.REJOIN if any(entry.leaves_hold for _, entry in records):
-            return (
-                f"Do not start {old} by hand. Run `failoverd status` for the way to bring it back."
             )
         case ProcedureStep.REJOIN:
             loss = last_loss(records)
@@ -178,7 +179,7 @@ def _manual_step(step: StepDone, old: str, new: str, records: TimedEntries) -> s
             return (
                 f"Do not start {old} by hand or remove a `standby.signal` from it{risk}."
                 f" {_boot_warning(records, old)} `failoverd status` shows"
-                " when it will rejoin as a standby; to rejoin it now, run"
+                " whether it will rejoin by itself; to rejoin it now, run"
                 f" `failoverd rejoin {shell_word(old)}`."
             )
         case _:
@@ -213,6 +214,8 @@ def _loss_steps(records: TimedEntries, old: str) -> list[str]:
         ]
     if loss.proven or bypasses_of(records):
         return [f"Inform the owners of the data: {loss.sentence}."]
+    if (counted := final_divergence(records, old)) and counted.commits:
+        return [f"Inform the owners of the data: {counted.sentence}."]
     if any(entry.of_incident for _, entry in records):
         return [f"The loss remains an estimate, because {old} no longer has its own WAL."]
     return [f"The loss is an estimate. This report is updated once the WAL of {old} is readable."]

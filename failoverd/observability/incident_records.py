@@ -86,6 +86,13 @@ def latest(records: TimedEntries) -> list[Divergence]:
     return [by_node[name] for name in sorted(by_node)]
 
 
+def final_divergence(records: TimedEntries, node: str | None) -> Divergence | None:
+    """Return what only this node had, if all of it was counted after the node had stopped."""
+    return next(
+        (d for d in latest(records) if d.node == node and d.complete and not d.running), None
+    )
+
+
 def rejoin_of(node: NodeName, records: TimedEntries) -> str:
     """Return the message about a node's rejoin as a standby, or "" if it has not rejoined.
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from failoverd.clock import iso_time
 from failoverd.core.facts.cluster import NodeName, WallTime
 from failoverd.core.facts.unreplicated_text import exceptions_text
@@ -21,6 +23,7 @@ from failoverd.observability.incident_records import (
     adoption_of,
     bypasses_of,
     decision_record,
+    final_divergence,
     is_split,
     is_still_split,
     keeper_bytes_of,
@@ -168,8 +171,11 @@ def _takeover(records: TimedEntries) -> Takeover:
     election, loss, length = last_election(records), last_loss(records), outage(records)
     fenced = (entry.runs for _, entry in records if entry.answer == ANSWERS[Fenced] and entry.runs)
     old = old_primary_of(records) or next((runs[0].node for runs in fenced), None)
-    counts = (d.commits for d in latest(records) if d.node == old and d.complete and not d.running)
-    commits = next(counts, None)  # If the loss is not verified, this is a lower bound.
+    counted = final_divergence(records, old)
+    commits = counted.commits if counted else None  # A lower bound if the loss is not verified.
+    if loss and counted and commits and not loss.proven:
+        # After a restore, the estimate covers only the history that was kept.
+        loss = replace(loss, lost_bytes=max(loss.lost_bytes, counted.wal_bytes))
     new = election.candidate if election and confirmed is not None else None
     adoption = adoption_of(records)
     return {

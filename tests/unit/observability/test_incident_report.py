@@ -605,6 +605,21 @@ def test_counted_commits_replace_the_bytes_in_the_summary_of_a_failover(succeede
     assert account(head).endswith("and 113 commits were lost.")
 
 
+def test_counted_commits_overrule_an_estimate_of_no_loss(succeeded):
+    at, last = succeeded[-1]
+    counted = divergence(commits=175, running=False, wal_bytes=900)
+    rows = [*succeeded, (at, replace(last, loss=WalLoss(0, False, "estimate"), divergence=counted))]
+    document = report.document("main", 1, rows)
+    assert (document["lost_bytes"], document["lost_commits"]) == (900, 175)
+    assert "Inform the owners of the data: pg1 has 175 transactions" in " ".join(document["next"])
+
+
+def test_report_of_an_abandoned_upgrade_does_not_advise_a_rebuild(succeeded):
+    rows = [(at, replace(e, lacks_data_directory=True, leaves_hold=True)) for at, e in succeeded]
+    text = "\n".join(report.document("main", 1, rows)["next"])
+    assert ("failoverd rebuild" in text, "the way to bring it back" in text) == (False, True)
+
+
 def test_split_brain_entry_leaves_the_disarming_of_the_switch_to_the_log():
     teller = Teller(armed())
     teller.daemon.sees(well(), healthy(timeline=2))
