@@ -749,7 +749,7 @@ def wal_loss(
     unseen_s = _unobserved_writing_s(memory, proof, terms)
     if unseen_s is None:
         lost = max(0, memory.primary_lsn - position)
-        least = f"at least {size(lost)} of WAL are lost" if lost else "some WAL may be lost"
+        least = f"at least {size(lost)} of WAL are lost" if lost else NOT_KNOWN
         since = "failoverd has not seen the primary's WAL position since it started"
         return WalLoss(lost, False, f"{least}: {since}")
     by_dead_man = proof is not None and proof.kind is ProofKind.DEAD_MAN_EXPIRED

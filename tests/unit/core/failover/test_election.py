@@ -18,6 +18,7 @@ from failoverd.core.facts.cluster import (
     Timeline,
 )
 from failoverd.core.facts.dead_man import ASKS_BYTES_S
+from failoverd.core.facts.loss_statement import NOT_KNOWN
 from failoverd.core.facts.sync_guarantee import SyncGuarantee
 from failoverd.core.failover.election import ElectionTerms, elect, wal_loss
 from failoverd.core.policy import NodePolicy
@@ -175,6 +176,7 @@ def test_loss_from_journaled_position_alone_is_a_lower_bound():
     loss = wal_loss(Lsn(HERE - 1000), memory, None)
     assert (loss.lost_bytes, loss.proven) == (1000, False)
     assert loss.sentence.startswith("at least 1000 bytes of WAL are lost")
+    assert wal_loss(Lsn(HERE), memory, None).sentence.startswith(NOT_KNOWN)
 
 
 def test_partitioned_primary_is_assumed_to_write_until_fenced():
