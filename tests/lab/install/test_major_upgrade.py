@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.harness import interrupted_command, python_tree
+from tests.lab.harness import interrupted_command
 from tests.lab.harness.booted_cluster import CLIENT_SETTINGS, FailoverdSite
 from tests.lab.harness.debian import wait_until_up
 from tests.lab.harness.majors import programs_of_conda
@@ -23,6 +23,7 @@ from tests.lab.harness.server import (
     SOCKET_DIR,
 )
 from tests.support.written import block
+from tests.systemd.machine import COMMAND
 
 pytestmark = [pytest.mark.lab, pytest.mark.campaign, pytest.mark.timeout(3600)]
 with_and_without_keeper = pytest.mark.parametrize("keeper", [False, True], ids=["async", "keeper"])
@@ -86,7 +87,9 @@ def run_pg_upgrade(server, old=OLD_DATA, new=NEW_DATA, *, check=True) -> None:
 def run_setup_until(site: FailoverdSite, call: int | str):
     """Run `setup`, and kill it at that external call."""
     program = Path(interrupted_command.__file__).read_text()
-    words = [python_tree.PYTHON, "-c", program, str(call), "0", "-c", CONFIG, "setup"]
+    # The checkout's own interpreter is hidden on a booted host if it is below /tmp.
+    python = ["sh", "-c", COMMAND.replace("-m failoverd ", ""), "python"]
+    words = [*python, "-c", program, str(call), "0", "-c", CONFIG, "setup"]
     return site.monitor.run(words, check=False, timeout_s=200)
 
 
