@@ -133,6 +133,8 @@ def _start(
         return worked, now
     if alive > doubt.since:  # Others heard from it after our probes had begun to fail.
         return worked, min(doubt.began_at, Instant(alive + poll_s))
-    if worked is not None and diagnosis in _FELL_SILENT and alive - worked <= poll_s:
+    # A new daemon counts silence from its first probe, which is no sign of life.
+    was_heard = alive < doubt.since and diagnosis in _FELL_SILENT
+    if worked is not None and was_heard and alive - worked <= poll_s:
         worked = max(worked, alive)  # A standby heard from it after our last probe.
     return worked, doubt.since

@@ -140,6 +140,13 @@ def test_outage_is_a_range_if_it_began_while_the_daemon_was_stopped():
     assert outage_text(row).startswith("at most 6")
 
 
+def test_first_probe_after_a_quick_restart_is_no_evidence_that_the_primary_worked():
+    cluster = reported(NO_RESTARTS, GateState.NONE)
+    last_seen = cluster.now.wall
+    crashed(cluster.restarted(away_s=0.5), 3).promotes_pg2()
+    assert summary_of(cluster)["outage_max_s"] >= cluster.now.wall - last_seen - 0.1
+
+
 async def history_of(cluster, directory):
     journal = await cluster.written_to(directory)
     rows = Incidents(journal).listed("main")
