@@ -76,11 +76,17 @@ must_have_wal() {
 	[ "$CONTROL_TIMELINE" = "$FD_timeline" ] && [ "$BYTES" -gt "$written" ]
 }
 
+# Succeed if the segment of FD_start has no header, although WAL precedes that position in it.
+is_wiped() {
+	read_position "$FD_start"
+	[ "$((BYTES % WAL_SEGMENT))" -ne 0 ] && [ -z "$(head -c 2 "$DATA/pg_wal/$OLDEST" | tr -d '\000')" ]
+}
+
 # read_end MESSAGE: set WAL_END from pg_waldump's final error. Fail if it gives no position.
 read_end() {
 	case $1 in
 	*'could not find a valid record after '* | *'WAL segment size'*"\"$OLDEST\""*[\ \(]'0 byte'*)
-		! must_have_wal || return 1
+		! must_have_wal && ! is_wiped || return 1
 		read_position "$FD_start"
 		WAL_END=$BYTES
 		;;

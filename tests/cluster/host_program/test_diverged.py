@@ -149,14 +149,15 @@ async def test_removed_wal_makes_the_count_incomplete(diverged):
     assert (answer.field("commits"), answer.field("complete")) == ("4", "no"), answer.run
 
 
-@pytest.mark.parametrize("fate", ["zeroed", "partial"])
+@pytest.mark.parametrize("fate", ["zeroed", "zeroed after a crash", "partial"])
 async def test_wal_that_must_exist_but_is_not_found_makes_the_count_incomplete(diverged, fate):
-    primary, standby = diverged
-    bounds = {"start": await fork_of(standby)}
+    primary, _ = diverged
+    commits(primary, 1)  # At its first byte, a zeroed segment looks like a preallocated one.
+    bounds = {"start": postgres.sql(primary, "select pg_current_wal_lsn();")}
     commits(primary, 3)
     segment = primary.data_dir / "pg_wal" / postgres.sql(primary, CURRENT_SEGMENT)
-    if fate == "zeroed":
-        postgres.stop(primary)  # Its checkpoint shows that there was later WAL.
+    if fate != "partial":
+        (postgres.stop if fate == "zeroed" else postgres.kill)(primary)
         segment.write_bytes(bytes(16 << 20))
     else:
         bounds["until"] = postgres.sql(primary, "select pg_current_wal_lsn();")
