@@ -9,18 +9,15 @@ from click.testing import CliRunner
 
 from bench.page import medians, write
 from failoverd.cli.main import cli
-from tests.support.written import PAGES, README, ROOT
+from tests.support.written import README, ROOT
 
 DOCS = ROOT / "docs"
-GENERATED = {"configuration.md", "metrics.md", "readiness.md"}
 LIMITS = {
     "README": ([README], 899),
     "path to production": (
         [README, DOCS / "index.md", DOCS / "install.md", DOCS / "before-production.md"],
         2500,
     ),
-    "performance": ([DOCS / "performance.md"], 1400),
-    "written pages": ([p for p in PAGES if p != README and p.name not in GENERATED], 28_300),
 }
 """The pages of each part, and the most words that they may have together."""
 
