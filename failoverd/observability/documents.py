@@ -175,6 +175,17 @@ class BlockedStatus(TypedDict):
     retry_in_s: float
 
 
+class NextStepStatus(TypedDict):
+    """One of the steps that bring the writes back (core/reporting/next_steps.py)."""
+
+    action: str
+    summary: str
+    node: str | None
+    command: str
+    run_on: str | None
+    risk: str
+
+
 class ActiveIncident(TypedDict):
     epoch: int
     trigger: str
@@ -609,6 +620,8 @@ class Status(TypedDict):
     restore: NotRequired[RestoreStatus]
     cooldown_remaining_s: float
     blocked: BlockedStatus | None
+    obstacle: NotRequired[str]
+    next_steps: NotRequired[list[NextStepStatus]]
     incident: ActiveIncident | None
     split_brain: int | None
     scheduled: ScheduledSwitchover | None

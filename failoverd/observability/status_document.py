@@ -35,9 +35,11 @@ from failoverd.core.reporting.advice import (
     effect_of_unblocking,
     expectation,
 )
+from failoverd.core.reporting.next_steps import NextStep
 from failoverd.core.reporting.pending_effects import pending_pause, pending_relax, pending_resume
 from failoverd.core.reporting.restore import pending_adopt, pending_hold, restore_text
 from failoverd.core.reporting.sentences import is_balanced, primary_message, state_sentence
+from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state.events import OperatorAdopts
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, Suspect, name_of
@@ -49,6 +51,7 @@ from failoverd.observability.documents import (
     HoldStatus,
     IncidentSummary,
     LogicalSlotStatus,
+    NextStepStatus,
     Readiness,
     RestoreStatus,
     ScheduledSwitchover,
@@ -140,6 +143,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
     ongoing = ongoing or Ongoing()
     block = ongoing.block_of(machine)
     as_blocked = machine if block is None else replace(machine, state=block)
+    way = way_out(as_blocked, now, policy, commits_hang=ongoing.commits_hang(machine))
     document: Status = {
         "cluster": name,
         "state": str(name_of(as_blocked.state)),
@@ -177,6 +181,8 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "blocked": _blocked(
             as_blocked, now, policy, leads=leads, retrying=block is not machine.state
         ),
+        "obstacle": way.obstacle,
+        "next_steps": [_next_step(step) for step in way.steps] if leads else [],
         "incident": _incident(machine),
         "split_brain": machine.split_brain or None,
         "scheduled": _scheduled(machine, now, policy),
@@ -211,6 +217,17 @@ def status_document(  # noqa: PLR0913 - all but four are optional
     lines = headline(document, now.wall, is_balanced=is_balanced(machine))
     document["headline"], document["details"] = lines
     return document
+
+
+def _next_step(step: NextStep) -> NextStepStatus:
+    return {
+        "action": str(step.action),
+        "summary": step.summary,
+        "node": step.node,
+        "command": step.command,
+        "run_on": step.run_on,
+        "risk": step.risk,
+    }
 
 
 def _hold(machine: Machine) -> HoldStatus | None:

@@ -1,0 +1,57 @@
+"""The steps that bring the writes back, as data that the status, page and notifications render."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.state.events import Command
+
+
+class Action(enum.StrEnum):
+    """What an operator does in one step. The values are public."""
+
+    COMMAND = "command"
+    """Run a failoverd command on failoverd's host."""
+    KEEP_OFF = "keep_off"
+    """Make sure that the node's server is off and stays off, which failoverd cannot verify."""
+    START_SERVER = "start_server"
+    """Start the node's server, whose host is up."""
+    PROMOTE = "promote"
+    """Promote the node's server by hand."""
+    BRING_BACK = "bring_back"
+    """Bring back the node's host or disk."""
+    REPAIR_ACCESS = "repair_access"
+    """Repair failoverd's login or network path to the node, or its own host if there is none."""
+    REPAIR_SERVER = "repair_server"
+    """Change something on the node's server or host, as the summary and the command say."""
+
+
+@dataclass(frozen=True, slots=True)
+class NextStep:
+    action: Action
+    summary: str
+    """One short imperative sentence, without the command."""
+    node: NodeName | None = None
+    """The node that the step is about."""
+    command: str = ""
+    """A shell command that can be pasted, or "" if the step has none."""
+    run_on: NodeName | None = None
+    """The node on whose host the command runs, or None for failoverd's host."""
+    risk: str = ""
+    """A sentence on what the step can lose, or "" if it loses nothing."""
+    event: Command | None = None
+    """What a failoverd command sends to the daemon."""
+
+
+@dataclass(frozen=True, slots=True)
+class WayOut:
+    """What keeps the writes down, and every step that an operator must take, in order.
+
+    There are no steps while writes work, or while failoverd is bringing them back by itself.
+    """
+
+    obstacle: str = ""
+    """A short clause, such as "pg2 is stopped", that names what really blocks."""
+    steps: tuple[NextStep, ...] = ()
