@@ -35,7 +35,8 @@ from failoverd.core.readiness.end_to_end import HANDOVER_ANSWERS
 from failoverd.core.reconcile.logical_slots import released_standbys_text
 from failoverd.core.reconcile.rebuilds import finds_new_damage
 from failoverd.core.reporting.advice import advice_to_unblock, command_by_hand
-from failoverd.core.reporting.journal_entry import JournalEntry, incident_of_step, integrity_text
+from failoverd.core.reporting.journal_entry import JournalEntry, incident_of_step, new_threats
+from failoverd.core.reporting.message import Message
 from failoverd.core.reporting.pending_effects import pending_relax
 from failoverd.core.reporting.synchronous import keeper_fix
 from failoverd.core.state.events import Trigger
@@ -373,9 +374,9 @@ def keeper_notices(
 
 def log_keeper_notice(notice: dict[str, Any]) -> None:
     levels = {NoticeKind.KEEPER_RESUMED: logging.INFO, NoticeKind.COMMITS_AT_RISK: logging.ERROR}
-    to_do = f" To do: {notice['advice']}" if notice["advice"] else ""
+    message = Message(notice["sentence"], hint=notice["advice"] or "")
     level = levels.get(notice["kind"], logging.WARNING)
-    log.logger().log(level, notice["sentence"] + to_do, cluster=notice["cluster"], kind="keeper")
+    log.logger().log(level, str(message), cluster=notice["cluster"], kind="keeper")
 
 
 def end_to_end_notice(
@@ -416,7 +417,7 @@ def _kind(before: Machine, after: Machine, entry: JournalEntry) -> NoticeKind | 
         return NoticeKind.SPLIT_BRAIN
     if entry.outcome is not None:
         return NoticeKind(entry.outcome)
-    if integrity_text(before, after):
+    if new_threats(before, after):
         return NoticeKind.COMMITS_AT_RISK
     if finds_new_damage(before, after):
         return NoticeKind.DAMAGED_PAGE

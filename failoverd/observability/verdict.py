@@ -15,7 +15,6 @@ from failoverd.core.diagnosis.diagnosis import (
     FINE,
     ROW_OF,
     Diagnosis,
-    describe,
     fault_text,
     how_it_stopped,
 )
@@ -53,10 +52,11 @@ from failoverd.core.reconcile.nodes import is_held_back
 from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
 from failoverd.core.reporting.advice import needs_confirmation
 from failoverd.core.reporting.all_in_recovery import promotion_advice
+from failoverd.core.reporting.message import Message
 from failoverd.core.reporting.outage import may_hang_unseen
 from failoverd.core.reporting.restore import fork_choices, hold_lines, restore_text
-from failoverd.core.reporting.rolling_restart import step_text
-from failoverd.core.reporting.sentences import diagnosis_text, state_sentence
+from failoverd.core.reporting.rolling_restart import step_message
+from failoverd.core.reporting.sentences import diagnosis_message, state_message
 from failoverd.core.reporting.synchronous import awaited_standbys, why_commits_wait
 from failoverd.core.state import states
 from failoverd.core.state.events import Trigger
@@ -217,16 +217,18 @@ def _has_working_primary(machine: Machine) -> bool:
     return is_calm and machine.looked_at and machine.diagnosis in FINE
 
 
-def _fitted(kind: Kind, level: Level, full: str, *shorter: str) -> Problem:
+def _fits(sentence: str) -> bool:
+    return len(sentence.split()) <= SENTENCE_WORDS
+
+
+def _fitted(kind: Kind, level: Level, message: Message, short: str) -> Problem:
     """Return a problem with the longest sentence that fits. What is left out is its detail."""
-    first, stop, rest = full.partition(". ")
-    if stop and len(first.split()) <= SENTENCE_WORDS:
-        return Problem(kind, level, f"{first}.", detail=rest)
-    fitting = (text for text in (full, *shorter) if len(text.split()) <= SENTENCE_WORDS)
-    sentence = next(fitting, shorter[-1])
-    if sentence != full and full.startswith(opening := f"{sentence.removesuffix('.')} ("):
-        return Problem(kind, level, sentence, detail=f"Why: {full[len(opening) : -2]}.")
-    return Problem(kind, level, sentence, detail="" if sentence == full else full)
+    if _fits(message.opening):
+        return Problem(kind, level, message.opening, detail=message.rest)
+    if _fits(message.summary):
+        detail = f"Why: {message.cause}. {message.rest}".rstrip()
+        return Problem(kind, level, message.summary, detail=detail)
+    return Problem(kind, level, short, detail=str(message))
 
 
 # The state of the cluster.
@@ -241,7 +243,7 @@ def _state_problems(
         level = Level.PENDING if is_planned or machine.is_redirecting else Level.CRITICAL
         action = "Switching over" if is_planned else "Failing over"
         action = "Undoing the failover" if isinstance(state, states.Reverting) else action
-        yield _fitted(Kind.FAILOVER, level, as_sentence(state_sentence(machine)), f"{action}.")
+        yield _fitted(Kind.FAILOVER, level, state_message(machine), f"{action}.")
     elif isinstance(state, states.Paused) and machine.other_writers:
         yield _promotion_during_pause(machine)
     elif machine.memory.primary is None and all(machine.view.report(n).round for n in policy.nodes):
@@ -261,16 +263,18 @@ def _state_problems(
     if plan is not None and plan.step is not RollingStep.FINISHED:
         level = Level.PENDING if plan.is_active else Level.DEGRADED
         short = f"A rolling restart {'is in progress' if plan.is_active else 'has stopped'}."
-        yield _fitted(Kind.ROLLING_RESTART, level, step_text(plan), short)
+        yield _fitted(Kind.ROLLING_RESTART, level, step_message(plan), short)
 
 
 def _primary_problem(machine: Machine, diagnosis: Diagnosis) -> Problem:
     primary, is_suspect = machine.primary_report.name, isinstance(machine.state, states.Suspect)
-    full = state_sentence(machine) if is_suspect else diagnosis_text(machine)
-    shorter = f"{describe(primary, diagnosis)}.", f"{primary} {ROW_OF[diagnosis].summary}."
+    message = state_message(machine) if is_suspect else diagnosis_message(machine)
     if may_hang_unseen(machine):
-        full = f"{primary} has no free connection, and its commits may be waiting for a standby."
-    problem = _fitted(Kind.PRIMARY, Level.CRITICAL, full, *shorter)
+        message = Message(
+            f"{primary} has no free connection, and its commits may be waiting for a standby."
+        )
+    short = f"{primary} {ROW_OF[diagnosis].summary}."
+    problem = _fitted(Kind.PRIMARY, Level.CRITICAL, message, short)
     return replace(problem, needs_operator=_is_busy_for_too_long(machine))
 
 
@@ -398,7 +402,9 @@ def _guarantee_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> I
     """Yield each way in which commits are less protected than configured."""
     if (relaxed := machine.relaxed) is not None:
         full = f"{relaxed.by} has allowed asynchronous commits until {clock_time(relaxed.until)}."
-        yield _fitted(Kind.RELAXED, Level.DEGRADED, full, "Asynchronous commits are allowed.")
+        yield _fitted(
+            Kind.RELAXED, Level.DEGRADED, Message(full), "Asynchronous commits are allowed."
+        )
     elif (sentence := _guarantee_gap(machine, policy)) and not ongoing.commits_hang(machine):
         yield Problem(Kind.ASYNCHRONOUS, Level.DEGRADED, sentence)
     keeper = keeper_status(machine, policy, ongoing)
@@ -628,7 +634,9 @@ def _coverage_problems(
     if late := machine.targets_to_redirect:
         sentence = f"{they(late, 'does', 'do')} not point at the primary."
         short = "Some redirect targets do not point at the primary."
-        yield replace(_fitted(Kind.COVERAGE, Level.DEGRADED, sentence, short), subject="redirect")
+        yield replace(
+            _fitted(Kind.COVERAGE, Level.DEGRADED, Message(sentence), short), subject="redirect"
+        )
     if preview.obstacles:
         sentence, detail = "No automatic failover is possible.", _only_copy_text(machine, policy)
         yield Problem(Kind.COVERAGE, Level.DEGRADED, sentence, detail=detail)

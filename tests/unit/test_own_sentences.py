@@ -11,7 +11,7 @@ import pytest
 import failoverd
 from failoverd.core.facts.logical_slots import Obstacle
 from failoverd.core.reconcile.rolling_restart import MAINTENANCE_REASON
-from failoverd.core.reporting.sentences import ADVICE_SEPARATOR
+from failoverd.core.reporting.message import ADVICE_SEPARATOR
 from failoverd.setup.health_responder import RULES_BLOCK
 
 SOURCE = Path(failoverd.__file__).parent

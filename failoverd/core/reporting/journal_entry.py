@@ -48,20 +48,20 @@ from failoverd.core.reconcile.logical_slots import released_standbys_text
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.bypassed_commits import bypasses_at_risk, stated_loss
+from failoverd.core.reporting.message import ADVICE_SEPARATOR, Message
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
 from failoverd.core.reporting.recovery import Hold, RestartResult, hold_of, restart_results
 from failoverd.core.reporting.restore import fork_choices
 from failoverd.core.reporting.rolling_restart import rolling_restart_change_text
 from failoverd.core.reporting.sentences import (
-    ADVICE_SEPARATOR,
-    diagnosis_text,
+    diagnosis_message,
+    event_message,
     event_text,
     learnt_text,
     misdirected_text,
     observation_lines,
     shows_reason,
-    state_change_text,
-    with_advice,
+    state_change_message,
 )
 from failoverd.core.reporting.synchronous import bytes_from_keeper, relaxation_end_text
 from failoverd.core.state import effects, events, results, states
@@ -302,11 +302,9 @@ def journal_entry(
     described = entry_parts(before, event, after, policy, election)
     # Alerts quote this entry. That a new state also disarms the switch is left to the log.
     has_moved = any(part.is_state for part in described)
-    parts = [
-        p.text for p in described if p.is_state or not has_moved or p.kind != EntryKind.DEAD_MAN
-    ]
+    parts = [p for p in described if p.is_state or not has_moved or p.kind != EntryKind.DEAD_MAN]
     # The advice comes last, because it ends with a command and is cut off in reports.
-    parts.sort(key=lambda text: ADVICE_SEPARATOR in text)
+    parts.sort(key=lambda part: bool(part.message.hint))
     is_held = before.incident is not None or isinstance(before.state, states.Blocked)
     result = event.result if isinstance(event, events.Replied) else None
     confirmed = result if isinstance(result, results.Confirmed) else None
@@ -320,7 +318,7 @@ def journal_entry(
         from_state=name_of(before.state),
         to_state=name_of(after.state),
         trigger=trigger_of(before, event, after),
-        sentence=" ".join(parts) or _bookkeeping_text(before, event, after),
+        sentence=" ".join(part.text for part in parts) or _bookkeeping_text(before, event, after),
         runs=() if result is None else result.evidence.runs,
         diagnosis=diagnose(after.view, after.memory, policy) if after.looked_at else "",
         outcome=outcome,
@@ -379,9 +377,13 @@ class EntryPart(NamedTuple):
     """One of the events that a journal entry describes. Each gets its own log record."""
 
     kind: EntryKind
-    text: str
+    message: Message
     is_state: bool = False
     """Whether it describes the state that the cluster has entered."""
+
+    @property
+    def text(self) -> str:
+        return str(self.message)
 
 
 def _as_judged(event: events.Event, before: Machine) -> events.Event:
@@ -406,14 +408,15 @@ def entry_parts(
         # A command may only move the next retry forward, which is not a state change.
         moved = moved and (is_poll or is_reply or before.state.why != after.state.why)
     own_kind = EntryKind.REPLY if is_reply else EntryKind.COMMAND
-    parts = [EntryPart(own_kind, event_text(_as_judged(event, before), before))]
+    parts = [EntryPart(own_kind, event_message(_as_judged(event, before), before))]
     if moved:
         advice = as_sentence(advice_to_unblock(after, policy))
-        text = with_advice(state_change_text(before, after, election), advice)
+        message = state_change_message(before, after, election)
+        message = replace(message, hint=advice or message.hint)
         parts = [] if _is_failure_already_described(event, after) else parts
-        parts.append(EntryPart(_kind(before, event, after, policy), text, is_state=True))
+        parts.append(EntryPart(_kind(before, event, after, policy), message, is_state=True))
     elif before.diagnosis is not after.diagnosis:
-        parts.append(EntryPart(EntryKind.DIAGNOSIS, diagnosis_text(after)))
+        parts.append(EntryPart(EntryKind.DIAGNOSIS, diagnosis_message(after)))
     is_split_over = before.split_brain and not after.split_brain
     is_relax = isinstance(event, events.OperatorRelaxes)
     others = (
@@ -421,7 +424,7 @@ def entry_parts(
         (EntryKind.COMMAND, after.plan_ended != before.plan_ended and after.plan_ended),
         (EntryKind.DIAGNOSIS, is_split_over and "The split brain is over."),
         (EntryKind.COMMAND, is_poll and _maintenance_over(before, after)),
-        (EntryKind.INTEGRITY, integrity_text(before, after)),
+        *((EntryKind.INTEGRITY, threat) for threat in new_threats(before, after)),
         (EntryKind.RESTART, restart_change_text(before, after)),
         (EntryKind.COMMAND, rolling_restart_change_text(before, after)),
         (EntryKind.DEAD_MAN, not _failed_to_disarm(event) and dead_man_change_text(before, after)),
@@ -429,7 +432,8 @@ def entry_parts(
         (EntryKind.SYNCHRONOUS, _synchronous_text(before, after, policy)),
         (EntryKind.SLOTS, released_standbys_text(before, after)),
     )
-    parts += [EntryPart(kind, text) for kind, text in others if isinstance(text, str)]
+    messages = ((kind, Message(text) if isinstance(text, str) else text) for kind, text in others)
+    parts += [EntryPart(kind, text) for kind, text in messages if isinstance(text, Message)]
     return [part for part in parts if part.text]
 
 
@@ -523,31 +527,34 @@ def _maintenance_over(before: Machine, after: Machine) -> str:
     return f"The maintenance of {nodes} has ended."
 
 
-def integrity_text(before: Machine, after: Machine) -> str:
-    """Describe a newly detected threat to the data, or return "" if there is none.
+def new_threats(before: Machine, after: Machine) -> list[Message]:
+    """Describe each newly detected threat to the data.
 
     The threats are a standby with WAL that the primary has lost, and an unknown WAL receiver that
     uses a synchronous standby's name.
     """
     if before.hold or after.hold or after.memory.is_primary_abandoned:
-        return ""  # An operator is at work on the restore.
-    sentences = [
-        with_advice(
-            f"{node} {why}. It will not be promoted.",
+        return []  # An operator is at work on the restore.
+    threats = [
+        Message(
+            f"{node} {why}.",
+            "It will not be promoted.",
             " ".join(map(as_sentence, ["choose a history", *fork_choices(after, node)])),
         )
         for node, why in sorted(after.memory.forked.items())
         if node not in before.memory.forked
     ]
-    if not sentences and (lost_bytes := rewound_bytes(before.memory, after.memory)):
-        sentences.append(
-            f"The WAL position of {after.memory.primary} went back by {size(lost_bytes)}: it was"
-            " restored to an earlier state, and the commits made after that state are lost."
+    if not threats and (lost_bytes := rewound_bytes(before.memory, after.memory)):
+        threats.append(
+            Message(
+                f"The WAL position of {after.memory.primary} went back by {size(lost_bytes)}: it"
+                " was restored to an earlier state, and the commits made after that state are lost."
+            )
         )
     old, new = before.memory.promise, after.memory.promise
     if new is not None and new.impostor is not None and (old is None or old.impostor is None):
-        sentences.append(as_sentence(new.impostor.sentence))
-    return " ".join(sentences)
+        threats.append(Message(as_sentence(new.impostor.sentence)))
+    return threats
 
 
 def _synchronous_text(before: Machine, after: Machine, policy: Policy) -> str:
@@ -605,7 +612,7 @@ def _kind(before: Machine, event: events.Event, after: Machine, policy: Policy) 
             return EntryKind.REPLY
         case events.DeadManLost() | events.DaemonStops():
             return EntryKind.DEAD_MAN
-        case events.Observed() if integrity_text(before, after):
+        case events.Observed() if new_threats(before, after):
             return EntryKind.INTEGRITY
         case events.Observed() if restart_change_text(before, after):
             return EntryKind.RESTART

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.rolling_restart import awaits_next_poll, why_waiting
+from failoverd.core.reporting.message import Message
 from failoverd.core.state import events
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.rolling_restart import (
@@ -36,15 +37,21 @@ _STEPS_THAT_WAIT = (RollingStep.WAITING, RollingStep.DRAINING, RollingStep.VERIF
 
 
 def step_text(plan: RollingRestart) -> str:
+    return str(step_message(plan))
+
+
+def step_message(plan: RollingRestart) -> Message:
     """Describe the current step of a rolling restart, or how it ended."""
     if plan.step is RollingStep.FINISHED:
         verb = "Rebooted" if plan.request.reboot else "Restarted"
         restarted = f"{verb} {listed(plan.done)}" if plan.done else "No node needed a restart"
-        return f"The rolling restart is complete. {restarted}."
+        return Message("The rolling restart is complete.", f"{restarted}.")
     if plan.step is RollingStep.STOPPED:
-        return f"The rolling restart stopped at {plan.node}, because {as_sentence(plan.failure)}"
+        why = as_sentence(plan.failure)
+        return Message(f"The rolling restart stopped at {plan.node}, because {why}")
     position = f"{len(plan.done) + 1} of {len(plan.done) + len(plan.remaining)}"
-    return f"Rolling restart, node {position}: {_STEP_TEXTS[plan.step].format(node=plan.node)}."
+    step = _STEP_TEXTS[plan.step].format(node=plan.node)
+    return Message(f"Rolling restart, node {position}: {step}.")
 
 
 def step_detail(machine: Machine, plan: RollingRestart, policy: Policy) -> str:

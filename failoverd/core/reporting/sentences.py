@@ -7,6 +7,7 @@ is one, the next step.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import (
     Diagnosis,
@@ -31,6 +32,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.failover.election import Election
 from failoverd.core.reporting.bypassed_commits import stated_loss
+from failoverd.core.reporting.message import Message
 from failoverd.core.reporting.rolling_restart import restart_command_text
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.effect_traits import traits_of
@@ -38,22 +40,14 @@ from failoverd.core.state.jobs import Job, start_by_hand_advice
 from failoverd.core.state.machine import Machine
 from failoverd.text import as_sentence, capital, listed, on_one_line, size, span, they, typed_size
 
-ADVICE_SEPARATOR = " To do: "
-"""Separates the statement from the advice in a journal entry.
-
-This is part of the stored format and must not be reworded. The advice has no stored field of its
-own, because an older daemon refuses a record with a field that it does not know.
-"""
-
-
-def with_advice(statement: str, advice: str) -> str:
-    """Append the operator's next step, if there is one, to a statement."""
-    return f"{statement}{ADVICE_SEPARATOR}{advice}" if advice else statement
-
 
 # Events.
 def event_text(event: events.Event, before: Machine | None = None) -> str:
-    """Describe an action's result or an operator's command for the log. Return "" for a poll."""
+    return str(event_message(event, before))
+
+
+def event_message(event: events.Event, before: Machine | None = None) -> Message:
+    """Describe an action's result or an operator's command for the log. A poll has no text."""
     match event:
         case events.Replied(effect=effects.Fence(node) | effects.Quarantine(node)) if (
             isinstance(event.result, results.EffectFailed)
@@ -63,7 +57,23 @@ def event_text(event: events.Event, before: Machine | None = None) -> str:
         ):
             # The operator has nothing left to do, and the node may return as a mere standby.
             why = as_sentence(event.result.evidence.sentence)
-            return f"{node} was confirmed to be off, and was not stopped: {why}"
+            return Message(f"{node} was confirmed to be off, and was not stopped: {why}")
+        case events.Replied(result=results.EffectFailed() as failure):
+            return _failure_message(event.effect, failure)
+        case _:
+            return Message(_event_summary(event))
+
+
+def _failure_message(effect: effects.Effect, failure: results.EffectFailed) -> Message:
+    summary = as_sentence(failure.evidence.sentence)
+    if failure.reason not in (results.REJOIN_FAILED, results.REBUILD_REFUSED, results.ONLY_COPY):
+        wanted = traits_of(effect).description.format(node=effects.node_of(effect))
+        summary = f"Could not {wanted}: {summary}"
+    return Message(summary, hint=as_sentence(failure.advice))
+
+
+def _event_summary(event: events.Event) -> str:
+    match event:
         case events.Replied():
             return _result_text(event)
         case events.DaemonStops():
@@ -172,64 +182,62 @@ def _result_text(reply: events.Replied) -> str:
             return f"{divergence.sentence}."
         case results.DeadManArmed() | results.DeadManDisarmed():
             return ""  # dead_man_change_text reports these.
-        case results.EffectFailed(
-            reason=results.REJOIN_FAILED | results.REBUILD_REFUSED | results.ONLY_COPY,
-            advice=advice,
-        ):
-            return with_advice(as_sentence(evidence), as_sentence(advice))
-        case results.EffectFailed(advice=advice):
-            wanted = traits_of(reply.effect).description.format(node=node)
-            return with_advice(f"Could not {wanted}: {as_sentence(evidence)}", as_sentence(advice))
         case _:
             return as_sentence(evidence)
 
 
 # States.
-def state_change_text(before: Machine, after: Machine, election: Election | None) -> str:
+def state_change_message(before: Machine, after: Machine, election: Election | None) -> Message:
     """Describe the state that the cluster has just entered, for the log and the reports.
 
     `election` is the choice of the standby to promote, if that has just been made.
     """
     match after.state:
         case states.Starting(resuming=True):
-            return "A failover was interrupted. Probing every node before resuming it."
+            return Message("A failover was interrupted.", "Probing every node before resuming it.")
         case states.Starting():
-            return "Probing every node."
+            return Message("Probing every node.")
         case states.Watching():
-            return _watching_text(before, after)
-        case states.Suspect(diagnosis=diagnosis, would=would, overdue=overdue):
-            primary = after.memory.primary or "the primary"
-            text = _diagnosis_sentence(primary, diagnosis, after)
-            text += " This has lasted longer than detection.busy_limit." if overdue else ""
-            but = after.other_managers_text or "failover.mode is not automatic"
-            return f"{text} failoverd would {would}, but {but}." if would else text
+            return _watching_message(before, after)
+        case states.Suspect() as state:
+            return _suspect_message(state, after)
         case states.Fencing() as state:
-            return _fencing_text(state)
+            return _fencing_message(state)
         case states.Electing() as state:
-            return _electing_text(before, state)
+            return Message(_electing_text(before, state))
         case states.Salvaging() as state:
-            return _salvaging_text(state, election)
+            return Message(_salvaging_text(state, election))
         case states.Promoting() as state:
             stated = stated_loss(after, state.loss)
             is_lossless = stated.nothing and not stated.synchronous_only
             loss = "No data is lost" if is_lossless else capital(stated.sentence)
-            return f"Promoting {state.candidate}. {qualified(loss, after.left_behind)}."
+            loss = qualified(loss, after.left_behind)
+            return Message(f"Promoting {state.candidate}.", f"{loss}.")
         case states.Confirming() as state:
-            return f"Checking that {state.candidate} accepts writes."
+            return Message(f"Checking that {state.candidate} accepts writes.")
         case states.Settling() as state:
-            redirects = f"Redirecting applications to {state.primary}."
-            taken_over = f"{state.primary} has taken over.{_outage_text(before, after)}"
+            taken_over = Message(f"{state.primary} has taken over.", _outage_text(before, after))
+            redirects = Message(f"Redirecting applications to {state.primary}.")
             return redirects if after.targets else taken_over
         case states.Reverting() as state:
-            return _reverting_text(state)
+            return _reverting_message(state)
         case states.Paused(by=by):
             # If this step requested the pause, the same line has already named the operator.
             paused = "Paused" if before.paused_by is None else f"Paused by {by}"
-            return f"{paused}: failoverd takes no action."
+            return Message(f"{paused}: failoverd takes no action.")
         case states.Blocked() as state:
             fault = fault_text(after.memory.primary, after.diagnosis)
             fault = fault and (how_it_stopped(after.primary_report, after.diagnosis) or fault)
-            return f"Blocked: {f'{fault}; ' if fault else ''}{as_sentence(state.why)}"
+            return Message(f"Blocked: {f'{fault}; ' if fault else ''}{as_sentence(state.why)}")
+
+
+def _suspect_message(state: states.Suspect, machine: Machine) -> Message:
+    message = _diagnosis_message(machine.memory.primary or "the primary", state.diagnosis, machine)
+    details = ["This has lasted longer than detection.busy_limit."] if state.overdue else []
+    if state.would:
+        but = machine.other_managers_text or "failover.mode is not automatic"
+        details.append(f"failoverd would {state.would}, but {but}.")
+    return replace(message, detail=" ".join(details))
 
 
 def _salvaging_text(state: states.Salvaging, election: Election | None) -> str:
@@ -259,48 +267,58 @@ def _outage_text(before: Machine, after: Machine) -> str:
         return ""
     longest_s = after.entered_at - before.stopping_since
     delay = ", plus the wait for the load balancer's health checks" if is_balanced(before) else ""
-    return f" Writes were unavailable for at most {span(longest_s)}{delay}."
+    return f"Writes were unavailable for at most {span(longest_s)}{delay}."
 
 
 def state_sentence(machine: Machine) -> str:
+    return str(state_message(machine))
+
+
+def state_message(machine: Machine) -> Message:
     """Describe the current state, for the status."""
+    message = state_change_message(machine, machine, None)
     match machine.state:
         case states.Salvaging(slots=None) as state:
             progress = f" ({size(state.done_bytes)} of {size(state.of_bytes)})"
             progress = progress if state.of_bytes else ""
-            copying = f"Copying the WAL that {state.candidate} may lack{progress}."
-            lost = state.loss.sentence
-            return copying if state.loss.lost_bytes == 0 else f"{copying} If that fails: {lost}."
+            risk = f"If that fails: {state.loss.sentence}." if state.loss.lost_bytes else ""
+            return Message(f"Copying the WAL that {state.candidate} may lack{progress}.", risk)
         case states.Promoting(candidate=candidate):
             replay = machine.memory.replay_stands.get(candidate)
             backlog = backlog_sentence(machine.view.server(candidate), replay)
-            return state_change_text(machine, machine, None) + (f" {backlog}." if backlog else "")
+            return replace(message, detail=f"{message.detail} {backlog}.") if backlog else message
         case _:
-            return state_change_text(machine, machine, None)
+            return message
 
 
-def diagnosis_text(machine: Machine) -> str:
-    """Describe the diagnosis of the primary, or return "" if the primary is not known."""
+def diagnosis_message(machine: Machine) -> Message:
+    """Describe the diagnosis of the primary. The message is empty if the primary is not known."""
     primary = machine.memory.primary
     if primary is None:
-        return ""
+        return Message("")
     if machine.diagnosis is None:
-        return f"Probing {primary}, the new primary."
-    return _diagnosis_sentence(primary, machine.diagnosis, machine)
+        return Message(f"Probing {primary}, the new primary.")
+    return _diagnosis_message(primary, machine.diagnosis, machine)
 
 
-def _diagnosis_sentence(primary: str, diagnosis: Diagnosis, machine: Machine) -> str:
+def _diagnosis_message(primary: str, diagnosis: Diagnosis, machine: Machine) -> Message:
     report = machine.primary_report
     stopped = how_it_stopped(report, diagnosis)
     if machine.is_held and diagnosis is Diagnosis.CRASHED and not stopped:
         stopped = f"{primary} is down"  # A backup's control file looks like that of a crash.
-    return (
-        f"{stopped}." if stopped else f"{describe(primary, diagnosis)}{primary_message(machine)}."
-    )
+    if stopped:
+        return Message(f"{stopped}.")
+    return Message(f"{describe(primary, diagnosis)}.", cause=primary_error(machine))
 
 
 def primary_message(machine: Machine) -> str:
-    """Return the latest error from the primary or from our journal, in parentheses, or ""."""
+    """Return the primary's latest error in parentheses, to be appended to a clause, or ""."""
+    error = primary_error(machine)
+    return f" ({error})" if error else ""
+
+
+def primary_error(machine: Machine) -> str:
+    """Return the latest error from the primary or from our journal, or ""."""
     report = machine.primary_report
     looks = (report.fresh, report.held, report.write)
     message = next((_error_text(look) for look in looks if not look.ok and look.detail), "")
@@ -314,8 +332,7 @@ def primary_message(machine: Machine) -> str:
         expected = ", as expected in an upgrade" if machine.is_upgrading else ""
         identifiers = f"system identifier {other}, not {ours}"
         message = f"another cluster has taken its place{expected}: {identifiers}"
-    message = machine.view.journal_failing or message
-    return f" ({' '.join(message.split())})" if message else ""
+    return " ".join((machine.view.journal_failing or message).split())
 
 
 _SHORT_ERRORS = {Outcome.REFUSED: "connection refused", Outcome.TIMED_OUT: "timeout"}
@@ -334,18 +351,18 @@ def shows_reason(state: states.Fencing) -> bool:
     return state.incident.trigger is not events.Trigger.SWITCHOVER or state.retires is not None
 
 
-def _fencing_text(state: states.Fencing) -> str:
+def _fencing_message(state: states.Fencing) -> Message:
     planned = state.incident.trigger is events.Trigger.SWITCHOVER
     kind = "Switching over" if planned else "Failing over"
     action = f"{'stopping' if planned else 'fencing'} {state.primary}"
     if state.retires is not None:
         action = f"stopping {state.retires} before another standby is promoted"
     elif state.earlier is not None:
-        return f"{kind}: verifying that {state.primary} is still stopped."
+        return Message(f"{kind}: verifying that {state.primary} is still stopped.")
     elif state.preparation is not states.Preparation.DONE:
         action = f"preparing, while {state.primary} still accepts writes"
-    reason = f" {as_sentence(state.why)}" if shows_reason(state) else ""
-    return f"{kind}: {action}.{reason}"
+    reason = f"{state.why.removesuffix('.')}." if state.why and shows_reason(state) else ""
+    return Message(f"{kind}: {action}.", reason)
 
 
 def misdirected_text(before: Machine, after: Machine) -> str:
@@ -364,44 +381,45 @@ def misdirected_text(before: Machine, after: Machine) -> str:
     return " ".join(sentences)
 
 
-def _watching_text(before: Machine, after: Machine) -> str:
+def _watching_message(before: Machine, after: Machine) -> Message:
     primary = after.memory.primary
     if primary is None:
-        return "The primary is not known yet."
+        return Message("The primary is not known yet.")
+    summary = f"{primary} is the primary, on timeline {after.memory.timeline}."
     match before.state:
         case states.Reverting() as state:
             is_planned = before.incident and before.incident.trigger is events.Trigger.SWITCHOVER
-            why = f"The switchover failed: {as_sentence(state.why)} " if is_planned else ""
-            return (why if state.restart else "") + _reverted_text(state, after)
+            message = _reverted_message(state, after)
+            if not (is_planned and state.restart):
+                return message
+            failure = f"The switchover failed: {as_sentence(state.why)}"
+            return Message(failure, f"{message.summary} {message.detail}".rstrip(), message.hint)
         case states.Suspect():
-            return f"{primary} has recovered."
+            return Message(f"{primary} has recovered.")
         case states.Settling() if after.targets_to_redirect:
-            late = they(after.targets_to_redirect, "does", "do")
-            return f"{primary} is the primary, but {late} not point at it yet. Retrying."
+            late = f"{they(after.targets_to_redirect, 'does', 'do')} not point at it yet"
+            return Message(f"{primary} is the primary, but {late}.", "Retrying.")
         case states.Settling() if after.targets:
-            text = f"{primary} is the primary, on timeline {after.memory.timeline}."
-            return text + _outage_text(before, after)
+            return Message(summary, _outage_text(before, after))
         case _:
-            return f"{primary} is the primary, on timeline {after.memory.timeline}."
+            return Message(summary)
 
 
-def _reverted_text(state: states.Reverting, after: Machine) -> str:
+def _reverted_message(state: states.Reverting, after: Machine) -> Message:
     """Describe the result of undoing a failover, including what could not be undone.
 
     An old primary that does not start needs an operator. Everything else is retried.
     """
     if state.restart and state.guard_owed and state.retry_at is not None:
         advice = start_by_hand_advice(state.primary)
-        return with_advice(f"{state.primary} could not be started again.", advice)
+        return Message(f"{state.primary} could not be started again.", hint=advice)
     job = after.jobs.get(state.primary)
     pending = [state.primary] if job is not None and job.job is Job.OWED_UNGUARD else []
     pending += sorted(after.saved)
+    detail = "All changes were undone."
     if pending:
-        return (
-            f"{state.primary} is still the primary. The settings of {listed(pending)} will be"
-            " restored as soon as possible."
-        )
-    return f"{state.primary} is still the primary. All changes were undone."
+        detail = f"The settings of {listed(pending)} will be restored as soon as possible."
+    return Message(f"{state.primary} is still the primary.", detail)
 
 
 def _electing_text(before: Machine, state: states.Electing) -> str:
@@ -415,21 +433,21 @@ def _electing_text(before: Machine, state: states.Electing) -> str:
     return f"Reading the WAL position of {listed(waits_for)} again, because it had the most WAL."
 
 
-def _reverting_text(state: states.Reverting) -> str:
+def _reverting_message(state: states.Reverting) -> Message:
     if state.has_successor:
-        return (
+        return Message(
             f"{state.primary} stays stopped, because another node was promoted outside this daemon"
             f" and is now down: {as_sentence(state.why)}"
         )
     if state.lacks_wal:
-        return (
+        return Message(
             f"{state.primary} stays stopped, because WAL that it wrote is missing from its disk:"
             f" {as_sentence(state.why)}"
         )
     text = f"Reverting to {state.primary} as the primary: {as_sentence(state.why)}"
     if not state.guard_owed:
-        return f"{text} Restoring the settings of its standbys."
-    return f"{text} Restarting {state.primary}." if state.restart else text
+        return Message(text, "Restoring the settings of its standbys.")
+    return Message(text, f"Restarting {state.primary}." if state.restart else "")
 
 
 # Changes to the memory.

@@ -10,6 +10,7 @@ import pytest
 from failoverd.api.page import ClusterOnPage, page, topology
 from failoverd.core.facts.cluster import GateState, Lsn, Outcome
 from failoverd.core.readiness.survey import Check, Verdict
+from failoverd.core.reporting.message import Message
 from failoverd.core.state.effects import Restart
 from failoverd.core.state.jobs import TRIES, Job, NodeJob
 from failoverd.core.state.states import Blocked, BlockReason
@@ -230,7 +231,7 @@ def test_old_primary_with_the_only_copy_needs_an_operator():
 
 def test_detail_does_not_repeat_the_sentence():
     sentence, cause = "pg1 cannot be assessed.", " ".join(["cause"] * 20)
-    problem = _fitted(Kind.PRIMARY, Level.CRITICAL, f"{sentence[:-1]} ({cause}).", sentence)
+    problem = _fitted(Kind.PRIMARY, Level.CRITICAL, Message(sentence, cause=cause), "short")
     assert (problem.sentence, problem.detail) == (sentence, f"Why: {cause}.")
 
 

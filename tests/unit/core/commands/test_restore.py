@@ -20,7 +20,7 @@ from failoverd.core.policy import TargetPolicy
 from failoverd.core.reconcile.keeper import keeper_order
 from failoverd.core.reporting.journal_entry import incident_of_step
 from failoverd.core.reporting.pending_effects import pending_resume
-from failoverd.core.reporting.sentences import diagnosis_text, primary_message
+from failoverd.core.reporting.sentences import diagnosis_message, primary_message
 from failoverd.core.routing.health import CheckKind, HealthCheck, why_check_fails
 from failoverd.core.state import effects, events, results
 from failoverd.core.state.hold import HoldPhase, HoldPurpose
@@ -364,9 +364,9 @@ def test_standby_that_was_never_compared_stays_protected_when_the_primary_change
 
 
 def test_control_file_of_a_backup_is_not_called_a_crash():
-    assert diagnosis_text(polls(held(), dead(), cut_off()).machine) == "pg1 is down."
+    assert str(diagnosis_message(polls(held(), dead(), cut_off()).machine)) == "pg1 is down."
     unannounced = watching(POLICY).sees(down_primary(is_restoring=True), cut_off())
-    assert "is being restored" in diagnosis_text(unannounced.machine)
+    assert "is being restored" in str(diagnosis_message(unannounced.machine))
 
 
 @pytest.mark.parametrize("gate", [GateState.OPEN, GateState.CLOSED])

@@ -10,7 +10,7 @@ from failoverd.core.facts.cluster import ControlState, Lsn, Sender, Timeline, Wa
 from failoverd.core.failover.redirection import PAUSE_AGAIN_S, PAUSE_ATTEMPTS
 from failoverd.core.failover.switchover import obstacles
 from failoverd.core.policy import TargetPolicy
-from failoverd.core.reporting.sentences import state_change_text, state_sentence
+from failoverd.core.reporting.sentences import state_change_message, state_sentence
 from failoverd.core.state.effects import (
     Checkpoint,
     CloseTarget,
@@ -291,7 +291,9 @@ def confirmed(daemon, *, commits_hang=False):
     before = daemon.answered(Promote, Promoted(WORDS)).machine
     timeline = Timeline(before.memory.timeline + 1)
     confirmation = Confirmed(timeline, Lsn(HERE + 100), commits_hang, (), "", WORDS)
-    message = state_change_text(before, daemon.answered(Confirm, confirmation).machine, None)
+    message = str(
+        state_change_message(before, daemon.answered(Confirm, confirmation).machine, None)
+    )
     daemon.answered(Redirect, NotConfigured(WORDS))
     assert isinstance(daemon.state, Watching)
     return message

@@ -26,11 +26,11 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.reporting.sentences import (
-    diagnosis_text,
+    diagnosis_message,
     event_text,
     learnt_text,
     observation_lines,
-    state_change_text,
+    state_change_message,
     state_sentence,
 )
 from failoverd.core.state.effects import Redirect, Salvage, StopMode, Thaw, Unfence
@@ -129,7 +129,7 @@ STATES = [
 def test_every_state_has_entry_and_status_sentences(state):
     before = Story().all_well().machine
     after = replace(before, state=state)
-    for sentence in (state_change_text(before, after, None), state_sentence(after)):
+    for sentence in (str(state_change_message(before, after, None)), state_sentence(after)):
         assert sentence.endswith(".")
         assert not sentence.endswith("..")
 
@@ -137,19 +137,19 @@ def test_every_state_has_entry_and_status_sentences(state):
 def test_recovery_from_suspicion_is_announced():
     well = Story().all_well().machine
     suspect = replace(well, state=Suspect(Diagnosis.UNREACHABLE, AT, AT))
-    assert state_change_text(suspect, well, None) == "pg1 has recovered."
+    assert str(state_change_message(suspect, well, None)) == "pg1 has recovered."
 
 
 def test_failed_restart_of_primary_is_not_reported_as_reverted():
     well = Story().all_well().machine
     reverting = Reverting(PG1, restart=True, then=None, why="me asked to unfence pg1", retry_at=AT)
-    message = state_change_text(replace(well, state=reverting), well, None)
+    message = str(state_change_message(replace(well, state=reverting), well, None))
     assert message == (
         "pg1 could not be started again. To do: check the primary's server log for the cause, then:"
         " failoverd unfence pg1"
     )
     restarted = replace(well, state=replace(reverting, guard_owed=False))
-    assert "All changes were undone" in state_change_text(restarted, well, None)
+    assert "All changes were undone" in str(state_change_message(restarted, well, None))
 
 
 def test_incomplete_revert_names_nodes_with_pending_work():
@@ -158,7 +158,7 @@ def test_incomplete_revert_names_nodes_with_pending_work():
     pending = replace(
         well, jobs={PG1: NodeJob(Job.OWED_UNGUARD, Epoch(1))}, saved={PG2: SavedSettings(())}
     )
-    assert state_change_text(replace(well, state=reverting), pending, None) == (
+    assert str(state_change_message(replace(well, state=reverting), pending, None)) == (
         "pg1 is still the primary. The settings of pg1 and pg2 will be restored as soon as"
         " possible."
     )
@@ -179,7 +179,7 @@ def test_memory_change_names_changed_fields():
 def test_additional_freeze_result_is_not_announced_as_new_election():
     before = replace(Story().all_well().machine, state=Electing(PROOF, (PG2,)))
     after = replace(before, state=Electing(PROOF, (PG2,), failed={PG2: "it hangs"}))
-    assert state_change_text(before, after, None) == ""
+    assert str(state_change_message(before, after, None)) == ""
 
 
 # Observations: the result and age of each probe.
@@ -256,7 +256,7 @@ def test_probe_age_is_never_negative():
 )
 def test_only_a_primary_that_crashed_is_said_to_have_crashed(facts, sentence):
     cluster = healthy_cluster().sees(down_primary(**facts), detached_standby())
-    assert diagnosis_text(cluster.machine).startswith(sentence)
+    assert str(diagnosis_message(cluster.machine)).startswith(sentence)
 
 
 def test_block_by_unseen_writes_says_that_the_switch_was_not_armed():
