@@ -37,7 +37,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import Phase
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.keeper import KeeperReport, KeeperState
-from failoverd.core.failover.election import wal_loss
+from failoverd.core.failover.loss_estimate import wal_loss
 from failoverd.core.failover.preconditions import (
     FailoverPreview,
     cooldown_remaining_s,

@@ -23,6 +23,7 @@ from failoverd.core.commands.rebuild import (
     request_rebuild,
     why_not_to_rebuild,
 )
+from failoverd.core.commands.suggested_loss import size_to_accept, with_reading_time
 from failoverd.core.diagnosis.diagnosis import FINE, OVERRIDABLE, Diagnosis, describe, diagnose
 from failoverd.core.diagnosis.memory import with_installation
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
@@ -37,13 +38,13 @@ from failoverd.core.facts.cluster import (
     Now,
     Outcome,
     ProofKind,
-    WalLoss,
     WallTime,
 )
 from failoverd.core.facts.sync_guarantee import Relaxation
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
-from failoverd.core.failover.election import Election, writes_until_loss
+from failoverd.core.failover.election import Election
 from failoverd.core.failover.fence_proof import after_proof, fence_again, give_up_fence
+from failoverd.core.failover.loss_estimate import writes_until_loss
 from failoverd.core.failover.preconditions import (
     incident_by_order,
     new_incident,
@@ -85,26 +86,7 @@ from failoverd.core.state.states import (
 )
 from failoverd.text import listed, shell_word, span, they, typed_size
 
-MIN_SUGGESTED_BYTES = 16 << 20
 ANY_LOSS_BYTES = 1 << 62
-OPERATOR_REACTION_S = 300.0
-"""The time allowed for an operator to run a suggested `failoverd failover --accept-loss`.
-
-The suggested size includes what an unreachable primary could write during this time.
-"""
-
-
-def size_to_accept(loss: WalLoss | None) -> int | None:
-    """Return the size to suggest for `--accept-loss`, or None if no data would be lost.
-
-    The size is the estimated loss, rounded up to a power of two of at least 16 MB.
-    """
-    if loss is None or loss.nothing:
-        return None
-    size = MIN_SUGGESTED_BYTES
-    while size < loss.lost_bytes:
-        size *= 2
-    return size
 
 
 def accept_loss(incident: Incident, accepted: int | None) -> Incident:
@@ -541,19 +523,6 @@ def loss_by_order(machine: Machine, command: events.OperatorFailover, policy: Po
     """Return which standby a manual failover would promote, and its data loss, ignoring limits."""
     incident = accept_loss(incident_by_order(machine, command, policy), ANY_LOSS_BYTES)
     return trial_election(incident, machine, policy)
-
-
-def with_reading_time(loss: WalLoss | None, machine: Machine, policy: Policy) -> WalLoss | None:
-    """Increase a data loss estimate to allow for the time the operator needs to react.
-
-    An unreachable primary may keep writing while the operator reads the suggested command.
-    """
-    is_growing = machine.diagnosis is Diagnosis.UNREACHABLE and policy.max_unseen_writes_s is None
-    if loss is None or loss.proven or not is_growing:
-        return loss
-    return replace(
-        loss, lost_bytes=loss.lost_bytes + int(machine.memory.peak_wal_rate * OPERATOR_REACTION_S)
-    )
 
 
 def _refuse_failover_loss(

@@ -1,4 +1,4 @@
-"""Choose the standby to promote, explain why the others lost, and calculate the data loss.
+"""Choose the standby to promote, explain why the others lost, and judge the data loss.
 
 The standby that has received the most WAL wins, since it holds the most acknowledged commits. Ties
 are broken in this order: a standby that the others can follow, a synchronous standby, the same
@@ -33,20 +33,18 @@ from failoverd.core.facts.cluster import (
     ControlState,
     FenceProof,
     Frozen,
-    Instant,
     Lsn,
     NodeName,
     NodeReport,
     Outcome,
-    ProofKind,
     ServerFacts,
     WalLoss,
 )
-from failoverd.core.facts.dead_man import ASKS_BYTES_S
 from failoverd.core.facts.keeper import KEEPER, KeptWal, is_keeper
 from failoverd.core.facts.logical_slots import logical, obstacle_to
-from failoverd.core.facts.loss_statement import NOT_KNOWN, as_unverified, unproven_loss_text
+from failoverd.core.facts.loss_statement import as_unverified
 from failoverd.core.facts.sync_guarantee import SyncGuarantee, parse_setting
+from failoverd.core.failover.loss_estimate import unobserved_writing_s, wal_loss
 from failoverd.core.policy import Policy
 from failoverd.text import listed, size, span
 
@@ -577,7 +575,7 @@ def _why_lag_or_time_too_large(lag_bytes: int, memory: Memory, terms: ElectionTe
         )
     if terms.max_unseen_s is None or terms.unseen_accepted or terms.loss_accepted:
         return None
-    unseen_s = _unobserved_writing_s(memory, terms.proof, terms)
+    unseen_s = unobserved_writing_s(memory, terms.proof, terms)
     if unseen_s is not None and unseen_s <= terms.max_unseen_s:
         return None
     period = "an unknown time" if unseen_s is None else span(unseen_s)
@@ -586,18 +584,6 @@ def _why_lag_or_time_too_large(lag_bytes: int, memory: Memory, terms: ElectionTe
         f"may lose what the primary wrote unseen for {period}"
         f" (max_unseen_writes is {span(terms.max_unseen_s)}){because}"
     )
-
-
-def _unobserved_writing_s(
-    memory: Memory, proof: FenceProof | None, terms: ElectionTerms | None
-) -> float | None:
-    """Return how long the old primary may have written after it was last seen, if that is known."""
-    seen_at, bound_s = memory.primary_lsn_at, None if terms is None else terms.stops_within_s
-    if seen_at is None:
-        return bound_s
-    unseen_s = max(0.0, _last_possible_write(memory, seen_at, proof) - seen_at)
-    unseen_s += 0.0 if terms is None else terms.fence_takes_s
-    return unseen_s if bound_s is None else min(unseen_s, bound_s)
 
 
 def remote_sources(memory: Memory, policy: Policy) -> frozenset[NodeName]:
@@ -704,89 +690,3 @@ def _guarantee_holders(
     total = len(promised) + len(unknown)
     needed = max(1, total - requirement.count + 1)
     return _GuaranteeHolders(description, needed, available, frozenset(promised), keeper)
-
-
-def wal_loss(
-    position: Lsn, memory: Memory, proof: FenceProof | None, terms: ElectionTerms | None = None
-) -> WalLoss:
-    """Return the WAL that is lost if a standby at `position` is promoted.
-
-    The result is exact if the end of the old primary's WAL was read. It is proven to be zero after
-    a clean shutdown whose checkpoint record the standby has received. Otherwise it is an estimate:
-    the last observed position plus what the peak WAL rate could have added since. If the time of
-    that observation is unknown, the result is a lower bound, and its sentence says so.
-    """
-    end = None if proof is None else proof.wal_end
-    if end is not None and end.timeline == memory.timeline:
-        lost = max(0, end.end - position)
-        sentence = (
-            f"no data is lost: the standby has all of the old primary's WAL (up to {end.end})"
-        )
-        if lost:
-            sentence = f"{size(lost)} of WAL are lost: the old primary's WAL ends at {end.end}"
-        return WalLoss(lost, True, sentence)
-    if proof is not None and proof.control_state is ControlState.SHUT_DOWN:
-        checkpoint = proof.shutdown_checkpoint
-        if checkpoint is not None and position > checkpoint:
-            sentence = (
-                "no data is lost: the standby has all the WAL that was written before the primary's"
-                " shutdown"
-            )
-            return WalLoss(0, True, sentence)
-        lost = 0 if checkpoint is None else max(1, checkpoint - position)
-        sentence = (
-            "the standby lacks the last WAL that the old primary wrote before its shutdown (from"
-            f" {position} to {checkpoint})"
-        )
-        return WalLoss(lost, False, sentence)
-    if memory.primary_lsn is None:
-        return WalLoss(0, False, f"{NOT_KNOWN}: the primary's WAL position was never seen")
-    if memory.is_primary_abandoned:
-        lost = max(0, memory.primary_lsn - position)
-        known = f", including {size(lost)} of WAL that failoverd has seen" if lost else ""
-        sentence = f"whatever only {memory.primary} has is given up{known}"
-        return WalLoss(lost, False, sentence)
-    unseen_s = _unobserved_writing_s(memory, proof, terms)
-    if unseen_s is None:
-        lost = max(0, memory.primary_lsn - position)
-        least = f"at least {size(lost)} of WAL are lost" if lost else NOT_KNOWN
-        since = "failoverd has not seen the primary's WAL position since it started"
-        return WalLoss(lost, False, f"{least}: {since}")
-    by_dead_man = proof is not None and proof.kind is ProofKind.DEAD_MAN_EXPIRED
-    rate = memory.peak_wal_rate + (ASKS_BYTES_S if by_dead_man else 0.0)
-    lost = max(0, memory.primary_lsn - position + int(rate * unseen_s))
-    unseen = (
-        f", since the primary may have kept writing for {span(unseen_s)} after it was last seen"
-    )
-    detail = unseen if unseen_s >= 1 else ""
-    if proof is None and not lost:
-        return WalLoss(0, False, "no data loss is expected")
-    return WalLoss(lost, False, f"{unproven_loss_text(lost)}{detail}")
-
-
-def writes_until_loss(position: Lsn, memory: Memory, lost_bytes: int) -> Instant:
-    """Return when the estimated data loss will have grown to `lost_bytes`.
-
-    The estimate is for promoting a standby at `position` while the primary writes at its peak rate.
-    """
-    assert memory.primary_lsn is not None
-    assert memory.primary_lsn_at is not None
-    remaining_bytes = lost_bytes - (memory.primary_lsn - position)
-    return Instant(memory.primary_lsn_at + remaining_bytes / max(1.0, memory.peak_wal_rate))
-
-
-def _last_possible_write(memory: Memory, seen_at: Instant, proof: FenceProof | None) -> Instant:
-    """Return the latest time at which the old primary may have written.
-
-    A primary that we cannot reach may still be serving applications. It is therefore assumed to
-    keep writing until there is proof that it has stopped.
-    """
-    doubt = memory.doubt
-    if proof is not None and proof.off_since is not None:
-        return max(seen_at, proof.off_since)
-    host_checked = proof is None or proof.kind is ProofKind.STOPPED
-    if doubt is not None and doubt.dead_at is not None and host_checked:
-        # Without a check on its host, the server could have been restarted since it was seen dead.
-        return doubt.dead_at
-    latest = seen_at if doubt is None else doubt.began_at
-    return latest if proof is None else max(latest, proof.proved_at)

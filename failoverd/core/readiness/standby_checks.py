@@ -14,7 +14,7 @@ from failoverd.core.diagnosis.standby_condition import (
 from failoverd.core.diagnosis.stranded import why_slot_is_gone, why_wal_is_gone
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, ServerFacts, slot_name
 from failoverd.core.facts.sync_guarantee import parse_setting
-from failoverd.core.failover.election import wal_loss
+from failoverd.core.failover.loss_estimate import wal_loss
 from failoverd.core.readiness.fixes import RELOAD, Fix, alter_system, as_postgres, here, psql
 from failoverd.core.readiness.rehearsal_checks import would_hang_without
 from failoverd.core.readiness.survey import (

@@ -17,10 +17,9 @@ from failoverd.core.commands.operator_commands import (
     loss_by_confirming,
     loss_by_order,
     responding_in,
-    size_to_accept,
-    with_reading_time,
 )
 from failoverd.core.commands.rebuild import missing_data_text
+from failoverd.core.commands.suggested_loss import size_to_accept, with_reading_time
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, FailsOver
 from failoverd.core.diagnosis.starting_standby import start_obstacle
 from failoverd.core.diagnosis.stranded import has_unknown_upstream, is_stalled

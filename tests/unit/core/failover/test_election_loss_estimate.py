@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import Lsn, ProofKind
-from failoverd.core.failover.election import wal_loss
+from failoverd.core.failover.loss_estimate import wal_loss
 from failoverd.core.state.effects import Confirm, Promote, Redirect, Salvage
 from failoverd.core.state.results import NotConfigured, Promoted
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Watching
