@@ -287,6 +287,8 @@ class CommandLog:
 
     done: list[CommandRun] = field(default_factory=list)
     tried: list[RungTried] = field(default_factory=list)
+    answered: set[tuple[NodeName, str]] = field(default_factory=set)
+    """The operations of the host program that ended with an exit status, each with its node."""
 
     def add(self, answer: HostAnswer) -> HostAnswer:
         self.done.append(answer.run)
@@ -373,7 +375,10 @@ class Attempt:
 
     async def ask(self, verb: str, timeout_s: float, **extra: str) -> HostAnswer:
         """Run a read-only operation of the host program, and add it to the command log."""
-        return self.runs.add(await self.call(verb, extra, timeout_s))
+        answer = await self.call(verb, extra, timeout_s)
+        if answer.exit_status is not None:
+            self.runs.answered.add((self.name, verb))
+        return self.runs.add(answer)
 
     async def status(self, limit_s: float = LOOK_LIMIT_S) -> tuple[HostAnswer, HostFacts | None]:
         """Probe the host. Return its reply and the parsed facts, or None if there are none."""

@@ -176,10 +176,7 @@ async def _wait_for_expiry(expiry: Instant, effect: Fence, attempt: Attempt) -> 
     Raises NoProof if a silent host responds in the meantime, because `stop` is then better.
     """
     context = attempt.context
-    had_answered = any(
-        run.node == attempt.name and run.command.startswith("stop ") and run.exit_status is not None
-        for run in attempt.runs.done
-    )
+    had_answered = (attempt.name, "stop") in attempt.runs.answered
     unlogged = replace(attempt, runs=CommandLog())
 
     async def probe_server() -> None:

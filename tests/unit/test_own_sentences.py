@@ -30,7 +30,6 @@ EXCEPTIONS = {
     # An article is capitalized, unlike a node's name.
     "observability/incident_timeline.py": ("the ",),
     # These are commands, pg_hba.conf rules and the output of other programs.
-    "effects/dead_man_proof.py": ("stop ",),
     "setup/installed.py": ("host ",),
     "setup/keeper.py": ("free ",),
     "setup/replacement.py": ("host replication,",),

@@ -63,7 +63,7 @@ class ScriptedAttempt(Attempt):
         return SqlAnswer(look(Outcome.OK if row else Outcome.TIMED_OUT, virtual_now()), row or {})
 
     async def call(self, verb, extra, timeout_s, data=None):
-        run = CommandRun(self.name, verb, "", 0.0, 0)
+        run = CommandRun(self.name, "the logged command has no fixed wording", "", 0.0, 0)
         if verb == "dead_man_marker":
             assert (self.name, extra["arming"]) == (PG2, "m1")
             return HostAnswer(Outcome.OK, 0, {k: (v,) for k, v in self.world.view.items()}, run)
@@ -72,15 +72,24 @@ class ScriptedAttempt(Attempt):
         return HostAnswer(Outcome.TIMED_OUT, None, {}, run)
 
 
-def prove(arming, renewals=RENEWED, frozen_at=(), effect=FENCE, **answers):
-    """Run the fencing method, and return how many seconds it took."""
+def prove(arming, renewals=RENEWED, frozen_at=(), effect=FENCE, asked=(), **answers):
+    """Run the fencing method, and return how many seconds it took.
+
+    `asked` lists the earlier host calls of the same attempt, each as a node and an operation.
+    """
     world, machine = World(**answers), watching().machine
     context = EffectContext(
         dict.fromkeys((PG1, PG2)), machine.memory, machine.view, StepLimits(),
         virtual_now, virtual_now, 0.2, arming=arming, renewals=renewals, frozen_at=dict(frozen_at),
     )  # fmt: skip
     attempt = ScriptedAttempt(context, PG1, "no_proof", effect.epoch, world=world)
-    proof = run_in_virtual_time(dead_man_expired(effect, attempt))
+
+    async def fence():
+        for node, verb in asked:
+            await attempt.at(node).ask(verb, 1.0)
+        return await dead_man_expired(effect, attempt)
+
+    proof = run_in_virtual_time(fence())
     assert (proof.kind, proof.node) == (ProofKind.DEAD_MAN_EXPIRED, PG1)
     return pytest.approx(proof.proved_at - BEGAN, abs=0.11)
 
@@ -177,6 +186,18 @@ def test_wait_ends_if_the_primary_or_its_host_responds_again():
     with pytest.raises(Alive):
         prove(LEASE, primary_answers_from=3)
     assert "host is responding again" in failure(LEASE, host_answers_from=3)[1]
+
+
+def test_responding_host_does_not_end_the_wait_if_it_has_answered_the_stop():
+    assert prove(LEASE, asked=[(PG1, "stop")], host_answers_from=0) == prove(LEASE).expected
+
+
+@pytest.mark.parametrize(
+    ("call", "answers_from"), [((PG1, "stop"), 3), ((PG1, "status"), 0), ((PG2, "stop"), 0)]
+)
+def test_responding_host_ends_the_wait_unless_it_has_answered_the_stop(call, answers_from):
+    _, why = failure(LEASE, asked=[call], host_answers_from=answers_from)
+    assert "host is responding again" in why
 
 
 def test_primary_that_outlives_its_lease_is_not_fenced():
