@@ -114,13 +114,18 @@ class Losses:
             commits = [c for c in self.world.acknowledged if c.number in acknowledged]
             acknowledged = [commit.number for commit in commits if commit.synchronous]
             is_limited = is_limited and bool(acknowledged)
-        if loss.lost_bytes > d.policy.max_data_loss_bytes and is_limited:
+        # A commit that opted out of synchronous replication must be reported, as checked above,
+        # but does not count toward the limit. Nor do the commits that were still waiting beside it.
+        opted_out = {c.number for c in self.world.acknowledged if c.is_local and c.setting}
+        covered = [number for number in acknowledged if number not in opted_out]
+        limited_bytes = loss.lost_bytes if covered == acknowledged else len(covered) * RECORD_BYTES
+        if limited_bytes > d.policy.max_data_loss_bytes and is_limited:
             self.fail(f"{candidate}: {loss.sentence}; that is more than max_data_loss")
         well = incident is not None and incident.diagnosis in WELL and not accepted
         if acknowledged and well and before.state.proof.kind is ProofKind.STOPPED:
             self.fail(f"{candidate}: it was well, and was given up at the loss of {acknowledged}")
-        if acknowledged and d.policy.max_data_loss_bytes == 0 and not accepted:
-            self.fail(f"{candidate}: commits are lost, and max_data_loss is 0: {acknowledged}")
+        if covered and d.policy.max_data_loss_bytes == 0 and not accepted:
+            self.fail(f"{candidate}: commits are lost, and max_data_loss is 0: {covered}")
 
     def _check_salvaged(self, d: Daemon, m: Machine, lost_bytes: int) -> None:
         """Check that no WAL is lost that the old primary's host could have supplied (rule 26)."""
