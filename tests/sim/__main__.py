@@ -1,7 +1,7 @@
 """`python -m tests.sim SEED [COUNT]` runs seeds. A single seed prints its timeline.
 
-A failing seed is first shrunk to its fewest faults. The digest in the summary covers all timelines,
-so it shows whether a change to the simulator altered any run.
+A failing seed is first shrunk to its fewest faults, unless `--whole` is given. The digest in the
+summary covers all timelines, so it shows whether a change to the simulator altered any run.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ import sys
 from collections import Counter
 from time import perf_counter
 
-from tests.sim.model.plan import plan_of
 from tests.sim.simulation import run, run_plan
 from tests.sim.timeline import format_run, shrink
 from tests.sim.unfrozen_dataclasses import unfreeze_dataclasses
 
 
 def main() -> int:
-    first, count = int(sys.argv[1]), int(sys.argv[2]) if len(sys.argv) > 2 else 1
+    numbers = [int(word) for word in sys.argv[1:] if word != "--whole"]
+    first, count = numbers[0], numbers[1] if len(numbers) > 1 else 1
     unfreeze_dataclasses()
     began = perf_counter()
     failovers, turns, seconds = 0, 0, 0.0
@@ -36,11 +36,10 @@ def main() -> int:
             broken[outcome.broken] += 1
             if len(broken) <= 12:
                 print(f"seed {seed}: {outcome.broken}", flush=True)  # noqa: T201
-            if count == 1:
-                small = shrink(plan_of(seed))
-                print(format_run(run_plan(small), small))  # noqa: T201
-    if count == 1 and not broken:
-        print(format_run(run(first), plan_of(first)))  # noqa: T201
+        if count == 1:
+            if outcome.broken and "--whole" not in sys.argv:
+                outcome = run_plan(shrink(outcome.plan))
+            print(format_run(outcome, outcome.plan))  # noqa: T201
     took = perf_counter() - began
     print(  # noqa: T201
         f"{count} runs, {failovers} failovers, {turns} turns, {seconds:.0f} virtual seconds,"

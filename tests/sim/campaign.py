@@ -1,6 +1,7 @@
 """Run many simulations in parallel and summarize them (`make sim` and `make sim-long`).
 
-A run that violates an invariant is shrunk, and its timeline is printed.
+A run that violates an invariant is shrunk, and its timeline is printed. With `--groups`, the
+violations are only listed by kind.
 """
 
 from __future__ import annotations
@@ -14,15 +15,16 @@ from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
 from dataclasses import dataclass, field
+from itertools import chain
 from time import perf_counter
 
 from tests.explore.explorer import explore
 from tests.explore.rules import invariants
 from tests.explore.scenarios import SCENARIOS
-from tests.sim.model.plan import KEEPER_SEEDS, RECOVERY_SEEDS, SITE_SEEDS, plan_of
+from tests.sim.model.plan import KEEPER_SEEDS, RECOVERY_SEEDS, SITE_SEEDS, Plan
 from tests.sim.scenarios.catalog import scenarios
-from tests.sim.simulation import run_plan
-from tests.sim.timeline import format_run, shrink
+from tests.sim.simulation import Outcome, run_plan, runs_of
+from tests.sim.timeline import format_run, kind_of, shrink
 from tests.sim.unfrozen_dataclasses import unfreeze_dataclasses
 
 SMALLEST = "a failover by command from a primary with a dead-man"
@@ -67,15 +69,19 @@ class Figures:
         )
 
 
+def outcomes_of(name: str, plans: dict[str, Plan]) -> list[Outcome]:
+    return [run_plan(plans[name])] if name in plans else runs_of(int(name))
+
+
 def run_batch(names: list[str]) -> Figures:
     """Run the named scenarios or seeds and return their totals."""
     totals, plans = Figures(), dict(scenarios()) if not names[0].isdigit() else {}
     for name in names:
-        plan = plans[name] if name in plans else plan_of(int(name))
-        outcome = run_plan(plan)
-        broken = {name: outcome.broken} if outcome.broken else {}
-        totals.add(Figures(1, outcome.failovers, outcome.turns, outcome.seconds,
-                          outcome.states, outcome.faults, broken))  # fmt: skip
+        totals.runs += 1
+        for outcome in outcomes_of(name, plans):
+            broken = {name: outcome.broken} if outcome.broken else {}
+            totals.add(Figures(0, outcome.failovers, outcome.turns, outcome.seconds,
+                              outcome.states, outcome.faults, broken))  # fmt: skip
     return totals
 
 
@@ -101,9 +107,19 @@ def explore_scenario(name: str) -> str:
 def stories(broken: Iterable[str], most: int = 3) -> Iterator[str]:
     plans = dict(scenarios())
     for name in list(broken)[:most]:
-        small = shrink(plans[name] if name in plans else plan_of(int(name)))
+        small = shrink(outcomes_of(name, plans)[-1].plan)
         yield f"\n{name}, with the fewest faults that still break it:"
         yield format_run(run_plan(small), small)
+
+
+def groups(broken: dict[str, str], most: int = 8) -> Iterator[str]:
+    """Describe each kind of violation with its first runs, the most frequent kind first."""
+    by_kind: dict[str, list[str]] = {}
+    for name, what in broken.items():
+        by_kind.setdefault(kind_of(what), []).append(name)
+    for kind, names in sorted(by_kind.items(), key=lambda group: -len(group[1])):
+        yield f"\n{len(names)} x {kind}\n    {', '.join(names[:most])}"
+        yield f"    {names[0]}: {broken[names[0]].split(' -- ')[-1][:400]}"
 
 
 def run(names: list[str], workers: int, worlds: list[str], seconds: float) -> Figures:
@@ -146,6 +162,7 @@ def main() -> int:
     parser.add_argument("--explore", action="store_true", help="also explore one small scenario")
     parser.add_argument("--workers", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--seconds", type=float, default=1e9, help="start no run after this long")
+    parser.add_argument("--groups", action="store_true", help="list violations by kind, unshrunk")
     options = parser.parse_args()
     numbers = range(options.first, options.first + options.seeds // 2)
     seeds = [str(seed) for number in numbers for seed in seeds_of(number)]
@@ -160,10 +177,11 @@ def main() -> int:
     print(f"{figures.line}; {took:.0f} s")  # noqa: T201
     if omitted := len(named) + len(seeds) - figures.runs:
         print(f"{omitted} runs did not fit into {options.seconds:g} s.")  # noqa: T201
-    for name, what in figures.broken.items():
-        print(f"{name}: {what}")  # noqa: T201
-    for story in stories(figures.broken):
-        print(story)  # noqa: T201
+    listed = (f"{name}: {what}" for name, what in figures.broken.items())
+    for line in (
+        groups(figures.broken) if options.groups else chain(listed, stories(figures.broken))
+    ):
+        print(line)  # noqa: T201
     return 1 if figures.broken else 0
 
 

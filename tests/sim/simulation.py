@@ -1,7 +1,11 @@
-"""One simulated run: build a cluster, inject faults, end them, and check the outcome."""
+"""One simulated run: build a cluster, inject faults, end them, and check the outcome.
+
+A seed is run twice. The first run repairs its faults. The second also loses hosts for good.
+"""
 
 from __future__ import annotations
 
+import os
 import random
 from collections import Counter
 from dataclasses import dataclass, field, replace
@@ -10,6 +14,10 @@ from failoverd.core.facts.cluster import NodeName
 from failoverd.core.reconcile.logical_slots import AWAY_LIMIT_S
 from failoverd.core.state.states import name_of
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone
+from tests.sim.ending.excuses import Excuses
+from tests.sim.ending.host_loss import lose_host, with_host_losses
+from tests.sim.ending.oracle import Oracle
+from tests.sim.ending.ways_out import WaysOut
 from tests.sim.faults.catalog import Stage, inject, inject_at_step, over_at
 from tests.sim.invariants.effects import EffectChecks
 from tests.sim.invariants.invariants import Invariants
@@ -21,7 +29,7 @@ from tests.sim.model.fence_agents import AGENT_TIMEOUT_S
 from tests.sim.model.keeper import Keeper
 from tests.sim.model.kernel import Kernel
 from tests.sim.model.logical_slots import LogicalSlots
-from tests.sim.model.plan import INSTALLATIONS, Plan, plan_of
+from tests.sim.model.plan import INSTALLATIONS, HostLoss, Plan, plan_of
 from tests.sim.model.postgres import FOREIGN_SYSTEM, Host, Server
 from tests.sim.model.repairs import end_all_faults, rebuilds
 from tests.sim.model.store import Store
@@ -32,7 +40,7 @@ from tests.sim.model.world import World
 
 @dataclass(slots=True)
 class Outcome:
-    seed: int
+    plan: Plan
     broken: str = ""
     story: list[tuple[float, str, str]] = field(default_factory=list[tuple[float, str, str]])
     failovers: int = 0
@@ -41,6 +49,7 @@ class Outcome:
     faults: Counter[str] = field(default_factory=Counter[str])
     states: set[str] = field(default_factory=set[str])
     ends: str = ""
+    event_times: list[float] = field(default_factory=list[float])
 
 
 class Simulation:
@@ -75,12 +84,16 @@ class Simulation:
         for n in range(plan.daemons):
             self.kernel.at(0.3 * n, self._begin_daemon, n)
         self.stage = stage = Stage(self.world, self.daemons)
-        self.over = over_at(plan.faults, plan.trouble_ends)
+        self.oracle = Oracle(self.world, self.daemons, self.invariants)
+        self.over = plan.trouble_ends if plan.losses else over_at(plan.faults, plan.trouble_ends)
+        self.last_trouble = max((self.over, *(loss.at for loss in plan.losses)))
+        for loss in plan.losses:
+            self.kernel.at(loss.at, self._lose, loss)
         for fault in plan.faults:
             self.kernel.at(
                 fault.at, inject_at_step if fault.step else inject, stage, fault, self.over
             )
-        end = self.over + BOUND_S
+        end = self.last_trouble + BOUND_S
         self.kernel.spawn(writes(self.world, "app default", plan.rate_s, end))
         self.kernel.spawn(writes(self.world, "app local", plan.rate_s * 2.5, end))
         for target in self.world.targets.values():
@@ -130,6 +143,9 @@ class Simulation:
             policy = replace(policy, nodes=dict([*policy.nodes.items()][:-1]))
         self.daemons.append(Daemon(name, self.world, policy, self._checked, self.world.store))
 
+    def _lose(self, loss: HostLoss) -> None:
+        lose_host(self.world, loss.node or self.oracle.last_primary.name)
+
     def _check_serving(self) -> None:
         server = self.world.servers()[0]
         if not server.serving(self.world.now) or server.recovery:
@@ -162,6 +178,20 @@ class Simulation:
             if d.alive:
                 d.loop.close()
 
+    def _wait_until_settled(self, rest: Liveness, ending: WaysOut | Excuses) -> bool:
+        """Return whether the cluster settles without an operator."""
+        self.kernel.run_until(self.last_trouble + 3.0)
+        while self.kernel.now < self.last_trouble + BOUND_S:
+            self.kernel.run_until(self.kernel.now + 1.0)
+            needs_operator = ending.watch()
+            has_writer = not self.plan.losses or self.oracle.writer() is not None
+            if rest.settled and has_writer and not self._is_restarting_nodes:
+                return True
+            # Without losses the operator waits, to show that a block holds for all of that time.
+            if needs_operator and self.plan.losses:
+                break
+        return False
+
     def run(self) -> Outcome:
         rest = Liveness(
             self.world,
@@ -170,16 +200,15 @@ class Simulation:
             self.invariants.fail,
             self.plan.unattended,
         )
-        outcome = Outcome(self.plan.seed, faults=Counter(f.kind for f in self.plan.faults))
+        is_proof = os.environ.get("WAYS_OUT") == "1"
+        ending = WaysOut(rest, self.oracle) if is_proof else Excuses(rest)
+        outcome = Outcome(self.plan, faults=Counter(f.kind for f in self.plan.faults))
         try:
-            self.kernel.run_until(self.over + 3.0)
-            while self.kernel.now < self.over + BOUND_S:
-                self.kernel.run_until(self.kernel.now + 1.0)
-                if rest.settled and not self._is_restarting_nodes:
-                    break
-            else:
-                rest.check_outcome()
+            has_settled = self._wait_until_settled(rest, ending)
+            # A scenario states what the daemon does by itself, before any operator acts.
             wanted, found = self.plan.failovers, self.invariants.failovers
+            if not has_settled:
+                ending.finish()
             if wanted is not None and wanted != found:
                 self.invariants.fail(f"{found} failovers, and {wanted} must be")
             first = self.world.servers()[0]
@@ -199,6 +228,7 @@ class Simulation:
         except Exception as bug:  # noqa: BLE001  # any exception would crash the daemon
             outcome.broken = f"{type(bug).__name__}: {bug}"
         self.close()
+        outcome.event_times = ending.event_times()
         outcome.story = self.world.story
         outcome.failovers = self.invariants.failovers
         outcome.seconds = self.kernel.now
@@ -208,8 +238,16 @@ class Simulation:
         return outcome
 
 
+def runs_of(seed: int) -> list[Outcome]:
+    """Run the seed's plan. Unless that breaks a rule, run it again with hosts lost for good."""
+    repaired = run_plan(plan_of(seed))
+    if repaired.broken or not repaired.event_times:
+        return [repaired]
+    return [repaired, run_plan(with_host_losses(repaired.plan, repaired.event_times))]
+
+
 def run(seed: int) -> Outcome:
-    return Simulation(plan_of(seed)).run()
+    return runs_of(seed)[-1]
 
 
 def run_plan(plan: Plan) -> Outcome:

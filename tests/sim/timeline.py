@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 from dataclasses import replace
 
 from tests.sim.faults.catalog import shorter
@@ -31,14 +32,20 @@ def _rule(broken: str) -> str:
     return " ".join(w for w in broken.split() if w.isalpha())[:60]
 
 
+def kind_of(broken: str) -> str:
+    """Return what the violations of one kind have in common."""
+    kind = re.sub(r"\bpg\d\b", "NODE", broken.split(" -- ", maxsplit=1)[0])
+    return re.sub(r"\[.*?\]|\b[\d./A-F]*\d[\d./A-F]*\b|(?<=\bd)\d", "N", kind)[:140]
+
+
 def format_run(outcome: Outcome, plan: Plan) -> str:
     """Format a run as its plan followed by one line for each event."""
     cluster = ", ".join(
         f"{f.name}={getattr(plan, f.name)}"
         for f in dataclasses.fields(plan)
-        if f.name not in ("faults", "policy", "seed")
+        if f.name not in ("faults", "policy", "seed", "losses")
     )
     lines = [f"seed {plan.seed}: {outcome.broken or 'nothing was broken'}", cluster]
-    lines += [f"  {fault}" for fault in plan.faults]
+    lines += [f"  {fault}" for fault in (*plan.faults, *plan.losses)]
     lines += [f"{at:8.3f}  {who:<10} {what}" for at, who, what in outcome.story]
     return "\n".join(lines)

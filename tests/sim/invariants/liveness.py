@@ -1,19 +1,16 @@
-"""Checks that a run ends with one confirmed primary, or is blocked for a true reason.
-
-This separates a block that only an operator can end from a daemon that is stuck.
-"""
+"""Says whether a cluster has settled on one confirmed primary, with nothing left undone."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from failoverd.core.facts.cluster import Epoch, GateState, NodeName
+from failoverd.core.facts.cluster import Epoch, NodeName
 from failoverd.core.leadership import frozen_slot
 from failoverd.core.policy import Mode
 from failoverd.core.state.jobs import TO_FOLLOW, Job
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.states import Blocked, BlockReason, Suspect, Watching, name_of
+from failoverd.core.state.states import Blocked, Watching, name_of
 from tests.sim.invariants.receivers import unprotected
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.postgres import Host
@@ -32,6 +29,13 @@ class Liveness:
     fail: Callable[[str], None]
     unattended: bool = False
     """Whether the run must end unblocked, and with every standby on a live host streaming."""
+    retired: set[str] = field(default_factory=set[str])
+    """The daemons that the operator has stopped for good."""
+
+    def retire(self, d: Daemon) -> None:
+        d.die()
+        self.retired.add(d.name)
+        self.forgot.add(d.name)
 
     @property
     def settled(self) -> bool:
@@ -44,7 +48,7 @@ class Liveness:
 
     def unsettled(self, d: Daemon) -> str | None:
         """Return why this daemon has not settled on one confirmed primary, or None if it has."""
-        if not d.alive and self.world.store is not None:
+        if not d.alive and (self.world.store is not None or d.name in self.retired):
             return None
         m = d.machine
         if not isinstance(m.state, Watching):
@@ -111,80 +115,3 @@ class Liveness:
         marker = server.marker if server.standby_signal else None
         later = marker is not None and marker[0] > d.machine.epoch and marker[1] != d.owner
         return later and not server.processes and self._kept_by_other(d, host)
-
-    def check_outcome(self) -> None:
-        waits = self.nobody_leads()
-        if waits is not None:
-            self.fail(f"after {BOUND_S:.0f} s without trouble: {waits}")
-        for d in self.daemons:
-            why = self.unsettled(d)
-            if why is not None and (
-                self.unattended or not (self._is_lost(d) or self._true_reason(d))
-            ):
-                self.fail(f"after {BOUND_S:.0f} s without trouble: {why}")
-
-    def _is_lost(self, d: Daemon) -> bool:
-        """Return whether the host of the primary or of its successor is permanently lost.
-
-        Only the unattended scenarios require a failover in that case, and they state so themselves.
-        """
-        is_restored = d.machine.memory.primary in self.world.restored_in_life
-        if is_restored and isinstance(d.machine.state, Blocked):
-            return True  # Its disk is lost, and the image is not started without an operator.
-        needed = {d.machine.memory.primary, *d.machine.promotion_requested}
-        return any(host.lost for name, host in self.world.hosts.items() if name in needed)
-
-    def _true_reason(self, d: Daemon) -> bool:
-        """Return whether the daemon waits for an operator for a reason that is true."""
-        m, world = d.machine, self.world
-        if isinstance(m.state, Watching) and not world.lied and not self._turned_on_again():
-            return False
-        if world.hands or world.lied or any(s.powered_off for s in world.servers()):
-            return True
-        if d.policy.mode is not Mode.AUTOMATIC:
-            return True
-        primary = m.memory.primary
-        if primary is None and not any(s.may_commit() for s in world.servers()):
-            return True  # it never knew the primary, so it must wait (rule 15)
-        if len(self.daemons) > 1 and world.store is None:
-            # Independent daemons may block each other until an operator steps in.
-            return isinstance(m.state, Blocked | Suspect)
-        if primary is not None and not self._calibrated(d, primary):
-            return True  # an uncalibrated host probe cannot prove a crash
-        if primary is not None and self._is_guarded_by_oldest_switch(primary):
-            return True  # after a reboot, that host program cannot say who laid the guard
-        if not isinstance(m.state, Blocked):
-            return False
-        match m.state.reason:
-            case BlockReason.COOLDOWN:
-                return d.policy.cooldown_s > BOUND_S
-            case BlockReason.TOO_MANY_FAILOVERS | BlockReason.NEVER_SEEN_HEALTHY:
-                return True
-            case BlockReason.NO_CANDIDATE | BlockReason.LOSS_TOO_LARGE:
-                return True
-            case BlockReason.UNCONFIRMED:  # promoted, and dead before it was confirmed
-                return not any(world.server(n).processes for n in m.promotion_requested)
-            case BlockReason.PROMOTION_PENDING:
-                # The node was promoted and died before that was seen. It may have acknowledged
-                # commits, so no other node may be promoted, and an operator must start it.
-                return any(self._promoted_and_down(m, n) for n in m.promotion_requested)
-            case _:
-                return False
-
-    def _is_guarded_by_oldest_switch(self, name: NodeName) -> bool:
-        host = self.world.hosts[name]
-        marker = host.server.marker if host.server.standby_signal else None
-        has_forgotten = host.gate is GateState.UNSUPPORTED and host.older_switch is None
-        return has_forgotten and marker is not None and marker[1] == "dead_man"
-
-    def _promoted_and_down(self, m: Machine, name: NodeName) -> bool:
-        server = self.world.server(name)
-        later = server.timeline > m.memory.timeline
-        return later and not server.standby_signal and not server.processes
-
-    def _turned_on_again(self) -> bool:
-        return any(s.powered_off and s.processes for s in self.world.servers())
-
-    def _calibrated(self, d: Daemon, name: NodeName) -> bool:
-        known, host = d.machine.memory.calibrations.get(name), self.world.hosts[name]
-        return known is not None and known.boot_id == f"{name}-{host.boot}"

@@ -21,6 +21,7 @@ from failoverd.daemon.journaled_machine import (
     StepDone,
 )
 from failoverd.journal.codec import dumps, loads
+from failoverd.observability.ongoing_problems import Ongoing
 from tests.sim.model.effect_runner import Effects
 from tests.sim.model.event_loop import VirtualLoop
 from tests.sim.model.kernel import Owner, Process, Steps
@@ -40,6 +41,7 @@ class Life:
         self.owner = Owner()
         self.effects = Effects(d, self.owner)
         self.course = JournaledMachine("main", machine, self.effects.known)
+        self.ongoing = Ongoing()
         self.queue: deque[Event] = deque()
         self.consuming = False
         self.stopping = False
@@ -273,6 +275,7 @@ class Daemon:
                 case tuple() as records:
                     written = yield from self._written(records[-1].machine)
                 case StepDone():
+                    life.ongoing.stepped(due.event, due.after, self.now())
                     self._check(self, due)
                 case EffectsToStart():
                     self._check(self, due)

@@ -35,6 +35,18 @@ NAMES = tuple(NodeName(name) for name in ("pg1", "pg2", "pg3"))
 
 
 @dataclass(frozen=True, slots=True)
+class HostLoss:
+    """The loss of a host with its disk, for the rest of the run."""
+
+    at: float
+    node: NodeName | None = None
+    """The node, or None for the one that was the last to become the primary by then."""
+
+    def __str__(self) -> str:
+        return f"{self.at:.2f} s: {self.node or 'the primary'} is lost for good"
+
+
+@dataclass(frozen=True, slots=True)
 class Plan:
     """Everything about a run that is decided before it starts."""
 
@@ -82,6 +94,7 @@ class Plan:
     """The longest time that a commit may wait for a receiver."""
     logical_version: int = 0
     """The PostgreSQL version if the primary has a logical slot, or 0 if it has none."""
+    losses: tuple[HostLoss, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

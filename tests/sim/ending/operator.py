@@ -1,0 +1,105 @@
+"""An operator who reads only the status document, and does exactly what it says."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.reporting.next_steps import Action
+from failoverd.core.state.events import OperatorVouches
+from failoverd.observability.documents import NextStepStatus, Status
+from tests.sim.ending.terminal import BY, leader, read_status, type_command
+from tests.sim.faults.operators import vouched_for
+from tests.sim.model.daemon import Daemon
+from tests.sim.model.postgres import Host
+from tests.sim.model.world import World
+
+
+def describe(step: NextStepStatus) -> str:
+    action = " ".join(filter(None, (step["action"], step["node"])))
+    command = step["command"] and f" `{step['command']}`"
+    place = f" on {step['run_on']}" if step["run_on"] else ""
+    risk = step["risk"] and f" Risk: {step['risk']}"
+    return f"[{action}] {step['summary']}{command}{place}{risk}"
+
+
+@dataclass(slots=True)
+class Operator:
+    world: World
+    daemons: list[Daemon]
+    _last_read: list[str] = field(default_factory=list[str])
+
+    def read(self) -> Status | None:
+        """Return the leader's status, and add it to the story if its advice has changed."""
+        d = leader(self.daemons)
+        if d is None:
+            return None
+        status = read_status(d)
+        steps = status["next_steps"]
+        lines = [f"obstacle: {status['obstacle'] or 'none'}"]
+        lines += [f"  {number}. {describe(step)}" for number, step in enumerate(steps, 1)]
+        if lines != self._last_read:
+            self._last_read = lines
+            for line in (f"reads {d.name}: {status['headline'][0]}", *lines):
+                self.world.log(BY, line)
+        return status
+
+    def do(self, step: NextStepStatus) -> str | None:
+        """Carry out a step. Return why that is impossible, or None if it is done."""
+        self.world.log(BY, f"does {describe(step)}")
+        hosts, action = self.world.hosts, Action(step["action"])
+        if step["run_on"] and not hosts[NodeName(step["run_on"])].up:
+            return f"{step['run_on']}, where it is to run, is down"
+        if action is Action.COMMAND:
+            return self._type(step["command"])
+        if not step["node"]:
+            return "it names no node, and nothing is wrong with failoverd's host"
+        host = hosts[NodeName(step["node"])]
+        if action is Action.KEEP_OFF:
+            host.lost = True
+            self.world.power_off(host)
+            return None
+        if host.lost:
+            return f"{host.name} is lost for good"
+        by_action: dict[Action, Callable[[Host], str | None]] = {
+            Action.START_SERVER: lambda host: self.world.start_service(host, by=BY),
+            Action.PROMOTE: self._promote,
+            Action.BRING_BACK: self.world.power_on,
+            Action.REPAIR_ACCESS: lambda host: f"nothing is wrong with the access to {host.name}",
+            Action.REPAIR_SERVER: lambda host: self._repair(host, step["command"]),
+        }
+        return by_action[action](host)
+
+    def _type(self, line: str) -> str | None:
+        d = leader(self.daemons)
+        answer = "no daemon answers" if d is None else type_command(d, line)
+        if isinstance(answer, str):
+            return answer
+        if isinstance(answer, OperatorVouches) and d is not None:
+            for node in d.policy.nodes_in(answer.site) if answer.site else (answer.node,):
+                # A server that still runs is not excused: the steps had to stop it first.
+                if not self.world.hosts[node].server.processes:
+                    vouched_for(self.world.hosts[node])
+        return None
+
+    def _promote(self, host: Host) -> str | None:
+        if not host.server.lets_in(self.world.now) or not host.server.recovery:
+            return f"{host.name} is not a running standby"
+        self.world.ask_to_promote(host.server, BY, 0.1)
+        return None
+
+    def _repair(self, host: Host, command: str) -> str | None:
+        """Apply the change of a setting that the command makes."""
+        world, server = self.world, host.server
+        if not server.lets_in(world.now):
+            return f"{host.name} accepts no session"
+        if "synchronous_standby_names" in command:
+            server.sync, server.sync_since = None, world.now
+            world.happened("setting changed by hand", server)
+            world.release(server)
+        elif "primary_slot_name" in command:
+            server.slot = ""
+        else:
+            return "the simulator has no model of this repair"
+        return None

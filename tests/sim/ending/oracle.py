@@ -1,0 +1,158 @@
+"""Decides from the true world whether a way out exists, and whether it needs a human.
+
+It reads the configuration, and what operators have ordered, but never the daemon's diagnosis or its
+reason for blocking.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from failoverd.core.facts.cluster import GateState, NodeName
+from failoverd.core.policy import Mode, Policy
+from tests.sim.invariants.invariants import Invariants
+from tests.sim.invariants.liveness import BOUND_S
+from tests.sim.model.daemon import Daemon
+from tests.sim.model.postgres import Host, Server
+from tests.sim.model.world import World
+
+SMALL_LIMIT_BYTES = 1 << 20
+"""The applications can exceed a lower `max_data_loss` between two probes, but not a higher one."""
+WORKING_AGENTS = ("honest", "slow", "command")
+
+
+@dataclass(frozen=True, slots=True)
+class Oracle:
+    world: World
+    daemons: list[Daemon]
+    invariants: Invariants
+
+    @property
+    def policy(self) -> Policy:
+        return self.daemons[0].policy
+
+    @property
+    def last_primary(self) -> Host:
+        """The host whose server was the last to become a primary."""
+        return max(self.world.hosts.values(), key=lambda host: host.server.promoted_at)
+
+    def writer(self) -> Server | None:
+        """Return the server that acknowledges the commits of every application, if there is one."""
+        world = self.world
+        is_redirected = self.policy.mode is not Mode.OBSERVE
+        led_to = {target.leads_to for target in world.targets.values() if is_redirected}
+        for host in self._of_cluster():
+            server = host.server
+            sync = None if world.skips_wait(server) else server.sync
+            if world.can_commit(host) and world.held(server, sync, 0) and led_to <= {host.name}:
+                return server
+        return None
+
+    def survivors(self) -> list[Host]:
+        """Return the hosts whose server could serve. A way out exists if there is one."""
+        return [h for h in self._of_cluster() if not h.lost and not _is_half_overwritten(h)]
+
+    def _of_cluster(self) -> list[Host]:
+        system = self.world.servers()[0].system
+        return [host for host in self.world.hosts.values() if host.server.system == system]
+
+    def commits_at_stake(self) -> set[int]:
+        """Return the acknowledged commits that no step may lose without saying so."""
+        history = set(self.last_primary.server.wal) - self.world.erased
+        commits = (c for c in self.world.acknowledged if not (c.is_local and c.setting))
+        return {commit.number for commit in commits} & history
+
+    # Why a human is needed.
+
+    def overruled(self, d: Daemon) -> Iterator[str]:
+        """Yield how people or tools have taken the cluster out of the daemon's hands."""
+        world = self.world
+        if d.policy.mode is not Mode.AUTOMATIC:
+            yield f"the mode is {d.policy.mode}"
+        if d.machine.paused_by:
+            yield "failoverd is paused"
+        if (
+            world.hands
+            or world.restored_in_life
+            or any(s.is_from_snapshot for s in world.servers())
+        ):
+            yield "a server was changed by hand, or restored"
+        if self.is_fence_false():
+            yield "a fence did not hold"
+        if self.invariants.independent:
+            yield "two daemons act without etcd"
+
+    def is_fence_false(self) -> bool:
+        """Return whether an agent has lied, or a host that was to stay off is running."""
+        return self.world.lied or any(s.powered_off and s.processes for s in self.world.servers())
+
+    def reasons_for_a_human(self, d: Daemon) -> list[str]:
+        """Return why the writes cannot come back unattended. Without a reason, they must."""
+        primary = self.last_primary
+        reasons = list(self.overruled(d))
+        if primary.name not in self.invariants.of(d).saw_well:
+            reasons.append(f"{primary.name} was never seen healthy")
+        if self.world.can_commit(primary):
+            return [*reasons, *self._why_commits_wait(primary.server)]
+        return [*reasons, *self._why_no_failover(d, primary)]
+
+    def _why_commits_wait(self, primary: Server) -> Iterator[str]:
+        if self.world.held(primary, primary.sync, 0):
+            return
+        if self.policy.synchronous_strict or not self.policy.synchronous_managed:
+            yield "commits must wait for receivers that are missing"
+
+    def _why_no_failover(self, d: Daemon, primary: Host) -> Iterator[str]:
+        policy, history = self.policy, self.invariants.of(d)
+        is_cooling = history.confirmed_at is not None and policy.cooldown_s > BOUND_S
+        if is_cooling or history.automatic >= policy.max_per_day:
+            yield "a rate limit forbids another failover"
+        if not any(self._may_take_over(d, host, primary.server) for host in self.survivors()):
+            yield "no standby that may be promoted has survived"
+        # A request that got no answer may have been carried out, whatever the world knows.
+        if any(self.world.hosts[node].lost for node in d.machine.promotion_requested):
+            yield "a lost node was asked to promote"
+        if not primary.up and not self._can_be_fenced(primary):
+            yield f"no fence of {primary.name} can be proved"
+        if primary.lost or primary.wal_unreadable:
+            yield from self._why_loss_is_unbounded(primary.server)
+
+    def _may_take_over(self, d: Daemon, host: Host, primary: Server) -> bool:
+        policy, server = self.policy, host.server
+        is_near = policy.leaves_site or policy.site_of(host.name) == policy.site_of(primary.name)
+        is_allowed = not policy.nodes[host.name].never and is_near
+        return (
+            is_allowed
+            and host.name not in d.machine.memory.maintenance
+            and server is not primary
+            and server.postmaster
+            and server.recovery
+            and server.timeline == primary.timeline
+            and server.connections >= primary.connections
+        )
+
+    def _can_be_fenced(self, host: Host) -> bool:
+        """Return whether a fence agent or the dead-man switch can prove that the host is off."""
+        if host.agent in WORKING_AGENTS:
+            return True
+        lease = host.lease
+        if lease is None or host.gate is GateState.UNSUPPORTED:
+            return False
+        witnesses = (self.world.hosts[name] for name in lease.witnesses)
+        return all(witness.up and witness.server.postmaster for witness in witnesses)
+
+    def _why_loss_is_unbounded(self, primary: Server) -> Iterator[str]:
+        """Yield why a promotion without the primary's WAL may break a guarantee."""
+        if primary.sync is not None and self._may_be_only_copy(primary.sync.names):
+            yield "a lost receiver may have had the only copy of a synchronous commit"
+        if self.policy.max_data_loss_bytes < SMALL_LIMIT_BYTES:
+            yield "the loss may exceed max_data_loss"
+
+    def _may_be_only_copy(self, receivers: tuple[NodeName, ...]) -> bool:
+        return any(self.world.hosts[name].lost for name in receivers if name in self.world.hosts)
+
+
+def _is_half_overwritten(host: Host) -> bool:
+    rejoin = host.rejoin
+    return rejoin is not None and not rejoin.is_untouched and rejoin.phase != "started"

@@ -1,0 +1,111 @@
+"""Runs a `failoverd` command against a simulated daemon, through the real CLI and API parser."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import shlex
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import patch
+
+import click
+
+from failoverd.api.commands import COMMANDS
+from failoverd.cli.context import Context
+from failoverd.cli.main import cli
+from failoverd.core.commands.operator_commands import command_refusal
+from failoverd.core.state.events import Command
+from failoverd.observability.documents import Status
+from failoverd.observability.status_document import status_document
+from tests.sim.model.daemon import Daemon
+
+CLUSTER = "main"
+BY = "operator"
+WAITING_MODULES = ("failoverd.cli.operator_commands", "failoverd.cli.restore")
+"""The modules that wait before they send a command."""
+
+
+def leader(daemons: list[Daemon]) -> Daemon | None:
+    return next((d for d in daemons if d.alive), None)
+
+
+def read_status(d: Daemon) -> Status:
+    assert d.life is not None
+    return status_document(CLUSTER, d.machine, d.now(), d.policy, ongoing=d.life.ongoing)
+
+
+class Accepted(Exception):  # noqa: N818  # It is no error.
+    """Ends the CLI once the daemon has accepted its command, because the rest only prints."""
+
+    def __init__(self, command: Command) -> None:
+        self.command = command
+
+
+class SimulatedContext(Context):
+    """The CLI's connection, which leads to a simulated daemon instead of a socket."""
+
+    def __init__(self, d: Daemon, submit: Callable[[Command], str | None]) -> None:
+        super().__init__("/nonexistent/config.yaml", "/nonexistent/socket", CLUSTER)
+        self.cluster, self._simulated, self._submit = CLUSTER, d, submit
+
+    def poll(self) -> Status:
+        return read_status(self._simulated)
+
+    def ask(
+        self, method: str, where: str, body: dict[str, Any] | None = None, timeout_s: float = 10.0
+    ) -> tuple[int, Any]:
+        d, verb = self._simulated, where.rsplit("/", 1)[1]
+        if method == "GET":
+            return 200, {"clusters": [self.poll()]} if verb == "clusters" else self.poll()
+        if verb == "rehearsal":
+            order = COMMANDS["failover"](BY, body or {})
+            return 200, {"refused": command_refusal(d.machine, order, d.policy)}
+        command = COMMANDS[verb](BY, body or {})
+        if (refusal := self._submit(command)) is None:
+            raise Accepted(command)
+        return 409, {"ok": False, "message": refusal}
+
+
+def type_command(d: Daemon, line: str, *, dry_run: bool = False) -> Command | str:
+    """Return the command that the daemon accepted, or else the refusal.
+
+    The operator answers every question with yes, and replaces the placeholder of a reason. With
+    `dry_run`, the daemon only says whether it would accept the command, and no time passes.
+    """
+    _, name, *words = shlex.split(line, comments=True)
+    command = cli.commands.get(name)
+    if command is None:
+        return f"there is no command {name}"
+    words = ["I have checked" if word == "..." else word for word in words]
+    words += ["--yes"] if any(option.name == "yes" for option in command.params) else []
+    kernel, output, skipped_s = d.world.kernel, io.StringIO(), 0.0
+
+    def sleep(seconds: float) -> None:
+        nonlocal skipped_s
+        if dry_run:
+            skipped_s += 3600.0
+        else:
+            kernel.run_until(kernel.now + seconds)
+
+    def submit(order: Command) -> str | None:
+        return command_refusal(d.machine, order, d.policy) if dry_run else d.submit(order)
+
+    time = SimpleNamespace(monotonic=lambda: kernel.now + skipped_s, sleep=sleep)
+    clock = SimpleNamespace(now=d.now, wall=lambda: d.now().wall)
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(contextlib.redirect_stdout(io.StringIO()))
+        stack.enter_context(contextlib.redirect_stderr(output))
+        stack.enter_context(patch("failoverd.api.commands.clock", clock))
+        for module in WAITING_MODULES:
+            stack.enter_context(patch(f"{module}.time", time))
+        try:
+            command.main(words, name, obj=SimulatedContext(d, submit), standalone_mode=False)
+        except Accepted as accepted:
+            return accepted.command
+        except click.ClickException as error:
+            return error.format_message()
+        except SystemExit:
+            pass
+    return output.getvalue().strip() or "the command sent nothing to the daemon"

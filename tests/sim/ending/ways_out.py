@@ -1,0 +1,168 @@
+"""Ends a run by requiring that the writes come back: unattended, or by the steps in the status.
+
+Each verdict has the form "KIND, in STATE -- DETAILS", so that a campaign can group them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.reporting.next_steps import Action
+from failoverd.core.state.states import Watching
+from failoverd.observability.documents import NextStepStatus, Status
+from tests.sim.ending.operator import Operator, describe
+from tests.sim.ending.oracle import Oracle
+from tests.sim.ending.terminal import BY, leader, type_command
+from tests.sim.invariants.liveness import BOUND_S, Liveness
+
+PATIENCE_S = 12
+"""For how long the same steps must be offered before the operator takes them."""
+BETWEEN_STEPS_S = 3.0
+REFUSED_S = 4
+"""For how long the status may offer a first step that would be refused."""
+STEADY_S = 5
+"""For how long writes must work before they count as restored."""
+
+
+class WaysOut:
+    def __init__(self, liveness: Liveness, oracle: Oracle) -> None:
+        self.liveness, self.oracle, self.world = liveness, oracle, liveness.world
+        self.operator = Operator(self.world, liveness.daemons)
+        self.reasons: dict[str, None] = {}
+        """Why a human is needed, in the order in which the oracle found the reasons."""
+        self._status: Status | None = None
+        self._offered_s = self._refused_s = 0
+
+    def event_times(self) -> list[float]:
+        """Return the moments of this run near which a second run may lose hosts."""
+        return sorted({at for at, _, _ in self.world.story}) or [0.0]
+
+    def watch(self) -> bool:
+        """Check the status, once a second. Return whether it is time for the operator to act."""
+        d = leader(self.liveness.daemons)
+        if d is None or self.oracle.writer() is not None:
+            self._offered_s = self._refused_s = 0
+            self.reasons.clear()
+            return False
+        self.reasons.update(dict.fromkeys(self.oracle.reasons_for_a_human(d)))
+        before, self._status = self._steps, self.operator.read()
+        is_same = [(s["action"], s["node"]) for s in before] == [
+            (s["action"], s["node"]) for s in self._steps
+        ]
+        self._offered_s = self._offered_s + 1 if before and is_same else 0
+        refusal = self._refusal_of_first_step()
+        self._refused_s = self._refused_s + 1 if refusal else 0
+        if self._refused_s > REFUSED_S:
+            self._fail(f"the offered {_name(self._steps[0])} would be refused", refusal)
+        return bool(self.reasons) and self._offered_s >= PATIENCE_S
+
+    @property
+    def _steps(self) -> list[NextStepStatus]:
+        return [] if self._status is None else self._status["next_steps"]
+
+    def _refusal_of_first_step(self) -> str:
+        d, steps = leader(self.liveness.daemons), self._steps
+        if d is None or not steps or steps[0]["action"] != Action.COMMAND:
+            return ""
+        if d.machine.in_procedure and not self._is_blocked_now:
+            return ""  # The CLI waits for the end of the daemon's own attempt.
+        answer = type_command(d, steps[0]["command"], dry_run=True)
+        return answer if isinstance(answer, str) else ""
+
+    @property
+    def _is_blocked_now(self) -> bool:
+        block = self._status and self._status["blocked"]
+        return bool(block and not block["retrying"])
+
+    def finish(self) -> None:
+        """Judge a run that has not settled by itself."""
+        if (complaint := self.liveness.nobody_leads()) is not None:
+            self.liveness.fail(f"after {BOUND_S:.0f} s without trouble: {complaint}")
+        if self.liveness.unattended:
+            self._check_settled(is_strict=True)
+        if self.oracle.writer() is None:
+            self._stop_extra_daemons()
+        if self.oracle.writer() is None:
+            self._status = self.operator.read()
+            if not self.oracle.survivors():
+                self._check_names_lost_host()
+                return
+            self._take_the_way_out()
+            self._wait_for(lambda: self.liveness.settled)
+        self._check_settled(is_strict=False)
+
+    def _stop_extra_daemons(self) -> None:
+        """Stop all but one of the daemons that act without etcd, as the manual requires."""
+        if self.oracle.invariants.independent:
+            self.world.log(BY, "stops the second daemon for good")
+            self.liveness.retire(self.liveness.daemons[1])
+            self._offered_s = 0
+            self._wait_for(lambda: self.watch() or self.oracle.writer() is not None)
+
+    def _check_names_lost_host(self) -> None:
+        nodes = (s["node"] for s in self._steps if s["action"] == Action.BRING_BACK)
+        if not any(self.world.hosts[NodeName(node)].lost for node in nodes if node):
+            self._fail("no server could serve, and no step names a host to bring back")
+
+    def _take_the_way_out(self) -> None:
+        survivors = ", ".join(host.name for host in self.oracle.survivors())
+        self.world.log("oracle", f"{survivors} could serve; a human is needed: {self._why}")
+        if not self.reasons:
+            self._fail("no human was needed, and writes are still down")
+        if not (steps := self._steps):
+            self._fail("a way out exists, and no step is offered")
+        at_stake = self.oracle.commits_at_stake()
+        for step in steps:
+            obstacle = self.operator.do(step)
+            if obstacle is not None and self.oracle.writer() is None:
+                self._fail(f"the step {_name(step)} fails", f"{obstacle}; {describe(step)}")
+            self.world.kernel.run_until(self.world.now + BETWEEN_STEPS_S)
+        if not self._wait_for(lambda: self.oracle.writer() is not None, STEADY_S):
+            self._status = self.operator.read()
+            self._fail(f"writes are still down after {', '.join(map(_name, steps))}")
+        writer = self.oracle.writer()
+        assert writer is not None
+        self.world.log("oracle", f"{writer.name} accepts writes")
+        lost = sorted(at_stake.difference(writer.wal))
+        if lost and not any(step["risk"] for step in steps):
+            self._fail(
+                f"commits are lost by {', '.join(map(_name, steps))}, without a stated risk",
+                f"{writer.name} lacks {lost}",
+            )
+
+    def _wait_for(self, condition: Callable[[], bool], lasting_s: int = 1) -> bool:
+        held_s = 0
+        for _ in range(int(BOUND_S)):
+            self.world.kernel.run_until(self.world.now + 1.0)
+            held_s = held_s + 1 if condition() else 0
+            if held_s >= lasting_s:
+                return True
+        return False
+
+    def _check_settled(self, *, is_strict: bool) -> None:
+        """Check the rest of a cluster that accepts writes, as far as the daemon is in charge."""
+        for d in self.liveness.daemons:
+            why = self.liveness.unsettled(d)
+            if why is None:
+                continue
+            is_watching = isinstance(d.machine.state, Watching)
+            is_overruled = not is_watching and any(self.oracle.overruled(d))
+            if is_strict or not (is_overruled or self.oracle.is_fence_false()):
+                self.liveness.fail(f"after {BOUND_S:.0f} s without trouble: {why}")
+
+    @property
+    def _why(self) -> str:
+        return "; ".join(self.reasons) or "no"
+
+    def _fail(self, kind: str, details: str = "") -> None:
+        status = self._status
+        assert status is not None
+        block = status["blocked"]
+        state = f"{status['state']}/{block['reason'] if block else status['diagnosis']}"
+        details = details or status["obstacle"] or status["sentence"]
+        self.liveness.fail(f"{kind}, in {state} -- {details} (a human is needed: {self._why})")
+
+
+def _name(step: NextStepStatus) -> str:
+    return step["command"].split()[1] if step["action"] == Action.COMMAND else step["action"]
