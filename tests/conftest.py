@@ -2,6 +2,8 @@ import gc
 
 import pytest
 
+from tests.support.name_service import names  # noqa: F401 - a fixture
+
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection():

@@ -59,7 +59,7 @@ from failoverd.daemon.configuration_changes import (
     unfinished_jobs,
     why_not_removed,
 )
-from failoverd.daemon.connections import nodes_of, read_targets, redirect_targets
+from failoverd.daemon.connections import hosts_of, nodes_of, read_targets, redirect_targets
 from failoverd.daemon.dead_man_renewal import RenewalResult
 from failoverd.daemon.dry_run import check_warnings, dry_run_document
 from failoverd.daemon.end_to_end import ChangedResult
@@ -101,6 +101,7 @@ from failoverd.observability.rolling_restart import restart_plan_document
 from failoverd.observability.status_document import changes as changed_checks
 from failoverd.observability.status_document import readiness_document, status_document
 from failoverd.observability.verdict import Symptoms, symptoms
+from failoverd.resolver import RESOLVER
 from failoverd.survey.application import application_of
 from failoverd.survey.probes import daemon_host_readiness
 
@@ -137,6 +138,7 @@ class Clusters:
         self._notifications = Notifications(configuration.daemon.notify, journal.directory, metrics)
         self.live = EventStream(clock.wall())
         self._shared = SharedResources.of(configuration)
+        RESOLVER.remember(hosts_of(configuration.clusters.values()))
         self._coordination = LeadershipSetup(configuration.daemon, journal)
         self._last_renewal: dict[str, RenewalResult] = {}
         self._watched = WatchedClusters()
@@ -400,6 +402,7 @@ class Clusters:
         before, self._configuration = self._configuration, configuration
         self._file = ConfigurationFile(self._path, configuration)
         self._shared.watch(configuration)
+        RESOLVER.remember(hosts_of(configuration.clusters.values()))
         self._leaving |= {name: before.clusters[name] for name in diff.removed}
         for cluster in added:
             self._register(cluster)

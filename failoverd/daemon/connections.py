@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import math
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from failoverd import clock
 from failoverd.clock import monotonic
@@ -49,6 +49,20 @@ def nodes_of(
         NodeName(node): _node(NodeName(node), cluster, application_name, addresses, pool)
         for node in cluster.nodes
     }
+
+
+def hosts_of(clusters: Iterable[Cluster]) -> Iterator[str]:
+    """Yield the hosts that a failover must reach even if their names stop resolving."""
+    for cluster in clusters:
+        for node in cluster.nodes.values():
+            yield from filter(None, (node.host, node.replication_host))
+        for target in cluster.redirect:
+            if (proxy := target.haproxy or target.pgbouncer) and proxy.host:
+                yield proxy.host
+            if target.pgbouncer:
+                yield from target.pgbouncer.addresses.values()
+            if target.dns:
+                yield target.dns.server
 
 
 _APPLICATION_NAMES = {

@@ -14,6 +14,7 @@ from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.keeper import KeeperOrder
 from failoverd.effects.context import Node
 from failoverd.keeper.control import Order, Source
+from failoverd.resolver import RESOLVER
 from failoverd.survey.keeper_login import keeper_source
 
 
@@ -66,6 +67,7 @@ def _monitoring_login(node: Node, order: KeeperOrder) -> Source | None:
         address.host, address.port, address.user, password, order.system_identifier,
         order.timeline, address.sslmode, str(address.sslrootcert or ""),
         str(address.sslcert or ""), str(address.sslkey or ""), address.database,
+        " ".join(sorted(RESOLVER.last_known(address.host))),
     )  # fmt: skip
 
 

@@ -31,6 +31,8 @@ from failoverd.journal.schema import JournalError
 from failoverd.journal.store import Journal
 from failoverd.observability import log
 from failoverd.observability.metrics import Metrics
+from failoverd.resolver import RESOLVER
+from failoverd.transport.addresses import ResolvingLoop
 
 EX_CONFIG = 78
 LISTEN_AGAIN_S = 5.0
@@ -77,12 +79,14 @@ def run(path: Path) -> int:
     leave_to_owner(journal.directory)
     for file in journal.older_files():
         log.logger().info(f"an old journal is kept in {file}; delete it when no longer needed")
+    RESOLVER.keep_in(journal.directory / "addresses.json", log.logger().warning)
     try:
         clusters = Clusters(configuration, path, journal, Metrics())
         gc.freeze()  # Objects created at startup are permanent, so collections can skip them.
         gc.set_threshold(COLLECT_AFTER)
         gc.enable()
-        asyncio.run(end_when_out_of_memory(Service(clusters, configuration.daemon).run()))
+        with asyncio.Runner(loop_factory=ResolvingLoop) as runner:
+            runner.run(end_when_out_of_memory(Service(clusters, configuration.daemon).run()))
     except (JournalError, ControlSocketFailed) as error:
         log.logger().error(str(error))
         return 1

@@ -11,13 +11,30 @@ from collections.abc import Mapping
 
 from failoverd.config.conninfo import parse_conninfo
 from failoverd.config.models import Replication
+from failoverd.transport.addresses import fallback_address
 
 REVOCATION_LISTS = ("sslcrl", "sslcrldir")
 
 
+def host_options(host: str) -> dict[str, str]:
+    """Return the options that reach a host now, at its last known address if its name is gone."""
+    address = fallback_address(host)
+    return {"host": host, "hostaddr": address} if address else {"host": host}
+
+
+def write_primary_conninfo(options: Mapping[str, str]) -> str:
+    """Write a connection string that may outlast the address in `host_options`.
+
+    The name is tried first, so that it wins once it resolves again.
+    """
+    if address := options.get("hostaddr"):
+        options = {**options, "host": "{0},{0}".format(options["host"]), "hostaddr": f",{address}"}
+    return write_conninfo(options)
+
+
 def replication_options(role: Replication, host: str, port: int) -> dict[str, str]:
     """Return the options for connecting to a server as `role`, without the password."""
-    options = {"host": host, "port": str(port), "user": role.user, "sslmode": role.sslmode}
+    options = {**host_options(host), "port": str(port), "user": role.user, "sslmode": role.sslmode}
     files = {"sslrootcert": role.sslrootcert, "sslcert": role.sslcert, "sslkey": role.sslkey}
     return {**options, **{name: file for name, file in files.items() if file}}
 
@@ -54,10 +71,10 @@ def conninfo_to(conninfo: str, host: str, port: int) -> str:
     """
     options = parse_conninfo(conninfo)
     hosts = options.get("host", "").split(",")
-    if len(hosts) > 1 and host in hosts:
+    if len(set(hosts)) > 1 and host in hosts:
         return write_conninfo(options)
     kept = {k: v for k, v in options.items() if k not in ("host", "hostaddr", "port")}
-    return write_conninfo({"host": host, "port": str(port), **kept})
+    return write_primary_conninfo({**host_options(host), "port": str(port), **kept})
 
 
 def write_conninfo(options: Mapping[str, str]) -> str:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from failoverd.config.conninfo import parse_conninfo
 from failoverd.config.files import SecretMissing
 from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginTrial
-from failoverd.effects.conninfo import REVOCATION_LISTS, stricter_tls, write_conninfo
+from failoverd.effects.conninfo import REVOCATION_LISTS, stricter_tls, write_primary_conninfo
 from failoverd.effects.context import Attempt, Node
 from failoverd.effects.logins import (
     LOGINS_S,
@@ -73,7 +73,7 @@ async def try_credentials(attempt: Attempt, conninfo: str, upstream: Node) -> Cr
     kept = {name: own[name] for name in KEPT_OPTIONS if name in own}
     return Credentials(
         f"as the role {role.user}, because its own credentials failed there ({trial.error})",
-        write_conninfo({**as_role.options, **kept}),
+        write_primary_conninfo({**as_role.options, **kept}),
     )
 
 

@@ -15,7 +15,7 @@ from failoverd.config.models import Replication
 from failoverd.config.policy import password
 from failoverd.core.facts.cluster import TRIAL_LOGIN_NAME, NodeName
 from failoverd.core.readiness.rehearsal_results import LoginOutcome, LoginPurpose, LoginTrial
-from failoverd.effects.conninfo import replication_options, write_conninfo
+from failoverd.effects.conninfo import host_options, replication_options, write_conninfo
 from failoverd.effects.context import Node
 from failoverd.transport.host import HostAnswer
 from failoverd.transport.login_errors import login_error, login_outcome, refused_address
@@ -47,10 +47,10 @@ def follow_login(own: Mapping[str, str], upstream: Node) -> TrialLogin:
     """
     host, port = upstream.upstream_host, str(upstream.address.port)
     hosts = own.get("host", "").split(",")
-    options = {**own, "host": host, "port": port, "target_session_attrs": "any"}
-    options.pop("hostaddr", None)
+    options = {name: value for name, value in own.items() if name != "hostaddr"}
+    options |= {**host_options(host), "port": port, "target_session_attrs": "any"}
     # A host list that includes this node is kept, so use the port and address from that list.
-    if len(hosts) > 1 and host in hosts:
+    if len(set(hosts)) > 1 and host in hosts:
         for name in ("port", "hostaddr"):
             values = own.get(name, "").split(",")
             options[name] = values[hosts.index(host)] if len(values) == len(hosts) else values[0]

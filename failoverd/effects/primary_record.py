@@ -16,6 +16,7 @@ from failoverd.effects.context import Attempt, EffectContext, Node, NotDone
 from failoverd.effects.freeze import read_settings
 from failoverd.effects.logins import OTHER_SECRETS, follow_login, role_logins
 from failoverd.text import listed
+from failoverd.transport.addresses import last_address
 
 _SALT = secrets.token_bytes(16)
 """This keeps a stamp from revealing the password, and makes a new daemon write the record anew."""
@@ -29,7 +30,8 @@ def login_stamp(nodes: Mapping[NodeName, Node]) -> str | None:
     try:
         logins = [
             (dict(role_logins(node.replication, node)[0].options) if node.replication else None,
-             node.upstream_host, node.address.port, node.address.user, dict(node.arguments))
+             node.upstream_host, last_address(node.upstream_host), node.address.port,
+             node.address.user, dict(node.arguments))
             for _, node in sorted(nodes.items())
         ]  # fmt: skip
     except SecretMissing:
@@ -61,15 +63,26 @@ async def record_arguments(
     for name, login in (await _peer_logins(attempt, peers)).items():
         options = {**login, "application_name": TRIAL_LOGIN_NAME, "connect_timeout": "2"}
         secret = options.pop("password", "")
-        for option in (*OTHER_SECRETS, "dbname", "replication", "options"):
+        for option in (*OTHER_SECRETS, "dbname", "replication", "options", "hostaddr"):
             options.pop(option, None)
-        lines.append(f"{name} {write_conninfo(options)}".replace("\n", " "))
+        conninfo = write_conninfo(options) + _fallback_suffix(options["host"])
+        lines.append(f"{name} {conninfo}".replace("\n", " "))
     return {
         "timeline": str(timeline),
         "peers": "\n".join(lines),
         "role": attempt.node.address.user,
         "secret_passfile": secret and passfile_line(secret),
     }
+
+
+def _fallback_suffix(host: str) -> str:
+    """Append a name's last known address to a connection string, without putting it into effect.
+
+    The last `hostaddr` cancels the first, so an older host program uses only the name. The current
+    one removes it if the name does not resolve (host_program/vouch.sh).
+    """
+    address = last_address(host)
+    return address and f" hostaddr={address} host={host} hostaddr=''"
 
 
 async def _peer_logins(

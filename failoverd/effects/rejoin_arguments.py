@@ -5,7 +5,13 @@ from __future__ import annotations
 from failoverd.config.models import Replication
 from failoverd.core.policy import StepLimits
 from failoverd.core.state.rebuild import RebuildRequest
-from failoverd.effects.conninfo import passfile_line, replication_options, setting, write_conninfo
+from failoverd.effects.conninfo import (
+    passfile_line,
+    replication_options,
+    setting,
+    write_conninfo,
+    write_primary_conninfo,
+)
 from failoverd.effects.context import Node
 from failoverd.transport.host import HostAnswer
 
@@ -29,7 +35,7 @@ def following_arguments(
     if secret is not None:
         standby_options["password"] = secret  # the host program expects it last
     lines = (
-        setting("primary_conninfo", write_conninfo(standby_options)),
+        setting("primary_conninfo", write_primary_conninfo(standby_options)),
         setting("primary_slot_name", slot),
     )
     return {

@@ -20,6 +20,7 @@ from failoverd.keeper.authentication import Authentication, LoginError
 from failoverd.keeper.control import Source
 from failoverd.keeper.protocol import Keepalive, Message, ProtocolError, ServerError, WalData
 from failoverd.keeper.wal_format import WalLayout
+from failoverd.resolver import RESOLVER
 
 CONNECT_S = 2.0
 SILENCE_S = 5.0
@@ -244,11 +245,8 @@ def _connect(source: Source, name: str, wait: Wait, *, with_tls: bool) -> Replic
 
 def _open_socket(source: Source, wait: Wait) -> socket.socket:
     code = errno.EHOSTUNREACH
-    try:
-        addresses = socket.getaddrinfo(source.host, source.port, type=socket.SOCK_STREAM)
-    except UnicodeError:
-        raise LoginError(f"{source.host} is not a valid host name") from None
-    for family, kind, _, _, address in addresses:
+    for ip in RESOLVER.resolve(source.host, CONNECT_S, source.addresses.split()):
+        family, kind, *_, address = socket.getaddrinfo(ip, source.port, type=socket.SOCK_STREAM)[0]
         with contextlib.ExitStack() as on_error:
             stream = on_error.enter_context(socket.socket(family, kind | socket.SOCK_NONBLOCK))
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -32,6 +32,8 @@ class Source:
     sslkey: str = ""
     database: str = ""
     """Set for an ordinary session instead of a replication connection."""
+    addresses: str = ""
+    """The host's last known addresses, separated by spaces, in case its name does not resolve."""
 
     @property
     def server(self) -> tuple[str, int, str]:

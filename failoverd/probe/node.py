@@ -13,6 +13,7 @@ from failoverd.core.facts.cluster import (
     HOST_PROGRAM,
     NO_DATA_DIR,
     NOT_TRIED,
+    SPOKE,
     Cause,
     HostFacts,
     HostReport,
@@ -27,7 +28,7 @@ from failoverd.core.facts.cluster import (
 from failoverd.fast_replace import replace
 from failoverd.probe.server import SqlProbe, SqlRound
 from failoverd.probe.timeline_history import HistoryProbe
-from failoverd.transport.addresses import NodeAddresses
+from failoverd.transport.addresses import NodeAddresses, fallback_address
 from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
 from failoverd.transport.host import Host, HostAnswer, host_facts
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession
@@ -116,6 +117,23 @@ async def reach(
         return Look(NOT_TRIED.outcome, began, ended, answer.field("reason") or answer.outcome)
     status = answer.field("answer")
     return Look(_REACH.get(status, Outcome.NOT_TRIED), began, ended, status)
+
+
+async def reach_node(
+    host: Host, arguments: Mapping[str, str], monotonic: Monotonic, timeout_s: float
+) -> Look:
+    """Like `reach`, but also try the last known address of a name that does not resolve here.
+
+    The name may fail on that host too, or lead it to a server that has moved.
+    """
+    if not (address := fallback_address(arguments["host"])):
+        return await reach(host, arguments, monotonic, timeout_s)
+    by_address, by_name = await asyncio.gather(
+        reach(host, {**arguments, "host": address}, monotonic, timeout_s),
+        reach(host, arguments, monotonic, timeout_s),
+    )
+    is_name_better = by_name.outcome in SPOKE or by_address.outcome is Outcome.NOT_TRIED
+    return by_name if is_name_better else by_address
 
 
 _REACH = {
@@ -590,7 +608,7 @@ class NodeProbe:
             return NOT_TRIED
         host, port = attention.primary_address
         arguments = {**self._arguments, "host": host, "port": str(port)}
-        return await reach(self._host, arguments, self._monotonic, attention.timeout_s)
+        return await reach_node(self._host, arguments, self._monotonic, attention.timeout_s)
 
     async def close(self) -> None:
         for probe in filter(None, (self._routine_probe, self._overdue_probe)):

@@ -31,7 +31,7 @@ from failoverd.survey.probes import (
     with_databases,
 )
 from failoverd.survey.rehearse import rehearse
-from failoverd.transport.addresses import resolve
+from failoverd.transport.addresses import missing_name, resolve
 from failoverd.transport.fence_agent import PowerState, power
 
 SQL_S, HOST_S = 3.0, 8.0
@@ -51,6 +51,7 @@ TRIES, TRIES_IN_SILENCE = 2, 3
 Probes are retried so that a single transient error does not fail a check.
 """
 
+NAME_S = 2.0
 SILENCE = frozenset({Outcome.TIMED_OUT, Outcome.OUR_FAULT, Outcome.LOST, Outcome.UNKNOWN})
 AnyReadiness = TypeVar("AnyReadiness", ServerReadiness, HostReadiness)
 
@@ -102,6 +103,7 @@ class ReadinessFindings(Findings):
         until = Instant(turn.began_at + (HOST_S if turn.basis is None else REACH_S))
         async with asyncio.TaskGroup() as group:
             server = group.create_task(self._server(node, turn, until))
+            group.create_task(self._names(node))
             await self._host(node, turn, scope)
             if is_rehearsed:
                 group.create_task(self._rehearse(node, turn, cluster))
@@ -115,6 +117,16 @@ class ReadinessFindings(Findings):
                 group.create_task(self._keeper(node, turn, policy))
         if name not in self.servers or name not in self.hosts:
             self._scans.pop(name, None)
+
+    async def _names(self, node: Node) -> None:
+        """Look up the node's names. Its `replication_host` need not resolve on this host."""
+        own, upstream = await asyncio.gather(
+            missing_name(node.address.host, NAME_S), missing_name(node.upstream_host, NAME_S)
+        )
+        if name := own or (upstream if upstream and upstream.address else None):
+            self.missing_names[node.name] = name
+        else:
+            self.missing_names.pop(node.name, None)
 
     def _is_scan_due(self, turn: Turn) -> bool:
         last, host = self._scans.get(turn.node), self.hosts.get(turn.node)

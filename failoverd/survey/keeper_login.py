@@ -16,6 +16,7 @@ from failoverd.keeper.authentication import LoginError
 from failoverd.keeper.connection import connect
 from failoverd.keeper.control import Source
 from failoverd.keeper.protocol import ProtocolError, ServerError
+from failoverd.resolver import RESOLVER
 
 
 async def try_keeper_login(node: Node, within_s: float) -> str | None:
@@ -61,4 +62,5 @@ def keeper_source(node: Node, order: KeeperOrder) -> Source:
         role.sslrootcert and str(address.sslrootcert or role.sslrootcert),
         role.sslcert,
         role.sslkey,
+        addresses=" ".join(sorted(RESOLVER.last_known(address.host))),
     )

@@ -1,29 +1,104 @@
-"""Map an address to the node it belongs to, however the address is written."""
+"""Resolve host names in the event loop, and map an address to the node it belongs to."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import ipaddress
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from concurrent.futures import Future
+from typing import Any
 
 from failoverd.clock import monotonic
-from failoverd.core.facts.addresses import canonical_address, is_name
+from failoverd.core.facts.addresses import MissingName, canonical_address, is_name
+from failoverd.resolver import RESOLVER, TIMED_OUT
 
 LOOK_UP_EVERY_S = 30.0
 LOOK_UP_S = 5.0
 
 
-async def resolve(host: str, timeout_s: float) -> tuple[str, ...]:
-    """Resolve a host to its IP addresses. Raises OSError, including TimeoutError."""
+async def resolve(host: str, timeout_s: float | None) -> tuple[str, ...]:
+    """Return a host's current or last known IP addresses. Raises OSError, or TimeoutError."""
     if not is_name(host):
         return (canonical_address(host),)
-    loop = asyncio.get_running_loop()
-    try:
+    lookup, patience_s = RESOLVER.look_up(host)
+    if patience_s is None or (timeout_s is not None and timeout_s < patience_s):
+        patience_s = timeout_s
+    if patience_s != 0:
+        await _wait(lookup, patience_s)
+    return RESOLVER.answer(host)
+
+
+async def _wait(lookup: Future[None], timeout_s: float | None) -> None:
+    with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
-            results = await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except UnicodeError:  # raised by Python's idna codec; not an OSError
-        raise OSError(f"{host} is not a valid host name") from None
-    return tuple(dict.fromkeys(canonical_address(str(address[0])) for *_, address in results))
+            await asyncio.wrap_future(lookup)
+
+
+class NoAddressError(OSError):
+    """A host's name does not resolve, and no earlier address is known."""
+
+
+async def require_address(host: str, timeout_s: float) -> None:
+    """Wait until a connection to the host needs no slow lookup. Raises NoAddressError."""
+    try:
+        await resolve(host, timeout_s)
+    except socket.gaierror as error:
+        raise _no_address(host, error.strerror) from None
+    except TimeoutError:
+        raise _no_address(host, TIMED_OUT) from None
+
+
+def _no_address(host: str, reason: str | None) -> NoAddressError:
+    return NoAddressError(
+        f"the name {host} does not resolve on failoverd's host: {reason}; repair the name service"
+        " or add the name to /etc/hosts"
+    )
+
+
+class ResolvingLoop(asyncio.SelectorEventLoop):
+    """An event loop whose lookups go through `resolve`, whichever library makes them.
+
+    The libraries still see the host's name, and verify its certificate or host key by that name.
+    """
+
+    async def getaddrinfo(self, host: Any, port: Any, **hints: int) -> Any:  # type: ignore[override]
+        if not (isinstance(host, str) and host and is_name(host)):
+            return await super().getaddrinfo(host, port, **hints)
+        hints["flags"] = hints.get("flags", 0) | socket.AI_NUMERICHOST
+        results: list[Any] = []
+        for address in await resolve(host, None):
+            with contextlib.suppress(socket.gaierror):  # The caller wants another address family.
+                results += socket.getaddrinfo(address, port, **hints)
+        return results
+
+
+def last_address(host: str) -> str:
+    """Return an address at which other hosts can reach a name that stops resolving, or ""."""
+    return _address_for_others(RESOLVER.last_known(host))
+
+
+def fallback_address(host: str) -> str:
+    """Return `last_address` if the name does not resolve now, or else ""."""
+    return _address_for_others(RESOLVER.fallback(host))
+
+
+def _address_for_others(addresses: Sequence[str]) -> str:
+    """Choose one address of the preferred family, whatever order the name server returns."""
+    parsed = map(ipaddress.ip_address, addresses)
+    routable = [ip for ip in parsed if not (ip.is_loopback or getattr(ip, "scope_id", None))]
+    return min((str(ip) for ip in routable if ip.version == routable[0].version), default="")
+
+
+async def missing_name(host: str, timeout_s: float) -> MissingName | None:
+    """Look up a host, and describe the problem if its name does not resolve."""
+    if not is_name(host):
+        return None
+    lookup, _ = RESOLVER.look_up(host)
+    await _wait(lookup, timeout_s)
+    reason = RESOLVER.problem(host)
+    return MissingName(host, reason, *RESOLVER.last_known(host)[:1]) if reason else None
 
 
 class NodeAddresses:
@@ -52,7 +127,9 @@ class NodeAddresses:
         """
         if not reported or not self._configured:
             return reported
-        address = canonical_address(reported)
+        # A connection string repeats a name in order to add its last known address.
+        first, *others = reported.split(",")
+        address = canonical_address(first if others == [first] else reported)
         host = self._configured.get(address) or self._resolved.get(address)
         if host is None and self._should_look_up(address):
             self._looking_up = asyncio.create_task(self._look_up(address), name="node addresses")

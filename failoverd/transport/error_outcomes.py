@@ -3,8 +3,9 @@
 A well-formed response from PostgreSQL normally shows that the server is alive. The exceptions are
 the errors of a failing server: 53100, 58xxx, XX, and 42501 from a disk that became read-only.
 
-Some errors are faults on our side: an unreadable file or certificate, a host name that does not
-resolve, a lack of file descriptors, or a local network failure.
+Some errors are faults on our side: an unreadable file or certificate, a lack of file descriptors,
+or a local network failure. A node whose name has no address is unreachable instead, because the
+name may have disappeared together with the node.
 
 `TimeoutError` is matched first because it is an `OSError`. Source: PostgreSQL documentation,
 "PostgreSQL Error Codes".
@@ -22,8 +23,10 @@ from typing import NamedTuple
 import asyncpg
 import asyncssh
 
+from failoverd.core.facts.addresses import NO_ADDRESS
 from failoverd.core.facts.cluster import CANNOT_FORK, HOST_KEY, NO_HOST_KEY, Outcome
 from failoverd.text import shortened
+from failoverd.transport.addresses import NoAddressError
 
 CANNOT_CONNECT_NOW = "57P03"
 
@@ -34,7 +37,7 @@ class Failure(NamedTuple):
     outcome: Outcome
     words: str
     code: str = ""
-    """The error's SQLSTATE, or HOST_KEY or NO_HOST_KEY for an unverified SSH host key."""
+    """The error's SQLSTATE, or a failure code such as HOST_KEY or NO_ADDRESS."""
 
 
 _BY_SQLSTATE: tuple[tuple[str, Outcome], ...] = (
@@ -99,6 +102,8 @@ def sql_outcome(error: BaseException, *, connecting: bool) -> Failure:
     match error:
         case _ if connecting and (message := _fork_failure(error)):
             return Failure(Outcome.FAILING, message, CANNOT_FORK)
+        case NoAddressError():
+            return Failure(Outcome.HOST_UNREACHABLE, str(error), NO_ADDRESS)
         case asyncpg.PostgresError():
             outcome = _server_error_outcome(error, connecting=connecting)
             return Failure(outcome, _message(error), error.sqlstate or "")
@@ -225,6 +230,8 @@ class UnknownHostError(asyncssh.HostKeyNotVerifiable):
 def ssh_outcome(error: BaseException) -> Failure:
     """Classify an SSH connection or command error. The outcome is never OK."""
     match error:
+        case NoAddressError():
+            return Failure(Outcome.HOST_UNREACHABLE, str(error), NO_ADDRESS)
         case asyncssh.HostKeyNotVerifiable():
             words = f"host key not verifiable: {_message(error)}"
             code = NO_HOST_KEY if isinstance(error, UnknownHostError) else HOST_KEY

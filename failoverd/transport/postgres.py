@@ -26,7 +26,7 @@ from cryptography import x509
 
 from failoverd.config.certificates import RenewedContext, verifying_context
 from failoverd.core.facts.cluster import CANNOT_FORK, SPOKE, Instant, Look, Outcome, WallTime
-from failoverd.transport.addresses import resolve
+from failoverd.transport.addresses import require_address
 from failoverd.transport.error_outcomes import Failure, sql_outcome
 
 SETTINGS = {
@@ -386,20 +386,6 @@ _SESSION_IS_OVER = frozenset(
 )
 
 
-async def _resolves(host: str, timeout_s: float) -> bool:
-    """Look up a host name, and return False only if the lookup times out.
-
-    A slow name server must not be mistaken for a failure of the database server.
-    """
-    try:
-        await resolve(host, timeout_s)
-    except TimeoutError:
-        return False
-    except OSError:
-        pass  # the lookup did finish, and the connection attempt will report the error
-    return True
-
-
 async def connect(
     address: SqlAddress,
     monotonic: Monotonic,
@@ -427,12 +413,11 @@ async def connect(
         tls = (like and like.tls) or (not may_be_plain and address.tls())
     except Exception as error:  # noqa: BLE001  # any error here is a problem with a local file
         return Look(Outcome.OUR_FAULT, began, monotonic(), str(error)), None
-    if not await _resolves(address.host, timeout_s):
-        detail = f"DNS lookup of {address.host} timed out"
-        return Look(Outcome.OUR_FAULT, began, monotonic(), detail), None
     token = _LOGS_IN.set(logs_in)
     try:
-        async with asyncio.timeout(timeout_s):
+        deadline = asyncio.get_running_loop().time() + timeout_s
+        await require_address(address.host, timeout_s)
+        async with asyncio.timeout_at(deadline):
             connection = await _open_connection(address, password, tls)
     except _PasswordPromptError:
         return Look(Outcome.OK, began, monotonic(), "the server asked for the password"), None

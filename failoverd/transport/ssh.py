@@ -30,6 +30,8 @@ from failoverd.config.section import Ssh
 from failoverd.core.facts.cluster import Instant, NodeName
 from failoverd.core.readiness.survey import Login
 from failoverd.durable_file import write_file
+from failoverd.resolver import RESOLVER
+from failoverd.transport.addresses import require_address
 from failoverd.transport.error_outcomes import Failure, UnknownHostError, ssh_outcome
 from failoverd.transport.host import (
     Exchange,
@@ -443,12 +445,14 @@ class SshHost(Host):
         return line
 
     async def _connect(self) -> _Line:
-        ssh = self._address.ssh
-        async with asyncio.timeout(ssh.connect_timeout):
+        host, ssh = self._address.host, self._address.ssh
+        deadline = asyncio.get_running_loop().time() + ssh.connect_timeout
+        await require_address(host, ssh.connect_timeout)
+        async with asyncio.timeout_at(deadline):
             known_hosts = await asyncio.to_thread(_known_hosts, ssh.host_keys)
             try:
                 connection = await asyncssh.connect(
-                    self._address.host,
+                    host,
                     ssh.port,
                     username=ssh.user,
                     client_keys=[str(ssh.key)],
@@ -463,10 +467,11 @@ class SshHost(Host):
                     login_timeout=ssh.connect_timeout,
                 )
             except asyncssh.HostKeyNotVerifiable as error:
-                if known_hosts.has_matched:
-                    raise
-                reason = f"{ssh.host_keys} has no entry for {self._address.host}"
-                raise UnknownHostError(reason) from error
+                if not known_hosts.has_matched:
+                    raise UnknownHostError(f"{ssh.host_keys} has no entry for {host}") from error
+                if known_hosts.address in RESOLVER.fallback(host):
+                    RESOLVER.disown(host, known_hosts.address)
+                raise
         if not connection.is_closed():
             tcp = connection.get_extra_info("socket")
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
@@ -514,9 +519,14 @@ class _KnownHosts(asyncssh.SSHKnownHosts):
     """Records whether a login found any entry, by the host's name or by its IP address."""
 
     has_matched = False
+    address = ""
+    """The IP address that the login has reached."""
 
     def match(self, host: str, addr: str, port: int | None) -> Any:
-        entries = super().match(host, addr, port)
+        self.address, entries = addr, super().match(host, addr, port)
+        # An entry for a last known address may be that of the machine which has it now.
+        if RESOLVER.problem(host) and any(by_name := super().match(host, "", port)):
+            entries = by_name
         self.has_matched = any(entries)
         return entries
 

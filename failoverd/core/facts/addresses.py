@@ -4,6 +4,23 @@ from __future__ import annotations
 
 import functools
 import ipaddress
+from dataclasses import dataclass
+
+NO_ADDRESS = "no_address"
+"""Failure code: the host name does not resolve, and no earlier address is known.
+
+The outcome is HOST_UNREACHABLE, because a name may disappear together with its machine.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class MissingName:
+    """A host name that does not resolve on failoverd's host."""
+
+    host: str
+    reason: str
+    address: str = ""
+    """The last known address, which is used instead, or "" if there is none."""
 
 
 @functools.lru_cache(maxsize=4096)

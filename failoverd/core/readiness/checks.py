@@ -15,12 +15,12 @@ from failoverd.core.readiness import cluster_checks as cluster
 from failoverd.core.readiness import difference_checks as difference
 from failoverd.core.readiness import host_checks as host
 from failoverd.core.readiness import keeper_checks as keeper
+from failoverd.core.readiness import name_checks, site_checks, slot_survival
 from failoverd.core.readiness import recovery_checks as recovery
 from failoverd.core.readiness import rehearsal_checks as rehearsal
 from failoverd.core.readiness import role_checks as role
 from failoverd.core.readiness import server_checks as server
 from failoverd.core.readiness import session_checks as session
-from failoverd.core.readiness import site_checks, slot_survival
 from failoverd.core.readiness import standby_checks as standby
 from failoverd.core.readiness import unreplicated_checks as unreplicated
 from failoverd.core.readiness.fixes import here
@@ -28,8 +28,8 @@ from failoverd.core.readiness.survey import Check, OfCluster, Row, Survey, Verdi
 from failoverd.core.readiness.timeouts import with_timeouts
 
 ROWS: tuple[Row, ...] = (
-    *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS, *difference.ROWS,
-    *unreplicated.ROWS, *slot_survival.ROWS, *rehearsal.ROWS, *role.ROWS,
+    *name_checks.ROWS, *host.REACH_ROWS, *host.HOST_ROWS, *server.ROWS, *standby.ROWS,
+    *difference.ROWS,    *unreplicated.ROWS, *slot_survival.ROWS, *rehearsal.ROWS, *role.ROWS,
     *cluster.ROWS, *session.ROWS, *keeper.ROWS, *client.ROWS, *recovery.ROWS, *site_checks.ROWS,
 )  # fmt: skip
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.facts.addresses import MissingName
 from failoverd.core.facts.cluster import (
     NOT_TRIED,
     ClusterView,
@@ -341,6 +342,7 @@ class Findings:
     """How each standby differed from the primary when they were last compared."""
     keeper_logins: dict[NodeName, str] = field(default_factory=dict[NodeName, str])
     """Why each node refused a trial of the keeper's login, or "" if it accepted it."""
+    missing_names: dict[NodeName, MissingName] = field(default_factory=dict[NodeName, MissingName])
     own: DaemonHostReadiness = field(default_factory=DaemonHostReadiness)
 
 

@@ -21,6 +21,7 @@ from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.jobs import TargetReport
 from failoverd.effects.context import RedirectAttempt, RedirectFailed, RedirectTarget, TargetDown
 from failoverd.text import listed, span, visible
+from failoverd.transport.addresses import fallback_address, last_address
 from failoverd.transport.error_outcomes import os_error_text
 from failoverd.transport.host import Host, HostAnswer
 from failoverd.transport.pgbouncer import Console, ConsoleAnswer, connect
@@ -227,8 +228,9 @@ class PgBouncer(RedirectTarget):
     def _node_of(self, database: Mapping[str, str]) -> NodeName | None:
         """Return the node at which a row of SHOW DATABASES points, if any."""
         nodes = {
-            (canonical_address(host), str(port)): node
+            (address, str(port)): node
             for node, (host, port) in self.addresses.items()
+            for address in filter(None, (last_address(host), canonical_address(host)))
         }
         return nodes.get((canonical_address(database.get("host", "")), database.get("port", "")))
 
@@ -294,9 +296,20 @@ class PgBouncer(RedirectTarget):
         ):
             # Once the file is written, another cluster's RELOAD would hide which databases move.
             before = [(p, await _databases(p[-1], attempt)) for p in processes]
-            await self.prepare(effect, attempt)
+            address = await self._fallback_address(effect.primary, processes[0][-1])
+            await self._update_file(effect, attempt, address)
             await asyncio.gather(*(self._move(*pair, effect.primary, attempt) for pair in before))
         return ""
+
+    async def _fallback_address(self, primary: NodeName, console: Console) -> str:
+        """Return the address to write instead of a name that does not resolve, or "".
+
+        PgBouncer could not verify a certificate by an address, so it then keeps the name.
+        """
+        address = fallback_address(self.addresses[primary][0])
+        if address and (await _settings(console)).get("server_tls_sslmode") == "verify-full":
+            return ""
+        return address
 
     async def clean_up(self, attempt: RedirectAttempt) -> None:
         """Restore a `server_login_retry` that is still lowered, from PgBouncer's own files."""
@@ -448,9 +461,12 @@ class PgBouncer(RedirectTarget):
 
     async def prepare(self, effect: Redirect, attempt: RedirectAttempt) -> None:
         """Write only the databases file, which PgBouncer reads when it starts."""
+        await self._update_file(effect, attempt, "")
+
+    async def _update_file(self, effect: Redirect, attempt: RedirectAttempt, address: str) -> None:
         read = await self._read_file(attempt)
-        if _content(read) != self.lines(effect.primary):
-            await self._write_file(effect, read, attempt)
+        if _content(read) != self.lines(effect.primary, address):
+            await self._write_file(effect, read, attempt, address)
 
     async def _read_file(self, attempt: RedirectAttempt) -> HostAnswer:
         if (read := attempt.recent_probe(self.config.host)) is None:
@@ -459,12 +475,17 @@ class PgBouncer(RedirectTarget):
         return read
 
     async def _write_file(
-        self, effect: Redirect | CloseTarget, read: HostAnswer, attempt: RedirectAttempt
+        self,
+        effect: Redirect | CloseTarget,
+        read: HostAnswer,
+        attempt: RedirectAttempt,
+        address: str = "",
     ) -> None:
         if not read.done:
             raise RedirectFailed(self._not_written(read))
         action = attempt.of_an_act(effect.epoch, read)
-        await self._call_or_fail(attempt, mode="write", lines=self.lines(effect.primary), **action)
+        lines = self.lines(effect.primary, address)
+        await self._call_or_fail(attempt, mode="write", lines=lines, **action)
 
     async def _call(self, attempt: RedirectAttempt, **extra: str) -> HostAnswer:
         return await attempt.call(self.host, "databases", {"file": str(self.config.file), **extra})
@@ -479,11 +500,11 @@ class PgBouncer(RedirectTarget):
         why = answer.field("reason") or f"PgBouncer's host did not respond ({answer.outcome.words})"
         return f"{self.config.file} cannot be written: {why}"
 
-    def lines(self, primary: NodeName) -> str:
+    def lines(self, primary: NodeName, address: str = "") -> str:
         """Return the content of the databases file for the given primary."""
         host, port = self.addresses[primary]
         rows = [
-            f"{name} = host={host} port={port} {options.strip()}".rstrip()
+            f"{name} = host={address or host} port={port} {options.strip()}".rstrip()
             for name, options in sorted(self.databases.items())
         ]
         return "\n".join([MARK, "[databases]", *rows, ""])

@@ -15,6 +15,7 @@ from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.results import EffectFailed, Redirected, TargetClosed
 from failoverd.effects.redirect.pgbouncer import LOGIN_RETRY_S, MARK, PgBouncer
 from failoverd.effects.redirect.redirect import close_target, look_at, redirect
+from failoverd.transport import addresses
 from failoverd.transport.local import LocalHost
 from failoverd.transport.pgbouncer import connect as connect_console
 from failoverd.transport.postgres import SqlAddress, connect
@@ -76,6 +77,19 @@ async def test_every_process_sharing_the_port_is_redirected(pooled):
         with closing(await connect_console(target.admin, 5)) as session:
             (row,) = [r for r in (await session.run("SHOW DATABASES")).rows if r["name"] == "app"]
             assert (row["port"], row["paused"]) == (str(target.addresses[PG2][1]), "0")
+
+
+@pytest.mark.parametrize(("sslmode", "host"), [("prefer", "127.0.0.1"), ("verify-full", "db.test")])
+async def test_lost_name_is_replaced_by_its_address_unless_tls_needs_it(
+    pooled, names, monkeypatch, work_dir, sslmode, host
+):
+    _, certificate = create_certificate(work_dir)
+    target = pooled(f"server_tls_sslmode = {sslmode}", f"server_tls_ca_file = {certificate}")
+    monkeypatch.setattr(addresses, "_address_for_others", "".join)  # It skips loopback addresses.
+    names.lose("db.test", "127.0.0.1")
+    target.addresses[PG2] = ("db.test", target.addresses[PG2][1])
+    assert isinstance(await led(target), Redirected)
+    assert f"host={host} " in target.config.file.read_text()
 
 
 def create_certificate(directory: Path) -> tuple[Path, Path]:

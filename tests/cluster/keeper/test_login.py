@@ -96,6 +96,11 @@ async def test_each_method_and_sslmode_logs_in(server, keeper):
         await keeper.detach()
 
 
+async def test_last_known_address_is_used_if_the_name_does_not_resolve(server, keeper):
+    keeper.send(source=login(server, host="no..name", sslmode="disable", addresses="127.0.0.1"))
+    await keeper.reaches(KeeperState.STREAMING)
+
+
 async def test_refused_login_is_explained_without_the_password(server, keeper, capfd):
     for fields, detail in REFUSED:
         keeper.send(source=login(server, **fields))

@@ -24,6 +24,7 @@ from failoverd.config.section import Ssh
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.demo import postgres
 from failoverd.transport import ssh
+from failoverd.transport.addresses import ResolvingLoop
 from failoverd.transport.host import Priority, read_stream
 from failoverd.transport.ssh import SshAddress, SshHost
 from tests.cluster.harness import servers
@@ -279,6 +280,30 @@ async def test_wrong_host_key_is_rejected(sshd, keys, connect):
     assert (answer.outcome, answer.done) == (Outcome.MISCONFIGURED, False)
     assert "host key" in answer.run.output
     assert answer.code == "host_key"
+
+
+def by_lost_name(names, keys, port, known_key):
+    """Return the address of a node whose name is gone. Its IP address has an entry too."""
+    address = keys.address(port)
+    with address.ssh.host_keys.open("a") as known_hosts:
+        known_hosts.write(f"[pg1.test]:{port} {known_key.with_suffix('.pub').read_text()}")
+    names.lose("pg1.test", "127.0.0.1")
+    asyncio.get_running_loop().getaddrinfo = partial(ResolvingLoop.getaddrinfo, None)
+    return replace(address, host="pg1.test")
+
+
+@needs_sshd
+async def test_host_is_reached_at_its_last_address(sshd, keys, connect, names):
+    host = connect(by_lost_name(names, keys, sshd.port, keys.of_host))
+    assert (await host.call("reach", REACH, timeout_s=10)).outcome is Outcome.OK
+
+
+@needs_sshd
+async def test_last_address_is_dropped_once_another_host_answers_there(sshd, keys, connect, names):
+    host = connect(by_lost_name(names, keys, sshd.port, keys.of_client))
+    assert (await host.call("reach", REACH, timeout_s=10)).code == "host_key"
+    answer = await host.call("reach", REACH, timeout_s=10)
+    assert (answer.outcome, answer.code) == (Outcome.HOST_UNREACHABLE, "no_address")
 
 
 @needs_sshd

@@ -123,3 +123,11 @@ def test_parser_agrees_with_libpq(libpq, conninfo):
     elif "invalid connection option" not in expected and "invalid URI query param" not in expected:
         with pytest.raises(NotUnderstood):
             parse_conninfo(conninfo)
+
+
+def test_standby_gets_the_last_address_after_the_name_only_while_that_is_gone(names):
+    names.lose("new.test", "192.0.2.12")
+    during = conninfo_to("host=old user=r", "new.test", 5432)
+    assert during == "host=new.test,new.test hostaddr=,192.0.2.12 port=5432 user=r"
+    names.publish("new.test", "192.0.2.99")
+    assert conninfo_to(during, "new.test", 5432) == "host=new.test port=5432 user=r"

@@ -1,4 +1,4 @@
-"""A probe does not wait twice for a silent host, but keeps a timely socket result."""
+"""A probe does not wait twice for a silent host, and finds a primary whose name is gone."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from failoverd import clock
 from failoverd.core.facts.cluster import Outcome
-from failoverd.probe.node import SILENT_HOST_S, look_at_host
+from failoverd.probe.node import SILENT_HOST_S, look_at_host, reach_node
 from failoverd.transport.error_outcomes import Failure
 from failoverd.transport.host import Call
 from tests.support.builders import PG1
@@ -45,3 +45,30 @@ def test_socket_result_counts_only_within_the_round(takes_s, outcome):
     assert report.look.outcome is Outcome.TIMED_OUT
     assert report.local_socket.outcome is outcome
     assert clock.monotonic() - began < SILENT_HOST_S + 15
+
+
+class StandbyHost:
+    """A host that gets these answers from `pg_isready`, by the host that it tries."""
+
+    def __init__(self, answers) -> None:
+        self.answers = answers
+
+    async def call(self, verb, arguments, **_):
+        output = f"begin=nonce\nanswer={self.answers[arguments['host']]}\nnonce=nonce"
+        return Call(PG1, verb, arguments, "nonce").answer(0, output, 0.0)
+
+
+@pytest.mark.parametrize(
+    ("by_name", "by_address", "outcome"),
+    [
+        ("nobody", "accepting", Outcome.OK),
+        ("accepting", "no_response", Outcome.OK),
+        ("no_response", "nobody", Outcome.REFUSED),
+    ],
+)
+async def test_primary_is_tried_by_name_and_at_its_last_address(
+    names, by_name, by_address, outcome
+):
+    names.lose("pg1.test", "192.0.2.11")
+    host = StandbyHost({"pg1.test": by_name, "192.0.2.11": by_address})
+    assert (await reach_node(host, {"host": "pg1.test"}, clock.monotonic, 1.0)).outcome is outcome

@@ -10,6 +10,7 @@ import asyncpg
 import asyncssh
 import pytest
 
+from failoverd.core.facts.addresses import NO_ADDRESS
 from failoverd.core.facts.cluster import HOST_KEY, SILENT, SPOKE, Instant, Outcome
 from failoverd.transport.error_outcomes import LONGEST_WORDS, os_outcome, sql_outcome, ssh_outcome
 from failoverd.transport.postgres import SqlAddress, connect
@@ -179,18 +180,21 @@ async def test_closed_port_is_refused():
         assert await outcome_of("127.0.0.1", taken.getsockname()[1]) is Outcome.REFUSED
 
 
-async def test_name_with_two_closed_ports_is_refused(monkeypatch):
+async def test_name_with_two_closed_ports_is_refused(names):
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         port = taken.getsockname()[1]
-        loop = asyncio.get_running_loop()
+        names.records["db.test"] = ["127.0.0.1", "127.0.0.2"]
+        assert await outcome_of("db.test", port) is Outcome.REFUSED
 
-        async def two_addresses(*_arguments, **_options):
-            kind = (socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "")
-            return [(*kind, (f"127.0.0.{n}", port)) for n in (1, 2)]
 
-        monkeypatch.setattr(loop, "getaddrinfo", two_addresses)
-        assert await outcome_of("db.example", port) is Outcome.REFUSED
+@pytest.mark.parametrize("hangs", [False, True])
+async def test_name_without_an_address_is_unreachable(names, hangs):
+    if hangs:
+        names.is_answering.clear()
+    look, _ = await connect(address("db.test", 5432), lambda: Instant(time.monotonic()), 0.2)
+    assert (look.outcome, look.code) == (Outcome.HOST_UNREACHABLE, NO_ADDRESS)
+    assert "db.test" in look.detail
 
 
 async def test_missing_socket_file_is_refused(tmp_path):

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.facts.addresses import MissingName
 from failoverd.core.facts.cluster import ClusterView, Outcome, Receiver, Sender, Slot
 from failoverd.core.facts.sync_guarantee import Impostor, SyncGuarantee
 from failoverd.core.facts.unreplicated import Inventory, Unreplicated, UnreplicatedKind
@@ -180,6 +181,10 @@ BROKEN = [
     ("identity", sees(PG2, system_identifier="7"), FAIL, "not 7)", "data_dir"),
     ("installation", remembers(moved={PG1: replace(FOUND, data_dir="/data9")}), FAIL,
      "changed from /data1 to /data9", "failoverd accept pg1"),
+    ("host_name", finds(missing_names={PG1: MissingName("db1", "unknown", "192.0.2.11")}), WARN,
+     "last known address 192.0.2.11", "/etc/hosts"),
+    ("host_name", finds(missing_names={PG1: MissingName("db1", "unknown")}), FAIL,
+     "the name db1 does not resolve", "getent ahosts db1"),
     ("node_address", same_server, FAIL, "are the same server", "not to a virtual IP"),
     ("node_address", of_server(PG1, server_port=6432), FAIL, "6432", "{port: 6432}"),
     ("node_address", of_server(PG1, server_address="", server_port=0), FAIL, "pooler", "host"),
@@ -484,7 +489,8 @@ def test_healthy_pair_passes_every_check_with_a_message():
     ]
     assert worse == []
     assert all(check.sentence for check in results)
-    assert {check.name for check in results} == set(NAMES) - NOT_FOR_PLAIN_PAIR - {"slot_survival"}
+    inapplicable = NOT_FOR_PLAIN_PAIR | {"slot_survival", "host_name"}
+    assert {check.name for check in results} == set(NAMES) - inapplicable
 
 
 @pytest.mark.parametrize(

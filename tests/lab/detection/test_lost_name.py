@@ -1,0 +1,124 @@
+"""A node's last known address outlives its name, on booted hosts that setup has installed.
+
+Many private name services drop the record of a machine that is stopped or deleted.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.powered import DebianServer
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(400)]
+
+DOMAIN = "db.test"
+WRITES_RETURN_WITHIN_S = 45
+"""A lost host whose name still resolves stops writes for about ten seconds."""
+
+LEASE_ENDED_S = 20
+
+
+def publish_names(site, servers, sources="files"):
+    """Make exactly the names of these servers resolve, on every host that is on."""
+    lines = "".join(f"{server.address} {server.name}.{DOMAIN}\n" for server in servers)
+    for host in site.hosts:
+        if host.is_on:
+            own = f"127.0.0.1 localhost\n127.0.1.1 {host.name}\n"
+            host.run(["sed", "-i", f"s/^hosts:.*/hosts: {sources}/", "/etc/nsswitch.conf"])
+            host.run(["sh", "-c", "cat >/etc/hosts"], input=own + lines)
+
+
+def hang_name_server(site):
+    """Make every host's lookups of the servers wait for a name server that drops them."""
+    silent = site.lab.application_host("ns", "192.0.2.53")
+    for host in site.hosts:
+        site.lab.drop(host, silent)
+        command = f"rm -f /etc/resolv.conf; echo nameserver {silent.address} >/etc/resolv.conf"
+        host.run(["sh", "-c", command])
+    publish_names(site, [], "files dns")
+
+
+def install_by_name(lab, *options, standbys=1):
+    """Return a protected cluster that setup has installed under host names."""
+    site = FailoverdSite(lab, standbys, DebianServer)
+    site.create_cluster()
+    site.prepare_login()
+    publish_names(site, site.servers)
+    site.monitor.run(["rm", "/root/.ssh/config"])
+    for server in site.servers:
+        by_name = f"s/^{server.address} /{server.name}.{DOMAIN} /"
+        site.monitor.run(["sed", "-i", by_name, "/root/.ssh/known_hosts"])
+    site.sync()
+    names = [f"{server.name}.{DOMAIN}" for server in site.servers]
+    site.monitor.failoverd(
+        "setup", "--yes", "--applications", "direct", *options, *names, timeout_s=300
+    )
+    site.start_clients()
+    site.wait_until_protected()
+    return site
+
+
+def lose_primary_and_its_name(site):
+    pg1, pg2 = site.servers
+    site.power_off(pg1)
+    publish_names(site, [pg2])
+
+
+def test_lost_primary_is_replaced_automatically(lab):
+    site = install_by_name(lab)
+    lose_primary_and_its_name(site)
+
+    site.wait_for_writes(WRITES_RETURN_WITHIN_S)
+    assert site.primary.name == "pg2"
+    site.assert_never_two_primaries()
+
+
+@pytest.mark.campaign
+def test_operator_can_replace_a_lost_primary_whose_address_is_unknown(lab):
+    site = install_by_name(lab)
+    site.monitor.systemctl("stop", "failoverd")
+    lose_primary_and_its_name(site)
+    site.monitor.run(["find", "/var/lib/failoverd", "-name", "addresses.json", "-delete"])
+    site.monitor.systemctl("start", "failoverd")
+    site.wait(lambda: site.status()["diagnosis"] == "unreachable", "pg1 is unreachable")
+    for command in ("status", "check"):
+        assert f"the name pg1.{DOMAIN} does not resolve" in site.monitor.failoverd_output(command)
+
+    failover = ("failover", "--to", "pg2", "--yes", "--no-wait")
+    confirm = ("confirm-fenced", "pg1", "--reason", "the machine was deleted", "--yes")
+    outputs = [site.monitor.failoverd_output(*words) for words in (failover, confirm, failover)]
+    with contextlib.suppress(AssertionError):
+        site.wait_for_writes(20)
+    assert not site.servers[1].in_recovery, outputs
+    site.wait_for_writes(20)
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("options", [(), ("--keeper",)], ids=["plain", "keeper"])
+def test_restarted_daemon_recovers_from_a_crash_while_the_name_server_hangs(lab, options):
+    site = install_by_name(lab, *options, standbys=1 if options else 2)
+    pg1 = site.primary
+    hang_name_server(site)
+    site.monitor.systemctl("restart", "failoverd")
+    site.wait_until_protected()
+    assert f"uses its last known address {pg1.address}" in site.monitor.failoverd_output("check")
+
+    site.kill_postmasters(pg1)
+    site.wait_for_writes(WRITES_RETURN_WITHIN_S)
+    assert site.primary is not pg1
+    site.wait_until_protected(240)
+    site.assert_never_two_primaries()
+
+
+@pytest.mark.campaign
+def test_primary_keeps_serving_without_the_daemon_and_the_name_server(lab):
+    site = install_by_name(lab)
+    hang_name_server(site)
+    site.power_off(site.monitor)
+
+    with site.commits_flowing("the witness extends the lease", longest_wait_s=3.0):
+        time.sleep(LEASE_ENDED_S)
