@@ -21,8 +21,10 @@ tests:
       - {series: 'failoverd_config_reloads_total{outcome="refused"}', values: '2x60'}
       - {series: 'failoverd_event_loop_lag_seconds', values: '0.01x60'}
       - {series: 'failoverd_paused{cluster="main"}', values: '0x60'}
+      - {series: 'failoverd_problem{cluster="main",kind="writes_down"}', values: '0x60'}
     alert_rule_test:
       - {eval_time: 10m, alertname: FailoverdAbsent}
+      - {eval_time: 10m, alertname: FailoverdWritesDown}
       - {eval_time: 10m, alertname: FailoverdSplitBrain}
       - {eval_time: 10m, alertname: FailoverdBlocked}
       - {eval_time: 10m, alertname: FailoverdPrimarySuspect}
@@ -35,6 +37,24 @@ tests:
       - {eval_time: 10m, alertname: FailoverdReloadFailed}
       - {eval_time: 10m, alertname: FailoverdLoopLate}
       - {eval_time: 10m, alertname: FailoverdPaused}
+
+  - name: writes that are down page at once, also during a timed pause
+    interval: 10s
+    input_series:
+      - {series: 'failoverd_problem{cluster="main",kind="writes_down"}', values: '0x5 1x5 0x5'}
+      - {series: 'failoverd_paused{cluster="main"}', values: '1x18'}
+      - {series: 'failoverd_maintenance_end_timestamp_seconds{cluster="main",node=""}', values: '3600x18'}
+    alert_rule_test:
+      - {eval_time: 50s, alertname: FailoverdWritesDown}
+      - eval_time: 1m
+        alertname: FailoverdWritesDown
+        exp_alerts:
+          - exp_labels: {"severity": "critical", "cluster": "main", "kind": "writes_down"}
+            exp_annotations:
+              summary: "main: no primary is seen to accept writes"
+              description: "For 15 s, failoverd has had no evidence that a primary accepts writes, and no announced work explains that. Run `failoverd status` for the cause and the steps to take."
+              runbook_url: "docs/recovery.md#failoverdwritesdown"
+      - {eval_time: 2m, alertname: FailoverdWritesDown}
 
   - name: a standby in maintenance that is down alerts nobody until that ends
     interval: 10s

@@ -16,6 +16,17 @@ groups:
             failoverd` on its host.
           runbook_url: docs/recovery.md#failoverdabsent
 
+      - alert: FailoverdWritesDown
+        expr: >-
+          failoverd_problem{kind="writes_down"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.cluster }}: no primary is seen to accept writes"
+          description: >-
+            For 15 s, failoverd has had no evidence that a primary accepts writes, and no announced
+            work explains that. Run `failoverd status` for the cause and the steps to take.
+          runbook_url: docs/recovery.md#failoverdwritesdown
+
       - alert: FailoverdSplitBrain
         expr: >-
           failoverd_diagnosis{diagnosis="split_brain"} == 1

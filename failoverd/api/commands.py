@@ -254,7 +254,8 @@ def _maintenance(by: str, body: dict[str, Any]) -> Command:
     if body.get("node") is not None:
         return events.OperatorMaintains(by, _node(body), until, reason)
     why = f"maintenance: {reason}" if reason else "maintenance"
-    return events.OperatorPause(by, until, why) if on else events.OperatorResume(by)
+    pause = events.OperatorPause(by, until, why, is_maintenance=True)
+    return pause if on else events.OperatorResume(by)
 
 
 def _hold(by: str, body: dict[str, Any]) -> Command:

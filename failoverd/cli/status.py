@@ -199,6 +199,7 @@ VOLATILE_KEYS = frozenset(
         "lag_s",
         "replay_lag_bytes",
         "writes_down_s",
+        "write_outage",
         "lsn",
         "start",
         "end",

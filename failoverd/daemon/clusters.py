@@ -588,11 +588,14 @@ class Clusters:
             self.incidents.stepped(cluster, step.before, step.after, step.entry, number)
 
     def _watch_verdict(self, cluster: str) -> None:
-        """Log and notify a lasting change of the verdict. A failover in progress never waits."""
+        """Log and notify a lasting change of the verdict. A quick failover never waits for that."""
         metrics, watch = self._metrics.clusters[cluster], self._verdicts[cluster]
         machine, now = metrics.machine, metrics.now
         is_busy = machine.in_procedure and metrics.ongoing.block_of(machine) is None
-        if is_busy or now.monotonic < watch.due_at:
+        if now.monotonic < watch.due_at:
+            return
+        outage = metrics.ongoing.write_outage(machine, now, metrics.policy)
+        if is_busy and not (outage and outage.is_critical):
             return
         has_changed = watch.has_changed(metrics.verdict, now.monotonic)
         standing = self.supervisors[cluster].leadership.standing

@@ -51,7 +51,7 @@ from failoverd.observability.headline import (
     account,
     clock_time,
     command_for_hanging_commits,
-    outage_sentence,
+    outage_line,
     verdict_sentences,
 )
 from failoverd.observability.incident_summary import summary
@@ -224,8 +224,8 @@ class StepNotices:
         if change and change["kind"] == NoticeKind.SUCCEEDED and number and self._records:
             yield change | {"sentence": self._account(number)}
         elif change:
-            down_s = ongoing.writes_down_s(after, now)
-            yield _led_by(outage_sentence(down_s, after.diagnosis), change)
+            outage = ongoing.write_outage(after, now, policy)
+            yield _led_by("" if outage is None else outage.sentence, change)
         if last and last["id"] == number and last["loss_proven"] and last["synchronous_only"]:
             return  # The old primary's extra commits were still waiting for a standby.
         loss = _loss_notice(cluster, after, entry, number, at)
@@ -269,8 +269,7 @@ def verdict_notice(
     problems = status["verdict"]["problems"]
     is_blocked = any(problem["kind"] == Kind.BLOCKED for problem in problems)
     details = (problem["detail"] for problem in problems)
-    outage = outage_sentence(status["writes_down_s"], status["diagnosis"])
-    sentence = " ".join([outage, *verdict_sentences(status), *details])
+    sentence = " ".join([outage_line(status), *verdict_sentences(status), *details])
     advice = status["blocked"]["advice"] if status["blocked"] else command_by_hand(machine, policy)
     advice = advice or command_for_hanging_commits(status)
     if not advice and problems:

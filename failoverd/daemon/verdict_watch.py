@@ -9,7 +9,7 @@ from failoverd.core.leadership import LeadershipStatus
 from failoverd.observability.verdict import LASTING_S, ClusterVerdict, Kind, Level, Problem
 
 EVERY_S, UNSETTLED_EVERY_S = 5.0, 1.0
-"""How often the verdict is reached: normally, and while a change is being timed."""
+"""How often the verdict is reached: normally, and while it is critical or changing."""
 
 UNNOTICED_S = 40.0
 """How long a failed leader can go unnoticed: the longest lease, and a margin."""
@@ -29,8 +29,13 @@ def _is_news(key: Key) -> bool:
     return kind not in _WITH_OWN_BEGINNING and not has_own_notice
 
 
-def _is_urgent(problem: Problem) -> bool:
-    return problem.needs_operator or problem.kind is Kind.DISK_FULL
+def _patience_s(problem: Problem | None) -> float:
+    """Return how long a new problem, or the end of one, must last to be announced."""
+    if problem is not None and (problem.needs_operator or problem.kind is Kind.DISK_FULL):
+        return 0.0
+    # An outage has lasted already. A daemon that was suspended only needs time for one poll.
+    is_outage = problem is not None and problem.kind is Kind.WRITES_DOWN
+    return UNSETTLED_EVERY_S if is_outage else LASTING_S
 
 
 def _rank(levels: dict[Key, Level]) -> int:
@@ -73,8 +78,8 @@ class VerdictWatch:
         if any(problem.level is Level.PENDING for problem in verdict.problems):
             gone = set()  # A problem may only be hidden, for example while the checks run.
         self._differs_since = {key: self._differs_since.get(key, now) for key in new | gone}
-        lasting = {key for key, since in self._differs_since.items() if now - since >= LASTING_S}
-        lasting |= {key for key in new if _is_urgent(problems[key])}
+        waited_s = {key: now - since for key, since in self._differs_since.items()}
+        lasting = {key for key in waited_s if waited_s[key] >= _patience_s(problems.get(key))}
         # A notification names all present problems, so none of them is news afterwards.
         present = {key: problem.level for key, problem in problems.items()}
         left = {key: level for key, level in self._told.items() if key not in lasting}
@@ -86,5 +91,6 @@ class VerdictWatch:
             self._told = present
         else:  # A lower level stays to be announced once the whole verdict has reached it.
             self._told = (self._told if is_lower else left) | {k: present[k] for k in lasting & new}
-        self.due_at = now + (UNSETTLED_EVERY_S if new or gone else EVERY_S)
+        is_unsettled = new or gone or verdict.level is Level.CRITICAL
+        self.due_at = now + (UNSETTLED_EVERY_S if is_unsettled else EVERY_S)
         return has_changed

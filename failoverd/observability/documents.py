@@ -587,6 +587,17 @@ class RestoreStatus(TypedDict):
     """The nodes whose history `adopt` can keep, each with the reason why not yet, or ""."""
 
 
+class WriteOutageStatus(TypedDict):
+    """A period in which writes are seen to fail, or have not been seen to work for 15 s."""
+
+    lasted_s: float
+    sentence: str
+    excused_by: str | None
+    """The announced work that explains it, such as `maintenance`."""
+    witness: str | None
+    """A standby which shows that the primary is alive."""
+
+
 class Status(TypedDict):
     """The status of one cluster."""
 
@@ -600,6 +611,7 @@ class Status(TypedDict):
     fault: str
     writes_down_s: float | None
     """The seconds for which writes have been failing or hanging, or None if they are not."""
+    write_outage: NotRequired[WriteOutageStatus | None]
     commits_hang: bool
     """Whether too few synchronous standbys acknowledge the primary's commits."""
     journal_failing: str

@@ -34,12 +34,11 @@ def headline(
     hang = next((p["sentence"] for p in verdict["problems"] if p["kind"] == "commits_hang"), "")
     command = command_for_hanging_commits(status)
     first, left_over = [opening], list[str]()
-    if hang not in opening:
+    if hang and hang in rest:
         rest.remove(hang)
         first, rest = ([hang], [opening, *rest]) if command else ([opening, "Commits hang."], rest)
-    outage = outage_sentence(status["writes_down_s"], status["diagnosis"])
-    outage = "" if status.get("hold") else outage  # Applications were held back earlier.
-    for sentence in filter(None, (outage, *rest)):
+    first += filter(None, [outage_line(status)])
+    for sentence in rest:
         fits = not left_over and len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
         (first if fits else left_over).append(sentence)
     details = dict.fromkeys(line for p in verdict["problems"] for line in p["detail"].split("\n"))
@@ -61,9 +60,9 @@ def verdict_sentences(status: Status) -> list[str]:
         return [f"All is well: {primary} is the primary."]
     # Next to a real problem, it is no news that probes or checks are running.
     is_pending = verdict["level"] == "pending"
-    first, *rest = (
-        p["sentence"] for p in verdict["problems"] if is_pending or p["kind"] != "starting"
-    )
+    problems = [p for p in verdict["problems"] if p["kind"] != "writes_down"]
+    news = [p for p in problems if is_pending or p["kind"] != "starting"] or problems
+    first, *rest = [p["sentence"] for p in news] or [f"{primary} is the primary."]
     if verdict["needs_operator"]:
         return [f"Needs you: {first}", *rest]
     if verdict["problems"][0]["kind"] in ("blocked", "split_brain"):
@@ -73,13 +72,11 @@ def verdict_sentences(status: Status) -> list[str]:
     return [f"{primary} is the primary.", first, *rest] if names_primary else [first, *rest]
 
 
-def outage_sentence(down_s: float | None, diagnosis: str | None) -> str:
-    if down_s is None or down_s < 1:
-        return ""
-    lasted = span(float(int(down_s)))
-    if diagnosis == "unreachable":  # It may still serve other clients.
-        return f"No write has been seen for {lasted}."
-    return f"Writes have been down for {lasted}."
+def outage_line(status: Status) -> str:
+    """Say for how long writes have been down, or return "" if they are not."""
+    outage = status.get("write_outage")
+    # A hold has held the applications back for longer than the primary has been down.
+    return outage["sentence"] if outage and outage["excused_by"] != "hold" else ""
 
 
 def keeper_line(status: Status) -> str:

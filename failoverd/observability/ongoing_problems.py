@@ -9,10 +9,10 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
-from failoverd.core.diagnosis.outage import accepts_no_writes
 from failoverd.core.diagnosis.standby_condition import BEHIND_S
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Now, ServerFacts
 from failoverd.core.facts.keeper import KeeperState
+from failoverd.core.policy import Policy
 from failoverd.core.reporting.outage import (
     STALLED_S,
     lacks_synchronous_standbys,
@@ -20,6 +20,7 @@ from failoverd.core.reporting.outage import (
 from failoverd.core.state.events import Command, Event, Observed
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Promoting, State
+from failoverd.observability.write_outage import WriteOutage, WriteWatch
 
 KEEPER_PATIENCE_S = 5.0
 """How long the keeper must have stopped streaming, or resumed it, before that is reported."""
@@ -134,9 +135,7 @@ class Ongoing:
     """The primary's free disk space, which not every probe of its host reports."""
     _caught_up_at: dict[NodeName, Instant] = field(default_factory=dict)
     """When each standby was last seen streaming, with all of the primary's WAL replayed."""
-    _hang_since: Instant | None = None
-    _down_since: Instant | None = None
-    """When the latest outage began, until a primary is seen whose commits do not hang."""
+    _writes: WriteWatch = field(default_factory=WriteWatch)
     _waiting: tuple[int, Instant] | None = None
     """The oldest commit that waits for a synchronous standby, and when it was first seen."""
 
@@ -149,17 +148,9 @@ class Ongoing:
             self.block = self.blocked_since = None
         if isinstance(event, Observed):
             self._observe(after)
-        outage = after.memory.outage
-        if outage is not None and outage.failed_by is not None:
-            self._down_since = outage.failed_by
-        if not self.commits_hang(after):
-            self._hang_since = None
-            primary = after.memory.primary
-            if primary is not None and after.view.report(primary).writable:
-                self._down_since = None
-        elif self._hang_since is None:
-            began_at = self._waiting[1] if self._waiting else now.monotonic
-            self._hang_since = self._down_since or began_at
+        waiting_since = self._waiting[1] if self._waiting else now.monotonic
+        hangs_since = waiting_since if self.commits_hang(after) else None
+        self._writes.stepped(after, now.monotonic, hangs_since)
 
     def _observe(self, machine: Machine) -> None:
         name = machine.memory.primary
@@ -198,16 +189,12 @@ class Ongoing:
             return True
         return machine.diagnosis is Diagnosis.SYNC_BLOCKED or lacks_synchronous_standbys(machine)
 
-    def writes_down_s(self, machine: Machine, now: Now) -> float | None:
-        """Return for how long writes have been failing or hanging, or None if they are not."""
-        since, outage = self._hang_since, machine.memory.outage
-        is_down = accepts_no_writes(machine.diagnosis, machine.memory)
-        is_replaced = machine.promoted_by_others or (
-            machine.memory.primary is None and machine.writers
+    def write_outage(self, machine: Machine, now: Now, policy: Policy) -> WriteOutage | None:
+        """Return the outage if writes are seen to fail or count as down, and otherwise None."""
+        commits_hang, is_blocked = self.commits_hang(machine), self.block_of(machine) is not None
+        return self._writes.outage(
+            machine, now, policy, commits_hang=commits_hang, is_blocked=is_blocked
         )
-        if outage is not None and is_down and not is_replaced:
-            since = outage.failed_by
-        return None if since is None else round(max(0.0, now.monotonic - since), 1)
 
     def block_of(self, machine: Machine) -> Blocked | None:
         """Return the `Blocked` state that says why the failover cannot proceed, or None.

@@ -58,6 +58,7 @@ from failoverd.observability.documents import (
     Status,
     TargetStatus,
     VerdictStatus,
+    WriteOutageStatus,
 )
 from failoverd.observability.headline import headline
 from failoverd.observability.node_status import node_status
@@ -70,6 +71,7 @@ from failoverd.observability.verdict import (
     FailedChecks,
     judge,
 )
+from failoverd.observability.write_outage import WriteOutage
 
 
 def readiness_document(
@@ -144,6 +146,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
     block = ongoing.block_of(machine)
     as_blocked = machine if block is None else replace(machine, state=block)
     way = way_out(as_blocked, now, policy, commits_hang=ongoing.commits_hang(machine))
+    outage = ongoing.write_outage(machine, now, policy)
     document: Status = {
         "cluster": name,
         "state": str(name_of(as_blocked.state)),
@@ -153,7 +156,8 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "diagnosis_sentence": ROW_OF[diagnosis].sentence if diagnosis is not None else None,
         "diagnosis_detail": _diagnosis_detail(machine, now, policy),
         "fault": fault_text(machine.memory.primary, diagnosis),
-        "writes_down_s": ongoing.writes_down_s(machine, now),
+        "writes_down_s": round(outage.lasted_s, 1) if outage and not outage.witness else None,
+        "write_outage": None if outage is None else _write_outage(outage),
         "commits_hang": ongoing.commits_hang(machine),
         "journal_failing": machine.view.journal_failing,
         "would": machine.state.would if isinstance(machine.state, Suspect) else "",
@@ -217,6 +221,15 @@ def status_document(  # noqa: PLR0913 - all but four are optional
     lines = headline(document, now.wall, is_balanced=is_balanced(machine))
     document["headline"], document["details"] = lines
     return document
+
+
+def _write_outage(outage: WriteOutage) -> WriteOutageStatus:
+    return {
+        "lasted_s": round(outage.lasted_s, 1),
+        "sentence": outage.sentence,
+        "excused_by": None if outage.excuse is None else str(outage.excuse),
+        "witness": outage.witness,
+    }
 
 
 def _next_step(step: NextStep) -> NextStepStatus:

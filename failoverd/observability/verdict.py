@@ -110,6 +110,7 @@ class Kind(enum.StrEnum):
     BLOCKED = "blocked"
     SPLIT_BRAIN = "split_brain"
     PRIMARY = "primary"
+    WRITES_DOWN = "writes_down"
     COMMITS_HANG = "commits_hang"
     DISK_FULL = "disk_full"
     RESTART_FAILED = "restart_failed"
@@ -167,17 +168,23 @@ def judge(
     failed_checks: FailedChecks | None,
 ) -> ClusterVerdict:
     """Return the verdict. `failed_checks` is None while the checks have no current result."""
+    outage = ongoing.write_outage(machine, now, policy)
+    is_down = outage is not None and outage.is_critical
+    down = (
+        [Problem(Kind.WRITES_DOWN, Level.CRITICAL, outage.sentence)] if outage and is_down else []
+    )
     if (hold := machine.hold) and not (machine.in_procedure or machine.other_writers):
         # Every other problem of the servers follows from the hold, and its advice would be wrong.
         sentence = f"The {hold.purpose} of {hold.node} is in progress, and failover is off."
         detail = "\n".join(hold_lines(machine, hold, policy))
         problem = Problem(Kind.PAUSED, Level.DEGRADED, sentence, detail=detail)
-        return ClusterVerdict((*_journal_problems(machine), problem))
+        return ClusterVerdict((*down, *_journal_problems(machine), problem))
     problems = [
         *_state_problems(machine, now, policy, ongoing),
         *_write_problems(machine, policy, ongoing),
         *_journal_problems(machine),
         *_restart_problems(machine),
+        *down,
     ]
     if _has_working_primary(machine):
         problems += _guarantee_problems(machine, policy, ongoing)

@@ -1,4 +1,4 @@
-"""In every simulated situation, the first line of the status is short, apart from a way out."""
+"""In every simulated situation, the first line of the status is short, and names an outage."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from tests.sim.scenarios.catalog import scenarios
 from tests.sim.simulation import Simulation
 
 PLANS = [plan for _, plan in scenarios()]
+LONG_OUTAGE = dict(scenarios())["any 1, one of them lost"]
 
 
 class Reporting(Simulation):
@@ -20,7 +21,7 @@ class Reporting(Simulation):
 
     def __init__(self, plan):
         super().__init__(plan)
-        self.observers, self.lines = {}, set()
+        self.observers, self.lines, self.down_since, self.outages = {}, set(), {}, 0
 
     def _checked(self, d, due):
         super()._checked(d, due)
@@ -33,24 +34,40 @@ class Reporting(Simulation):
             assert "None" not in notice["sentence"]
         status = status_document("main", due.after, d.now(), d.policy, ongoing=ongoing)
         line, command = status["headline"][0], status["synchronous"]["command"]
-        assert "Commits hang" in line or not status["commits_hang"]
-        assert line.endswith(command)
+        assert "Commits hang" in line or not status["commits_hang"] or status["hold"]
+        assert line.endswith(command) or status["hold"]
+        self._check_outage(d, status)
         self.lines.add(f"main: {line.removesuffix(release_line('', command))}")
+
+    def _check_outage(self, d, status):
+        """If no server has really been able to commit for a while, the status must say so."""
+        if any(server.may_commit() for server in self.world.servers()):
+            self.down_since.clear()
+            return
+        if d.now().monotonic - self.down_since.setdefault(d.name, d.now().monotonic) < 17:
+            return
+        outage, kinds = status["write_outage"], [p["kind"] for p in status["verdict"]["problems"]]
+        if not outage["excused_by"]:
+            self.outages += 1
+            assert "writes_down" in kinds
+            assert outage["sentence"] in status["headline"][0]
 
 
 @pytest.mark.parametrize(
     "plans",
     [
-        pytest.param(PLANS[:: len(PLANS) // 20], id="a sample"),
+        pytest.param([*PLANS[:: len(PLANS) // 20], LONG_OUTAGE], id="a sample"),
         pytest.param(PLANS, id="all", marks=[pytest.mark.campaign, pytest.mark.timeout(3000)]),
     ],
 )
 @pytest.mark.long
-def test_first_line_of_status_has_at_most_25_words(plans):
-    lines = set()
+def test_first_line_of_status_is_short_and_names_every_lasting_outage(plans):
+    lines, outages = set(), 0
     for plan in plans:
         simulation = Reporting(plan)
-        simulation.run()
+        assert not simulation.run().broken
         lines |= simulation.lines
+        outages += simulation.outages
     assert len(lines) > 20
-    assert [line for line in lines if len(line.split()) > 25 or "None" in line] == []
+    assert outages
+    assert [line for line in lines if len(line.split()) > 32 or "None" in line] == []

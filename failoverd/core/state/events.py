@@ -168,6 +168,8 @@ class OperatorPause:
     by: str
     until: WallTime | None = None
     reason: str = stored("", added=True)
+    is_maintenance: bool = stored(False, added=True)
+    """Whether this is `maintenance on` for the whole cluster, which announces an outage."""
 
     @property
     def by_and_why(self) -> str:

@@ -266,7 +266,7 @@ def test_primary_that_its_switch_stopped_is_not_said_to_have_crashed():
 def test_no_outage_is_reported_before_a_primary_is_known():
     ongoing, machine, now = Ongoing(), Machine(), reported().now
     ongoing.stepped(Observed(machine.view), machine, now)
-    assert ongoing.writes_down_s(machine, now) is None
+    assert ongoing.write_outage(machine, now, NO_RESTARTS) is None
 
 
 def test_outage_of_a_lost_host_keeps_its_start_while_commits_hang():

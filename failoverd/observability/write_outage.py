@@ -1,0 +1,201 @@
+"""Decide whether writes are down, by one rule that holds in every state and mode.
+
+Writes are down once failoverd has had no evidence for 15 s that a primary accepts them. The rule
+asks for evidence of success, not of failure, so a fault that nobody foresaw falls under it too.
+Only announced work excuses an outage. The result is only reported, and affects no decision.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from failoverd.core.diagnosis.diagnosis import WRITE_FAILURES, Diagnosis
+from failoverd.core.diagnosis.memory import last_heard_by, streams_directly
+from failoverd.core.diagnosis.outage import accepts_no_writes
+from failoverd.core.facts.cluster import Instant, Lsn, NodeName, NodeReport, Now, Outcome
+from failoverd.core.policy import Policy
+from failoverd.core.state.events import Trigger
+from failoverd.core.state.jobs import RECORDED
+from failoverd.core.state.machine import Machine
+from failoverd.core.state.rolling_restart import RestartMethod, RollingStep
+from failoverd.core.state.states import Reverting, Settling
+from failoverd.text import span
+
+DOWN_AFTER_S = 15.0
+"""How long there must be no evidence that a primary accepts writes, before they count as down."""
+
+
+class Excuse(enum.StrEnum):
+    """The kinds of announced work that excuse an outage. The values are public."""
+
+    HOLD = "hold"
+    MAINTENANCE = "maintenance"
+    ROLLING_RESTART = "rolling_restart"
+    SWITCHOVER = "switchover"
+
+
+@dataclass(frozen=True, slots=True)
+class WriteOutage:
+    lasted_s: float
+    sentence: str
+    """How long the outage has lasted, claiming no more than was seen. It is "" at first."""
+    is_overdue: bool
+    """Whether the evidence has been missing for long enough that writes count as down."""
+    excuse: Excuse | None = None
+    witness: NodeName | None = None
+    """A standby which shows that the primary is alive, although failoverd cannot query it."""
+
+    @property
+    def is_critical(self) -> bool:
+        return self.is_overdue and self.excuse is None
+
+
+@dataclass(slots=True)
+class WriteWatch:
+    _accepted_at: Instant | None = None
+    """When a primary last accepted writes, or else when this daemon began to watch."""
+    _refused_since: Instant | None = None
+    """Since when, after that, a primary has been seen to accept none."""
+    _wal_end: tuple[Lsn, Instant] | None = None
+    """The furthest WAL position that a server has shown, and when that was last confirmed."""
+
+    def stepped(self, machine: Machine, now: Instant, hangs_since: Instant | None) -> None:
+        """Collect the evidence. `hangs_since` is set while the primary's commits hang."""
+        commits_hang = hangs_since is not None
+        evidence = [*_acceptances(machine, commits_hang=commits_hang), *self._follow_wal(machine)]
+        if self._accepted_at is None:
+            self._accepted_at = max(evidence, default=now)
+        elif evidence and max(evidence) > self._accepted_at:
+            self._accepted_at, self._refused_since = max(evidence), None
+        if _is_refusing(machine, commits_hang=commits_hang):
+            since = _failed_by(machine) or self._refused_since or hangs_since or now
+            # A commit is only known to hang a few polls after it began to wait.
+            self._accepted_at = min(self._accepted_at, hangs_since or self._accepted_at)
+            self._refused_since = max(since, self._accepted_at)
+
+    def _follow_wal(self, machine: Machine) -> Iterator[Instant]:
+        """Yield a time after which new WAL has reached a standby, if the primary is out of sight.
+
+        A primary that answers is judged by its answers, because it also writes WAL while its
+        commits hang or while it shuts down.
+        """
+        for node in machine.writers:
+            if (server := machine.view.server(node)) and server.written_lsn:
+                self._wal_end = server.written_lsn, server.seen_at
+                return
+        servers = (report.server for report in machine.view.nodes.values())
+        ends = [(s.received_lsn, s.seen_at) for s in servers if s and s.streams and s.received_lsn]
+        if not ends:
+            return
+        latest, known = max(ends), self._wal_end or max(ends)
+        if latest[0] > known[0] and not _is_stopping(machine):
+            yield known[1]
+        self._wal_end = max(latest[0], known[0]), max(latest[1], known[1])
+
+    def outage(
+        self, machine: Machine, now: Now, policy: Policy, *, commits_hang: bool, is_blocked: bool
+    ) -> WriteOutage | None:
+        """Return the outage if writes are seen to fail or count as down, and otherwise None."""
+        # With a long polling interval, a healthy primary must not count as down between two polls.
+        limit_s = max(DOWN_AFTER_S, 2 * (policy.interval_s + policy.timeout_s))
+        since = self._refused_since or _failed_by(machine)
+        if not _is_refusing(machine, commits_hang=commits_hang):
+            since = None
+        refused_s = 0.0 if since is None else max(0.0, now.monotonic - since)
+        unseen_s = refused_s if self._accepted_at is None else now.monotonic - self._accepted_at
+        is_overdue, excuse = unseen_s >= limit_s, _excuse(machine, now, is_blocked=is_blocked)
+        if since is not None and unseen_s - refused_s < limit_s:
+            # An unreachable primary may still serve other clients.
+            text = _UNSEEN if machine.diagnosis is Diagnosis.UNREACHABLE else _DOWN
+            return WriteOutage(refused_s, _lasting(text, refused_s), is_overdue, excuse)
+        if not is_overdue:
+            return None
+        if since is None and _is_stopping(machine):
+            return WriteOutage(unseen_s, _lasting(_STOPPING, unseen_s), is_overdue, excuse)
+        if since is None and (witness := _witness(machine, policy)):
+            alive = f"{witness} still hears from {machine.memory.primary}."
+            sentence = f"{alive} {_lasting(_UNVERIFIED, unseen_s)}"
+            return WriteOutage(unseen_s, sentence, is_overdue, excuse, witness)
+        return WriteOutage(unseen_s, _lasting(_UNSEEN, unseen_s), is_overdue, excuse)
+
+
+_DOWN = "Writes have been down for {}."
+_UNSEEN = "No write has been seen for {}."
+_STOPPING = "Writes have been down for {} for new sessions."
+_UNVERIFIED = "Writes have been unverified for {}."
+
+
+def _lasting(text: str, seconds: float) -> str:
+    return text.format(span(float(int(seconds)))) if seconds >= 1 else ""
+
+
+def _acceptances(machine: Machine, *, commits_hang: bool) -> Iterator[Instant]:
+    """Yield the times at which the latest probes show a primary to have accepted writes."""
+    memory, state = machine.memory, machine.state
+    if isinstance(state, Settling) and not state.confirmed.sync_blocked:
+        yield memory.primary_since
+    for node in machine.writers:
+        report, job = machine.view.report(node), machine.jobs.get(node)
+        is_replaced = job is not None and job.job in RECORDED
+        is_read_only = report.server is not None and report.server.read_only
+        hangs = commits_hang and node == memory.primary
+        if is_replaced or is_read_only or hangs or _is_shutting_down(report):
+            continue
+        # A report repeats the last write check, which is rare on an idle server and may be off.
+        is_checked = report.write.began_at >= memory.writable_since.get(node, report.began_at)
+        if report.serves and not (report.write.outcome in WRITE_FAILURES and is_checked):
+            yield report.began_at
+        elif report.write.ok:
+            yield report.write.began_at
+
+
+def _is_refusing(machine: Machine, *, commits_hang: bool) -> bool:
+    """Return whether the primary is seen to accept no writes, and no other node has taken over."""
+    is_failing = commits_hang or machine.diagnosis is Diagnosis.READ_ONLY or _failed_by(machine)
+    if not is_failing or not machine.other_writers:
+        return bool(is_failing)
+    return not list(_acceptances(machine, commits_hang=commits_hang))
+
+
+def _failed_by(machine: Machine) -> Instant | None:
+    outage = machine.memory.outage
+    is_down = outage is not None and accepts_no_writes(machine.diagnosis, machine.memory)
+    return outage.failed_by if outage is not None and is_down else None
+
+
+def _is_shutting_down(report: NodeReport) -> bool:
+    """Return whether the server refuses new sessions, although its old ones may still commit."""
+    return Outcome.SHUTTING_DOWN in (report.held.outcome, report.fresh.outcome)
+
+
+def _is_stopping(machine: Machine) -> bool:
+    return machine.looked_at and _is_shutting_down(machine.primary_report)
+
+
+def _witness(machine: Machine, policy: Policy) -> NodeName | None:
+    """Return a standby that hears from a primary which failoverd cannot query, or None."""
+    if not machine.looked_at or machine.primary_report.server is not None:
+        return None
+    primary = machine.primary_report
+    for standby in machine.view.others(primary.name):
+        is_streaming = primary.heard and streams_directly(standby, primary.name, policy)
+        if is_streaming or last_heard_by(standby, primary, machine.memory, policy) is not None:
+            return standby.name
+    return None
+
+
+def _excuse(machine: Machine, now: Now, *, is_blocked: bool) -> Excuse | None:
+    """Return the announced work that is expected to keep the writes down right now, or None."""
+    if machine.in_procedure:
+        is_planned = machine.incident is not None and machine.incident.trigger is Trigger.SWITCHOVER
+        has_failed = is_blocked or isinstance(machine.state, Reverting)
+        return Excuse.SWITCHOVER if is_planned and not has_failed else None
+    # A hold is announced until `adopt`, after which only the adopted primary's commits may wait.
+    if machine.is_held or (machine.hold is not None and machine.memory.primary in machine.writers):
+        return Excuse.HOLD
+    plan, steps = machine.rolling_restart, (RollingStep.RESTARTING, RollingStep.VERIFYING)
+    if plan is None or not plan.is_at(RestartMethod.IN_PLACE, *steps) or now.wall >= plan.until:
+        return None
+    return None if machine.diagnosis is Diagnosis.UNREACHABLE else Excuse.ROLLING_RESTART
