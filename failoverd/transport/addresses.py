@@ -63,7 +63,7 @@ class ResolvingLoop(asyncio.SelectorEventLoop):
     The libraries still see the host's name, and verify its certificate or host key by that name.
     """
 
-    async def getaddrinfo(self, host: Any, port: Any, **hints: int) -> Any:  # type: ignore[override]
+    async def getaddrinfo(self, host: Any, port: Any, **hints: int) -> Any:
         if not (isinstance(host, str) and host and is_name(host)):
             return await super().getaddrinfo(host, port, **hints)
         hints["flags"] = hints.get("flags", 0) | socket.AI_NUMERICHOST

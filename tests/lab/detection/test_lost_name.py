@@ -5,7 +5,6 @@ Many private name services drop the record of a machine that is stopped or delet
 
 from __future__ import annotations
 
-import contextlib
 import time
 
 import pytest
@@ -20,6 +19,7 @@ WRITES_RETURN_WITHIN_S = 45
 """A lost host whose name still resolves stops writes for about ten seconds."""
 
 LEASE_ENDED_S = 20
+CONFIRM = ("confirm-fenced", "pg1", "--reason", "the machine was deleted", "--yes")
 
 
 def publish_names(site, servers, sources="files"):
@@ -78,6 +78,20 @@ def test_lost_primary_is_replaced_automatically(lab):
 
 
 @pytest.mark.campaign
+def test_operator_can_replace_the_lost_primary(lab):
+    site = install_by_name(lab)
+    site.reconfigure({"failover": {"mode": "manual"}})
+    lose_primary_and_its_name(site)
+    site.wait(lambda: site.status()["diagnosis"] == "unreachable", "pg1 is unreachable")
+
+    failover = ("failover", "--to", "pg2", "--yes", "--no-wait")
+    outputs = [site.monitor.failoverd_output(*words) for words in (failover, CONFIRM, failover)]
+
+    site.wait_for_writes(20)
+    assert site.primary.name == "pg2", outputs
+
+
+@pytest.mark.campaign
 def test_operator_can_replace_a_lost_primary_whose_address_is_unknown(lab):
     site = install_by_name(lab)
     site.monitor.systemctl("stop", "failoverd")
@@ -88,13 +102,10 @@ def test_operator_can_replace_a_lost_primary_whose_address_is_unknown(lab):
     for command in ("status", "check"):
         assert f"the name pg1.{DOMAIN} does not resolve" in site.monitor.failoverd_output(command)
 
-    failover = ("failover", "--to", "pg2", "--yes", "--no-wait")
-    confirm = ("confirm-fenced", "pg1", "--reason", "the machine was deleted", "--yes")
-    outputs = [site.monitor.failoverd_output(*words) for words in (failover, confirm, failover)]
-    with contextlib.suppress(AssertionError):
-        site.wait_for_writes(20)
-    assert not site.servers[1].in_recovery, outputs
+    # The switch was disarmed, so nothing bounds what pg1 wrote after the daemon had stopped.
+    site.monitor.failoverd(*CONFIRM, "--accept-loss", "1GB")
     site.wait_for_writes(20)
+    assert site.primary.name == "pg2"
 
 
 @pytest.mark.campaign
