@@ -104,7 +104,7 @@ class DeadManRenewal:
     async def _repeat(self, renew: Callable[[Arming, Node], Awaitable[None]]) -> None:
         while True:
             began_at, arming = clock.monotonic(), self._arming
-            if self._watched.machine.dead_man is None:
+            if not self._needs_session:
                 self._close_session()
             if arming is not None:
                 if arming.names != self._names:
@@ -123,6 +123,15 @@ class DeadManRenewal:
         arming = arming_to_renew(watched.machine)
         may_renew = arming is not None and arming.node in watched.nodes
         return arming if may_renew and self._is_leader else None
+
+    @property
+    def _needs_session(self) -> bool:
+        """Return whether there is a switch, unless a shutdown waits only for daemons' sessions."""
+        machine = self._watched.machine
+        if machine.dead_man is None:
+            return False
+        report = machine.view.report(machine.dead_man.node)
+        return not (report.is_shutting_down and (report.server is None or report.server.is_unused))
 
     @property
     def _is_leader(self) -> bool:

@@ -14,6 +14,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        (select count(*) from pg_stat_get_backend_idset() as id
          where pg_get_userbyid(nullif(pg_stat_get_backend_userid(id), 0)) <> session_user)
          as other_sessions,
+       clients.application_sessions, clients.has_watcher,
        case when current_setting('server_version_num')::int >= 150000 then
        (select sum(pg_stat_get_db_xact_rollback(oid))::int8 from pg_database) end as rollbacks,
        case when r.in_recovery
@@ -100,6 +101,12 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        end as replay_lag
   from (select pg_is_in_recovery() as in_recovery,
                pg_has_role('pg_read_all_settings', 'usage') as reads_settings) r,
+       (select count(*) filter (where not starts_with(application_name, 'failoverd'))::int
+                 as application_sessions,
+               bool_or(starts_with(application_name, 'failoverd_wa')) as has_watcher
+          from pg_stat_get_activity(null)
+         where datid is not null
+           and coalesce(backend_type, 'client backend') = 'client backend') clients,
        (select count(*)::int as sessions, min(backend_xid::text::int8) as xid
           from pg_stat_get_activity(null)
          where wait_event = 'SyncRep' and not pg_is_in_recovery()

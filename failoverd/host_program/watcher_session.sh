@@ -9,6 +9,9 @@
 # Each row of this statement is an event for the watcher. A sample is the WAL position up to which
 # commits may have been acknowledged. If they wait for receivers, that is as far as those have
 # flushed. The keeper does not count, because a failover gets its WAL.
+#
+# The last part ends the session once a smart shutdown waits only for failoverd. The backend reads
+# postmaster.pid, because the main loop must not wait for the disk. The lease stays armed.
 # shellcheck disable=SC2016 # these are SQL parameters
 HEARTBEAT="prepare heartbeat(text, text) as
 select 'sample ' || \$1 || ' ' || (case
@@ -21,7 +24,13 @@ select 'sample ' || \$1 || ' ' || (case
 union all
 select substr(application_name, 11) || ' ' || pid from pg_stat_get_activity(null)
  where starts_with(application_name, 'failoverd_re') and pg_get_userbyid(usesysid) = :'role'
-   and application_name ~ '^failoverd_(renews [0-9]{1,15} [0-9]{1,15}|retains [0-9a-z]{1,32} [0-9]{1,15}|releases [0-9]{1,15} [0-9a-z]{1,32})\$';"
+   and application_name ~ '^failoverd_(renews [0-9]{1,15} [0-9]{1,15}|retains [0-9a-z]{1,32} [0-9]{1,15}|releases [0-9]{1,15} [0-9a-z]{1,32})\$'
+union all
+select 'leaves' where case
+  when exists (select from pg_stat_get_activity(null)
+                where backend_type = 'client backend' and not starts_with(application_name, 'failoverd')) then false
+  when position(convert_to(chr(10) || 'stopping', 'SQL_ASCII') in pg_read_binary_file('postmaster.pid', 0, 8192, true)) > 0
+  then pg_terminate_backend(pg_backend_pid()) end;"
 
 # Query the server once a second, or twice while a renewal is missing.
 keep_session() {

@@ -27,6 +27,8 @@ from failoverd.keeper.protocol import ProtocolError, ServerError
 
 EXTEND_EVERY_S = 0.5
 ANSWER_S = 2.0
+LONGEST_PAUSE_S = 30.0
+"""The longest time between logins while the watcher has no session, as after a release."""
 
 READ_LEASE = f"""
 select name, coalesce(age, 0), exists (
@@ -37,15 +39,21 @@ select name, coalesce(age, 0), exists (
 
 
 def extend_leases(unattended_order: Callable[[], Order | None]) -> NoReturn:
-    """Extend the lease of each order that the keeper follows without a daemon."""
+    """Extend the lease of each order that the keeper follows without a daemon.
+
+    The session ends with the watcher's, so that it never holds a smart shutdown open.
+    """
+    pause_s = 0.0
     while True:
         order = unattended_order()
         if order is not None and order.lease_login is not None and order.lease:
             try:
                 with contextlib.closing(connect(order.lease_login, "failoverd", _wait)) as session:
-                    while unattended_order() == order:
-                        extend_lease(session, order)
+                    while unattended_order() == order and extend_lease(session, order):
+                        pause_s = 0.0
                         time.sleep(EXTEND_EVERY_S)
+                _pause(pause_s, order, unattended_order)
+                pause_s = min(LONGEST_PAUSE_S, pause_s + EXTEND_EVERY_S)
             except (LoginError, ProtocolError, ServerError, ValueError):
                 time.sleep(ANSWER_S)  # The server logs each refusal.
             except OSError:
@@ -53,14 +61,24 @@ def extend_leases(unattended_order: Callable[[], Order | None]) -> NoReturn:
         time.sleep(EXTEND_EVERY_S)
 
 
-def extend_lease(session: ReplicationConnection, order: Order) -> None:
+def _pause(seconds: float, order: Order, unattended_order: Callable[[], Order | None]) -> None:
+    """Sleep for that long, or until the order changes."""
+    until = clock.monotonic() + seconds
+    while clock.monotonic() < until and unattended_order() == order:
+        time.sleep(EXTEND_EVERY_S)
+
+
+def extend_lease(session: ReplicationConnection, order: Order) -> bool:
+    """Extend the order's lease if that is allowed. Return whether the watcher has a session."""
     name, age_s, is_acknowledging = session.row(READ_LEASE, 3)
     report = parse_report(name, float(age_s))
-    if report is None or report.name != order.lease or is_acknowledging != "t":
-        return
-    if _is_unlocked(Path(order.journal_directory)):
+    if report is None:
+        return False
+    is_due = report.name == order.lease and is_acknowledging == "t"
+    if is_due and _is_unlocked(Path(order.journal_directory)):
         name = f"failoverd_retains {report.name} {report.uptime_cs:d}"
         session.row(f"set application_name = '{name}'", 0)
+    return True
 
 
 def _is_unlocked(journal_directory: Path) -> bool:

@@ -39,6 +39,7 @@ from failoverd.probe.commit_wait import sees_commit_wait
 from failoverd.probe.last_login import LastLogin
 from failoverd.probe.new_session import open_session
 from failoverd.probe.write_check import WriteCheck
+from failoverd.transport.error_outcomes import CANNOT_CONNECT_NOW
 from failoverd.transport.postgres import Monotonic, SqlAddress, SqlSession, connect
 
 COLLATIONS = """
@@ -98,6 +99,8 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         position_unknown=row["position_unknown"],
         is_replaying=bool(row.get("is_replaying")),
         archives=bool(row.get("archives")),
+        application_sessions=row.get("application_sessions") or 0,
+        has_watcher=bool(row.get("has_watcher")),
         read_only=row["read_only"] and not row["in_recovery"],
         read_only_databases=tuple(row.get("read_only_databases") or ()),
         receiver=_receiver(receiver) if readable else None,
@@ -235,6 +238,7 @@ class SqlProbe:
         self._commits_wait_in: tuple[Instant, str] | None = None
         """The session and the configuration load time with which a commit was seen to wait."""
         self._failed_trials = 0
+        self._was_unused = True
         self._last_fresh = NOT_TRIED
         self._last_login = LastLogin(address)
         self._status: Mapping[str, Any] = {}
@@ -267,6 +271,9 @@ class SqlProbe:
         A new connection is not tested in every round. In between, the previous test's result is
         reused, as long as the persistent session works. A routine round spares an idle server the
         login and the write.
+
+        A smart shutdown waits for the persistent session, and shows only in a refused connection.
+        So one is tested when the other sessions have ended, and its refusal ends ours too.
         """
         self._ends_at = self._monotonic() + timeout_s
         earlier_status = self._status
@@ -274,8 +281,8 @@ class SqlProbe:
             if fresh_due or not self._last_fresh.ok:
                 self.connect_now(timeout_s, logs_in=not is_routine or self._needs_login())
             held, server = await self._query_held(timeout_s)
-            if not held.ok:
-                self.connect_now(timeout_s)
+            if server is None or (server.is_unused and not self._was_unused):
+                self.connect_now(timeout_s, logs_in=not held.ok)
             connected = None if self._connecting is None else await self._connecting
         except BaseException:
             if self._connecting is not None:
@@ -305,10 +312,22 @@ class SqlProbe:
         if server is not None and server.settings_loaded != self._settings_loaded:
             server = await self._with_settings(server, timeout_s)
         is_trial_due = is_primary and (fresh_due or self._failed_trials < QUICK_TRIALS)
-        is_working = self._last_fresh.ok and (write.ok or write is NOT_TRIED)
-        if server is not None and server.may_skip_wait and is_trial_due and is_working:
+        if server is not None and server.may_skip_wait and is_trial_due and self._works(write):
             server = await self._after_trial_commits(server, timeout_s)
+        self._end_if_shutdown_waits(server)
         return SqlRound(held, self._last_fresh, write, server)
+
+    def _works(self, write: Look) -> bool:
+        return self._last_fresh.ok and (write.ok or write is NOT_TRIED)
+
+    def _end_if_shutdown_waits(self, server: ServerFacts | None) -> None:
+        """End the persistent session if a shutdown waits for nothing else.
+
+        It cannot be opened again, so it stays for as long as an application can commit.
+        """
+        self._was_unused = server is not None and server.is_unused
+        if self._was_unused and self.held and self._last_fresh.code == CANNOT_CONNECT_NOW:
+            self.held.terminate()
 
     async def _end_test_login(
         self, session: SqlSession, timeout_s: float, *, is_routine: bool

@@ -303,7 +303,7 @@ async def test_shutdown_is_recognized_with_translated_server_messages(german):
     postgres.pg_ctl(german, "stop", "-m", "smart", "-W")
 
     await asyncio.to_thread(wait_until, lambda: refuses_connections(german), 20, "it shuts down")
-    by_session, by_host = await poll(connected), await poll(unconnected)
+    by_host, by_session = await poll(unconnected), await poll(connected)
     assert "57P03" in by_session.fresh.detail and "shutting down" not in by_session.fresh.detail
     assert by_session.held.ok and by_session.fresh.outcome is Outcome.SHUTTING_DOWN
     assert not by_host.held.ok and by_host.fresh.outcome is Outcome.SHUTTING_DOWN

@@ -23,6 +23,8 @@ BEFORE_LEASE = "c6c250d950635a71e288970909f04aa2d5689eba"
 """The last commit whose `setup` installed a dead-man switch without the primary's lease."""
 BEFORE_SCHEMA_7 = "440f49884ea6656a03e65bdd873b5fe12bd6e7f5"
 """The last commit that wrote journals of schema 6 with only the fields of that schema."""
+BEFORE_SMART_SHUTDOWN = "7f514b5f028b6c564f44ab20a518a9034a764296"
+"""A commit whose watcher keeps its session during a smart shutdown."""
 
 
 def package_before(commit: str = BEFORE) -> Path:

@@ -417,7 +417,9 @@ class Memory:
     )
     """For each writable node, since when every probe has seen it writable."""
     shutting_down_since: Instant | None = stored(None, on_restart=CLEAR, timer=None)
-    """Since when the primary has answered only that it is shutting down."""
+    """Since when the primary has refused new sessions because it is shutting down."""
+    drained_since: Instant | None = stored(None, added=True, on_restart=CLEAR, timer=None)
+    """Since when that shutdown has not been seen to wait for an application's session."""
     blinded: bool = stored(False, on_restart=CLEAR)
     """Whether the last round of probes was discarded because of a problem in the daemon itself."""
     seen_since: Instant = stored(Instant(0.0), on_restart=CLEAR, timer=None)
@@ -726,8 +728,11 @@ def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy:
         memory = _reset_timers_after_gap(memory, primary, alive_at, policy)
     signs_of_life = _signs_of_life(memory, primary, view, policy)
     heard_at = max([alive_at, *signs_of_life])
-    shutting_down = not primary.held.ok and primary.fresh.outcome is Outcome.SHUTTING_DOWN
-    down_since = (memory.shutting_down_since or primary.began_at) if shutting_down else None
+    down_since = drained_since = None
+    if primary.is_shutting_down:
+        down_since = memory.shutting_down_since or primary.began_at
+        if primary.server is None or not primary.server.application_sessions:
+            drained_since = memory.drained_since or primary.began_at
     rounds, doubt = memory.failed_rounds, memory.doubt
     if primary.heard:
         rounds, doubt = 0, None
@@ -742,6 +747,7 @@ def _count_round(memory: Memory, primary: NodeReport, view: ClusterView, policy:
         memory,
         last_alive_at=heard_at,
         shutting_down_since=down_since,
+        drained_since=drained_since,
         failed_rounds=rounds,
         doubt=doubt,
         overload=update_overload(memory.overload, primary, view, heard_at),
@@ -758,7 +764,9 @@ def _reset_timers_after_gap(
     memory = replace(memory, blinded=False)
     if not primary.heard or primary.began_at - alive_at <= policy.threshold_s:
         return memory
-    return replace(memory, seen_since=primary.began_at, shutting_down_since=None)
+    return replace(
+        memory, seen_since=primary.began_at, shutting_down_since=None, drained_since=None
+    )
 
 
 def _signs_of_life(

@@ -28,9 +28,9 @@ _OUT_OF_SIGHT = frozenset({Diagnosis.BLIND, Diagnosis.PARTITIONED})
 
 
 def accepts_no_writes(diagnosis: Diagnosis | None, memory: Memory) -> bool:
-    """Return whether the primary is seen to be down, or to be shutting down."""
-    is_shutting_down = diagnosis is Diagnosis.BUSY and memory.shutting_down_since is not None
-    return diagnosis in CANNOT_WRITE or is_shutting_down
+    """Return whether the primary is seen to be down, or to shut down with no application left."""
+    is_drained = diagnosis is Diagnosis.BUSY and memory.drained_since is not None
+    return diagnosis in CANNOT_WRITE or is_drained
 
 
 def is_gap(earlier: Instant | None, later: Instant | None, policy: Policy) -> bool:

@@ -339,6 +339,15 @@ class ServerFacts:
     """A primary's timeline history, once it has been read on its host."""
     archives: bool = stored(False, added=True)
     """Whether `archive_mode` is enabled."""
+    application_sessions: int = stored(0, added=True)
+    """The number of client sessions that are not failoverd's."""
+    has_watcher: bool = stored(False, added=True)
+    """Whether the host's watcher has a session."""
+
+    @property
+    def is_unused(self) -> bool:
+        """Return whether a smart shutdown would wait only for the sessions of daemons."""
+        return not (self.application_sessions or self.has_watcher)
 
     @property
     def streams(self) -> bool:
@@ -567,6 +576,11 @@ class NodeReport:
         One is the session that we keep open, and the other is a new connection.
         """
         return self.held.ok and self.fresh.ok and self.writable
+
+    @property
+    def is_shutting_down(self) -> bool:
+        """Return whether a shutdown keeps new sessions out. Open ones may still commit."""
+        return self.fresh.outcome is Outcome.SHUTTING_DOWN
 
     @property
     def is_standby(self) -> bool:

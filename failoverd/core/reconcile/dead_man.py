@@ -68,6 +68,9 @@ ASK_REFUSED_AGAIN_S = 300.0
 LAST_PROBE_WITHIN_S = 4.0
 """How long a stop waits for its probe of the primary. By default, two rounds take less."""
 
+WATCHER_LEAVES_WITHIN_S = 3.0
+"""How soon the watcher ends its session once a shutdown waits for no application."""
+
 MAX_DISARM_ATTEMPTS = 10
 """After this many failed attempts, the switch of an older host program has ended by itself."""
 
@@ -282,7 +285,10 @@ def after_late_thaw(node: NodeName, machine: Machine, policy: Policy) -> State:
 def standbys_to_name(
     machine: Machine, dead_man: DeadManPolicy, policy: Policy
 ) -> frozenset[NodeName]:
-    """Return the witnesses for the dead-man switch: the standbys that answer the daemon."""
+    """Return the witnesses for the dead-man switch: the standbys that answer the daemon.
+
+    One that is shutting down may still answer, but would refuse the watcher's login.
+    """
     if not _keeps_lease(machine):
         return _standbys_to_poll(machine, dead_man, policy)
     return frozenset(
@@ -290,6 +296,7 @@ def standbys_to_name(
         for name in machine.standbys(policy)
         if (dead_man.standbys is None or name in dead_man.standbys)
         and machine.view.report(name).is_standby
+        and not machine.view.report(name).is_shutting_down
         and name not in {*machine.memory.maintenance, *machine.saved}
     )
 
@@ -491,6 +498,8 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
     is_starting = restart is not None and restart.phase is RestartPhase.REQUESTED
     if is_starting or needs_dead_man_disarmed(machine):
         return f"{primary} is being restarted"
+    if _holds_shutdown_open(machine):
+        return f"the shutdown of {primary} is waiting for the session of its watcher"
     match machine.state:
         case Paused(by=by):
             return f"failoverd is paused by {by}"
@@ -508,6 +517,17 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
             return f"{primary} has no connection left for failoverd"
         case _:
             return ""
+
+
+def _holds_shutdown_open(machine: Machine) -> bool:
+    """Return whether the primary's shutdown waits only for failoverd, and the watcher stays.
+
+    The watcher of an older host program ends its session only when the switch is disarmed.
+    """
+    since, server = machine.memory.drained_since, machine.view.server(machine.memory.primary)
+    if since is None or server is None:
+        return False
+    return server.has_watcher and server.seen_at - since >= WATCHER_LEAVES_WITHIN_S
 
 
 def _must_keep_marked_switch(machine: Machine) -> bool:

@@ -22,6 +22,7 @@ from failoverd.transport.host import Call
 from failoverd.transport.postgres import SqlAddress, SqlAnswer
 from tests.support.builders import PG1, gone, look, view
 from tests.support.lease import LEASE, fencing_cluster, leased_cluster, primary, witness
+from tests.support.smart_shutdown import shutting_down
 from tests.support.unattended import healthy_cluster
 from tests.support.virtual_time import BEGAN, run_in_virtual_time, virtual_now
 
@@ -68,6 +69,7 @@ class ScriptedSession:
         self.silent_after_s = math.inf
         self.shown, self.age_s = f"failoverd_watcher {LEASE}", 0.0
         self.on_read = lambda: None
+        self.was_terminated = False
 
     @property
     def usable(self) -> bool:
@@ -91,7 +93,7 @@ class ScriptedSession:
         return SqlAnswer(look(Outcome.OK, virtual_now()))
 
     def terminate(self) -> None:
-        pass
+        self.was_terminated = True
 
 
 class Renewer:
@@ -162,6 +164,28 @@ def test_lease_is_renewed_over_sql_every_second_without_ssh(renewer):
     assert (renewer.results, renewer.lost) == ({RenewalResult.ACKNOWLEDGED}, [])
     assert renewals.acknowledged == LEASE
     assert renewals.acknowledged_at <= renewer.last_stamp <= renewals.sent_at
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+@pytest.mark.parametrize(
+    ("others", "is_ended"),
+    [({"application_sessions": 1}, False), ({"has_watcher": True}, False), ({}, True)],
+)
+def test_session_ends_once_a_shutdown_waits_only_for_daemons(renewer, others, is_ended, is_leader):
+    cluster, states = leased_cluster(), []
+    seen = view(shutting_down(**others), witness(), at=BEGAN)
+
+    async def shut_down():
+        await asyncio.sleep(1.5)
+        renewer.watched.machine = replace(renewer.watched.machine, view=seen)
+        renewer.is_leader = is_leader
+        states.append(await asyncio.sleep(0.01, renewer.sql.was_terminated))
+        await asyncio.sleep(1.5)
+        states.append(renewer.sql.was_terminated)
+
+    renewer._poll = shut_down
+    renewer.run(cluster)
+    assert states == [False, is_ended]
 
 
 def test_unconfigured_switch_is_renewed_once_the_state_shows_it(renewer):
