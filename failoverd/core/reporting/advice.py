@@ -45,7 +45,7 @@ def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> s
     condition = _failover_condition(machine)
     if condition is None:
         return ""
-    if condition in _NO_FAILOVER:
+    if condition is FailsOver.NEVER:
         advice = advice_for_displaced_primary(machine, policy)
         return f"To do: {advice}" if advice else "This alone does not trigger a failover."
     manual_reason = _why_not_automatic(condition, machine, policy)
@@ -55,11 +55,24 @@ def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> s
         return f"There will be no automatic failover, because {manual_reason}.{by_hand}"
     if preview.obstacles:
         return f"A failover is not possible now: {preview.obstacles[0]}."
+    since = machine.memory.shutting_down_since
+    if condition is FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER and since is not None:
+        left_s = max(1.0, since + policy.recovery_limit_s - machine.primary_report.began_at)
+        promotion = f"{span(round(left_s))}, {preview.candidate} will be promoted."
+        return f"{_sessions_awaited(machine)}If the shutdown lasts for another {promotion}"
     after_s = {
         FailsOver.BY_HALF_HUNG_POLICY: policy.half_hung_after_s,
         FailsOver.AFTER_RECOVERY_LIMIT: policy.recovery_limit_s,
     }.get(condition, policy.threshold_s)
     return f"If this lasts for {span(after_s)}, {preview.candidate} will be promoted."
+
+
+def _sessions_awaited(machine: Machine) -> str:
+    """Say how many sessions a smart shutdown is waiting for, with a final space, or return ""."""
+    server = machine.primary_report.server
+    count = 0 if server is None else server.application_sessions
+    sessions = "1 session is" if count == 1 else f"{count} sessions are"
+    return f"{sessions} still open. " if count else ""
 
 
 def advice_for_displaced_primary(machine: Machine, policy: Policy) -> str:
@@ -85,22 +98,18 @@ def advice_for_displaced_primary(machine: Machine, policy: Policy) -> str:
 
 
 def command_by_hand(machine: Machine, policy: Policy) -> str:
-    """Return the command that replaces a primary which failoverd will not replace automatically.
+    """Return the command that replaces a primary which failoverd will not replace soon by itself.
 
     Return "" if that is not the situation, or if the command would be refused now.
     """
     condition = _failover_condition(machine)
-    if (
-        condition is None
-        or condition in _NO_FAILOVER
-        or not _why_not_automatic(condition, machine, policy)
-    ):
+    if condition is None or condition is FailsOver.NEVER:
+        return ""
+    is_shutting_down = condition is FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER
+    if not (is_shutting_down or _why_not_automatic(condition, machine, policy)):
         return ""
     command = events.OperatorFailover(events.Trigger.COMMAND, "")
     return as_command(command) if command_refusal(machine, command, policy) is None else ""
-
-
-_NO_FAILOVER = (FailsOver.NEVER, FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER)
 
 
 def _failover_condition(machine: Machine) -> FailsOver | None:
@@ -111,6 +120,8 @@ def _failover_condition(machine: Machine) -> FailsOver | None:
     healthy = machine.diagnosis is None or machine.diagnosis in FINE
     if not machine.looked_at or machine.diagnosis is None or healthy or machine.in_procedure:
         return None
+    if machine.diagnosis is Diagnosis.BUSY and machine.memory.shutting_down_since is None:
+        return FailsOver.NEVER
     return ROW_OF[machine.diagnosis].fails_over
 
 
@@ -120,6 +131,7 @@ def _why_not_automatic(condition: FailsOver, machine: Machine, policy: Policy) -
         return machine.other_managers_text or f"failover.mode is {policy.mode}"
     keys = {
         FailsOver.BY_CLEAN_STOP_POLICY: ("on_clean_stop", policy.on_clean_stop),
+        FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER: ("on_clean_stop", policy.on_clean_stop),
         FailsOver.BY_HALF_HUNG_POLICY: ("on_half_hung", policy.on_half_hung),
         FailsOver.BY_UNWRITABLE_POLICY: ("on_unwritable", policy.on_unwritable),
     }

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from failoverd.core.diagnosis.outage import accepts_no_writes
+from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import Phase
+from failoverd.core.failover.preconditions import preview_failover
+from failoverd.core.policy import Choice
+from failoverd.core.reporting.advice import command_by_hand, expectation
 from failoverd.core.state.states import Fencing, Suspect
-from tests.support.builders import PG2, PG3
+from tests.support.builders import PG2, PG3, says
 from tests.support.lease import UNATTENDED_TRIO, leased_cluster, primary, witness
 from tests.support.smart_shutdown import shutting_down
 
@@ -20,6 +26,29 @@ def test_limit_applies_while_applications_stay_connected():
         cluster.sees(IN_USE, witness())
     assert isinstance(cluster.state, Fencing)
     assert 0 <= cluster.at - began_at - cluster.policy.recovery_limit_s <= 1
+
+
+def advice_of(cluster):
+    machine, policy = cluster.machine, cluster.policy
+    preview = preview_failover(machine, cluster.now, policy)
+    return expectation(machine, preview, policy), command_by_hand(machine, policy)
+
+
+def test_advice_gives_the_time_left_and_the_command():
+    cluster = leased_cluster()
+    for _ in range(201):
+        cluster.sees(IN_USE, witness())
+    assert advice_of(cluster) == (
+        "2 sessions are still open. If the shutdown lasts for another 100 s, pg2 will be promoted.",
+        "failoverd failover",
+    )
+    cluster.policy = replace(cluster.policy, on_clean_stop=Choice.WAIT)
+    assert "no automatic failover, because failover.on_clean_stop is wait" in advice_of(cluster)[0]
+
+
+def test_full_server_is_not_promised_a_failover():
+    cluster = leased_cluster().sees(says(Outcome.TOO_MANY_CONNECTIONS), witness())
+    assert advice_of(cluster) == ("This alone does not trigger a failover.", "")
 
 
 def test_writes_count_as_down_only_after_the_last_application_has_left():
