@@ -178,14 +178,13 @@ class Simulation:
             if d.alive:
                 d.loop.close()
 
-    def _wait_until_settled(self, rest: Liveness, ending: WaysOut | Excuses) -> bool:
+    def _wait_until_settled(self, ending: WaysOut | Excuses) -> bool:
         """Return whether the cluster settles without an operator."""
         self.kernel.run_until(self.last_trouble + 3.0)
         while self.kernel.now < self.last_trouble + BOUND_S:
             self.kernel.run_until(self.kernel.now + 1.0)
             needs_operator = ending.watch()
-            has_writer = not self.plan.losses or self.oracle.writer() is not None
-            if rest.settled and has_writer and not self._is_restarting_nodes:
+            if ending.is_over and not self._is_restarting_nodes:
                 return True
             # Without losses the operator waits, to show that a block holds for all of that time.
             if needs_operator and self.plan.losses:
@@ -204,7 +203,7 @@ class Simulation:
         ending = WaysOut(rest, self.oracle) if is_proof else Excuses(rest)
         outcome = Outcome(self.plan, faults=Counter(f.kind for f in self.plan.faults))
         try:
-            has_settled = self._wait_until_settled(rest, ending)
+            has_settled = self._wait_until_settled(ending)
             # A scenario states what the daemon does by itself, before any operator acts.
             wanted, found = self.plan.failovers, self.invariants.failovers
             if not has_settled:

@@ -17,6 +17,10 @@ class Excuses:
     def event_times(self) -> list[float]:
         return []
 
+    @property
+    def is_over(self) -> bool:
+        return self.liveness.settled
+
     def watch(self) -> bool:
         return False
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.reporting.next_steps import Action
@@ -28,7 +29,7 @@ def describe(step: NextStepStatus) -> str:
 class Operator:
     world: World
     daemons: list[Daemon]
-    _last_read: list[str] = field(default_factory=list[str])
+    _last_read: str = ""
 
     def read(self) -> Status | None:
         """Return the leader's status, and add it to the story if its advice has changed."""
@@ -39,8 +40,9 @@ class Operator:
         steps = status["next_steps"]
         lines = [f"obstacle: {status['obstacle'] or 'none'}"]
         lines += [f"  {number}. {describe(step)}" for number, step in enumerate(steps, 1)]
-        if lines != self._last_read:
-            self._last_read = lines
+        # Durations and sizes grow with every poll.
+        if (advice := re.sub(r"\b[\d.]+", "", "".join(lines))) != self._last_read:
+            self._last_read = advice
             for line in (f"reads {d.name}: {status['headline'][0]}", *lines):
                 self.world.log(BY, line)
         return status

@@ -7,7 +7,7 @@ reason for blocking.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import GateState, NodeName
 from failoverd.core.policy import Mode, Policy
@@ -27,6 +27,16 @@ class Oracle:
     world: World
     daemons: list[Daemon]
     invariants: Invariants
+    _withdrawn_leases: set[str] = field(default_factory=set[str])
+    """The leases that a daemon has asked to disarm. Nobody can tell whether that has arrived."""
+
+    def __post_init__(self) -> None:
+        self.world.checks.append(self._notice)
+
+    def _notice(self, what: str, about: object) -> None:
+        if (what, about) == ("step", "DisarmDeadMan"):
+            hosts = self.world.hosts.values()
+            self._withdrawn_leases.update(host.lease.name for host in hosts if host.lease)
 
     @property
     def policy(self) -> Policy:
@@ -91,11 +101,20 @@ class Oracle:
         """Return why the writes cannot come back unattended. Without a reason, they must."""
         primary = self.last_primary
         reasons = list(self.overruled(d))
-        if primary.name not in self.invariants.of(d).saw_well:
+        if not self._was_seen_healthy(d, primary):
             reasons.append(f"{primary.name} was never seen healthy")
         if self.world.can_commit(primary):
             return [*reasons, *self._why_commits_wait(primary.server)]
         return [*reasons, *self._why_no_failover(d, primary)]
+
+    def _was_seen_healthy(self, d: Daemon, host: Host) -> bool:
+        """Return whether the daemon saw it healthy, and in this boot unless a gate holds it."""
+        invariants = self.invariants
+        if d.name in invariants.forgot and d.machine.memory.primary is None:
+            return False
+        is_same_boot = invariants.visibility.boots.get((d.name, host.name)) == host.boot
+        is_known = is_same_boot or host.gate is GateState.CLOSED
+        return is_known and host.name in invariants.of(d).saw_well
 
     def _why_commits_wait(self, primary: Server) -> Iterator[str]:
         if self.world.held(primary, primary.sync, 0):
@@ -116,7 +135,7 @@ class Oracle:
         if not primary.up and not self._can_be_fenced(primary):
             yield f"no fence of {primary.name} can be proved"
         if primary.lost or primary.wal_unreadable:
-            yield from self._why_loss_is_unbounded(primary.server)
+            yield from self._why_loss_is_unbounded(primary)
 
     def _may_take_over(self, d: Daemon, host: Host, primary: Server) -> bool:
         policy, server = self.policy, host.server
@@ -134,17 +153,22 @@ class Oracle:
 
     def _can_be_fenced(self, host: Host) -> bool:
         """Return whether a fence agent or the dead-man switch can prove that the host is off."""
-        if host.agent in WORKING_AGENTS:
-            return True
+        stays_off = host.agent in WORKING_AGENTS and host.gate is not GateState.OPEN
+        return stays_off or self._has_switch(host)
+
+    def _has_switch(self, host: Host) -> bool:
         lease = host.lease
-        if lease is None or host.gate is GateState.UNSUPPORTED:
+        if lease is None or host.watcher is None or lease.name in self._withdrawn_leases:
             return False
         witnesses = (self.world.hosts[name] for name in lease.witnesses)
         return all(witness.up and witness.server.postmaster for witness in witnesses)
 
-    def _why_loss_is_unbounded(self, primary: Server) -> Iterator[str]:
+    def _why_loss_is_unbounded(self, primary: Host) -> Iterator[str]:
         """Yield why a promotion without the primary's WAL may break a guarantee."""
-        if primary.sync is not None and self._may_be_only_copy(primary.sync.names):
+        sync = primary.server.sync
+        if sync is None and self.policy.max_unseen_writes_s and not self._has_switch(primary):
+            yield "no dead-man switch keeps the unseen writes within max_unseen_writes"
+        if sync is not None and self._may_be_only_copy(sync.names):
             yield "a lost receiver may have had the only copy of a synchronous commit"
         if self.policy.max_data_loss_bytes < SMALL_LIMIT_BYTES:
             yield "the loss may exceed max_data_loss"

@@ -38,8 +38,15 @@ class WaysOut:
         """Return the moments of this run near which a second run may lose hosts."""
         return sorted({at for at, _, _ in self.world.story}) or [0.0]
 
+    @property
+    def is_over(self) -> bool:
+        return self.liveness.settled and self.oracle.writer() is not None
+
     def watch(self) -> bool:
         """Check the status, once a second. Return whether it is time for the operator to act."""
+        for d in self.liveness.daemons:
+            if d.name not in self.liveness.retired:
+                d.come_back()  # An orderly stop can outlast the faults.
         d = leader(self.liveness.daemons)
         if d is None or self.oracle.writer() is not None:
             self._offered_s = self._refused_s = 0
