@@ -68,11 +68,12 @@ class SimulatedContext(Context):
         return 409, {"ok": False, "message": refusal}
 
 
-def type_command(d: Daemon, line: str, *, dry_run: bool = False) -> Command | str:
+def type_command(d: Daemon, line: str, *, dry_run: bool = False) -> Command | str | None:
     """Return the command that the daemon accepted, or else the refusal.
 
     The operator answers every question with yes, and replaces the placeholder of a reason. With
-    `dry_run`, the daemon only says whether it would accept the command, and no time passes.
+    `dry_run`, the daemon only says whether it would accept the command, and no time passes. The
+    result is then None if the CLI would wait before it gives an answer.
     """
     _, name, *words = shlex.split(line, comments=True)
     command = cli.commands.get(name)
@@ -80,19 +81,17 @@ def type_command(d: Daemon, line: str, *, dry_run: bool = False) -> Command | st
         return f"there is no command {name}"
     words = ["I have checked" if word == "..." else word for word in words]
     words += ["--yes"] if any(option.name == "yes" for option in command.params) else []
-    kernel, output, skipped_s = d.world.kernel, io.StringIO(), 0.0
+    kernel, output = d.world.kernel, io.StringIO()
 
     def sleep(seconds: float) -> None:
-        nonlocal skipped_s
         if dry_run:
-            skipped_s += 3600.0
-        else:
-            kernel.run_until(kernel.now + seconds)
+            raise BlockingIOError
+        kernel.run_until(kernel.now + seconds)
 
     def submit(order: Command) -> str | None:
         return command_refusal(d.machine, order, d.policy) if dry_run else d.submit(order)
 
-    time = SimpleNamespace(monotonic=lambda: kernel.now + skipped_s, sleep=sleep)
+    time = SimpleNamespace(monotonic=lambda: kernel.now, sleep=sleep)
     clock = SimpleNamespace(now=d.now, wall=lambda: d.now().wall)
     with contextlib.ExitStack() as stack:
         stack.enter_context(contextlib.redirect_stdout(io.StringIO()))
@@ -104,6 +103,8 @@ def type_command(d: Daemon, line: str, *, dry_run: bool = False) -> Command | st
             command.main(words, name, obj=SimulatedContext(d, submit), standalone_mode=False)
         except Accepted as accepted:
             return accepted.command
+        except BlockingIOError:
+            return None
         except click.ClickException as error:
             return error.format_message()
         except SystemExit:

@@ -15,11 +15,12 @@ from tests.sim.ending.operator import Operator, describe
 from tests.sim.ending.oracle import Oracle
 from tests.sim.ending.terminal import BY, leader, type_command
 from tests.sim.invariants.liveness import BOUND_S, Liveness
+from tests.sim.model.daemon import Daemon
 
 PATIENCE_S = 12
 """For how long the same steps must be offered before the operator takes them."""
 BETWEEN_STEPS_S = 3.0
-REFUSED_S = 4
+REFUSED_S = 2
 """For how long the status may offer a first step that would be refused."""
 STEADY_S = 5
 """For how long writes must work before they count as restored."""
@@ -58,29 +59,25 @@ class WaysOut:
             (s["action"], s["node"]) for s in self._steps
         ]
         self._offered_s = self._offered_s + 1 if before and is_same else 0
-        refusal = self._refusal_of_first_step()
-        self._refused_s = self._refused_s + 1 if refusal else 0
-        if self._refused_s > REFUSED_S:
-            self._fail(f"the offered {_name(self._steps[0])} would be refused", refusal)
+        self._check_first_step(d)
         return bool(self.reasons) and self._offered_s >= PATIENCE_S
 
     @property
     def _steps(self) -> list[NextStepStatus]:
         return [] if self._status is None else self._status["next_steps"]
 
-    def _refusal_of_first_step(self) -> str:
-        d, steps = leader(self.liveness.daemons), self._steps
-        if d is None or not steps or steps[0]["action"] != Action.COMMAND:
-            return ""
-        if d.machine.in_procedure and not self._is_blocked_now:
-            return ""  # The CLI waits for the end of the daemon's own attempt.
-        answer = type_command(d, steps[0]["command"], dry_run=True)
-        return answer if isinstance(answer, str) else ""
-
-    @property
-    def _is_blocked_now(self) -> bool:
-        block = self._status and self._status["blocked"]
-        return bool(block and not block["retrying"])
+    def _check_first_step(self, d: Daemon) -> None:
+        step = next(iter(self._steps), None)
+        if step is not None and step["action"] == Action.COMMAND:
+            answer = type_command(d, step["command"], dry_run=True)
+            if answer is None:
+                return  # The CLI would wait, as for the end of the daemon's own attempt.
+            if isinstance(answer, str):
+                self._refused_s += 1
+                if self._refused_s > REFUSED_S:
+                    self._fail(f"the offered {_name(step)} would be refused", answer)
+                return
+        self._refused_s = 0
 
     def finish(self) -> None:
         """Judge a run that has not settled by itself."""
