@@ -162,7 +162,7 @@ class Detection(Section):
     That sends a notification and logs an error. `FailoverdPrimarySuspect` does not depend on it.
     """
     recovery_limit: Duration = duration("5min")
-    """How long the primary may spend in its own crash recovery."""
+    """How long the primary may spend in its own crash recovery, or in a shutdown."""
     half_hung_after: Duration = duration("30s")
     """How long new connections must hang before `failover.on_half_hung` applies."""
 
