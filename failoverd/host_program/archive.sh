@@ -42,7 +42,7 @@ verb_take_over() {
 		fi
 	done
 	[ -z "$taken" ] || {
-		sync "$DATA/pg_wal/archive_status" && echo "${taken_before:-$OWN_TIMELINE}$taken" | replace_file "$taken_file"
+		sync "$DATA/pg_wal/archive_status" && write_state_file "$taken_file" "${taken_before:-$OWN_TIMELINE}$taken"
 	} 2>/dev/null
 	finish 0 taken_over ""
 }

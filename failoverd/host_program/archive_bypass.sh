@@ -195,8 +195,8 @@ restart_without_archive() {
 	stop_immediately || kill_all
 	stop_fast || kill_all # This tells the service manager, which may have started the server again.
 	# A promotion may have removed the file at the last moment. It is then simply repeated.
-	{ true >>"$DATA/standby.signal" && owned "$DATA/standby.signal" && sync "$DATA"; } ||
-		not_done not_started "standby.signal could not be written in $DATA"
+	{ create_standby_signal && owned "$DATA/standby.signal" && sync "$DATA"; } ||
+		not_done not_started "$(unwritten "$DATA/standby.signal")"
 	start_standby
 	has_postmaster || not_done not_started "the server did not start: $(why_not_started)"
 	say restarted yes

@@ -58,7 +58,7 @@ verb_dead_man_arm() {
 
 # Serialize arming. The watcher's own lock is on the directory.
 lock_lease() {
-	{ command exec 8<>"$LEASE/pgpass"; } 2>/dev/null || not_done not_armed "cannot write to $LEASE"
+	{ command exec 8<>"$LEASE/pgpass"; } 2>/dev/null || not_done not_armed "$(unwritten "$LEASE")"
 	lock_within 4 8 || not_done busy "another request is arming the dead-man switch"
 }
 
@@ -107,10 +107,8 @@ arm_lease() {
 	read_now
 	[ "$NOW" -lt "$((FD_sent + FD_ttl))" ] || give_up_arming "the host took too long to arm the dead-man switch"
 	read_armed || :
-	{
-		store "armed.$FD_nonce" "$FD_nonce $FD_epoch $((FD_ttl + RENEWAL_SLACK)) $FD_hold $LEASE_MODE $WITNESSES" &&
-			link "armed.$FD_nonce" "$LEASE/armed"
-	} 2>/dev/null || give_up_arming "cannot write to $LEASE"
+	store_lease "$FD_nonce $FD_epoch $((FD_ttl + RENEWAL_SLACK)) $FD_hold $LEASE_MODE $WITNESSES" ||
+		give_up_arming "$(unwritten "$LEASE")"
 	rm -f "$LEASE/armed.$ARMED_ID"
 	send_event load "$FD_sent"
 	wait_for 300 0.02 watches_in_session || {
@@ -118,6 +116,16 @@ arm_lease() {
 		not_done not_armed "the dead-man switch is not working: ${WHY_NOT:-its watcher has no connection to the server}"
 	}
 	disarm_older_release
+}
+
+store_lease() {
+	store "armed.$FD_nonce" "$1" || return 1
+	rm -f "$LEASE/armed.new"
+	if ln -s "armed.$FD_nonce" "$LEASE/armed.new" 2>/dev/null; then
+		mv -f "$LEASE/armed.new" "$LEASE/armed" && sync "$LEASE"
+	else
+		store armed "$1"
+	fi
 }
 
 watches_in_session() { watcher_runs && [ "$WATCHER_ID $WATCHER_PHASE $WATCHER_SESSION" = "$FD_nonce armed yes" ]; }

@@ -82,7 +82,7 @@ verb_follow() {
 		restored max_standby_streaming_delay
 		true
 	) || cannot "the request names no server to replicate from"
-	write_settings "$lines" || not_done not_told "postgresql.auto.conf cannot be written"
+	write_settings "$lines" || not_done not_told "$(unwritten "$DATA/postgresql.auto.conf")"
 	output=$(reload true) || not_done not_told "$(complaint "$output")"
 	release_promotion_slots
 	finish 0 told ""
@@ -97,7 +97,7 @@ verb_synchronous() {
 	before=synchronous_standby_names
 	! read_own_setting "$before" || before=$(set_to "$before" "$OWN_SETTING")
 	write_settings "$(set_to synchronous_standby_names "$names")" ||
-		not_done not_set "postgresql.auto.conf cannot be written"
+		not_done not_set "$(unwritten "$DATA/postgresql.auto.conf")"
 	output=$(reload echo "select error from pg_file_settings where name = 'synchronous_standby_names' and error is not null") ||
 		not_done not_set "$(complaint "$output")"
 	[ -z "$output" ] || {

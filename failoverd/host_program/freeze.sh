@@ -28,7 +28,7 @@ end_receiver() {
 # that is under way has removed the file itself, after it created a WAL file on a new timeline.
 restore_signal_file() {
 	read_own_timeline
-	[ "$OWN_TIMELINE" != "$CONTROL_TIMELINE" ] || { true >>"$DATA/standby.signal" && owned "$DATA/standby.signal"; }
+	[ "$OWN_TIMELINE" != "$CONTROL_TIMELINE" ] || { create_standby_signal && owned "$DATA/standby.signal"; }
 }
 
 # Freeze the standby. restore_command stays active, because archived WAL holds commits that the new
@@ -57,7 +57,7 @@ max_standby_streaming_delay = '0'"
 	query_output=$(reload stands_still 0.002 0.005 0.01 0.02 0.02 0.02 0.02 0.05 0.05) ||
 		not_done not_frozen "$(complaint "$query_output")"
 	case $query_output in
-	unwritten) not_done not_frozen "postgresql.auto.conf cannot be written" ;;
+	unwritten) not_done not_frozen "$(unwritten "$DATA/postgresql.auto.conf")" ;;
 	timeline=*position=*) ;;
 	timeline=*)
 		scan
@@ -101,7 +101,7 @@ check_own_freeze() {
 # makes the replay control functions fail. Source: src/backend/access/transam/xlogfuncs.c.
 rule_out_promotion() {
 	FROZEN_SLOT=failoverd_frozen_0
-	write_settings "primary_slot_name = '$FROZEN_SLOT'" || not_done not_thawed "postgresql.auto.conf cannot be written"
+	write_settings "primary_slot_name = '$FROZEN_SLOT'" || not_done not_thawed "$(unwritten "$DATA/postgresql.auto.conf")"
 	output=$(reload stands_still 0.02 0.1 0.4 1) || not_done not_thawed "$(complaint "$output")"
 	[ -n "$output" ] || not_done not_thawed "the standby did not reload its configuration"
 	query not_thawed "select count(*) from pg_stat_activity where state = 'active' and query ~ 'pg_promote[(]'"
@@ -134,7 +134,7 @@ verb_thaw() {
 				restored primary_slot_name
 		) || cannot "internal error: the daemon's request lacks some of the replication settings to restore"
 	fi
-	write_settings "$lines" || not_done not_thawed "postgresql.auto.conf cannot be written"
+	write_settings "$lines" || not_done not_thawed "$(unwritten "$DATA/postgresql.auto.conf")"
 	output=$(reload true) || not_done not_thawed "$(complaint "$output")"
 	release_promotion_slots
 	finish 0 thawed ""

@@ -18,7 +18,7 @@ gate_knows_lease() { [ -e "$GATE/knows_lease" ]; }
 # Set REQUEST_PID, and succeed if a start of the server has waited at the gate since this host
 # booted.
 read_start_request() {
-	[ -L "$GATE/request" ] && start_request=$(readlink "$GATE/request") || return 1
+	has_note "$GATE/request" && start_request=$(read_note "$GATE/request") || return 1
 	REQUEST_PID=${start_request#*,}
 	[ "${start_request%,*}" = "$BOOT_ID" ] && is_number "$REQUEST_PID"
 }
@@ -38,9 +38,9 @@ grant_permit() {
 	write_permit "$((NOW + PERMIT_CS))"
 }
 
-write_permit() { { ln -s "$BOOT_ID,$1" "$GATE/permit.$1" && mv -f "$GATE/permit.$1" "$GATE/permit"; } 2>/dev/null; }
+write_permit() { write_state_note "$GATE/permit" "$BOOT_ID,$1"; }
 
-revoke_permit() { [ ! -L "$GATE/permit" ] || rm -f "$GATE/permit"; }
+revoke_permit() { ! has_note "$GATE/permit" || rm -f "$GATE/permit"; }
 
 # Succeed if this server's start path goes through the gate. Otherwise GATE_PROBLEM is the reason.
 is_gate_attached() {
@@ -75,7 +75,7 @@ unit_calls_gate() {
 # Succeed if the running server passed the gate shortly before it started. That is the only evidence
 # that the operator's start script calls the gate, because the script cannot be run as a test.
 script_called_gate() {
-	passed=$(readlink "$GATE/passed") && find_postmaster && read_started "$POSTMASTER" || return 1
+	passed=$(read_note "$GATE/passed") && find_postmaster && read_started "$POSTMASTER" || return 1
 	case $passed in "$BOOT_ID",*,) passed=${passed#*,} ;; *) return 1 ;; esac
 	passed=${passed%,}
 	is_number "$passed" && [ "$STARTED" -ge "$((passed - 100))" ] && [ "$((STARTED - passed))" -le "$PASSED_WITHIN_CS" ]
@@ -113,14 +113,14 @@ verb_gate() {
 	[ "$GATE_STATE" != none ] || finish 0 none ""
 	find_lease
 	[ "$FD_method" != hold ] || [ ! -d "$LEASE/responder" ] ||
-		{ true >>"$LEASE/responder/standby" && sync "$LEASE/responder/standby" "$LEASE/responder/"; } 2>/dev/null ||
-		not_done not_closed "cannot write to $LEASE/responder"
+		{ create_state_file "$LEASE/responder/standby" && sync "$LEASE/responder/standby" "$LEASE/responder/"; } 2>/dev/null ||
+		not_done not_closed "$(unwritten "$LEASE/responder")"
 	[ "$FD_mode" != open_this_boot ] || gate_knows_lease || FD_mode=open
 	case $FD_mode in
 	closed)
 		[ "$GATE_STATE" = closed ] || revoke_permit
-		close_gate || not_done not_closed "cannot write to $GATE"
-		[ ! -e "$DATA/standby.signal" ] || { true >>"$LEASE/responder/standby"; } 2>/dev/null || :
+		close_gate || not_done not_closed "$(unwritten "$GATE")"
+		[ ! -e "$DATA/standby.signal" ] || [ ! -d "$LEASE/responder" ] || create_state_file "$LEASE/responder/standby" || :
 		finish 0 closed ""
 		;;
 	open | open_this_boot) release_lease || not_done not_opened "the dead-man switch could not be disarmed" ;;
@@ -129,8 +129,8 @@ verb_gate() {
 	if [ "$FD_mode" = open ]; then
 		rm -f "$LEASE/responder/standby" && remove_files "$GATE/closed"
 	else
-		close_gate && true >>"$GATE/open.$BOOT_ID"
-	fi 2>/dev/null || not_done not_opened "cannot write to $GATE"
+		close_gate && create_state_file "$GATE/open.$BOOT_ID"
+	fi 2>/dev/null || not_done not_opened "$(unwritten "$GATE")"
 	finish 0 open ""
 }
 
@@ -138,7 +138,7 @@ close_gate() {
 	set +f
 	rm -f "$GATE"/open.*
 	set -f
-	{ true >>"$GATE/closed" && sync_gate_path; } 2>/dev/null
+	{ create_state_file "$GATE/closed" && sync_gate_path; } 2>/dev/null
 }
 
 # Sync the file `closed` and all directories above it. They may be new too, and a power cut must not

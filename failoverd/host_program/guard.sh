@@ -11,7 +11,7 @@ lay_guard() {
 	none) GUARD_LAID_AT='' GUARD_LAID_AT_UPTIME='' GUARD_BOOT_ID=$BOOT_ID ;;
 	esac
 	if [ "$GUARD" != ours ] || [ "$GUARD_EPOCH/$GUARD_INCIDENT" != "$FD_epoch/$FD_incident" ]; then
-		{ write_marker || link_marker; } && true >>"$DATA/standby.signal" || return 1
+		write_marker && create_standby_signal || return 1
 		[ "$ME" != 0 ] || chown -h "$OWNER:$GROUP" "$DATA/failoverd.guard" "$DATA/standby.signal" || return 1
 	fi
 	! may_be_set recovery_target_action || hold_at_target "$DATA" || return 1
@@ -47,30 +47,23 @@ note_laid() {
 	read_boot
 	GUARD_LAID_AT=$(date +%s) GUARD_LAID_AT_UPTIME=$UPTIME
 	if [ -L "$DATA/failoverd.guard" ]; then
-		link_marker || :
+		write_marker || :
 	else
 		printf 'laid_at_uptime=%s\nlaid_at=%s\n' "$GUARD_LAID_AT_UPTIME" "$GUARD_LAID_AT" >>"$DATA/failoverd.guard" || :
 	fi
 }
 
 write_marker() {
+	marker="epoch=$FD_epoch${LINE_END}incident=$FD_incident${LINE_END}boot_id=$GUARD_BOOT_ID$LINE_END"
+	[ -z "$GUARD_LAID_AT" ] || marker="${marker}laid_at_uptime=$GUARD_LAID_AT_UPTIME${LINE_END}laid_at=$GUARD_LAID_AT$LINE_END"
 	{
-		printf 'epoch=%s\nincident=%s\nboot_id=%s\n' "$FD_epoch" "$FD_incident" "$GUARD_BOOT_ID" &&
-			{
-				[ -z "$GUARD_LAID_AT" ] ||
-					printf 'laid_at_uptime=%s\nlaid_at=%s\n' "$GUARD_LAID_AT_UPTIME" "$GUARD_LAID_AT"
-			}
-	} >"$DATA/failoverd.guard.new" && sync "$DATA/failoverd.guard.new" &&
-		mv -f "$DATA/failoverd.guard.new" "$DATA/failoverd.guard"
-}
-
-# Write the marker as a symbolic link, which works on a full disk.
-link_marker() {
-	link "$FD_epoch,$FD_incident,$GUARD_LAID_AT,$GUARD_LAID_AT_UPTIME,${GUARD_BOOT_ID%%-*}" "$DATA/failoverd.guard"
+		printf '%s' "$marker" >"$DATA/failoverd.guard.new" && sync "$DATA/failoverd.guard.new" &&
+			mv -f "$DATA/failoverd.guard.new" "$DATA/failoverd.guard"
+	} || replace_with_spare "$DATA/$DATA_SPARES_NAME" "$DATA/failoverd.guard" "$marker"
 }
 
 guard_or_finish() {
-	lay_guard "$@" 2>/dev/null || not_done not_guarded "standby.signal could not be written in $DATA, so nothing was stopped"
+	lay_guard "$@" 2>/dev/null || not_done not_guarded "$(unwritten "$DATA/standby.signal"), so nothing was stopped"
 }
 
 verb_guard() {

@@ -56,9 +56,6 @@ run) ;;
 *) refuse "not a failoverd request" ;;
 esac
 
-# Before version 5.1, bash writes each here-document to a file in TMPDIR, whose disk may be full.
-[ -z "${BASH_VERSION-}" ] || TMPDIR=/dev/shm
-
 LINE_BREAK='
 '
 
@@ -134,6 +131,12 @@ case ${2-} in
 esac
 # The daemon opens a session ahead of a possible fence, and closes it unused if none is needed.
 [ -n "$text" ] || exit 126
+# Before version 5.1, bash writes each here-document to a file in TMPDIR, whose disk may be full.
+[ -z "${BASH_VERSION-}" ] || for TMPDIR in /dev/shm /tmp /var/tmp "${HOME-}"; do
+	true 2>/dev/null <<END && break
+$text
+END
+done
 read_arguments <<END
 $text
 END

@@ -9,7 +9,7 @@ kept_down_file() { KEPT_DOWN=$HOST_STATE/$SYSTEM_IDENTIFIER.kept_down; }
 
 note_kept_down() {
 	kept_down_file
-	{ printf '%s\n' "$*" | replace_file "$KEPT_DOWN" 600; } 2>/dev/null
+	write_state_file "$KEPT_DOWN" "$*"
 }
 
 # Disable the service. Set BY to the method that worked, or LACK to the reason why none did. Source:
@@ -32,7 +32,7 @@ keep_cluster_down() {
 	if [ "$word" = disabled ] || { note_kept_down start_conf "${word:-auto}" && write_start_conf disabled; }; then
 		BY="disabled in $START_CONF"
 	else
-		LACK="$START_CONF could not be written"
+		LACK=$(unwritten "$START_CONF")
 	fi
 }
 
@@ -67,6 +67,8 @@ release_service() {
 	case ${how-} in
 	unmask | enable)
 		[ -z "$UNIT" ] || output=$(unit "$how" 10) || {
+			# A disabled unit can still be started. The note stays, so that a later start enables it.
+			[ "$how" != enable ] || ! is_full /etc/systemd/system || return 0
 			MESSAGE="systemctl $how $UNIT: $(first_line "$output")"
 			return 1
 		}
@@ -75,8 +77,9 @@ release_service() {
 	start_conf)
 		START_CONF=/etc/postgresql/$FD_debian_cluster/start.conf
 		! grep -q '^disabled' "$START_CONF" 2>/dev/null ||
-			{ printf '%s\n' "$word" | replace_file "$(readlink -f "$START_CONF")"; } 2>/dev/null || {
-			MESSAGE="$START_CONF is set to disabled and cannot be written"
+			{ printf '%s\n' "$word" | replace_file "$(readlink -f "$START_CONF")"; } 2>/dev/null ||
+			{ is_full "$START_CONF" && overwrite_file "$START_CONF" "$word$LINE_END"; } 2>/dev/null || {
+			MESSAGE="the server is disabled, and $(unwritten "$START_CONF")"
 			return 1
 		}
 		;;

@@ -6,6 +6,7 @@
 #   restarts   exists if the watcher may restart the primary after a crash
 #   armed      a link to armed.ID, which exists while the lease is armed. It holds one line:
 #              ID EPOCH GRANT HOLD MODE WITNESS...
+#              On a full disk, it is a copy of that file instead of a link.
 #   responder  a link to a directory that the health check responder can read, if one is installed
 #
 # RUN is on tmpfs if possible. It needs no new space once the watcher has started:
@@ -69,7 +70,8 @@ send_event() { [ -p "$RUN/events" ] && printf '%s\n' "$*" 1<>"$RUN/events"; }
 # Load the lease from disk into the ARMED_* variables. Fail if it is not armed.
 read_armed() {
 	{ read -r ARMED_ID ARMED_EPOCH ARMED_GRANT ARMED_HOLD ARMED_MODE ARMED_WITNESSES <"$LEASE/armed"; } 2>/dev/null &&
-		is_number "$ARMED_EPOCH$ARMED_GRANT$ARMED_HOLD" && case $ARMED_ID in *[!0-9a-z]*) false ;; esac && return 0
+		is_number "$ARMED_EPOCH$ARMED_GRANT$ARMED_HOLD" && case $ARMED_ID in *[!0-9a-z]*) false ;; esac &&
+		[ -e "$LEASE/armed.$ARMED_ID" ] && return 0
 	ARMED_ID=- ARMED_EPOCH=0
 	return 1
 }
@@ -85,7 +87,7 @@ in_quotes() { printf "'%s'" "$(printf '%s' "$1" | sed "s/'/'\\\\''/g")"; }
 # store NAME TEXT: replace a file in LEASE durably. An unchanged file needs no free space.
 store() {
 	[ ! -e "$LEASE/$1" ] || [ "$(cat "$LEASE/$1" 2>/dev/null)" != "$2" ] || return 0
-	{ write_as "$AS_WATCHER" create_directory "$LEASE" && printf '%s\n' "$2" | write_as "$AS_WATCHER" replace_file "$LEASE/$1" 600; } 2>/dev/null
+	write_as "$AS_WATCHER" create_directory "$LEASE" 2>/dev/null && write_as "$AS_WATCHER" write_state_file "$LEASE/$1" "$2"
 }
 
 record_text() {
@@ -107,7 +109,7 @@ write_record() {
 	[ "$GUARD" = none ] || not_done "$1" "$DATA contains standby.signal, so the server may not be running as a primary"
 	find_lease
 	rm -f "$LEASE/responder/standby"
-	{ store pgpass "$FD_secret_passfile" && store record "$(record_text)"; } || not_done "$1" "cannot write to $LEASE"
+	{ store pgpass "$FD_secret_passfile" && store record "$(record_text)"; } || not_done "$1" "$(unwritten "$LEASE")"
 	! watcher_runs || send_event load 0
 }
 
@@ -123,7 +125,7 @@ verb_record() {
 	if [ "$FD_restarts" = yes ]; then
 		store restarts yes || : # On a full disk, the record matters more.
 	elif [ -e "$LEASE/restarts" ]; then
-		remove_files "$LEASE/restarts" || not_done not_recorded "cannot write to $LEASE"
+		remove_files "$LEASE/restarts" || not_done not_recorded "$(unwritten "$LEASE")"
 	fi
 	write_record not_recorded
 	exec 9<&-

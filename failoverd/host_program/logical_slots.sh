@@ -17,7 +17,7 @@ hot_standby_feedback = 'on'"
 # await_slots NAMES [SETTINGS]
 await_slots() {
 	write_settings "${2-}
-synchronized_standby_slots = '$(printf '%s' "$1" | tr ' ' ,)'" || not_done not_set "postgresql.auto.conf cannot be written"
+synchronized_standby_slots = '$(printf '%s' "$1" | tr ' ' ,)'" || not_done not_set "$(unwritten "$DATA/postgresql.auto.conf")"
 	[ "$1" = "$HOLD_SLOT" ] && afterwards='' || afterwards=$DROP_HOLD
 	output=$(reload echo "$afterwards") || not_done not_set "$(complaint "$output")"
 }

@@ -62,6 +62,7 @@ read_epoch() {
 	read_epoch_in "$HOST_STATE.$SYSTEM_IDENTIFIER.epoch"
 }
 
+# On a full disk, earlier releases wrote a symbolic link, in the state directory or next to it.
 read_epoch_in() {
 	epoch='' owner=''
 	if [ -L "$1" ]; then
@@ -98,21 +99,8 @@ take_epoch() {
 	} 2>/dev/null &
 	keeps=$!
 	"$@"
-	wait "$keeps" || keep_epoch_on_a_full_disk 2>/dev/null || cannot "$EPOCH_FILE cannot be written"
-}
-
-# link TEXT FILE: store TEXT as the target of a symbolic link. Text shorter than 60 bytes fits in
-# the inode, so this works on a full disk. Source: ext4(5), xfs: inline symbolic links.
-link() {
-	rm -f "$2.new"
-	ln -s "$1" "$2.new" && mv -f "$2.new" "$2" && sync "${2%/*}"
-}
-
-# Store the epoch in a symbolic link, next to the state directory if that could not be created.
-keep_epoch_on_a_full_disk() {
-	file=$EPOCH_FILE
-	[ -d "$HOST_STATE" ] || file=$HOST_STATE.$SYSTEM_IDENTIFIER.epoch
-	link "$FD_epoch,$FD_owner" "$file"
+	wait "$keeps" || replace_with_spare "$HOST_STATE/spares" "$EPOCH_FILE" "$FD_epoch $FD_owner$LINE_END" ||
+		cannot "$(unwritten "$EPOCH_FILE")"
 }
 
 # may_act [COMMAND]: exit unless the action is allowed. COMMAND is passed to take_epoch.

@@ -399,8 +399,8 @@ read_guard() {
 	fi
 }
 
-# Parse a marker that was written as a symbolic link on a full disk. It holds only the first part of
-# the boot ID, which is enough.
+# Parse a marker that an earlier release wrote as a symbolic link on a full disk. It holds only the
+# first part of the boot ID, which is enough.
 read_linked_marker() {
 	marker=$(readlink "$DATA/failoverd.guard")
 	IFS=,

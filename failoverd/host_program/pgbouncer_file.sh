@@ -18,12 +18,14 @@ verb_databases() {
 	say_boot
 	if [ "$FD_mode" = read ]; then
 		[ ! -e "$FD_file" ] || say content_b64 "$(base64 <"$FD_file" | tr -d '\n')"
+		stock_state_spares
 		finish 0 read ""
 	fi
 	SYSTEM_IDENTIFIER=$FD_system_identifier
 	check_expiry
 	take_epoch
 	output=$({ printf '%s' "$FD_lines" | replace_file "$FD_file" 644; } 2>&1) ||
+		{ [ -s "$FD_file" ] && is_full "$FD_file" && overwrite_file "$FD_file" "$FD_lines"; } 2>/dev/null ||
 		not_done not_written "$FD_file cannot be written as $(id -un): $(first_line "$output")"
 	finish 0 written ""
 }

@@ -25,6 +25,7 @@ _FIRST = (
     "utilities",
     "observe",
     "may_act",
+    "spares",
     "gate",
     "safeguards",
     "lease",
@@ -250,5 +251,6 @@ def installed(
 def start_gate() -> str:
     """Return the text of failoverd-start-gate and its watcher, which is the same on every host."""
     gate = (Path(__file__).parent / "standalone_gate.sh").read_text()
+    gate = gate.replace("# @UTILITIES@\n", utilities_for(gate))
     # Without the digest, the text changes only when the gate or the watcher does.
     return gate + source_for("dead_man_watch").replace(digest(), "")

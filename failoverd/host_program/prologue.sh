@@ -8,7 +8,11 @@ PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export PATH
 umask 077
 # Before version 5.1, bash writes each here-document to a file in TMPDIR, whose disk may be full.
-[ -z "${BASH_VERSION-}" ] || TMPDIR=/dev/shm
+[ -z "${BASH_VERSION-}" ] || for TMPDIR in /dev/shm /tmp /var/tmp "${HOME-}"; do
+	true 2>/dev/null <<END && break
+room
+END
+done
 # Ignore login settings that could point psql at another server or change its output.
 unset PGHOST PGHOSTADDR PGPORT PGUSER PGDATABASE PGPASSWORD PGPASSFILE PGSERVICE PGSERVICEFILE PGSYSCONFDIR \
 	PGOPTIONS PGSSLMODE PGSSLNEGOTIATION PGGSSENCMODE PGREQUIREAUTH PGREQUIREPEER PGREQUIRESSL PGCHANNELBINDING \

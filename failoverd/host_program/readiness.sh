@@ -1,12 +1,12 @@
 # Collect the facts for the readiness checks: programs, disk space and privileges.
 READINESS_TOOLS='pg_ctl pg_controldata pg_isready psql pg_waldump pg_rewind pg_basebackup'
 
-# Report the free bytes on the data and WAL file systems. Source: df(1), -P.
+# Report the free bytes on the data and WAL file systems. Without a free inode, no space is usable.
 say_free() {
 	names='data_free wal_free'
-	timeout -k 1 2 df -Pk "$FD_data_dir" "$FD_data_dir/pg_wal" 2>/dev/null | while read -r _ _ _ free _; do
-		is_number "$free" || continue # skip the header line
-		say "${names%% *}" "$((free * 1024))"
+	timeout -k 1 2 stat -f -c '%c %d %a %S' "$FD_data_dir" "$FD_data_dir/pg_wal/" 2>/dev/null | while read -r inodes free_inodes blocks size; do
+		[ "$inodes" = 0 ] || [ "$free_inodes" != 0 ] || blocks=0
+		say "${names%% *}" "$((blocks * size))"
 		names=${names#* }
 	done
 }
@@ -181,6 +181,7 @@ verb_readiness() {
 		say major "$major"
 		begin_step disk
 		say_free
+		(DATA=$(readlink -f "$DATA") && say_full_directories)
 		say_unreadable
 		begin_step local_sql
 		say_settings || say_local_sql

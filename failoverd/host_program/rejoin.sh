@@ -57,8 +57,7 @@ enter() {
 # Print a clause if the data or WAL disk is full. The server cannot log its error there.
 full_disk_note() {
 	for volume in "$PLACE" "$PLACE/pg_wal/" "$WORK"; do
-		free=$(free_kb "$volume" 2>/dev/null)
-		! is_number "$free" || [ "$free" -ge 1024 ] || { printf '; the disk of %s is full' "${volume%/}" && break; }
+		! is_full "$volume" || { printf '; the disk of %s is full' "${volume%/}" && break; }
 	done
 }
 

@@ -87,7 +87,7 @@ verb_stop_and_start() {
 	may_act scan
 	[ -z "$OTHER_MANAGER" ] || finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server"
 	last_restart=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.restart
-	if [ "$(readlink "$last_restart")" = "$FD_since" ] && wait_for 500 0.1 has_postmaster; then
+	if [ "$(read_note "$last_restart")" = "$FD_since" ] && wait_for 500 0.1 has_postmaster; then
 		finish 0 started ""
 	fi
 	read_guard
@@ -107,7 +107,7 @@ verb_stop_and_start() {
 	mkdir -p "$HOST_STATE" 2>/dev/null
 	rm -f "$last_restart"
 	[ -z "$PROCESSES" ] || stop_fast || stop_immediately || not_done not_stopped "the server did not stop"
-	ln -s "$FD_since" "$last_restart" 2>/dev/null # without it, a repeated call restarts the server again
+	write_state_note "$last_restart" "$FD_since" # without it, a repeated call restarts the server again
 	note_log
 	if [ "$FD_mode" = primary ]; then permit_or_finish; else avoid_later_timelines; fi
 	exec 9<&- # a fence must not wait for the start

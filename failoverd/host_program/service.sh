@@ -40,9 +40,10 @@ run_command() {
 	# shellcheck disable=SC2086 # one word per line
 	set -- $2
 	unset IFS
-	{ true >"$output_file"; } 2>/dev/null || output_file=/dev/null
+	# Write a first line, because on a full disk the command could fail on its own output.
+	{ echo >"$output_file"; } 2>/dev/null || output_file=/dev/null
 	# shellcheck disable=SC2086 # may be empty
-	timeout -k 1 "$seconds" $away "$@" >"$output_file" 2>&1 </dev/null 9<&-
+	timeout -k 1 "$seconds" $away "$@" >>"$output_file" 2>&1 </dev/null 9<&-
 	ended=$?
 	[ "$ended" = 0 ] || MESSAGE="$1 exited with status $ended: $(tail -n 1 "$output_file" 2>/dev/null)"
 	return "$ended"

@@ -80,7 +80,12 @@ write_settings() {
 			cp -p -f "$file" "$file.failoverd" && { [ -w "$file.failoverd" ] || { protected=yes && chmod u+w "$file.failoverd"; }; } && {
 				sed -E "$edits; /^[[:space:]]*\$/d" "$file" && printf '\n%s' "$values"
 			} >"$file.failoverd" && { [ "$protected" = no ] || chmod u-w "$file.failoverd"; } && sync "$file.failoverd"
-		} || break
+		} || {
+			rm -f "$file.failoverd"
+			settings=$(sed -E "$edits; /^[[:space:]]*\$/d" "$file") && [ "$(stat -c '%i %s %Y' "$file")" = "$was" ] &&
+				replace_with_spare "${file%/*}/$DATA_SPARES_NAME" "$file" "$settings$LINE_END$LINE_END$values" "$(stat -L -c %a "$file")"
+			return
+		}
 		[ "$(stat -c '%i %s %Y' "$file")" = "$was" ] || continue
 		mv -f "$file.failoverd" "$file" && sync "${file%/*}"
 		return
@@ -145,7 +150,7 @@ lend_configuration() {
 		rm -f "$lent.new" 2>/dev/null
 		return 1
 	}
-	{ printf '%s\n' "$lent" | replace_file "$HOST_STATE/$SYSTEM_IDENTIFIER.lent" 600; } 2>/dev/null || :
+	write_state_file "$HOST_STATE/$SYSTEM_IDENTIFIER.lent" "$lent" || :
 	# shellcheck disable=SC2016 # the inner shell expands $1
 	setsid sh -c 'sleep 1.5; exec mv -f "$1.failoverd" "$1"' sh "$lent" </dev/null >/dev/null 2>&1 9<&- &
 	RETURNS=$!

@@ -122,7 +122,7 @@ verb_slots_receive() {
 	may_receive || not_done not_received "$REFUSED"
 	rm -rf "${STAGED%/*}"
 	mkdir -p "$STAGED/snapshots" "$STAGED/mappings" "$STAGED/wal" "$STAGED/slot" 2>/dev/null ||
-		not_done not_received "$DATA/pg_wal cannot be written"
+		not_done not_received "$(unwritten "$DATA/pg_wal")"
 	exec 9<&-
 	restarts_in_time || { echo checkpoint | sql "$FD_seconds" >/dev/null && restarts_in_time; } ||
 		not_done not_received "a restart of the standby would replay more WAL than limits.slots allows"
@@ -261,7 +261,7 @@ verb_slots_install() {
 	choose_slots
 	stopped_by=$HOST_STATE/$SYSTEM_IDENTIFIER.$FD_port.slots problem=''
 	if [ -n "$CHOSEN" ]; then
-		link "$FD_epoch" "$stopped_by" 2>/dev/null || refuse_restart "$HOST_STATE cannot be written"
+		{ write_state_note "$stopped_by" "$FD_epoch" && sync "$HOST_STATE"; } || refuse_restart "$(unwritten "$HOST_STATE")"
 		if may_be_set restore_command && read_restore_command && is_archive_faulty; then begin_bypass; fi
 		stop_fast || stop_immediately || kill_all
 		{ is_empty && install_slots; } 2>/dev/null || problem="its files could not be installed"
@@ -269,7 +269,7 @@ verb_slots_install() {
 		rm -rf "${STAGED%/*}"
 		start_standby
 	fi
-	if is_empty && [ "$(readlink "$stopped_by")" = "$FD_epoch" ]; then
+	if is_empty && [ "$(read_note "$stopped_by")" = "$FD_epoch" ]; then
 		problem="the standby did not start with it"
 		find_copied_slots
 		for slot_name in $COPIED; do rm -rf "$DATA/pg_replslot/$slot_name"; done

@@ -6,8 +6,8 @@
 # comes from failoverd, or from the watcher once every other node has answered as a standby. Standbys
 # and restores always pass. With --watch, this script is the watcher. See docs/dead-man.md.
 #
-# failoverd keeps the gate's state in STATE_DIR/gate/SYSTEM_IDENTIFIER/DATA_DIR. The small files are
-# symbolic links, which are written atomically and need no free disk block:
+# failoverd keeps the gate's state in STATE_DIR/gate/SYSTEM_IDENTIFIER/DATA_DIR. All of it can be
+# written on a full disk. The last three files are notes (write_note):
 #   closed    an empty file that exists while the gate is closed
 #   open.BOOT_ID  an empty file that opens a closed gate until the host reboots
 #   permit    BOOT_ID,EXPIRY, in centiseconds since boot
@@ -42,8 +42,7 @@ read_clock() {
 	NOW=$((${uptime%.*} * 100 + 1${uptime#*.} - 100))
 }
 
-# write_link TEXT NAME
-write_link() { ln -s "$1" "$GATE/$2.$$" && mv -f "$GATE/$2.$$" "$GATE/$2"; }
+# @UTILITIES@
 
 # The state directory belongs to the owner of the data directory, so root never works in it.
 run_as_owner() {
@@ -62,7 +61,7 @@ find_state() {
 		state=$home/.failoverd
 	fi
 	[ -d "${state%/*}/" ] || hold "the directory ${state%/*} does not exist. Is its file system mounted?"
-	LEASE=$state/lease$DATA
+	LEASE=$state/lease$DATA SPARE_FILES=$state/spares
 }
 
 # Set GATE. The first eight bytes of pg_control are the system identifier.
@@ -74,17 +73,29 @@ find_gate() {
 
 # Only one start can remove the permit, so only one can use it.
 use_permit() {
-	permit=$(readlink "$GATE/permit") && rm "$GATE/permit" 2>/dev/null || return 1
+	permit=$(read_note "$GATE/permit") && rm "$GATE/permit" 2>/dev/null || return 1
 	[ "${permit%,*}" = "$BOOT_ID" ] && [ "$NOW" -le "${permit#*,}" ]
 }
 
 is_recovering() { [ -e "$DATA/standby.signal" ] || [ -e "$DATA/recovery.signal" ]; }
 
 may_start() {
-	is_recovering || [ ! -e "$GATE/closed" ] || [ -e "$GATE/open.$BOOT_ID" ] || { [ -L "$GATE/permit" ] && use_permit; }
+	is_recovering || [ ! -e "$GATE/closed" ] || [ -e "$GATE/open.$BOOT_ID" ] || { has_note "$GATE/permit" && use_permit; }
 }
 
-register() { mkdir -p "$GATE" && { [ -e "$GATE/knows_lease" ] || true >>"$GATE/knows_lease"; }; }
+# The empty files tell the host program what this release of the gate can do.
+register() {
+	{ mkdir -p "$GATE" && create_empty_file "$SPARE_FILES" "$GATE/knows_lease"; } || { log "cannot write to $GATE." && return 1; }
+	create_empty_file "$SPARE_FILES" "$GATE/knows_spares" || :
+}
+
+# A gate whose directory cannot be searched, or is not mounted, may be closed. One whose directory
+# only lacked the space to be created has never been closed.
+is_state_known() {
+	existing=$GATE
+	while [ -n "$existing" ] && [ ! -e "$existing" ] && [ ! -L "$existing" ]; do existing=${existing%/*}; done
+	[ -d "$existing" ] && [ -x "$existing" ] && { [ "$existing" = "$GATE" ] || [ -w "$existing" ]; }
+}
 
 # Pass an event to the watcher. This does not block if none is running.
 tell_watcher() {
@@ -112,7 +123,7 @@ override_command() {
 
 wait_for_permit() {
 	trap 'rm -f "$GATE/request"; exit 1' HUP INT TERM # a cancelled start is no longer requested
-	write_link "$BOOT_ID,$$" request
+	write_note "$SPARE_FILES" "$GATE/request" "$BOOT_ID,$$" || log "cannot write to $GATE. Is its disk full?"
 	ensure_watcher
 	tell_watcher requested
 	began=$NOW logged=no
@@ -139,7 +150,7 @@ wait_for_permit() {
 # promotes it or a restore promotes itself.
 note_recovery() {
 	[ ! -e "$LEASE/record" ] || run_watcher forget
-	[ ! -e "$GATE/closed" ] || { true >>"$LEASE/responder/standby"; } 2>/dev/null || :
+	[ ! -e "$GATE/closed" ] || [ ! -d "$LEASE/responder" ] || create_empty_file "$SPARE_FILES" "$LEASE/responder/standby" || :
 	! grep -q -s "^restore_command = 'false held by failoverd'" "$DATA/postgresql.auto.conf" || drop_later_timelines
 }
 
@@ -171,7 +182,8 @@ remove_misleading_pid_file() {
 override() {
 	[ ! -e "$DATA/standby.signal" ] || hold "$DATA contains standby.signal, so it would start read-only. If no other node was\
  promoted, stop the server, remove standby.signal and failoverd.guard from that directory, and run this command again."
-	register && run_watcher disarm && read_clock && write_link "$BOOT_ID,$((NOW + OVERRIDE_CS))" permit || exit 1
+	register && run_watcher disarm && read_clock || exit 1
+	write_note "$SPARE_FILES" "$GATE/permit" "$BOOT_ID,$((NOW + OVERRIDE_CS))" || hold "cannot write to $GATE. Is its disk full?"
 	rm -f "$LEASE/responder/standby"
 	logger -t failoverd-watcher "an operator has overridden the start gate of $DATA." 2>/dev/null
 	finish_override
@@ -243,13 +255,12 @@ run_gate() {
 	override) override ;;
 	release) run_watcher disarm && rm -f "$GATE/closed" "$LEASE/responder/standby" && { [ ! -d "$GATE" ] || sync "$GATE"; } ;;
 	pass)
-		# A gate whose directory cannot be searched may be closed.
-		{ mkdir -p "$GATE" && [ -x "$GATE" ]; } || hold "cannot use $GATE."
 		register 2>/dev/null || :
+		is_state_known || hold "cannot use $GATE."
 		may_start || wait_for_permit
 		rm -f "$GATE/request"
 		remove_misleading_pid_file 2>/dev/null
-		write_link "$BOOT_ID,$NOW,${UNIT:+unit}" passed 2>/dev/null || :
+		write_note "$SPARE_FILES" "$GATE/passed" "$BOOT_ID,$NOW,${UNIT:+unit}" || :
 		if is_recovering; then note_recovery; else tell_watcher passed; fi
 		return 0
 		;;

@@ -9,7 +9,7 @@ permit_or_finish() {
 	read_gate
 	release_lease || not_done not_started "the dead-man switch could not be disarmed"
 	! is_start_waiting || START_WAS_WAITING=yes
-	grant_permit || not_done not_started "cannot record in $GATE that the server may start"
+	grant_permit || not_done not_started "the server has no permit to start: $(unwritten "$GATE")"
 }
 
 # Start the server with this host's usual method, detached from the SSH session. If a start is

@@ -120,8 +120,12 @@ verb_status() {
 	keep_logged_in
 	facts
 	say_dead_man
-	[ -z "$FD_free_space" ] || say_free_space
-	[ -z "$FD_safeguards" ] || say_safeguards
+	[ -z "$FD_free_space$FD_safeguards" ] || say_free_space
+	if [ -n "$FD_safeguards" ]; then
+		keep_spares
+		say_full_directories
+		say_safeguards
+	fi
 	if [ -n "$FD_explain_stall" ] && [ -n "$PROCESSES" ]; then
 		say_oldest_wal
 		[ "$GUARD" = none ] || say last_error "$(recent_error)"

@@ -22,6 +22,46 @@ put_in_place() {
 	sync "$1" && ${AS_WRITER-} mv -f "$1" "$2" && sync "${2%/*}/" ${3:+"$3"}
 }
 
+# overwrite_file FILE TEXT: replace the contents of a file in place, which needs no space while they fit
+# in its blocks. A power cut may leave trailing spaces, and tears only a text of over 512 bytes.
+overwrite_file() {
+	printf "%-$(stat -L -c %s "$1")s" "$2" | ${AS_WRITER-} dd of="$1" bs=65536 conv=notrunc 2>/dev/null &&
+		${AS_WRITER-} truncate -s "${#2}" "$1" && sync "$1"
+}
+
+# replace_with_spare SPARES FILE TEXT [MODE]: replace a file atomically and durably on a full disk.
+# The draft is a file from the directory SPARES (spares.sh), which must be on the same mount. Its
+# lock keeps two writers from taking the same one.
+# shellcheck disable=SC3013 # dash, bash, ksh and busybox have -ef
+replace_with_spare() {
+	(
+		spare_dir=$1 target=$2 contents=$3 spare_mode=${4-}
+		rm -f "$target.new" # the draft that had no room
+		set +f
+		for spare_file in "$spare_dir"/*; do
+			{ [ -s "$spare_file" ] && [ ! -L "$spare_file" ] && command exec 3<"$spare_file" && flock -n 3 && [ "$spare_file" -ef /proc/self/fd/3 ]; } || continue
+			overwrite_file "$spare_file" "$contents" && { [ -z "$spare_mode" ] || ${AS_WRITER-} chmod "$spare_mode" "$spare_file"; } &&
+				put_in_place "$spare_file" "$target"
+			exit
+		done
+		exit 1
+	) 2>/dev/null
+}
+
+# create_empty_file SPARES FILE: create the file unless it exists, even on a full disk.
+create_empty_file() { [ -f "$2" ] || { true >>"$2"; } 2>/dev/null || { [ ! -e "$2" ] && replace_with_spare "$1" "$2" ''; }; }
+
+# write_note SPARES FILE TEXT: replace a short text atomically, but not durably. A note is a symbolic
+# link, which is all that earlier releases can read, or a regular file if the disk is full.
+write_note() {
+	{ ln -s "$3" "$2.$$" && mv -f "$2.$$" "$2"; } 2>/dev/null || replace_with_spare "$1" "$2" "$3"
+}
+
+# read_note FILE: print the text of a note. Fail if there is none.
+read_note() { if [ -L "$1" ]; then readlink "$1"; else [ -f "$1" ] && cat "$1" 2>/dev/null; fi; }
+
+has_note() { [ -L "$1" ] || [ -f "$1" ]; }
+
 # remove_files FILE...: remove files durably. They need not exist.
 remove_files() {
 	${AS_WRITER-} rm -f "$@" && sync_parents "$@"

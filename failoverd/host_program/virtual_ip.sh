@@ -158,6 +158,7 @@ verb_virtual_ip() {
 	not_announced=$HOST_STATE/${FD_address%/*}.not_announced # while this exists, the daemon retries
 	if [ "$FD_mode" = look ]; then
 		say_boot
+		stock_state_spares
 		[ "$FD_port" = 0 ] || say_obstacles # only a readiness check names the server's port
 		[ "$FD_ask" != ahead ] || somebody_answers || say unused yes
 		[ -n "$HERE" ] || finish 0 absent ""

@@ -76,7 +76,10 @@ take() {
 	arrived=$(stat -c %s "$INCOMING.$1" 2>/dev/null)
 	expected_sum=$(read_bytes 64 2>/dev/null)
 	REFUSED="only ${arrived:-0} of $2 bytes were received and written"
-	[ "$arrived" = "$2" ] || return 1
+	[ "$arrived" = "$2" ] || {
+		! is_full "$DATA/pg_wal/" || REFUSED=$(unwritten "$DATA/pg_wal")
+		return 1
+	}
 	expected_sum=${expected_sum##* }
 	case $expected_sum in *[!0-9a-f]*) expected_sum= ;; esac
 	BATCH="$BATCH $1:$2:$expected_sum"
@@ -118,7 +121,7 @@ put() {
 	say received "$POSITION"
 }
 
-not_written() { not_received "a WAL segment could not be written in $DATA/pg_wal"; }
+not_written() { not_received "$(unwritten "$DATA/pg_wal")"; }
 
 not_received() {
 	discard

@@ -42,7 +42,7 @@ for file in "${data_dir%/[1-9][0-9]/*}"/[1-9][0-9]/"${data_dir##*/}"; do
 done
 state_dir=${state_dir:-$home/.failoverd}
 [ ! -d "$state_dir" ] || say state_dir "$state_dir"
-[ ! -e "$state_dir/lease$data_dir/armed" ] || say armed yes
+[ ! -e "$state_dir/lease$data_dir/armed.$(cut -d ' ' -f 1 "$state_dir/lease$data_dir/armed" 2>/dev/null)" ] || say armed yes
 for file in "$state_dir"/gate/*"$data_dir"/closed; do
 	[ ! -e "$file" ] || say gate_closed yes
 done

@@ -124,6 +124,8 @@ def host_readiness(
         wal_free_bytes=_number(answer.field("wal_free")),
         local_sql=answer.field("local_sql"),
         epoch_kept=answer.field("epoch_kept"),
+        full_directory=answer.field("full_directory"),
+        directory_on_spares=answer.field("on_spares"),
         mistake=answer.field("mistake"),
         mistake_at=answer.field("mistake_at"),
         unarchived=answer.number("unarchived") or 0,

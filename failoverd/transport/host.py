@@ -519,6 +519,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             last_error=answer.field("last_error").strip(),
             recorded_timeline=Timeline(int(recorded)) if recorded else None,
             free_bytes=min(map(int, answer.fields.get("free_bytes", ())), default=None),
+            full_directory=answer.field("full_directory"),
             oldest_wal=Lsn.parse(oldest_wal) if oldest_wal else None,
             missing_safeguards=_missing_safeguards(answer),
             is_restoring=answer.field("restoring") == "yes",

@@ -22,9 +22,9 @@ EXCEPTIONS = {
     "These are the durable writes.": """
         utilities.sh:put_in_place durable_file.py:write_file durable_file.py:put_in_place""",
     "They sync by themselves, in an order that saves time in a failover.": """
-        guard.sh:write_marker settings.sh:write_settings""",
+        guard.sh:write_marker settings.sh:write_settings dead_man.sh:store_lease""",
     "They need no new block, so that they work on a full disk.": """
-        may_act.sh:link rejoin.sh:enter guard.sh:hold_at_target guard.sh:note_laid
+        utilities.sh:overwrite_file rejoin.sh:enter guard.sh:hold_at_target guard.sh:note_laid
         watcher_expiry.sh:guard_without_gate""",
     "They move directories, or their entries, and then sync both sides.": """
         copy_volumes.sh:move_* rewind_or_copy.sh:move_into rejoin.sh:finish_swap move_aside.sh:act
@@ -36,7 +36,7 @@ EXCEPTIONS = {
     "It keeps the original next to a substitute, and put_in_place brings it back.": """
         settings.sh:lend_configuration""",
     "They write logs, caches, probes, locks and links that may be lost or out of date.": """
-        gate.sh:write_permit standalone_gate.sh:write_link standalone_gate.sh:tell_watcher
+        utilities.sh:write_note spares.sh:stock_spares standalone_gate.sh:tell_watcher
         private_start.sh:start_postgres service.sh:run_command restore_command.sh:keep_timeline
         virtual_ip.sh:verb_virtual_ip copy.sh:replace_data copy_volumes.sh:is_same_mount
         rehearse.sh:* set_settings.sh:verb_try_settings preconditions.sh:* setup/hosts.py:to

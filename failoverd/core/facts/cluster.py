@@ -443,6 +443,8 @@ class HostFacts:
     """
     free_bytes: int | None = stored(None, added=True)
     """The least free space for the data, the WAL or a tablespace, if it was asked for."""
+    full_directory: str = stored("", added=True)
+    """The state or data directory, if a routine probe found it full and short of spare files."""
     oldest_wal: Lsn | None = stored(None, added=True)
     """Where the WAL in pg_wal begins. It is read only while some standby does not stream."""
     missing_safeguards: frozenset[Safeguard] | None = stored(None, added=True)

@@ -160,21 +160,38 @@ def local_sql(survey: Survey, node: NodeName, host: HostReadiness) -> Check | No
 
 
 def epoch_kept(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
-    """The host's state directory for failoverd is writable.
+    """The host's state directory for failoverd is writable, and its disk is not full.
 
     The host stores the latest failover's number there, so that it can refuse outdated actions.
+    A full disk, there or in the data directory, is only a warning while spare files are left.
     """
-    if not host.epoch_kept:
-        return passes("failoverd can write to its state directory on the host")
-    return fails(
-        "failoverd cannot write to its state directory on the host, so it will not act on this"
-        f" node: {host.epoch_kept}",
-        as_root(
-            node,
-            f"install -d -o {host.user} -m 700 ~{host.user}/.failoverd",
-            "or set postgres.host_state_dir",
-        ),
-    )
+    if host.epoch_kept:
+        return fails(
+            "failoverd cannot write to its state directory on the host, so it will not act on this"
+            f" node: {host.epoch_kept}",
+            as_root(
+                node,
+                f"install -d -o {host.user} -m 700 ~{host.user}/.failoverd",
+                "or set postgres.host_state_dir",
+            ),
+        )
+    if directory := host.full_directory:
+        return fails(
+            f"the disk of {directory} is full, and failoverd has too few usable spare files there:"
+            " it may be unable to fence, detach or start this node",
+            _free_space(node, directory),
+        )
+    if directory := host.directory_on_spares:
+        return warns(
+            f"the disk of {directory} is full: failoverd uses up its spare files there",
+            _free_space(node, directory),
+        )
+    return passes("failoverd can write to its state directory on the host")
+
+
+def _free_space(node: NodeName, directory: str) -> Fix:
+    path = shell_word(directory)
+    return as_root(node, f"df -h {path}; df -i {path}", "then free space or inodes on that disk")
 
 
 def configuration(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
@@ -209,17 +226,23 @@ def readable_files(survey: Survey, node: NodeName, host: HostReadiness) -> Check
 def disk_space(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The disks have 1 GB free for WAL, and room for a new base backup.
 
-    Less space is a warning. Less than 128 MB for WAL is a failure.
+    Less space is a warning. Less than 128 MB or no free inode, for WAL or for data, is a failure.
     """
     free = host.wal_free_bytes
     grow = here(f"enlarge the file system of pg_wal on {node}, or remove whatever retains WAL")
     if free is not None and free < WAL_SPACE_FAIL_BYTES:
         return fails(f"{_LOW_WAL_SPACE.format(size(free))}", grow)
+    room = host.data_free_bytes
+    grow_data = here(f"enlarge the file system of the data directory on {node}")
+    if room is not None and room < WAL_SPACE_FAIL_BYTES:
+        return fails(
+            f"only {size(room)} free in the data directory, which a start or a promotion writes to",
+            grow_data,
+        )
     if free is not None and free < WAL_SPACE_WARN_BYTES:
         return warns(f"{_LOW_WAL_SPACE.format(size(free))}", grow)
     primary = None if survey.primary is None else survey.found.servers.get(survey.primary)
     databases_bytes = None if primary is None else primary.databases_bytes
-    room = host.data_free_bytes
     if (
         survey.policy.can_rejoin
         and databases_bytes is not None
@@ -229,7 +252,7 @@ def disk_space(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
         return warns(
             f"only {size(room)} are free, but the databases take {size(databases_bytes)}: there"
             " would be no room for a new base backup after a failover",
-            here(f"enlarge the file system of the data directory on {node}"),
+            grow_data,
         )
     if free is None:
         return not_known("the free space could not be read")

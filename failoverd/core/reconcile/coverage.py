@@ -93,7 +93,7 @@ def _if_it_works(response: Response, machine: Machine, policy: Policy) -> Respon
     """Return the response, unless something that it needs to restore writes is lacking."""
     if response.node is None:
         return response
-    why = why_journal_is_unreliable(machine)
+    why = why_journal_is_unreliable(machine) or _why_host_lacks_room(response, machine)
     if not why and response.action is Action.RESTART:
         gate = machine.gates.get(response.node)
         if gate is not None and not gate.missing.isdisjoint(_NEEDED_TO_START):
@@ -105,6 +105,24 @@ def _if_it_works(response: Response, machine: Machine, policy: Policy) -> Respon
 
 
 _NEEDED_TO_START = frozenset({Safeguard.SCRIPT, Safeguard.SUDO_RULE})
+
+
+PROMOTION_BYTES = 32 * 2**20
+"""The space that a promotion needs: a new timeline starts with a WAL segment of its own."""
+
+
+def _why_host_lacks_room(response: Response, machine: Machine) -> str:
+    """Return which full disk could stop the response, or "". A failover acts on every node."""
+    is_failover = response.action is Action.FAILOVER
+    for node, report in sorted(machine.view.nodes.items()):
+        if (facts := report.host.facts) is None or not (is_failover or node == response.node):
+            continue
+        if facts.full_directory:
+            return f"the disk of {facts.full_directory} on {node} is full"
+        is_low = facts.free_bytes is not None and facts.free_bytes < PROMOTION_BYTES
+        if is_low and is_failover and node == response.node:
+            return f"the disk of the data or the WAL on {node} is full"
+    return ""
 
 
 def why_journal_is_unreliable(machine: Machine) -> str:

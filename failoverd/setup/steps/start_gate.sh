@@ -79,6 +79,7 @@ release_server() {
 		[ ! -e "$arming" ] || as_owner touch "${arming%/*}/claim.$(sed -n 's/^arming=//p' "$arming")"
 	done
 	as_owner rm -rf "$directory" "$state/lease$data_dir" "$state/run$data_dir" "/dev/shm/failoverd-lease.$uid$data_dir"
+	as_owner rm -rf "$data_dir/pgsql_tmp.failoverd-spares"
 	write_as as_owner sync_parents "$directory" "$state/lease$data_dir"
 	for parent in "gate/$(dirname "$identifier")" "lease$(dirname "$data_dir")" "run$(dirname "$data_dir")"; do
 		(cd "$state" && as_owner rmdir -p "$parent") 2>/dev/null || :
@@ -91,7 +92,7 @@ release_server() {
 take_back() {
 	[ -e "$path" ] || [ -e "$drop_in" ] || [ -e "$older_drop_in" ] || return 0
 	directory=$(gate_directory) || directory=
-	last_start=$(readlink "$directory/passed") || last_start=
+	last_start=$(read_note "$directory/passed") || last_start=
 	release_server
 	for file in "$drop_in" "$older_drop_in"; do
 		[ -e "$file" ] || continue

@@ -61,7 +61,7 @@ async def test_freeze_fails_if_the_settings_cannot_be_written(pair):
     (standby.data_dir / "postgresql.auto.conf.failoverd").mkdir()
     answer = await host_client(standby).act("freeze")
     assert not answer.done
-    assert answer.field("reason") == "postgresql.auto.conf cannot be written"
+    assert answer.field("reason") == f"{standby.data_dir}/postgresql.auto.conf cannot be written"
     assert auto_conf(standby) == before
     postgres.wait_until_streaming(primary, standby)
 

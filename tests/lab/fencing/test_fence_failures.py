@@ -82,6 +82,9 @@ def remove_data_directory(w: Watched) -> None:
         w.pg1.run(["mv", DATA_DIR, f"{DATA_DIR}.old"])
 
 
+SPARES = f"{DATA_DIR}/pgsql_tmp.failoverd-spares"
+
+
 def data_on_a_small_disk(lab: Lab) -> None:
     pg1: DatabaseHost = lab.servers[0]
     pg1.pg_ctl_stop()
@@ -101,6 +104,18 @@ def use_up_inodes(w: Watched) -> None:
     fill_disk(w)
     script = f"n=0; while true >{DATA_DIR}/base/full.$n; do n=$((n + 1)); done 2>/dev/null"
     w.pg1.run(["bash", "-c", f"({script}) 2>/dev/null || true"])
+
+
+def use_up_inodes_and_spares(w: Watched) -> None:
+    """A file takes the place of their directory, so that no probe can replace them."""
+    w.pg1.run(["sh", "-c", f"rm -rf {SPARES}; touch {SPARES}"])
+    use_up_inodes(w)
+
+
+def wait_for_spares(w: Watched) -> None:
+    w.wait(
+        lambda: w.pg1.run(["test", "-s", f"{SPARES}/1"], check=False).returncode == 0, 30, "spares"
+    )
 
 
 def another_user_who_may_sudo(lab: Lab) -> None:
@@ -128,9 +143,9 @@ FAILURES = {
     "its data directory is gone": Failure(
         remove_data_directory, f"no data directory at {DATA_DIR}"
     ),
-    "its disk is full, to the last inode": Failure(
-        use_up_inodes,
-        f"standby.signal could not be written in {DATA_DIR}, so nothing was stopped",
+    "its disk is full, and its spare files are gone": Failure(
+        use_up_inodes_and_spares,
+        f"{DATA_DIR}/standby.signal cannot be written, because its disk is full, so nothing was",
         prepare=data_on_a_small_disk,
     ),
     "sudo refuses": Failure(
@@ -179,14 +194,15 @@ def test_failed_fence_blocks_with_reason_and_manual_commands(lab, name):
 
 
 def test_primary_with_full_disk_is_fenced(lab):
-    """A full disk is a common cause of crashes, so the fence must not need a free block."""
+    """A full disk is a common cause of crashes, so the fence needs no free block or inode."""
     w = watched(lab, rate=50, prepare=data_on_a_small_disk)
-    fill_disk(w)
+    wait_for_spares(w)
+    use_up_inodes(w)
     w.pg1.kill9_all()
     w.wait_until_failed_over()
-    marker = w.pg1.data_from_inside("failoverd.guard")
-    assert marker.startswith(f"{FIRST_FAILOVER},{FIRST_FAILOVER},")
-    w.pg1.run(["rm", f"{DATA_DIR}/base/full"])
+    marker = w.pg1.run(["cat", f"{DATA_DIR}/failoverd.guard"]).stdout
+    assert marker.startswith(f"epoch={FIRST_FAILOVER}\nincident={FIRST_FAILOVER}\n")
+    w.pg1.run(["sh", "-c", f"rm {DATA_DIR}/base/full*"])
     w.pg1.start()
     assert w.pg1.in_recovery
 

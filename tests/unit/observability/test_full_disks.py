@@ -1,4 +1,4 @@
-"""Without space for the journal or the keeper, all is not well and no takeover is promised."""
+"""Without space on a disk that recovery needs, all is not well and no takeover is promised."""
 
 from dataclasses import replace
 
@@ -17,6 +17,13 @@ def status_with(**of_view):
     return status_document("main", cluster.machine, cluster.now, cluster.policy)
 
 
+def status_with_host(node, **of_facts):
+    nodes = dict(healthy_cluster().machine.view.nodes)
+    host = nodes[node].host
+    nodes[node] = replace(nodes[node], host=replace(host, facts=replace(host.facts, **of_facts)))
+    return status_with(nodes=nodes)
+
+
 def actions(status):
     return {response["action"] for response in status["coverage"].values()}
 
@@ -31,6 +38,20 @@ def test_journal_without_space_is_critical_and_predicts_no_takeover(fault):
     status = status_with(**fault)
     assert (status["verdict"]["level"], actions(status)) == ("critical", {"wait"})
     assert "would take over" not in " ".join(status["headline"])
+
+
+@pytest.mark.parametrize("node", ["pg1", "pg2"])
+def test_full_directory_without_spares_is_named_and_predicts_no_takeover(node):
+    status = status_with_host(node, full_directory="/home/.failoverd")
+    assert actions(status) == {"wait"}
+    assert f"the disk of /home/.failoverd on {node} is full" in " ".join(status["headline"])
+
+
+def test_full_data_disk_rules_out_a_takeover_only_on_the_candidate():
+    candidate = status_with()["coverage"]["crash"]["node"]
+    assert actions(status_with_host(candidate, free_bytes=MB)) == {"wait"}
+    assert actions(status_with_host(candidate, free_bytes=1000 * MB)) == {"failover"}
+    assert actions(status_with_host("pg1", free_bytes=MB)) == {"failover"}
 
 
 @pytest.mark.parametrize("report", [FULL, keeper(KeeperState.STREAMING, room_bytes=0)])
