@@ -155,7 +155,7 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
         ):
             # The primary may still be alive, so let standbys and applications keep using it.
             thaws = thaw_all(machine, 0) if returns_standbys(again, machine) else ()
-            return (*thaws, *redirect, *disarm)
+            return (*thaws, *rejoin_effects(machine, policy), *redirect, *disarm)
         case states.Paused() if machine.restores_receivers:
             return (*synchronous_effects(machine), *disarm)
         case states.Starting() | states.Paused() | states.Blocked() | states.Reverting():

@@ -34,6 +34,7 @@ from failoverd.effects.repoint import repoint
 from failoverd.effects.rolling_restart import stop_and_start
 from failoverd.effects.salvage import salvage
 from failoverd.effects.salvage_slots import salvage_slots
+from failoverd.effects.stand_by import stand_by
 from failoverd.effects.start_gate import set_gate
 
 
@@ -55,6 +56,10 @@ async def perform(effect: effects.Effect, context: EffectContext) -> Result:
         return EffectFailed("failed", Evidence(sentence))
 
 
+async def _rejoin_or_stand_by(effect: effects.Rejoin, context: EffectContext) -> Result:
+    return await (stand_by if effect.without_primary else rejoin)(effect, context)
+
+
 PERFORMED_BY: Mapping[type[effects.Effect], Callable[[Any, EffectContext], Awaitable[Result]]] = {
     effects.Fence: fence,
     effects.ReadSettings: read_settings,
@@ -72,7 +77,7 @@ PERFORMED_BY: Mapping[type[effects.Effect], Callable[[Any, EffectContext], Await
     effects.Unfence: unfence,
     effects.Quarantine: quarantine,
     effects.KeepDown: keep_down,
-    effects.Rejoin: rejoin,
+    effects.Rejoin: _rejoin_or_stand_by,
     effects.Checkpoint: checkpoint,
     effects.Repoint: repoint,
     effects.Retire: retire,

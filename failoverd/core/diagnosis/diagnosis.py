@@ -268,7 +268,7 @@ def unreachable(view: PrimaryView) -> bool:
     host_failed = look.outcome in SILENT | {Outcome.MISCONFIGURED, Outcome.REJECTED}
     if not sql_is_silent(view) or not host_failed or not view.primary.host_of_now:
         return False
-    if not any(r.server is not None for r in view.standbys) or somebody_hears(view):
+    if not any(r.answers for r in view.standbys) or somebody_hears(view):
         return False
     if awaits_other_daemons(view.view, view.primary.name, view.doubted_since):
         return False

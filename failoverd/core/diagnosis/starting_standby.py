@@ -9,11 +9,22 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from failoverd.core.facts.cluster import Guard, Installation, NodeReport, Outcome
+from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.facts.cluster import (
+    Guard,
+    Installation,
+    NodeName,
+    NodeReport,
+    Outcome,
+    ServerFacts,
+)
 from failoverd.text import shell_word
 
 _WAL_FILE = re.compile(r"(?<![0-9A-F])[0-9A-F]{24}(?![0-9A-F])")
 _TIMELINE_DIGITS = 8
+
+REPLAY_IDLE_S = 2.0
+"""How long a restarted standby's replay must stand still to show that it has no more WAL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +38,14 @@ class StartObstacle:
 
 def is_starting(report: NodeReport) -> bool:
     return report.server is None and report.fresh.outcome is Outcome.STARTING_UP
+
+
+def is_replaying_own_wal(server: ServerFacts, node: NodeName, memory: Memory) -> bool:
+    """Return whether a restarted standby may still have more WAL on its disk than it reports."""
+    if not server.position_unknown or server.replay_paused or server.apply_delay_ms:
+        return False
+    replay = memory.replay_stands.get(node)
+    return replay is None or server.seen_at - replay.since < REPLAY_IDLE_S
 
 
 def start_obstacle(report: NodeReport, installation: Installation | None) -> StartObstacle | None:

@@ -367,7 +367,7 @@ def _trial_terms(
     incident: Incident | None, machine: Machine, policy: Policy, proof: FenceProof | None
 ) -> ElectionTerms:
     why = "must first rejoin as a standby"
-    kept_out = {node: why for node in policy.nodes if machine.kept_out(node)}
+    kept_out = {node: why for node in policy.nodes if machine.must_rejoin(node)}
     terms = election_terms(incident, policy, proof, None)
     terms = replace(terms, remote_sources=_useful_sources(machine, policy))
     if _are_all_stranded(machine, policy, only_local=not terms.may_leave_site):

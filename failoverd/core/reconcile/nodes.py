@@ -25,7 +25,7 @@ from dataclasses import replace
 from failoverd.core.commands.rebuild import needs_full_copy
 from failoverd.core.commands.stopping_standby import is_awaited_alone
 from failoverd.core.diagnosis.consumer_slots import still_owed
-from failoverd.core.diagnosis.diagnosis import FINE
+from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis
 from failoverd.core.diagnosis.memory import (
     Memory,
     follows_primary_directly,
@@ -60,7 +60,7 @@ from failoverd.core.policy import Mode, Policy, RejoinChoice
 from failoverd.core.state import effects
 from failoverd.core.state.jobs import RECORDED, TO_FOLLOW, TRIES, Job, NodeJob
 from failoverd.core.state.machine import Machine, mode_of, with_epoch
-from failoverd.core.state.states import Watching
+from failoverd.core.state.states import Blocked, Suspect, Watching
 
 
 def node_job_effects(machine: Machine) -> tuple[effects.Effect, ...]:
@@ -477,11 +477,20 @@ def rejoins_by_itself(machine: Machine, node: NodeName, policy: Policy) -> bool:
 def rejoin_effects(machine: Machine, policy: Policy) -> Iterator[effects.Rejoin]:
     """Yield the rejoin actions that are due.
 
-    There are none while two nodes accept writes, because it is unclear which one to follow.
+    There are none while two nodes accept writes, because it is unclear which one to follow. A node
+    does not wait for a primary that is down, unless its own data is to be replaced.
     """
     primary = machine.memory.primary
     for node, job in sorted(machine.jobs.items()):
         due = job.job is Job.REJOINING and job.retry_at is None and node != primary
+        if due and primary and not job.is_rebuilding and lacks_primary(machine, policy):
+            if not machine.stands_by(node):
+                yield effects.Rejoin(
+                    node, primary, machine.epoch, job.begun, job.attempt, without_primary=True
+                )
+            continue
+        if machine.in_procedure:
+            continue
         if machine.memory.restore is not None and machine.memory.may_have_lost_commits(node):
             continue  # It was requested before the restore, and `adopt` lets it continue.
         if (
@@ -494,6 +503,20 @@ def rejoin_effects(machine: Machine, policy: Policy) -> Iterator[effects.Rejoin]
                 node, primary, machine.epoch, job.begun, job.attempt, copied, job.rebuild,
                 job.compares_data, job.failed_comparisons, _is_only_behind(machine, node),
             )  # fmt: skip
+
+
+def lacks_primary(machine: Machine, policy: Policy) -> bool:
+    """Return whether no node has accepted writes for a while, and none is about to."""
+    state, report = machine.state, machine.primary_report
+    if machine.writers or machine.diagnosis in (None, Diagnosis.PARTITIONED):
+        return False
+    restart = machine.restarts.get(report.name)
+    if restart is not None and restart.is_under_way and report.answers:
+        return False
+    if isinstance(state, Suspect):
+        has_lasted = report.began_at - state.since >= policy.threshold_s
+        return has_lasted and state.diagnosis is not Diagnosis.RECOVERING
+    return isinstance(state, Blocked)
 
 
 def _is_only_behind(machine: Machine, node: NodeName) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.commands.rebuild import with_result
+from failoverd.core.diagnosis.starting_standby import is_replaying_own_wal
 from failoverd.core.facts.cluster import MAX_DOUBLINGS, NodeName, Now, in_seconds
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.nodes import after_failed_rejoin
@@ -34,8 +35,15 @@ def record_rejoin(
         or _request_number(job.rebuild) != _request_number(effect.rebuild)
     ):
         return machine
-    polled = replace(job, attempt=job.attempt + 1, detail=result.evidence.sentence, progress=None)
+    polled = replace(
+        job, attempt=job.attempt + 1, detail=result.evidence.sentence, progress=None, told=False
+    )
     match result:
+        case results.Rejoining(stands_by=True):
+            retry_at, told = in_seconds(now, LAST_POLL_S), _has_replayed_own_wal(machine, node)
+            return machine.with_job(
+                node, replace(polled, begun=False, told=told, retry_at=retry_at)
+            )
         case results.Rejoining(begun=begun, progress=progress):
             retry_at = in_seconds(now, _poll_s(progress))
             return machine.with_job(
@@ -58,6 +66,11 @@ def record_rejoin(
         case _:
             pass
     return machine.with_job(node, replace(polled, retry_at=in_seconds(now, RETRY_S)))
+
+
+def _has_replayed_own_wal(machine: Machine, node: NodeName) -> bool:
+    server = machine.view.server(node)
+    return server is not None and not is_replaying_own_wal(server, node, machine.memory)
 
 
 def _request_number(request: RebuildRequest | None) -> int | None:

@@ -303,6 +303,8 @@ class Rejoin:
     failed_comparisons: int = stored(0, added=True)
     is_behind: bool = stored(False, added=True)
     """Whether the node is copied only because it fell behind, and has no commit of its own."""
+    without_primary: bool = stored(False, added=True)
+    """Whether the primary is down, so that the node is only started as a standby."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -169,6 +169,8 @@ class Machine:
     """The number that identifies the current split-brain incident, or 0 if there is none."""
     paused_by: str | None = None
     paused_until: WallTime | None = stored(None, shifts=True)
+    is_pause_maintenance: bool = stored(False, added=True)
+    """Whether `paused_until` was set by `maintenance on`, which announces an outage until then."""
     last_confirmed: WallTime | None = stored(None, shifts=True)
     failovers: tuple[WallTime, ...] = stored((), shifts=True)
     """The times of the confirmed automatic failovers in the last 24 hours."""
@@ -550,7 +552,17 @@ class Machine:
     def standbys(self, policy: Policy) -> tuple[NodeName, ...]:
         """Return every standby that answers, including those that cannot be promoted."""
         others = sorted(policy.nodes.keys() - {self.memory.primary, *self.memory.forked})
-        return tuple(n for n in others if self.view.report(n).answers and not self.kept_out(n))
+        return tuple(n for n in others if self.view.report(n).answers and not self.must_rejoin(n))
+
+    def stands_by(self, node: NodeName) -> bool:
+        """Return whether a rejoining node runs on its own data, because the primary is down."""
+        job = self.jobs.get(node)
+        is_started = job is not None and job.job is Job.REJOINING and job.is_carried_out
+        return is_started and self.view.report(node).is_standby
+
+    def must_rejoin(self, node: NodeName) -> bool:
+        """Return whether the node is left out of elections, whatever WAL it has."""
+        return self.kept_out(node) and not self.stands_by(node)
 
     def kept_out(self, node: NodeName) -> bool:
         """Return whether the node is fenced or about to be."""
@@ -659,7 +671,7 @@ def enter_state(before: Machine, state: State, now: Now) -> Machine:
         return before
     after = before
     if isinstance(before.state, Paused) and not (isinstance(state, Paused) or before.is_held):
-        after = replace(after, paused_by=None, paused_until=None)
+        after = replace(after, paused_by=None, paused_until=None, is_pause_maintenance=False)
     if isinstance(state, Reverting) and before.is_held:
         # The data directory is the operator's, and may be half restored.
         state = replace(state, restart=False, lacks_wal=False)

@@ -67,6 +67,11 @@ class ServerRestart:
     A restarted daemon discards it, and decides again whether to start the server.
     """
 
+    @property
+    def is_under_way(self) -> bool:
+        """Return whether the server is being started, or another attempt is about to follow."""
+        return self.phase in (RestartPhase.REQUESTED, RestartPhase.STARTED, RestartPhase.FAILED)
+
 
 @dataclass(frozen=True, slots=True)
 class Gate:

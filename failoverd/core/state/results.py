@@ -39,6 +39,8 @@ class Rejoining:
     begun: bool
     evidence: Evidence
     progress: CopyProgress | None = stored(None, added=True)
+    stands_by: bool = stored(False, added=True)
+    """Whether the node runs as a standby on its own data, and no rejoin is changing that data."""
 
 
 class Rejoined(Answer):

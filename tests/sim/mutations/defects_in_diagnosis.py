@@ -134,7 +134,7 @@ EVIDENCE = of(
     ),
     (
         "no-standby-heard",
-        "    if not any(r.server is not None for r in view.standbys) or somebody_hears(view):\n        return False\n",
+        "    if not any(r.answers for r in view.standbys) or somebody_hears(view):\n        return False\n",
         "",
         "A silent primary is unreachable although no standby answers.",
     ),

@@ -28,6 +28,7 @@ WITHOUT_DEFECT = {
     "repoint": 11,
     "salvage": 7,
     "salvage_slots": 3,
+    "stand_by": 5,
     "start_gate": 1,
     "wal_consumers": 1,
 }
