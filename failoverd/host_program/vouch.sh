@@ -4,7 +4,7 @@
 # a restart, so a frozen standby that has it shows that the lease was not released.
 
 MARKER=failoverd_armed_ HOLD_SUFFIX=_held
-ASK_SECONDS=2.5 ASK_OPTIONS='' ASK_PREFIX='' ASK_PASSFILE=pgpass
+ASK_SECONDS=2.5 ASK_OPTIONS='' ASK_PREFIX='' ASK_PASSFILE=pgpass ASK_BY_NAME=no
 
 # on_peer NAME ARGUMENT...: run psql on a replication connection to that peer. It uses a WAL sender,
 # so it works even if all ordinary connections are taken.
@@ -15,11 +15,22 @@ peer_psql() {
 	words=$1 conninfo=$LINE_END$FD_peers
 	case $conninfo in *"$LINE_END$2 "*) conninfo=${conninfo#*"$LINE_END$2 "} ;; *) return 2 ;; esac
 	shift 2
+	conninfo=${conninfo%%"$LINE_END"*}
+	[ "$ASK_BY_NAME" = yes ] || use_last_address
 	passfile=PGAPPNAME=failoverd
 	! read -r password_line <"$LEASE/pgpass" || [ -z "$password_line" ] || passfile=PGPASSFILE=$LEASE/$ASK_PASSFILE
 	# shellcheck disable=SC2086 # split the command prefix into words
 	$words $AS_WATCHER env "$passfile" PGGSSENCMODE=disable "$FD_bin_dir/psql" -X -w -q -A -t -v VERBOSITY=sqlstate \
-		-d "${conninfo%%"$LINE_END"*} replication=true $ASK_OPTIONS options='-c default_transaction_read_only=off'" "$@"
+		-d "$conninfo replication=true $ASK_OPTIONS options='-c default_transaction_read_only=off'" "$@"
+}
+
+# Make conninfo try the peer's last known address first, unless its name resolves at once. The daemon
+# appends that address as "hostaddr=ADDRESS host=NAME hostaddr=''" (effects/primary_record.py).
+use_last_address() {
+	case $conninfo in *" hostaddr=''") peer_host=${conninfo% hostaddr=*} ;; *) return 0 ;; esac
+	peer_address=${peer_host##* hostaddr=} peer_host=${peer_host##* host=}
+	timeout -k 1 0.3 getent ahosts "$peer_host" >/dev/null 2>&1 </dev/null ||
+		conninfo="$conninfo host=$peer_host,$peer_host hostaddr=${peer_address%% *},"
 }
 
 # vouches NAME [ARGUMENT...]: succeed if that peer is a standby of this cluster that is neither frozen

@@ -129,6 +129,7 @@ ask_all_peers() {
 	[ -n "$FD_peers" ] || refuse_restart "there is no other node to ask"
 	peers=$(printf '%s\n' "$FD_peers" | cut -d ' ' -f 1)
 	answers=$(
+		ASK_BY_NAME=yes # After a power cut, another node may have a peer's last known address.
 		for peer_name in $peers; do
 			if vouches "$peer_name"; then echo "$PEER_BYTES"; else echo "$PEER_PROBLEM"; fi &
 		done

@@ -11,7 +11,7 @@ import pytest
 
 from failoverd.demo import postgres
 from tests.cluster.harness import servers
-from tests.cluster.harness.lease import uptime_cs
+from tests.cluster.harness.lease import GRANT_CS, uptime_cs
 from tests.cluster.harness.servers import host_client, wait_until
 
 pytestmark = pytest.mark.long
@@ -167,3 +167,17 @@ async def test_start_that_the_gate_gave_up_on_follows_when_the_gate_is_opened(ga
         start.communicate()
     assert (await gated.host.act("gate", mode="open_this_boot")).done
     gated.wait_until_writable()
+
+
+async def test_witness_vouches_at_its_last_address_if_its_name_does_not_resolve(gated, standby):
+    name = "no..name"  # The lookup fails without a name server.
+    login = f"host={name} port={standby.port} user={postgres.SUPERUSER}"
+    gated.restart_through_gate()
+    await gated.arm(
+        standby, peers=f"{standby.name} {login} hostaddr=127.0.0.1 host={name} hostaddr=''"
+    )
+    starts = count_starts(gated)
+
+    gated.wait_for_beat(uptime_cs() + GRANT_CS + 100)
+
+    assert (gated.watcher().phase, count_starts(gated)) == ("armed", starts)
