@@ -1,0 +1,171 @@
+"""Plays pairs of a situation and an ending, with an operator who does only what `status` says.
+
+    python -m tests.lab.ways_out.campaign [--seeds 100] [--first 1] [--labs 3] [--only WORD...]
+
+Needs root. Each pair leaves result.json and transcript.txt in a directory of its own, and the logs
+of the daemon and the servers if it failed. A pair that has a result is not played again, so the
+same command resumes a run, and several commands can share one. The default directory is named after
+failoverd's source code, so a change to the code starts afresh.
+"""
+
+# ruff: noqa: T201
+
+from __future__ import annotations
+
+import argparse
+import compileall
+import contextlib
+import fcntl
+import json
+import multiprocessing
+import shutil
+import sys
+import tempfile
+import time
+import traceback
+from collections import Counter
+from collections.abc import Sequence
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from bench.saved_results import results_directory
+from tests.lab.harness.disk import NoLoopDevicesError, require_loop_devices
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.python_tree import CHECKOUT
+from tests.lab.ways_out.clusters import boot_cluster
+from tests.lab.ways_out.pairs import Outcome, Pair, Result
+from tests.lab.ways_out.world import World
+
+
+@dataclass(frozen=True, slots=True)
+class Trial:
+    seed: int
+    pair: Pair
+    run_directory: Path
+
+    @property
+    def directory(self) -> Path:
+        return self.run_directory / f"{self.seed:03}-{self.pair}"
+
+    def saved_result(self) -> Result | None:
+        file = self.directory / "result.json"
+        return Result(**json.loads(file.read_text())) if file.exists() else None
+
+    def play(self, images: Path) -> Result:
+        result, began_at = None, time.time()
+        with tempfile.TemporaryDirectory(prefix="failoverd-") as place:
+            try:
+                with Lab.start(Path(place)) as lab:
+                    world = World(boot_cluster(lab, self.pair.layout, images))
+                    world.note(f"The cluster was ready after {time.time() - began_at:.0f} s.")
+                    try:
+                        result = self.pair.play(world)
+                    finally:
+                        text = "\n".join(world.transcript) + "\n"
+                        (self.directory / "transcript.txt").write_text(text)
+            finally:
+                if result is None or result.failures:
+                    for log in Path(place).glob("*.log"):
+                        shutil.copy(log, self.directory)
+        unfinished = self.directory / "result.new"
+        unfinished.write_text(json.dumps(asdict(result)) + "\n")
+        unfinished.rename(self.directory / "result.json")
+        return result
+
+    def describe(self, result: Result) -> str:
+        facts = [f"seed {self.seed:3} {self.pair}: {result.outcome} after {result.took_s:.0f} s"]
+        facts += [f"{result.lost_commits} commits lost"] if result.lost_commits else []
+        facts += [f"steps: {'; '.join(result.steps)}"] if result.steps else []
+        failures = (f"\n    {kind}: {detail}" for kind, detail in result.failures.items())
+        return ", ".join(facts) + "".join(failures)
+
+
+def run_lab(trials: Sequence[Trial], images: Path) -> None:
+    """Play each trial that has no result, unless another lab is playing it or has failed in it."""
+    for trial in trials:
+        trial.directory.mkdir(parents=True, exist_ok=True)
+        error_file = trial.directory / "error.txt"
+        with (trial.directory / "lock").open("w") as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                continue
+            if trial.saved_result() or error_file.exists():
+                continue
+            try:
+                print(trial.describe(trial.play(images)), flush=True)
+            except Exception:  # noqa: BLE001 - the other pairs are still worth playing
+                error_file.write_text(traceback.format_exc())
+                print(f"The lab failed, so there is no result: {error_file}", flush=True)
+
+
+def run_labs(trials: Sequence[Trial], labs: int) -> None:
+    # The images contain the host program, so they too are valid for one version of the source.
+    images = results_directory("ways-out-images")
+    for outdated in set(images.parent.glob("*")) - {images}:
+        shutil.rmtree(outdated, ignore_errors=True)
+    for trial in trials:
+        (trial.directory / "error.txt").unlink(missing_ok=True)
+    # An installation is precompiled. Lab hosts would compile the daemon again at each start.
+    compileall.compile_dir(CHECKOUT / "failoverd", quiet=1)
+    with ProcessPoolExecutor(labs, multiprocessing.get_context("spawn")) as pool:
+        for future in [pool.submit(run_lab, trials, images) for _ in range(labs)]:
+            future.result()
+
+
+def summary(results: dict[Trial, Result]) -> str:
+    """Return the counts, in all and with the keeper. A pair can fail in several ways."""
+    counts = {name: Counter[bool]() for name in ("pairs", *Outcome)}
+    for trial, result in results.items():
+        for name in ("pairs", result.outcome, *(f"  {kind}" for kind in result.failures)):
+            counts.setdefault(name, Counter())[trial.pair.layout.has_keeper] += 1
+    lines = [f"{'':34}{'all':>5}{'with the keeper':>17}"]
+    lines += [f"{name:34}{count.total():5}{count[True]:17}" for name, count in counts.items()]
+    return "\n".join(lines)
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--seeds", type=int, default=100, help="how many seeds to play")
+    parser.add_argument("--first", type=int, default=1, help="the first seed")
+    parser.add_argument("--labs", type=int, default=3, help="how many pairs run at once")
+    parser.add_argument(
+        "--only", nargs="+", default=[""], help="play the pairs whose name has one of these words"
+    )
+    parser.add_argument("--directory", type=Path, help="where to keep results and logs")
+    options = parser.parse_args()
+    if min(options.seeds, options.labs) < 1:
+        parser.error("--seeds and --labs must be at least 1")
+    try:
+        require_loop_devices()
+    except NoLoopDevicesError as error:
+        parser.error(str(error))
+    return options
+
+
+def main() -> int:
+    options = parse_options()
+    directory = (options.directory or results_directory("ways-out")).resolve()
+    seeds = range(options.first, options.first + options.seeds)
+    trials = [Trial(seed, Pair.of_seed(seed), directory) for seed in seeds]
+    trials = [t for t in trials if any(word in t.directory.name for word in options.only)]
+    if not trials:
+        sys.exit("No pair of these seeds matches --only.")
+    print(f"Results and logs: {directory}", flush=True)
+    with contextlib.suppress(KeyboardInterrupt):
+        run_labs(trials, options.labs)
+    results = {trial: result for trial in trials if (result := trial.saved_result())}
+    failed = [trial for trial, result in results.items() if result.failures]
+    print(f"\n{summary(results)}")
+    for trial in failed:
+        print(f"FAILED: {trial.describe(results[trial])}")
+    if missing := len(trials) - len(results):
+        print(f"Pairs without a result: {missing}. Repeat the command to play them.")
+    return int(bool(failed or missing))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,81 @@
+"""Boots a cluster from disk images, which takes a fifth of the time that `failoverd setup` needs.
+
+Each layout is installed once. Its nodes are configured by host name, so that a name can disappear.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import shutil
+import tempfile
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.lab import Lab
+from tests.lab.harness.powered import DebianServer, PoweredServer
+
+DOMAIN = "db.test"
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    has_keeper: bool
+    standbys: int = 1
+
+    def __str__(self) -> str:
+        return f"{'pair' if self.standbys == 1 else 'trio'}{'-keeper' if self.has_keeper else ''}"
+
+
+def publish_names(site: FailoverdSite, servers: Iterable[PoweredServer]) -> None:
+    """Make exactly the names of these servers resolve, on every host."""
+    records = "".join(f"{server.address} {server.name}.{DOMAIN}\n" for server in servers)
+    for host in site.hosts:
+        host.path("/etc/hosts").write_text(f"127.0.0.1 localhost\n127.0.1.1 {host.name}\n{records}")
+
+
+def boot_cluster(lab: Lab, layout: Layout, images: Path) -> FailoverdSite:
+    """Return a protected cluster with running clients. Missing images are created in `images`."""
+    directory = images / str(layout)
+    images.mkdir(parents=True, exist_ok=True)
+    with directory.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not directory.exists():
+            _create_images(layout, directory)
+    site = FailoverdSite(lab, layout.standbys, DebianServer)
+    site.power_off(*site.hosts)
+    for host in site.hosts:
+        host.restore_disks(directory / host.name)
+    site.power_on(*site.servers, site.monitor)
+    site.start_clients()
+    site.wait_until_protected()
+    return site
+
+
+def _create_images(layout: Layout, directory: Path) -> None:
+    unfinished = directory.with_suffix(".new")
+    shutil.rmtree(unfinished, ignore_errors=True)
+    with tempfile.TemporaryDirectory(prefix="failoverd-") as place, Lab.start(Path(place)) as lab:
+        site = FailoverdSite(lab, layout.standbys, DebianServer)
+        _install(site, layout)
+        # The daemon stops first, so that it does not take the shutdown for a failure.
+        for host in site.hosts:
+            site.shut_down(host)
+            host.save_disks(unfinished / host.name)
+    unfinished.rename(directory)
+
+
+def _install(site: FailoverdSite, layout: Layout) -> None:
+    site.create_cluster()
+    site.prepare_login()
+    publish_names(site, site.servers)
+    for host in site.hosts:
+        host.run(["sed", "-i", "s/^hosts:.*/hosts: files/", "/etc/nsswitch.conf"])
+    site.monitor.run(["rm", "/root/.ssh/config"])
+    for server in site.servers:
+        by_name = f"s/^{server.address} /{server.name}.{DOMAIN} /"
+        site.monitor.run(["sed", "-i", by_name, "/root/.ssh/known_hosts"])
+    options = ["--yes", "--applications", "direct", *(["--keeper"] if layout.has_keeper else [])]
+    names = [f"{server.name}.{DOMAIN}" for server in site.servers]
+    site.monitor.failoverd("setup", *options, *names, timeout_s=300)

@@ -1,0 +1,138 @@
+"""A pair of a situation and an ending: how a seed chooses one, and how it is played and judged."""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import itertools
+import random
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Self, TypeVar
+
+from tests.lab.harness.figures import reports_since
+from tests.lab.ways_out.clusters import Layout
+from tests.lab.ways_out.complications import COMPLICATIONS
+from tests.lab.ways_out.endings import ENDINGS
+from tests.lab.ways_out.on_call import Failure, Operator
+from tests.lab.ways_out.situations import SITUATIONS
+from tests.lab.ways_out.world import World
+
+Card = TypeVar("Card")
+
+FINAL_ENDINGS = ("power_cut", "power_cut", "machine_deleted", "shutdown", "data_deleted")
+"""These are drawn more often, because a restart of the primary cannot end their outage."""
+REPORTED_WITHIN_S = 20
+
+
+class Outcome(enum.StrEnum):
+    ALONE = "recovered alone"
+    WITH_STEPS = "recovered with steps"
+    NOTHING_COULD_SERVE = "nothing could serve"
+    FAILED = "failed"
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    outcome: str
+    failures: dict[str, str]
+    """The first failure of each kind."""
+    steps: list[str]
+    lost_commits: int
+    took_s: float
+    """The time from the primary's end until writes worked or the operator gave up."""
+
+
+@dataclass(frozen=True, slots=True)
+class Pair:
+    situation: str
+    ending: str
+    layout: Layout
+    complication: str = ""
+
+    @classmethod
+    def of_seed(cls, seed: int) -> Self:
+        name = _deal(list(SITUATIONS), seed)
+        situation = SITUATIONS[name]
+        endings = list(itertools.product([*ENDINGS, *FINAL_ENDINGS], [False, True]))
+        ending, has_keeper = _deal(endings, seed)
+        layout = Layout(
+            has_keeper if situation.has_keeper is None else situation.has_keeper,
+            situation.standbys or _deal([1, 1, 1, 1, 1, 2], seed),
+        )
+        complication = _deal([*COMPLICATIONS, *[""] * 3 * len(COMPLICATIONS)], seed)
+        return cls(name, ending, layout, complication)
+
+    def __str__(self) -> str:
+        parts = (self.situation, self.ending, self.complication, str(self.layout))
+        return "-".join(filter(None, parts))
+
+    def play(self, world: World) -> Result:
+        site = world.site
+        site.lab.allow_two_primaries("an old primary may continue once its successor is lost")
+        SITUATIONS[self.situation].prepare(world)
+        primary = site.primary
+        if self.complication:
+            world.note(f"{self.complication} on {world.standby.name}")
+            COMPLICATIONS[self.complication](world, world.standby)
+        world.note(f"{self.ending} of {primary.name}")
+        ENDINGS[self.ending](world, primary)
+        for finish in world.after_ending:
+            finish()
+        site.wait(lambda: site.status().get("state"), "the daemon answers", 60)
+        world.ended_at = time.time()
+
+        operator = Operator(world)
+        has_writes = operator.restore_writes()
+        took_s = round(time.time() - world.ended_at, 1)
+        world.note(f"Writes work on {site.primary.name}." if has_writes else "Writes stay down.")
+        _judge_primaries(world, operator)
+        lost_commits = _judge_loss(world, operator) if has_writes else 0
+        outcome = Outcome.WITH_STEPS if operator.performed else Outcome.ALONE
+        if operator.failures or not has_writes:
+            outcome = Outcome.FAILED if operator.failures else Outcome.NOTHING_COULD_SERVE
+        steps = [
+            step["command"] or f"{step['action']} {step['node']}" for step in operator.performed
+        ]
+        return Result(outcome, dict(operator.failures), steps, lost_commits, took_s)
+
+
+def _deal(deck: Sequence[Card], seed: int) -> Card:
+    """Return the seed's card. The seeds from 1 use up the deck before it is shuffled again."""
+    shuffles, position = divmod(seed - 1, len(deck))
+    return random.Random(f"{deck} {shuffles}").sample(deck, len(deck))[position]
+
+
+def _judge_primaries(world: World, operator: Operator) -> None:
+    """Fail if a replaced primary acknowledged a commit, unless its successor had ended for good."""
+    writable, promotions = world.writable(), world.site.promotions()
+    if len(writable) > 1:
+        operator.fail(Failure.TWO_PRIMARIES, f"{' and '.join(writable)} accept writes")
+    last_commit_at = {c.node: c.at for c in sorted(world.commits, key=lambda commit: commit.at)}
+    for commit in world.site.stale_commits():
+        successor = next((node for at, node in reversed(promotions) if at < commit.at), "pg1")
+        has_ended = successor not in writable and last_commit_at.get(successor, 0) < commit.sent_at
+        if not (has_ended and commit.at > world.ended_at):
+            operator.fail(Failure.TWO_PRIMARIES, f"{commit} after the promotions {promotions}")
+            return
+
+
+def _judge_loss(world: World, operator: Operator) -> int:
+    """Return the number of lost commits, and fail if neither a step nor a report admits a loss."""
+    site = world.site
+    count = sum(len(site.lost_commits(c)) for c in (site.application, site.second_client))
+    if not count or any(step["risk"] for step in operator.performed):
+        return count
+
+    def is_reported() -> bool:
+        return any(
+            report["new_primary"] and (report["lost_bytes"] or not report["loss_proven"])
+            for report in reports_since(site, world.began_at)
+        )
+
+    with contextlib.suppress(AssertionError):
+        site.wait(is_reported, "a report admits the loss", REPORTED_WITHIN_S)
+        return count
+    operator.fail(Failure.SILENT_LOSS, f"{site.primary.name} lacks {count} commits")
+    return count

@@ -1,0 +1,428 @@
+"""What a cluster is doing when its primary ends. Each function brings a healthy cluster there."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+
+from failoverd.core.reporting.next_steps import Action
+from tests.lab.harness.monitor import STATE_DIR
+from tests.lab.harness.powered import PoweredServer
+from tests.lab.harness.safeguards import SSH_PORT
+from tests.lab.ways_out.clusters import DOMAIN
+from tests.lab.ways_out.world import Repair, World
+
+WRITE_WAL = """
+select count(pg_logical_emit_message(true, 'load', repeat('x', 1048576)))
+from generate_series(1, {megabytes})
+"""
+HAS_FLUSHED = (
+    "select flush_lsn > '{}'::pg_lsn + 2000000 from pg_stat_replication where client_addr = '{}'"
+)
+ANY_REPAIR = (Action.REPAIR_ACCESS, Action.REPAIR_SERVER)
+
+
+@dataclass(frozen=True, slots=True)
+class Situation:
+    prepare: Callable[[World], None]
+    has_keeper: bool | None
+    """Whether the cluster must have the keeper, or None if the seed decides."""
+    standbys: int | None
+
+
+SITUATIONS: dict[str, Situation] = {}
+
+
+def situation(*, has_keeper: bool | None = None, standbys: int | None = None):
+    def register(prepare: Callable[[World], None]) -> Callable[[World], None]:
+        SITUATIONS[prepare.__name__] = Situation(prepare, has_keeper, standbys)
+        return prepare
+
+    return register
+
+
+def _wait_for_node(world: World, server: PoweredServer, key: str, *values: object) -> None:
+    site = world.site
+    what = f"the {key} of {server.name} is one of {values}"
+    site.wait(lambda: site.status()["nodes"][server.name][key] in values, what, 60)
+
+
+def _wait_for_successor(world: World, old: PoweredServer) -> None:
+    site = world.site
+    site.wait(lambda: site.primary is not old, "a standby has taken over", 60)
+
+
+def _wait_until_watching(world: World) -> None:
+    site = world.site
+    site.wait(
+        lambda: [site.status()[key] for key in ("state", "primary")]
+        == ["watching", site.primary.name],
+        "failoverd watches the new primary",
+        60,
+    )  # fmt: skip
+
+
+def _stop_standby(world: World) -> None:
+    standby = world.standby
+    standby.systemctl("stop", standby.service)
+    _wait_for_node(world, standby, "up", False)
+
+
+def _heal_after_ending(world: World) -> None:
+    world.after_ending.append(world.site.heal)
+
+
+# Modes and pauses
+
+
+@situation()
+def healthy(world: World) -> None:
+    """Leave the cluster as it is."""
+
+
+@situation()
+def paused(world: World) -> None:
+    world.failoverd("pause")
+
+
+@situation()
+def paused_for_an_hour(world: World) -> None:
+    world.failoverd("pause", "--for", "1h")
+
+
+@situation()
+def cluster_in_maintenance(world: World) -> None:
+    world.failoverd("maintenance", "on", "--yes")
+    world.is_announced = True
+
+
+@situation()
+def standby_in_maintenance(world: World) -> None:
+    world.failoverd("maintenance", "on", world.standby.name, "--yes")
+
+
+def _set_mode(world: World, mode: str) -> None:
+    site = world.site
+    site.reconfigure({"failover": {"mode": mode}})
+    site.wait(lambda: site.status()["mode"] == mode, f"the mode is {mode}", 30)
+
+
+@situation()
+def manual_mode(world: World) -> None:
+    _set_mode(world, "manual")
+
+
+@situation()
+def observe_mode(world: World) -> None:
+    _set_mode(world, "observe")
+    world.repairs.append(Repair(None, ANY_REPAIR, lambda: _set_mode(world, "automatic")))
+
+
+@situation(has_keeper=False)
+def managed_synchronous(world: World) -> None:
+    world.site.reconfigure({"synchronous": "managed"})
+    world.site.wait_until_protected()
+
+
+@situation(has_keeper=False)
+def strict_synchronous(world: World) -> None:
+    world.site.reconfigure({"synchronous": "strict"})
+    world.site.wait_until_protected()
+
+
+@situation(has_keeper=True)
+def relaxed(world: World) -> None:
+    world.failoverd("relax", "--for", "1h", "--yes")
+
+
+# Holds and planned procedures
+
+
+@situation()
+def held_for_restore(world: World) -> None:
+    world.failoverd("maintenance", "on", world.site.primary.name, "--restore", "--yes")
+    world.is_announced = True
+
+
+@situation()
+def held_for_upgrade(world: World) -> None:
+    world.failoverd("maintenance", "on", world.site.primary.name, "--upgrade", "--yes")
+    world.is_announced = True
+
+
+@situation()
+def switchover_scheduled(world: World) -> None:
+    start = datetime.now(UTC) + timedelta(hours=1)
+    world.failoverd("switchover", "--at", start.isoformat(timespec="minutes"), "--yes")
+
+
+@situation()
+def switching_over(world: World) -> None:
+    world.failoverd("switchover", "--yes", "--no-wait")
+
+
+@situation()
+def just_switched_over(world: World) -> None:
+    site, old, new = world.site, world.site.primary, world.standby
+    site.lab.network.reject(old, new, new.port)  # This holds the rejoin open.
+    world.failoverd("switchover", "--to", new.name, "--yes", "--no-wait")
+    _wait_for_successor(world, old)
+    _wait_until_watching(world)
+    _heal_after_ending(world)
+
+
+@situation()
+def drilling(world: World) -> None:
+    old = world.site.primary
+    world.failoverd("drill", "--yes", "--no-wait")
+    _wait_for_successor(world, old)
+
+
+@situation()
+def rolling_restart(world: World) -> None:
+    site = world.site
+    postmasters = {server: server.postmaster.pid for server in site.standbys}
+    world.failoverd("restart", "--yes", "--no-wait")
+    site.wait(
+        lambda: any(getattr(s.postmaster, "pid", 0) != pid for s, pid in postmasters.items()),
+        "a standby is being restarted",
+        60,
+    )
+
+
+@situation()
+def rolling_reboot(world: World) -> None:
+    """End the primary while the host of a standby reboots."""
+    site = world.site
+    world.start_failoverd("restart", "--reboot", "--yes")
+    halted = site.wait(lambda: [s for s in site.standbys if s.has_halted], "a standby halts", 90)
+    site.power_off(*halted)
+    world.after_ending.append(lambda: site.power_on(*halted))
+
+
+def _rebuild(world: World, *options: str) -> None:
+    site, standby = world.site, world.standby
+    words = [standby.name, "--from", site.primary.name, "--max-rate", "1MB", *options]
+    world.failoverd("rebuild", *words, "--yes", "--no-wait")
+    site.wait(lambda: standby.processes("pg_basebackup"), "the copy has begun", 60)
+
+
+@situation()
+def rebuilding(world: World) -> None:
+    _rebuild(world)
+
+
+@situation()
+def rebuilding_in_place(world: World) -> None:
+    _rebuild(world, "--in-place")
+
+
+@situation(standbys=2)
+def standby_removed(world: World) -> None:
+    removed = world.site.standbys[-1]
+    world.failoverd("remove", removed.name, "--yes")
+    world.site.power_off(removed)
+    world.lost.add(removed)
+
+
+@situation(standbys=2)
+def standby_being_added(world: World) -> None:
+    site, newcomer = world.site, world.site.standbys[-1]
+    world.failoverd("remove", newcomer.name, "--yes")
+    newcomer.run(["find", newcomer.data_dir, "-mindepth", "1", "-delete"])
+    world.start_failoverd("add", f"{newcomer.name}.{DOMAIN}", "--max-rate", "1MB", "--yes")
+    site.wait(lambda: newcomer.processes("pg_basebackup"), "the copy has begun", 90)
+
+
+# The jobs that follow a failover or a fence
+
+
+@situation()
+def just_failed_over(world: World) -> None:
+    """Return at the new primary's first commit, while it is being prepared."""
+    old = world.site.primary
+    world.failoverd("failover", "--yes", "--no-wait")
+    _wait_for_successor(world, old)
+
+
+@situation()
+def in_cooldown(world: World) -> None:
+    site, old = world.site, world.site.primary
+    site.kill_postmasters(old)
+    _wait_for_successor(world, old)
+    site.wait_until_protected()
+
+
+@situation()
+def old_primary_fenced(world: World) -> None:
+    """Keep the old primary stopped for inspection."""
+    old = world.site.primary
+    world.site.reconfigure({"rejoin_delay": "1h"})
+    world.site.kill_postmasters(old)
+    _wait_for_successor(world, old)
+    _wait_until_watching(world)
+
+
+@situation()
+def old_primary_off(world: World) -> None:
+    """Leave the fence of the old primary pending. Its host can be brought back."""
+    old = world.site.primary
+    world.site.power_off(old)
+    _wait_for_successor(world, old)
+    _wait_until_watching(world)
+
+
+@situation()
+def old_primary_catching_up(world: World) -> None:
+    site, old = world.site, world.site.primary
+    site.shut_down(old)
+    _wait_for_successor(world, old)
+    new = site.primary
+    _wait_for_node(world, new, "job", "ok")
+    position = new.sql("select pg_current_wal_lsn()")
+    new.sql(WRITE_WAL.format(megabytes=60))
+    site.lab.network.limit_rate(new, old, "8mbit")  # The catch-up takes a minute.
+    site.power_on(old)
+    site.wait(lambda: new.sql(HAS_FLUSHED.format(position, old.address)) == "t", "it catches up")
+    world.after_ending.append(lambda: new.is_on and site.lab.network.remove_rate_limit(new))
+
+
+@situation(standbys=2)
+def standby_being_repointed(world: World) -> None:
+    site, old = world.site, world.site.primary
+    new, other = site.standbys
+    site.lab.network.reject(other, new, new.port)
+    world.failoverd("failover", "--to", new.name, "--yes", "--no-wait")
+    _wait_for_successor(world, old)
+    _wait_for_node(world, other, "job", "repointing")
+    _heal_after_ending(world)
+
+
+@situation(standbys=1)
+def promoted_by_hand(world: World) -> None:
+    site, old, new = world.site, world.site.primary, world.standby
+    world.failoverd("pause")
+    old.systemctl("stop", old.service)
+    new.sql("select pg_promote()")
+    world.failoverd("adopt", new.name, "--yes", "--no-wait")
+    site.monitor.failoverd("resume", check=False)
+    _wait_for_successor(world, old)
+
+
+@situation()
+def fence_pending(world: World) -> None:
+    site, standby = world.site, world.standby
+    _stop_standby(world)
+    site.lab.network.reject(site.monitor, standby, SSH_PORT)
+    world.failoverd("fence", standby.name, "--yes", "--no-wait")
+    _wait_for_node(world, standby, "job", "owed_fence")
+    _heal_after_ending(world)
+
+
+# Standbys that are stopped, behind or restored
+
+
+@situation()
+def standby_stopped(world: World) -> None:
+    _stop_standby(world)
+    time.sleep(6)  # The dead-man switch is disarmed, and the standby falls behind.
+
+
+@situation()
+def standby_off(world: World) -> None:
+    """Cut the standby's power. Its host can be brought back."""
+    standby = world.standby
+    world.site.power_off(standby)
+    _wait_for_node(world, standby, "up", False)
+
+
+def _fall_behind(world: World, megabytes: int) -> None:
+    site, primary = world.site, world.site.primary
+    site.lab.network.limit_rate(primary, world.standby, "2mbit")
+    primary.sql(WRITE_WAL.format(megabytes=megabytes), timeout_s=90)
+    site.wait(
+        lambda: (site.status()["nodes"][world.standby.name]["lag_bytes"] or 0) > megabytes * 2**19,
+        "failoverd has seen the lag",
+        30,
+    )
+    world.after_ending.append(lambda: primary.is_on and site.lab.network.remove_rate_limit(primary))
+
+
+@situation()
+def standby_behind(world: World) -> None:
+    _fall_behind(world, 20)
+
+
+@situation()
+def standby_beyond_loss_limit(world: World) -> None:
+    _fall_behind(world, 160)
+
+
+@situation()
+def replay_paused(world: World) -> None:
+    world.standby.sql("select pg_wal_replay_pause()")
+    _wait_for_node(world, world.standby, "replay_paused", True)
+
+
+@situation()
+def standby_diverged(world: World) -> None:
+    """Drop the slot and the WAL that a disconnected standby needs."""
+    site, primary, standby = world.site, world.site.primary, world.standby
+    site.reconfigure({"rebuild": {"max_rate": "1MB"}})
+    site.lab.network.reject(standby, primary, primary.port)
+    primary.sql("alter system set wal_keep_size = 0")
+    primary.sql("alter system set max_slot_wal_keep_size = '32MB'; select pg_reload_conf()")
+    for _ in range(5):
+        primary.sql(f"{WRITE_WAL.format(megabytes=1)}; select pg_switch_wal()")
+    site.wait_for_writes()
+    primary.sql("checkpoint")
+    site.heal()
+    _wait_for_node(world, standby, "job", "diverged", "rejoining")
+
+
+@situation()
+def standby_restored(world: World) -> None:
+    """Boot the standby from an earlier image. It cannot catch up before the primary ends."""
+    site, standby = world.site, world.standby
+    image = site.lab.directory / "image"
+    standby.save_disks(image)
+    site.application.wait_for(40)
+    site.power_off(standby)
+    standby.restore_disks(image)
+    site.lab.drop(standby, site.primary)
+    site.power_on(standby)
+    site.wait(lambda: standby.in_recovery, "the restored standby runs", 60)
+    _heal_after_ending(world)
+
+
+# failoverd's own host
+
+
+@situation()
+def daemon_stopped(world: World) -> None:
+    monitor = world.site.monitor
+    monitor.systemctl("stop", "failoverd")
+    world.after_ending.append(lambda: monitor.systemctl("start", "failoverd"))
+
+
+@situation()
+def journal_lost(world: World) -> None:
+    daemon_stopped(world)
+    world.site.monitor.run(["sh", "-c", f"rm {STATE_DIR}/journal*"])
+
+
+@situation(has_keeper=True)
+def keeper_stopped(world: World) -> None:
+    site, unit = world.site, "failoverd-keeper"
+    site.monitor.systemctl("stop", unit)
+    site.wait_for_writes()
+    world.repairs.append(Repair(None, ANY_REPAIR, lambda: site.monitor.systemctl("start", unit)))
+
+
+@situation()
+def monitor_off(world: World) -> None:
+    site = world.site
+    site.power_off(site.monitor)
+    world.after_ending.append(lambda: site.power_on(site.monitor))
