@@ -98,7 +98,7 @@ ci: .venv/ready ## run everything that CI runs (root)
 	$(MAKE) bench-once
 
 ##@ Start gates, restarts and the dead-man switch
-.PHONY: unattended safeguards harm long-run harsh-storms bench-storms-mix
+.PHONY: unattended safeguards harm long-run harsh-storms ways-out bench-storms-mix
 
 unattended: .venv/ready ## all unattended scenarios and their variants, on hosts that really boot (root)
 	$(BIN)/pytest --numprocesses $(or $(LABS),3) -m lab tests/lab/unattended
@@ -110,6 +110,10 @@ safeguards: .venv/ready ## check that the start gate and the dead-man switch cau
 harm: .venv/ready ## check that no harmless condition of `make detection` stops a protected primary (root; LABS=3, ONLY=words)
 	$(BIN)/pytest --numprocesses $(or $(LABS),3) --dist loadgroup --verbose -m campaign \
 	  tests/lab/safeguards/test_harm.py $(if $(ONLY),-k '$(ONLY)')
+
+ways-out: .venv/ready ## end the primary in every situation, and follow only the steps of `status`; resumable (root; SEEDS=100, FIRST, LABS=3, ONLY=words)
+	$(BIN)/python -m tests.lab.ways_out.campaign --seeds $(or $(SEEDS),100) --first $(or $(FIRST),1) --labs $(or $(LABS),3) \
+	  $(if $(ONLY),--only $(ONLY)) $(if $(DIRECTORY),--directory $(DIRECTORY))
 
 long-run: .venv/ready ## FAULTS=200 of those scenarios in random order on one cluster; resumes where it stopped (root; SEED, MINUTES)
 	$(BIN)/python -m tests.lab.unattended.long_run --faults $(or $(FAULTS),200) --seed $(or $(SEED),1) \
