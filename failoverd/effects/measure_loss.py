@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 
-from failoverd.core.diagnosis.restores import restored_text
+from failoverd.core.diagnosis.restores import rebooted_text
 from failoverd.core.facts.cluster import HostFacts, Lsn, NodeName, Timeline, WalLoss
 from failoverd.core.facts.divergence import (
     Branch,
@@ -126,11 +126,14 @@ async def measure(effect: MeasureLoss, context: EffectContext) -> LossMeasured:
         raise attempt.not_done(failure_text(answer), GONE if answer.done or has_moved_on else "")
     loss = _NO_LOSS if wal is None else exact_loss(_NO_LOSS, wal.end, effect.switch_point)
     if effect.flushed is not None and end < effect.flushed:
-        why = f"the WAL of {effect.node} had reached {effect.flushed}, but now ends at {end}"
-        least = WalLoss(max(0, effect.flushed - effect.switch_point), True, "")
+        why = (
+            f"the WAL of {effect.node} had reached {effect.flushed}, but now ends at {end}, as"
+            " after a restore from an image"
+        )
+        least = WalLoss(max(0, effect.flushed - effect.switch_point), True, "", is_restored=True)
         loss = as_unverified(least, why)
     elif effect.boot_id is not None and (await attempt.look()).boot_id != effect.boot_id:
-        loss = as_unverified(loss, restored_text(effect.node))
+        loss = as_unverified(loss, rebooted_text(effect.node))
     loss = without_unverified_claims(loss)
     lost = "no WAL is lost" if loss.nothing else loss.sentence
     return LossMeasured(loss, attempt.evidence(f"Read the WAL on {effect.node}'s disk: {lost}"))

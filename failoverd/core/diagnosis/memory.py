@@ -401,6 +401,10 @@ class Memory:
     """The recent peak WAL rate in bytes per second. It carries over to a new primary."""
     mean_wal_rate: float = stored(0.0, lazy=True, added=True, omitted=True, compare=False)
     """The moving average of the WAL rate in bytes per second. Only readiness checks use it."""
+    recent_wal_rates: tuple[float, ...] = stored(
+        (), on_restart=CLEAR, added=True, omitted=True, compare=False
+    )
+    """The WAL rates between the latest probes of the primary. They show what rate is usual."""
     last_alive_at: Instant | None = stored(None, on_restart=CLEAR, timer=None)
     failed_rounds: int = stored(0, on_restart=CLEAR)
     replay_stands: Mapping[NodeName, Replay] = stored(
@@ -615,10 +619,11 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
     if server is None or server.in_recovery or memory.is_of_another_cluster(server):
         return memory
     lsn, lsn_at, rate = memory.primary_lsn, memory.primary_lsn_at, memory.peak_wal_rate
-    mean_rate = memory.mean_wal_rate
+    mean_rate, recent_rates = memory.mean_wal_rate, memory.recent_wal_rates
     if server.written_lsn is not None:
         rate = _peak_wal_rate(memory, server, server.written_lsn, policy)
         mean_rate = _mean_wal_rate(memory, server, server.written_lsn)
+        recent_rates = _recent_wal_rates(memory, server, server.written_lsn, policy)
         lsn, lsn_at = server.written_lsn, server.seen_at
     waits_from = None if server.may_skip_wait else server.written_lsn
     guarantee = update_guarantee(
@@ -640,6 +645,7 @@ def _remember_primary(memory: Memory, report: NodeReport, policy: Policy) -> Mem
         primary_lsn_at=lsn_at,
         peak_wal_rate=rate,
         mean_wal_rate=mean_rate,
+        recent_wal_rates=recent_rates,
     )
 
 
@@ -685,6 +691,20 @@ def _mean_wal_rate(memory: Memory, server: ServerFacts, written: Lsn) -> float:
     weight = math.exp(-seconds / MEAN_RATE_WINDOW_S)
     current = max(0, written - memory.primary_lsn) / seconds
     return weight * memory.mean_wal_rate + (1 - weight) * current
+
+
+RECENT_RATES = 31
+"""How many WAL rates are kept. A burst that spans fewer than half of them leaves their median."""
+
+
+def _recent_wal_rates(
+    memory: Memory, server: ServerFacts, written: Lsn, policy: Policy
+) -> tuple[float, ...]:
+    rates, seen_at = memory.recent_wal_rates, memory.primary_lsn_at
+    seconds = 0.0 if seen_at is None else server.seen_at - seen_at
+    if memory.primary_lsn is None or seconds < policy.interval_s / 2:
+        return rates
+    return (*rates[1 - RECENT_RATES :], max(0, written - memory.primary_lsn) / seconds)
 
 
 def _remember_checkpoint(memory: Memory, report: NodeReport) -> Memory:

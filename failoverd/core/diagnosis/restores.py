@@ -11,7 +11,8 @@ Two things are in neither:
   the start of the session.
 
 A power cut and a daemon restart end sessions too. Without a session, a failover therefore goes
-ahead, but its loss is reported as not verified.
+ahead, but its loss is reported as not verified. That is no sign of a restore, so the report names
+only the evidence that is missing.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from failoverd.core.diagnosis.memory import Memory, Session
 from failoverd.core.facts.cluster import ClusterView, Lsn, NodeName, NodeReport, ServerFacts
 from failoverd.core.facts.keeper import KEEPER, KeeperReport
 from failoverd.fast_replace import replace
+from failoverd.text import listed
 
 SMALLEST_PAGE_BYTES = 1024
 """WAL is flushed and sent up to the end of a record or of a page, and a page is a multiple of this.
@@ -163,6 +165,16 @@ def _understates(server: ServerFacts | None) -> bool:
     """Return whether a restarted standby holds back the replay that would reveal its position."""
     is_held_back = server is not None and (server.replay_paused or server.apply_delay_ms > 0)
     return server is not None and server.position_unknown and is_held_back
+
+
+def unwatched_text(standbys: Collection[NodeName]) -> str:
+    """Say why the synchronous guarantee is not verified for these standbys."""
+    return f"failoverd was not connected to {listed(sorted(standbys))} the whole time"
+
+
+def rebooted_text(primary: NodeName) -> str:
+    """Say why a figure from the old primary's disk is not verified."""
+    return f"the disk of {primary} was read only after its host may have rebooted"
 
 
 def restored_text(host: str) -> str:

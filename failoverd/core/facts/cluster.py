@@ -818,6 +818,15 @@ class WalLoss:
     """
     unverified: str = stored("", added=True)
     """Why the figure may be too low although it was read from a disk or guaranteed (rule 23)."""
+    is_restored: bool = stored(False, added=True)
+    """Whether the old primary's disk lacks WAL that it once had, which is the sign of a restore."""
+    least_bytes: int | None = stored(None, added=True)
+    """The WAL that is known to be missing, if the estimate is too uncertain to be stated.
+
+    Decisions then still use `lost_bytes`, but people are told that the loss is unknown.
+    """
+    bytes_to_accept: int | None = stored(None, added=True, omitted=True, compare=False)
+    """What `--accept-loss` must cover instead of an estimate, which grows with time."""
 
     @property
     def nothing(self) -> bool:

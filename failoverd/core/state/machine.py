@@ -28,7 +28,7 @@ from failoverd.core.diagnosis.restored_primary import (
 )
 from failoverd.core.diagnosis.restores import (
     may_disk_lack_commits,
-    restored_text,
+    rebooted_text,
     track_wal,
 )
 from failoverd.core.facts.cluster import (
@@ -751,7 +751,7 @@ def _with_doubt_about_disk(state: Promoting, machine: Machine) -> WalLoss:
         return state.loss  # The fence itself read the disk, so a missed probe raises no doubt.
     is_from_disk = state.end is not None or (state.loss.proven and not state.loss.synchronous_only)
     if is_from_disk and may_disk_lack_commits(memory, view):
-        return as_unverified(state.loss, restored_text(state.proof.node))
+        return as_unverified(state.loss, rebooted_text(state.proof.node))
     return state.loss
 
 

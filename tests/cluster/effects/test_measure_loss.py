@@ -56,6 +56,8 @@ async def test_disk_that_may_be_from_an_image_gives_only_a_lower_bound(swapped):
     rebooted = await measured(*swapped, boot_id="an earlier boot")
     assert (rebooted.loss.lost_bytes, rebooted.loss.proven) == (0, False)
     assert "not verified" in rebooted.evidence.sentence
+    assert (shrunken.loss.is_restored, rebooted.loss.is_restored) == (True, False)
+    assert ("image" in shrunken.loss.sentence, "image" in rebooted.loss.sentence) == (True, False)
 
 
 async def test_wal_of_a_rewound_node_proves_nothing(swapped):
