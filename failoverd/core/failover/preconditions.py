@@ -5,6 +5,7 @@ A preview reports what would happen if the primary failed now, and what would pr
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 
@@ -480,6 +481,8 @@ class FailoverPreview:
     """The standby that would be promoted, or None if there is none."""
     commands: tuple[str, ...] = ()
     """Commands that an operator can run to remove what would prevent a failover."""
+    rules: tuple[RuleCode, ...] = ()
+    """The code of each obstacle that comes from a rule."""
 
 
 def preview_failover(machine: Machine, now: Now, policy: Policy) -> FailoverPreview:
@@ -492,8 +495,8 @@ def preview_failover(machine: Machine, now: Now, policy: Policy) -> FailoverPrev
         )
     election = trial_election(None, machine, policy)
     blockers = tuple(blocking_rules(machine, now, policy))
-    rules = tuple(rule for rule, _ in blockers)
-    commands = tuple(dict.fromkeys(command for _, command in blockers if command))
+    rules = tuple(rule.sentence for rule in blockers)
+    commands = tuple(dict.fromkeys(rule.command for rule in blockers if rule.command))
     observed = _why_not_fenceable(machine, machine.memory.primary, policy)
     if election.candidate is None:
         observed = (_why_no_candidate(election, machine, policy), *observed)
@@ -510,7 +513,8 @@ def preview_failover(machine: Machine, now: Now, policy: Policy) -> FailoverPrev
         observed = (obstacle[0], *observed)
     # List observed obstacles first: lifting a rule does not help if no standby can take over.
     obstacles = (*observed, *rules)
-    return FailoverPreview(would, why, obstacles, observed, election.candidate, commands)
+    codes = tuple(rule.code for rule in blockers)
+    return FailoverPreview(would, why, obstacles, observed, election.candidate, commands, codes)
 
 
 def _why_no_candidate(election: Election, machine: Machine, policy: Policy) -> str:
@@ -524,26 +528,57 @@ def _why_no_candidate(election: Election, machine: Machine, policy: Policy) -> s
     return f"failoverd is still probing {listed(others)}"
 
 
-def blocking_rules(machine: Machine, now: Now, policy: Policy) -> Iterator[tuple[str, str]]:
-    """Yield each rule that would block an automatic failover, with the command that lifts it."""
+class RuleCode(enum.StrEnum):
+    """Names a rule that blocks an automatic failover, for programs that read the status."""
+
+    IN_PROGRESS = "in_progress"
+    PAUSED = "paused"
+    OTHER_MANAGER = "other_manager"
+    MODE = "mode"
+    NEVER_SEEN_HEALTHY = "never_seen_healthy"
+    COOLDOWN = "cooldown"
+    DAILY_LIMIT = "daily_limit"
+
+
+@dataclass(frozen=True, slots=True)
+class BlockingRule:
+    code: RuleCode
+    sentence: str
+    command: str = ""
+    """The command that lifts the rule, if there is one."""
+
+
+def blocking_rules(machine: Machine, now: Now, policy: Policy) -> Iterator[BlockingRule]:
+    """Yield each rule that would block an automatic failover."""
     if machine.in_procedure:
-        yield "a failover is in progress", ""
+        yield BlockingRule(RuleCode.IN_PROGRESS, "a failover is in progress")
     if isinstance(machine.state, Paused):
         paused = f"failoverd is paused by {machine.state.by}"
         if machine.is_held:
-            yield paused, ""
+            yield BlockingRule(RuleCode.PAUSED, paused)
         elif warning := resume_warning(machine, policy):
-            yield f"{paused} ({warning})", ""
+            yield BlockingRule(RuleCode.PAUSED, f"{paused} ({warning})")
         elif machine.paused_until is not None:  # The operator may be about to stop the primary.
-            yield f"{paused} for another {span(max(0.0, machine.paused_until - now.wall))}", ""
+            yield BlockingRule(
+                RuleCode.PAUSED,
+                f"{paused} for another {span(max(0.0, machine.paused_until - now.wall))}",
+            )
         else:
-            yield f"{paused} (to resume: failoverd resume)", "failoverd resume"
+            yield BlockingRule(
+                RuleCode.PAUSED, f"{paused} (to resume: failoverd resume)", "failoverd resume"
+            )
     if machine.other_managers_text:
-        yield f"{machine.other_managers_text}, so failoverd only monitors", ""
+        yield BlockingRule(
+            RuleCode.OTHER_MANAGER, f"{machine.other_managers_text}, so failoverd only monitors"
+        )
     elif policy.mode is not Mode.AUTOMATIC:
-        yield f"failover.mode is {policy.mode}, so automatic failover is off", ""
+        yield BlockingRule(
+            RuleCode.MODE, f"failover.mode is {policy.mode}, so automatic failover is off"
+        )
     if not machine.memory.seen_healthy:
-        yield "failoverd has never seen this primary healthy", ""
+        yield BlockingRule(
+            RuleCode.NEVER_SEEN_HEALTHY, "failoverd has never seen this primary healthy"
+        )
     if policy.cooldown_mode is CooldownMode.PREFER_RESTART:
         return
     remaining = cooldown_remaining_s(machine, now, policy)
@@ -552,12 +587,16 @@ def blocking_rules(machine: Machine, now: Now, policy: Policy) -> Iterator[tuple
             "the cooldown after the last failover blocks automatic failover for another"
             f" {span(remaining)}"
         )
-        yield f"{cooldown} (to end it: failoverd ack)", "failoverd ack"
+        yield BlockingRule(
+            RuleCode.COOLDOWN, f"{cooldown} (to end it: failoverd ack)", "failoverd ack"
+        )
     count = _failovers_in_last_day(machine, now)
     if count >= policy.max_per_day:
         failovers = "was 1 failover" if count == 1 else f"were {count} failovers"
         limit = f"there {failovers} in the last 24 h, so the daily limit is reached"
-        yield f"{limit} (to allow more: failoverd ack)", "failoverd ack"
+        yield BlockingRule(
+            RuleCode.DAILY_LIMIT, f"{limit} (to allow more: failoverd ack)", "failoverd ack"
+        )
 
 
 def _failovers_in_last_day(machine: Machine, now: Now) -> int:

@@ -345,7 +345,7 @@ def wanted_standbys(
     machine: Machine, dead_man: DeadManPolicy, now: Now, policy: Policy
 ) -> frozenset[NodeName] | str:
     """Return the standbys that the dead-man switch should query, or why it must not be armed."""
-    rule, _ = next(blocking_rules(machine, now, policy), ("", ""))
+    rule = next((rule.sentence for rule in blocking_rules(machine, now, policy)), "")
     if rule:
         return rule
     gate = machine.gates.get(machine.primary_report.name)
@@ -422,6 +422,12 @@ _NO_STANDBY = "no standby with a unique application_name is streaming from the p
 
 def why_not_armed(machine: Machine, now: Now, policy: Policy) -> str:
     """Return why the dead-man switch is not armed, or "" if it is."""
+    why = _obstacle_to_arming(machine, now, policy)
+    return "the switch is about to be armed" if why is None else why
+
+
+def _obstacle_to_arming(machine: Machine, now: Now, policy: Policy) -> str | None:
+    """Return why the switch is not armed, "" if it is, or None if it is about to be."""
     arming = machine.dead_man
     if arming is not None:
         return (
@@ -439,7 +445,7 @@ def why_not_armed(machine: Machine, now: Now, policy: Policy) -> str:
     if was_tried and not machine.can_choose_epoch:
         return f"the host of {machine.memory.primary} cannot be probed"
     wanted = wanted_standbys(machine, policy.dead_man, now, policy)
-    return wanted if isinstance(wanted, str) else _ABOUT_TO_ARM
+    return wanted if isinstance(wanted, str) else None
 
 
 def why_no_proof(machine: Machine, now: Now, policy: Policy) -> str:
@@ -468,8 +474,7 @@ def why_not_to_count_on(machine: Machine, now: Now, policy: Policy) -> str:
         and not arming.failed
     ):
         return ""
-    why = why_not_armed(machine, now, policy)
-    return "" if why == _ABOUT_TO_ARM else why
+    return _obstacle_to_arming(machine, now, policy) or ""
 
 
 def is_being_armed(machine: Machine, now: Now, policy: Policy) -> bool:
@@ -478,7 +483,6 @@ def is_being_armed(machine: Machine, now: Now, policy: Policy) -> bool:
     return is_unarmed and not why_not_to_count_on(machine, now, policy)
 
 
-_ABOUT_TO_ARM = "the switch is about to be armed"
 _PHASES = {
     Phase.ASKED: "the switch is being armed ({why})",
     Phase.LOST: "the switch stopped working and will be armed again: {why}",
