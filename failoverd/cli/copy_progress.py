@@ -8,7 +8,7 @@ import time
 import click
 
 from failoverd.cli.context import EXIT_TIMED_OUT, POLL_S, Context, fail
-from failoverd.observability.documents import NodeStatus, Status
+from failoverd.observability.documents import NodeStatus, ProgressStatus, Status
 from failoverd.observability.progress import progress_bar
 from failoverd.text import as_sentence, progress_suffix, visible
 
@@ -65,6 +65,11 @@ def _poll_s(node: NodeStatus) -> float:
     return SLOW_POLL_S if remaining_s is not None and remaining_s > 5 else POLL_S / 2
 
 
+def _without_amounts(detail: str, progress: ProgressStatus) -> str:
+    """Return the activity of a copy from an older daemon, which sends it only with the amounts."""
+    return detail.removesuffix(progress_suffix(progress["done_bytes"], progress["total_bytes"]))
+
+
 class _Display:
     """Prints the progress of a base backup or rewind: one line per phase, and a progress bar.
 
@@ -99,9 +104,9 @@ class _Display:
             if detail:
                 self._name_phase(as_sentence(detail))
             return
-        # The sentence ends with the amounts in parentheses, which the bar shows instead.
-        amounts = progress_suffix(progress["done_bytes"], progress["total_bytes"])
-        self._name_phase(as_sentence(detail.removesuffix(amounts)))
+        self._name_phase(
+            as_sentence(progress.get("activity") or _without_amounts(detail, progress))
+        )
         bar, now = progress_bar(progress), time.monotonic()  # noqa: TID251 - CLI timing
         if self._redraws and bar != self._bar and (self._verbose or progress["done_bytes"]):
             click.echo(f"\r{bar.ljust(len(self._bar))}", nl=False)

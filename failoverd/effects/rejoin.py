@@ -232,13 +232,14 @@ def _in_progress(
         activity = f"replaying WAL, now at {position}"
     if error := status.field("last_error").strip():
         activity += f", but making no progress; the last error in its log is {error}"
+    doing = "rejoining" if effect.rebuild is None else "being copied"
+    sentence = f"{effect.node} is {doing}: {activity}"
     copied, total = status.number("copied_kb"), status.number("total_kb")
     if copied is not None and total:  # the total is an earlier estimate; databases can grow
         rate = status.number("rate_kb") or 0
-        progress = CopyProgress(phase, min(copied, total) << 10, total << 10, rate << 10)
-        activity += progress_suffix(progress.done_bytes, progress.total_bytes)
-    doing = "rejoining" if effect.rebuild is None else "being copied"
-    return Rejoining(begun, attempt.evidence(f"{effect.node} is {doing}: {activity}"), progress)
+        progress = CopyProgress(phase, min(copied, total) << 10, total << 10, rate << 10, sentence)
+        sentence += progress_suffix(progress.done_bytes, progress.total_bytes)
+    return Rejoining(begun, attempt.evidence(sentence), progress)
 
 
 async def _start_on_host(

@@ -355,6 +355,8 @@ class MaintenanceStatus(TypedDict):
 class ProgressStatus(TypedDict):
     phase: str
     """How the data directory is being filled: `copying`, `restoring` or `rewinding`."""
+    activity: NotRequired[str]
+    """The node's `job_detail` without the amounts, or "" until the next poll after a restart."""
     done_bytes: int
     total_bytes: int
     rate_bytes_s: int

@@ -205,6 +205,7 @@ def _progress(job: NodeJob | None) -> ProgressStatus | None:
     progress = job.progress
     return {
         "phase": progress.phase,
+        "activity": progress.activity,
         "done_bytes": progress.done_bytes,
         "total_bytes": progress.total_bytes,
         "rate_bytes_s": progress.rate_bytes_s,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from failoverd.core.facts.cluster import NodeName
+from failoverd.core.facts.storage import stored
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +35,8 @@ class CopyProgress:
     total_bytes: int
     """The estimated size of the whole copy. The databases may grow while they are being copied."""
     rate_bytes_s: int
+    activity: str = stored("", added=True, omitted=True, compare=False)
+    """The sentence that describes the copy, without the amounts."""
 
     @property
     def remaining_s(self) -> float | None:

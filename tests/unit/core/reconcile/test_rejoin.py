@@ -441,6 +441,7 @@ async def test_copy_progress_is_capped_at_total(tmp_path, total_kb, expected):
         answer = await rejoin(Rejoin(PG2, PG1, Epoch(7), begun=True), world)
     assert isinstance(answer, Rejoining)
     assert answer.evidence.sentence == f"pg2 is rejoining: taking a new base backup ({expected})"
+    assert answer.progress.activity == "pg2 is rejoining: taking a new base backup"
 
 
 @pytest.mark.parametrize("parents", [[1], [1, 2]])
