@@ -36,8 +36,8 @@ function update(part) {
 // The clipboard needs HTTPS or localhost. Elsewhere, the button selects the command.
 document.body.classList.add("scripted");
 document.addEventListener("click", event => {
-  if (event.target.id !== "copy") return;
-  const command = document.getElementById("command");
+  if (!event.target.classList.contains("copy")) return;
+  const command = event.target.previousElementSibling;
   getSelection().selectAllChildren(command);
   navigator.clipboard?.writeText(command.textContent).catch(() => {});
 });

@@ -25,6 +25,7 @@ from failoverd.observability.documents import (
     IncidentWithTimeline,
     KeeperStatus,
     LeadershipSummary,
+    NextStepStatus,
     NodeStatus,
     Readiness,
     RecentSeries,
@@ -32,24 +33,21 @@ from failoverd.observability.documents import (
     TargetStatus,
 )
 from failoverd.observability.headline import (
-    ALLOW_ASYNCHRONOUS,
     HISTORY,
-    advice_for_hanging_commits,
-    command_for_hanging_commits,
     end_to_end_notes,
     has_open_incident,
     history_row,
     node_notes,
     read_routing_notes,
-    release_line,
     what_happened,
     what_happened_to,
 )
 from failoverd.observability.incident_summary import UNDER_WAY
 from failoverd.observability.node_table import RUNNING, node_columns, node_lag, node_row, node_state
 from failoverd.observability.recent_samples import FAILED, WRITE
+from failoverd.observability.step_lines import shell_line, steps_heading
 from failoverd.observability.verdict import Level
-from failoverd.text import capital, size, span
+from failoverd.text import size, span
 
 WIDTH = 320
 CARD, NOTE, GAP, ARROW, INDENT, DEEPEST = 50, 18, 14, 32, 24, 4
@@ -464,9 +462,10 @@ def _overview_item(status: Status, *, drawn: bool) -> str:
 def _cluster(cluster: ClusterOnPage) -> str:
     status = cluster.status
     name = escape(status["cluster"])
-    now, forecast = _header_lines(status)
+    now, forecast = status["headline"]
     # The header has two lines. A forecast that would need a third goes below the diagram.
     fits = len(now) <= HEADING_COLUMNS and len(forecast) <= TEXT_COLUMNS
+    fits = fits and not status.get("next_steps")  # The steps come before any explanation.
     notes = filter(None, ["" if fits else forecast, *status["details"]])
     columns = node_columns([status])
     nodes = [tuple(map(escape, node_row(*item, columns))) for item in status["nodes"].items()]
@@ -493,14 +492,6 @@ def _cluster(cluster: ClusterOnPage) -> str:
             "</article>",
         )
     )
-
-
-def _header_lines(status: Status) -> tuple[str, str]:
-    """Return the verdict and the forecast, without a command that the box below them shows."""
-    now, forecast = status["headline"]
-    if advice_for_hanging_commits(status) and not status["blocked"]:
-        now = now.removesuffix(release_line("", command_for_hanging_commits(status)))
-    return now, forecast
 
 
 def _protection(status: Status) -> str:
@@ -538,34 +529,31 @@ def _leadership(leadership: LeadershipSummary | None) -> Iterator[str]:
 
 
 def _problem_box(status: Status) -> Iterator[str]:
-    """Yield the advice and the command to run, if the failover is blocked or commits hang."""
-    blocked = status["blocked"]
-    if blocked is not None and blocked["advice"]:
-        before, command, after = blocked["advice"].partition(blocked["command"] or "\n")
-        typed = _command(command) if command else ""
-        paragraphs = "".join(
-            f"<p>{_with_commands(part)}</p>" for part in (before, after) if part.strip()
-        )
-        yield f'<div class="box" role="alert"><strong>What to do</strong>{paragraphs}{typed}</div>'
-    elif advice := advice_for_hanging_commits(status):
-        paragraph = f"<p>{escape(capital(advice))}.</p>"
-        if command := command_for_hanging_commits(status):
-            paragraph += f"<p>{ALLOW_ASYNCHRONOUS}:</p>{_command(command)}"
-        yield f'<div class="box" role="alert"><strong>What to do</strong>{paragraph}</div>'
+    """Yield the steps that an operator must take, if there are any."""
+    if steps := status.get("next_steps"):
+        heading = escape(steps_heading(status) or "What to do")
+        items = "".join(_step(number, step) for number, step in enumerate(steps, start=1))
+        yield f'<div class="box" role="alert"><strong>{heading}</strong><ol>{items}</ol></div>'
+
+
+def _step(number: int, step: NextStepStatus) -> str:
+    """Render a step, with its command on one scrolling line. JavaScript reveals the copy button."""
+    text = _with_commands(f"{step['summary']} {step['risk']}".rstrip())
+    if not step["command"]:
+        return f"<li><p>{text}</p></li>"
+    command = escape(shell_line(step))
+    return (
+        f'<li><p>{text}</p><pre id="command-{number}" class="command" tabindex="0">{command}</pre>'
+        f'<button id="copy-{number}" class="copy" type="button">Copy</button></li>'
+    )
 
 
 def _diagnosis_detail(status: Status) -> Iterator[str]:
     """Yield the primary's last error, unless the box already explains the problem."""
-    if status["blocked"] or advice_for_hanging_commits(status):
+    if status["blocked"] or status["commits_hang"]:
         return
     if status["state"] == "watching" and not is_well(status) and status["diagnosis_detail"]:
         yield f"<p>{escape(status['diagnosis_detail'])}</p>"
-
-
-def _command(command: str) -> str:
-    """Render a shell command on one scrolling line. JavaScript reveals its copy button."""
-    button = '<button id="copy" type="button">Copy</button>'
-    return f'<pre id="command" tabindex="0">{escape(command)}</pre>{button}'
 
 
 def _with_commands(text: str) -> str:

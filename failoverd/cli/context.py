@@ -15,6 +15,7 @@ import click
 
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask, config_path, socket_path
 from failoverd.observability.documents import Status
+from failoverd.observability.step_lines import to_do_lines
 from failoverd.text import as_sentence, listed
 
 if TYPE_CHECKING:
@@ -195,12 +196,13 @@ class Context:
             details = (
                 node["job_detail"] for node in status["nodes"].values() if node["job_detail"]
             )
-            advice = status["blocked"]["advice"] if status["blocked"] else ""
             progress = [status["sentence"], *map(as_sentence, details), *drill_notes(status)]
-            progress += [f"To do: {advice}"] if advice else []
+            to_do = "\n".join(to_do_lines(status)) if status["blocked"] else ""
             if changes := [sentence for sentence in progress if sentence not in printed]:
                 click.echo(" ".join(changes))
-            printed = progress
+            if to_do and to_do not in printed:
+                click.echo(to_do)
+            printed = [*progress, to_do]
             if over(status):
                 return status
             if time.monotonic() >= deadline:  # noqa: TID251

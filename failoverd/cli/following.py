@@ -13,6 +13,7 @@ from failoverd.cli.context import (
     fail,
 )
 from failoverd.observability.documents import Status
+from failoverd.observability.step_lines import to_do_lines
 
 SWITCHOVER_S = 300.0
 Decorated = Callable[[Callable[..., None]], Callable[..., None]]
@@ -55,8 +56,8 @@ def current_state(primary: str, now: Status) -> str:
     """Describe the primary after a failover attempt that did not replace it."""
     if now["diagnosis"] in SERVES:
         return f"{primary} is still the primary."
-    advice = (now["blocked"] and now["blocked"]["advice"]) or "failoverd status"
-    return f"{primary} is not working and has not been replaced. To do: {advice}"
+    to_do = to_do_lines(now) or ["To follow it: failoverd status"]
+    return "\n".join([f"{primary} is not working and has not been replaced.", *to_do])
 
 
 def is_retrying(now: Status) -> bool:

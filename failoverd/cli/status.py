@@ -19,33 +19,25 @@ import click
 
 from failoverd.cli.client import TimedOut, Unreachable, ask
 from failoverd.cli.context import Context, drill_notes
-from failoverd.observability.documents import BlockedStatus, Readiness, Status
+from failoverd.observability.documents import Readiness, Status
 from failoverd.observability.headline import (
-    ALLOW_ASYNCHRONOUS,
     WELL,
-    advice_for_hanging_commits,
-    command_for_hanging_commits,
     end_to_end_notes,
     node_notes,
     read_routing_notes,
 )
 from failoverd.observability.node_table import node_columns, node_row
+from failoverd.observability.step_lines import to_do_lines
 from failoverd.text import shell_word, visible
 
 
 def status_screen(status: Status) -> str:
-    """Return the output of `failoverd status`: summary, node table, problems and pending work."""
+    """Return the output of `failoverd status`: verdict, steps, node table and pending work."""
     leadership = status["leadership"]["sentence"] if "leadership" in status else ""
     now, forecast = status.get("headline") or (status["sentence"], "")
-    then = _to_do(status["blocked"]) or forecast
     columns = node_columns([status])
     nodes = table([columns, *(node_row(*item, columns) for item in status["nodes"].items())])
-    lines = [f"{status['cluster']}: {now}", *([then] if then else [])]
-    if advice := advice_for_hanging_commits(status):
-        lines.append(f"To do: {advice}.")
-    # An older daemon does not put the command into the first line.
-    if (command := command_for_hanging_commits(status)) not in now:
-        lines.append(f"{ALLOW_ASYNCHRONOUS}: {command}")
+    lines = [f"{status['cluster']}: {now}", *to_do_lines(status), *filter(None, [forecast])]
     lines += [*status.get("details", ()), "", *(f"  {line}" for line in nodes)]
     lines += [
         *_changed_node_lines(status),
@@ -56,7 +48,7 @@ def status_screen(status: Status) -> str:
     lines += [site["sentence"] for site in status.get("sites", {}).values()]
     for slot in status.get("logical_slots", {}).values():
         lines += [slot["sentence"], *(f"  fix: {fix}" for fix in slot["fixes"])]
-    lines += _dead_man_lines(status, then)
+    lines += _dead_man_lines(status, forecast)
     lines += _readiness(status.get("readiness"))
     return visible("\n".join([*lines, leadership] if leadership else lines))
 
@@ -64,8 +56,8 @@ def status_screen(status: Status) -> str:
 def _dead_man_lines(status: Status, second_line: str) -> list[str]:
     """Return why the dead-man switch is not armed, unless the second line explains that."""
     dead_man = status["dead_man"]
-    if not dead_man or dead_man["armed"]:
-        return []
+    if not dead_man or dead_man["armed"] or status.get("next_steps"):
+        return []  # During an outage, it is too late to arm it.
     if dead_man.get("arming"):
         is_forecast = second_line and status["coverage"]["host_loss"]["node"] is None
         return [] if is_forecast else ["The dead-man switch is being armed."]
@@ -73,19 +65,6 @@ def _dead_man_lines(status: Status, second_line: str) -> list[str]:
     if forecasts_no_failover or dead_man["why"] in second_line:
         return []
     return [f"The dead-man switch is not armed: {dead_man['why']}."]
-
-
-def _to_do(blocked: BlockedStatus | None) -> str:
-    """Return the "To do" line for a cluster whose failover is blocked, or "".
-
-    If the line ends with a command, the command's effect is appended as a shell comment. The
-    command and the comment can then be pasted together.
-    """
-    if blocked is None or not blocked["advice"]:
-        return ""
-    advice, effect = blocked["advice"], blocked.get("command_effect")
-    ends_with_command = advice.endswith(blocked.get("command") or "\n")
-    return f"To do: {advice}{f'   # {effect}' if effect and ends_with_command else ''}"
 
 
 def _problem_lines(status: Status) -> list[str]:
@@ -102,9 +81,6 @@ def _problem_lines(status: Status) -> list[str]:
         next_retry = f"next retry in {blocked['retry_in_s']:.0f} s"
         retry = "retrying now" if blocked.get("retrying") else next_retry
         lines.append(f"blocked: {blocked['reason']}; {retry}")
-        command = blocked.get("command") or ""  # An older daemon does not report it.
-        if command not in blocked["advice"]:
-            lines.append(f"to continue: {command}")
     return lines
 
 

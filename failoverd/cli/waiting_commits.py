@@ -13,7 +13,7 @@ from failoverd.core.facts.cluster import NodeName
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.sync_guarantee import clear_setting_command
 from failoverd.observability.documents import Status
-from failoverd.observability.headline import WELL, release_line
+from failoverd.observability.headline import WELL
 
 if TYPE_CHECKING:
     from failoverd.config.models import Configuration
@@ -50,7 +50,8 @@ def report_hang_without_daemon(obj: Context) -> None:
             f"Commits hang on {primary}, and failoverd does not answer."
             f" First try `systemctl {verb} failoverd`."
         )
-        click.echo(f"{name}: {release_line(hang, clear_setting_command(primary))}")
+        command = clear_setting_command(primary)
+        click.echo(f"{name}: {hang} To allow commits that a failover can lose: {command}")
 
 
 def reload_warning(status: Status, configuration: Configuration) -> str:

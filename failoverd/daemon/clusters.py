@@ -601,7 +601,7 @@ class Clusters:
         standing = self.supervisors[cluster].leadership.standing
         must_notify = watch.must_notify(standing, now.monotonic, has_changed=has_changed)
         if has_changed or must_notify:
-            document = verdict_notice(self.status(cluster), machine, now.wall, metrics.policy)
+            document = verdict_notice(self.status(cluster), machine, now.wall)
             if has_changed:
                 log_verdict_notice(document)
             if must_notify:

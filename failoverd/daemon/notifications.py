@@ -34,7 +34,6 @@ from failoverd.core.readiness.comparison.difference import Comparison
 from failoverd.core.readiness.end_to_end import HANDOVER_ANSWERS
 from failoverd.core.reconcile.logical_slots import released_standbys_text
 from failoverd.core.reconcile.rebuilds import finds_new_damage
-from failoverd.core.reporting.advice import advice_to_unblock, command_by_hand
 from failoverd.core.reporting.journal_entry import JournalEntry, incident_of_step, new_threats
 from failoverd.core.reporting.message import Message
 from failoverd.core.reporting.pending_effects import pending_relax
@@ -46,17 +45,17 @@ from failoverd.daemon.journaled_machine import StepDone
 from failoverd.durable_file import create_directory, write_file
 from failoverd.journal.records import TimedEntry
 from failoverd.observability import log
-from failoverd.observability.documents import IncidentSummary, Status
+from failoverd.observability.documents import IncidentSummary, NextStepStatus, Status
 from failoverd.observability.headline import (
     account,
     clock_time,
-    command_for_hanging_commits,
     outage_line,
     verdict_sentences,
 )
 from failoverd.observability.incident_summary import summary
 from failoverd.observability.metrics import Metrics
 from failoverd.observability.ongoing_problems import KeeperWatch, Ongoing
+from failoverd.observability.step_lines import step_document, step_lines
 from failoverd.observability.verdict import Kind, Level, reinstall_command
 from failoverd.text import as_sentence, capital, on_one_line, visible
 from failoverd.transport.local import run_program
@@ -220,12 +219,13 @@ class StepNotices:
         if released := released_standbys_text(before, after):
             message = _message(NoticeKind.CONSUMERS_RELEASED, released, "")
             yield message | _context(cluster, after, entry, None, at)
-        change = notice(cluster, before, after, entry, number, at, policy)
+        change = notice(cluster, before, after, entry, number, at)
         if change and change["kind"] == NoticeKind.SUCCEEDED and number and self._records:
             yield change | {"sentence": self._account(number)}
         elif change:
             outage = ongoing.write_outage(after, now, policy)
-            yield _led_by("" if outage is None else outage.sentence, change)
+            steps = map(step_document, ongoing.way_out(after, now, policy).steps)
+            yield _with_steps(_led_by(outage.sentence if outage else "", change), list(steps))
         if last and last["id"] == number and last["loss_proven"] and last["synchronous_only"]:
             return  # The old primary's extra commits were still waiting for a standby.
         loss = _loss_notice(cluster, after, entry, number, at)
@@ -241,7 +241,6 @@ def notice(
     entry: JournalEntry,
     incident: Epoch | None,
     at: WallTime,
-    policy: Policy,
 ) -> dict[str, Any] | None:
     """Return the JSON notification for a step of the state machine, or None if it needs none.
 
@@ -253,8 +252,13 @@ def notice(
     sentence = entry.sentence
     if kind is NoticeKind.SUCCEEDED and entry.loss is not None:
         sentence = f"{as_sentence(capital(entry.loss.sentence))} {sentence}"
-    advice = advice_to_unblock(after, policy)
-    return _message(kind, sentence, advice) | _context(cluster, after, entry, incident, at)
+    return _message(kind, sentence, "") | _context(cluster, after, entry, incident, at)
+
+
+def _with_steps(notice: dict[str, Any], steps: Sequence[NextStepStatus]) -> dict[str, Any]:
+    """Add the operator's steps to a notification, as fields and as its advice."""
+    advice = "\n".join(step_lines(steps)) or notice["advice"]
+    return notice | {"advice": advice, "next_steps": list(steps)}
 
 
 def _led_by(opening: str, notice: dict[str, Any]) -> dict[str, Any]:
@@ -262,17 +266,14 @@ def _led_by(opening: str, notice: dict[str, Any]) -> dict[str, Any]:
     return notice | {"sentence": f"{opening} {notice['sentence']}".lstrip()}
 
 
-def verdict_notice(
-    status: Status, machine: Machine, at: WallTime, policy: Policy
-) -> dict[str, Any]:
+def verdict_notice(status: Status, machine: Machine, at: WallTime) -> dict[str, Any]:
     """Return the notification that a change of the verdict has lasted."""
     problems = status["verdict"]["problems"]
     is_blocked = any(problem["kind"] == Kind.BLOCKED for problem in problems)
     details = (problem["detail"] for problem in problems)
     sentence = " ".join([outage_line(status), *verdict_sentences(status), *details])
-    advice = status["blocked"]["advice"] if status["blocked"] else command_by_hand(machine, policy)
-    advice = advice or command_for_hanging_commits(status)
-    if not advice and problems:
+    advice = ""
+    if problems:
         lacks_safeguard = problems[0]["kind"] == Kind.SAFEGUARD
         command = reinstall_command(machine) if lacks_safeguard else "failoverd check"
         advice = f"{command} --cluster {status['cluster']}"
@@ -281,13 +282,18 @@ def verdict_notice(
     context = _context(status["cluster"], machine, None, incident, at)
     trigger = context["trigger"] if machine.incident is None else str(machine.incident.trigger)
     level = status["verdict"]["level"]
-    return message | context | {"state": status["state"], "trigger": trigger, "level": level}
+    context |= {"state": status["state"], "trigger": trigger, "level": level}
+    # During announced work, steps would read as a request to abandon it.
+    is_excused = (outage := status["write_outage"]) is not None and outage["excused_by"]
+    return _with_steps(message | context, [] if is_excused else status["next_steps"])
 
 
 def log_verdict_notice(notice: dict[str, Any]) -> None:
     levels = {Level.CRITICAL: logging.ERROR, Level.DEGRADED: logging.WARNING}
     level = levels.get(notice["level"], logging.INFO)
-    log.logger().log(level, notice["sentence"], cluster=notice["cluster"], kind="verdict")
+    steps = " ".join(line.strip() for line in step_lines(notice["next_steps"]))
+    message = Message(notice["sentence"], hint=steps)
+    log.logger().log(level, str(message), cluster=notice["cluster"], kind="verdict")
 
 
 def _loss_notice(

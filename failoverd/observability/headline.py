@@ -22,7 +22,7 @@ RECENT_S = 7 * 86400.0
 
 
 FIRST_LINE_WORDS = 24
-"""The most words in the headline, between the cluster's name and any way to release commits."""
+"""The most words in the headline. Only the first problem and the outage may exceed that."""
 
 
 def headline(
@@ -32,25 +32,18 @@ def headline(
     verdict = status["verdict"]
     opening, *rest = verdict_sentences(status)
     hang = next((p["sentence"] for p in verdict["problems"] if p["kind"] == "commits_hang"), "")
-    command = command_for_hanging_commits(status)
-    first, left_over = [opening], list[str]()
-    if hang and hang in rest:
-        rest.remove(hang)
-        first, rest = ([hang], [opening, *rest]) if command else ([opening, "Commits hang."], rest)
+    first = [opening, *(["Commits hang."] if hang in rest else [])]
     first += filter(None, [outage_line(status)])
+    left_over = list[str]()
     for sentence in rest:
-        fits = not left_over and len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
+        has_room = len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
+        # Nothing may distract from the obstacle.
+        fits = has_room and not (left_over or status.get("obstacle") or sentence == hang)
         (first if fits else left_over).append(sentence)
     details = dict.fromkeys(line for p in verdict["problems"] for line in p["detail"].split("\n"))
     last = "" if has_open_incident(status) else _last_failover(status, now, is_balanced=is_balanced)
     lines = filter(None, (*details, " ".join(left_over), last))
-    line = release_line(" ".join(first), command) if command else " ".join(first)
-    return (line, _forecast(status)), list(lines)
-
-
-def release_line(hang: str, command: str) -> str:
-    """Append the way out to the sentence that commits hang. It comes last, to be pasted."""
-    return f"{hang} To allow commits that a failover can lose: {command}"
+    return (" ".join(first), _forecast(status)), list(lines)
 
 
 def verdict_sentences(status: Status) -> list[str]:
@@ -92,37 +85,6 @@ def keeper_line(status: Status) -> str:
         f" {size(keeper['used_bytes'])} used{room}."
     )
     return f"{line} To fix: {keeper['fix']}" if keeper["fix"] else line
-
-
-def _awaits_history(status: Status) -> bool:
-    """Return whether commits should wait, because an operator may give up the primary's data."""
-    restore = status.get("restore")
-    return bool(
-        status.get("hold") or (restore and restore["sentence"] and restore["other_history"])
-    )
-
-
-def advice_for_hanging_commits(status: Status) -> str:
-    """Return advice for commits that hang waiting for a synchronous standby, or "" if none do."""
-    if not status.get("commits_hang") or _awaits_history(status):
-        return ""
-    primary, keeper = status["primary"], status.get("keeper")
-    receiver = "a standby or the keeper" if keeper else "a synchronous standby"
-    if "synchronous" in status and status["synchronous"]["mode"] == "strict":
-        return f"bring {receiver} back"
-    return f"bring {receiver} back, or change synchronous_standby_names on {primary}"
-
-
-def command_for_hanging_commits(status: Status) -> str:
-    """Return the command that lets hanging commits continue, or ""."""
-    return (
-        status["synchronous"]["command"]
-        if "synchronous" in status and not _awaits_history(status)
-        else ""
-    )
-
-
-ALLOW_ASYNCHRONOUS = "Or allow asynchronous commits, which a failover can lose"
 
 
 def pause_warning(status: Status) -> str:
@@ -467,6 +429,8 @@ def _forecast(status: Status) -> str:
     outlook = status["outlook"]
     if outlook["expected"]:
         return str(outlook["expected"])
+    if status.get("next_steps"):
+        return ""  # The present outage matters more than a fault that has not happened.
     primary = status["primary"] or "the primary"
     crash, host_loss = (_response(status["coverage"][fault]) for fault in ("crash", "host_loss"))
     if crash == host_loss:

@@ -6,17 +6,19 @@ The results are used only for reporting, never for decisions.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.diagnosis.standby_condition import BEHIND_S
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Now, ServerFacts
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.policy import Policy
+from failoverd.core.reporting.next_steps import WayOut
 from failoverd.core.reporting.outage import (
     STALLED_S,
     lacks_synchronous_standbys,
 )
+from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state.events import Command, Event, Observed
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Promoting, State
@@ -195,6 +197,11 @@ class Ongoing:
         return self._writes.outage(
             machine, now, policy, commits_hang=commits_hang, is_blocked=is_blocked
         )
+
+    def way_out(self, machine: Machine, now: Now, policy: Policy) -> WayOut:
+        """Return the obstacle and the operator's steps, which stay the same during a retry."""
+        as_blocked = replace(machine, state=self.block_of(machine) or machine.state)
+        return way_out(as_blocked, now, policy, commits_hang=self.commits_hang(machine))
 
     def block_of(self, machine: Machine) -> Blocked | None:
         """Return the `Blocked` state that says why the failover cannot proceed, or None.

@@ -35,11 +35,9 @@ from failoverd.core.reporting.advice import (
     effect_of_unblocking,
     expectation,
 )
-from failoverd.core.reporting.next_steps import NextStep
 from failoverd.core.reporting.pending_effects import pending_pause, pending_relax, pending_resume
 from failoverd.core.reporting.restore import pending_adopt, pending_hold, restore_text
 from failoverd.core.reporting.sentences import is_balanced, primary_message, state_sentence
-from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state.events import OperatorAdopts
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, Suspect, name_of
@@ -51,7 +49,6 @@ from failoverd.observability.documents import (
     HoldStatus,
     IncidentSummary,
     LogicalSlotStatus,
-    NextStepStatus,
     Readiness,
     RestoreStatus,
     ScheduledSwitchover,
@@ -64,6 +61,7 @@ from failoverd.observability.headline import headline
 from failoverd.observability.node_status import node_status
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.rolling_restart import rolling_restart_status
+from failoverd.observability.step_lines import step_document
 from failoverd.observability.synchronous_status import keeper_status, synchronous_status
 from failoverd.observability.verdict import (
     OVERDUE,
@@ -145,7 +143,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
     ongoing = ongoing or Ongoing()
     block = ongoing.block_of(machine)
     as_blocked = machine if block is None else replace(machine, state=block)
-    way = way_out(as_blocked, now, policy, commits_hang=ongoing.commits_hang(machine))
+    verdict = judge(machine, now, policy, ongoing, preview, _failed_checks(readiness))
     outage = ongoing.write_outage(machine, now, policy)
     document: Status = {
         "cluster": name,
@@ -185,8 +183,8 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "blocked": _blocked(
             as_blocked, now, policy, leads=leads, retrying=block is not machine.state
         ),
-        "obstacle": way.obstacle,
-        "next_steps": [_next_step(step) for step in way.steps] if leads else [],
+        "obstacle": verdict.way_out.obstacle,
+        "next_steps": list(map(step_document, verdict.way_out.steps)) if leads else [],
         "incident": _incident(machine),
         "split_brain": machine.split_brain or None,
         "scheduled": _scheduled(machine, now, policy),
@@ -216,7 +214,6 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         }
     if readiness is not None:
         document["readiness"] = readiness
-    verdict = judge(machine, now, policy, ongoing, preview, _failed_checks(readiness))
     document["verdict"] = verdict_document(verdict)
     lines = headline(document, now.wall, is_balanced=is_balanced(machine))
     document["headline"], document["details"] = lines
@@ -229,17 +226,6 @@ def _write_outage(outage: WriteOutage) -> WriteOutageStatus:
         "sentence": outage.sentence,
         "excused_by": None if outage.excuse is None else str(outage.excuse),
         "witness": outage.witness,
-    }
-
-
-def _next_step(step: NextStep) -> NextStepStatus:
-    return {
-        "action": str(step.action),
-        "summary": step.summary,
-        "node": step.node,
-        "command": step.command,
-        "run_on": step.run_on,
-        "risk": step.risk,
     }
 
 
@@ -310,7 +296,7 @@ def verdict_document(verdict: ClusterVerdict) -> VerdictStatus:
                 "level": str(problem.level),
                 "subject": problem.subject,
                 "sentence": problem.sentence,
-                "detail": problem.detail,
+                "detail": " ".join(filter(None, (problem.detail, problem.hint))),
             }
             for problem in verdict.problems
         ],

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from failoverd.core.diagnosis.consumer_slots import awaited_consumers
 from failoverd.core.diagnosis.diagnosis import (
@@ -39,7 +39,7 @@ from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import LOST
 from failoverd.core.facts.safeguards import GATE_PARTS, REINSTALL, Safeguard, missing_text
 from failoverd.core.facts.sync_guarantee import parse_setting
-from failoverd.core.failover.preconditions import FailoverPreview, why_nobody_is_promoted
+from failoverd.core.failover.preconditions import FailoverPreview
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.failover.sync_setting import has_fallen_back
 from failoverd.core.policy import Policy
@@ -50,9 +50,8 @@ from failoverd.core.reconcile.dead_man import is_being_armed
 from failoverd.core.reconcile.keeper import is_left_behind
 from failoverd.core.reconcile.nodes import is_held_back
 from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
-from failoverd.core.reporting.advice import needs_confirmation
-from failoverd.core.reporting.all_in_recovery import promotion_advice
 from failoverd.core.reporting.message import Message
+from failoverd.core.reporting.next_steps import WayOut
 from failoverd.core.reporting.outage import may_hang_unseen
 from failoverd.core.reporting.restore import fork_choices, hold_lines, restore_text
 from failoverd.core.reporting.rolling_restart import step_message
@@ -77,7 +76,7 @@ SILENT_S = 5.0
 """How long a standby may receive nothing although the primary has more WAL."""
 
 LASTING_S = 10.0
-"""How long a problem must last to be notified, and a block to need an operator."""
+"""How long a problem must last to be notified, and a block or an outage to need an operator."""
 
 STALE_AFTER_POLLS = 3
 """The number of missed polls after which a node's last probe result is out of date.
@@ -137,11 +136,14 @@ class Problem:
     """An explanation that is too long for the first line of the status."""
     needs_operator: bool = False
     """Whether failoverd will not get out of this by itself."""
+    hint: str = ""
+    """What to do about it. It is left out while there are steps that bring the writes back."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterVerdict:
     problems: tuple[Problem, ...] = ()
+    way_out: WayOut = field(default_factory=WayOut)
 
     @property
     def level(self) -> Level:
@@ -168,42 +170,72 @@ def judge(
     failed_checks: FailedChecks | None,
 ) -> ClusterVerdict:
     """Return the verdict. `failed_checks` is None while the checks have no current result."""
-    outage = ongoing.write_outage(machine, now, policy)
-    is_down = outage is not None and outage.is_critical
-    down = (
-        [Problem(Kind.WRITES_DOWN, Level.CRITICAL, outage.sentence)] if outage and is_down else []
-    )
-    if (hold := machine.hold) and not (machine.in_procedure or machine.other_writers):
-        # Every other problem of the servers follows from the hold, and its advice would be wrong.
+    outage, block = ongoing.write_outage(machine, now, policy), ongoing.block_of(machine)
+    way = ongoing.way_out(machine, now, policy)
+    is_held = machine.hold is not None and not (machine.in_procedure or machine.other_writers)
+    problems = list(_leading_problems(machine, now, policy, ongoing, way.obstacle, is_held=is_held))
+    if outage is not None and outage.is_critical:
+        problems.append(Problem(Kind.WRITES_DOWN, Level.CRITICAL, outage.sentence))
+    # Many obstacles are gone with the next retry, so steps must have been needed for a while.
+    lasted_s = 0.0 if outage is None else outage.lasted_s
+    if block is not None:
+        lasted_s = now.monotonic - (ongoing.blocked_since or block.since)
+    if problems and way.steps and lasted_s >= LASTING_S and not (outage and outage.excuse):
+        problems[0] = replace(problems[0], needs_operator=True)
+    problems += _journal_problems(machine)
+    if not is_held:  # The other problems follow from the hold, and their advice would be wrong.
+        problems += _further_problems(machine, now, policy, ongoing, preview, problems)
+        if _has_working_primary(machine):
+            problems += _check_problems(failed_checks, problems, _silent_nodes(machine, policy))
+            problems += (*_consumer_problems(machine, policy), *_archive_problems(machine))
+    problems = [
+        replace(problem, level=Level.PENDING) if _is_planned(problem, machine) else problem
+        for problem in problems
+    ]
+    if way.steps:
+        problems = [replace(problem, hint="") for problem in problems]
+    lead = problems[0] if problems and way.obstacle else None
+    problems.sort(key=lambda p: (-p.level.rank, not (p.needs_operator or p is lead)))
+    return ClusterVerdict(tuple(problems), way)
+
+
+def _leading_problems(
+    machine: Machine, now: Now, policy: Policy, ongoing: Ongoing, obstacle: str, *, is_held: bool
+) -> Iterator[Problem]:
+    """Yield the problems that can keep the writes down. The first one names the obstacle."""
+    if is_held and (hold := machine.hold):
         sentence = f"The {hold.purpose} of {hold.node} is in progress, and failover is off."
         detail = "\n".join(hold_lines(machine, hold, policy))
-        problem = Problem(Kind.PAUSED, Level.DEGRADED, sentence, detail=detail)
-        return ClusterVerdict((*down, *_journal_problems(machine), problem))
-    problems = [
-        *_state_problems(machine, now, policy, ongoing),
-        *_write_problems(machine, policy, ongoing),
-        *_journal_problems(machine),
-        *_restart_problems(machine),
-        *down,
-    ]
+        yield Problem(Kind.PAUSED, Level.DEGRADED, sentence, detail=detail)
+    elif not ongoing.commits_hang(machine):
+        yield from _state_problems(machine, now, policy, ongoing, obstacle)
+    elif machine.in_procedure or machine.other_writers:
+        yield from _state_problems(machine, now, policy, ongoing, obstacle)
+        yield _hang_problem(machine, policy, "")
+    else:
+        yield _hang_problem(machine, policy, obstacle)
+        yield from _state_problems(machine, now, policy, ongoing, "")
+
+
+def _further_problems(
+    machine: Machine,
+    now: Now,
+    policy: Policy,
+    ongoing: Ongoing,
+    preview: FailoverPreview,
+    known: Sequence[Problem],
+) -> list[Problem]:
+    problems = [*_disk_problems(machine, ongoing), *_restart_problems(machine)]
     if _has_working_primary(machine):
         problems += _guarantee_problems(machine, policy, ongoing)
         problems += _standby_problems(machine, now, policy, ongoing)
         problems += _safeguard_problems(machine, policy)
         problems += _coverage_problems(machine, now, policy, preview)
-        problems += _check_problems(failed_checks, problems)
-        problems += _consumer_problems(machine, policy)
-        problems += _archive_problems(machine)
-    elif any(problem.needs_operator for problem in problems):
+    elif any(problem.needs_operator for problem in (*known, *problems)):
         problems += _safeguard_problems(machine, policy)  # They can keep the primary from starting.
     else:
         problems += _ungated_primary_problems(machine)
-    problems = [
-        replace(problem, level=Level.PENDING) if _is_planned(problem, machine) else problem
-        for problem in problems
-    ]
-    problems.sort(key=lambda problem: (-problem.level.rank, not problem.needs_operator))
-    return ClusterVerdict(tuple(problems))
+    return problems
 
 
 def _is_planned(problem: Problem, machine: Machine) -> bool:
@@ -233,35 +265,47 @@ def _fitted(kind: Kind, level: Level, message: Message, short: str) -> Problem:
     if _fits(message.opening):
         return Problem(kind, level, message.opening, detail=message.rest)
     if _fits(message.summary):
-        detail = f"Why: {message.cause}. {message.rest}".rstrip()
-        return Problem(kind, level, message.summary, detail=detail)
+        return Problem(kind, level, message.summary, detail=_explanation(message))
     return Problem(kind, level, short, detail=str(message))
+
+
+def _explanation(message: Message) -> str:
+    """Return what a message adds to its summary."""
+    return f"Why: {message.cause}. {message.rest}".rstrip() if message.cause else message.rest
+
+
+def _with_obstacle(problem: Problem, fault: str, obstacle: str, detail: str = "") -> Problem:
+    """Return the problem with a sentence that names the obstacle, if there is one."""
+    sentence = f"{fault}; {obstacle}." if fault else f"{obstacle}."
+    return replace(problem, sentence=sentence, detail=detail) if obstacle else problem
 
 
 # The state of the cluster.
 def _state_problems(
-    machine: Machine, now: Now, policy: Policy, ongoing: Ongoing
+    machine: Machine, now: Now, policy: Policy, ongoing: Ongoing, obstacle: str
 ) -> Iterator[Problem]:
     state, plan = machine.state, machine.rolling_restart
     if (block := ongoing.block_of(machine)) is not None:
-        yield _block_problem(_real_obstacle(block, machine, policy), machine, now, ongoing)
+        yield _block_problem(block, machine, obstacle)
     elif machine.in_procedure or machine.is_redirecting:
         is_planned = machine.incident is not None and machine.incident.trigger is Trigger.SWITCHOVER
         level = Level.PENDING if is_planned or machine.is_redirecting else Level.CRITICAL
         action = "Switching over" if is_planned else "Failing over"
         action = "Undoing the failover" if isinstance(state, states.Reverting) else action
-        yield _fitted(Kind.FAILOVER, level, state_message(machine), f"{action}.")
+        message = state_message(machine)
+        problem = _fitted(Kind.FAILOVER, level, message, f"{action}.")
+        yield _with_obstacle(problem, action, obstacle, str(message))
     elif isinstance(state, states.Paused) and machine.other_writers:
         yield _promotion_during_pause(machine)
     elif machine.memory.primary is None and all(machine.view.report(n).round for n in policy.nodes):
-        sentence, advice = "No node is known to be the primary.", promotion_advice(machine, policy)
-        yield Problem(Kind.PRIMARY, Level.CRITICAL, sentence, detail=advice and f"To do: {advice}")
+        fault = "No node is known to be the primary"
+        yield _with_obstacle(Problem(Kind.PRIMARY, Level.CRITICAL, f"{fault}."), fault, obstacle)
     elif not machine.looked_at or machine.diagnosis is None:
         is_new = isinstance(state, states.Watching) and machine.memory.primary is not None
         opening = f"{machine.memory.primary} is the primary. " if is_new else ""
         yield Problem(Kind.STARTING, Level.PENDING, f"{opening}Probing every node.")
     elif machine.diagnosis not in (Diagnosis.HEALTHY, Diagnosis.SYNC_BLOCKED):
-        yield _primary_problem(machine, machine.diagnosis)
+        yield _primary_problem(machine, machine.diagnosis, obstacle)
     elif not _has_working_primary(machine):
         yield Problem(Kind.STARTING, Level.PENDING, "Probing every node.")
     if isinstance(state, states.Paused):
@@ -273,15 +317,17 @@ def _state_problems(
         yield _fitted(Kind.ROLLING_RESTART, level, step_message(plan), short)
 
 
-def _primary_problem(machine: Machine, diagnosis: Diagnosis) -> Problem:
+def _primary_problem(machine: Machine, diagnosis: Diagnosis, obstacle: str) -> Problem:
     primary, is_suspect = machine.primary_report.name, isinstance(machine.state, states.Suspect)
     message = state_message(machine) if is_suspect else diagnosis_message(machine)
     if may_hang_unseen(machine):
         message = Message(
             f"{primary} has no free connection, and its commits may be waiting for a standby."
         )
-    short = f"{primary} {ROW_OF[diagnosis].summary}."
-    problem = _fitted(Kind.PRIMARY, Level.CRITICAL, message, short)
+    fault = f"{primary} {ROW_OF[diagnosis].summary}"
+    problem = _fitted(Kind.PRIMARY, Level.CRITICAL, message, f"{fault}.")
+    fault = how_it_stopped(machine.primary_report, diagnosis) or fault
+    problem = _with_obstacle(problem, fault, obstacle, _explanation(message))
     return replace(problem, needs_operator=_is_busy_for_too_long(machine))
 
 
@@ -308,81 +354,48 @@ _BLOCKS = {
 }
 
 
-def _real_obstacle(block: Blocked, machine: Machine, policy: Policy) -> Blocked:
-    """Replace a rate limit by whatever would still block the failover once that has ended."""
-    if block.reason not in (BlockReason.COOLDOWN, BlockReason.TOO_MANY_FAILOVERS):
-        return block
-    if obstacle := why_nobody_is_promoted(machine):
-        return replace(block, reason=BlockReason.NO_CANDIDATE, why=obstacle[0])
-    if needs_confirmation(machine, policy):
-        reason = BlockReason.NO_FENCE_PROOF
-        return replace(block, reason=reason, why=_BLOCKS[reason])
-    return block
-
-
-def _block_problem(block: Blocked, machine: Machine, now: Now, ongoing: Ongoing) -> Problem:
+def _block_problem(block: Blocked, machine: Machine, obstacle: str) -> Problem:
     fault = fault_text(machine.memory.primary, machine.diagnosis)
     fault = fault and (how_it_stopped(machine.primary_report, machine.diagnosis) or fault)
-    opening = f"{fault}; " if fault else ""
-    label = _BLOCKS[block.reason]
-    short = f"{opening}{label}."
-    full = f"{opening}{as_sentence(block.why)}"
-    fits = len(full.split()) <= SENTENCE_WORDS - 2  # "Needs you" may precede it.
-    has_lasted = now.monotonic - (ongoing.blocked_since or block.since) >= LASTING_S
-    return Problem(
-        Kind.SPLIT_BRAIN if block.reason is BlockReason.SPLIT_BRAIN else Kind.BLOCKED,
-        Level.CRITICAL,
-        full if fits else short,
-        detail="" if fits else f"Why: {as_sentence(block.why.removeprefix(f'{label}: '))}",
-        needs_operator=has_lasted and not _ends_by_itself(block, machine, now),
-    )
-
-
-_RESTARTING = (RestartPhase.REQUESTED, RestartPhase.STARTED, RestartPhase.FAILED)
-
-
-def _ends_by_itself(block: Blocked, machine: Machine, now: Now) -> bool:
-    """Return whether something is under way that is expected to end the block."""
-    if block.reason is BlockReason.SPLIT_BRAIN:
-        return False
-    is_promoted = any(machine.view.report(node).writable for node in machine.promotion_requested)
-    replays = (machine.memory.replay_stands.get(node) for node in machine.promotion_requested)
-    return (
-        block.reason is BlockReason.COOLDOWN
-        or (block.reason is BlockReason.PROMOTION_PENDING and is_promoted)
-        or machine.diagnosis is Diagnosis.RECOVERING
-        or any(restart.phase in _RESTARTING for restart in machine.restarts.values())
-        or any(replay and now.monotonic - replay.since < LASTING_S for replay in replays)
-    )
+    # "Needs you" may precede the sentence.
+    fits = _fits(f"Needs you: {fault} {block.why}")
+    obstacle = obstacle or (block.why.removesuffix(".") if fits else _BLOCKS[block.reason])
+    detail = "" if obstacle == block.why.removesuffix(".") else f"Why: {as_sentence(block.why)}"
+    kind = Kind.SPLIT_BRAIN if block.reason is BlockReason.SPLIT_BRAIN else Kind.BLOCKED
+    return _with_obstacle(Problem(kind, Level.CRITICAL, ""), fault, obstacle, detail)
 
 
 def _promotion_during_pause(machine: Machine) -> Problem:
     """Describe a node that was promoted during a pause, in which no state reports it."""
     writers, primary = machine.writers, machine.memory.primary
     if len(writers) > 1:
-        sentence, detail = f"{listed(writers)} accept writes.", "`failoverd check` shows the fix."
-        return Problem(Kind.PRIMARY, Level.CRITICAL, sentence, detail=detail, needs_operator=True)
+        sentence, hint = f"{listed(writers)} accept writes.", "`failoverd check` shows the fix."
+        return Problem(Kind.PRIMARY, Level.CRITICAL, sentence, needs_operator=True, hint=hint)
     sentence = f"{writers[0]} was promoted and accepts writes; do not start {primary}."
-    detail = f"To keep {writers[0]} as the primary, run `failoverd adopt {writers[0]}`."
-    return Problem(Kind.PRIMARY, Level.CRITICAL, sentence, detail=detail)
+    hint = f"To keep {writers[0]} as the primary, run `failoverd adopt {writers[0]}`."
+    return Problem(Kind.PRIMARY, Level.CRITICAL, sentence, hint=hint)
 
 
 def _pause_text(machine: Machine, now: Now, policy: Policy) -> str:
     by, until = f" by {machine.paused_by}" if machine.paused_by else "", machine.paused_until
     ends = "" if until is None else f"for another {span(max(0.0, until - now.wall))}, or "
     risk = ", which may start a failover" if resume_warning(machine, policy) else ""
-    return f"It was paused{by} and takes no action {ends}until `failoverd resume`{risk}."
+    return f"failoverd was paused{by} and takes no action {ends}until `failoverd resume`{risk}."
 
 
 # The primary.
-def _write_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> Iterator[Problem]:
+def _hang_problem(machine: Machine, policy: Policy, obstacle: str) -> Problem:
     primary = machine.memory.primary
-    if ongoing.commits_hang(machine):
-        why = why_commits_wait(machine, policy) or "too few synchronous standbys acknowledge them"
-        full = f"Commits hang: {primary} is the primary, but {why}."
-        fits = len(full.split()) <= SENTENCE_WORDS
-        sentence, detail = (full, "") if fits else (f"Commits hang on {primary}.", f"Why: {why}.")
-        yield Problem(Kind.COMMITS_HANG, Level.CRITICAL, sentence, detail=detail)
+    why = why_commits_wait(machine, policy) or "too few synchronous standbys acknowledge them"
+    sentence = f"Commits hang: {primary} is the primary, but {obstacle or why}."
+    is_said = obstacle == why if obstacle else _fits(sentence)
+    sentence = sentence if obstacle or is_said else f"Commits hang on {primary}."
+    detail = "" if is_said else f"Why: {why}."
+    return Problem(Kind.COMMITS_HANG, Level.CRITICAL, sentence, detail=detail)
+
+
+def _disk_problems(machine: Machine, ongoing: Ongoing) -> Iterator[Problem]:
+    primary = machine.memory.primary
     free_bytes = ongoing.free_bytes.get(primary)
     if primary is not None and free_bytes is not None and free_bytes < MIN_FREE_BYTES:
         sentence = f"The disk of the primary {primary} has {size(free_bytes)} free."
@@ -392,8 +405,11 @@ def _write_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> Itera
 def _journal_problems(machine: Machine) -> Iterator[Problem]:
     if machine.view.is_journal_disk_full:
         sentence = "The disk of failoverd's journal is full."
-        detail = "Free space in state_dir. `failoverd check` shows its path."
-        yield Problem(Kind.DISK_FULL, Level.CRITICAL, sentence, detail=detail)
+        hint = "Free space on failoverd's own host. `failoverd check` names the directory."
+        yield Problem(Kind.DISK_FULL, Level.CRITICAL, sentence, hint=hint)
+
+
+_RESTARTING = (RestartPhase.REQUESTED, RestartPhase.STARTED, RestartPhase.FAILED)
 
 
 def _restart_problems(machine: Machine) -> Iterator[Problem]:
@@ -418,8 +434,8 @@ def _guarantee_problems(machine: Machine, policy: Policy, ongoing: Ongoing) -> I
     if keeper and keeper["stopped"]:
         yield Problem(Kind.KEEPER, Level.DEGRADED, "The keeper is not streaming.")
     elif keeper and machine.keeper_seen is not None and machine.keeper_seen.lacks_room:
-        detail = "Free space on the keeper's disk. If that is not full, raise keeper.max_size."
-        yield Problem(Kind.DISK_FULL, Level.DEGRADED, "The keeper has no space.", KEEPER, detail)
+        hint = "Free space on the keeper's disk. If that is not full, raise keeper.max_size."
+        yield Problem(Kind.DISK_FULL, Level.DEGRADED, "The keeper has no space.", KEEPER, hint=hint)
     if keeper and not machine.given_up_wal.issuperset(keeper["set_aside"]):
         sentence = "The keeper has WAL that the primary lacks: see `failoverd check`."
         yield Problem(Kind.KEEPER, Level.DEGRADED, sentence, "set_aside")
@@ -645,8 +661,8 @@ def _coverage_problems(
             _fitted(Kind.COVERAGE, Level.DEGRADED, Message(sentence), short), subject="redirect"
         )
     if preview.obstacles:
-        sentence, detail = "No automatic failover is possible.", _only_copy_text(machine, policy)
-        yield Problem(Kind.COVERAGE, Level.DEGRADED, sentence, detail=detail)
+        sentence, hint = "No automatic failover is possible.", _only_copy_text(machine, policy)
+        yield Problem(Kind.COVERAGE, Level.DEGRADED, sentence, hint=hint)
     elif (
         is_configured(policy)["host_loss"]
         and coverage(machine, now, policy, preview).host_loss.node is None
@@ -684,7 +700,15 @@ _CHECKS = {
 }
 
 
-def _check_problems(failed: FailedChecks | None, known: Sequence[Problem]) -> list[Problem]:
+def _silent_nodes(machine: Machine, policy: Policy) -> set[NodeName]:
+    """Return the standbys that commits wait for in vain, and of which nothing answers."""
+    awaited = map(machine.view.report, awaited_standbys(machine, policy))
+    return {report.name for report in awaited if not (report.heard or report.host.look.ok)}
+
+
+def _check_problems(
+    failed: FailedChecks | None, known: Sequence[Problem], silent: set[NodeName]
+) -> list[Problem]:
     """Return a problem for each failed check that does not merely repeat a known problem."""
     running = Problem(Kind.STARTING, Level.PENDING, "The checks are running.", "checks")
     if failed is None:
@@ -695,6 +719,7 @@ def _check_problems(failed: FailedChecks | None, known: Sequence[Problem]) -> li
     kinds = {problem.kind for problem in known}
     of_node = (Kind.NODE, Kind.REPLICATION, Kind.DISK_FULL, Kind.SAFEGUARD)
     broken = {p.subject for p in known if p.kind in of_node and p.subject}
+    broken |= silent if Kind.COMMITS_HANG in kinds else set()
     measured = {problem.subject for problem in known if problem.kind is Kind.DISK_FULL}
     full = {node for name, node, _ in failed if name == "disk_space" and node}
     names = {

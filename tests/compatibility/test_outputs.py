@@ -127,7 +127,7 @@ def test_other_documents_are_compatible(still_there, journal):
             number, at = incident_of_step(before, event, after), now.wall
             if entry.is_news:
                 live.stepped("main", entry, number, at)
-            notices.append(notice("main", before, after, entry, number, at, story.policy))
+            notices.append(notice("main", before, after, entry, number, at))
     order = OperatorFailover(Trigger.COMMAND, "somebody")
     machine = story.steps[2][2]
     documents = {

@@ -6,7 +6,6 @@ import pytest
 
 from failoverd.daemon.journaled_machine import StepDone
 from failoverd.daemon.notifications import StepNotices
-from failoverd.observability.headline import release_line
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.status_document import status_document
 from tests.sim.scenarios.catalog import scenarios
@@ -33,11 +32,11 @@ class Reporting(Simulation):
             assert "Needs you" not in notice["sentence"]
             assert "None" not in notice["sentence"]
         status = status_document("main", due.after, d.now(), d.policy, ongoing=ongoing)
-        line, command = status["headline"][0], status["synchronous"]["command"]
+        line = status["headline"][0]
         assert "Commits hang" in line or not status["commits_hang"] or status["hold"]
-        assert line.endswith(command) or status["hold"]
+        assert status["obstacle"] in line or status["hold"] or len(due.after.writers) > 1
         self._check_outage(d, status)
-        self.lines.add(f"main: {line.removesuffix(release_line('', command))}")
+        self.lines.add(f"main: {line}")
 
     def _check_outage(self, d, status):
         """If no server has really been able to commit for a while, the status must say so."""

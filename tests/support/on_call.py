@@ -53,7 +53,7 @@ class Watched(Daemon):
             record = Record("main", self.now.wall, Epoch(0), entry, self.machine, basis)
             number, at = incident_of_step(before, event, self.machine), self.now.wall
             self.journal.append((number, record))
-            notification = notice("main", before, self.machine, entry, number, at, self.policy)
+            notification = notice("main", before, self.machine, entry, number, at)
             self.noticed = self.noticed if notification is None else notification["sentence"]
         return self
 

@@ -18,7 +18,7 @@ from tests.lab.harness.planned import of, planned, wait_until_all_stream
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
-TO_DO = re.compile(r"^To do: (?:.*(?:then|or): )?(.*?)(?:   # (.*))?$", re.MULTILINE)
+STEP = re.compile(r"^\d\. .*: ((?:failoverd|psql|sudo) .*?)(?:   # (.*))?$", re.MULTILINE)
 HOLDS = "while [ ! -e /opt/go ]; do sleep 0.1; done"
 NO_RESTART = {"restart": False}
 """Keeps a crashed primary down, so that the cluster stays blocked until an operator acts."""
@@ -150,14 +150,14 @@ IN_DEFAULT_RUN = {standby_is_down}
 
 
 def to_do(w: Watched) -> tuple[str, str]:
-    """Return the suggested command and its trailing comment, or two empty strings."""
-    match = TO_DO.search(w.lab.monitor.failoverd("status").stdout)
+    """Return the first step's command and its trailing comment, or two empty strings."""
+    match = STEP.search(w.lab.monitor.failoverd("status").stdout)
     return (match[1], match[2] or "") if match else ("", "")
 
 
 def paste(w: Watched, line: str, note: str) -> None:
     """Run the command on the host that its comment names, or else in a terminal on the monitor."""
-    remote = re.match(r"on (\w+), as the owner", note)
+    remote = re.match(r"on (\w+)", note)
     if remote:
         of(w, remote[1]).run(["sh", "-ec", line], user="postgres")
         return

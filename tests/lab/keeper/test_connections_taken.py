@@ -54,13 +54,13 @@ def lock_keeper_out(site, primary):
 
 
 def way_out(site, primary):
-    def first_line():
-        line = site.monitor.failoverd("status", check=False).stdout.partition("\n")[0]
-        return "Commits hang" in line and line
+    def command():
+        status = site.status()
+        return "Commits hang" in status["headline"][0] and status["next_steps"][-1]["command"]
 
     site.wait(lambda: number(primary, WAITING), "commits wait", 30)
     assert number(primary, FREE) == 0
-    return site.wait(first_line, "status says that commits hang", 30).partition("can lose: ")[2]
+    return site.wait(command, "status says that commits hang", 30)
 
 
 def test_way_out_works_without_a_session_after_a_restart_paused_and_stopped(lab):

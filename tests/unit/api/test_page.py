@@ -181,7 +181,7 @@ def test_charts_show_write_check_lag_and_primary():
 def test_blocked_failover_is_an_alert_with_unblocking_command():
     text = page([shown(blocked())], [])
     assert 'role="alert"' in text
-    assert '<p>turn pg1 off, then: </p><pre id="command" tabindex="0">failoverd confirm-' in text
+    assert 'class="command" tabindex="0">failoverd confirm-fenced pg1' in text
 
 
 def test_server_output_is_html_escaped():

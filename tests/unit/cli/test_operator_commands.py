@@ -59,10 +59,10 @@ def test_old_primary_is_called_unchanged_only_if_it_works():
     assert frozenset(FINE) == SERVES
     assert current_state("pg1", {"diagnosis": "healthy"}) == "pg1 is still the primary."
     blocked = {"diagnosis": "crashed", "blocked": {"advice": "failoverd unfence pg1"}}
-    expected = "pg1 is not working and has not been replaced. To do: failoverd unfence pg1"
+    expected = "pg1 is not working and has not been replaced.\n1. failoverd unfence pg1"
     assert current_state("pg1", blocked) == expected
     suspect = {"diagnosis": "crashed", "blocked": None}
-    assert current_state("pg1", suspect).endswith("To do: failoverd status")
+    assert current_state("pg1", suspect).endswith("To follow it: failoverd status")
 
 
 @pytest.mark.parametrize(

@@ -124,6 +124,7 @@ def test_command_shown_by_status_unblocks_the_cluster(reason):
         assert cluster.daemon.state.reason is reason
         while isinstance(cluster.daemon.state, Blocked):
             typed.append(cluster.blocked["command"])
+            cluster.daemon.at += 10  # There are no steps while a replay may still end the block.
             assert typed[-1] in status_screen(cluster.status)
             assert len(typed) < 3, typed
             assert "refused" not in cluster.types(typed[-1])[0]
@@ -248,7 +249,7 @@ def test_unblocking_command_is_in_notification_and_journal_entry():
     assert command.startswith("failoverd confirm-fenced pg1 --accept-loss 16MB")
     assert command in entry.sentence
     status = status_document("main", after, daemon.now, daemon.policy)
-    notification = verdict_notice(status, after, daemon.now.wall, daemon.policy)
+    notification = verdict_notice(status, after, daemon.now.wall)
     assert (notification["kind"], notification["incident"]) == ("blocked", 1)
     assert command in notification["advice"]
 

@@ -61,7 +61,7 @@ def test_failover_notifies_at_start_and_on_success():
 def test_success_notification_has_the_same_loss_as_the_report():
     before, _, after, entry, now = next(s for s in failover().steps if s[3] and s[3].outcome)
     exact = replace(entry, loss=WalLoss(8, True, "8 bytes of WAL are lost"))
-    document = notice("main", before, after, exact, 1, now.wall, POLICY)
+    document = notice("main", before, after, exact, 1, now.wall)
     assert document["sentence"].startswith("8 bytes of WAL are lost.")
 
 

@@ -56,7 +56,7 @@ def test_too_few_synchronous_standbys_is_an_outage_before_any_commit_waits(setti
     status = cluster.status()
     assert status["headline"][0].startswith("Commits hang: ") is hang
     assert ("Writes have been down for 3 s." in status["headline"][0]) is hang
-    assert ("To do: bring a synchronous standby back" in status_screen(status)) is hang
+    assert ("set synchronous_standby_names" in status_screen(status)) is hang
     assert (icon(status) == "bad") is hang
     assert cluster.metric("commits_hang") == hang
 
@@ -109,7 +109,7 @@ def test_block_ends_when_a_retry_succeeds():
 def test_blocked_page_has_an_outage_clock_and_a_command_to_copy():
     text = page([ClusterOnPage(blocked().status())], [])
     assert "No write has been seen for 4 s." in text
-    assert '<pre id="command" tabindex="0">failoverd confirm-fenced pg1' in text
+    assert 'class="command" tabindex="0">failoverd confirm-fenced pg1' in text
 
 
 def test_standby_of_a_lost_host_is_not_shown_as_streaming_and_up_to_date():

@@ -108,5 +108,5 @@ def test_status_still_names_the_missing_gate_once_the_host_is_lost():
 
 def test_notification_of_a_missing_safeguard_advises_its_repair():
     cluster = healthy_cluster().sees(primary_without(Safeguard.DROP_IN), standby())
-    notice = verdict_notice(status_of(cluster), cluster.machine, cluster.now.wall, cluster.policy)
+    notice = verdict_notice(status_of(cluster), cluster.machine, cluster.now.wall)
     assert notice["advice"] == "failoverd setup --start-gate --cluster main"

@@ -16,7 +16,7 @@ from failoverd.core.state.jobs import TRIES, Job, NodeJob
 from failoverd.core.state.states import Blocked, BlockReason
 from failoverd.observability.node_table import node_state
 from failoverd.observability.status_document import readiness_document, status_document
-from failoverd.observability.verdict import Kind, Level, _ends_by_itself, _fitted
+from failoverd.observability.verdict import Kind, Level, _fitted
 from tests.support.builders import HERE, PAIR, PG2, dead, gone, healthy, says, sender, streaming
 from tests.support.failover_stages import NEW_PRIMARY, promoting
 from tests.support.reported import reported
@@ -239,10 +239,12 @@ def test_pending_promotion_needs_no_operator_once_the_standby_accepts_writes():
     cluster = promoting()
     block = Blocked(BlockReason.PROMOTION_PENDING, "", cluster.now.monotonic, cluster.now.monotonic)
     later = replace(cluster.now, monotonic=cluster.now.monotonic + 20)
-    assert not _ends_by_itself(block, cluster.machine, later)
+    blocked = replace(cluster.machine, state=block)
+    assert status_document("main", blocked, later, PAIR)["verdict"]["needs_operator"]
     view = cluster.machine.view
     view = replace(view, nodes={**view.nodes, PG2: NEW_PRIMARY(PG2, cluster.now.monotonic)})
-    assert _ends_by_itself(block, replace(cluster.machine, view=view), later)
+    promoted = replace(blocked, view=view)
+    assert not status_document("main", promoted, later, PAIR)["verdict"]["needs_operator"]
 
 
 def test_manual_lists_every_kind_of_problem():

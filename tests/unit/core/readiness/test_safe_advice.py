@@ -10,7 +10,6 @@ import pytest
 
 from failoverd import core
 from failoverd.cli.context import Context
-from failoverd.cli.status import status_screen
 from failoverd.core.facts.cluster import ControlState, Outcome, TargetName, WallTime
 from failoverd.core.policy import Choice, CooldownMode, Mode
 from failoverd.core.readiness.checks import run_checks
@@ -20,6 +19,7 @@ from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import TRIES, Job, NodeJob, TargetJob, TargetReport
 from failoverd.core.state.states import Fencing
 from failoverd.observability.status_document import status_document
+from failoverd.observability.step_lines import step_lines
 from failoverd.survey.assemble import survey_of
 from failoverd.survey.findings import ReadinessFindings
 from tests.support import readiness
@@ -118,7 +118,7 @@ def test_advice_that_starts_a_failover_says_so(restraint, primary, rounds):
     daemon = restrained(restraint, primary, rounds)
     fixes = [str(fix) for check in checks_of(daemon) for fix in check.fixes]
     assert fixes
-    to_do = [line for line in status_screen(status_of(daemon)).splitlines() if "To do" in line]
+    to_do = [" ".join(step_lines([step])) for step in status_of(daemon)["next_steps"]]
     for advice in (*fixes, *to_do):
         for text, command in LIFTS_A_RESTRAINT.items():
             if text in advice and starts_failover(daemon, command, primary):

@@ -31,7 +31,8 @@ def test_switch_is_disarmed_once_that_has_lasted():
 def test_hanging_commits_come_before_the_refused_connections():
     pair = StrictPair().runs().sees(seen_on_host(healthy(sync=WITH_KEEPER)), gone())
     first_line = pair.status["headline"][0]
-    assert first_line.startswith("Commits hang") and first_line.endswith("relax --for 1h")
+    assert first_line.startswith("Commits hang")
+    assert pair.status["next_steps"][-1]["command"] == "failoverd relax --for 1h"
 
 
 def test_way_out_is_suggested_if_the_host_cannot_query_it_either():
@@ -39,4 +40,4 @@ def test_way_out_is_suggested_if_the_host_cannot_query_it_either():
     assert "Commits hang" not in pair.screen
     first_line = pair.screen.splitlines()[0]
     assert "commits may be waiting" in first_line
-    assert first_line.endswith("failoverd relax --for 1h")
+    assert ": failoverd relax --for 1h\n" in pair.screen

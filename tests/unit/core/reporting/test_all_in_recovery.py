@@ -31,7 +31,7 @@ def screen(daemon, pg1, pg2):
 )
 def test_status_names_the_cause_the_risk_and_the_most_advanced_node(start, pg1, pg2, best):
     text = screen(start(), pg1, pg2)
-    assert "To do: every node is in recovery. Make sure that no primary runs elsewhere" in text
+    assert "every node is in recovery. Make sure that no primary runs elsewhere" in text
     assert f"then: psql -c 'select pg_promote()'   # on {best}," in text
 
 

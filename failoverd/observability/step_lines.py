@@ -1,0 +1,67 @@
+"""Render the next steps of a status document, for the terminal, the log and notifications."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from failoverd.core.reporting.next_steps import Action, NextStep
+from failoverd.observability.documents import NextStepStatus, Status
+
+
+def step_document(step: NextStep) -> NextStepStatus:
+    return {
+        "action": str(step.action),
+        "summary": step.summary,
+        "node": step.node,
+        "command": step.command,
+        "run_on": step.run_on,
+        "risk": step.risk,
+    }
+
+
+def shell_line(step: NextStepStatus) -> str:
+    """Return a step's command, with the host as a comment, so that both can be pasted."""
+    return f"{step['command']}   # on {step['run_on']}" if step["run_on"] else step["command"]
+
+
+def step_lines(steps: Sequence[NextStepStatus]) -> list[str]:
+    """Return one numbered line for each step, followed by a line for what it can lose."""
+    lines = []
+    for number, step in enumerate(steps, start=1):
+        text = step["summary"]
+        if step["command"]:
+            text = f"{text.removesuffix('.')}: {shell_line(step)}"
+        lines += [f"{number}. {text}", *([f"   {step['risk']}"] if step["risk"] else [])]
+    return lines
+
+
+def steps_heading(status: Status) -> str:
+    """Return what must precede the steps so that they are not taken as due, or ""."""
+    outage = status.get("write_outage")
+    is_excused = outage is not None and outage["excused_by"] and status.get("next_steps")
+    return "This outage was announced. If you want the writes back now:" if is_excused else ""
+
+
+def to_do_lines(status: Status) -> list[str]:
+    """Return the lines that tell the operator what to do, if anything."""
+    steps = status.get("next_steps")
+    if steps is None:
+        steps = list(map(step_document, _steps_of_older_daemon(status)))
+    return list(filter(None, [steps_heading(status), *step_lines(steps)]))
+
+
+def _steps_of_older_daemon(status: Status) -> Iterator[NextStep]:
+    """Yield steps for the document of a daemon that mixes its advice and commands into text."""
+    if blocked := status["blocked"]:
+        advice, command = blocked["advice"], blocked.get("command") or ""
+        if advice:
+            effect = blocked.get("command_effect") if advice.endswith(command) else ""
+            yield NextStep(Action.COMMAND, advice, risk=f"This {effect}." if effect else "")
+        if command not in advice:
+            yield NextStep(Action.COMMAND, "Let the failover continue.", command=command)
+    elif "synchronous" in status and not status.get("hold"):
+        command, restore = status["synchronous"]["command"], status.get("restore")
+        is_shown = command in (status.get("headline") or [""])[0]
+        if not is_shown and not (restore and restore["other_history"]):
+            risk = "A failover can then lose commits."
+            yield NextStep(Action.COMMAND, "Allow asynchronous commits.", None, command, risk=risk)
