@@ -250,6 +250,8 @@ class Outlook(TypedDict):
     would: str
     why: str
     obstacles: Sequence[str]
+    rules: NotRequired[list[str]]
+    """A code for each obstacle that comes from a rule, such as `cooldown`, `mode` or `paused`."""
     candidate: str | None
     expected: str
 

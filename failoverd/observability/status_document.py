@@ -195,6 +195,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
             "would": preview.would,
             "why": preview.why,
             "obstacles": preview.obstacles,
+            "rules": list(map(str, preview.rules)),
             "candidate": preview.candidate,
             "expected": expectation(machine, preview, policy),
         },

@@ -114,6 +114,9 @@ def would_work(lab: Lab) -> bool:
     outlook = lab.monitor.status().get("outlook")
     if outlook is None:
         return False
+    if "rules" in outlook:
+        return len(outlook["obstacles"]) == sum(r in ("cooldown", "mode") for r in outlook["rules"])
+    # The daemons of earlier releases send only sentences.
     by_choice = ("the cooldown after the last failover blocks", "failover.mode is")
     return all(obstacle.startswith(by_choice) for obstacle in outlook["obstacles"])
 

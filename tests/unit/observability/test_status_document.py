@@ -9,7 +9,8 @@ import pytest
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import ClusterView, Evidence, Outcome
-from failoverd.core.state.events import Replied
+from failoverd.core.policy import Mode
+from failoverd.core.state.events import OperatorPause, Replied
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import EffectFailed
@@ -186,3 +187,10 @@ def test_fenced_node_has_no_warning_about_its_boot_before_it_is_probed():
     machine = replace(fenced, view=ClusterView({}))
     document = status_document("main", machine, cluster.now, cluster.policy)
     assert not document["nodes"]["pg2"]["boot_warning"]
+
+
+def test_outlook_gives_a_code_for_each_rule_that_blocks_a_failover():
+    daemon = watching(replace(PAIR, mode=Mode.MANUAL)).told(OperatorPause("ann"))
+    outlook = status_document("main", daemon.machine, daemon.now, daemon.policy)["outlook"]
+    assert outlook["rules"] == ["paused", "mode"]
+    assert len(outlook["obstacles"]) == 2
