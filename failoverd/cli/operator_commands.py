@@ -55,6 +55,7 @@ from failoverd.cli.verification import (
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time
 from failoverd.observability.node_table import node_state
+from failoverd.observability.step_lines import to_do_lines
 from failoverd.text import as_sentence, capital, listed
 
 
@@ -266,8 +267,8 @@ def failover(
     if overrule_synchronous:
         body |= overrule_fields(reason)
     before, old = obj.with_primary()
-    if before["incident"] and (block := before["blocked"]) and block["advice"] and not dry_run:
-        fail(f"refused: a failover has already begun, and is blocked. To do: {block['advice']}")
+    if before["incident"] and before["blocked"] and (to_do := to_do_lines(before)) and not dry_run:
+        fail("\n".join(["refused: a failover has already begun, and is blocked.", *to_do]))
     if going_back := going_back_text(before, to):
         current_status(obj)
     # An urgent failover must not wait for a rehearsal, so only a suspended daemon is asked.

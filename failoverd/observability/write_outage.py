@@ -195,6 +195,9 @@ def _excuse(machine: Machine, now: Now, *, is_blocked: bool) -> Excuse | None:
     # A hold is announced until `adopt`, after which only the adopted primary's commits may wait.
     if machine.is_held or (machine.hold is not None and machine.memory.primary in machine.writers):
         return Excuse.HOLD
+    until = machine.paused_until
+    if machine.is_pause_maintenance and until is not None and now.wall < until:
+        return Excuse.MAINTENANCE
     plan, steps = machine.rolling_restart, (RollingStep.RESTARTING, RollingStep.VERIFYING)
     if plan is None or not plan.is_at(RestartMethod.IN_PLACE, *steps) or now.wall >= plan.until:
         return None

@@ -738,13 +738,15 @@ def _cancel(machine: Machine, *_: object) -> Applied:
 
 def _pause(machine: Machine, command: events.OperatorPause, *_: object) -> Applied:
     by = command.by_and_why
-    return replace(machine, paused_by=by, paused_until=command.until), _pause_state(machine, by)
+    paused = replace(machine, paused_by=by, paused_until=command.until)
+    return replace(paused, is_pause_maintenance=command.is_maintenance), _pause_state(machine, by)
 
 
 def _resume(machine: Machine, *_: object) -> Applied:
     after = _resume_monitoring(machine, over=isinstance(machine.state, Paused))
     hold = None if machine.is_held else machine.hold
-    return replace(machine, paused_by=None, paused_until=None, hold=hold), after
+    resumed = replace(machine, paused_by=None, paused_until=None, is_pause_maintenance=False)
+    return replace(resumed, hold=hold), after
 
 
 def _acknowledge(machine: Machine, *_: object) -> Applied:

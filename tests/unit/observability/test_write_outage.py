@@ -177,6 +177,18 @@ def test_time_out_of_sight_is_not_claimed_as_downtime():
     assert "No write has been seen for 63 s." in cluster.status()["headline"][0]
 
 
+def test_maintenance_excuses_an_outage_for_as_long_as_it_was_announced():
+    cluster = polled(paused(30, is_maintenance=True), 20, dead(), gone())
+    assert not pages(cluster)
+    assert not pages(polled(cluster.restarted(), 9, dead(), gone()))
+    assert pages(polled(cluster, 1, dead(), gone()))
+
+
+def test_pause_that_replaces_maintenance_excuses_nothing():
+    cluster = polled(paused(3600, is_maintenance=True), 20, dead(), cut_off())
+    assert pages(cluster.told(events.OperatorPause("ann", WallTime(cluster.now.wall + 3600))))
+
+
 def test_hold_excuses_an_outage_until_it_ends():
     cluster = pair().told(events.OperatorHolds("ann", PG1, HoldPurpose.RESTORE))
     assert not pages(polled(cluster, 30, dead(), cut_off()))
