@@ -62,13 +62,18 @@ def start_server(node: str, arguments: Mapping[str, str], unit: str, note: str =
 
 
 def reload_server(arguments: Mapping[str, str]) -> str:
-    """Return a command that reloads the server's configuration without a connection.
+    """Return a command that reloads the server's configuration without a connection."""
+    return pg_ctl(arguments, "reload")
+
+
+def pg_ctl(arguments: Mapping[str, str], *words: str) -> str:
+    """Return a command that runs pg_ctl on the server.
 
     `arguments` are the host program's arguments for the server. Debian has no pg_ctl in PATH.
     """
     if not (arguments.get("bin_dir") and arguments.get("data_dir")):
-        return "pg_ctl reload"
-    return shlex.join([f"{arguments['bin_dir']}/pg_ctl", "-D", arguments["data_dir"], "reload"])
+        return shlex.join(["pg_ctl", *words])
+    return shlex.join([f"{arguments['bin_dir']}/pg_ctl", "-D", arguments["data_dir"], *words])
 
 
 def add_access_rule(node: str, rule: str) -> Fix:

@@ -30,6 +30,7 @@ from failoverd.core.readiness.fixes import (
     as_root,
     authorize_key,
     here,
+    pg_ctl,
     psql,
     reload_server,
     start_server,
@@ -145,12 +146,17 @@ def host_utilities(survey: Survey, node: NodeName, host: HostReadiness) -> Check
     return passes("the host's `flock`, `timeout`, `head` and `sync` behave as a failover needs")
 
 
+_STARTING_OR_STOPPING = (Outcome.STARTING_UP, Outcome.SHUTTING_DOWN)
+
+
 def local_sql(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
     """The owner of the data directory can connect over the Unix socket."""
     if not host.local_sql:
         return passes("the owner of the data directory can connect over the Unix socket")
-    if node not in survey.found.servers:
-        # A server that is starting or stopping refuses all connections. The sql check reports that.
+    is_refusing = survey.view.report(node).fresh.outcome in _STARTING_OR_STOPPING
+    if is_refusing or node not in survey.found.servers:
+        # A server that is starting or stopping refuses all connections. The sql check reports that,
+        # but only after its retries.
         return not_known(f"SQL failed both over the network and locally: {host.local_sql}")
     return fails(
         "the owner of the data directory cannot connect over the Unix socket, which a failover"
@@ -490,6 +496,21 @@ _NO_ENTRY = re.compile(
 )
 
 
+def _start_or_stop_fix(survey: Survey, node: NodeName) -> Fix:
+    """Choose a fix for a server that refuses connections while it starts or shuts down."""
+    report = survey.view.report(node)
+    if report.is_shutting_down and node == survey.primary and survey.by_hand:
+        return here(survey.by_hand, "this ends its sessions and replaces the primary now")
+    if report.is_shutting_down and report.server and report.server.application_sessions:
+        stop = pg_ctl(survey.found.run_by.get(node, {}), "stop", "-m", "fast")
+        return as_postgres(node, stop, "this ends the sessions that the shutdown is waiting for")
+    return as_postgres(
+        node,
+        "ps -o pid,etime,args -u postgres",
+        "this shows which WAL file is being replayed, or what delays the shutdown",
+    )
+
+
 def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
     """Choose a fix for a failed SQL probe, based on the server's response, if any."""
     refused = _NO_ENTRY.search(look.detail)
@@ -517,13 +538,8 @@ def _sql_fix(survey: Survey, node: NodeName, look: Look) -> Fix:
         return as_postgres(
             node, psql(SESSIONS), "terminate some sessions, or raise max_connections"
         )
-    if look.outcome in (Outcome.STARTING_UP, Outcome.SHUTTING_DOWN):
-        processes = "ps -o pid,etime,args -u postgres"
-        return as_postgres(
-            node,
-            processes,
-            "this shows which WAL file is being replayed, or what delays the shutdown",
-        )
+    if look.outcome in _STARTING_OR_STOPPING:
+        return _start_or_stop_fix(survey, node)
     if look.outcome is Outcome.TIMED_OUT:
         processes = "ps -o pid,stat,wchan:20,args -u postgres"
         return as_postgres(

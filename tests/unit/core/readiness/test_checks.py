@@ -660,6 +660,26 @@ def test_priority_never_standby_does_not_downgrade_failures():
     assert "local_sql" in failing(run_checks(of_host(PG2, local_sql="no entry")(survey)))
 
 
+def shutting_down(node, survey):
+    report = survey.view.report(node)
+    refused = replace(report.fresh, outcome=Outcome.SHUTTING_DOWN)
+    report = replace(report, fresh=refused, server=replace(report.server, application_sessions=1))
+    return replace(survey, view=replace(survey.view, nodes={**survey.view.nodes, node: report}))
+
+
+def test_shutdown_does_not_fail_local_sql_while_the_sql_probe_is_retried():
+    survey = of_host(PG1, local_sql="the database system is shutting down")(healthy())
+    assert "local_sql" not in failing(run_checks(shutting_down(PG1, survey)))
+
+
+@pytest.mark.parametrize(("node", "command"), [(PG1, "failoverd failover"), (PG2, "stop -m fast")])
+def test_fix_for_a_smart_shutdown_ends_it(node, command):
+    survey = no_server(node, Outcome.SHUTTING_DOWN)(shutting_down(node, healthy()))
+    checks = checks_of(replace(survey, by_hand="failoverd failover"), "sql")
+    (check,) = [check for check in checks if check.node == node]
+    assert command in str(check.fix)
+
+
 def test_starting_server_does_not_fail_local_sql():
     starting = "FATAL: the database system is starting up"
     survey = no_server(PG1, Outcome.STARTING_UP, starting)(
