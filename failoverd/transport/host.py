@@ -267,12 +267,8 @@ class HostAnswer:
 
     For example, HOST_KEY means an unverified SSH host key, and BECOME means that sudo refused.
     """
-
-    @property
-    def lacks_data_directory(self) -> bool:
-        """Return whether the host looked for the data directory, which needs a path, in vain."""
-        is_refused = self.outcome is Outcome.OK and self.exit_status == HostExit.NO_DATA_DIR
-        return is_refused and self.field("reason").startswith("no data")
+    lacks_data_directory: bool = False
+    """Whether the request named a data directory, and the host found none that it can use there."""
 
     def field(self, name: str) -> str:
         """Return the value of the reply's first `name=value` line, or "" if there is none."""
@@ -430,7 +426,10 @@ class Call:
         code = ""
         if outcome is Outcome.MISCONFIGURED and not begun:
             code = HOST_PROGRAM if exit_status == REFUSED else BECOME if become else ""
-        return HostAnswer(outcome, exit_status, _fields(lines), run, code)
+        # Without a path, the same exit status means only that the location is unknown.
+        is_refused = outcome is Outcome.OK and exit_status == HostExit.NO_DATA_DIR
+        lacks_data_directory = is_refused and bool(self.arguments.get("data_dir"))
+        return HostAnswer(outcome, exit_status, _fields(lines), run, code, lacks_data_directory)
 
     def failed(self, why: Failure, duration_s: float) -> HostAnswer:
         """Return the result of a call that got no reply."""

@@ -24,9 +24,8 @@ MESSAGE = re.compile(r"\b(sentence|statement|title|advice|why|(job_)?detail)('\]
 PHRASE = re.compile(r"[A-Za-z][a-z]+ [A-Za-z ]*")
 
 EXCEPTIONS = {
-    # Earlier releases stored these texts, or installed a host program that prints them.
+    # Earlier releases stored these texts.
     "setup/record_entry.py": ("at the top of ", "the role ", "cd /"),
-    "transport/host.py": ("no data",),
     # An article is capitalized, unlike a node's name.
     "observability/incident_timeline.py": ("the ",),
     # These are commands, pg_hba.conf rules and the output of other programs.

@@ -107,7 +107,7 @@ async def test_zombies_and_other_programs_in_the_data_directory_are_not_server_p
 
 
 async def test_missing_data_directory_is_told_apart_from_an_unknown_location(primary):
-    """Only the wording differs, and the programs that earlier releases installed keep it."""
+    """The exit status is the same, so the request tells them apart."""
     client = host_client(primary)
     for verb in ("status", "readiness"):
         for path in ("/nowhere/data", f"{primary.data_dir}/base"):
