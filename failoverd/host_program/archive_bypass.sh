@@ -107,6 +107,8 @@ must_rejoin_without_archive() {
 	SERVER_ENVIRONMENT=$(print_launcher | sed '$d')
 	! is_archive_faulty || return 0
 	[ "$FD_timeline" -gt 1 ] || return 1
+	# The archive's copy of the last segment may still have the record that discard_torn_record erased.
+	[ "$HAD_TORN_RECORD" = no ] || needs_archived_wal || return 0
 	# Without the primary's history, the node could replay archived WAL from beyond the fork.
 	limit_fetches 3
 	if archived_forks=$(fetch_archived "$(printf '%08X' "$FD_timeline").history" print_forks); then

@@ -19,7 +19,7 @@ verb_rejoin_run() {
 	cannot() { rejoin_failed "$1"; }
 	find_destination
 	read_boot
-	PREPARED=no DISCARDS=no START_FAILURE=''
+	PREPARED=no DISCARDS=no START_FAILURE='' HAD_TORN_RECORD=no
 	keep_passfile || rejoin_failed "cannot write to $WORK"
 	find_configuration
 	if [ "$CONTENT" = replacing ]; then
@@ -52,11 +52,13 @@ verb_rejoin_run() {
 		make_full_copy
 	elif crashed_at_fork; then
 		METHOD=follow START_FAILURE=interrupted # A failed start is repeated after a private recovery.
+		discard_torn_record
 	elif ! find_end; then
 		REJOIN_NOTE="an exclusive backup that never ended prevented its crash recovery"
 		make_full_copy
 	elif is_followed; then
 		METHOD=follow
+		[ -z "$FORK" ] || [ "$END_IS" != end ] || { read_position "$END" && [ "$BYTES" != "$fork" ]; } || discard_torn_record
 	else
 		rewind_or_copy
 	fi
@@ -214,6 +216,24 @@ crashed_at_fork() {
 	find_fork
 	{ [ -n "$FORK" ] && read_position "$CHECKPOINT_LSN" && [ "$BYTES" -lt "$fork" ]; } || return 1
 	(FD_timeline=$CONTROL_TIMELINE FD_start=$FORK FD_seconds=10 find_wal_end && [ "$WAL_END" = "$fork" ])
+}
+
+# Erase the length of an unfinished record at the fork that would continue in the next segment, as
+# after a PANIC on a full disk. A standby would request only the rest of it from the new timeline, and
+# then wait for that segment or end in a PANIC. Call this only if the valid WAL ends at the fork.
+# Source: src/backend/access/transam/xlogrecovery.c, WaitForWALToBecomeAvailable.
+discard_torn_record() {
+	offset=$((fork % WAL_SEGMENT))
+	[ "$offset" != 0 ] || return 0 # The new timeline has that whole segment.
+	[ "$((offset % WAL_BLOCK))" != 0 ] || offset=$((offset + 24)) # the page header
+	segment_name "$CONTROL_TIMELINE" "$((fork / WAL_SEGMENT))"
+	length=$(od -A n -j "$offset" -N 4 -t u4 "$DATA/pg_wal/$SEGMENT" 2>/dev/null | tr -d ' ')
+	is_number "$length" && [ "$((offset + length + (length / WAL_BLOCK + 2) * 24))" -gt "$WAL_SEGMENT" ] || return 0
+	lock_and_check
+	{ dd if=/dev/zero of="$DATA/pg_wal/$SEGMENT" bs=4 seek="$((offset / 4))" count=1 conv=notrunc && sync "$DATA/pg_wal/$SEGMENT"; } 2>/dev/null ||
+		rejoin_failed "$DATA/pg_wal/$SEGMENT cannot be written"
+	exec 9<&-
+	HAD_TORN_RECORD=yes
 }
 
 # Set END to the end of the server's WAL. After a clean shutdown as a primary, that is the shutdown

@@ -31,6 +31,7 @@ EXCEPTIONS = {
         keeper/directory.py:move_aside""",
     "They write WAL or slots, which are synced before anything relies on them.": """
         wal_receive.sh:* slot_salvage.sh:* rewind_or_copy.sh:link_or_duplicate
+        rewind_or_copy.sh:discard_torn_record
         archive.sh:verb_take_over keeper/directory.py:create keeper/directory.py:extend
         keeper/store.py:_open_segment""",
     "It keeps the original next to a substitute, and put_in_place brings it back.": """

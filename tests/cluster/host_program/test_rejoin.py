@@ -231,6 +231,40 @@ async def test_crashed_primary_without_extra_wal_replays_it_only_once(
     assert "was not properly shut down" in (pair.old.data_dir / "log/postgresql.log").read_text()
 
 
+@pytest.mark.parametrize("case", ["crashed", "recovered", "archived"])
+async def test_primary_whose_last_record_lacks_its_next_segment_follows_at_once(
+    installation, work_dir, running, archive, case
+):
+    """That is how the WAL ends after a PANIC on a full disk."""
+    pair = Pair(installation, work_dir, running, bgwriter_delay="10s", autovacuum="off")
+    postgres.sql(pair.old, "checkpoint; update kept set n = 1;")
+    pair.wait_until_received()
+    postgres.stop(pair.new)
+    last = postgres.sql(pair.old, "select pg_walfile_name(pg_current_wal_lsn());")
+    long_record = "select pg_logical_emit_message(true, '', repeat('x', 20000000));"
+    postgres.sql(pair.old, long_record)
+    postgres.kill(pair.old)
+    for segment in (pair.old.data_dir / "pg_wal").glob("?" * 24):
+        if segment.name > last:
+            segment.unlink()
+    await fence(pair.old)
+    servers.start(pair.new)
+    pair.promote()
+    postgres.sql(pair.new, long_record.replace("20000000", "18000000"))
+    if case == "archived":
+        for file in (
+            pair.old.data_dir / "pg_wal" / last,
+            pair.new.data_dir / "pg_wal/00000002.history",
+        ):
+            (archive / file.name).write_bytes(file.read_bytes())
+        with (pair.old.data_dir / "postgresql.auto.conf").open("a") as settings:
+            settings.write(f"restore_command = 'cp {archive}/%f %p'\n")
+    if case == "recovered":
+        servers.start(pair.old)
+        postgres.stop(pair.old)
+    assert (await pair.rejoin()).field("method") == "follow"
+
+
 async def test_crashed_primary_that_cannot_start_is_diagnosed_by_a_private_recovery(pair):
     await crash_without_extra_wal(pair)
     (pair.old.data_dir / "pg_logical/replorigin_checkpoint").write_text("damaged")
