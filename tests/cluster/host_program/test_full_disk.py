@@ -180,3 +180,13 @@ async def test_standby_with_a_full_data_disk_is_frozen_and_thawed(
     assert answer.field("verdict") == "thawed", answer.run.output
     postgres.wait_until_streaming(primary, standby)
     assert (file.stat().st_mode, {"", *file.read_text().splitlines()}) == (mode, {"", *settings})
+
+
+async def test_pgbouncers_file_is_rewritten_on_a_full_disk(primary, state_disk):
+    host, file = host_client(primary), state_disk.place / "databases.ini"
+    assert (await host.call("databases", file=str(file), mode="read")).done
+    for epoch, address in enumerate(("192.0.2.100", "192.0.2.2", "192.0.2.30"), start=1):
+        lines = f"; written by failoverd\n[databases]\napp = host={address}\n"
+        answer = await host.act("databases", file=str(file), lines=lines, epoch=str(epoch))
+        assert (answer.field("verdict"), file.read_text()) == ("written", lines)
+        state_disk.fill()

@@ -147,6 +147,23 @@ def test_bash_keeps_here_documents_off_the_disk(tmp_path):
     assert temporary.stat().st_mtime == 0
 
 
+def test_bash_writes_here_documents_elsewhere_if_shared_memory_is_full(tmp_path):
+    """The mount is private to the command's own namespace."""
+    namespace = ["unshare", "--user", "--map-root-user", "--mount", "sh", "-c"]
+    fill = "mount -t tmpfs -o size=4k tmpfs /dev/shm && head -c 4096 /dev/zero >/dev/shm/filler"
+    if subprocess.run([*namespace, fill], check=False).returncode != 0:
+        pytest.skip("this machine does not allow user namespaces")
+    request = program({**PINS, "verb": "status", "nonce": "n"})
+    script = f"FD_port=1 FD_nonce=n\n{source('prologue')}cat <<END\nnonce=n\nEND\n".encode()
+    with install(tmp_path, PINS).open() as file:  # The new mount may hide its path.
+        for command, text in (("bash -s", script), (f"bash /dev/fd/{file.fileno()} run", request)):
+            reply = subprocess.run(
+                [*namespace, f"{fill} && {command}"], input=text, env={"BASH_COMPAT": "44"},
+                pass_fds=[file.fileno()], capture_output=True, check=False,
+            )  # fmt: skip
+            assert reply.stdout.endswith(b"nonce=n\n"), reply.stderr
+
+
 def source(name):
     return (Path(host_program.__file__).parent / f"{name}.sh").read_text()
 
