@@ -103,7 +103,8 @@ select (select system_identifier::text from pg_control_system()) as system_ident
                pg_has_role('pg_read_all_settings', 'usage') as reads_settings) r,
        (select count(*) filter (where not starts_with(application_name, 'failoverd'))::int
                  as application_sessions,
-               bool_or(starts_with(application_name, 'failoverd_wa')) as has_watcher
+               bool_or(starts_with(application_name, 'failoverd_wa')
+                       or application_name = 'failoverd_dead_man') as has_watcher
           from pg_stat_get_activity(null)
          where datid is not null
            and coalesce(backend_type, 'client backend') = 'client backend') clients,
@@ -122,4 +123,6 @@ It calls the functions behind pg_stat_replication, pg_stat_activity and pg_repli
 hide the same data from a role as the views do, but skip the joins for role and database names.
 Waiting commits are counted only if synchronous standbys are configured, or after a reload: an empty
 setting releases them only once the checkpointer has read it.
+
+The watcher of the oldest host programs calls its session failoverd_dead_man.
 """

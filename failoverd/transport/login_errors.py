@@ -16,7 +16,10 @@ _UNREACHABLE = re.compile(
     "timeout expired|Connection refused|Connection timed out|No route to host"
     "|Network is unreachable|could not translate host name"
 )
-_BUSY = re.compile("max_wal_senders|too many (clients|connections)|connection slots are reserved")
+_BUSY = re.compile(
+    "max_wal_senders|too many (clients|connections)|connection slots are reserved"
+    "|the database system is shutting down"
+)
 _PREFIX = re.compile(r"^(psql: )?(error: )?(connection to server .*? failed: )?(FATAL: +)?")
 
 

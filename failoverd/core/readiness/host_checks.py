@@ -147,6 +147,7 @@ def host_utilities(survey: Survey, node: NodeName, host: HostReadiness) -> Check
 
 
 _STARTING_OR_STOPPING = (Outcome.STARTING_UP, Outcome.SHUTTING_DOWN)
+_SHUTTING_DOWN = re.compile("the database system is shutting down")
 
 
 def local_sql(survey: Survey, node: NodeName, host: HostReadiness) -> Check | None:
@@ -154,7 +155,7 @@ def local_sql(survey: Survey, node: NodeName, host: HostReadiness) -> Check | No
     if not host.local_sql:
         return passes("the owner of the data directory can connect over the Unix socket")
     is_refusing = survey.view.report(node).fresh.outcome in _STARTING_OR_STOPPING
-    if is_refusing or node not in survey.found.servers:
+    if is_refusing or _SHUTTING_DOWN.search(host.local_sql) or node not in survey.found.servers:
         # A server that is starting or stopping refuses all connections. The sql check reports that,
         # but only after its retries.
         return not_known(f"SQL failed both over the network and locally: {host.local_sql}")

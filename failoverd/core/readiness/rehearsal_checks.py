@@ -320,9 +320,8 @@ def _passed(survey: Survey, node: NodeName, trials: Sequence[LoginTrial], how: s
         return not_known("failoverd could not test a login from this node to another server")
     for trial in trials:
         if trial.outcome is LoginOutcome.BUSY:
-            return not_known(
-                f"{_peer_name(survey, node, trial)} had no free connection for the trial login"
-            )
+            peer = _peer_name(survey, node, trial)
+            return not_known(f"{peer} had no free connection, or was shutting down")
     names = sorted({_peer_name(survey, node, trial) for trial in trials})
     return passes(f"this node logged in to {listed(names)} {how}")
 

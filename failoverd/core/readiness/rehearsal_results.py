@@ -33,7 +33,7 @@ class LoginOutcome(enum.StrEnum):
     UNREACHABLE = "unreachable"
     OTHER_CLUSTER = "other_cluster"
     BUSY = "busy"
-    """The server had no free connection or WAL sender, so the test login was inconclusive."""
+    """The server was shutting down, or had no free connection or WAL sender for the test login."""
 
 
 @dataclass(frozen=True, slots=True)

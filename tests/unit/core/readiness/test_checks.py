@@ -669,7 +669,9 @@ def shutting_down(node, survey):
 
 def test_shutdown_does_not_fail_local_sql_while_the_sql_probe_is_retried():
     survey = of_host(PG1, local_sql="the database system is shutting down")(healthy())
-    assert "local_sql" not in failing(run_checks(shutting_down(PG1, survey)))
+    assert "local_sql" not in failing(run_checks(survey))
+    translated = of_host(PG1, local_sql="das Datenbanksystem fährt herunter")(healthy())
+    assert "local_sql" not in failing(run_checks(shutting_down(PG1, translated)))
 
 
 @pytest.mark.parametrize(("node", "command"), [(PG1, "failoverd failover"), (PG2, "stop -m fast")])
