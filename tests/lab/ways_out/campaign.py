@@ -62,8 +62,7 @@ class Trial:
                     try:
                         result = self.pair.play(world)
                     finally:
-                        text = "\n".join(world.transcript) + "\n"
-                        (self.directory / "transcript.txt").write_text(text)
+                        (self.directory / "transcript.txt").write_text(world.transcript())
             finally:
                 if result is None or result.failures:
                     for log in Path(place).glob("*.log"):

@@ -29,7 +29,7 @@ TYPING_S = 2
 """The pause between two steps."""
 COMMAND_S = 90
 MOST_SEQUENCES = 3
-SAYS_WRITES_ARE_DOWN = re.compile(r"writes (are|have been) down|no write", re.IGNORECASE)
+SAYS_WRITES_ARE_DOWN = re.compile(r"writes have been (down|unverified)|no write", re.IGNORECASE)
 
 
 class Failure(enum.StrEnum):

@@ -231,7 +231,7 @@ def standby_removed(world: World) -> None:
 def standby_being_added(world: World) -> None:
     site, newcomer = world.site, world.site.standbys[-1]
     world.failoverd("remove", newcomer.name, "--yes")
-    newcomer.run(["find", newcomer.data_dir, "-mindepth", "1", "-delete"])
+    newcomer.run(["pg_dropcluster", "15", "main"])
     world.start_failoverd("add", f"{newcomer.name}.{DOMAIN}", "--max-rate", "1MB", "--yes")
     site.wait(lambda: newcomer.processes("pg_basebackup"), "the copy has begun", 90)
 

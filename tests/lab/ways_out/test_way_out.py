@@ -24,9 +24,8 @@ def recover(lab, images, situation, *, has_keeper):
     pair = Pair(situation, "power_cut", Layout(has_keeper))
     world = World(boot_cluster(lab, pair.layout, images))
     result = pair.play(world)
-    transcript = "\n".join(world.transcript)
-    assert not result.failures, transcript
-    assert result.outcome in (Outcome.ALONE, Outcome.WITH_STEPS), transcript
+    assert not result.failures, world.transcript()
+    assert result.outcome in (Outcome.ALONE, Outcome.WITH_STEPS), world.transcript()
     return world.site
 
 

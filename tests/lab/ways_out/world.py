@@ -43,10 +43,15 @@ class World:
     began_at: float = field(default_factory=time.time)
     ended_at: float = 0.0
     """When the primary had ended and the daemon was running."""
-    transcript: list[str] = field(default_factory=list)
+    _notes: list[str] = field(default_factory=list)
 
     def note(self, text: str) -> None:
-        self.transcript.append(f"[{time.time() - self.began_at:5.1f} s] {text.rstrip()}")
+        self._notes.append(f"[{time.time() - self.began_at:5.1f} s] {text.rstrip()}")
+
+    def transcript(self) -> str:
+        log = self.site.monitor.path(COMMAND_LOG)
+        background = [f"The background command printed:\n{log.read_text()}"] if log.exists() else []
+        return "\n".join([*self._notes, *background, ""])
 
     def failoverd(self, *words: str) -> None:
         """Run a command that belongs to the situation. It must succeed."""
