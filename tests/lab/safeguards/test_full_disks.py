@@ -1,0 +1,159 @@
+"""One file system of one host is full, as after a flood of logs (rule 32).
+
+The home of `postgres`, and with it failoverd's state directory, is on the root disk. That is the
+usual layout when only the data directory is a separate mount.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite, Site
+from tests.lab.harness.powered import DebianServer, PoweredServer
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(500)]
+
+STATE = "/var/lib/postgresql/.failoverd"
+STATE_ON_ROOT_DISK = f"""
+install -d -o postgres -g postgres -m 700 /var/postgres-home {STATE}
+mount --bind /var/postgres-home {STATE}
+"""
+MUCH_WAL = (
+    "select count(pg_logical_emit_message(true, 'x', repeat('x', 1000000)))"
+    " from generate_series(1, 500)"
+)
+campaign = pytest.mark.campaign
+
+
+def create(site: Site) -> None:
+    site.create_cluster()
+    for server in site.servers:
+        server.run(["sh", "-ec", STATE_ON_ROOT_DISK])
+
+
+def build(lab, file_system: str, standbys: int = 1) -> FailoverdSite:
+    return FailoverdSite.build(
+        lab, standbys=standbys, kind=DebianServer.on(file_system), create=create
+    )
+
+
+def use_up(server: PoweredServer, directory: str) -> None:
+    """Take the last kilobytes, which `Disk.fill` leaves."""
+    server.run(["sh", "-c", f"cat /dev/zero >>{directory}/rest"], check=False)
+
+
+def fill_root_disk(server: PoweredServer) -> None:
+    server.system_disk.fill()
+    use_up(server, "/var/postgres-home")
+
+
+@pytest.mark.parametrize(
+    ("file_system", "standbys"),
+    [("xfs", 1), pytest.param("xfs", 2, marks=campaign), pytest.param("ext4", 1, marks=campaign)],
+)
+def test_lost_primary_is_replaced_although_a_standbys_root_disk_is_full(lab, file_system, standbys):
+    site = build(lab, file_system, standbys)
+    primary, standby = site.servers[0], site.servers[-1]
+
+    fill_root_disk(standby)
+    site.wait_until_recovered()  # Every standby still streams.
+    warning = f"{standby.name}: epoch_kept"
+    site.wait(lambda: warning in site.monitor.failoverd_output("check"), "`check` names the disk")
+    site.power_off(primary)
+
+    site.wait_for_writes(40)
+    site.assert_never_two_primaries()
+
+
+@pytest.mark.parametrize("file_system", ["xfs", pytest.param("ext4", marks=campaign)])
+def test_primary_with_a_full_root_disk_restarts_while_its_standby_is_down(lab, file_system):
+    """PostgreSQL itself needs nothing from that disk to start."""
+    site = build(lab, file_system)
+    primary, standby = site.servers
+    site.monitor.failoverd("maintenance", "on", standby.name, "--yes")
+    standby.systemctl("stop", standby.service)
+
+    fill_root_disk(primary)
+    primary.run(["systemctl", "restart", primary.service], check=False, timeout_s=60)
+
+    site.wait_for_writes(20)
+
+
+@campaign
+@pytest.mark.parametrize("file_system", ["xfs", "ext4"])
+def test_switchovers_work_with_full_root_disks(lab, file_system):
+    site = build(lab, file_system)
+    for server in site.servers:
+        fill_root_disk(server)
+
+    for successor in reversed(site.servers):
+        site.monitor.failoverd("switchover", "--yes", timeout_s=120)
+        site.wait_until_protected()
+        assert site.primary is successor
+    site.assert_never_two_primaries()
+    site.assert_nothing_lost()
+
+
+@campaign
+@pytest.mark.parametrize("directory", ["/dev/shm", "/tmp", "/run"])
+def test_crashed_primary_is_replaced_with_a_full_directory_in_memory(lab, directory):
+    site = build(lab, "xfs")
+    primary, standby = site.servers
+    for host in site.hosts:
+        host.run(["mount", "-o", "remount,size=32m", directory])
+        use_up(host, directory)
+
+    site.kill_postmasters(primary)
+
+    site.wait(lambda: site.primary is standby, "the standby takes over", 40)
+    site.wait_for_writes(20)
+    site.assert_never_two_primaries()
+
+
+@campaign
+def test_lost_primary_is_replaced_although_another_standbys_data_disk_is_full(lab):
+    site = build(lab, "xfs", standbys=2)
+    primary, _, full = site.servers
+
+    full.data_disk.fill()
+    use_up(full, "/var/lib/postgresql")
+    site.power_off(primary)
+
+    site.wait_for_writes(40)
+    site.assert_never_two_primaries()
+
+
+@campaign
+def test_primary_with_a_full_data_disk_is_replaced_and_rejoins_once_it_has_room(lab):
+    site = FailoverdSite.build(lab, kind=DebianServer.on("xfs"), settings={"rejoin": "manual"})
+    primary, standby = site.servers
+    primary.data_disk.fill()
+    use_up(primary, "/var/lib/postgresql")
+    primary.run(["psql", "-X", "-c", MUCH_WAL], user="postgres", check=False)
+    site.wait(lambda: site.primary is standby, "the standby takes over", 60)
+    start_conf = primary.path("/etc/postgresql/15/main/start.conf")
+    site.wait(lambda: "\ndisabled" in start_conf.read_text(), "the old primary is kept stopped")
+
+    primary.data_disk.make_room()
+    primary.system_disk.fill()
+    use_up(primary, "/etc")
+    site.monitor.failoverd("rejoin", primary.name, "--yes", timeout_s=120)
+
+    site.wait_until_recovered()
+    site.assert_never_two_primaries()
+
+
+@campaign
+def test_takeover_is_not_promised_on_a_full_disk_without_spares(lab):
+    site = build(lab, "xfs")
+    standby = site.servers[1]
+
+    def is_reported() -> bool:
+        standby.run(["sh", "-c", f"rm -f {STATE}/spares/*"])
+        fill_root_disk(standby)
+        return site.status()["coverage"]["host_loss"]["action"] == "wait"
+
+    site.wait(is_reported, "`status` promises no takeover")
+    assert f"the disk of {STATE} on {standby.name} is full" in site.monitor.failoverd_output(
+        "status"
+    )
