@@ -18,7 +18,13 @@ from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.facts.logical_slots import SlotCopy
 from failoverd.core.failover.logical_slots import restarted_for_slots
 from failoverd.core.failover.redirection import close_effects, pause_effects, redirect_effects
-from failoverd.core.failover.salvage import known_end, received_by_source
+from failoverd.core.failover.salvage import (
+    history_to_cross,
+    known_end,
+    received_by_source,
+    timeline_of_source,
+    timeline_to_skip,
+)
 from failoverd.core.failover.sync_setting import is_strict, setting_at_promotion, strict_receivers
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.crash_restarts import restart_effects
@@ -105,11 +111,12 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
                 candidate=state.candidate,
                 source=state.source,
                 position=state.position,
-                timeline=machine.memory.timeline,
+                timeline=timeline_of_source(state, machine),
                 epoch=machine.epoch,
                 known_end=known_end(state, machine),
                 attempt=state.attempt,
                 received=received_by_source(state, machine, policy),
+                history=history_to_cross(state, machine),
             )
             return (salvage,)
         case states.Promoting(proof, candidate, position, loss, unsafe_slots=unsafe):
@@ -120,6 +127,7 @@ def effects_of_state(machine: Machine, policy: Policy) -> tuple[effects.Effect, 
                 candidate, proof, position, epoch, names, strict, unsafe,
                 has_all_wal=is_lossless and not loss.synchronous_only,
                 is_guaranteed=is_lossless and loss.synchronous_only,
+                above=timeline_to_skip(candidate, machine),
             )  # fmt: skip
             return (promote,)
         case states.Confirming(candidate=candidate):

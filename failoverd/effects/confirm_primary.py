@@ -6,10 +6,12 @@ import asyncio
 import base64
 import re
 
-from failoverd.core.facts.cluster import Lsn, Outcome, Timeline
+from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.facts.cluster import Lsn, Outcome, Timeline, TimelineHistory
 from failoverd.core.state.effects import Confirm
 from failoverd.core.state.results import Confirmed
 from failoverd.effects.context import ROLE, Attempt, EffectContext
+from failoverd.transport.host import timeline_history
 from failoverd.transport.postgres import SqlSession
 
 DEFAULT_COMMIT_S = 1.0
@@ -82,8 +84,8 @@ async def _check_primary(effect: Confirm, attempt: Attempt, session: SqlSession)
         # A commit also times out if the host has just been lost. The promotion then still counts,
         # so that an ordinary failover can follow.
         sync_blocked = sync_blocked and (await attempt.select(ROLE, at_hand=True)).ok
-    (lines, unreadable), switch_point = await asyncio.gather(
-        _server_log(attempt, timeline), _switch_point(effect, attempt, timeline)
+    (lines, unreadable), history = await asyncio.gather(
+        _server_log(attempt, timeline), _history(attempt, timeline)
     )
     return Confirmed(
         timeline=timeline,
@@ -94,7 +96,8 @@ async def _check_primary(effect: Confirm, attempt: Attempt, session: SqlSession)
         evidence=runs.evidence(
             f"{node.name} is the primary on timeline {timeline} and accepts writes"
         ),
-        switch_point=switch_point,
+        switch_point=_switch_point(effect, history, context.memory),
+        history=history,
     )
 
 
@@ -115,17 +118,17 @@ async def _server_log(attempt: Attempt, timeline: Timeline) -> tuple[tuple[str, 
     return tuple(lines), ""
 
 
-async def _switch_point(effect: Confirm, attempt: Attempt, timeline: Timeline) -> Lsn | None:
-    """Return the LSN at which the old timeline ended, from the new timeline's history file.
+def _switch_point(effect: Confirm, history: TimelineHistory | None, memory: Memory) -> Lsn | None:
+    """Return the LSN at which the old timeline ended, if the new one descends from it.
 
-    The old timeline need not be the file's last entry. A server that was promoted, stopped and
-    promoted again has passed through a further timeline.
+    The old timeline need not be the last entry, because a server may have been promoted twice. In
+    the history of a forked server, an entry with that number belongs to another timeline.
     """
+    return (
+        None if effect.candidate in memory.forked else dict(history or ()).get(effect.old_timeline)
+    )
+
+
+async def _history(attempt: Attempt, timeline: Timeline) -> TimelineHistory | None:
     limit_s = attempt.context.limits.freeze_s
-    answer = await attempt.ask("history", limit_s, timeline=str(timeline))
-    entries = answer.fields.get("parent", ()) if answer.done else ()
-    parents = dict(entry.split(maxsplit=1) for entry in entries if " " in entry)
-    try:
-        return Lsn.parse(parents[str(effect.old_timeline)])
-    except (ValueError, KeyError):
-        return None
+    return timeline_history(await attempt.ask("history", limit_s, timeline=str(timeline)))

@@ -164,6 +164,18 @@ async def promote(effect: Promote, context: EffectContext) -> Promoted:
         return await _connect_and_ask(effect, attempt, archive)
 
 
+async def _skip_used_timelines(effect: Promote, attempt: Attempt) -> None:
+    """Make a standby on an earlier timeline choose a number above the old primary's."""
+    limit_s = attempt.context.limits.freeze_s
+    answer = await attempt.act_now("timelines", limit_s, timeline=str(effect.above))
+    if not answer.done:
+        why = (
+            f"{attempt.name} was not promoted, because it could take timeline {effect.above} a"
+            f" second time: {failure_text(answer)}"
+        )
+        raise attempt.not_done(why, "refused")
+
+
 class _StandbyRestarted(Exception):  # noqa: N818  # named after the outcome
     """Raised when a restart has ended the session and discarded the promote request."""
 
@@ -251,6 +263,8 @@ async def _connect_and_ask(effect: Promote, attempt: Attempt, archive: _ArchiveW
         if not opened.ok:
             runs.add_sql(node.name, "connect (falling back to the monitoring session)", opened)
         await archive.avoid_truncated_segment(session)
+        if effect.above:
+            await _skip_used_timelines(effect, attempt)
         promoted = await _ask_until_promoted(effect, attempt, session, archive)
     return Promoted(runs.evidence(promoted.evidence.sentence + archive.note))
 

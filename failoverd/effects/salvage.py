@@ -5,6 +5,9 @@ other and no listener. Each segment is verified and put in place before the next
 copy resumes where it stopped. The copy succeeds only once the standby's WAL has been read up to the
 source's end.
 
+A standby that has not reached the source's timeline first gets its history. A promotion would not
+look for a new timeline, so that copy succeeds only once the standby has replayed past the fork.
+
 If both hosts support it, the WAL is sent as one compressed stream. Otherwise, as with the host
 program of release 0.1.0, it is sent uncompressed in chunks.
 """
@@ -52,6 +55,10 @@ LIMIT_MARGIN = 1.5
 The suggestion is the estimated duration of the WAL copy multiplied by this factor.
 """
 
+FORK_POLL_S = 0.1
+FORK_STALL_S = 10.0
+"""How long a standby's replay may stand still before the fork. It is woken at every poll."""
+
 PROGRESS_EVERY_S = 1.0
 MAX_LOGGED_CALLS = 12
 """How many host calls of one WAL copy are logged. After that, only failed calls are logged."""
@@ -96,7 +103,9 @@ async def salvage(
     began = context.monotonic()
     candidate = Attempt(context, effect.candidate, "", effect.epoch)
     limit_s = max(MIN_VERIFY_S, context.limits.salvage_s / 4)
-    if damaged_at := await find_damage(candidate, effect.position, effect.timeline, limit_s):
+    ancestors = (timeline for timeline, end in effect.history if effect.position <= end)
+    own_timeline = next(ancestors, effect.timeline)
+    if damaged_at := await find_damage(candidate, effect.position, own_timeline, limit_s):
         why = (
             f"{effect.candidate} has received WAL up to {effect.position}, but it is damaged at"
             f" {damaged_at}. Check the disk of {effect.candidate}"
@@ -145,8 +154,10 @@ class _WalCopy:
             source = await self._read_source()
             self._context.wal[self._source.name], end = source, source.end
             if self._position < end.end:
+                await self._give_history()
                 await self._copy(source)
                 await self._verify_copy(end)
+                await self._await_fork(end)
         except _CopyFailed as failed:
             is_complete = end is not None and self._at >= self._stop
             if self._left_s <= 1 and not is_complete:
@@ -167,6 +178,38 @@ class _WalCopy:
             if facts is None:
                 raise _CopyFailed(f"{self._source.name}'s WAL was not read: {failure_text(answer)}")
         return await self._read(self._source, self._position, self._left_s)
+
+    async def _give_history(self) -> None:
+        """Give the standby the history of the source's timeline if it needs that, and wake it."""
+        effect = self._effect
+        if not effect.history:
+            return
+        answer = await self._candidate.act_now(
+            "timelines",
+            self._context.limits.freeze_s,
+            timeline=str(effect.timeline),
+            history=" ".join(f"{timeline}:{end}" for timeline, end in effect.history),
+        )
+        if not answer.done:
+            why = f"{effect.candidate} cannot follow timeline {effect.timeline}"
+            raise _CopyFailed(f"{why}: {failure_text(answer)}", may_retry=True)
+
+    async def _await_fork(self, end: WalEnd) -> None:
+        """Wait until the standby replays the last timeline that the copied WAL reaches."""
+        forks = [fork for _, fork in self._effect.history if self._position <= fork < end.end]
+        replayed, moved_at = Lsn(0), self._context.monotonic()
+        while forks and replayed <= forks[-1]:
+            now = self._context.monotonic()
+            if now - moved_at > FORK_STALL_S or (replayed.bytes and self._left_s <= 0):
+                why = (
+                    f"{self._candidate.name} has replayed the copied WAL only up to {replayed},"
+                    f" and a promotion before {forks[-1]} would discard the rest"
+                )
+                raise _CopyFailed(why, may_retry=True)
+            await self._give_history()
+            await asyncio.sleep(FORK_POLL_S)
+            if (position := await replay_position(self._candidate) or replayed) > replayed:
+                replayed, moved_at = position, now
 
     def _timed_out(self, end: WalEnd | None) -> NotSalvaged:
         return NotSalvaged(self._runs.evidence(self._limit_text()), end, timed_out=True)

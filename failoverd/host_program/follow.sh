@@ -85,6 +85,7 @@ verb_follow() {
 	write_settings "$lines" || not_done not_told "$(unwritten "$DATA/postgresql.auto.conf")"
 	output=$(reload true) || not_done not_told "$(complaint "$output")"
 	release_promotion_slots
+	remove_placeholders
 	finish 0 told ""
 }
 

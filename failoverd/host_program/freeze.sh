@@ -134,6 +134,7 @@ verb_thaw() {
 				restored primary_slot_name
 		) || cannot "internal error: the daemon's request lacks some of the replication settings to restore"
 	fi
+	remove_placeholders
 	write_settings "$lines" || not_done not_thawed "$(unwritten "$DATA/postgresql.auto.conf")"
 	output=$(reload true) || not_done not_thawed "$(complaint "$output")"
 	release_promotion_slots

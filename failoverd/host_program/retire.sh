@@ -26,5 +26,6 @@ verb_retire() {
 	read_control
 	read_newer_timeline
 	[ -z "$NEWER" ] || not_done promoted "the data directory shows that the server was promoted (timeline $NEWER)"
+	remove_placeholders
 	finish 0 retired ""
 }

@@ -72,6 +72,7 @@ cancel_stuck_start() {
 
 # Start the server. On failure, MESSAGE holds the reason if one is known.
 start_service() {
+	remove_placeholders
 	MESSAGE=
 	find_unit
 	release_service || return 1

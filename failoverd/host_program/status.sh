@@ -114,11 +114,38 @@ say_oldest_wal() {
 	[ -z "$oldest" ] || printf 'oldest_wal=%s/%X\n' "${oldest%????????}" "$((0x${oldest#????????} * WAL_SEGMENT))"
 }
 
+# read_parents FILE: set PARENTS to the entries of a history file, as TIMELINE:POSITION words.
+read_parents() {
+	PARENTS=
+	[ -r "$1" ] || return 0
+	while read -r came_from switched_at _; do
+		case $came_from:$switched_at in *[!0-9A-F:/]*) ;; [1-9]*:?*/?*) PARENTS="$PARENTS $came_from:$switched_at" ;; esac
+	done <"$1"
+}
+
+# Report the timeline of a standby's newest WAL file and its history, without starting a process.
+say_own_timeline() {
+	newest_segment=0
+	case $CONTROL_STATE in 'in archive recovery' | 'shut down in recovery')
+		set +f
+		set -- "$DATA"/pg_wal/????????????????????????
+		set -f
+		eval "newest_segment=\${$###*/}"
+		case $newest_segment in *[!0-9A-F]*) newest_segment=0 ;; esac
+		newest_segment=${newest_segment%????????????????}
+		read_parents "$DATA/pg_wal/$newest_segment.history"
+		say own_history "${PARENTS# }"
+		;;
+	esac
+	say own_timeline "$((0x$newest_segment))"
+}
+
 verb_status() {
 	find_data_dir
 	scan
 	keep_logged_in
 	facts
+	say_own_timeline
 	say_dead_man
 	[ -z "$FD_free_space$FD_safeguards" ] || say_free_space
 	if [ -n "$FD_safeguards" ]; then

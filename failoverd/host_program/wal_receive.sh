@@ -31,13 +31,21 @@ prepare_segment() {
 	chmod "$SEGMENT_MODE" "$1" && owned "$1" && sync "$1"
 }
 
+# Like find_segment, but never accept the parent timeline's copy of the segment in which a timeline
+# begins. A server that met the new timeline's records in that file would panic.
+find_own_segment() {
+	find_segment "$1"
+	SEGMENT=$wanted
+	[ -f "$DATA/pg_wal/$SEGMENT" ]
+}
+
 # patch NUMBER FROM COUNT: write received WAL, which starts at position RECEIVED, into that segment.
 # If the standby has the start of the segment, write in place like the WAL receiver: after an
 # interruption the WAL just ends there, and the rest is sent again. Create other segments
 # atomically.
 patch() {
 	begins=$(($1 * WAL_SEGMENT)) into=$ASIDE.segment
-	if find_segment "$1" && [ "$2" -gt "$begins" ]; then
+	if find_own_segment "$1" && [ "$2" -gt "$begins" ]; then
 		into=$DATA/pg_wal/$SEGMENT
 		[ "$(stat -c %s "$into")" = "$WAL_SEGMENT" ] || return 1
 	elif [ "$2" -gt "$begins" ]; then

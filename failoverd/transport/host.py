@@ -517,6 +517,8 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             unit_crashed=answer.field("unit_crashed") == "yes",
             last_error=answer.field("last_error").strip(),
             recorded_timeline=Timeline(int(recorded)) if recorded else None,
+            wal_timeline=Timeline(int(own)) if (own := answer.field("own_timeline")) else None,
+            wal_history=tuple(map(_parent, answer.field("own_history").split())),
             free_bytes=min(map(int, answer.fields.get("free_bytes", ())), default=None),
             full_directory=answer.field("full_directory"),
             oldest_wal=Lsn.parse(oldest_wal) if oldest_wal else None,
@@ -526,6 +528,11 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
         )
     except (ValueError, LookupError):
         return None
+
+
+def _parent(word: str) -> tuple[Timeline, Lsn]:
+    timeline, _, end = word.partition(":")
+    return Timeline(int(timeline)), Lsn.parse(end)
 
 
 def timeline_history(answer: HostAnswer) -> TimelineHistory | None:

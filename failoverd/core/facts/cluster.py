@@ -453,6 +453,13 @@ class HostFacts:
     """Whether the data directory has `recovery.signal`, as after the restore of a backup."""
     is_responder_open: bool | None = stored(None, added=True)
     """Whether the responder lets a primary pass its check, or None without a responder."""
+    wal_timeline: Timeline | None = stored(None, added=True)
+    """The timeline of a standby's newest WAL file, or 0 if the server is not a standby.
+
+    It is None if the host program is too old to promote a standby from an earlier timeline.
+    """
+    wal_history: TimelineHistory = stored((), added=True)
+    """The history of `wal_timeline`. It is empty if there is no such file."""
 
     @property
     def log_quote(self) -> str:
@@ -818,6 +825,8 @@ class WalLoss:
     """
     unverified: str = stored("", added=True)
     """Why the figure may be too low although it was read from a disk or guaranteed (rule 23)."""
+    departure: str = stored("", added=True)
+    """Why the promoted standby is not on the old primary's history, if it is not (rule 2c)."""
     is_restored: bool = stored(False, added=True)
     """Whether the old primary's disk lacks WAL that it once had, which is the sign of a restore."""
     least_bytes: int | None = stored(None, added=True)

@@ -8,6 +8,9 @@ delayed standby ranks after the others, and one that is known to lack table data
 extra WAL is salvaged. So is that of a standby in another site, which therefore wins only if its WAL
 cannot be copied.
 
+Only standbys on the primary's history are ranked, on whichever of its timelines they are. One that
+has departed from it is a last resort, which needs an operator's command (rule 2c).
+
 PostgreSQL pauses replay on a standby whose settings are lower than the primary's, and a promotion
 would shut that server down, so it is excluded. Replay paused by a user is not an obstacle, because
 the promotion resumes it. Source: PostgreSQL documentation, "Administrator's Overview" (Hot
@@ -27,6 +30,12 @@ from failoverd.core.diagnosis.restores import (
     restored_text,
     shrunken_wal,
 )
+from failoverd.core.diagnosis.standby_history import (
+    Departure,
+    last_fork,
+    own_timeline,
+    position_on_history,
+)
 from failoverd.core.facts.cluster import (
     NO_CANDIDATE_TEXT,
     ClusterView,
@@ -38,11 +47,13 @@ from failoverd.core.facts.cluster import (
     NodeReport,
     Outcome,
     ServerFacts,
+    Timeline,
     WalLoss,
 )
+from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.keeper import KEEPER, KeptWal, is_keeper
 from failoverd.core.facts.logical_slots import logical, obstacle_to
-from failoverd.core.facts.loss_statement import as_unverified
+from failoverd.core.facts.loss_statement import NOT_KNOWN, as_unverified, unproven_loss_text
 from failoverd.core.facts.sync_guarantee import SyncGuarantee, parse_setting
 from failoverd.core.failover.loss_estimate import unobserved_writing_s, wal_loss
 from failoverd.core.policy import Policy
@@ -58,30 +69,32 @@ def eligible_position(
     frozen: Mapping[NodeName, Frozen] | None,
     *,
     salvaged: bool = False,
-) -> Lsn | str:
-    """Return the standby's WAL position, or the reason why it cannot be promoted.
+    divergence: Divergence | None = None,
+) -> Lsn | Departure | str:
+    """Return the standby's position on the primary's history, or why it cannot be promoted.
+
+    A `Departure` means that it could be promoted, but has left that history.
 
     `frozen` holds the position at which the standby was detached. A preview passes None and uses
     the last observed position. `salvaged` means that missing WAL will be copied to the standby, so
-    its position need not be known yet.
+    its position need not be known yet, unless that could lie beyond a fork.
     """
     server = report.server or (report.last_server if frozen is not None else None)
     if server is None:
         how = "" if report.fresh.ok else f" ({report.fresh.outcome.words})"
         return f"is not responding{how}"
-    unfit = _why_ineligible(server, report, memory)
-    if unfit is None and not salvaged:
+    detached = None if frozen is None else frozen.get(report.name)
+    timeline = own_timeline(report, memory, detached)
+    unfit = _why_ineligible(server, memory) or _why_timeline_unfit(timeline, report, memory)
+    if unfit is None and not (salvaged and timeline == memory.timeline):
         unfit = _why_position_unknown(server, report, memory)
     if unfit is not None:
         return unfit
-    if frozen is None:
-        return server.received_lsn or "does not report its WAL position"
-    detached = frozen.get(report.name)
-    if detached is None:
-        return "was not detached from the old primary"
-    if detached.timeline and detached.timeline != memory.timeline:
-        return f"is on timeline {detached.timeline}, not {memory.timeline} like the old primary"
-    return detached.position
+    if frozen is None and server.received_lsn is None:
+        return "does not report its WAL position"
+    if frozen is not None and detached is None:
+        return memory.forked.get(report.name, "was not detached from the old primary")
+    return position_on_history(report, memory, detached, divergence)
 
 
 SUSPENDED = frozenset("Tt")
@@ -103,21 +116,27 @@ def postmaster_suspended(report: NodeReport) -> str | None:
     return "is suspended (SIGSTOP) and cannot be promoted until it resumes"
 
 
-def _why_ineligible(server: ServerFacts, report: NodeReport, memory: Memory) -> str | None:
-    if report.name in memory.forked:
-        return memory.forked[report.name]
+def _why_ineligible(server: ServerFacts, memory: Memory) -> str | None:
     if not server.in_recovery:
         return "is not a standby: it accepts writes"
     if server.system_identifier != memory.system_identifier:
         return f"belongs to another cluster (system identifier {server.system_identifier})"
     if server.version // 10000 != memory.version // 10000:
         return f"runs PostgreSQL {server.version // 10000}, not {memory.version // 10000}"
-    timeline = memory.standby_timelines.get(report.name)
-    if timeline is None:
-        return "was never seen streaming from this cluster"
-    if timeline != memory.timeline:
-        return f"follows timeline {timeline}, not {memory.timeline} like the primary"
     return _why_it_would_stop(server, memory)
+
+
+def _why_timeline_unfit(timeline: Timeline, report: NodeReport, memory: Memory) -> str | None:
+    """Return why the standby could not be given a timeline above the primary's, or None."""
+    facts = report.host.facts
+    if not timeline:
+        return "has not shown its timeline, because its host does not respond"
+    if timeline < memory.timeline and facts is not None and facts.wal_timeline is None:
+        return (
+            f"is on timeline {timeline}, and its host program is too old to promote it past"
+            f" timeline {memory.timeline} (to update that: failoverd setup)"
+        )
+    return None
 
 
 def _why_it_would_stop(server: ServerFacts, memory: Memory) -> str | None:
@@ -347,7 +366,7 @@ class ElectionTerms:
     synchronous_overruled: bool = False
     """Whether an operator passed `--overrule-synchronous`, which risks synchronous commits."""
     keeper: KeptWal | None = None
-    """The keeper's WAL on the old primary's timeline, or None if it is not available."""
+    """The keeper's WAL on the old primary's history, or None if it is not available."""
     from_keeper: bool = False
     """Whether the WAL that the chosen standby lacks can still be copied from the keeper."""
     salvaged: NodeName | None = None
@@ -358,6 +377,8 @@ class ElectionTerms:
     passed_over: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
     """Like `kept_out`, but the WAL positions of these standbys still count for rule 5."""
     slots_copied_to: NodeName | None = None
+    divergences: Mapping[NodeName, Divergence] = field(default_factory=dict[NodeName, Divergence])
+    """The WAL that former primaries were found to have written on their own."""
 
 
 def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerms) -> Election:
@@ -368,27 +389,11 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
     copied from the old primary's disk.
     """
     assert memory.primary is not None
-    refused: dict[NodeName, str] = {}
-    positions: dict[NodeName, Lsn] = {}
     # Before the fence, a reachable host is the best sign that its disk can be read.
     reached = terms.proof is not None or view.report(memory.primary).host.look.ok
     reached = reached and not memory.is_primary_abandoned
     curable = terms.curable and reached
-    # A standby that understates its position only makes a copy from the keeper begin earlier.
-    is_only_standby = terms.keeper is not None and len(policy.nodes.keys() - {memory.primary}) == 1
-    for report in view.others(memory.primary):
-        if report.name in terms.kept_out:
-            refused[report.name] = terms.kept_out[report.name]
-            continue
-        trial = terms.frozen is None and terms.proof is None
-        suspended = postmaster_suspended(report) if trial else None
-        salvaged = curable or is_only_standby or report.name == terms.salvaged
-        position = suspended or eligible_position(report, memory, terms.frozen, salvaged=salvaged)
-        if isinstance(position, Lsn):
-            positions[report.name] = position
-        else:
-            prefix = "is in maintenance, and " if report.name in memory.maintenance else ""
-            refused[report.name] = f"{prefix}{position}"
+    positions, departures, refused = _sort_standbys(view, memory, policy, terms, curable=curable)
     confirmed = _confirmed_positions(positions, terms.frozen or {})
     guarantees = [
         holders
@@ -420,7 +425,124 @@ def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerm
             }
             return Election(first.name, first.position, loss, {**refused, **outranked})
         refused[first.name] = reason
+    if departures and not _has_better_standby(view, memory, policy, terms):
+        return _elect_last_resort(departures, refused, view, memory, policy, terms)
     return Election(None, None, None, refused)
+
+
+def _sort_standbys(
+    view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerms, *, curable: bool
+) -> tuple[dict[NodeName, Lsn], dict[NodeName, Departure], dict[NodeName, str]]:
+    """Return the positions on the primary's history, the departures from it, and the refusals."""
+    assert memory.primary is not None
+    positions: dict[NodeName, Lsn] = {}
+    departures: dict[NodeName, Departure] = {}
+    refused: dict[NodeName, str] = {}
+    # A standby that understates its position only makes a copy from the keeper begin earlier.
+    is_only_standby = terms.keeper is not None and len(policy.nodes.keys() - {memory.primary}) == 1
+    for report in view.others(memory.primary):
+        if report.name in terms.kept_out:
+            refused[report.name] = terms.kept_out[report.name]
+            continue
+        trial = terms.frozen is None and terms.proof is None
+        suspended = postmaster_suspended(report) if trial else None
+        salvaged = curable or is_only_standby or report.name == terms.salvaged
+        divergence = terms.divergences.get(report.name)
+        position = suspended or eligible_position(
+            report, memory, terms.frozen, salvaged=salvaged, divergence=divergence
+        )
+        if isinstance(position, Lsn):
+            positions[report.name] = position
+        elif isinstance(position, Departure):
+            departures[report.name], refused[report.name] = position, position.why
+        else:
+            prefix = "is in maintenance, and " if report.name in memory.maintenance else ""
+            refused[report.name] = f"{prefix}{position}"
+    return positions, departures, refused
+
+
+def _has_better_standby(
+    view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerms
+) -> bool:
+    """Return whether a standby on the primary's history could be promoted, now or after a step.
+
+    Such a step is to wait for its replay, to end its maintenance or to accept a larger loss.
+    """
+    assert memory.primary is not None
+    for report in view.others(memory.primary):
+        name, server, node = report.name, report.server, policy.nodes.get(report.name)
+        is_ruled_out = name in terms.given_up or terms.wanted not in (None, name)
+        if server is None or node is None or node.never or is_ruled_out:
+            continue
+        frozen, divergence = (terms.frozen or {}).get(name), terms.divergences.get(name)
+        position = position_on_history(report, memory, frozen, divergence)
+        if isinstance(position, Lsn) and _why_ineligible(server, memory) is None:
+            return True
+    return False
+
+
+def _elect_last_resort(
+    departures: Mapping[NodeName, Departure],
+    reasons: Mapping[NodeName, str],
+    view: ClusterView,
+    memory: Memory,
+    policy: Policy,
+    terms: ElectionTerms,
+) -> Election:
+    """Choose among the standbys that have left the primary's history, if an operator accepts that.
+
+    The one that shares the most with the primary wins, and then the one that has got furthest.
+    """
+    refused, ranked = dict(reasons), list[tuple[Lsn, Timeline, Lsn, NodeName]]()
+    for name, departure in departures.items():
+        report, frozen = view.report(name), (terms.frozen or {}).get(name)
+        position = frozen.position if frozen else report.server and report.server.received_lsn
+        timeline = own_timeline(report, memory, frozen)
+        obstacle = _why_excluded(name, memory, policy, terms)
+        if obstacle := obstacle or _why_successor_may_exist(name, timeline, view, memory):
+            refused[name] = f"{departure.why}, and {obstacle}"
+        elif position is not None and not memory.is_primary_abandoned:
+            ranked.append((departure.shared or Lsn(0), timeline, position, name))
+    for _, _, position, name in sorted(ranked, reverse=True):
+        loss, reason = _judge_departure(name, departures[name], memory, terms)
+        if reason is None:
+            return Election(name, position, loss, {n: w for n, w in refused.items() if n != name})
+        refused[name] = f"{departures[name].why}, and {reason}"
+    return Election(None, None, None, refused)
+
+
+def _why_successor_may_exist(
+    name: NodeName, timeline: Timeline, view: ClusterView, memory: Memory
+) -> str | None:
+    """Return why a standby's later timeline may be that of an unfenced primary (rule 1a)."""
+    if timeline <= memory.timeline:
+        return None
+    server = view.server(name)
+    silent = [node for node, r in view.nodes.items() if node != memory.primary and not r.is_standby]
+    if server is not None and server.streams:
+        return "follows another primary"
+    return f"may have followed {listed(sorted(silent))} as a newer primary" if silent else None
+
+
+def _judge_departure(
+    name: NodeName, departure: Departure, memory: Memory, terms: ElectionTerms
+) -> tuple[WalLoss, str | None]:
+    """Return the loss from promoting a standby that has departed, and why that is unacceptable."""
+    lost_bytes, amount = 0, NOT_KNOWN
+    if departure.shared is not None:
+        counted = wal_loss(departure.shared, memory, terms.proof, terms)
+        lost_bytes, amount = counted.lost_bytes, unproven_loss_text(counted.lost_bytes)
+    sentence = f"{amount}: {name} {departure.why}, so the old primary's history is given up"
+    loss = WalLoss(lost_bytes, False, sentence, departure=departure.why)
+    if _guarantees_to_honor(memory):
+        if not terms.synchronous_overruled:
+            return loss, "may lack acknowledged commits"
+        loss = replace(loss, sentence=f"{sentence}; {OVERRULED_CAVEAT}")
+    if not terms.loss_accepted:
+        return loss, "is promoted only if an operator accepts the loss"
+    if lost_bytes > terms.max_loss_bytes:
+        return loss, f"would lose more than {size(terms.max_loss_bytes)}: {amount}"
+    return loss, None
 
 
 def _reach(rank: CandidateRank, positions: Mapping[NodeName, Lsn], terms: ElectionTerms) -> Lsn:
@@ -498,6 +620,9 @@ def _judge_loss(
         for node, flushed in sorted(former.items())
         if position < flushed
     ]
+    if (fork := last_fork(memory)) is not None and position < fork:
+        # No guarantee of this primary covers the commits that its predecessor acknowledged.
+        shrunken.append(f"lacks {size(fork - position)} of WAL from before the last promotion")
     if guarantees:
         refusals = [*shrunken, *refusals]
     elif shrunken and not terms.loss_accepted:

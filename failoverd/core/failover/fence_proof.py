@@ -88,7 +88,8 @@ def after_proof(
     proof = with_wal_end(proof, proof.wal_end, machine.memory)
     requested = sorted(machine.promotion_requested)
     if not requested:
-        standbys = tuple(sorted({*state.standbys, *machine.standbys(policy)}))
+        others = (*machine.standbys(policy), *_forked_candidate(proof, machine, policy))
+        standbys = tuple(sorted({*state.standbys, *others}))
         frozen = {n: machine.frozen[n] for n in standbys if n in machine.frozen}
         # A failing keeper would only delay a failover that can read the old primary's WAL.
         is_failing = machine.keeper_seen is not None and observed_keeper(machine) is None
@@ -98,6 +99,13 @@ def after_proof(
     loss, end = _loss_known_at_request(machine, requested[0], election, proof)
     position = machine.requested_position or Lsn(0)
     return Promoting(proof, requested[0], position, loss, state.attempt, asked_before=True, end=end)
+
+
+def _forked_candidate(proof: FenceProof, machine: Machine, policy: Policy) -> list[NodeName]:
+    """Return the forked standby that would be the last resort. No other one is ever detached."""
+    forked = machine.memory.forked
+    node = trial_election(machine.incident, machine, policy, proof).candidate if forked else None
+    return [node] if node is not None and node in forked else []
 
 
 WAL_END_TOLERANCE_BYTES = 1 << 20

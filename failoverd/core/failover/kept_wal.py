@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from failoverd.core.diagnosis.standby_history import end_of_ancestor
 from failoverd.core.facts.cluster import FenceProof, Lsn
 from failoverd.core.facts.keeper import KeeperState, KeptWal
 from failoverd.core.state.machine import Machine
@@ -41,7 +42,8 @@ def _usable(wal: KeptWal | None, machine: Machine) -> KeptWal | None:
         return None  # It has followed the restored primary.
     if wal.timeline < memory.timeline:
         # It never connected to this primary, so it has acknowledged none of its commits.
-        return replace(wal, start=Lsn(0), end=Lsn(0), last_record=Lsn(0))
+        is_ancestor = wal.end <= (end_of_ancestor(wal.timeline, memory) or Lsn(0))
+        return wal if is_ancestor else replace(wal, start=Lsn(0), end=Lsn(0), last_record=Lsn(0))
     return wal if wal.timeline == memory.timeline else None
 
 

@@ -371,6 +371,7 @@ def _trial_terms(
     kept_out = {node: why for node in policy.nodes if machine.must_rejoin(node)}
     terms = election_terms(incident, policy, proof, None)
     terms = replace(terms, remote_sources=_useful_sources(machine, policy))
+    terms = replace(terms, divergences=machine.measured_divergences)
     if _are_all_stranded(machine, policy, only_local=not terms.may_leave_site):
         terms = replace(terms, curable=False)
     return replace(terms, kept_out=kept_out, keeper=observed_keeper(machine), from_keeper=True)
@@ -432,6 +433,7 @@ def final_terms(
     terms = election_terms(incident, policy, proof, frozen)
     terms = replace(terms, keeper=frozen_keeper(machine), from_keeper=KEEPER not in tried)
     terms = replace(terms, remote_sources=_useful_sources(machine, policy) - set(tried))
+    terms = replace(terms, divergences=machine.measured_divergences)
     if incident is not None and incident.slot_copies:
         node = incident.slot_copies[-1].node
         terms = replace(terms, salvaged=node, slots_copied_to=node)

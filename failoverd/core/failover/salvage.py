@@ -10,11 +10,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from failoverd.core.diagnosis.standby_history import position_on_history
 from failoverd.core.facts.cluster import (
     FenceProof,
     Lsn,
     NodeName,
     ProofKind,
+    Timeline,
+    TimelineHistory,
     WalEnd,
     WalLoss,
 )
@@ -59,23 +62,53 @@ def source_of(state: Salvaging, machine: Machine, policy: Policy) -> NodeName | 
 
     The fenced old primary is tried first, and then the standby or keeper that has the most WAL.
     """
-    if not policy.salvage:
+    if not policy.salvage or state.loss.departure:
         return None
     may_answer = is_disk_readable(state.proof, machine) or _is_host_only_slow(state, machine)
     may_answer = may_answer and not machine.memory.is_primary_abandoned
     if may_answer and state.proof.node not in state.tried:
         return state.proof.node
     ahead = [
-        (frozen.position, node)
-        for node, frozen in machine.frozen.items()
-        if frozen.position > state.position
-        and frozen.timeline in (0, machine.memory.timeline)
-        and node not in (state.candidate, *state.tried)
+        (position, node)
+        for node, position in _frozen_on_history(machine).items()
+        if position > state.position and node not in (state.candidate, *state.tried)
     ]
     kept = frozen_keeper(machine)
     if kept is not None and kept.continues(state.position) and KEEPER not in state.tried:
         ahead.append((kept.end, KEEPER))
     return max(ahead)[1] if ahead else None
+
+
+def _frozen_on_history(machine: Machine) -> dict[NodeName, Lsn]:
+    """Return the positions of the detached standbys that are on the primary's history."""
+    divergences = machine.measured_divergences
+    positions = {
+        n: position_on_history(machine.view.report(n), machine.memory, frozen, divergences.get(n))
+        for n, frozen in machine.frozen.items()
+    }
+    return {node: position for node, position in positions.items() if isinstance(position, Lsn)}
+
+
+def timeline_of_source(state: Salvaging, machine: Machine) -> Timeline:
+    """Return the timeline on which the source's WAL ends, or the candidate's without a source."""
+    if state.source == KEEPER and machine.keeper_frozen is not None:
+        return machine.keeper_frozen.timeline
+    frozen = machine.frozen.get(state.source or state.candidate)
+    return (frozen and frozen.timeline) or machine.memory.timeline
+
+
+def history_to_cross(state: Salvaging, machine: Machine) -> TimelineHistory:
+    """Return the history of the source's timeline, unless the candidate is past its beginning."""
+    timeline = timeline_of_source(state, machine)
+    history = tuple(entry for entry in machine.memory.history or () if entry[0] < timeline)
+    return history if state.source and history and state.position <= history[-1][1] else ()
+
+
+def timeline_to_skip(candidate: NodeName, machine: Machine) -> Timeline:
+    """Return the primary's timeline if a promotion could take that number again, or else 0."""
+    frozen, memory = machine.frozen.get(candidate), machine.memory
+    own = (frozen and frozen.timeline) or memory.standby_timelines.get(candidate, 0)
+    return memory.timeline if own < memory.timeline else Timeline(0)
 
 
 def _is_host_only_slow(state: Salvaging, machine: Machine) -> bool:
@@ -185,8 +218,9 @@ def promote_or_revert(
     terms = final_terms(machine.incident, machine, policy, state.proof, None)
     salvaged = None if carried_to is None else state.candidate
     # The loss that the election expected may have counted on WAL that is not the old primary's.
-    sources = remote_sources(machine.memory, policy) & machine.frozen.keys()
-    remote = {node: machine.frozen[node].position for node in sources}
+    positions = _frozen_on_history(machine)
+    sources = remote_sources(machine.memory, policy) & positions.keys()
+    remote = {node: positions[node] for node in sources}
     ends = [*remote.values(), *([] if terms.keeper is None else [terms.keeper.end])]
     lacks_kept_wal = any(state.position < end for end in ends)
     is_copied = state.source == state.proof.node
@@ -196,7 +230,10 @@ def promote_or_revert(
         )
     frozen, wal_reach = dict(machine.frozen), max(state.position, carried_to or state.position)
     if state.candidate in frozen:
-        frozen[state.candidate] = replace(frozen[state.candidate], position=wal_reach)
+        standby = frozen[state.candidate]
+        timeline = standby.timeline if carried_to is None else timeline_of_source(state, machine)
+        timeline = max(timeline, standby.timeline)
+        frozen[state.candidate] = replace(standby, position=wal_reach, timeline=timeline)
     # A promotion request cannot be revoked, so none goes to a site that was cut off meanwhile.
     silent = {n for n in remote if n != state.candidate and not machine.view.report(n).answers}
     ahead = {n for n in terms.remote_sources & sources if remote[n] > wal_reach} - silent
@@ -212,6 +249,8 @@ def promote_or_revert(
     terms = replace(terms, curable=False, from_keeper=False, passed_over=passed_over)
     election = elect(machine.view, machine.memory, policy, terms)
     candidate, loss = election.candidate, election.loss
+    if state.loss.departure and candidate is None:
+        return go_back(state.proof, BlockReason.NO_CANDIDATE, election.sentence, machine)
     if candidate is None or loss is None:
         final_loss = wal_loss(wal_reach, machine.memory, state.proof)
         if final_loss.lost_bytes > terms.max_loss_bytes or terms.max_loss_bytes == 0:

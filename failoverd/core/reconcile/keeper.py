@@ -149,7 +149,8 @@ def standbys_served_by_keeper(machine: Machine, policy: Policy) -> list[NodeName
 def is_left_behind(machine: Machine, node: NodeName) -> bool:
     """Return whether the node is a former primary, or a standby that was lost with one.
 
-    It cannot be promoted before it has streamed from the current primary (rule 2).
+    It may be unable to follow the primary, so no commit waits for room on its behalf. The keeper
+    still holds the WAL from the fork on until it needs that space, unless another standby has it.
     """
     memory, job = machine.memory, machine.jobs.get(node)
     if job is not None and job.job in RECORDED:

@@ -538,11 +538,11 @@ def new_threats(before: Machine, after: Machine) -> list[Message]:
     threats = [
         Message(
             f"{node} {why}.",
-            "It will not be promoted.",
+            "It will not be promoted automatically.",
             " ".join(map(as_sentence, ["choose a history", *fork_choices(after, node)])),
         )
         for node, why in sorted(after.memory.forked.items())
-        if node not in before.memory.forked
+        if node not in before.memory.forked and node not in after.promotion_requested
     ]
     if not threats and (lost_bytes := rewound_bytes(before.memory, after.memory)):
         threats.append(

@@ -19,6 +19,7 @@ from failoverd.core.facts.cluster import (
     Slot,
     TargetName,
     Timeline,
+    TimelineHistory,
     WalEnd,
 )
 from failoverd.core.facts.storage import stored
@@ -118,6 +119,8 @@ class Salvage:
     attempt: int = 0
     received: Lsn | None = stored(None, added=True)
     """How much WAL the source has received, if it is a standby in another site."""
+    history: TimelineHistory = stored((), added=True)
+    """The history of `timeline`, if the standby has yet to reach that timeline."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,6 +169,8 @@ class Promote:
     """Whether it is proven that the archive cannot hold any WAL that the standby lacks."""
     is_guaranteed: bool = stored(False, added=True)
     """Whether the standby verifiably has every synchronous commit, and no others are known."""
+    above: Timeline = stored(Timeline(0), added=True)
+    """The old primary's timeline if the standby may not know of it, or else 0."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,7 @@ from failoverd.core.diagnosis.restores import (
     rebooted_text,
     track_wal,
 )
+from failoverd.core.diagnosis.standby_history import forks_after_promotion
 from failoverd.core.facts.cluster import (
     FROZEN_SLOT,
     ClusterView,
@@ -53,7 +54,7 @@ from failoverd.core.facts.cluster import (
     slot_name,
 )
 from failoverd.core.facts.dead_man import Arming
-from failoverd.core.facts.divergence import DivergenceCount
+from failoverd.core.facts.divergence import Divergence, DivergenceCount
 from failoverd.core.facts.keeper import KeeperReport, KeptWal
 from failoverd.core.facts.logical_slots import (
     SYNCHRONIZES_SINCE,
@@ -459,6 +460,15 @@ class Machine:
         owed = (node for node, job in self.jobs.items() if job.job is Job.OWED_THAW)
         return sorted(node for node in owed if node not in self.saved)
 
+    @property
+    def measured_divergences(self) -> Mapping[NodeName, Divergence]:
+        """Return the WAL of their own that was found on the nodes that have not rejoined yet."""
+        return {
+            node: count.divergence
+            for node, count in self.divergences.items()
+            if node in self.jobs and count.divergence and count.divergence.wal_bytes
+        }
+
     def kept_across(self, fork: Lsn | None) -> Lsn | None:
         """Return from where the keeper holds WAL once a standby is promoted at `fork`.
 
@@ -710,6 +720,9 @@ def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> 
             # on.
             is_guarded = asking.proof.kind is ProofKind.STOPPED
             asking = replace(asking, loss=_with_doubt_about_disk(asking, machine))
+            if asking.loss.departure:  # If it becomes the primary, the other nodes have forked.
+                forked = {candidate: asking.loss.departure, **machine.memory.forked}
+                machine = replace(machine, memory=replace(machine.memory, forked=forked))
             machine = replace(
                 machine,
                 promotion_requested=machine.promotion_requested | {candidate},
@@ -766,11 +779,12 @@ def _after_promotion(
     old, primary = machine.memory.primary, state.primary
     trigger = "" if machine.incident is None else machine.incident.trigger
     jobs = {n: j for n, j in machine.jobs.items() if n != primary}
+    history, nodes = state.confirmed.history, machine.view.nodes
+    forked = forks_after_promotion(machine.memory, primary, history, machine.frozen, nodes)
     for standby in machine.saved:
         if standby != primary and not machine.kept_out(standby):
-            jobs[standby] = NodeJob(
-                Job.REPOINTING, machine.epoch, detail=_why_down(machine, standby)
-            )
+            job = Job.DIVERGED if standby in forked else Job.REPOINTING
+            jobs[standby] = NodeJob(job, machine.epoch, detail=_why_down(machine, standby))
     if old is not None:
         proof = None if confirming is None else confirming.proof
         old_job = job_after_proof(proof)
@@ -790,8 +804,8 @@ def _after_promotion(
         primary=primary,
         primary_since=now.monotonic,
         timeline=state.confirmed.timeline,
-        forked=forks_after_adopting(machine.memory, primary, machine.view.nodes),
-        history=None,
+        forked=forked,
+        history=history,
         restore=None,
         promise=None,
         flushed={},

@@ -13,6 +13,7 @@ from failoverd.core.facts.cluster import (
     NodeName,
     SavedSettings,
     Timeline,
+    TimelineHistory,
     WalEnd,
     WalLoss,
 )
@@ -150,6 +151,8 @@ class Confirmed:
     evidence: Evidence
     switch_point: Lsn | None = None
     """Where the new timeline forked from the old one, or None if the history file was not read."""
+    history: TimelineHistory | None = stored(None, added=True)
+    """The new timeline's history, or None if that file was not read."""
 
 
 class Redirected(Answer): ...

@@ -231,7 +231,12 @@ class Beliefs:
     def _check_restore(self, d: Daemon, before: Machine, after: Machine) -> None:
         """Check that a restore is reported only if someone has changed a server's history."""
         memory = after.memory
-        is_reported = memory.restore or memory.forked or rewound_bytes(before.memory, memory)
+        # Promoting a standby from an earlier timeline can fork the history too (rule 2c).
+        is_accepted = after.incident is not None and after.incident.accept_loss_bytes is not None
+        timelines = (self.world.server(node).timeline for node in after.promotion_requested)
+        self.world.may_have_forked |= is_accepted and any(t < memory.timeline for t in timelines)
+        is_forked = memory.forked and not self.world.may_have_forked
+        is_reported = memory.restore or is_forked or rewound_bytes(before.memory, memory)
         if is_reported and not (self.world.restored_in_life or self.world.hands):
             self.fail(f"{d.name} reports a restore that did not happen")
 

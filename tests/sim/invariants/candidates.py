@@ -26,10 +26,9 @@ def fits(world: World, server: Server, effect: Promote, d: Daemon, stood: Stood)
     if not heard and not d.restarts:
         return f"{server.name} was not frozen, and is asked to promote"
     primary = d.machine.memory.primary
-    if primary is not None and primary != server.name:
-        timeline = world.server(primary).timeline
-        if server.timeline < timeline and not world.hands:
-            return f"{server.name} on timeline {server.timeline} is asked to follow {timeline}"
+    is_judged = primary is not None and primary != server.name and not world.hands
+    if is_judged and (reason := _off_history(world.server(primary), server, d)):
+        return reason
     if primary is not None and server.connections < world.server(primary).connections:
         return f"{server.name} is asked to promote, and its settings would stop it"
     if server.system != d.machine.memory.system_identifier:
@@ -39,6 +38,19 @@ def fits(world: World, server: Server, effect: Promote, d: Daemon, stood: Stood)
     if is_automatic and d.policy.site_of(server.name) != d.policy.site_of(primary):
         return f"{server.name} is in another site, and is asked to promote without a command"
     return _elsewhere(world, server, d) or _further(world, server, effect, d)
+
+
+def _off_history(primary: Server, server: Server, d: Daemon) -> str | None:
+    """Check the timeline that the promotion will take, and who chose a departed standby (2c)."""
+    if server.timeline >= primary.timeline:
+        return None
+    if max(server.heading[0], server.placeholders) < d.machine.memory.timeline:
+        return f"{server.name} on timeline {server.timeline} would use {primary.timeline} again"
+    incident = d.machine.incident
+    is_accepted = incident is not None and incident.accept_loss_bytes is not None
+    if not is_accepted and server.wal != primary.wal[: len(server.wal)]:
+        return f"{server.name} has left the history of {primary.name}, and no loss was accepted"
+    return None
 
 
 def _stands(server: Server, effect: Promote, d: Daemon, stood: Stood) -> bool:
@@ -62,6 +74,10 @@ def _elsewhere(world: World, server: Server, d: Daemon) -> str | None:
     return None
 
 
+def _is_on_history(primary: Server, other: Server) -> bool:
+    return other.timeline >= primary.timeline or primary.descends(other.timeline, len(other.wal))
+
+
 def _further(world: World, server: Server, effect: Promote, d: Daemon) -> str | None:
     """Check that no eligible frozen standby has more WAL than the candidate."""
     incident, primary = d.machine.incident, d.machine.memory.primary
@@ -70,7 +86,10 @@ def _further(world: World, server: Server, effect: Promote, d: Daemon) -> str | 
     needed = 0 if primary is None else world.server(primary).connections
     for name, frozen in d.machine.frozen.items():
         other = world.server(name)
-        fit = other.timeline == server.timeline and other.recovery
+        # Positions can be compared only on one history.
+        is_forked = not d.machine.memory.forked.keys().isdisjoint({name, server.name})
+        fit = other.recovery and not is_forked and other.timeline == server.timeline
+        fit = fit and (primary is None or _is_on_history(world.server(primary), other))
         able = not d.policy.nodes[name].never and name not in d.machine.promotion_requested
         # A standby with lower settings cannot be promoted, so its WAL must be salvaged.
         is_remote = d.policy.site_of(name) != d.policy.site_of(primary)

@@ -96,6 +96,8 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         recorded_timeline=_recorded_timeline(host),
         other_manager=host.other_manager,
         oldest_wal=lsn(server.oldest),
+        wal_timeline=Timeline(server.timeline if server.recovery else 0),
+        wal_history=tuple((Timeline(t), lsn(end)) for t, end in server.history if server.recovery),
         missing_safeguards=host.missing_safeguards,
     )
 
@@ -259,6 +261,7 @@ def _retire(world: World, host: Host, act: Act) -> Steps:
         server.standby_signal, server.marker = True, (act.epoch, act.owner, world.now)
     world.log(host.name, f"is retired by {act.owner}")
     world.die(server)
+    server.placeholders = 0
     return Answer(NOT_DONE, "promoted") if server.timeline > act.timeline else Answer(DONE)
 
 
@@ -311,6 +314,7 @@ _ACTIONS: dict[str, Verb] = {
     "promote": standby_verbs.promote,
     "synchronous": standby_verbs.synchronous,
     "wal_receive": wal_verbs.receive,
+    "timelines": wal_verbs.timelines,
     "gate": restart_verbs.set_gate,
     "restart": restart_verbs.restart,
     "stop_and_start": restart_verbs.stop_and_start,

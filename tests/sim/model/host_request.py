@@ -52,6 +52,7 @@ class Act:
     """The time that a renewal claims to have been sent at, by the host's clock."""
     restart_id: int = 0
     timeline: int = 0
+    history: tuple[tuple[int, Lsn], ...] = ()
     start: Lsn | None = None
     until: Lsn | None = None
     count_bytes: int = 0
@@ -92,6 +93,11 @@ def _words(text: str) -> tuple[str, ...]:
     return tuple(text.split())
 
 
+def _history(text: str) -> tuple[tuple[int, Lsn], ...]:
+    entries = (word.split(":") for word in text.split())
+    return tuple((int(timeline), Lsn.parse(end)) for timeline, end in entries)
+
+
 def _decoded(text: str) -> str:
     return base64.b64decode(text).decode()
 
@@ -118,6 +124,7 @@ _ARGUMENTS: dict[str, tuple[str, Callable[[str], object]]] = {
     "sent": ("sent", _seconds),
     "since": ("restart_id", int),
     "timeline": ("timeline", int),
+    "history": ("history", _history),
     "start": ("start", Lsn.parse),
     "until": ("until", Lsn.parse),
     "count": ("count_bytes", int),

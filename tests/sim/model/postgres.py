@@ -100,6 +100,10 @@ class Server:
     timeline: int = 1
     history: tuple[tuple[int, int], ...] = ()
     """Each earlier timeline, with the position at which it ended."""
+    heading: tuple[int, tuple[tuple[int, int], ...]] = (0, ())
+    """A later timeline whose history file the standby was given, with that history."""
+    placeholders: int = 0
+    """The number of its newest history file, if that is a placeholder. It prevents a start."""
     standby_signal: bool = False
     marker: tuple[int, str, float] | None = None
     """The contents of `failoverd.guard`: the epoch, the owner and the time of creation."""

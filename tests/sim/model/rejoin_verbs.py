@@ -119,6 +119,7 @@ def _rewind_or_copy(world: World, host: Host, state: RejoinState) -> Steps:
     world.log(host.name, f"is rewound by {act.by}, to follow {source.name}")
     world.die(server)
     server.wal, server.timeline, server.history = list(source.wal), source.timeline, source.history
+    server.heading, server.placeholders = (0, ()), 0
     server.standby_signal, server.slot, server.conninfo = True, "", source.name
     server.by_hand = server.powered_off = host.kept_down = False
     world.happened("step", "rewound")

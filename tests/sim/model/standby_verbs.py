@@ -75,6 +75,7 @@ def freeze(world: World, host: Host, act: Act) -> Steps:
 def thaw(world: World, host: Host, act: Act) -> Steps:
     server = host.server
     yield 0.01
+    server.placeholders = 0
     if _is_silent(server):
         return Answer(NOT_DONE, SILENT)
     if not server.slot.startswith(FROZEN_SLOT):
@@ -93,7 +94,7 @@ def follow(world: World, host: Host, act: Act) -> Steps:
     yield 0.01
     if _is_silent(server) or not server.recovery:
         return Answer(NOT_DONE, "it is no standby that answers")
-    server.slot = act.slot
+    server.slot, server.placeholders = act.slot, 0
     world.attach(server, _upstream_in(world, act.conninfo))
     world.log(host.name, f"is told to follow {server.conninfo} by {act.owner}")
     return Answer(DONE)

@@ -1,4 +1,4 @@
-"""The simulated verbs of host_program/wal_read.sh, wal_receive.sh and diverged.sh.
+"""The simulated verbs of host_program/wal_read.sh, wal_receive.sh, timelines.sh and diverged.sh.
 
 WAL travels as bytes, in whole pages. As on a real disk, zeros follow the last record.
 """
@@ -8,11 +8,11 @@ from __future__ import annotations
 import base64
 import hashlib
 
-from failoverd.core.facts.cluster import Lsn
+from failoverd.core.facts.cluster import FROZEN_SLOT, Lsn
 from tests.sim.model.host_request import DONE, NO_SEGMENT, NOT_DONE, Act, Answer
 from tests.sim.model.keeper import SEGMENT
 from tests.sim.model.kernel import Steps
-from tests.sim.model.postgres import RECORD_BYTES, Host, lsn, position_of
+from tests.sim.model.postgres import RECORD_BYTES, Host, Server, lsn, position_of
 from tests.sim.model.world import World
 
 PAGE_BYTES = 2 * RECORD_BYTES
@@ -27,9 +27,12 @@ def wal_bytes(wal: list[int], start: Lsn, count_bytes: int) -> bytes:
 
 
 def _is_readable(host: Host, act: Act) -> bool:
-    return (
-        bool(host.server.wal) and not host.wal_unreadable and host.server.timeline == act.timeline
-    )
+    return bool(host.server.wal) and not host.wal_unreadable and _knows(host.server, act.timeline)
+
+
+def _knows(server: Server, timeline: int) -> bool:
+    """Return whether the server's WAL is on that timeline, or is known to lead to it."""
+    return timeline == server.timeline or server.timeline < timeline == server.heading[0]
 
 
 def wal_fields(host: Host, act: Act) -> dict[str, object]:
@@ -75,7 +78,7 @@ def receive(world: World, host: Host, act: Act) -> Steps:
         return Answer(NOT_DONE, "the data did not arrive intact")
     if host.disk_full:
         return Answer(NOT_DONE, "no space left on device")
-    if server.timeline != act.timeline or not server.recovery:
+    if not (_knows(server, act.timeline) and server.recovery):
         return Answer(NOT_DONE, "it is no standby on that timeline")
     if first > len(server.wal):
         return Answer(NO_SEGMENT, "the WAL before it is missing")
@@ -84,8 +87,35 @@ def receive(world: World, host: Host, act: Act) -> Steps:
         world.log(host.name, f"is given {len(records)} records from {first} by {act.owner}")
         rest = [] if data.endswith(b"\0") else server.wal[first + len(records) :]
         server.wal = [*server.wal[:first], *records, *rest]
+        _cross_forks(server)
         world.kernel.after(0.05, world.replay, server, server.life)
     return Answer(DONE, fields={} if act.until is None else wal_fields(host, act))
+
+
+def _cross_forks(server: Server) -> None:
+    target, parents = server.heading
+    passed = tuple(entry for entry in parents if entry[1] < len(server.wal))
+    timeline = target if passed == parents else parents[len(passed)][0]
+    if timeline > server.timeline:
+        server.timeline, server.history = timeline, passed
+
+
+def timelines(world: World, host: Host, act: Act) -> Answer:
+    server = host.server
+    if not act.history and server.timeline >= act.timeline:
+        return Answer(DONE)
+    if not (server.lets_in(world.now) and server.recovery and server.slot.startswith(FROZEN_SLOT)):
+        return Answer(NOT_DONE, "it is no frozen standby that answers")
+    if host.disk_full:
+        return Answer(NOT_DONE, "no space left on device")
+    parents = tuple((timeline, position_of(end)) for timeline, end in act.history)
+    if not parents:
+        server.placeholders = act.timeline if server.heading[0] < act.timeline else 0
+    elif parents[: len(server.history)] != server.history:
+        return Answer(NOT_DONE, "its history differs")
+    else:
+        server.heading, server.placeholders = (act.timeline, parents), 0
+    return Answer(DONE)
 
 
 def history(world: World, host: Host, act: Act) -> Answer:

@@ -72,6 +72,8 @@ class World:
     """The commits of which a restore from an image has destroyed a copy, or all knowledge."""
     given_up_history: NodeName | None = None
     """The restored node whose history an operator has given up."""
+    may_have_forked: bool = False
+    """Whether an operator had a standby promoted that had not reached the primary's timeline."""
     restored_in_life: dict[str, int] = field(default_factory=dict[str, int])
     """For each restored host, the last run of its server or daemon before that."""
     unaware_checkpointers: set[tuple[NodeName, int]] = field(
@@ -131,7 +133,7 @@ class World:
         server = host.server
         if not host.runs or server.postmaster or server.orphan or host.disk_full:
             return False
-        if host.starts_fail:
+        if host.starts_fail or server.placeholders:
             self.log(name, f"is started by {by}, and fails")
             return False
         host.start_requested, host.stopped_on_purpose_at = False, None
@@ -559,8 +561,10 @@ class World:
             return
         server.replayed = len(server.wal)
         left = len(server.wal)
-        server.history = (*server.history, (server.timeline, left))
-        server.timeline += 1
+        parent, history = max((server.timeline, server.history), server.heading)
+        server.history = (*history, (parent, left))
+        server.timeline = max(parent, server.placeholders) + 1
+        server.heading, server.placeholders = (0, ()), 0
         server.slots, server.oldest = {}, 0
         server.wal.append(NEW_TIMELINE)
         server.replayed = len(server.wal)

@@ -43,6 +43,7 @@ def keeper_scenarios(plan: Planned, every: int) -> Scenarios:
 
     for name, scenario in (
         *_lost_primaries(planned, every),
+        *_missed_failovers(planned, every),
         *_absent_receivers(planned),
         *_without_daemon(planned),
         *_lost_wal(planned),
@@ -79,6 +80,35 @@ def _lost_primaries(plan: Planned, every: int) -> Scenarios:
     yield "the successor writes more than max_size", plan(HOST_LOST, **small)
     yield "the old primary returns after max_size", plan(replace(boots, lasts=20.0), **small)
     yield "a switchover", plan(Fault(AT, "order", "switchover"), failovers=1)
+
+
+def _missed_failovers(plan: Planned, every: int) -> Scenarios:
+    """Yield runs in which the last survivor is still on the first timeline (rule 2c)."""
+    unseen = Fault(5.6, "cut from daemon", "another standby", 17.0)
+    first_lost = Fault(6.0, "host lost", "the first node", step="Confirm")
+    missed, second = (unseen, Fault(6.0, "crash", "writer"), first_lost), 22.0
+    overruled = (Fault(second, "host lost", "writer"), Fault(second + 8.0, "order", "overrule"))
+    yield "a standby missed a failover", plan(
+        *missed, *overruled, nodes=3, failovers=2, unattended=False
+    )  # fmt: skip
+    asynchronous = {"nodes": 3, "policy": setup_policy(NAMES[:3]), "unattended": False}
+    broken = (Fault(second - 0.1, "starts fail", "writer", 12.0), Fault(second, "crash", "writer"))
+    for n in range(0, 16, every):
+        dies = Fault(second + 2.5, "daemon dies at a write", "writer", 0.0, n)
+        name = f"a standby missed a failover, the daemon dies at write {n}"
+        yield name, plan(*missed, *broken, dies, seed=n, failovers=2, **asynchronous)
+    behind = Fault(4.0, "one link", "writer", 4.0)
+    beyond = (
+        unseen,
+        behind,
+        Fault(6.0, "host lost", "writer"),
+        Fault(second, "disk lost", "writer"),
+    )
+    asynchronous["agents"] = ("honest",) * 3
+    yield "a standby is beyond the fork", plan(*beyond, failovers=1, **asynchronous)
+    accepted = Fault(second + 6.0, "order", "accept loss")
+    name = "a standby is beyond the fork, and the loss is accepted"
+    yield name, plan(*beyond, accepted, failovers=2, **asynchronous)
 
 
 def _absent_receivers(plan: Planned) -> Scenarios:

@@ -12,7 +12,7 @@ from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ClusterView, CommandRun, Lsn, Outcome, Timeline
 from failoverd.core.policy import StepLimits
 from failoverd.core.state.effects import Confirm
-from failoverd.effects.confirm_primary import _server_log, _switch_point
+from failoverd.effects.confirm_primary import _history, _server_log, _switch_point
 from failoverd.effects.context import Attempt, EffectContext, Node
 from failoverd.transport.host import HostAnswer
 from failoverd.transport.postgres import SqlAddress
@@ -40,8 +40,13 @@ def attempt_on(host):
     return Attempt(world, PG2, "")
 
 
-async def switch_point(*parents):
-    return await _switch_point(Confirm(PG2, Timeline(2)), attempt_on(Host(*parents)), Timeline(4))
+async def switch_point(*parents, **known):
+    history = await _history(attempt_on(Host(*parents)), Timeline(4))
+    return _switch_point(Confirm(PG2, Timeline(2)), history, Memory(**known))
+
+
+async def test_forked_server_gives_no_switch_point_on_the_old_primarys_timeline():
+    assert await switch_point("2 0/5000000", forked={PG2: "was restored"}) is None
 
 
 async def test_switch_point_after_two_promotions_is_end_of_old_primarys_timeline():

@@ -113,14 +113,6 @@ def test_ineligible_standby_is_rejected_with_reason(unfit, reason):
     assert reason in election.sentence
 
 
-def test_standby_on_older_timeline_or_never_seen_streaming_is_rejected():
-    memory = watching(TRIO).machine.memory
-    old = replace(memory, timeline=Timeline(2))
-    assert "follows timeline 1, not 2" in elected(memory=old).refused[PG2]
-    unseen = replace(memory, standby_timelines={})
-    assert "never seen streaming" in elected(memory=unseen).refused[PG2]
-
-
 def test_priority_never_and_explicit_candidate_reject_a_standby():
     never = {**TRIO.nodes, PG2: NodePolicy(HOSTS[PG2], never=True)}
     election = elected(policy=replace(TRIO, nodes=never))

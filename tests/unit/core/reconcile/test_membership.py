@@ -35,11 +35,12 @@ def without_pg2(daemon, primary=None):
     return daemon.happens(Observed(ClusterView({PG1: (primary or healthy())(PG1, daemon.at)})))
 
 
-def test_node_that_returns_under_its_name_is_a_candidate_only_after_it_streams():
+def test_node_that_returns_under_its_name_is_judged_by_what_it_shows_now():
     daemon = without_pg2(watching())
     daemon.policy = PAIR
-    daemon.sees(healthy(), cut_off())
-    assert "never seen streaming" in trial_election(None, daemon.machine, PAIR).sentence
+    assert PG2 not in daemon.machine.memory.standby_timelines
+    daemon.sees(healthy(), cut_off(lag=17 << 20))
+    assert trial_election(None, daemon.machine, PAIR, disk_is_lost=True).candidate is None
     daemon.sees(healthy(), streaming())
     assert trial_election(None, daemon.machine, PAIR).candidate == PG2
 
