@@ -207,15 +207,17 @@ def _loss_steps(records: TimedEntries, old: str) -> list[str]:
     loss = last_loss(records)
     if loss is None or loss.nothing:
         return []
+    counted = final_divergence(records, old)
     if loss.unverified:
-        return [
-            f"The loss is not verified: {loss.unverified}. If a host was restored, inform the"
-            " owners of the data that recent commits may be lost."
-        ]
+        if loss.lost_bytes or loss.is_restored:
+            return [f"Inform the owners of the data: {loss.sentence}."]
+        if not (counted and counted.commits):
+            return []  # Nothing shows a loss, and there is no further evidence to collect.
     if loss.proven or bypasses_of(records):
         return [f"Inform the owners of the data: {loss.sentence}."]
-    if (counted := final_divergence(records, old)) and counted.commits:
+    if counted and counted.commits:
         return [f"Inform the owners of the data: {counted.sentence}."]
+    figure = "an estimate" if loss.least_bytes is None else "unknown"
     if any(entry.of_incident for _, entry in records):
-        return [f"The loss remains an estimate, because {old} no longer has its own WAL."]
-    return [f"The loss is an estimate. This report is updated once the WAL of {old} is readable."]
+        return [f"The loss remains {figure}, because {old} no longer has its own WAL."]
+    return [f"The loss is {figure}. This report is updated once the WAL of {old} is readable."]

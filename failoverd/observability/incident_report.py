@@ -11,6 +11,7 @@ from typing import Any
 
 from failoverd.clock import iso_time
 from failoverd.core.facts.cluster import CommandRun, WallTime
+from failoverd.core.facts.loss_statement import stated_bytes
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.facts.unreplicated_text import LIST_UNLOGGED, qualified, repair
 from failoverd.core.reporting.bypassed_commits import with_unflushed
@@ -140,7 +141,9 @@ def document(cluster: str, number: Number, records: TimedEntries) -> dict[str, A
     if election is not None and election.loss is not None:
         expected = with_unflushed(election.loss, bypasses_of(records))
         sentence = qualified(expected.sentence, left_behind(records))
-        election = replace(election, loss=replace(expected, sentence=sentence))
+        election = replace(
+            election, loss=replace(expected, sentence=sentence, lost_bytes=stated_bytes(expected))
+        )
     lines, unreadable = server_log(records)
     head = line(cluster, number, records)
     return {

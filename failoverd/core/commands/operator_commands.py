@@ -5,10 +5,8 @@ requires proof that the old primary is fenced, and still checks each server's id
 `max_data_loss` only if the command accepts that loss. It may risk synchronous commits only if the
 command explicitly allows that and gives a reason.
 
-An unreachable old primary may have kept committing, so the estimated data loss keeps growing. An
-operator's confirmation that this primary is off ends the growth. The estimate may also grow while
-the operator types the command. It is therefore enough to accept an amount that `failoverd status`
-suggested during the same incident.
+An unreachable old primary may have kept committing, so the estimated data loss keeps growing. The
+size that `failoverd status` suggests for `--accept-loss` does not. See failover/loss_estimate.py.
 """
 
 from __future__ import annotations
@@ -23,7 +21,6 @@ from failoverd.core.commands.rebuild import (
     request_rebuild,
     why_not_to_rebuild,
 )
-from failoverd.core.commands.suggested_loss import size_to_accept, with_reading_time
 from failoverd.core.diagnosis.diagnosis import FINE, OVERRIDABLE, Diagnosis, describe, diagnose
 from failoverd.core.diagnosis.memory import with_installation
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
@@ -44,7 +41,7 @@ from failoverd.core.facts.sync_guarantee import Relaxation
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.fence_proof import after_proof, fence_again, give_up_fence
-from failoverd.core.failover.loss_estimate import writes_until_loss
+from failoverd.core.failover.loss_estimate import size_to_accept
 from failoverd.core.failover.preconditions import (
     incident_by_order,
     new_incident,
@@ -103,19 +100,7 @@ def confirmed_fence(
     Return the statement as evidence of a fence, together with the standby that would be promoted.
     """
     proof = _proof_from_confirmation(machine, command)
-    election = _elect_after_confirmation(machine, command, proof, policy)
-    accepted, shown_since = command.accept_loss_bytes, machine.unproved_since
-    if shown_since is None and isinstance(machine.state, (Blocked, Suspect)):
-        shown_since = machine.state.since
-    if election.candidate or accepted is None or command.off_since or shown_since is None:
-        return proof, election
-    earlier = _elect_after_confirmation(
-        machine, command, replace(proof, off_since=shown_since), policy
-    )
-    if earlier.position is None or accepted < (size_to_accept(earlier.loss) or 0):
-        return proof, election
-    until = max(shown_since, writes_until_loss(earlier.position, machine.memory, accepted))
-    return _proof_from_confirmation(machine, replace(command, off_since=until)), earlier
+    return proof, _elect_after_confirmation(machine, command, proof, policy)
 
 
 def loss_by_confirming(
@@ -533,7 +518,7 @@ def _refuse_failover_loss(
         obstacle = why_nobody_is_promoted(machine)
         return None if obstacle is None else obstacle[0]
     at_any_loss = loss_by_order(machine, command, policy)
-    size = size_to_accept(with_reading_time(at_any_loss.loss, machine, policy))
+    size = size_to_accept(at_any_loss.loss)
     if at_any_loss.candidate is None or size is None:
         return election.sentence
     accepting = as_command(replace(command, accept_loss_bytes=size))
@@ -689,7 +674,7 @@ def _refuse_loss(machine: Machine, command: events.OperatorVouches, policy: Poli
         return at_any_loss.sentence
     size = size_to_accept(at_any_loss.loss) or 0
     accepting = as_command(replace(command, accept_loss_bytes=size))
-    return f"up to {typed_size(size)} of WAL may be lost. To accept the loss: {accepting}"
+    return f"{at_any_loss.loss.sentence}. To accept the loss: {accepting}"
 
 
 _ALIVE_OR_UNOBSERVABLE = FINE | {Diagnosis.PARTITIONED, Diagnosis.HALF_HUNG, Diagnosis.BLIND}

@@ -175,7 +175,3 @@ def unwatched_text(standbys: Collection[NodeName]) -> str:
 def rebooted_text(primary: NodeName) -> str:
     """Say why a figure from the old primary's disk is not verified."""
     return f"the disk of {primary} was read only after its host may have rebooted"
-
-
-def restored_text(host: str) -> str:
-    return f"{host} may have been restored from an image while failoverd was not watching"

@@ -18,6 +18,16 @@ def unproven_loss_text(lost_bytes: int) -> str:
     return f"an estimated {size(lost_bytes)} of WAL may be lost" if lost_bytes else NOT_KNOWN
 
 
+def unknown_loss_text(least_bytes: int) -> str:
+    """Describe a data loss of which only a lower bound is known."""
+    return f"at least {size(least_bytes)} of WAL are lost" if least_bytes else NOT_KNOWN
+
+
+def stated_bytes(loss: WalLoss) -> int:
+    """Return the figure to show. It is only a lower bound if the loss is called unknown."""
+    return loss.lost_bytes if loss.least_bytes is None else loss.least_bytes
+
+
 def as_unverified(loss: WalLoss, why: str) -> WalLoss:
     """Return the loss with the reason why it may be too low, unless `why` is empty.
 
@@ -27,8 +37,8 @@ def as_unverified(loss: WalLoss, why: str) -> WalLoss:
         return loss
     known = "no commit is known to be lost"
     if loss.lost_bytes:
-        at_least = f"at least {size(loss.lost_bytes)} of WAL are lost"
-        known = at_least if loss.proven else unproven_loss_text(loss.lost_bytes)
+        is_estimate = not loss.proven and loss.least_bytes is None
+        known = (unproven_loss_text if is_estimate else unknown_loss_text)(stated_bytes(loss))
     return replace(loss, sentence=f"{known}, but the loss is not verified: {why}", unverified=why)
 
 

@@ -27,8 +27,8 @@ from failoverd.core.diagnosis.restores import (
     has_rebooted,
     highest_flushed,
     is_intact,
-    restored_text,
     shrunken_wal,
+    unwatched_text,
 )
 from failoverd.core.diagnosis.standby_history import (
     Departure,
@@ -55,7 +55,7 @@ from failoverd.core.facts.keeper import KEEPER, KeptWal, is_keeper
 from failoverd.core.facts.logical_slots import logical, obstacle_to
 from failoverd.core.facts.loss_statement import NOT_KNOWN, as_unverified, unproven_loss_text
 from failoverd.core.facts.sync_guarantee import SyncGuarantee, parse_setting
-from failoverd.core.failover.loss_estimate import unobserved_writing_s, wal_loss
+from failoverd.core.failover.loss_estimate import size_to_accept, unobserved_writing_s, wal_loss
 from failoverd.core.policy import Policy
 from failoverd.text import listed, size, span
 
@@ -343,6 +343,8 @@ class ElectionTerms:
     """
     loss_accepted: bool = False
     """Whether an operator explicitly accepted a loss. This also covers a loss of unknown size."""
+    accepted_bytes: int = 0
+    """The size given with `--accept-loss`. The suggested size covers an estimate as it grows."""
     given_up: tuple[NodeName, ...] = ()
     """Standbys that failed to promote earlier in this failover, and have since been stopped."""
     kept_out: Mapping[NodeName, str] = field(default_factory=dict[NodeName, str])
@@ -590,9 +592,9 @@ def _why_unverified(
     doubtful = {node for node in holders - {KEEPER} if not is_intact(node, reach, memory, view)}
     # A standby's session also vouches for failoverd's host, with its journal and the keeper.
     if doubtful >= holders - {KEEPER}:
-        return restored_text(f"{' or '.join(sorted(doubtful))} or failoverd's host")
+        return unwatched_text(doubtful)
     is_enough = all(len(each.available.keys() - doubtful) >= each.needed for each in guarantees)
-    return "" if is_enough else restored_text(" or ".join(sorted(doubtful)))
+    return "" if is_enough else unwatched_text(doubtful)
 
 
 def _judge_loss(
@@ -656,7 +658,7 @@ def _judge_loss(
 
 
 ACKNOWLEDGED_ARE_SAFE = "no commit that waited for synchronous replication is lost"
-PEAK_RATE_CAVEAT = " (without max_unseen_writes, the estimate assumes the recent peak WAL rate)"
+PEAK_RATE_CAVEAT = " (without max_unseen_writes, failoverd must assume the recent peak WAL rate)"
 OVERRULED_CAVEAT = (
     "acknowledged commits may be missing, since an operator passed --overrule-synchronous"
 )
@@ -673,11 +675,14 @@ def _why_loss_too_large(
     is_estimate = not loss.proven and not was_shut_down
     if limits_apart and is_estimate and terms.max_loss_bytes and memory.primary_lsn is not None:
         return _why_lag_or_time_too_large(max(0, memory.primary_lsn - position), memory, terms)
+    if is_estimate and terms.accepted_bytes >= (size_to_accept(loss) or 0):
+        return None
     if loss.lost_bytes > terms.max_loss_bytes:
         lag_bytes = max(0, (memory.primary_lsn or position) - position)
         is_from_rate = is_estimate and lag_bytes < terms.max_loss_bytes
+        would = "may" if is_from_rate else "would"
         return (
-            f"would lose too much data: {loss.sentence}; the limit set by max_data_loss is"
+            f"{would} lose too much data: {loss.sentence}; the limit set by max_data_loss is"
             f" {size(terms.max_loss_bytes)}{PEAK_RATE_CAVEAT if is_from_rate else ''}"
         )
     if loss.proven or terms.loss_accepted:

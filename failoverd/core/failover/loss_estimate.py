@@ -1,14 +1,36 @@
-"""Calculate how much WAL is lost if a standby is promoted."""
+"""Calculate how much WAL is lost if a standby is promoted.
+
+If the end of the old primary's WAL cannot be read, there are three figures:
+
+- **Decisions** assume that the primary wrote at its recent peak rate for as long as it could have.
+- **People** are told that figure only if the usual rate leads to a similar one. A short burst or a
+  WAL switch can raise the peak a thousandfold, and the loss is then called unknown.
+- **`--accept-loss`** must cover the standby's lag and a fixed period of writes at the usual rate.
+  The suggested size therefore stays the same, and valid, however long the operator takes.
+"""
 
 from __future__ import annotations
 
+import statistics
+from dataclasses import replace
 from typing import Protocol
 
 from failoverd.core.diagnosis.memory import Memory
 from failoverd.core.facts.cluster import ControlState, FenceProof, Instant, Lsn, ProofKind, WalLoss
 from failoverd.core.facts.dead_man import ASKS_BYTES_S
-from failoverd.core.facts.loss_statement import NOT_KNOWN, unproven_loss_text
+from failoverd.core.facts.loss_statement import NOT_KNOWN, unknown_loss_text, unproven_loss_text
 from failoverd.text import size, span
+
+MAX_ESTIMATE_RATIO = 4
+"""The largest factor by which a stated estimate may differ from the loss at the usual WAL rate."""
+
+MIN_RATES = 3
+"""The fewest WAL rates whose median is not decided by a single burst."""
+
+ACCEPTED_WRITING_S = 10.0
+"""The period of unseen writes that `--accept-loss` must cover. Later writes are accepted too."""
+
+MIN_SUGGESTED_BYTES = 16 << 20
 
 
 class WritingLimits(Protocol):
@@ -64,30 +86,58 @@ def wal_loss(
     unseen_s = unobserved_writing_s(memory, proof, terms)
     if unseen_s is None:
         lost = max(0, memory.primary_lsn - position)
-        least = f"at least {size(lost)} of WAL are lost" if lost else NOT_KNOWN
         since = "failoverd has not seen the primary's WAL position since it started"
-        return WalLoss(lost, False, f"{least}: {since}")
+        return WalLoss(lost, False, f"{unknown_loss_text(lost)}: {since}")
+    return _estimate(memory.primary_lsn - position, unseen_s, memory, proof)
+
+
+def _estimate(lag_bytes: int, unseen_s: float, memory: Memory, proof: FenceProof | None) -> WalLoss:
+    """Return the loss of a standby with this lag, if the primary then wrote for `unseen_s`.
+
+    The lag is negative if the standby received WAL after the primary was last seen.
+    """
     by_dead_man = proof is not None and proof.kind is ProofKind.DEAD_MAN_EXPIRED
-    rate = memory.peak_wal_rate + (ASKS_BYTES_S if by_dead_man else 0.0)
-    lost = max(0, memory.primary_lsn - position + int(rate * unseen_s))
+    watcher_rate = ASKS_BYTES_S if by_dead_man else 0.0
+    rate, usual_rate = memory.peak_wal_rate + watcher_rate, _usual_wal_rate(memory)
+    lost = max(0, lag_bytes + int(rate * unseen_s))
+    if proof is None and not lost:
+        return WalLoss(0, False, "no data loss is expected")
     unseen = (
         f", since the primary may have kept writing for {span(unseen_s)} after it was last seen"
     )
     detail = unseen if unseen_s >= 1 else ""
-    if proof is None and not lost:
-        return WalLoss(0, False, "no data loss is expected")
-    return WalLoss(lost, False, f"{unproven_loss_text(lost)}{detail}")
+    least = max(0, lag_bytes)
+    to_accept = least + int(usual_rate * _accepted_writing_s(memory))
+    loss = WalLoss(lost, False, f"{unproven_loss_text(lost)}{detail}", bytes_to_accept=to_accept)
+    usual = max(0, lag_bytes + int((usual_rate + watcher_rate) * unseen_s))
+    if max(lost, usual) <= MAX_ESTIMATE_RATIO * min(lost, usual):
+        return loss
+    known = f", and the standby lacks at least {size(least)} of WAL" if least else ""
+    return replace(loss, sentence=f"{NOT_KNOWN}{detail}{known}", least_bytes=least)
 
 
-def writes_until_loss(position: Lsn, memory: Memory, lost_bytes: int) -> Instant:
-    """Return when the estimated data loss will have grown to `lost_bytes`.
+def _usual_wal_rate(memory: Memory) -> float:
+    """Return the median of the recent WAL rates, or 0 if too few have been measured."""
+    rates = memory.recent_wal_rates
+    return statistics.median_low(rates) if len(rates) >= MIN_RATES else 0.0
 
-    The estimate is for promoting a standby at `position` while the primary writes at its peak rate.
+
+def _accepted_writing_s(memory: Memory) -> float:
+    doubt, seen_at = memory.doubt, memory.primary_lsn_at
+    if doubt is None or doubt.dead_at is None or seen_at is None:
+        return ACCEPTED_WRITING_S
+    return min(ACCEPTED_WRITING_S, max(0.0, doubt.dead_at - seen_at))
+
+
+def size_to_accept(loss: WalLoss | None) -> int | None:
+    """Return the size to suggest for `--accept-loss`, or None if no data would be lost.
+
+    The size is rounded up to a power of two of at least 16 MB.
     """
-    assert memory.primary_lsn is not None
-    assert memory.primary_lsn_at is not None
-    remaining_bytes = lost_bytes - (memory.primary_lsn - position)
-    return Instant(memory.primary_lsn_at + remaining_bytes / max(1.0, memory.peak_wal_rate))
+    if loss is None or loss.nothing:
+        return None
+    needed = loss.lost_bytes if loss.bytes_to_accept is None else loss.bytes_to_accept
+    return max(MIN_SUGGESTED_BYTES, 1 << (needed - 1).bit_length())
 
 
 def unobserved_writing_s(

@@ -310,6 +310,7 @@ def election_terms(
         max_loss_bytes=limit,
         wanted=incident.wanted if incident.wanted not in incident.given_up else None,
         loss_accepted=accepted is not None,
+        accepted_bytes=accepted or 0,
         given_up=incident.given_up,
         synchronous_overruled=bool(incident.overrule_synchronous),
         may_leave_site=policy.leaves_site or incident.is_commanded,

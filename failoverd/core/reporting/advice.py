@@ -19,12 +19,13 @@ from failoverd.core.commands.operator_commands import (
     responding_in,
 )
 from failoverd.core.commands.rebuild import missing_data_text
-from failoverd.core.commands.suggested_loss import size_to_accept, with_reading_time
+from failoverd.core.commands.suggested_loss import stays_within_limit
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, FailsOver
 from failoverd.core.diagnosis.starting_standby import start_obstacle
 from failoverd.core.diagnosis.stranded import has_unknown_upstream, is_stalled
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, ServerFacts
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
+from failoverd.core.failover.loss_estimate import size_to_accept
 from failoverd.core.failover.preconditions import FailoverPreview, trial_election
 from failoverd.core.policy import Choice, Mode, Policy, RejoinChoice
 from failoverd.core.reconcile.nodes import LEFT_OUT, is_held_back, rejoins_by_itself
@@ -407,11 +408,11 @@ def _commands_before_failover(machine: Machine, policy: Policy) -> Iterator[even
 def _failovers(machine: Machine, policy: Policy, *, overrule: str) -> Iterator[events.Command]:
     """Yield the manual failover commands to try: first a plain one, then one with `--accept-loss`.
 
-    The plain one is left out if the loss is known to exceed `max_data_loss`.
+    The plain one is left out if the loss exceeds `max_data_loss`, or soon will.
     """
     failover = events.OperatorFailover(events.Trigger.COMMAND, "", overrule_synchronous=overrule)
-    loss = with_reading_time(loss_by_order(machine, failover, policy).loss, machine, policy)
-    if loss is None or loss.lost_bytes <= policy.max_data_loss_bytes:
+    loss = loss_by_order(machine, failover, policy).loss
+    if loss is None or stays_within_limit(loss, machine, policy):
         yield failover
     yield replace(failover, accept_loss_bytes=size_to_accept(loss))
 

@@ -7,9 +7,10 @@ a crash, having all of that disk's WAL therefore does not prove that no commit i
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from failoverd.core.facts.cluster import ControlState, SyncBypass, WalLoss
-from failoverd.core.facts.loss_statement import without_unverified_claims
+from failoverd.core.facts.loss_statement import stated_bytes, without_unverified_claims
 from failoverd.core.state import states
 from failoverd.core.state.machine import Machine
 from failoverd.text import listed
@@ -42,5 +43,5 @@ def with_unflushed(loss: WalLoss, bypasses: Sequence[SyncBypass]) -> WalLoss:
 
 def stated_loss(machine: Machine, loss: WalLoss) -> WalLoss:
     """Return the loss of the current failover as it may be reported."""
-    loss = without_unverified_claims(loss)
+    loss = replace(without_unverified_claims(loss), lost_bytes=stated_bytes(loss))
     return with_unflushed(loss, bypasses_at_risk(machine, loss))

@@ -87,10 +87,13 @@ class Losses:
             return
         if loss.unverified:
             loss = replace(loss, proven=True)  # Without a restore, its figure must be right.
-        if before.state.loss.synchronous_only or loss.sentence.startswith(
-            (NOT_KNOWN, ACKNOWLEDGED_ARE_SAFE)
-        ):
+        is_unknown = loss.least_bytes is None and loss.sentence.startswith(NOT_KNOWN)
+        is_guaranteed = loss.sentence.startswith(ACKNOWLEDGED_ARE_SAFE)
+        if before.state.loss.synchronous_only or is_unknown or is_guaranteed:
             return
+        if loss.least_bytes is not None:
+            # The estimate is not shown, but the decision rested on it, so it must still hold.
+            loss = replace(loss, lost_bytes=before.state.loss.lost_bytes)
         if loss.nothing and not self.whole[candidate]:
             self.fail(f"{candidate}: nothing is said to be missing, and the last record is")
         if loss.nothing and lost:

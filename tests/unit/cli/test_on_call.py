@@ -240,7 +240,7 @@ QUESTIONS = [
     (standby_far_behind, "why didn't it fail over?", "status", "pg2 would lose too much"),
     (standby_far_behind, "what must I type?", "status",
      "unfence pg1, which loses no data; or, accepting data loss:"
-     " failoverd failover --accept-loss 256MB"),
+     " failoverd failover --accept-loss 128MB"),
     (standby_far_behind, "and afterwards?", "history", "no failover was possible"),
     (shut_down_by_somebody, "what happened?", "status", "pg1 was shut down cleanly."),
     (shut_down_by_somebody, "why didn't it fail over?", "status", "on_clean_stop is wait"),

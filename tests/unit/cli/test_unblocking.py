@@ -157,11 +157,9 @@ def accepted(cluster):
     return cluster.blocked["command"].partition("--accept-loss ")[2].partition(" ")[0]
 
 
-def test_estimated_loss_grows_while_old_primary_may_still_be_writing():
+def test_suggested_size_does_not_grow_while_old_primary_is_unreachable():
     cluster = host_gone(written=MEGABYTE)
-    assert accepted(cluster) == "16MB"
-    assert accepted(waits(cluster, 2)) == "128MB"
-    assert accepted(waits(cluster, 10)) == "1GB"
+    assert accepted(cluster) == accepted(waits(cluster, 12)) == "16MB"
 
 
 def test_estimated_loss_stops_growing_once_primary_is_seen_dead():
@@ -202,7 +200,7 @@ def test_off_since_excludes_later_time_from_estimated_loss(monkeypatch):
     daemon, went_off = cluster.daemon, datetime.fromtimestamp(cluster.daemon.now.wall, UTC)
     waits(cluster, 60)
     monkeypatch.setattr(clock, "now", lambda: daemon.now)
-    assert "may be lost" in cluster.types(CONFIRM)[0]
+    assert "To accept the loss" in cluster.types(CONFIRM)[0]
     assert cluster.types(f"{CONFIRM} --off-since {went_off.isoformat()}")[1] == 0
     cluster.goes_on()
     assert daemon.machine.memory.primary == PG2

@@ -9,8 +9,9 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
+from failoverd.core.diagnosis.restores import rebooted_text, unwatched_text
 from failoverd.core.facts.cluster import CommandRun, Evidence, GateState, ProofKind, WalLoss
-from failoverd.core.facts.loss_statement import as_unverified
+from failoverd.core.facts.loss_statement import as_unverified, without_unverified_claims
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.journal_entry import incident_of_step, journal_entry
 from failoverd.core.state.effects import DisarmDeadMan, Fence
@@ -644,10 +645,23 @@ def test_old_primary_is_said_to_have_more_commits_only_if_it_may(lost_bytes):
     assert ("may have commits" in text) == bool(lost_bytes)
 
 
-def test_advice_for_an_unverified_loss_names_the_evidence():
+def report_with(loss):
     cluster = reported(replace(PAIR, restart=False), GateState.NONE)
     cluster.sees(dead(), cut_off()).sees(dead(), cut_off()).promotes_pg2()
-    why = "the WAL of pg1 had reached 0/3094440, but now ends at 0/307F8C0"
-    loss = as_unverified(WalLoss(0, False, ""), why)
     rows = [(r.at, replace(r.entry, loss=loss)) for r in cluster.happened[cluster.machine.epoch]]
-    assert f"{why}. If a host was restored" in report.markdown("main", 1, rows)
+    return report.markdown("main", 1, rows)
+
+
+def test_advice_after_a_sign_of_a_restore_names_the_evidence():
+    why = "the WAL of pg1 had reached 0/3094440, but now ends at 0/307F8C0"
+    text = report_with(as_unverified(WalLoss(0, False, "", is_restored=True), why))
+    assert any("Inform the owners" in line and why in line for line in text.splitlines())
+
+
+@pytest.mark.parametrize("why", [rebooted_text("pg1"), unwatched_text(["pg2"])])
+@pytest.mark.parametrize("lost_bytes", [0, 500])
+def test_unverified_loss_without_a_sign_of_a_restore_mentions_none(why, lost_bytes):
+    text = report_with(without_unverified_claims(as_unverified(WalLoss(lost_bytes, True, ""), why)))
+    assert f"not verified: {why}" in text
+    assert ("restore" in text, "image" in text) == (False, False)
+    assert ("Inform the owners" in text) == bool(lost_bytes)

@@ -51,7 +51,7 @@ def test_writes_during_daemon_downtime_count_as_lost():
     assert isinstance(blocked, Blocked)
     assert blocked.reason is BlockReason.NO_CANDIDATE
     assert "may have kept writing for" in blocked.why
-    assert "without max_unseen_writes, the estimate assumes the recent peak" in blocked.why
+    assert "without max_unseen_writes, failoverd must assume the recent peak" in blocked.why
 
 
 def test_one_probe_after_restart_bounds_loss_again():
