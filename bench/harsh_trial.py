@@ -46,7 +46,8 @@ REPAIRS = "accept|ack|adopt|confirm-fenced|failover|fence|rebuild|rejoin|setup|u
 COMMAND = re.compile(
     rf"(?:: |`)failoverd ((?:{REPAIRS})\b.*?)(?:`|;|\. |\.?$| +#| &&)", re.MULTILINE
 )
-SQL_COMMAND = re.compile(r": (psql .*?) +# on (\w+), as the owner(.*)", re.MULTILINE)
+SQL_COMMAND = re.compile(r": (?:sudo -u \w+ )?(psql .*?) +# on (\w+)(.*(?:\n   .*)?)")
+"""Matches a step's SQL command, its node, and the line that says what it can lose."""
 NEEDS_ARCHIVE = re.compile(r"restore the missing files[^;\n]*")
 """Advice whose first step is impossible, because the lab has no WAL archive."""
 

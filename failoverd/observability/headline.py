@@ -35,11 +35,13 @@ def headline(
     first = [opening, *(["Commits hang."] if hang in rest else [])]
     first += filter(None, [outage_line(status)])
     left_over = list[str]()
+    pauses = {p["sentence"] for p in verdict["problems"] if p["kind"] == "paused"}
     for sentence in rest:
         has_room = len(" ".join([*first, sentence]).split()) <= FIRST_LINE_WORDS
         # Nothing may distract from the obstacle.
         fits = has_room and not (left_over or status.get("obstacle") or sentence == hang)
-        (first if fits else left_over).append(sentence)
+        if fits or sentence not in pauses:  # The details already describe a pause.
+            (first if fits else left_over).append(sentence)
     details = dict.fromkeys(line for p in verdict["problems"] for line in p["detail"].split("\n"))
     last = "" if has_open_incident(status) else _last_failover(status, now, is_balanced=is_balanced)
     lines = filter(None, (*details, " ".join(left_over), last))

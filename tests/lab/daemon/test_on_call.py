@@ -82,7 +82,7 @@ def test_every_command_shows_how_to_unblock_a_blocked_failover(lab):
     assert w.status()["state"] == "blocked"
     for words in (["status"], ["check"], ["failover", "--yes"]):
         output = output_of(lab, *words)
-        assert "power off the host of pg1" in output
+        assert "power off the host of pg1" in output or "that pg1 is off" in output
         assert "failoverd confirm-fenced pg1" in output
     assert "of cluster main: blocked" in output_of(lab, "report")
 

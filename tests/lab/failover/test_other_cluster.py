@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 
 import pytest
@@ -29,10 +30,12 @@ def test_command_in_status_replaces_the_primary_and_spares_the_other_cluster(lab
     postmaster = w.pg1.postmaster.pid
     w.wait(lambda: "another cluster" in w.status()["diagnosis_detail"], 60, "it is recognized")
     lab.monitor.failoverd("resume")
-    w.wait(lambda: "confirm-fenced" in w.status()["headline"][1], 30, "status has a command")
 
-    screen = lab.monitor.failoverd("status").stdout
-    command = screen.partition("then: failoverd ")[2].splitlines()[0]
+    def offered():
+        return re.search(r": failoverd (confirm-fenced .*)", lab.monitor.failoverd("status").stdout)
+
+    w.wait(offered, 30, "status has a command")
+    command = offered()[1]
     lab.monitor.failoverd(*shlex.split(command.replace("...", "its volume is gone")), "--yes")
     w.wait(lambda: w.status()["primary"] == "pg2", 30, "pg2 is the primary")
 

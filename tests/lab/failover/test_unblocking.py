@@ -18,6 +18,7 @@ from tests.lab.harness.planned import of, planned, wait_until_all_stream
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 
+AS_OWNER = "sudo -u postgres "
 STEP = re.compile(r"^\d\. .*: ((?:failoverd|psql|sudo) .*?)(?:   # (.*))?$", re.MULTILINE)
 HOLDS = "while [ ! -e /opt/go ]; do sleep 0.1; done"
 NO_RESTART = {"restart": False}
@@ -159,7 +160,7 @@ def paste(w: Watched, line: str, note: str) -> None:
     """Run the command on the host that its comment names, or else in a terminal on the monitor."""
     remote = re.match(r"on (\w+)", note)
     if remote:
-        of(w, remote[1]).run(["sh", "-ec", line], user="postgres")
+        of(w, remote[1]).run(["sh", "-ec", line.removeprefix(AS_OWNER)], user="postgres")
         return
     line = line.replace('--reason "..."', '--reason "it is off"')
     answer = line.split()[2] if "confirm-fenced" in line else "y\ny"

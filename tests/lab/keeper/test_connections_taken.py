@@ -60,7 +60,7 @@ def way_out(site, primary):
 
     site.wait(lambda: number(primary, WAITING), "commits wait", 30)
     assert number(primary, FREE) == 0
-    return site.wait(command, "status says that commits hang", 30)
+    return site.wait(command, "status says that commits hang", 30).removeprefix("sudo -u postgres ")
 
 
 def test_way_out_works_without_a_session_after_a_restart_paused_and_stopped(lab):
