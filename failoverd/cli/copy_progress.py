@@ -44,7 +44,8 @@ def follow_copy(
             # Check for the rebuild's result, because an automatic rejoin may start right after a
             # failure.
             has_result = is_rebuild and status["nodes"][node]["last_rebuild"] is not None
-            if has_result or status["nodes"][node]["job"] != "rejoining":
+            stands_by = status["nodes"][node].get("stands_by")
+            if has_result or stands_by or status["nodes"][node]["job"] != "rejoining":
                 return status
             display.show(status["nodes"][node])
             if obj.timeout_s and time.monotonic() - began >= obj.timeout_s:  # noqa: TID251

@@ -55,7 +55,6 @@ from failoverd.cli.verification import (
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time
 from failoverd.observability.node_table import node_state
-from failoverd.observability.step_lines import to_do_lines
 from failoverd.text import as_sentence, capital, listed
 
 
@@ -267,8 +266,6 @@ def failover(
     if overrule_synchronous:
         body |= overrule_fields(reason)
     before, old = obj.with_primary()
-    if before["incident"] and before["blocked"] and (to_do := to_do_lines(before)) and not dry_run:
-        fail("\n".join(["refused: a failover has already begun, and is blocked.", *to_do]))
     if going_back := going_back_text(before, to):
         current_status(obj)
     # An urgent failover must not wait for a rehearsal, so only a suspended daemon is asked.
@@ -475,15 +472,24 @@ def drill(obj: Context, *, to: str | None, lose_slots: bool, force: bool) -> Non
 @yes_option
 @click.pass_obj
 def rejoin(obj: Context, node: str) -> None:
-    """Make NODE a standby of the current primary, by pg_rewind or a new base backup."""
-    plan = obj.announce(
-        f"About to make {node} of cluster {obj.cluster} a standby of the current primary.\n"
-        "Any WAL that no other node has will be saved next to its data directory."
-    )
+    """Make NODE a standby of the current primary, by pg_rewind or a new base backup.
+
+    While the primary is down, NODE is only started as a standby, so that it can take over.
+    """
+    if any(other["role"] == "primary" for other in obj.status()["nodes"].values()):
+        plan = obj.announce(
+            f"About to make {node} of cluster {obj.cluster} a standby of the current primary.\n"
+            "Any WAL that no other node has will be saved next to its data directory."
+        )
+    else:
+        plan = obj.announce(f"About to start {node} of cluster {obj.cluster} as a standby.")
     obj.act("rejoin", {"node": node}, f"{plan}Accepted: rejoining {node}.")
     if not obj.timeout_s:  # The first release used --timeout 0 for --no-wait.
         return
     after = follow_copy(obj, node)
+    if after["nodes"][node].get("stands_by"):
+        click.echo(f"{node} runs as a standby on its own data.")
+        return
     if after["nodes"][node]["job"] != "ok":
         fail(after["nodes"][node]["job_detail"])
     click.echo(f"{node} is a standby of {after['primary']} again.")

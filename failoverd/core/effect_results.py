@@ -32,7 +32,7 @@ from failoverd.core.failover.power_off import record_power_off
 from failoverd.core.failover.preconditions import needs_newer_look, retry_at
 from failoverd.core.failover.salvage import GONE
 from failoverd.core.policy import Policy
-from failoverd.core.reconcile.crash_restarts import record_restart
+from failoverd.core.reconcile.crash_restarts import record_failed_unfence, record_restart
 from failoverd.core.reconcile.dead_man import lose_dead_man, record_dead_man
 from failoverd.core.reconcile.logical_slots import record_slot_change
 from failoverd.core.reconcile.nodes import diverged
@@ -277,6 +277,11 @@ def _record_slot_salvage(
     return machine.without_position(effect.node) if reply.visit == machine.visit else machine
 
 
+def _record_unfence(machine: Machine, reply: Replied, effect: effects.Unfence, now: Now) -> Machine:
+    machine = record_failed_unfence(machine, reply, effect.node, now)
+    return _record_node_job(machine, reply, effect, now)
+
+
 def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now) -> Machine:
     """Update a node's background job, such as a rejoin, with the result of an action."""
     node = effects.node_of(effect)
@@ -400,7 +405,7 @@ RECORDER_BY_EFFECT: Mapping[type[Effect], Callable[[Machine, Replied, Any, Now],
     effects.Restart: record_restart,
     effects.Rejoin: record_rejoin,
     effects.Unguard: _record_node_job,
-    effects.Unfence: _record_node_job,
+    effects.Unfence: _record_unfence,
     effects.Quarantine: _record_node_job,
     effects.KeepDown: _record_node_job,
     effects.Repoint: _record_node_job,

@@ -13,6 +13,7 @@ from failoverd.core.commands.operator_commands import apply_command
 from failoverd.core.effect_results import is_awaited, record_answer, resume_due, wake_at
 from failoverd.core.facts.cluster import Instant, Now
 from failoverd.core.failover.power_off import settle_power_off
+from failoverd.core.failover.presumed_primary import revise_presumption
 from failoverd.core.failover.redirection import update_targets
 from failoverd.core.failover.switchover import note_switchover, update_schedule
 from failoverd.core.policy import Policy
@@ -57,7 +58,7 @@ def remember(machine: Machine, event: events.Event, now: Now, policy: Policy) ->
     """Record probe results, the result of an action or a clock change in the cluster state."""
     match event:
         case events.Observed():
-            return machine.with_view(event, policy)
+            return revise_presumption(machine, event.view).with_view(event, policy)
         case events.Replied():
             return record_answer(machine, event, now)
         case events.ClockSet(by_s=by_s):

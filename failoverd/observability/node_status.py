@@ -131,6 +131,7 @@ def node_status(
         "awaits_upgrade": machine.awaits_upgrade(name),
         "fence_confirmed": job is not None and job.is_confirmed_off,
         "held_by": None if hold is None else str(hold),
+        "stands_by": machine.stands_by(name),
         "last_error": _last_error(report),
         "stopped_by_dead_man": _is_stopped_by_switch(report),
         "boot_warning": _boot_warning(report, job, hold),

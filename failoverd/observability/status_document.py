@@ -30,11 +30,9 @@ from failoverd.core.reconcile.dead_man import is_being_armed, why_not_armed
 from failoverd.core.reconcile.hold import is_responder_closed
 from failoverd.core.reconcile.site_coverage import site_losses
 from failoverd.core.reporting.advice import (
-    advice_to_unblock,
-    command_to_unblock,
-    effect_of_unblocking,
     expectation,
 )
+from failoverd.core.reporting.next_steps import WayOut
 from failoverd.core.reporting.pending_effects import pending_pause, pending_relax, pending_resume
 from failoverd.core.reporting.restore import pending_adopt, pending_hold, restore_text
 from failoverd.core.reporting.sentences import is_balanced, primary_message, state_sentence
@@ -181,7 +179,10 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "restore": _restore(machine, policy),
         "cooldown_remaining_s": round(cooldown_remaining_s(machine, now, policy), 1),
         "blocked": _blocked(
-            as_blocked, now, policy, leads=leads, retrying=block is not machine.state
+            as_blocked,
+            now,
+            verdict.way_out if leads else WayOut(),
+            retrying=block is not machine.state,
         ),
         "obstacle": verdict.way_out.obstacle,
         "next_steps": list(map(step_document, verdict.way_out.steps)) if leads else [],
@@ -363,7 +364,7 @@ def _dead_man(machine: Machine, now: Now, policy: Policy) -> DeadManStatus | Non
 
 
 def _blocked(
-    machine: Machine, now: Now, policy: Policy, *, leads: bool, retrying: bool
+    machine: Machine, now: Now, way_out: WayOut, *, retrying: bool
 ) -> BlockedStatus | None:
     state = machine.state
     if not isinstance(state, Blocked):
@@ -371,9 +372,9 @@ def _blocked(
     return {
         "reason": state.reason,
         "why": state.why,
-        "advice": advice_to_unblock(machine, policy) if leads else "",
-        "command": command_to_unblock(machine, policy) if leads else "",
-        "command_effect": effect_of_unblocking(machine, policy) if leads else "",
+        "advice": way_out.advice,
+        "command": way_out.command,
+        "command_effect": next((step.risk for step in way_out.steps if step.command), ""),
         "retrying": retrying,
         "retry_in_s": round(max(0.0, state.retry_at - now.monotonic), 1),
     }

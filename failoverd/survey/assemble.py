@@ -20,10 +20,12 @@ from failoverd.core.reconcile.coverage import coverage
 from failoverd.core.reconcile.dead_man import lost_until_it_ends, why_not_armed, why_not_to_count_on
 from failoverd.core.reconcile.nodes import is_held_back, keeps_failing_to_rejoin, rejoins_by_itself
 from failoverd.core.reconcile.site_coverage import site_losses
-from failoverd.core.reporting.advice import command_by_hand, next_step
 from failoverd.core.reporting.synchronous import keeper_fix, keeper_report, way_to_release_commits
+from failoverd.core.reporting.way_out import way_out
+from failoverd.core.state.events import OperatorFailover
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
+from failoverd.core.state.states import Blocked
 from failoverd.survey.findings import (
     ReadinessFindings,
 )
@@ -41,6 +43,9 @@ def survey_of(
     # cannot be predicted.
     is_predictable = findings.own.in_daemon or policy.dead_man is None
     is_arming = _is_arming_pending(machine, now, policy)
+    way = way_out(machine, now, policy)
+    is_order = bool(way.steps) and isinstance(way.steps[0].event, OperatorFailover)
+    by_hand = way.command if is_order and not isinstance(machine.state, Blocked) else ""
     survey = Survey(
         at=now.wall,
         view=machine.view,
@@ -90,8 +95,8 @@ def survey_of(
         awaiting_upgrade=frozenset(filter(machine.awaits_upgrade, policy.nodes)),
         to_add_again=frozenset(filter(machine.must_be_added_again, policy.nodes)),
         held_back=frozenset(node for node, job in machine.jobs.items() if is_held_back(job)),
-        to_do=next_step(machine, policy),
-        by_hand=command_by_hand(machine, policy),
+        to_do="" if by_hand else way.advice,
+        by_hand=by_hand,
         obstacles=preview.obstacles,
         commands=preview.commands,
         means=timing,

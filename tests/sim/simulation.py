@@ -5,7 +5,6 @@ A seed is run twice. The first run repairs its faults. The second also loses hos
 
 from __future__ import annotations
 
-import os
 import random
 from collections import Counter
 from dataclasses import dataclass, field, replace
@@ -14,7 +13,6 @@ from failoverd.core.facts.cluster import NodeName
 from failoverd.core.reconcile.logical_slots import AWAY_LIMIT_S
 from failoverd.core.state.states import name_of
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone
-from tests.sim.ending.excuses import Excuses
 from tests.sim.ending.host_loss import lose_host, with_host_losses
 from tests.sim.ending.oracle import Oracle
 from tests.sim.ending.ways_out import WaysOut
@@ -178,7 +176,7 @@ class Simulation:
             if d.alive:
                 d.loop.close()
 
-    def _wait_until_settled(self, ending: WaysOut | Excuses) -> bool:
+    def _wait_until_settled(self, ending: WaysOut) -> bool:
         """Return whether the cluster settles without an operator."""
         self.kernel.run_until(self.last_trouble + 3.0)
         while self.kernel.now < self.last_trouble + BOUND_S:
@@ -199,8 +197,7 @@ class Simulation:
             self.invariants.fail,
             self.plan.unattended,
         )
-        is_proof = os.environ.get("WAYS_OUT") == "1"
-        ending = WaysOut(rest, self.oracle) if is_proof else Excuses(rest)
+        ending = WaysOut(rest, self.oracle)
         outcome = Outcome(self.plan, faults=Counter(f.kind for f in self.plan.faults))
         try:
             has_settled = self._wait_until_settled(ending)

@@ -24,11 +24,6 @@ BRING_BACK = NextStep(Action.BRING_BACK, "Bring it back.", PG1)
 STANDBYS_LAG = Fault(5.0, "cut from standbys", "writer", 2.0)
 
 
-@pytest.fixture(autouse=True)
-def _require_ways_out(monkeypatch):
-    monkeypatch.setenv("WAYS_OUT", "1")
-
-
 def verdict(monkeypatch, steps, lost=(PG1,), **changes):
     """Lose hosts that cannot be fenced, while the status offers these steps."""
     way = WayOut("pg1 is lost", steps)

@@ -21,13 +21,22 @@ from failoverd.core.commands.rebuild import (
     request_rebuild,
     why_not_to_rebuild,
 )
-from failoverd.core.diagnosis.diagnosis import FINE, OVERRIDABLE, Diagnosis, describe, diagnose
-from failoverd.core.diagnosis.memory import with_installation
+from failoverd.core.diagnosis.diagnosis import (
+    FINE,
+    OVERRIDABLE,
+    Diagnosis,
+    PrimaryView,
+    describe,
+    diagnose,
+    is_heard_by_others,
+)
+from failoverd.core.diagnosis.memory import calibrated_host, with_installation
 from failoverd.core.diagnosis.other_cluster import other_cluster_at
 from failoverd.core.facts.cluster import (
     ControlState,
     Evidence,
     FenceProof,
+    Guard,
     Instant,
     Lsn,
     Maintenance,
@@ -49,6 +58,7 @@ from failoverd.core.failover.preconditions import (
     trial_election,
     why_nobody_is_promoted,
 )
+from failoverd.core.failover.presumed_primary import unconfirmed_rivals, with_presumed_primary
 from failoverd.core.failover.redirection import settling_until
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.failover.switchover import (
@@ -131,6 +141,7 @@ def _confirmed_incident(
     incident = machine.incident or new_incident(
         machine, events.Trigger.COMMAND, diagnosis, command.by
     )
+    incident = _taken_over(incident, machine, command.by)
     incident = replace(incident, is_site_confirmed=bool(policy.site_of(command.node)))
     if command.overrule_synchronous:
         incident = replace(incident, overrule_synchronous=command.reason)
@@ -181,6 +192,12 @@ def as_command(command: events.Command) -> str:
             return f"failoverd failover{target}{_accept_loss_option(accepted)}{overrule}"
         case events.OperatorAcknowledges():
             return "failoverd ack"
+        case events.OperatorResume():
+            return "failoverd resume"
+        case events.OperatorRelaxes():
+            return "failoverd relax --for 1h"
+        case events.OperatorRejoins(node=node):
+            return f"failoverd rejoin {shell_word(node)}"
         case events.OperatorFences(node=node):
             return f"failoverd fence {shell_word(node)}"
         case events.OperatorUnfences(node=node):
@@ -200,7 +217,18 @@ def _accept_loss_option(size: int | None) -> str:
 def command_refusal(machine: Machine, command: events.Command, policy: Policy) -> str | None:
     """Return why a command is refused and what to do instead, or None if it is accepted."""
     refuse, _ = COMMANDS[type(command)]
-    return refuse(machine, command, policy)
+    return refuse(_as_commanded(machine, command, policy), command, policy)
+
+
+def _as_commanded(machine: Machine, command: events.Command, policy: Policy) -> Machine:
+    """Return the state to which a command applies. Those that end an outage need no journal."""
+    ends_outage = (
+        events.OperatorFailover,
+        events.OperatorVouches,
+        events.OperatorUnfences,
+        events.OperatorRejoins,
+    )
+    return with_presumed_primary(machine, policy) if isinstance(command, ends_outage) else machine
 
 
 def _refuse_pause(machine: Machine, command: events.OperatorPause, _: Policy) -> str | None:
@@ -391,8 +419,9 @@ def _refuse_fence(machine: Machine, command: events.OperatorFences, policy: Poli
             f"{node} is the primary. To replace it: failoverd failover. If another node is"
             " already the correct primary, adopt it first: failoverd adopt NODE"
         )
-    server = machine.view.server(node)
-    if server is not None and server.in_recovery:
+    report = machine.view.report(node)
+    facts = None if report.heard else report.host.facts
+    if report.is_standby or (facts and facts.guard is Guard.FOREIGN and not facts.processes):
         return f"{node} is a standby and does not accept writes"
     return None
 
@@ -416,7 +445,8 @@ def _refuse_unfence(
     obstacle = why_nobody_is_promoted(machine)
     if obstacle is not None:
         return obstacle[0]
-    if not isinstance(machine.state, (Suspect, Blocked)):
+    is_down = isinstance(machine.state, Watching) and machine.diagnosis not in (None, *FINE)
+    if not (is_down or isinstance(machine.state, (Suspect, Blocked))):
         return f"failoverd has not fenced {node}, so there is nothing to undo"
     others = sorted(policy.nodes.keys() - {node})
     return next(filter(None, (_why_role_is_unknown(machine, other) for other in others)), None)
@@ -430,12 +460,10 @@ def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Po
     server = report.server
     if node == machine.memory.primary:
         return f"{node} is the primary and does not need to rejoin"
-    if not policy.can_rejoin:
+    if machine.writers and not policy.can_rejoin:
         return (
             "no replication role is configured. Add replication: {user: ...} to the configuration"
         )
-    if not machine.writers:
-        return "there is no writable primary to follow. For details: failoverd status"
     if other_cluster_at(machine.memory, report):
         return (
             f"{node} holds another cluster's data, which failoverd never overwrites. Stop that"
@@ -444,10 +472,12 @@ def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Po
         )
     if report.writable:
         return f"{node} accepts writes. Stop it first: failoverd fence {node}"
-    if job is not None and job.job is Job.REJOINING:
+    if machine.writers and job is not None and job.job is Job.REJOINING:
         return f"{node} is already rejoining ({job.detail or 'just started'})"
     if report.lacks_data_directory:
         return missing_data_text(report)
+    if not machine.writers:
+        return _refuse_stand_by(machine, node)
     if job is not None and job.job in (Job.OWED_FENCE, Job.OWED_GUARD):
         return f"{node} must be stopped first, but failoverd has not reached its host yet"
     if not _is_snapshot(machine) and (refusal := restore.why_history_is_kept(machine, node)):
@@ -456,6 +486,15 @@ def _refuse_rejoin(machine: Machine, command: events.OperatorRejoins, policy: Po
     is_regular = not report.has_our_guard and node not in machine.memory.forked
     if receiver is not None and receiver.streams and is_regular:
         return f"{node} is already a streaming standby"
+    return None
+
+
+def _refuse_stand_by(machine: Machine, node: NodeName) -> str | None:
+    """Return why a node must not be started as a standby while there is no primary to follow."""
+    if node in machine.promotion_requested:
+        return f"{node} was asked to promote. For the next step: failoverd status"
+    if not machine.view.report(node).host.look.ok:
+        return f"the host of {node} does not respond"
     return None
 
 
@@ -479,13 +518,15 @@ def _refuse_rebuild(
 def _refuse_failover(
     machine: Machine, command: events.OperatorFailover, policy: Policy
 ) -> str | None:
-    if machine.in_procedure or isinstance(machine.state, Settling):
+    is_resumed = _pending_fence(machine) and command.trigger is events.Trigger.COMMAND
+    is_resumed = is_resumed and not machine.promotion_requested
+    if (machine.in_procedure and not is_resumed) or isinstance(machine.state, Settling):
         return _IN_PROGRESS
     if restore.goes_back(machine, command):
         if refusal := restore.why_not_to_go_back(machine, command):
             return refusal
         machine, command = restore.going_back(machine, command)
-    elif isinstance(machine.state, Paused) or machine.is_held:
+    elif not is_resumed and (isinstance(machine.state, Paused) or machine.is_held):
         return _paused_message(machine, policy)
     if isinstance(machine.state, Starting) or machine.memory.primary is None:
         return "the primary is not known yet"
@@ -498,22 +539,60 @@ def _refuse_failover(
     if policy.mode is Mode.OBSERVE:
         return _OBSERVE_MODE
     diagnosis = diagnose(machine.view, machine.memory, policy)
-    if diagnosis not in OVERRIDABLE:
+    is_unclear = diagnosis is Diagnosis.UNCLEAR and not _is_heard_by_others(machine, policy)
+    if diagnosis not in OVERRIDABLE and not is_unclear:
         way_out = ". For the next step: failoverd status" if is_displaced(machine) else ""
         return describe(machine.memory.primary, diagnosis) + way_out
-    return _refuse_failover_loss(machine, command, policy)
+    return _refuse_for_rivals(machine, policy) or _refuse_failover_loss(machine, command, policy)
+
+
+def _is_heard_by_others(machine: Machine, policy: Policy) -> bool:
+    return is_heard_by_others(PrimaryView(machine.view, machine.memory, policy))
+
+
+def _refuse_for_rivals(machine: Machine, policy: Policy) -> str | None:
+    rivals = unconfirmed_rivals(machine, policy)
+    if not rivals:
+        return None
+    confirmation = events.OperatorVouches("", rivals[0], "...")
+    return (
+        f"{rivals[0]} does not respond, and may be the primary. Make sure that it is off, then:"
+        f" {as_command(confirmation)}"
+    )
+
+
+def _ordered_incident(
+    machine: Machine, command: events.OperatorFailover, policy: Policy
+) -> Incident:
+    """Return the record of the failover that a `failover` command starts, or continues."""
+    if machine.incident is None:
+        return incident_by_order(machine, command, policy)
+    incident = _taken_over(machine.incident, machine, command.by)
+    overrule = command.overrule_synchronous or incident.overrule_synchronous
+    incident = replace(incident, wanted=command.to, overrule_synchronous=overrule)
+    incident = replace(incident, trigger=command.trigger, by=command.by)
+    return accept_loss(incident, command.accept_loss_bytes)
+
+
+def _taken_over(incident: Incident, machine: Machine, by: str) -> Incident:
+    """Drop the terms of a blocked failover or switchover that can no longer be met."""
+    if incident.wanted is not None and not machine.view.report(incident.wanted).is_standby:
+        incident = replace(incident, wanted=None)
+    if incident.trigger is events.Trigger.SWITCHOVER and not machine.promotion_requested:
+        incident = replace(incident, trigger=events.Trigger.COMMAND, by=by)
+    return incident
 
 
 def loss_by_order(machine: Machine, command: events.OperatorFailover, policy: Policy) -> Election:
     """Return which standby a manual failover would promote, and its data loss, ignoring limits."""
-    incident = accept_loss(incident_by_order(machine, command, policy), ANY_LOSS_BYTES)
+    incident = accept_loss(_ordered_incident(machine, command, policy), ANY_LOSS_BYTES)
     return trial_election(incident, machine, policy)
 
 
 def _refuse_failover_loss(
     machine: Machine, command: events.OperatorFailover, policy: Policy
 ) -> str | None:
-    election = trial_election(incident_by_order(machine, command, policy), machine, policy)
+    election = trial_election(_ordered_incident(machine, command, policy), machine, policy)
     if election.candidate is not None:
         obstacle = why_nobody_is_promoted(machine)
         return None if obstacle is None else obstacle[0]
@@ -582,8 +661,8 @@ def _refuse_for_node(
         if report.heard or report.host.look.ok:
             return f"{node} or its host responds. To stop it: failoverd fence {node}"
         return None
-    if _unproved_fence(machine) is None and not _may_confirm_before_fence(machine, policy):
-        return "no failover is waiting for confirmation that a node is off"
+    if refusal := _why_not_to_confirm_now(machine, policy):
+        return refusal
     if node != machine.memory.primary:
         return (
             f"the failover needs confirmation that {machine.memory.primary} is off, but you named"
@@ -595,48 +674,51 @@ def _refuse_for_node(
         return None
     if not machine.in_procedure and (obstacle := why_nobody_is_promoted(machine)) is not None:
         return obstacle[0]
-    return _refuse_off_since(machine, command) or _refuse_loss(machine, command, policy)
+    refusal = _refuse_for_rivals(machine, policy) or _refuse_off_since(machine, command)
+    return refusal or _refuse_loss(machine, command, policy)
 
 
 def _is_unfenced_former_primary(machine: Machine, node: NodeName, policy: Policy) -> bool:
     """Return whether a node other than the primary may accept writes and is yet to be stopped."""
     job = machine.jobs.get(node)
     is_pending = job is not None and job.job in (Job.OWED_FENCE, Job.SUPERSEDED, Job.OWED_GUARD)
+    is_rival = node in (*unconfirmed_rivals(machine, policy), *machine.frozen_elsewhere)
     is_former = node in policy.nodes and node != machine.memory.primary
-    return is_pending and is_former and not machine.in_procedure
+    is_idle = not machine.in_procedure or isinstance(machine.state, Blocked)
+    return (is_pending or is_rival) and is_former and is_idle
 
 
 def _why_primary_may_run(machine: Machine, policy: Policy) -> str:
     """Return why `confirm-fenced` is refused because the primary may still be running, or ""."""
     diagnosis = diagnose(machine.view, machine.memory, policy)
     report, displaced = machine.primary_report, is_displaced(machine)
-    if (report.heard and not displaced) or diagnosis in _ALIVE_OR_UNOBSERVABLE:
+    if displaced:
+        return why_real_primary_may_run(machine, policy)
+    if report.heard or diagnosis in (Diagnosis.PARTITIONED, Diagnosis.HALF_HUNG):
         return describe(report.name, diagnosis)
-    return why_real_primary_may_run(machine, policy) if displaced else ""
+    if _is_heard_by_others(machine, policy):
+        return f"{report.name} is alive, because another host still hears from it"
+    can_verify = calibrated_host(machine.memory, report) is not None
+    if can_verify and not (machine.in_procedure or machine.is_held):
+        return f"failoverd can stop {report.name} itself. To replace it: failoverd failover"
+    return ""
 
 
-def _may_confirm_before_fence(machine: Machine, policy: Policy) -> bool:
-    """Return whether `confirm-fenced` is allowed although no failover has started.
-
-    It is allowed if a different cluster answers at the primary's address, or if the primary is
-    unreachable and its automatic failover is blocked. It is also the way back from a hold.
-    """
-    if machine.is_held and isinstance(machine.state, Paused):
-        return mode_of(machine, policy) is not Mode.OBSERVE
-    is_blocked = isinstance(machine.state, Blocked) and not machine.in_procedure
-    if is_displaced(machine):
-        is_waiting = is_blocked or isinstance(machine.state, Suspect)
-        return is_waiting and mode_of(machine, policy) is not Mode.OBSERVE
-    return is_blocked and machine.diagnosis is Diagnosis.UNREACHABLE
+def _why_not_to_confirm_now(machine: Machine, policy: Policy) -> str | None:
+    """Return why the state of the failover leaves no room for an operator's confirmation."""
+    if machine.in_procedure or machine.is_redirecting:
+        return None if _pending_fence(machine) else _IN_PROGRESS
+    if machine.is_held:  # This is the way back from a hold.
+        return _refuse_despite_pause(machine, policy)
+    if machine.memory.primary is not None and not machine.looked_at:
+        return f"{machine.memory.primary} has not been probed yet. Try again"
+    return _refuse_action(machine, policy)
 
 
-def _unproved_fence(machine: Machine) -> Fencing | None:
-    """Return the fencing state if failoverd has tried and failed to fence the primary, or None.
-
-    An operator may then confirm that the primary is off, even while a retry is running.
-    """
+def _pending_fence(machine: Machine) -> Fencing | None:
+    """Return the fence that a blocked failover is waiting to retry, or is retrying, or None."""
     match machine.state:
-        case Blocked(reason=BlockReason.NO_FENCE_PROOF, returns_to=Fencing() as fencing):
+        case Blocked(returns_to=Fencing() as fencing):
             return fencing
         case Fencing(retires=None) as fencing if machine.unproved_since is not None:
             return fencing
@@ -677,13 +759,6 @@ def _refuse_loss(machine: Machine, command: events.OperatorVouches, policy: Poli
     return f"{at_any_loss.loss.sentence}. To accept the loss: {accepting}"
 
 
-_ALIVE_OR_UNOBSERVABLE = FINE | {Diagnosis.PARTITIONED, Diagnosis.HALF_HUNG, Diagnosis.BLIND}
-"""Diagnoses that make failoverd refuse `confirm-fenced`.
-
-Each one means that the primary is alive, or that failoverd cannot observe the cluster.
-"""
-
-
 Applied = tuple[Machine, State]
 """The result of an operator's command: the updated cluster record and the state to enter."""
 
@@ -691,16 +766,24 @@ Applied = tuple[Machine, State]
 def apply_command(machine: Machine, command: events.Command, now: Now, policy: Policy) -> Applied:
     """Apply an operator's command to the cluster state. A refused command changes nothing."""
     refuse, apply = COMMANDS[type(command)]
-    if refuse(machine, command, policy) is not None:
+    subject = _as_commanded(machine, command, policy)
+    if refuse(subject, command, policy) is not None:
         return machine, machine.state
-    return apply(machine, command, now, policy)
+    after, state = apply(subject, command, now, policy)
+    # A presumed primary comes with a state of its own, which has yet to be entered.
+    return (after if subject is machine else replace(after, state=machine.state)), state
 
 
 def _fail_over(
     machine: Machine, command: events.OperatorFailover, now: Now, policy: Policy
 ) -> Applied:
     machine, command = restore.going_back(machine, command)
-    incident = incident_by_order(machine, command, policy)
+    incident, pending = _ordered_incident(machine, command, policy), _pending_fence(machine)
+    if pending is not None:
+        standbys = machine.standbys(policy)
+        return machine, replace(
+            pending, incident=incident, standbys=standbys, attempt=pending.attempt + 1
+        )
     return machine, start_failover(incident, machine, now, policy)
 
 
@@ -787,6 +870,8 @@ def _accept(machine: Machine, command: events.OperatorAccepts, *_: object) -> Ap
 
 def _rejoin(machine: Machine, command: events.OperatorRejoins, *_: object) -> Applied:
     memory = machine.memory
+    if not machine.writers:
+        return _stand_by(with_epoch(machine), command), _without_giving_up(machine, command.node)
     if memory.restore is not None and memory.may_have_lost_commits(command.node):
         forked = dict.fromkeys(memory.restore.unchecked, "may have WAL that the primary has lost")
         memory = replace(memory, restore=None, forked={**forked, **memory.forked})
@@ -798,6 +883,33 @@ def _rejoin(machine: Machine, command: events.OperatorRejoins, *_: object) -> Ap
     detail = f"{command.by} requested the rejoin of {node}"
     job = NodeJob(Job.REJOINING, machine.epoch, detail=detail, was_replaced=was_replaced)
     return machine.with_job(node, job), machine.state
+
+
+def _stand_by(machine: Machine, command: events.OperatorRejoins) -> Machine:
+    """Have the node started as a standby. Its earlier job continues once there is a primary."""
+    node, incident = command.node, machine.incident
+    job = machine.jobs.get(node) or NodeJob(Job.REPOINTING, machine.epoch)
+    job = replace(
+        job,
+        job=Job.REJOINING,
+        returns_to=job.returns_to or job.job,
+        attempt=job.attempt + 1,
+        retry_at=None,
+        told=False,
+        begun=False,
+        detail=f"{command.by} asked to start {node} as a standby",
+    )
+    incident = incident and incident.with_candidate(node)
+    return replace(machine.with_job(node, job), incident=incident)
+
+
+def _without_giving_up(machine: Machine, node: NodeName) -> State:
+    """Return the state in which a standby whose promotion once failed is a candidate again."""
+    state = machine.state
+    if not (isinstance(state, Blocked) and isinstance(state.returns_to, Fencing)):
+        return state
+    incident = state.returns_to.incident.with_candidate(node)
+    return replace(state, returns_to=replace(state.returns_to, incident=incident))
 
 
 def _rebuild(
@@ -878,11 +990,12 @@ def _confirm_fence(
         after = _abandon_promotion(machine, node, now.monotonic, policy)
         return guarded.without_request(node).without_position(node), after
     if _is_unfenced_former_primary(machine, node, policy):
+        machine = replace(with_epoch(machine), frozen_by_others=machine.frozen_by_others - {node})
         job = NodeJob(Job.OWED_GUARD, machine.epoch, told=True)
         return machine.with_job(node, job), machine.state
     machine, command = restore.going_back(machine, command)
     proof = replace(confirmed_fence(machine, command, policy)[0], proved_at=now.monotonic)
-    fencing, incident = _unproved_fence(machine), _confirmed_incident(machine, command, policy)
+    fencing, incident = _pending_fence(machine), _confirmed_incident(machine, command, policy)
     if fencing is not None:
         return replace(machine, incident=incident), after_proof(fencing, proof, machine, policy)
     why = describe(node, Diagnosis.UNREACHABLE)
@@ -904,8 +1017,11 @@ def _abandon_promotion(machine: Machine, node: NodeName, at: Instant, policy: Po
     if isinstance(pending, Confirming):
         why = f"{node} is confirmed to be off"
         pending = fence_again(pending.proof.node, machine, policy, why, pending.attempt + 1)
-    if isinstance(pending, Fencing) and pending.retires == node:
-        pending = replace(pending, retires=None)
+    if isinstance(pending, Fencing):
+        incident = pending.incident
+        incident = replace(incident, wanted=None) if incident.wanted == node else incident
+        retires = None if pending.retires == node else pending.retires
+        pending = replace(pending, incident=incident, retires=retires)
     # The only standbys left may be in another site. No retry then asks for the primary's fence.
     reason = BlockReason.NO_FENCE_PROOF if policy.site_of(node) else state.reason
     return replace(state, reason=reason, returns_to=pending, retry_at=at)
@@ -942,9 +1058,10 @@ COMMANDS: Mapping[
 COMMANDED: frozenset[tuple[type[State], type[State]]] = frozenset(
     {(Blocked, Settling)}
     | {(source, Paused) for source in (Starting, Watching, Suspect, Blocked)}
-    | {(source, Fencing) for source in (Watching, Suspect, Blocked, Paused)}
+    | {(source, Fencing) for source in (Starting, Watching, Suspect, Blocked, Paused)}
+    | {(Starting, Watching)}
     | {(Paused, Watching), (Paused, Starting), (Blocked, Watching), (Blocked, Starting)}
     | {(Blocked, Electing), (Blocked, Promoting)}
-    | {(source, Reverting) for source in (Suspect, Blocked)}
+    | {(source, Reverting) for source in (Starting, Watching, Suspect, Blocked)}
 )
 """The state transitions that operator commands can cause."""

@@ -182,6 +182,19 @@ def somebody_hears(view: PrimaryView) -> bool:
     )
 
 
+def is_heard_by_others(view: PrimaryView) -> bool:
+    """Return whether any other host shows the primary to be alive, whatever our own probes say."""
+    if somebody_hears(view) or other_daemon_hears(view.view, view.primary.name, view.doubted_since):
+        return True
+    ages = (
+        report.server.receiver.message_age_s
+        for report in view.standbys
+        if report.server and report.server.receiver
+        if streams_directly(report, view.primary.name, view.policy)
+    )
+    return any(age_s is not None and age_s < view.policy.threshold_s for age_s in ages)
+
+
 def partitioned(view: PrimaryView) -> bool:
     """Return whether our new connections fail although others can still reach the primary."""
     if view.primary.fresh.outcome not in SILENT:

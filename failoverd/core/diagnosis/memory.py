@@ -316,6 +316,8 @@ class Memory:
     """The highest timeline on which a primary was seen or confirmed."""
     version: int = 0
     seen_healthy: bool = False
+    is_presumed: bool = stored(False, added=True)
+    """Whether `primary` and `timeline` were only inferred (failover/presumed_primary.py)."""
     highest_epoch: Epoch = Epoch(0)
     calibrations: Mapping[NodeName, Calibration] = field(
         default_factory=dict[NodeName, Calibration]

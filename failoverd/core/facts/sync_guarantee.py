@@ -49,15 +49,18 @@ def parse_setting(setting: str) -> Requirement | None:
     return Requirement(count, tuple(name.lower() for name in names))
 
 
-def clear_setting_command(primary: str) -> str:
-    """Return the command that allows asynchronous commits without failoverd's help.
+CLEAR_SETTING = (
+    "psql replication=database -c \"alter system set synchronous_standby_names = ''\""
+    " -c 'select pg_reload_conf()'"
+)
+"""The command that allows asynchronous commits without failoverd's help.
 
-    It connects as a WAL sender, because waiting sessions may have taken every other connection.
-    """
-    return (
-        "psql replication=database -c \"alter system set synchronous_standby_names = ''\""
-        f" -c 'select pg_reload_conf()'   # on {primary} as postgres"
-    )
+It connects as a WAL sender, because waiting sessions may have taken every other connection.
+"""
+
+
+def clear_setting_command(primary: str) -> str:
+    return f"{CLEAR_SETTING}   # on {primary} as postgres"
 
 
 SYNCHRONOUS = frozenset({"sync", "quorum"})

@@ -123,7 +123,7 @@ def _why_ineligible(server: ServerFacts, memory: Memory) -> str | None:
         return f"belongs to another cluster (system identifier {server.system_identifier})"
     if server.version // 10000 != memory.version // 10000:
         return f"runs PostgreSQL {server.version // 10000}, not {memory.version // 10000}"
-    return _why_it_would_stop(server, memory)
+    return why_it_would_stop(server, memory)
 
 
 def _why_timeline_unfit(timeline: Timeline, report: NodeReport, memory: Memory) -> str | None:
@@ -139,7 +139,7 @@ def _why_timeline_unfit(timeline: Timeline, report: NodeReport, memory: Memory) 
     return None
 
 
-def _why_it_would_stop(server: ServerFacts, memory: Memory) -> str | None:
+def why_it_would_stop(server: ServerFacts, memory: Memory) -> str | None:
     """Return why promoting this standby would shut it down, or None if it would not.
 
     A promotion shuts a standby down if a setting such as `max_connections` is lower than on the
@@ -498,7 +498,8 @@ def _elect_last_resort(
     refused, ranked = dict(reasons), list[tuple[Lsn, Timeline, Lsn, NodeName]]()
     for name, departure in departures.items():
         report, frozen = view.report(name), (terms.frozen or {}).get(name)
-        position = frozen.position if frozen else report.server and report.server.received_lsn
+        received = None if report.server is None else report.server.received_lsn
+        position = frozen.position if frozen else received
         timeline = own_timeline(report, memory, frozen)
         obstacle = _why_excluded(name, memory, policy, terms)
         if obstacle := obstacle or _why_successor_may_exist(name, timeline, view, memory):

@@ -5,7 +5,7 @@ Messages that suggest `failoverd resume` use this to warn the operator.
 
 from __future__ import annotations
 
-from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
+from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver
 from failoverd.core.policy import Choice, Mode, Policy
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Paused
@@ -18,13 +18,19 @@ def resume_warning(machine: Machine, policy: Policy) -> str:
     if machine.promoted_by_others:
         return ""
     row = ROW_OF[machine.diagnosis]
+    is_automatic = mode_of(machine, policy) is Mode.AUTOMATIC
+    if not (is_automatic and is_failover_configured(machine.diagnosis, policy)):
+        return ""
+    return f"{machine.memory.primary} {row.summary}, so ending the pause may start a failover"
+
+
+def is_failover_configured(diagnosis: Diagnosis, policy: Policy) -> bool:
+    """Return whether this diagnosis leads to a failover if it lasts, in `mode: automatic`."""
     choice = {
         FailsOver.NEVER: Choice.WAIT,
         FailsOver.BY_CLEAN_STOP_POLICY: policy.on_clean_stop,
         FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER: policy.on_clean_stop,
         FailsOver.BY_HALF_HUNG_POLICY: policy.on_half_hung,
         FailsOver.BY_UNWRITABLE_POLICY: policy.on_unwritable,
-    }.get(row.fails_over, Choice.FAILOVER)
-    if choice == Choice.WAIT or mode_of(machine, policy) is not Mode.AUTOMATIC:
-        return ""
-    return f"{machine.memory.primary} {row.summary}, so ending the pause may start a failover"
+    }.get(ROW_OF[diagnosis].fails_over, Choice.FAILOVER)
+    return choice == Choice.FAILOVER

@@ -107,7 +107,8 @@ def history_to_cross(state: Salvaging, machine: Machine) -> TimelineHistory:
 def timeline_to_skip(candidate: NodeName, machine: Machine) -> Timeline:
     """Return the primary's timeline if a promotion could take that number again, or else 0."""
     frozen, memory = machine.frozen.get(candidate), machine.memory
-    own = (frozen and frozen.timeline) or memory.standby_timelines.get(candidate, 0)
+    detached_on = None if frozen is None else frozen.timeline
+    own = detached_on or memory.standby_timelines.get(candidate, Timeline(0))
     return memory.timeline if own < memory.timeline else Timeline(0)
 
 

@@ -33,7 +33,7 @@ from failoverd.core.state.recovery import (
     RestartPhase,
     ServerRestart,
 )
-from failoverd.core.state.states import Blocked, Suspect, Watching
+from failoverd.core.state.states import Blocked, Reverting, Suspect, Watching
 from failoverd.text import as_sentence, span
 
 FAILED_RETRY_S = 1.0
@@ -97,6 +97,18 @@ def record_restart(machine: Machine, reply: Replied, effect: effects.Restart, no
         case result:
             restart = _after_refused_start(restart, result.evidence.sentence, now)
     return _with_restart(machine, effect.node, restart)
+
+
+def record_failed_unfence(machine: Machine, reply: Replied, node: NodeName, now: Now) -> Machine:
+    """Remember that an operator could not start the primary, so that the advice moves on."""
+    result, is_ordered = reply.result, machine.incident is None and node == machine.memory.primary
+    if not (is_ordered and isinstance(machine.state, Reverting)) or node in machine.restarts:
+        return machine
+    if not isinstance(result, results.EffectFailed) or result.reason == results.REPLAYING:
+        return machine
+    restart = ServerRestart(RestartPhase.REFUSED, True, "", since=now.monotonic)
+    restart = _after_refused_start(restart, result.evidence.sentence, now)
+    return _with_restart(machine, node, replace(restart, failed_starts=(now.wall,)))
 
 
 def restart_change_text(before: Machine, after: Machine) -> str:

@@ -58,7 +58,7 @@ from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.failover.sync_setting import is_strict
 from failoverd.core.policy import Mode, Policy, RejoinChoice
 from failoverd.core.state import effects
-from failoverd.core.state.jobs import RECORDED, TO_FOLLOW, TRIES, Job, NodeJob
+from failoverd.core.state.jobs import RECORDED, TO_FOLLOW, TRIES, Job, NodeJob, earlier_job
 from failoverd.core.state.machine import Machine, mode_of, with_epoch
 from failoverd.core.state.states import Blocked, Suspect, Watching
 
@@ -196,8 +196,8 @@ def update_node_jobs(machine: Machine, policy: Policy) -> Machine:
         return machine
     for node, job in machine.jobs.items():
         report = machine.view.report(node)
-        if job.job is Job.OWED_GUARD and _is_back_as_standby(report, policy):
-            # It was confirmed to be off. It is rewound if it cannot follow the primary.
+        if job.job in (Job.OWED_GUARD, Job.OWED_FENCE) and _is_back_as_standby(report, policy):
+            # It needs no fence. It is rewound if it cannot follow the primary.
             machine = machine.with_job(node, NodeJob(Job.REPOINTING, machine.epoch))
             continue
         done = streams_on(report.server, machine.memory)
@@ -483,7 +483,11 @@ def rejoin_effects(machine: Machine, policy: Policy) -> Iterator[effects.Rejoin]
     primary = machine.memory.primary
     for node, job in sorted(machine.jobs.items()):
         due = job.job is Job.REJOINING and job.retry_at is None and node != primary
-        if due and primary and not job.is_rebuilding and lacks_primary(machine, policy):
+        if (
+            due
+            and primary
+            and (job.returns_to or (not job.is_rebuilding and lacks_primary(machine, policy)))
+        ):
             if not machine.stands_by(node):
                 yield effects.Rejoin(
                     node, primary, machine.epoch, job.begun, job.attempt, without_primary=True
@@ -544,7 +548,9 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
     """Start the rejoins that are due, and fence any rejoining node that became writable."""
     for node, job in machine.jobs.items():
         writes = machine.view.report(node).writable and node != machine.memory.primary
-        if job.job is Job.REJOINING and writes:
+        if job.returns_to is not None and machine.writers and not machine.in_procedure:
+            machine = machine.with_job(node, earlier_job(job))
+        elif job.job is Job.REJOINING and writes and node not in machine.promotion_requested:
             message = f"{node} was started as a primary while it was rejoining"
             fenced = NodeJob(Job.QUARANTINED, job.epoch, detail=message)
             machine = machine.with_job(node, after_failed_rejoin(fenced, job.failures + 1))

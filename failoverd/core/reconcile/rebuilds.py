@@ -10,7 +10,7 @@ from failoverd.core.facts.cluster import MAX_DOUBLINGS, NodeName, Now, in_second
 from failoverd.core.policy import Policy
 from failoverd.core.reconcile.nodes import after_failed_rejoin
 from failoverd.core.state import effects, events, results
-from failoverd.core.state.jobs import TRIES, Job, NodeJob
+from failoverd.core.state.jobs import TRIES, Job, NodeJob, earlier_job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.rebuild import CopyProgress, RebuildRequest, RebuildResult
 
@@ -32,7 +32,7 @@ def record_rejoin(
     if (
         job is None
         or job.job is not Job.REJOINING
-        or _request_number(job.rebuild) != _request_number(effect.rebuild)
+        or not (effect.without_primary or _is_same_request(job, effect))
     ):
         return machine
     polled = replace(
@@ -57,6 +57,11 @@ def record_rejoin(
             if job.rebuild is not None:
                 machine = with_result(machine, node, RebuildResult(True, polled.detail))
             return machine.without_freeze(node).without_job(node)
+        case results.EffectFailed(reason=results.REJOIN_FAILED) if job.returns_to is not None:
+            failed = replace(
+                earlier_job(polled), failures=max(1, job.failures), detail=polled.detail
+            )
+            return machine.with_job(node, failed)
         case results.EffectFailed(
             reason=results.REJOIN_FAILED | results.REBUILD_REFUSED | results.ONLY_COPY
         ):
@@ -71,6 +76,12 @@ def record_rejoin(
 def _has_replayed_own_wal(machine: Machine, node: NodeName) -> bool:
     server = machine.view.server(node)
     return server is not None and not is_replaying_own_wal(server, node, machine.memory)
+
+
+def _is_same_request(job: NodeJob, effect: effects.Rejoin) -> bool:
+    return job.returns_to is None and _request_number(job.rebuild) == _request_number(
+        effect.rebuild
+    )
 
 
 def _request_number(request: RebuildRequest | None) -> int | None:

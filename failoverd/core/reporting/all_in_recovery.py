@@ -7,66 +7,68 @@ reach looks the same on every host, and so does a restore that waits for more WA
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 from failoverd.core.diagnosis.memory import Replay, has_missed_failover
+from failoverd.core.diagnosis.starting_standby import is_starting
 from failoverd.core.facts.cluster import Lsn, NodeName, ServerFacts
 from failoverd.core.policy import Policy
-from failoverd.core.state.jobs import Job
+from failoverd.core.reporting.next_steps import Action, NextStep
+from failoverd.core.reporting.rival_steps import without_foreign_freezes
+from failoverd.core.reporting.step_plan import StepPlan
+from failoverd.core.reporting.survivor_steps import as_standby, repair_login, survives
+from failoverd.core.reporting.waiting_commit_steps import with_receivers
 from failoverd.core.state.machine import Machine
-from failoverd.text import shell_word, size
+from failoverd.text import size
 
 Standbys = Mapping[NodeName, ServerFacts]
 
 _REPLAY_STALL_S = 30.0
 """How long to wait for a replay that stands still, as it does while a `restore_command` hangs."""
 
-_DEFAULT_PORT = 5432
-_DEFAULT_SOCKET_DIRS = ("", "/run/postgresql", "/var/run/postgresql")
 
-
-def promotion_advice(machine: Machine, policy: Policy) -> str:
-    """Return the cause and the next step if every node is in recovery, or else ""."""
-    standbys = _standbys(machine, policy)
+def promote_by_hand(plan: StepPlan) -> StepPlan:
+    """Return the steps that end with `pg_promote()` on the most advanced node."""
+    plan = without_foreign_freezes(plan)
+    for node in sorted(plan.policy.nodes):
+        plan = _accounted_for(plan, node)
+    machine, policy = plan.machine, plan.policy
+    standbys = {
+        node: server
+        for node in sorted(policy.nodes)
+        if (server := machine.view.server(node)) and server.in_recovery
+    }
     if not standbys:
-        return ""
+        node = machine.memory.primary or min(policy.nodes)
+        step = NextStep(Action.BRING_BACK, f"Bring back the host of {node}.", node)
+        return replace(plan, obstacle="no server has survived", steps=(step,))
     if obstacle := _obstacle(standbys, machine, policy):
-        return f"every node is in recovery, but promote none while {obstacle}"
-    return (
-        "every node is in recovery. Make sure that no primary runs elsewhere and no restore is in"
-        f" progress, then: {promotion_command(machine, policy)}"
-    )
-
-
-def promotion_command(machine: Machine, policy: Policy) -> str:
-    """Return the command that promotes the most advanced node, or "" if none should be promoted."""
-    standbys = _standbys(machine, policy)
-    if not standbys or _obstacle(standbys, machine, policy):
-        return ""
+        return replace(plan, obstacle=obstacle, steps=())
     best = _ranked(standbys, machine, policy)[0]
     ends = (_wal_end(s) for node, s in standbys.items() if _shares_history(node, machine))
-    lost_bytes = max([*machine.memory.flushed.values(), *ends]) - _wal_end(standbys[best])
-    loss = f"; this gives up at least {size(lost_bytes)} of WAL" if lost_bytes > 0 else ""
-    return psql_on(best, "-c 'select pg_promote()'", machine, policy) + loss
+    lost_bytes = max([*machine.memory.flushed.values(), *ends], default=Lsn(0)) - _wal_end(
+        standbys[best]
+    )
+    amount = f", at least {size(lost_bytes)} of WAL" if lost_bytes > 0 else ""
+    summary = f"Unless a primary runs elsewhere or a restore is in progress, promote {best}."
+    command = plan.sql(best, "select pg_promote()")
+    risk = f"This gives up whatever {best} lacks{amount}."
+    plan = plan.on_host("every node is in recovery", Action.PROMOTE, summary, best, command, risk)
+    return with_receivers(plan, best)
 
 
-def psql_on(node: NodeName, statements: str, machine: Machine, policy: Policy) -> str:
-    """Return a psql command that reaches this server even if its host runs several."""
-    installation, configured = machine.memory.installations.get(node), policy.nodes.get(node)
-    server = installation or configured
-    options = f"-p {server.port} " if server and server.port != _DEFAULT_PORT else ""
-    if installation and installation.socket_dir not in _DEFAULT_SOCKET_DIRS:
-        options += f"-h {shell_word(installation.socket_dir)} "
-    return f"psql {options}{statements}   # on {node}, as the owner of the data directory"
-
-
-def _standbys(machine: Machine, policy: Policy) -> Standbys:
-    """Return the nodes that are not fenced, provided that all of them answer as standbys."""
-    stopped = (Job.QUARANTINED, Job.REJOINING)
-    fenced = {n for n, job in machine.jobs.items() if job.job in stopped} - {machine.memory.primary}
-    servers = {node: machine.view.server(node) for node in sorted(policy.nodes.keys() - fenced)}
-    standbys = {node: server for node, server in servers.items() if server and server.in_recovery}
-    is_contested = machine.writers or machine.frozen_elsewhere
-    return standbys if standbys.keys() == servers.keys() and not is_contested else {}
+def _accounted_for(plan: StepPlan, node: NodeName) -> StepPlan:
+    """Add the step after which the node answers as a standby, or is known to be off."""
+    machine, report = plan.machine, plan.machine.view.report(node)
+    facts = report.host.facts
+    if report.server is not None or (machine.kept_out(node) and node != machine.memory.primary):
+        return plan
+    if not survives(machine, node):
+        return plan.keep_off(f"failoverd cannot verify that {node} is off", node)
+    if facts is None or facts.processes:
+        is_young = plan.may_wait or is_starting(report)
+        return plan.waiting(f"{node} is starting") if is_young else repair_login(plan, node)
+    return as_standby(plan.start_by_hand(f"{node} is stopped", node), node)
 
 
 def _obstacle(standbys: Standbys, machine: Machine, policy: Policy) -> str:
@@ -88,7 +90,7 @@ def _obstacle(standbys: Standbys, machine: Machine, policy: Policy) -> str:
             return f"{node} is still replaying WAL from its disk or archive"
     if len({server.system_identifier for server in standbys.values()}) > 1:
         return "they belong to different clusters"
-    return "" if ranked else "none is eligible"
+    return ""
 
 
 def _is_advancing(server: ServerFacts, replay: Replay | None) -> bool:
@@ -116,8 +118,8 @@ def _ranked(standbys: Standbys, machine: Machine, policy: Policy) -> list[NodeNa
 
     excluded = {*memory.maintenance, *(node for node in standbys if policy.nodes[node].never)}
     excluded -= {memory.primary}
-    eligible = (n for n in standbys if n not in excluded and _shares_history(n, machine))
-    return sorted(eligible, key=rank, reverse=True)
+    eligible = [n for n in standbys if n not in excluded and _shares_history(n, machine)]
+    return sorted(eligible or standbys, key=rank, reverse=True)
 
 
 def _wal_end(server: ServerFacts) -> Lsn:

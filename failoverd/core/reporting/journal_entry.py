@@ -46,7 +46,6 @@ from failoverd.core.reconcile.crash_restarts import restart_change_text
 from failoverd.core.reconcile.dead_man import dead_man_change_text
 from failoverd.core.reconcile.logical_slots import released_standbys_text
 from failoverd.core.reconcile.split_brain import stale_writers
-from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.bypassed_commits import bypasses_at_risk, stated_loss
 from failoverd.core.reporting.message import ADVICE_SEPARATOR, Message
 from failoverd.core.reporting.outage import lacks_synchronous_standbys
@@ -64,6 +63,7 @@ from failoverd.core.reporting.sentences import (
     state_change_message,
 )
 from failoverd.core.reporting.synchronous import bytes_from_keeper, relaxation_end_text
+from failoverd.core.reporting.way_out import way_out_of_block
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.effect_traits import traits_of
 from failoverd.core.state.jobs import Job
@@ -410,7 +410,7 @@ def entry_parts(
     own_kind = EntryKind.REPLY if is_reply else EntryKind.COMMAND
     parts = [EntryPart(own_kind, event_message(_as_judged(event, before), before))]
     if moved:
-        advice = as_sentence(advice_to_unblock(after, policy))
+        advice = as_sentence(way_out_of_block(after, policy).advice)
         message = state_change_message(before, after, election)
         message = replace(message, hint=advice or message.hint)
         parts = [] if _is_failure_already_described(event, after) else parts

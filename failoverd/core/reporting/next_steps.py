@@ -26,6 +26,8 @@ class Action(enum.StrEnum):
     """Repair failoverd's login or network path to the node, or its own host if there is none."""
     REPAIR_SERVER = "repair_server"
     """Change something on the node's server or host, as the summary and the command say."""
+    CONFIGURE = "configure"
+    """Change failoverd's configuration as the summary says, and reload it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +40,7 @@ class NextStep:
     command: str = ""
     """A shell command that can be pasted, or "" if the step has none."""
     run_on: NodeName | None = None
-    """The node on whose host the command runs, or None for failoverd's host."""
+    """The node on whose host the command runs as root, or None for failoverd's host."""
     risk: str = ""
     """A sentence on what the step can lose, or "" if it loses nothing."""
     event: Command | None = None
@@ -55,3 +57,23 @@ class WayOut:
     obstacle: str = ""
     """A short clause, such as "pg2 is stopped", that names what really blocks."""
     steps: tuple[NextStep, ...] = ()
+
+    @property
+    def command(self) -> str:
+        """Return the first command, with the host that it runs on as a comment, or ""."""
+        step = next((step for step in self.steps if step.command), None)
+        return "" if step is None else _shell_line(step)
+
+    @property
+    def advice(self) -> str:
+        """Return the steps up to that command on one line, for the journal and older clients."""
+        sentences: list[str] = []
+        for step in self.steps:
+            if step.command:
+                return " ".join([*sentences, f"{step.summary[:-1]}: {_shell_line(step)}"])
+            sentences.append(step.summary)
+        return " ".join(sentences)
+
+
+def _shell_line(step: NextStep) -> str:
+    return f"{step.command}   # on {step.run_on}" if step.run_on else step.command

@@ -458,6 +458,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "version": "the server version",
     "slots_wait_for": "the standbys that failover slots wait for",
     "seen_healthy": "that the primary was healthy",
+    "is_presumed": "whether the primary is only presumed",
     "highest_epoch": "the number of the latest failover that is recorded on the database hosts",
     "calibrations": "that failoverd can see a server's PostgreSQL processes over SSH",
     "standby_timelines": "a standby's timeline",

@@ -1,81 +1,235 @@
-"""Plan the steps that bring the writes back when failoverd cannot do that by itself."""
+"""Plan the steps that bring the writes back when failoverd cannot do that by itself.
+
+The plan follows from what the servers show now, whatever the state of the failover. In order:
+
+1. Repair failoverd's own access, if that is what fails.
+2. End a pause, or whatever else keeps failoverd from acting.
+3. Settle any other node that accepts writes, or was asked to promote.
+4. Put the primary back in service, or replace it, whichever loses less.
+5. If no surviving node could serve, name the host or disk that must come back.
+"""
 
 from __future__ import annotations
 
-from failoverd.core.diagnosis.diagnosis import Diagnosis
-from failoverd.core.facts.cluster import Now
-from failoverd.core.failover.preconditions import why_nobody_is_promoted
-from failoverd.core.policy import Policy
-from failoverd.core.reporting.advice import (
-    advice_to_unblock,
-    command_by_hand,
-    command_to_unblock,
-    effect_of_unblocking,
-    needs_confirmation,
-)
-from failoverd.core.reporting.all_in_recovery import promotion_advice
+import math
+from dataclasses import replace
+
+from failoverd.core.commands.restore import finishing_command, is_choice_of_history
+from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, past_threshold
+from failoverd.core.facts.cluster import Now, Outcome, WallTime
+from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
+from failoverd.core.failover.presumed_primary import unconfirmed_rivals, with_presumed_primary
+from failoverd.core.policy import Mode, Policy
+from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
+from failoverd.core.reporting.all_in_recovery import promote_by_hand
 from failoverd.core.reporting.next_steps import Action, NextStep, WayOut
 from failoverd.core.reporting.outage import may_hang_unseen
-from failoverd.core.reporting.synchronous import command_for_waiting_commits
+from failoverd.core.reporting.primary_steps import primary_restarted, repair_running_primary
+from failoverd.core.reporting.rival_steps import (
+    end_split_brain,
+    without_foreign_freezes,
+    without_other_writers,
+    without_pending_promotion,
+)
+from failoverd.core.reporting.step_plan import StepPlan
+from failoverd.core.reporting.survivor_steps import (
+    quoted_error,
+    repair_login,
+    repair_ssh,
+    survives,
+)
+from failoverd.core.reporting.synchronous import why_commits_wait
+from failoverd.core.reporting.takeover_steps import best_takeover, confirm_off
+from failoverd.core.reporting.waiting_commit_steps import release_commits
+from failoverd.core.state import events
+from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.recovery import RestartPhase
-from failoverd.core.state.states import Blocked, BlockReason
-
-_RESTARTING = (RestartPhase.REQUESTED, RestartPhase.STARTED, RestartPhase.FAILED)
-_REPLAY_STALL_S = 10.0
+from failoverd.core.state.states import Blocked, BlockReason, Paused
 
 
 def way_out(machine: Machine, now: Now, policy: Policy, *, commits_hang: bool = False) -> WayOut:
     """Return what keeps the writes down, and the steps that an operator must take."""
-    if isinstance(machine.state, Blocked):
-        return _way_out_of_block(machine.state, machine, now, policy)
-    if commits_hang or may_hang_unseen(machine):
-        return _way_out_of_hang(machine, policy)
-    if machine.memory.primary is None and (advice := promotion_advice(machine, policy)):
-        return WayOut(steps=(NextStep(Action.PROMOTE, advice),))
-    if command := command_by_hand(machine, policy):
-        return WayOut(
-            steps=(NextStep(Action.COMMAND, "Let a standby take over.", command=command),)
-        )
-    return WayOut()
-
-
-def _way_out_of_hang(machine: Machine, policy: Policy) -> WayOut:
-    command = command_for_waiting_commits(machine, policy)
-    may_be_given_up = machine.memory.restore is not None and machine.memory.forked
-    if not command or machine.hold or may_be_given_up:
+    plan, state = StepPlan(machine, now, policy), machine.state
+    is_blocked = isinstance(state, Blocked)
+    if machine.diagnosis in FINE and not (machine.in_procedure or machine.several_write):
+        return _while_serving(plan, commits_hang=commits_hang).way_out
+    if may_hang_unseen(machine) or (commits_hang and machine.diagnosis is Diagnosis.BUSY):
+        return _while_serving(plan, commits_hang=True).way_out
+    if own := _repair_own_host(plan):
+        return own.way_out
+    is_working = (machine.in_procedure or machine.is_redirecting) and not is_blocked
+    if is_working or is_primary_down_on_purpose(machine) or not _has_lasted(plan):
         return WayOut()
-    summary = "If no receiver can come back soon, allow asynchronous commits."
-    risk = "A failover can then lose commits."
-    return WayOut(steps=(NextStep(Action.COMMAND, summary, command=command, risk=risk),))
+    if machine.several_write:
+        is_proven = isinstance(state, Blocked) and state.reason is BlockReason.SPLIT_BRAIN
+        is_due = is_proven or machine.diagnosis is Diagnosis.SPLIT_BRAIN
+        return end_split_brain(_acting(plan)).way_out if is_due else WayOut()
+    if machine.memory.primary is None and not machine.writers:
+        plan = replace(plan, machine=with_presumed_primary(machine, policy))
+    return _while_down(plan).way_out
 
 
-def _way_out_of_block(block: Blocked, machine: Machine, now: Now, policy: Policy) -> WayOut:
-    obstacle = ""
-    if block.reason in (BlockReason.COOLDOWN, BlockReason.TOO_MANY_FAILOVERS):
-        if reasons := why_nobody_is_promoted(machine):
-            obstacle = reasons[0]
-        elif needs_confirmation(machine, policy):
-            obstacle = "the old primary cannot be fenced"
-    if block.reason is not BlockReason.SPLIT_BRAIN and _is_under_way(block, machine, now):
-        return WayOut(obstacle)
-    advice, effect = advice_to_unblock(machine, policy), effect_of_unblocking(machine, policy)
-    if not advice:
-        return WayOut(obstacle, (NextStep(Action.BRING_BACK, "Bring the missing nodes back."),))
-    command = command_to_unblock(machine, policy)
-    command = command if advice.endswith(command) else ""
-    summary = advice.removesuffix(command).rstrip(": ") or "Let the failover continue."
-    step = NextStep(Action.COMMAND, summary, command=command, risk=effect and f"This {effect}.")
-    return WayOut(obstacle, (step,))
+def way_out_of_block(machine: Machine, policy: Policy) -> WayOut:
+    """Return the way out as of the moment at which the failover became blocked, if it is.
+
+    The journal has no wall clock, so a rate limit counts only if it is the reason for the block.
+    """
+    state = machine.state
+    if not isinstance(state, Blocked):
+        return WayOut()
+    is_limited = state.reason in (BlockReason.COOLDOWN, BlockReason.TOO_MANY_FAILOVERS)
+    wall = WallTime((machine.last_confirmed or 0.0) if is_limited else math.inf)
+    return way_out(machine, Now(machine.entered_at, wall), policy)
 
 
-def _is_under_way(block: Blocked, machine: Machine, now: Now) -> bool:
-    """Return whether something is under way that is expected to end the block."""
-    is_promoted = any(machine.view.report(node).writable for node in machine.promotion_requested)
-    replays = (machine.memory.replay_stands.get(node) for node in machine.promotion_requested)
-    return (
-        (block.reason is BlockReason.PROMOTION_PENDING and is_promoted)
-        or machine.diagnosis is Diagnosis.RECOVERING
-        or any(restart.phase in _RESTARTING for restart in machine.restarts.values())
-        or any(replay and now.monotonic - replay.since < _REPLAY_STALL_S for replay in replays)
+def _has_lasted(plan: StepPlan) -> bool:
+    """Return whether the failure is confirmed, so that no step follows from a single bad probe."""
+    machine, policy = plan.machine, plan.policy
+    if not all(machine.view.report(node).round for node in policy.nodes):
+        return False
+    if isinstance(machine.state, Blocked):
+        return True
+    if not machine.looked_at:
+        return plan.now.monotonic - machine.entered_at >= policy.threshold_s
+    report, memory = machine.primary_report, machine.memory
+    if report.heard or machine.diagnosis in (Diagnosis.BLIND, Diagnosis.PARTITIONED):
+        worked_at = memory.primary_lsn_at
+        return bool(report.server) or plan.now.monotonic - (worked_at or 0) >= policy.threshold_s
+    return past_threshold(memory, policy, plan.now.monotonic)
+
+
+def _while_serving(plan: StepPlan, *, commits_hang: bool) -> StepPlan:
+    """Return the steps for a primary that answers, but whose clients may not be able to commit."""
+    machine, primary = plan.machine, plan.primary
+    adopt = events.OperatorAdopts("", primary)
+    awaits_choice = machine.is_held or (machine.memory.restore is not None and commits_hang)
+    if awaits_choice and is_choice_of_history(machine, primary) and plan.accepts(adopt):
+        risk = f"This gives up the commits that {primary} lost in its restore."
+        return plan.run(f"{primary} was restored", f"Keep the data of {primary}.", adopt, risk)
+    if machine.hold is not None or (awaits_choice and machine.memory.forked):
+        return plan
+    if commits_hang:
+        why = why_commits_wait(machine, plan.policy) or "too few synchronous standbys answer"
+        return release_commits(plan, why, primary)
+    return repair_running_primary(plan) if machine.diagnosis is Diagnosis.READ_ONLY else plan
+
+
+def _repair_own_host(plan: StepPlan) -> StepPlan | None:
+    view = plan.machine.view
+    if view.journal_failing:
+        summary = f"Repair the disk of failoverd's state_dir{quoted_error(view.journal_failing)}."
+        return plan.then(
+            "failoverd cannot write its journal", NextStep(Action.REPAIR_ACCESS, summary)
+        )
+    if view.our_network_down:
+        step = NextStep(Action.REPAIR_ACCESS, "Repair the network of failoverd's host.")
+        return plan.then("the network of failoverd's host is down", step)
+    return None
+
+
+def _while_down(plan: StepPlan) -> StepPlan:
+    machine = plan.machine
+    if machine.other_writers and not machine.promotion_requested.issuperset(machine.other_writers):
+        plan, is_settled = without_other_writers(plan, _acting(plan))
+        if is_settled:
+            return plan
+    if machine.memory.primary is None:
+        return promote_by_hand(plan)
+    if access := _repair_access(plan):
+        return access
+    if plan.machine.diagnosis is Diagnosis.DEMOTED and not machine.in_procedure:
+        return promote_by_hand(plan)
+    is_up = survives(plan.machine, plan.primary)
+    if plan.machine.is_held and is_up:
+        return _during_hold(plan)
+    plan, is_settled = without_pending_promotion(_acting(plan))
+    if is_settled:
+        return plan
+    if plan.machine.primary_report.heard and is_up and not plan.machine.primary_report.is_standby:
+        return repair_running_primary(plan)
+    plan = without_foreign_freezes(plan)
+    for node in unconfirmed_rivals(plan.machine, plan.policy):
+        plan = confirm_off(plan, f"failoverd cannot verify that {node} is not the primary", node)
+    if is_up:
+        return primary_restarted(plan)
+    return best_takeover(plan) or _bring_back(plan, has_promoted=bool(machine.promotion_requested))
+
+
+def _repair_access(plan: StepPlan) -> StepPlan | None:
+    """Return the repair if failoverd cannot see or reach a primary that may well be working."""
+    machine, primary, report = plan.machine, plan.primary, plan.machine.primary_report
+    if machine.is_held or machine.promotion_requested:
+        return None
+    if is_displaced(machine):
+        if not why_real_primary_may_run(machine, plan.policy):
+            return None
+        summary = f"Correct the host, port and data_dir of {primary} in the configuration."
+        step = NextStep(Action.CONFIGURE, summary, primary, "failoverd reload")
+        return plan.then(f"{primary} runs at another address", step)
+    restart = machine.restarts.get(primary)
+    if machine.diagnosis is Diagnosis.PARTITIONED and restart and restart.is_under_way:
+        return plan  # The probes of one round have straddled a start.
+    if machine.diagnosis is Diagnosis.PARTITIONED:
+        summary = f"Repair the network path from failoverd's host to {primary}."
+        step = NextStep(Action.REPAIR_ACCESS, summary, primary)
+        return plan.then(f"failoverd cannot reach {primary}", step)
+    is_ours = Outcome.OUR_FAULT in (report.fresh.outcome, report.held.outcome)
+    if machine.diagnosis is Diagnosis.MISCONFIGURED or (is_ours and report.host.look.ok):
+        return repair_login(plan, primary)
+    if report.host.look.outcome is Outcome.MISCONFIGURED and not report.heard:
+        # The repair also saves the WAL on that host's disk.
+        is_replaced = (takeover := best_takeover(plan)) is not None and not takeover.steps
+        return None if is_replaced else repair_ssh(plan, primary)
+    return None
+
+
+def _acting(plan: StepPlan) -> StepPlan:
+    """Add the steps after which failoverd may act on the servers."""
+    machine, policy = plan.machine, plan.policy
+    for node, manager in sorted(machine.memory.other_managers.items()):
+        step = NextStep(Action.REPAIR_SERVER, f"Let {manager} recover, or stop it on {node}.", node)
+        plan = plan.then(f"{manager} also manages {node}", step)
+        memory = replace(plan.machine.memory, other_managers={})
+        plan = replace(plan, machine=replace(plan.machine, memory=memory))
+    if policy.mode is Mode.OBSERVE:
+        summary = "Set failover.mode to manual in the configuration, and reload."
+        step = NextStep(Action.CONFIGURE, summary, command="failoverd reload")
+        plan = plan.then("failover.mode is observe", step)
+        plan = replace(plan, policy=replace(policy, mode=Mode.MANUAL))
+    if isinstance(machine.state, Paused) and not machine.is_held:
+        plan = plan.run("failoverd is paused", "End the pause.", events.OperatorResume(""))
+    return plan
+
+
+def _during_hold(plan: StepPlan) -> StepPlan:
+    """Return the step for a primary that an operator is restoring or upgrading."""
+    hold, primary = plan.machine.hold, plan.primary
+    assert hold is not None
+    obstacle = f"the {hold.purpose} of {primary} is not finished"
+    summary = f"Finish the {hold.purpose} of {primary}, and start its server."
+    plan = plan.then(obstacle, NextStep(Action.REPAIR_SERVER, summary, primary))
+    is_restore = hold.purpose is HoldPurpose.RESTORE
+    risk = f"This gives up the commits that {primary} lost in its restore." if is_restore else ""
+    step = NextStep(
+        Action.COMMAND, "Admit applications.", primary, finishing_command(hold), risk=risk
     )
+    return plan.then(obstacle, step)
+
+
+def _bring_back(plan: StepPlan, *, has_promoted: bool) -> StepPlan:
+    """Return the only step that is left if no surviving node could serve."""
+    machine, primary = plan.machine, plan.primary
+    if machine.primary_report.lacks_data_directory or is_displaced(machine):
+        summary = f"Bring back the disk with the data of {primary}, or restore a backup there."
+    elif any(report.answers for report in machine.view.nodes.values()):
+        summary = f"Bring back the host of {primary}."
+    else:
+        summary = f"Bring back the host of {primary}, or repair failoverd's network path to it."
+    step = NextStep(Action.BRING_BACK, summary, primary)
+    if has_promoted:  # Until that is settled, the primary would only be fenced again.
+        return plan.then("", step)
+    return replace(plan, obstacle="no standby can take over", steps=(step, *_resuming(plan)))
+
+
+def _resuming(plan: StepPlan) -> list[NextStep]:
+    return [step for step in plan.steps if isinstance(step.event, events.OperatorResume)]

@@ -211,6 +211,11 @@ class NodeJob:
     It is not if the node may have the only copy of some data, which older releases record in the
     same way as failed attempts.
     """
+    returns_to: Job | None = stored(None, added=True)
+    """For a node that an operator has only had started as a standby, its job from before that.
+
+    The command was given while there was no primary, and does not allow a rewind or a copy.
+    """
 
     @property
     def is_carried_out(self) -> bool:
@@ -226,6 +231,12 @@ class NodeJob:
     def is_rebuilding(self) -> bool:
         """Return whether the node is being rebuilt, on request or automatically."""
         return self.rebuild is not None or (self.is_stranded and self.job is Job.REJOINING)
+
+
+def earlier_job(job: NodeJob) -> NodeJob:
+    """Return the job that an operator's request to start the node as a standby has interrupted."""
+    kind = job.returns_to or job.job
+    return replace(job, job=kind, returns_to=None, told=False, retry_at=None, detail="")
 
 
 def start_by_hand_advice(primary: NodeName) -> str:

@@ -68,6 +68,12 @@ class ServerRestart:
     """
 
     @property
+    def has_failed(self) -> bool:
+        """Return whether the server was asked to start, and did not."""
+        is_down = self.phase in (RestartPhase.FAILED, RestartPhase.REFUSED, RestartPhase.GAVE_UP)
+        return is_down and bool(self.failed_starts)
+
+    @property
     def is_under_way(self) -> bool:
         """Return whether the server is being started, or another attempt is about to follow."""
         return self.phase in (RestartPhase.REQUESTED, RestartPhase.STARTED, RestartPhase.FAILED)

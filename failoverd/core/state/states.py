@@ -88,6 +88,10 @@ class Incident:
         """Whether an operator has asked for this failover, which may then leave the site."""
         return self.trigger is not Trigger.AUTOMATIC or self.is_site_confirmed
 
+    def with_candidate(self, node: NodeName) -> Incident:
+        """Make a standby eligible again that was stopped after its promotion had failed."""
+        return replace(self, given_up=tuple(other for other in self.given_up if other != node))
+
     def with_slot_copy(self, copy: SlotCopy) -> Incident:
         others = (other for other in self.slot_copies if other.node != copy.node)
         return replace(self, slot_copies=(*others, copy))

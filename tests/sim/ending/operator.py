@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import NodeName
+from failoverd.core.policy import Mode
 from failoverd.core.reporting.next_steps import Action
-from failoverd.core.state.events import OperatorVouches
+from failoverd.core.state.events import OperatorRejoins, OperatorRelaxes, OperatorVouches
 from failoverd.observability.documents import NextStepStatus, Status
 from tests.sim.ending.terminal import BY, leader, read_status, type_command
 from tests.sim.faults.operators import vouched_for
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.postgres import Host
 from tests.sim.model.world import World
+
+REJOIN_S = 60.0
 
 
 def describe(step: NextStepStatus) -> str:
@@ -55,6 +58,8 @@ class Operator:
             return f"{step['run_on']}, where it is to run, is down"
         if action is Action.COMMAND:
             return self._type(step["command"])
+        if action is Action.CONFIGURE:
+            return self._configure(step["node"])
         if not step["node"]:
             return "it names no node, and nothing is wrong with failoverd's host"
         host = hosts[NodeName(step["node"])]
@@ -83,7 +88,30 @@ class Operator:
                 # A server that still runs is not excused: the steps had to stop it first.
                 if not self.world.hosts[node].server.processes:
                     vouched_for(self.world.hosts[node])
+        if isinstance(answer, OperatorRelaxes):
+            self.world.relaxed_for_good = True
+        if isinstance(answer, OperatorRejoins):
+            self._await_standby(answer.node)
         return None
+
+    def _await_standby(self, name: NodeName) -> None:
+        """Wait as `failoverd rejoin` does."""
+        kernel, until = self.world.kernel, self.world.now + REJOIN_S
+        while kernel.now < until:
+            kernel.run_until(kernel.now + 0.5)
+            d = leader(self.daemons)
+            node = None if d is None else read_status(d)["nodes"][name]
+            if node is None or node["job"] != "rejoining" or node["stands_by"]:
+                return
+
+    def _configure(self, name: str | None) -> None:
+        """Let failoverd act or, if a node is named, promote that node."""
+        for d in self.daemons:
+            if name is None:
+                d.reload(replace(d.policy, mode=Mode.MANUAL))
+            else:
+                node = replace(d.policy.nodes[NodeName(name)], never=False)
+                d.reload(replace(d.policy, nodes={**d.policy.nodes, NodeName(name): node}))
 
     def _promote(self, host: Host) -> str | None:
         if not host.server.lets_in(self.world.now) or not host.server.recovery:
@@ -92,7 +120,7 @@ class Operator:
         return None
 
     def _repair(self, host: Host, command: str) -> str | None:
-        """Apply the change of a setting that the command makes."""
+        """Change the setting that the step is about."""
         world, server = self.world, host.server
         if not server.lets_in(world.now):
             return f"{host.name} accepts no session"
@@ -102,6 +130,8 @@ class Operator:
             world.release(server)
         elif "primary_slot_name" in command:
             server.slot = ""
+        elif server.connections < (needed := max(s.connections for s in world.servers())):
+            server.connections = needed
         else:
             return "the simulator has no model of this repair"
         return None

@@ -29,6 +29,7 @@ class Oracle:
     invariants: Invariants
     _withdrawn_leases: set[str] = field(default_factory=set[str])
     """The leases that a daemon has asked to disarm. Nobody can tell whether that has arrived."""
+    _lives_at_arming: dict[str, list[object]] = field(default_factory=dict[str, list[object]])
 
     def __post_init__(self) -> None:
         self.world.checks.append(self._notice)
@@ -37,6 +38,12 @@ class Oracle:
         if (what, about) == ("step", "DisarmDeadMan"):
             hosts = self.world.hosts.values()
             self._withdrawn_leases.update(host.lease.name for host in hosts if host.lease)
+        for host in self.world.hosts.values():
+            if host.lease and host.lease.name not in self._lives_at_arming:
+                self._lives_at_arming[host.lease.name] = self._lives()
+
+    def _lives(self) -> list[object]:
+        return [d.life for d in self.daemons if d.alive]
 
     @property
     def policy(self) -> Policy:
@@ -72,6 +79,14 @@ class Oracle:
         history = set(self.last_primary.server.wal) - self.world.erased
         commits = (c for c in self.world.acknowledged if not (c.is_local and c.setting))
         return {commit.number for commit in commits} & history
+
+    def has_hidden_fault(self) -> bool:
+        """Return whether a step can fail for a reason that shows only when it is tried."""
+        has_agents = self.policy.fences_without_host
+        return any(
+            host.starts_fail if host.up else has_agents and host.agent not in WORKING_AGENTS
+            for host in self.world.hosts.values()
+        )
 
     # Why a human is needed.
 
@@ -160,6 +175,8 @@ class Oracle:
         lease = host.lease
         if lease is None or host.watcher is None or lease.name in self._withdrawn_leases:
             return False
+        if lease.mode == "bare" and self._lives_at_arming.get(lease.name) != self._lives():
+            return False  # It does not survive a reboot, which a new daemon cannot rule out.
         witnesses = (self.world.hosts[name] for name in lease.witnesses)
         return all(witness.up and witness.server.postmaster for witness in witnesses)
 
@@ -170,8 +187,15 @@ class Oracle:
             yield "no dead-man switch keeps the unseen writes within max_unseen_writes"
         if sync is not None and self._may_be_only_copy(sync.names):
             yield "a lost receiver may have had the only copy of a synchronous commit"
+        if sync is not None and self.commits_at_stake() - self._surviving_wal(primary):
+            yield "no survivor has every synchronous commit"
         if self.policy.max_data_loss_bytes < SMALL_LIMIT_BYTES:
             yield "the loss may exceed max_data_loss"
+
+    def _surviving_wal(self, primary: Host) -> set[int]:
+        directory = self.world.keeper and self.world.keeper.directory
+        copies = [host.server.wal for host in self.survivors() if host is not primary]
+        return set[int]().union(*copies, directory.wal if directory else ())
 
     def _may_be_only_copy(self, receivers: tuple[NodeName, ...]) -> bool:
         return any(self.world.hosts[name].lost for name in receivers if name in self.world.hosts)

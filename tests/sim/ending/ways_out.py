@@ -101,13 +101,35 @@ class WaysOut:
         if self.oracle.invariants.independent:
             self.world.log(BY, "stops the second daemon for good")
             self.liveness.retire(self.liveness.daemons[1])
-            self._offered_s = 0
-            self._wait_for(lambda: self.watch() or self.oracle.writer() is not None)
+            self._await_new_steps()
 
     def _check_names_lost_host(self) -> None:
-        nodes = (s["node"] for s in self._steps if s["action"] == Action.BRING_BACK)
-        if not any(self.world.hosts[NodeName(node)].lost for node in nodes if node):
+        if not self._names_lost_host() and self.oracle.has_hidden_fault():
+            self._carry_out(self._steps)
+            self._await_new_steps()
+        if not self._names_lost_host():
             self._fail("no server could serve, and no step names a host to bring back")
+
+    def _names_lost_host(self) -> bool:
+        repairs = (Action.BRING_BACK, Action.REPAIR_SERVER)
+        nodes = (step["node"] for step in self._steps if step["action"] in repairs)
+        return any(self.world.hosts[NodeName(node)].lost for node in nodes if node)
+
+    def _await_new_steps(self) -> None:
+        self._offered_s = 0
+        self._wait_for(lambda: self.watch() or self.oracle.writer() is not None)
+
+    def _carry_out(self, steps: list[NextStepStatus]) -> tuple[str, str] | None:
+        """Take the steps until one fails. Return that failure, unless the writes are back."""
+        for step in steps:
+            obstacle = self.operator.do(step)
+            if obstacle is not None and self.oracle.writer() is None:
+                return f"the step {_name(step)} fails", f"{obstacle}; {describe(step)}"
+            self.world.kernel.run_until(self.world.now + BETWEEN_STEPS_S)
+        if self._wait_for(lambda: self.oracle.writer() is not None, STEADY_S):
+            return None
+        self._status = self.operator.read()
+        return f"writes are still down after {', '.join(map(_name, steps))}", ""
 
     def _take_the_way_out(self) -> None:
         survivors = ", ".join(host.name for host in self.oracle.survivors())
@@ -117,14 +139,15 @@ class WaysOut:
         if not (steps := self._steps):
             self._fail("a way out exists, and no step is offered")
         at_stake = self.oracle.commits_at_stake()
-        for step in steps:
-            obstacle = self.operator.do(step)
-            if obstacle is not None and self.oracle.writer() is None:
-                self._fail(f"the step {_name(step)} fails", f"{obstacle}; {describe(step)}")
-            self.world.kernel.run_until(self.world.now + BETWEEN_STEPS_S)
-        if not self._wait_for(lambda: self.oracle.writer() is not None, STEADY_S):
-            self._status = self.operator.read()
-            self._fail(f"writes are still down after {', '.join(map(_name, steps))}")
+        # One sequence must suffice, unless it brings up what no probe could show before.
+        brings_back = any(step["action"] == Action.BRING_BACK for step in steps)
+        learns = brings_back or self.oracle.has_hidden_fault()
+        failure = self._carry_out(steps)
+        if failure is not None and learns:
+            self._await_new_steps()
+            steps, failure = steps + self._steps, self._carry_out(self._steps)
+        if failure is not None:
+            self._fail(*failure)
         writer = self.oracle.writer()
         assert writer is not None
         self.world.log("oracle", f"{writer.name} accepts writes")

@@ -329,12 +329,13 @@ class Beliefs:
         if report.host.look.ok:
             return
         now = [n for n in others if self._answers(d, n)]
-        if not now and not any(self.answered_at.get((d.name, n), -9.0) > lately for n in others):
-            self.fail(f"{d.name} says that {name} {said}, and no standby answers")
+        answers = now or any(self.answered_at.get((d.name, n), -9.0) > lately for n in others)
         silent_s = world.now - self.of[d.name].heard_at if d.name in self.of else 0.0
         hosts = [world.hosts[n] for n in others if world.both_ways(d.name, n)]
         could = any(host.runs and not host.ssh_broken for host in hosts)
         tried = could or any(self.host_at.get((d.name, n), -9.0) > lately - 2 for n in others)
+        if not (answers or tried):
+            self.fail(f"{d.name} says that {name} {said}, and no standby or its host answers")
         if not tried and silent_s < 55.0:
             self.fail(f"{d.name} says that {name} {said}, and nobody else could try")
 

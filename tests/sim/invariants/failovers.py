@@ -159,8 +159,11 @@ class Failovers:
             known.automatic += 1
         if self.world.hands or self.world.lied:
             return
-        just_now = self.world.now - self.wrote_at.get(candidate, -9.0) < ANSWERED_S
-        if server.recovery or not (server.may_commit() or just_now):
+        wrote_at = self.wrote_at.get(candidate, -9.0)
+        just_now = self.world.now - wrote_at < ANSWERED_S
+        # A lost host closes no connection, so the queries after the write can only time out.
+        is_lost_since = wrote_at >= server.promoted_at and not self.world.hosts[candidate].up
+        if server.recovery or not (server.may_commit() or just_now or is_lost_since):
             self.fail(f"{candidate} is confirmed, and takes no commits")
         self.losses.promises_kept(d, before, server)
         self.losses.said(d, before, after)

@@ -73,7 +73,7 @@ class Losses:
     def said(self, d: Daemon, before: Machine, after: Machine) -> None:
         """Check the reported loss against the real one."""
         assert isinstance(before.state, Confirming)
-        candidate, incident = before.state.candidate, before.incident
+        candidate = before.state.candidate
         loss = loss_of(before, after)
         if loss is None or candidate not in self.lost:
             return
@@ -104,6 +104,13 @@ class Losses:
         burst = 0 if loss.proven else RECORD_BYTES * (SIDE_BY_SIDE + len(self.world.targets))
         if loss.lost_bytes + burst < lost:
             self.fail(f"{candidate}: {loss.lost_bytes} bytes are said to be lost, and {lost} are")
+        self._check_limit(d, before, loss, acknowledged)
+
+    def _check_limit(
+        self, d: Daemon, before: Machine, loss: WalLoss, acknowledged: list[int]
+    ) -> None:
+        assert isinstance(before.state, Confirming)
+        candidate, incident = before.state.candidate, before.incident
         accepted = incident is not None and incident.accept_loss_bytes is not None
         # Writes after the last probe are limited separately: by max_unseen_writes, or by the check
         # that precedes a power-off.

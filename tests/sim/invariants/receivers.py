@@ -232,7 +232,7 @@ def unprotected(world: World, d: Daemon) -> str | None:
         return f"the keeper does not stream from {primary.name}"
     if policy.synchronous_strict:
         if machine.relaxed is not None:
-            return "strict is still relaxed"
+            return None if world.relaxed_for_good else "strict is still relaxed"
         if unset := [server.name for server in (primary, *standbys) if server.sync is None]:
             return f"commits on {unset} would not wait"
     promotable = [server for server in promotable if _counts(policy, server.name, primary)]

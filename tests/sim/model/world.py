@@ -65,6 +65,8 @@ class World:
     logical: LogicalSlots | None = None
     lied: bool = False
     hands: bool = False
+    relaxed_for_good: bool = False
+    """Whether an operator has relaxed `strict` for longer than the rest of the run."""
     promotes_in: float | None = None
     view_changes: dict[int, frozenset[str]] = field(default_factory=dict[int, frozenset[str]])
     """For each commit that creates or drops a watcher's view, the views that exist after it."""

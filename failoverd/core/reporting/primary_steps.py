@@ -1,0 +1,91 @@
+"""Work out the steps for a failed primary whose host is up, so that it can be repaired too."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis
+from failoverd.core.facts.cluster import Outcome
+from failoverd.core.failover.crash_restart_safety import unseen_nodes, why_not_restart
+from failoverd.core.reporting.next_steps import Action, NextStep
+from failoverd.core.reporting.step_plan import RELOAD, StepPlan
+from failoverd.core.reporting.survivor_steps import quoted_error, repair_ssh, survives
+from failoverd.core.reporting.takeover_steps import best_takeover, plain_takeover
+from failoverd.core.reporting.waiting_commit_steps import with_receivers
+from failoverd.core.state import events
+from failoverd.core.state.recovery import RestartPhase
+from failoverd.core.state.states import Blocked, Suspect
+
+
+def repair_running_primary(plan: StepPlan) -> StepPlan:
+    """Return the steps for a primary whose processes run, but which accepts no writes."""
+    machine, primary, diagnosis = plan.machine, plan.primary, plan.machine.diagnosis
+    report, state = machine.primary_report, machine.state
+    if diagnosis is Diagnosis.READ_ONLY:
+        line = plan.sql(primary, "alter system set default_transaction_read_only = off", RELOAD)
+        obstacle = "default_transaction_read_only is on"
+        return plan.on_host(obstacle, Action.REPAIR_SERVER, "Allow writes again.", primary, line)
+    is_overdue = isinstance(state, Blocked) or (isinstance(state, Suspect) and state.would)
+    if diagnosis is Diagnosis.RECOVERING and not is_overdue:
+        return replace(plan, steps=(), obstacle="")
+    if report.fresh.outcome is Outcome.TOO_MANY_CONNECTIONS:
+        step = NextStep(Action.REPAIR_SERVER, f"End some sessions on {primary}.", primary)
+        return StepPlan(machine, plan.now, plan.policy).then(
+            f"{primary} has no free connection", step
+        )
+    if takeover := best_takeover(plan):
+        return takeover
+    if report.fresh.outcome is Outcome.SHUTTING_DOWN:
+        summary = f"End the remaining sessions on {primary}, so that it stops."
+        plan = plan.then(
+            "no standby can take over", NextStep(Action.REPAIR_SERVER, summary, primary)
+        )
+        return _started_again(plan)
+    error = quoted_error(report.write.detail if report.serves else report.fresh.detail)
+    problem = ROW_OF[diagnosis or Diagnosis.UNCLEAR].summary
+    summary = f"Repair or restart the server on {primary}, which {problem}{error}."
+    return plan.then("no standby can take over", NextStep(Action.REPAIR_SERVER, summary, primary))
+
+
+def primary_restarted(plan: StepPlan) -> StepPlan:
+    """Return the steps for a primary that does not answer: a takeover, or else its restart."""
+    machine, primary = plan.machine, plan.primary
+    report, restart = machine.primary_report, machine.restarts.get(primary)
+    facts = report.host.facts
+    if facts is None:
+        return best_takeover(plan) or repair_ssh(plan, primary)
+    if restart is not None and restart.is_under_way and not machine.in_procedure:
+        return plan
+    if facts.processes and not report.held_by_our_guard:
+        return repair_running_primary(plan)
+    has_failed = machine.in_procedure or (
+        restart is not None and restart.phase in (RestartPhase.GAVE_UP, RestartPhase.REFUSED)
+    )
+    if not has_failed and not why_not_restart(machine, primary, plan.policy):
+        return with_receivers(plan, primary) if plan.steps else plan
+    takeover = best_takeover(plan) if has_failed else plain_takeover(plan)
+    if takeover is not None:
+        return takeover
+    if not has_failed:
+        return _started_again(plan)
+    if facts.last_error or (restart is not None and restart.has_failed):
+        error = quoted_error(facts.last_error)
+        summary = f"Fix the error in the log of {primary}{error}, or restore its data."
+        step = NextStep(Action.REPAIR_SERVER, summary, primary)
+        plan = plan.then(f"{primary} does not start", step)
+    risk = f"This loses any commits that are missing from the disk of {primary}."
+    return _started_again(plan, risk)
+
+
+def _started_again(plan: StepPlan, risk: str = "") -> StepPlan:
+    """Add `unfence`, after what the operator must verify because failoverd cannot."""
+    machine, primary = plan.machine, plan.primary
+    for node in unseen_nodes(machine, plan.policy):
+        step = NextStep(Action.KEEP_OFF, f"Make sure that {node} is off, or is a standby.", node)
+        is_hidden = survives(machine, node)
+        why = "failoverd cannot see its role" if is_hidden else "it is unreachable"
+        plan = plan.then(f"{node} may have been promoted, because {why}", step)
+    obstacle = why_not_restart(machine, primary, plan.policy) or f"{primary} is not restarted"
+    command = events.OperatorUnfences("", primary)
+    plan = plan.run(obstacle, f"Start {primary} as the primary.", command, risk)
+    return with_receivers(plan, primary)

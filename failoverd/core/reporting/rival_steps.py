@@ -1,0 +1,142 @@
+"""Work out the steps that settle another node which is a primary, or may be about to become one."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import Guard, Look, NodeName, Outcome
+from failoverd.core.failover.crash_restart_safety import has_primary_role, why_not_restart
+from failoverd.core.reconcile.split_brain import stale_writers
+from failoverd.core.reporting.next_steps import Action, NextStep
+from failoverd.core.reporting.step_plan import PATIENCE_S, RELOAD, StepPlan
+from failoverd.core.reporting.survivor_steps import repair_login, repair_ssh, survives
+from failoverd.core.reporting.takeover_steps import can_fence, confirm_off
+from failoverd.core.state import events
+from failoverd.core.state.jobs import RECORDED
+from failoverd.core.state.states import Blocked, BlockReason, Confirming
+
+Settled = tuple[StepPlan, bool]
+"""A plan, and whether it is complete because the other node ends up as the primary."""
+
+
+def end_split_brain(plan: StepPlan) -> StepPlan:
+    """Keep the newest writable node, and stop the others."""
+    machine, obstacle = plan.machine, "several nodes accept writes"
+    newest = stale_writers(machine)
+    keep = next((newest[node] for node in machine.writers if node in newest), machine.writers[-1])
+    if keep != machine.memory.primary and plan.accepts(adopt := events.OperatorAdopts("", keep)):
+        plan = plan.run(obstacle, f"Keep {keep} as the primary.", adopt)
+    for node in machine.writers:
+        if node != keep and plan.accepts(events.OperatorFences("", node)):
+            plan = _fenced(plan, obstacle, node)
+    return plan
+
+
+def _fenced(plan: StepPlan, obstacle: str, node: NodeName) -> StepPlan:
+    risk = f"This gives up the commits that only {node} has, which `failoverd report` counts."
+    report = plan.machine.view.report(node)
+    plan = plan.run(obstacle, f"Stop {node}.", events.OperatorFences("", node), risk)
+    facts = report.host.facts and replace(report.host.facts, processes=(), guard=Guard.OURS)
+    refused = Look(Outcome.REFUSED, report.began_at, report.began_at)
+    host = replace(report.host, facts=facts)
+    return plan.expecting(replace(report, held=refused, fresh=refused, server=None, host=host))
+
+
+def without_other_writers(plan: StepPlan, acting: StepPlan) -> Settled:
+    """Adopt the node that accepts writes in the primary's place, or stop it if it was replaced.
+
+    `acting` is the same plan, after the steps that end a pause.
+    """
+    machine, node = plan.machine, plan.machine.other_writers[0]
+    obstacle = f"{node} accepts writes, but is not known as the primary"
+    is_known = machine.memory.primary is not None or isinstance(machine.state, Blocked)
+    if machine.paused_by is None and (machine.promoted_by_others or not is_known):
+        return plan, True
+    is_replaced = node in machine.jobs and machine.jobs[node].job in RECORDED
+    if is_replaced and not machine.promoted_by_others:
+        if acting.accepts(events.OperatorFences("", node)):
+            return _fenced(acting, obstacle, node), False
+        return acting.keep_off(obstacle, node), False
+    if machine.memory.primary is not None and not survives(machine, plan.primary):
+        plan = plan.keep_off(obstacle, plan.primary)
+    risk = f"This gives up the commits that {node} lacks."
+    return plan.run(
+        obstacle, f"Keep {node} as the primary.", events.OperatorAdopts("", node), risk
+    ), True
+
+
+def without_foreign_freezes(plan: StepPlan) -> StepPlan:
+    """Release each standby that another daemon has detached, and may have asked to promote."""
+    machine = plan.machine
+    for node in machine.frozen_elsewhere:
+        obstacle = f"{node} was detached by another failoverd"
+        if node in machine.forgotten_freezes and plan.may_wait:
+            plan = plan.waiting(obstacle)
+        elif survives(machine, node):
+            summary = f"Stop any other failoverd for good, then release {node}."
+            line = plan.sql(node, "alter system reset primary_slot_name", RELOAD)
+            plan = plan.on_host(obstacle, Action.REPAIR_SERVER, summary, node, line)
+        else:
+            plan = confirm_off(plan, obstacle, node)
+        report = plan.machine.view.report(node)
+        server = report.server and replace(report.server, primary_slot_name="")
+        released = (
+            plan.machine.without_job(node) if node in machine.forgotten_freezes else plan.machine
+        )
+        released = replace(released, frozen_by_others=released.frozen_by_others - {node})
+        plan = replace(plan, machine=released).expecting(replace(report, server=server))
+    return plan
+
+
+def without_pending_promotion(plan: StepPlan) -> Settled:
+    """Complete a promotion that was requested or has happened, or give up its node."""
+    machine = plan.machine
+    if (successor := machine.stopped_successor) and not machine.in_procedure:
+        node = successor[1]
+        obstacle = f"{node} became the primary, which the journal does not record"
+        adopt = events.OperatorAdopts("", node)
+        plan = plan.run(obstacle, f"Keep {node} as the primary.", adopt)
+        old = machine.primary_report.name
+        return (plan if survives(machine, old) else confirm_off(plan, "", old)), True
+    for node in sorted(machine.promotion_requested):
+        if node not in plan.policy.nodes:
+            summary = f"Add {node} to the configuration again, and reload."
+            step = NextStep(Action.CONFIGURE, summary, node, "failoverd reload")
+            return plan.then(f"{node} was asked to promote, but is not configured", step), True
+        if survives(machine, node):
+            return _promotion_completed(plan, node), True
+        risk = f"This loses any commits that {node} acknowledged after its promotion."
+        obstacle = f"{node} was asked to promote, and must come back or be given up"
+        plan = confirm_off(plan, obstacle, node, risk)
+    return plan, False
+
+
+def _promotion_completed(plan: StepPlan, node: NodeName) -> StepPlan:
+    """Return the steps for a node that was asked to promote, and whose host is up."""
+    machine, state = plan.machine, plan.machine.state
+    report, replay = machine.view.report(node), machine.memory.replay_stands.get(node)
+    if not isinstance(state, Blocked):
+        return plan
+    if report.writable and isinstance(state.returns_to, Confirming):
+        obstacle, adopt = (
+            f"{node} has not committed the test write",
+            events.OperatorAdopts("", node),
+        )
+        return plan.run(obstacle, f"Keep {node} as the primary.", adopt)
+    if report.server is None and report.fresh.outcome is Outcome.MISCONFIGURED:
+        plan = repair_login(plan, node)
+    elif not report.host.look.ok and not report.writable:
+        plan = repair_ssh(plan, node)
+    elif not report.heard and has_primary_role(machine, node):
+        restart = machine.restarts.get(node)
+        if why_not_restart(machine, node, plan.policy) and not (restart and restart.is_under_way):
+            plan = plan.start_by_hand(f"{node} was promoted, but has stopped", node)
+    elif not report.writable and state.reason is BlockReason.PROMOTION_PENDING:
+        is_replaying = report.is_standby and replay and report.began_at - replay.since < PATIENCE_S
+        if not is_replaying and plan.accepts(fence := events.OperatorFences("", node)):
+            obstacle = f"the promotion of {node} has not finished"
+            plan = plan.run(obstacle, f"Give up the promotion of {node}.", fence)
+    is_fenced = isinstance(state.returns_to, Confirming) or can_fence(machine, plan.policy)
+    if is_fenced or not plan.accepts(events.OperatorVouches("", plan.primary, "...")):
+        return plan
+    return confirm_off(plan, f"failoverd cannot verify that {plan.primary} is off", plan.primary)

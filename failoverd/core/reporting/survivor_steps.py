@@ -1,0 +1,227 @@
+"""Work out the steps that make a surviving node fit to take over, from what it shows now."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.diagnosis.other_cluster import other_cluster_at
+from failoverd.core.diagnosis.standby_history import end_of_ancestor, own_timeline
+from failoverd.core.diagnosis.starting_standby import (
+    is_replaying_own_wal,
+    is_starting,
+    start_obstacle,
+)
+from failoverd.core.facts.cluster import (
+    ControlState,
+    HostReport,
+    Look,
+    Lsn,
+    NodeName,
+    NodeReport,
+    Outcome,
+    ServerFacts,
+    SystemIdentifier,
+)
+from failoverd.core.failover.crash_restart_safety import why_not_restart
+from failoverd.core.failover.election import (
+    postmaster_suspended,
+    why_it_would_stop,
+)
+from failoverd.core.reporting.next_steps import Action, NextStep
+from failoverd.core.reporting.step_plan import StepPlan
+from failoverd.core.state import events
+from failoverd.core.state.jobs import Job
+from failoverd.core.state.machine import Machine
+from failoverd.core.state.recovery import RestartPhase
+from failoverd.text import on_one_line, shortened
+
+ERROR_CHARACTERS = 120
+"""The most characters of another program's error that a step quotes."""
+
+
+def quoted_error(error: str) -> str:
+    """Return an error in parentheses, short enough for a step, or "" if there is none."""
+    return f" ({on_one_line(shortened(error, ERROR_CHARACTERS))})" if error.strip() else ""
+
+
+def survives(machine: Machine, node: NodeName) -> bool:
+    """Return whether the node's host is up, and may hold this cluster's data."""
+    report = machine.view.report(node)
+    is_up = report.heard or report.host.look.outcome in (Outcome.OK, Outcome.MISCONFIGURED)
+    return is_up and not (report.lacks_data_directory or other_cluster_at(machine.memory, report))
+
+
+def repair_ssh(plan: StepPlan, node: NodeName) -> StepPlan:
+    error = quoted_error(plan.machine.view.report(node).host.look.detail)
+    summary = f"Repair failoverd's SSH access to {node}{error}. `failoverd check` shows how."
+    step = NextStep(Action.REPAIR_ACCESS, summary, node)
+    return plan.then(f"failoverd has no SSH access to {node}", step)
+
+
+def repair_login(plan: StepPlan, node: NodeName) -> StepPlan:
+    report = plan.machine.view.report(node)
+    error = quoted_error(report.fresh.detail or report.held.detail or report.write.detail)
+    summary = f"Repair failoverd's SQL access to {node}{error}. `failoverd check` shows how."
+    step = NextStep(Action.REPAIR_ACCESS, summary, node)
+    return plan.then(f"failoverd has no SQL access to {node}", step)
+
+
+def made_fit(plan: StepPlan, node: NodeName) -> StepPlan | None:
+    """Add the steps after which the node runs as an eligible standby. Return None if none do."""
+    if not survives(plan.machine, node) or plan.machine.view.report(node).writable:
+        return None
+    report = plan.machine.view.report(node)
+    if report.host.look.outcome not in (Outcome.OK, Outcome.NOT_TRIED):
+        reached = HostReport(Look(Outcome.OK, report.began_at, report.began_at))
+        plan = repair_ssh(plan, node).expecting(replace(report, host=reached))
+    running = _running(_released(plan, node), node)
+    return running and _promotable(running, node)
+
+
+def _released(plan: StepPlan, node: NodeName) -> StepPlan:
+    """Add the steps that undo an operator's own exclusion of the node."""
+    if node in plan.machine.memory.maintenance:
+        command = events.OperatorMaintains("", node, None)
+        plan = plan.run(f"{node} is in maintenance", f"End the maintenance of {node}.", command)
+    if plan.policy.nodes[node].never:
+        summary = f"Remove `priority: never` of {node} from the configuration, and reload."
+        step = NextStep(Action.CONFIGURE, summary, node, "failoverd reload")
+        nodes = {**plan.policy.nodes, node: replace(plan.policy.nodes[node], never=False)}
+        plan = plan.then(f"{node} has priority: never", step)
+        plan = replace(plan, policy=replace(plan.policy, nodes=nodes))
+    return plan
+
+
+def _running(plan: StepPlan, node: NodeName) -> StepPlan | None:
+    """Add the steps after which the node answers as a standby that takes part in elections."""
+    machine, report = plan.machine, plan.machine.view.report(node)
+    facts = report.host.facts
+    if postmaster_suspended(report) and facts is not None:
+        command = f"kill -CONT {' '.join(str(pid) for pid, _ in facts.processes)}"
+        step = NextStep(
+            Action.REPAIR_SERVER, f"Resume the processes of {node}.", node, command, node
+        )
+        plan = plan.then(f"{node} is suspended", step)
+    elif is_starting(report):
+        return _started(plan, node)
+    elif report.server is None and report.fresh.outcome is Outcome.TOO_MANY_CONNECTIONS:
+        step = NextStep(Action.REPAIR_SERVER, f"End some sessions on {node}.", node)
+        plan = plan.then(f"{node} has no free connection", step)
+    elif report.server is None and report.fresh.outcome is not Outcome.SHUTTING_DOWN:
+        if not (report.heard or (facts and facts.processes)):
+            return _rejoined(plan, node, f"{node} is stopped")
+        is_new = report.fresh.outcome is Outcome.REFUSED and plan.may_wait
+        plan = plan.waiting(f"{node} is starting") if is_new else repair_login(plan, node)
+    given_up = () if machine.incident is None else machine.incident.given_up
+    is_stopping = report.fresh.outcome is Outcome.SHUTTING_DOWN
+    if machine.must_rejoin(node) or node in given_up or is_stopping:
+        return _rejoined(plan, node, f"{node} is out of service")
+    if report.server and is_replaying_own_wal(report.server, node, machine.memory):
+        plan = plan.waiting(f"{node} is replaying its WAL")
+    return as_standby(plan, node)
+
+
+def _started(plan: StepPlan, node: NodeName) -> StepPlan | None:
+    """Handle a standby that runs but accepts no connections. It may never become consistent."""
+    report = plan.machine.view.report(node)
+    obstacle = start_obstacle(report, None)
+    if (
+        obstacle is not None
+        and report.host.facts
+        and report.host.facts.postmaster_status == "standby"
+    ):
+        step = NextStep(Action.REPAIR_SERVER, f"Turn hot_standby on, and restart {node}.", node)
+        return as_standby(plan.then(f"{node} {obstacle.problem}", step), node)
+    return as_standby(plan.waiting(f"{node} is starting"), node) if plan.may_wait else None
+
+
+def _rejoined(plan: StepPlan, node: NodeName, obstacle: str) -> StepPlan | None:
+    machine, command = plan.machine, events.OperatorRejoins("", node)
+    if plan.may_wait and _starts_by_itself(plan, node):
+        return as_standby(plan.waiting(f"{node} is being started"), node)
+    if not plan.accepts(command):
+        return None
+    restart, facts = machine.restarts.get(node), machine.view.report(node).host.facts
+    job = machine.jobs.get(node)
+    has_failed = (restart and restart.phase is RestartPhase.GAVE_UP) or (job and job.failures)
+    if has_failed and facts is not None and facts.last_error:
+        summary = f"Fix the error in the log of {node}{quoted_error(facts.last_error)}."
+        plan = plan.then(f"{node} does not start", NextStep(Action.REPAIR_SERVER, summary, node))
+    return as_standby(plan.run(obstacle, f"Start {node} as a standby.", command), node)
+
+
+def _starts_by_itself(plan: StepPlan, node: NodeName) -> bool:
+    job, restart = plan.machine.jobs.get(node), plan.machine.restarts.get(node)
+    if job is not None and job.job is Job.REJOINING:
+        return not job.is_rebuilding
+    if restart is not None and restart.phase is RestartPhase.REFUSED:
+        return False
+    return not why_not_restart(plan.machine, node, plan.policy)
+
+
+def _promotable(plan: StepPlan, node: NodeName) -> StepPlan:
+    """Add a step for settings with which a promotion would shut the server down."""
+    report = plan.machine.view.report(node)
+    why = report.server and why_it_would_stop(report.server, plan.machine.memory)
+    if report.server is None or not why:
+        return plan
+    step = NextStep(Action.REPAIR_SERVER, f"Reconfigure and restart {node}, which {why}.", node)
+    server = replace(report.server, recovery_target=False, limits=(), replay_paused=False)
+    return plan.then(f"{node} cannot be promoted as it is configured", step).expecting(
+        replace(report, server=server)
+    )
+
+
+def as_standby(plan: StepPlan, node: NodeName) -> StepPlan:
+    """Expect the node to run as a standby that has replayed all its WAL."""
+    machine, report = plan.machine, plan.machine.view.report(node)
+    job, answered = machine.jobs.get(node), Look(Outcome.OK, report.began_at, report.began_at)
+    if job is not None and job.job is Job.REJOINING:
+        plan = replace(plan, machine=machine.with_job(node, replace(job, told=True)))
+    server = report.server or _expected_server(machine, report)
+    server = replace(server, position_unknown=False, is_replaying=False)
+    return plan.expecting(
+        replace(report, held=answered, fresh=answered, server=server, last_server=server)
+    )
+
+
+def _expected_server(machine: Machine, report: NodeReport) -> ServerFacts:
+    """Return what a server that does not answer is expected to report as a standby."""
+    memory, last = machine.memory, report.last_server
+    position = _expected_position(machine, report)
+    return ServerFacts(
+        seen_at=report.began_at,
+        system_identifier=memory.system_identifier or SystemIdentifier(""),
+        in_recovery=True,
+        timeline=own_timeline(report, memory) or memory.timeline,
+        version=memory.version,
+        postmaster_started="",
+        backend_pid=0,
+        data_directory="",
+        written_lsn=None,
+        received_lsn=position,
+        replayed_lsn=position,
+        synchronous_standby_names="" if last is None else last.synchronous_standby_names,
+    )
+
+
+def _expected_position(machine: Machine, report: NodeReport) -> Lsn:
+    """Return the least favorable end of the node's WAL, so that no later step is refused."""
+    memory, facts, last = machine.memory, report.host.facts, report.last_server
+    known = [memory.flushed.get(report.name), facts.checkpoint_lsn if facts else None]
+    if last is not None:
+        known += [last.received_lsn, last.written_lsn]
+    position = max(filter(None, known), default=Lsn(1))
+    fork = end_of_ancestor(own_timeline(report, memory), memory)
+    if fork is None or facts is None or facts.control_state in _STANDBY_STATES:
+        return position
+    # A former primary has all WAL up to the fork. Only a measurement or a shutdown rules out more.
+    count = machine.divergences.get(report.name)
+    if count is not None and count.divergence is not None and count.divergence.complete:
+        may_have_more = count.divergence.wal_bytes > 0
+    else:
+        may_have_more = facts.control_state is not ControlState.SHUT_DOWN
+    return max(position, Lsn(fork.bytes + may_have_more))
+
+
+_STANDBY_STATES = (ControlState.IN_ARCHIVE_RECOVERY, ControlState.SHUT_DOWN_IN_RECOVERY)

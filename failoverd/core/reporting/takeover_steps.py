@@ -1,0 +1,244 @@
+"""Work out the steps by which a standby replaces the primary, and what they can lose."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from failoverd.core.commands.operator_commands import (
+    loss_by_confirming,
+    loss_by_order,
+    responding_in,
+)
+from failoverd.core.commands.restore import going_back
+from failoverd.core.commands.suggested_loss import stays_within_limit
+from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver
+from failoverd.core.facts.cluster import NodeName, Outcome
+from failoverd.core.facts.loss_statement import stated_bytes
+from failoverd.core.failover.displaced import is_displaced
+from failoverd.core.failover.election import Election
+from failoverd.core.failover.loss_estimate import size_to_accept
+from failoverd.core.failover.power_off import why_not_power_off
+from failoverd.core.failover.preconditions import new_incident, start_failover, trial_election
+from failoverd.core.failover.resuming import is_failover_configured
+from failoverd.core.policy import Mode, Policy
+from failoverd.core.reporting.next_steps import Action
+from failoverd.core.reporting.step_plan import StepPlan
+from failoverd.core.reporting.survivor_steps import made_fit
+from failoverd.core.reporting.waiting_commit_steps import with_receivers
+from failoverd.core.state import events
+from failoverd.core.state.machine import Machine, mode_of
+from failoverd.core.state.states import Blocked, BlockReason, Fencing
+from failoverd.text import size
+
+Takeover = tuple[StepPlan, Election]
+
+_RATE_LIMITS = {
+    BlockReason.COOLDOWN: "the failover waits for the cooldown",
+    BlockReason.TOO_MANY_FAILOVERS: "the daily failover limit is reached",
+}
+_AFTER_ELECTION = (BlockReason.NO_CANDIDATE, BlockReason.LOSS_TOO_LARGE, BlockReason.NO_FENCE_PROOF)
+_REPAIRS = (Action.REPAIR_ACCESS, Action.REPAIR_SERVER, Action.CONFIGURE)
+
+
+def plain_takeover(plan: StepPlan) -> StepPlan | None:
+    """Return a takeover that needs no repair and stays within the loss limits, if there is one."""
+    takeover = _finished(plan) if can_fence(plan.machine, plan.policy) else None
+    return None if takeover is None or _exceeds_limits(takeover) else _with_receivers(takeover)
+
+
+def best_takeover(plan: StepPlan) -> StepPlan | None:
+    """Return the takeover that loses least, or None if no surviving node could serve.
+
+    A stopped standby is started first if it may have more WAL than those that run.
+    """
+    as_it_is = _finished(plan)
+    if as_it_is is not None and as_it_is[0].steps == plan.steps:
+        return _with_receivers(as_it_is)
+    everything, prepared = plan, list[StepPlan]()
+    for node in sorted(plan.policy.nodes.keys() - {plan.primary}):
+        prepared += filter(None, [made_fit(plan, node)])
+        everything = made_fit(everything, node) or everything
+    takeovers = [as_it_is, *map(_finished, [*prepared, everything])]
+    best = min(filter(None, takeovers), key=_cost, default=None)
+    return best and _with_receivers(best)
+
+
+def _with_receivers(takeover: Takeover) -> StepPlan:
+    plan, election = takeover
+    return with_receivers(plan, election.candidate) if plan.steps and election.candidate else plan
+
+
+def _cost(takeover: Takeover) -> tuple[int, ...]:
+    plan, election = takeover
+    overrules = any(getattr(step.event, "overrule_synchronous", False) for step in plan.steps)
+    repairs = sum(step.action in _REPAIRS for step in plan.steps)
+    lost_bytes = 0 if election.loss is None else election.loss.lost_bytes
+    return overrules, repairs, lost_bytes, plan.waits, len(plan.steps)
+
+
+def _exceeds_limits(takeover: Takeover) -> bool:
+    commands = (step.event for step in takeover[0].steps)
+    return any(
+        command.accept_loss_bytes is not None or command.overrule_synchronous
+        for command in commands
+        if isinstance(command, events.OperatorFailover)
+    )
+
+
+def _finished(plan: StepPlan) -> Takeover | None:
+    """Add the steps that start the failover. Return None if no standby would be promoted."""
+    is_fenceable = can_fence(plan.machine, plan.policy)
+    takeover = (_automatic(plan) or _by_order(plan)) if is_fenceable else None
+    takeover = takeover or _by_confirmation(plan)
+    if takeover is None or takeover[1].candidate is None:
+        return None
+    look = plan.machine.view.report(takeover[1].candidate).host.look
+    return takeover if look.outcome in (Outcome.OK, Outcome.NOT_TRIED) else None
+
+
+def can_fence(machine: Machine, policy: Policy) -> bool:
+    """Return whether failoverd can prove by itself that the primary is stopped."""
+    report, state = machine.primary_report, machine.state
+    # A failed restart of the old primary has the same reason, but returns to a first attempt.
+    is_unproved = isinstance(state, Blocked) and state.reason is BlockReason.NO_FENCE_PROOF
+    has_failed = isinstance(state, Blocked) and is_unproved and state.returns_to
+    if is_displaced(machine) or (has_failed and has_failed.attempt):
+        return False
+    calibration, facts = machine.memory.calibrations.get(report.name), report.host.facts
+    if facts is not None:
+        return calibration is not None and calibration.is_of(facts)
+    gate = machine.gates.get(report.name)
+    has_agent = policy.fences_without_host and (gate is None or gate.holds)
+    return has_agent or _can_switch_prove(machine)
+
+
+def _can_switch_prove(machine: Machine) -> bool:
+    arming = machine.dead_man
+    return (
+        arming is not None
+        and arming.can_prove
+        and all(machine.view.report(standby).is_standby for standby in arming.standbys)
+    )
+
+
+def _automatic(plan: StepPlan) -> Takeover | None:
+    """Return the failover that follows without a command, or after the end of a rate limit."""
+    machine, policy, diagnosis = plan.machine, plan.policy, plan.machine.diagnosis
+    if diagnosis is None or mode_of(machine, policy) is not Mode.AUTOMATIC or machine.is_held:
+        return None
+    # A shutdown may wait for minutes, during which no new client gets in.
+    is_slow = ROW_OF[diagnosis].fails_over is FailsOver.WHEN_SHUTTING_DOWN_FOR_EVER
+    if is_slow or not is_failover_configured(diagnosis, policy):
+        return None
+    incident = machine.incident or new_incident(machine, events.Trigger.AUTOMATIC, diagnosis)
+    started = start_failover(incident, machine, plan.now, policy)
+    election = trial_election(incident, machine, policy)
+    if isinstance(started, Blocked) and started.reason in _RATE_LIMITS and not machine.in_procedure:
+        command = events.OperatorAcknowledges("")
+        plan = plan.run(_RATE_LIMITS[started.reason], "Allow another failover.", command)
+    elif not isinstance(started, Fencing) or _has_been_tried(plan):
+        return None
+    return plan.with_risk(_risk(plan, election)), election
+
+
+def _has_been_tried(plan: StepPlan) -> bool:
+    """Return whether the automatic failover is blocked, and no step has changed anything."""
+    return isinstance(plan.machine.state, Blocked) and not (plan.steps or plan.waits)
+
+
+def _by_order(plan: StepPlan) -> Takeover | None:
+    state = plan.machine.state
+    if _has_been_tried(plan) and isinstance(state, Blocked) and state.reason in _AFTER_ELECTION:
+        # If a standby seems fit all the same, the copy of its missing WAL has failed.
+        plan = replace(plan, policy=replace(plan.policy, salvage=False))
+    for command, election in _orders(plan.machine, plan.policy):
+        if election.candidate is not None and plan.accepts(command):
+            risk = _risk(plan, election, overrules=bool(command.overrule_synchronous))
+            summary = f"Promote {election.candidate}."
+            ordered = plan.run(_why_by_order(plan, command), summary, command, risk)
+            if not _is_agent_skipped(ordered):
+                return ordered, election
+    return None
+
+
+def _is_agent_skipped(plan: StepPlan) -> bool:
+    """Return whether the fence needs a power-off, which rule 22 would not allow."""
+    machine = plan.machine
+    needs_agent = machine.primary_report.host.facts is None and not _can_switch_prove(machine)
+    return needs_agent and bool(why_not_power_off(machine.incident, machine, plan.policy))
+
+
+def _orders(machine: Machine, policy: Policy) -> Iterator[tuple[events.OperatorFailover, Election]]:
+    """Yield the `failover` commands to try, the safest first."""
+    for reason in ("", "no other standby can come back"):
+        command = events.OperatorFailover(events.Trigger.COMMAND, "", overrule_synchronous=reason)
+        election = loss_by_order(*going_back(machine, command), policy)
+        loss = election.loss
+        if loss is None or stays_within_limit(loss, machine, policy):
+            yield command, election
+        yield replace(command, accept_loss_bytes=size_to_accept(loss)), election
+
+
+def _why_by_order(plan: StepPlan, command: events.OperatorFailover) -> str:
+    machine, policy = plan.machine, plan.policy
+    if command.overrule_synchronous:
+        return "no standby is known to have every synchronous commit"
+    if command.accept_loss_bytes is not None:
+        return "a failover could lose more than its limits allow"
+    if policy.mode is not Mode.AUTOMATIC:
+        return f"failover.mode is {policy.mode}"
+    if not machine.memory.seen_healthy:
+        return f"failoverd has never seen {plan.primary} healthy"
+    if trial_election(None, machine, policy).candidate is None and policy.site_of(plan.primary):
+        return "failover.across_sites is manual"
+    if isinstance(machine.state, Blocked):
+        return "the automatic failover is blocked"
+    is_slow = machine.diagnosis in (Diagnosis.BUSY, Diagnosis.RECOVERING)
+    return "no automatic failover follows yet" if is_slow else "no automatic failover follows"
+
+
+def _by_confirmation(plan: StepPlan) -> Takeover | None:
+    primary, site = plan.primary, plan.policy.site_of(plan.primary)
+    is_site_lost = site and not responding_in(plan.machine, site, plan.policy)
+    subject = f"site {site}" if is_site_lost else primary
+    plan = plan.keep_off(f"failoverd cannot verify that {subject} is off", primary, subject)
+    for overrules in (False, True):
+        command = events.OperatorVouches(
+            "", primary, f"{subject} is off", overrule_synchronous=overrules
+        )
+        command = replace(command, site=site) if is_site_lost else command
+        election = loss_by_confirming(*going_back(plan.machine, command), plan.policy)
+        command = replace(command, accept_loss_bytes=size_to_accept(election.loss))
+        if election.candidate is not None and plan.accepts(command):
+            risk = _risk(plan, election, overrules=overrules)
+            return plan.run("", f"Promote {election.candidate}.", command, risk), election
+    return None
+
+
+def _risk(plan: StepPlan, election: Election, *, overrules: bool = False) -> str:
+    """Say what the promotion of the elected standby can lose."""
+    loss, primary = election.loss, plan.primary
+    if overrules:
+        return f"This can lose acknowledged commits, even synchronous ones{_amount(election)}."
+    if loss is not None and loss.synchronous_only and loss.proven:
+        return "This can lose commits that did not wait for synchronous replication."
+    if loss is not None and loss.nothing:
+        return ""
+    if plan.machine.primary_report.host.look.ok and plan.policy.salvage:
+        return f"This loses any commits that cannot be read from the disk of {primary}."
+    return f"This loses the commits that only {primary} has{_amount(election)}."
+
+
+def _amount(election: Election) -> str:
+    loss = election.loss
+    if loss is None or not stated_bytes(loss):
+        return ""
+    qualifier = "" if loss.proven else "about " if loss.least_bytes is None else "at least "
+    return f" ({qualifier}{size(stated_bytes(loss))} of WAL)"
+
+
+def confirm_off(plan: StepPlan, obstacle: str, node: NodeName, risk: str = "") -> StepPlan:
+    """Add the steps by which an operator vouches for a node that failoverd cannot fence."""
+    command = events.OperatorVouches("", node, f"{node} is off")
+    return plan.keep_off(obstacle, node).run("", f"Continue without {node}.", command, risk)
