@@ -29,6 +29,7 @@ from failoverd.core.facts.cluster import (
     ProofKind,
     ServerFacts,
 )
+from failoverd.core.facts.loss_statement import stated_bytes
 from failoverd.core.facts.unreplicated_text import qualified
 from failoverd.core.failover.election import Election
 from failoverd.core.reporting.bypassed_commits import stated_loss
@@ -249,10 +250,11 @@ def _salvaging_text(state: states.Salvaging, election: Election | None) -> str:
         names = listed(state.slots.slots)
         return f"Restarting {state.candidate} with a copy of the logical slots ({names})."
     elected = f"{state.candidate} can take over." if election is None else f"{election.sentence}."
-    if not state.loss.lost_bytes:
+    if not (lag_bytes := stated_bytes(state.loss)):
         return elected
-    behind = "is" if state.loss.proven else "may be up to"
-    return f"{elected} It {behind} {size(state.loss.lost_bytes)} of WAL behind the old primary."
+    inexact = "may be up to" if state.loss.least_bytes is None else "is at least"
+    behind = "is" if state.loss.proven else inexact
+    return f"{elected} It {behind} {size(lag_bytes)} of WAL behind the old primary."
 
 
 def is_balanced(machine: Machine) -> bool:
