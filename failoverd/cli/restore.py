@@ -93,7 +93,7 @@ def going_back_text(status: Status, to: str | None) -> str:
         return ""
     return (
         f"Applications return to the data of {to or 'the standby'}. Whatever only"
-        f" {status['primary']} has is given up, but stays on its disk."
+        f" {status['primary']} has is given up. Its data directory is left as it is now."
     )
 
 

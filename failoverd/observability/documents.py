@@ -100,7 +100,9 @@ class Takeover(TypedDict):
     """
     loss_proven: bool
     loss_unverified: NotRequired[str]
-    """Why a restore from an image may have lost more than `lost_bytes`, or ""."""
+    """Which evidence is missing to verify that no more than `lost_bytes` was lost, or ""."""
+    loss_is_minimum: NotRequired[bool]
+    """Whether the loss is unknown, and `lost_bytes` is only the standby's last known lag."""
     synchronous_only: bool
     """Whether the loss is proven only for commits that waited for a synchronous standby."""
     bypasses: NotRequired[list[str]]
@@ -137,6 +139,8 @@ class IncidentSummary(Takeover):
     """Whether the diagnosis is `crashed` because the dead-man switch stopped the primary."""
     lacks_data_directory: NotRequired[bool]
     """Whether the primary was replaced because its data directory was gone."""
+    abandoned_hold: NotRequired[bool]
+    """Whether an operator gave up a restore or an upgrade, and returned to a standby's data."""
     announced_restore: NotRequired[bool]
     """Whether the outcome `promoted_by_hand` is a restore that an operator had announced."""
     suspected: str

@@ -260,6 +260,7 @@ def what_happened(incident: IncidentSummary) -> str:
         )
     if incident["new_primary"]:
         begins_with_node = incident["trigger"] == "switchover" or incident["diagnosis"] != WELL
+        begins_with_node = begins_with_node and not incident.get("abandoned_hold")
         return account(incident) if begins_with_node else capital(account(incident))
     under_way = incident["outcome"] == "under_way" and not incident.get("blocked")
     return incident["sentence"] if under_way else incident["statement"]
@@ -267,6 +268,8 @@ def what_happened(incident: IncidentSummary) -> str:
 
 def cause(incident: IncidentSummary) -> str:
     primary = incident["old_primary"] or "the old primary"
+    if incident.get("abandoned_hold"):
+        return f"an operator abandoned the restore or upgrade of {primary}"
     if incident["diagnosis"] == WELL:
         return f"an operator asked to replace {primary}"
     return what_happened_to(
@@ -310,7 +313,8 @@ def _loss_clause(incident: IncidentSummary) -> str:
         return f"and {at_least}{_commits(commits)} {'was' if commits == 1 else 'were'} lost"
     if incident.get("loss_unverified") and not lost:
         return "and no commit is known to be lost, but that is not verified"
-    if incident.get("loss_unverified") and not incident.get("bypasses"):
+    is_unverified = incident.get("loss_unverified") and not incident.get("bypasses")
+    if is_unverified or (lost and incident.get("loss_is_minimum")):
         return f"and at least {size(lost)} of WAL were lost"
     if proven:
         return f"and {size(lost)} of WAL were lost" if lost else "and no data was lost"
@@ -397,17 +401,19 @@ def _lost_wal_text(incident: IncidentSummary) -> str:
         return ""
     if lost is None and not incident.get("lost_commits"):
         return "unknown" if incident["outcome"] == "promoted_by_hand" else "not known yet"
+    amount = size(lost or 0)
+    figure = f"at least {amount}" if incident.get("loss_is_minimum") else f"{amount} (estimate)"
     if incident.get("synchronous_only"):
         if proven:
             return "nothing, unless synchronous_commit was off"
         # Some role or database skips the wait, so acknowledged commits may be missing.
-        return f"{f'{size(lost)} (estimate)' if lost else 'unknown'}, but no synchronous commit"
+        return f"{figure if lost else 'unknown'}, but no synchronous commit"
     if commits := incident.get("lost_commits"):
         return f"{'at least ' if incident.get('loss_unverified') else ''}{_commits(commits)}"
     if proven:
         return size(lost) if lost else "nothing"
-    unknown = "not verified" if incident.get("loss_unverified") else "unknown"
-    return f"{size(lost)} (estimate)" if lost else unknown
+    unknown = "none known" if incident.get("loss_unverified") else "unknown"
+    return figure if lost else unknown
 
 
 def _diverged_text(incident: IncidentSummary) -> str:

@@ -745,7 +745,7 @@ METRICS = (
     Metric(
         "failoverd_wal_lost_exact", "gauge", (),
         "1 if `failoverd_wal_lost_bytes` was read from the old primary's disk, or is 0 because no"
-        " synchronous commit was lost. 0 if it is an estimate (docs/data-loss.md).",
+        " synchronous commit was lost. 0 if it is an estimate or a minimum (docs/data-loss.md).",
         lambda cluster: _single(cluster.wal_lost_exact),
     ),
     Metric(

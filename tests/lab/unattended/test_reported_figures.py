@@ -69,4 +69,6 @@ def test_estimate_above_max_data_loss_does_not_block_with_the_settings_of_setup(
     site.power_off(old)
     site.wait(lambda: site.primary is new, "pg2 accepts writes", 40)
     site.wait(lambda: last_report(site)["new_primary"], "the report is complete", 20)
-    assert last_report(site)["lost_bytes"] > 128 << 20
+    report = last_report(site)
+    assert report["loss_is_minimum"], "the burst is no basis for an estimate"
+    assert report["lost_bytes"] < 16 << 20

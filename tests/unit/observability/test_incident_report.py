@@ -38,7 +38,7 @@ from failoverd.journal.records import TimedEntry, false_alarms
 from failoverd.observability import incident_records, log
 from failoverd.observability import incident_report as report
 from failoverd.observability.exposition import exposition
-from failoverd.observability.headline import HISTORY, account, history_row, lost_text
+from failoverd.observability.headline import HISTORY, account, history_row, lost_text, what_happened
 from failoverd.observability.incident_checklist import ProcedureStep
 from failoverd.observability.incident_summary import outcome as outcome_of
 from failoverd.observability.incident_timeline import MOST_STEPS
@@ -665,3 +665,29 @@ def test_unverified_loss_without_a_sign_of_a_restore_mentions_none(why, lost_byt
     assert f"not verified: {why}" in text
     assert ("restore" in text, "image" in text) == (False, False)
     assert ("Inform the owners" in text) == bool(lost_bytes)
+
+
+def summary_with(succeeded, **changes):
+    return report.document("main", 1, [(at, replace(entry, **changes)) for at, entry in succeeded])
+
+
+def test_history_does_not_call_an_abandoned_restore_a_crash(succeeded):
+    incident = summary_with(succeeded, leaves_hold=True)
+    assert "abandoned the restore or upgrade of pg1" in history_row(incident)[1]
+    assert what_happened(incident).startswith("An operator abandoned the restore")
+    assert "crashed" not in history_row(incident)[1] + what_happened(incident)
+
+
+@pytest.mark.parametrize(
+    ("loss", "column", "clause"),
+    [
+        (WalLoss(0, False, "", least_bytes=0), "unknown", "the amount of data lost is unknown"),
+        (WalLoss(2048, False, "", least_bytes=2048), "at least 2 kB", "at least 2 kB of WAL"),
+        (WalLoss(2048, False, ""), "2 kB (estimate)", "an estimated 2 kB of WAL"),
+        (WalLoss(0, False, "", unverified="why"), "none known", "that is not verified"),
+    ],
+)
+def test_history_tells_an_estimate_from_a_lower_bound(succeeded, loss, column, clause):
+    incident = summary_with(succeeded, loss=loss)
+    assert history_row(incident)[5] == column
+    assert clause in what_happened(incident)
