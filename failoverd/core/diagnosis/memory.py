@@ -367,7 +367,7 @@ class Memory:
     failoverd takes no action on such a node until an operator runs `failoverd accept`.
     """
     forked: Mapping[NodeName, str] = stored(factory=dict[NodeName, str], added=True)
-    """Nodes whose WAL conflicts with the primary's since a restore, each with the evidence.
+    """Nodes whose WAL conflicts with the primary's since a restore or a last resort, with why.
 
     They are not promoted, repointed or rejoined automatically, and can rejoin only by a full copy.
     """

@@ -95,6 +95,7 @@ def start_and_finish(world: World, host: Host, act: Act, *, was_waiting: bool) -
     if host.boot != boot or not host.up:
         return None
     if not was_waiting and Safeguard.SUDO_RULE not in host.missing_safeguards:
+        host.server.placeholders = 0
         world.start_service(host, by=act.owner)
     host.permit_until = None
     return Answer(DONE) if host.server.postmaster else Answer(NOT_DONE, NOT_STARTED)
