@@ -14,7 +14,7 @@ from tests.sim.faults.boots import BOOTS, SCRIPTED_BOOTS
 from tests.sim.faults.daemons import DAEMONS
 from tests.sim.faults.fault import Fault, Injector, Stage
 from tests.sim.faults.followers import FOLLOWERS
-from tests.sim.faults.hosts import SERVERS, STORAGE
+from tests.sim.faults.hosts import SCRIPTED_STOPS, SERVERS, STORAGE
 from tests.sim.faults.images import IMAGES
 from tests.sim.faults.keepers import KEEPERS, LOST_WAL
 from tests.sim.faults.leases import LEASES
@@ -31,7 +31,7 @@ from tests.sim.model.world import World
 
 HANDLERS: dict[str, Injector] = {
     **SERVERS, **LINKS, **DAEMONS, **MANUAL_CHANGES, **OTHERS, **SCRIPTED_ONLY, **TARGETS,
-    **LEASES, **FOLLOWERS,
+    **LEASES, **FOLLOWERS, **SCRIPTED_STOPS,
     **STORAGE, **BOOTS, **SCRIPTED_BOOTS, **WATCHERS, **RESTORES, **KEEPERS, **LOST_WAL,
     **SITES, **IMAGES, **BACKUP_RESTORES, **SAFEGUARDS, **SURPRISES,
 }  # fmt: skip

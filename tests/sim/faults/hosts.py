@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tests.sim.faults.fault import Fault, Injector, Stage
+from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import Host
 from tests.sim.model.world import World
 
@@ -53,6 +54,28 @@ def _slow_stop(s: Stage, f: Fault, host: Host) -> None:
             s.world.shut_down(server)
 
     s.world.kernel.after(f.lasts, end)
+
+
+def _smart_stop(s: Stage, f: Fault, host: Host) -> None:
+    """Refuse new sessions, and stop once the applications and then the watcher have left.
+
+    With an odd number, the watcher is an older one, which leaves only when it is disarmed.
+    """
+    server, watcher, life = host.server, host.watcher, host.server.life
+    server.smart_stop_life = life
+
+    def wait_for_sessions() -> Steps:
+        yield f.lasts
+        if server.life == life:
+            server.drained_life = life
+        yield 1.0
+        while f.number % 2 and watcher is not None and watcher.shown and server.life == life:
+            yield 0.5
+        if server.life == life and server.postmaster:
+            host.stopped_on_purpose_at = s.world.now
+            s.world.shut_down(server)
+
+    s.world.kernel.spawn(wait_for_sessions())
 
 
 def _hang(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
@@ -163,6 +186,8 @@ def _wal_unreadable(s: Stage, f: Fault, host: Host) -> None:
 
 
 STORAGE: dict[str, Injector] = {"disk stalls": _disk_stalls, "WAL unreadable": _wal_unreadable}
+
+SCRIPTED_STOPS: dict[str, Injector] = {"smart stop": _smart_stop}
 
 SERVERS: dict[str, Injector] = {
     "crash": _crash,

@@ -65,6 +65,7 @@ def _session_can_commit(world: World, name: NodeName, life: int) -> bool:
     return (
         server.life == life
         and server.processes
+        and server.has_applications
         and not server.stopped
         and not server.recovery
         and world.now >= server.ready_at

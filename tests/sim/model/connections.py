@@ -87,7 +87,7 @@ def connect_outcome(world: World, place: str, name: NodeName) -> Outcome:
         return Outcome.TIMED_OUT
     if world.now < server.ready_at:
         return Outcome.STARTING_UP
-    if server.shutting_down:
+    if server.shutting_down or server.awaits_sessions:
         return Outcome.SHUTTING_DOWN
     if server.role_broken:
         return Outcome.MISCONFIGURED

@@ -140,6 +140,10 @@ class Server:
     started_at: float = 0.0
     ready_at: float = 0.0
     shutting_down: bool = False
+    smart_stop_life: int | None = None
+    """The run of the server that got a smart shutdown request."""
+    drained_life: int | None = None
+    """The run of the server whose applications have left since that request."""
     recovery: bool = True
     replayed: int = 0
     """How much of its own WAL a restarted standby has replayed so far."""
@@ -184,7 +188,16 @@ class Server:
 
     def lets_in(self, now: float) -> bool:
         """Return whether the server accepts new sessions, which the host program needs."""
-        return self.serving(now) and not self.postmaster_stopped
+        return self.serving(now) and not (self.postmaster_stopped or self.awaits_sessions)
+
+    @property
+    def awaits_sessions(self) -> bool:
+        """Whether a smart shutdown refuses new sessions, while old ones and replication work."""
+        return self.smart_stop_life == self.life
+
+    @property
+    def has_applications(self) -> bool:
+        return self.drained_life != self.life
 
     def may_commit(self) -> bool:
         """Return whether the server can commit now, or could as soon as it resumes."""

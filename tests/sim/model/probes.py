@@ -138,7 +138,8 @@ def _server(world: World, name: NodeName, began: float, probe: ProbeState) -> Se
     elif server.recovery and world.waits_in_vain(server):
         receiver = Receiver("waiting", world.address(server.conninfo or name), 5432, None)
     timeline = server.timeline if receiver is not None or not server.recovery else 0
-    position = len(server.wal)
+    position, watcher = len(server.wal), world.hosts[name].watcher
+    shown = None if watcher is None else watcher.shown
     found = ServerFacts(
         seen_at=Instant(began),
         system_identifier=SystemIdentifier(server.system),
@@ -163,6 +164,8 @@ def _server(world: World, name: NodeName, began: float, probe: ProbeState) -> Se
         sync_waiters=sum(not one.client.endswith("local") for one in server.waiting),
         primary_slot_name=server.slot,
         markers=server.marker_slots,
+        application_sessions=int(server.has_applications),
+        has_watcher=shown is not None and shown[2] == server.life,
         upstream_host="" if server.conninfo is None else world.address(server.conninfo),
         history=None
         if server.recovery

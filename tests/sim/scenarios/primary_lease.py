@@ -41,6 +41,7 @@ def primary_lease_scenarios(plan: Planned, every: int) -> Scenarios:
         _harmless, _late_grants, _lost_freezes, _releases, _three_nodes, _stalled_starts,
         _starts_during_fences, _deaths, _lag, _restores, _new_nodes, _promotions_by_hand,
         _starts, _salvage, _older_hosts, _no_successor, _unattended_crashes, _cuts, _stalls,
+        _smart_stops,
     ):  # fmt: skip
         for name, scenario in group(set_up, every):
             yield f"lease: {name}", scenario
@@ -351,6 +352,21 @@ def _salvage(plan: Planned, every: int) -> Scenarios:
         "a hung primary that cannot be guarded",
         plan(*unstoppable, policy=UNLIMITED, failovers=1, by=28.0),
     )
+
+
+def _smart_stops(plan: Planned, every: int) -> Scenarios:
+    stop, limited = Fault(AT, "smart stop", FIRST, 2.0), replace(PAIR, recovery_limit_s=12.0)
+    for name, fault in {"a watcher": stop, "an older watcher": replace(stop, number=1)}.items():
+        yield f"a smart stop, {name}", plan(fault, failovers=1, by=28.0)
+    endless = replace(stop, lasts=100.0)
+    yield "a smart stop reaches its limit", plan(endless, policy=limited, failovers=1, by=32.0)
+    for step in range(0, 8, every):
+        lost = Fault(AT + 1.0 + step, "host lost", FIRST)
+        yield f"a smart stop, and a lost host at {lost.at}", plan(stop, lost, failovers=1)
+    yield "a smart stop of the only witness", plan(
+        replace(stop, whom=STANDBY, lasts=50.0), _monitor_off(12.0, AT + 34.0),
+        is_harmless=True, failovers=0, trouble_ends=60.0,
+    )  # fmt: skip
 
 
 def _older_hosts(plan: Planned, every: int) -> Scenarios:
