@@ -5,6 +5,7 @@ Each layout is installed once. Its nodes are configured by host name, so that a 
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import shutil
 import tempfile
@@ -47,7 +48,13 @@ def boot_cluster(lab: Lab, layout: Layout, images: Path) -> FailoverdSite:
     site.power_off(*site.hosts)
     for host in site.hosts:
         host.restore_disks(directory / host.name)
-    site.power_on(*site.servers, site.monitor)
+    site.power_on(*site.servers)
+    # On a busy machine, a daemon that boots with the servers would take their delay for a failure.
+    for server in site.servers:
+        server.wait_for_systemd()
+    with contextlib.suppress(AssertionError):  # The start gate may be waiting for the daemon.
+        site.servers[0].wait_for_sql("select true", "t", 20)
+    site.power_on(site.monitor)
     site.start_clients()
     site.wait_until_protected()
     return site

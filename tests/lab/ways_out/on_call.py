@@ -146,7 +146,7 @@ class Operator:
             self._world.lost.add(site.server(node))
         elif step["command"]:
             self._run(step["command"], step["run_on"])
-        elif action is Action.BRING_BACK and not site.server(node).is_on:
+        elif action is Action.BRING_BACK and node and not site.server(node).is_on:
             site.power_on(site.server(node))
             site.server(node).wait_for_systemd()
         else:
