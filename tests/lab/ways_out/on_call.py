@@ -141,6 +141,8 @@ class Operator:
 
     def _perform(self, step: Step) -> None:
         site, action, node = self._site, Action(step["action"]), step["node"]
+        if action is Action.CONFIGURE:
+            self._repair(action, node)  # The edit comes before the reload.
         if action is Action.KEEP_OFF:
             site.power_off(site.server(node))
             self._world.lost.add(site.server(node))

@@ -117,7 +117,7 @@ def manual_mode(world: World) -> None:
 @situation()
 def observe_mode(world: World) -> None:
     _set_mode(world, "observe")
-    world.repairs.append(Repair(None, ANY_REPAIR, lambda: _set_mode(world, "automatic")))
+    world.repairs.append(Repair(None, (Action.CONFIGURE,), lambda: _set_mode(world, "manual")))
 
 
 @situation(has_keeper=False)
