@@ -44,6 +44,7 @@ from failoverd.core.failover.fence_proof import (
     standbys_to_await,
     was_started_under_guard,
     while_fence_is_pending,
+    with_next_epoch,
 )
 from failoverd.core.failover.kept_wal import checked_against_keeper
 from failoverd.core.failover.preconditions import (
@@ -303,6 +304,10 @@ def electing(
             effect=effects.Freeze(node=node) | effects.ReadSettings(node=node),
             result=results.EffectFailed() as f,
         ) if visit == machine.visit:
+            if f.reason == results.STALE_EPOCH and (
+                again := with_next_epoch(state, machine, policy)
+            ):
+                return again
             state = replace(state, failed={**state.failed, node: f.evidence.sentence})
         case Replied(effect=effects.FreezeKeeper()):
             proof = checked_against_keeper(state.proof, machine)

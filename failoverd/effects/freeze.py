@@ -10,9 +10,9 @@ from collections.abc import Iterable
 
 from failoverd.core.facts.cluster import Frozen, Lsn, SavedSettings, Timeline
 from failoverd.core.state.effects import Freeze, ReadSettings, Thaw
-from failoverd.core.state.results import FROZEN_ALREADY, FrozenAt, SettingsRead, Thawed
+from failoverd.core.state.results import FROZEN_ALREADY, STALE_EPOCH, FrozenAt, SettingsRead, Thawed
 from failoverd.effects.context import Attempt, EffectContext, failure_text
-from failoverd.transport.host import HostAnswer
+from failoverd.transport.host import HostAnswer, HostExit
 
 SETTINGS = (
     "primary_conninfo",
@@ -43,7 +43,8 @@ async def freeze(effect: Freeze, context: EffectContext) -> FrozenAt:
     """Detach a standby from its upstream, so that its WAL position stops advancing."""
     attempt = Attempt(context, effect.node, "not_frozen", effect.epoch)
     method = {"method": "hold"} if effect.ignores_archive else {}
-    answer = attempt.done(await attempt.act_now("freeze", context.limits.freeze_s, **method))
+    answer = await attempt.act_now("freeze", context.limits.freeze_s, **method)
+    attempt.done(answer, STALE_EPOCH if answer.exit_status == HostExit.STALE_EPOCH else "")
     try:
         position = Lsn.parse(answer.field("position"))
         timeline = Timeline(int(answer.field("timeline") or "0"))

@@ -844,6 +844,8 @@ def _fence(machine: Machine, command: events.OperatorFences, *_: object) -> Appl
 
 def _unfence(machine: Machine, command: events.OperatorUnfences, *_: object) -> Applied:
     why = f"{command.by} asked to unfence {command.node} and restart it as the primary"
+    if machine.incident is None:  # The host may have seen the current epoch from another daemon.
+        machine = replace(machine, epoch=machine.next_epoch)
     return machine, Reverting(command.node, True, None, why)
 
 

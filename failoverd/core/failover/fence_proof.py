@@ -44,6 +44,7 @@ from failoverd.core.failover.preconditions import (
 )
 from failoverd.core.policy import Policy
 from failoverd.core.state.effects import StopMode
+from failoverd.core.state.events import Trigger
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import (
     Blocked,
@@ -278,6 +279,20 @@ def fence_again(
     wal_from = machine.requested_position or max(positions, default=None)
     incident = replace(machine.incident, not_salvaged=())
     return Fencing(incident, primary, mode, standbys, why, attempt, wal_from=wal_from)
+
+
+def with_next_epoch(state: Electing, machine: Machine, policy: Policy) -> Fencing | None:
+    """Start an operator's failover again, because a standby's host has refused its epoch.
+
+    An automatic failover must not do that, since another daemon may have taken over.
+    """
+    incident, proof, epoch = machine.incident, state.proof, machine.next_epoch
+    is_vouched = proof.kind is ProofKind.VOUCHED
+    if incident is None or (incident.trigger is Trigger.AUTOMATIC and not is_vouched):
+        return None
+    again = fence_again(proof.node, machine, policy, "another failoverd has used the same epoch")
+    confirmed = replace(proof, epoch=epoch) if is_vouched else None
+    return replace(again, incident=replace(incident, epoch=epoch), confirmed=confirmed)
 
 
 def resume_fence(primary: NodeName, machine: Machine, policy: Policy, why: str) -> Fencing:

@@ -87,7 +87,7 @@ def wal_loss(
     if unseen_s is None:
         lost = max(0, memory.primary_lsn - position)
         since = "failoverd has not seen the primary's WAL position since it started"
-        return WalLoss(lost, False, f"{unknown_loss_text(lost)}: {since}")
+        return WalLoss(lost, False, f"{unknown_loss_text(lost)}: {since}", least_bytes=lost)
     return _estimate(memory.primary_lsn - position, unseen_s, memory, proof)
 
 

@@ -144,8 +144,9 @@ def _rejoined(plan: StepPlan, node: NodeName, obstacle: str) -> StepPlan | None:
     restart, facts = machine.restarts.get(node), machine.view.report(node).host.facts
     job = machine.jobs.get(node)
     has_failed = (restart and restart.phase is RestartPhase.GAVE_UP) or (job and job.failures)
-    if has_failed and facts is not None and facts.last_error:
-        summary = f"Fix the error in the log of {node}{quoted_error(facts.last_error)}."
+    if has_failed and facts is not None:
+        error = quoted_error(facts.last_error)
+        summary = f"Unless {plan.primary} can come back, fix the error in the log of {node}{error}."
         plan = plan.then(f"{node} does not start", NextStep(Action.REPAIR_SERVER, summary, node))
     return as_standby(plan.run(obstacle, f"Start {node} as a standby.", command), node)
 

@@ -122,6 +122,9 @@ class Operator:
     def _repair(self, host: Host, command: str) -> str | None:
         """Change the setting that the step is about."""
         world, server = self.world, host.server
+        if not (command or server.processes):
+            host.starts_fail = False
+            return None
         if not server.lets_in(world.now):
             return f"{host.name} accepts no session"
         if "synchronous_standby_names" in command:

@@ -70,6 +70,10 @@ class Oracle:
         """Return the hosts whose server could serve. A way out exists if there is one."""
         return [h for h in self._of_cluster() if not h.lost and not _is_half_overwritten(h)]
 
+    def casualties(self) -> list[Host]:
+        """Return the hosts that are lost, or whose data is."""
+        return [host for host in self._of_cluster() if host not in self.survivors()]
+
     def _of_cluster(self) -> list[Host]:
         system = self.world.servers()[0].system
         return [host for host in self.world.hosts.values() if host.server.system == system]
@@ -83,6 +87,10 @@ class Oracle:
     def has_hidden_fault(self) -> bool:
         """Return whether a step can fail for a reason that shows only when it is tried."""
         has_agents = self.policy.fences_without_host
+        views = [d.machine.view for d in self.daemons if d.alive]
+        stopped = (host.server for host in self.survivors() if not host.server.postmaster)
+        if any(s.sync and not all(v.report(s.name).last_server for v in views) for s in stopped):
+            return True  # No daemon has read its synchronous_standby_names.
         return any(
             host.starts_fail if host.up else has_agents and host.agent not in WORKING_AGENTS
             for host in self.world.hosts.values()
@@ -127,7 +135,8 @@ class Oracle:
         invariants = self.invariants
         if d.name in invariants.forgot and d.machine.memory.primary is None:
             return False
-        is_same_boot = invariants.visibility.boots.get((d.name, host.name)) == host.boot
+        shown = d.machine.memory.calibrations.get(host.name)
+        is_same_boot = shown is not None and shown.boot_id == f"{host.name}-{host.boot}"
         is_known = is_same_boot or host.gate is GateState.CLOSED
         return is_known and host.name in invariants.of(d).saw_well
 
@@ -147,9 +156,9 @@ class Oracle:
         # A request that got no answer may have been carried out, whatever the world knows.
         if any(self.world.hosts[node].lost for node in d.machine.promotion_requested):
             yield "a lost node was asked to promote"
-        if not primary.up and not self._can_be_fenced(primary):
+        if not primary.up and not self._can_be_fenced(d, primary):
             yield f"no fence of {primary.name} can be proved"
-        if primary.lost or primary.wal_unreadable:
+        if primary.lost or primary.wal_unreadable or not primary.up:
             yield from self._why_loss_is_unbounded(primary)
 
     def _may_take_over(self, d: Daemon, host: Host, primary: Server) -> bool:
@@ -162,14 +171,17 @@ class Oracle:
             and server is not primary
             and server.postmaster
             and server.recovery
+            and not (server.marker and host.name in d.machine.saved)  # Its promotion has failed.
             and server.timeline == primary.timeline
             and server.connections >= primary.connections
         )
 
-    def _can_be_fenced(self, host: Host) -> bool:
+    def _can_be_fenced(self, d: Daemon, host: Host) -> bool:
         """Return whether a fence agent or the dead-man switch can prove that the host is off."""
-        stays_off = host.agent in WORKING_AGENTS and host.gate is not GateState.OPEN
-        return stays_off or self._has_switch(host)
+        # A request to open the gate that got no answer may have been carried out.
+        asked = d.machine.gates.get(host.name)
+        is_open = host.gate is GateState.OPEN or (asked is not None and not asked.confirmed)
+        return (host.agent in WORKING_AGENTS and not is_open) or self._has_switch(host)
 
     def _has_switch(self, host: Host) -> bool:
         lease = host.lease
@@ -198,7 +210,15 @@ class Oracle:
         return set[int]().union(*copies, directory.wal if directory else ())
 
     def _may_be_only_copy(self, receivers: tuple[NodeName, ...]) -> bool:
-        return any(self.world.hosts[name].lost for name in receivers if name in self.world.hosts)
+        """Return whether a receiver is gone, or cannot replay to show how much WAL it has."""
+        hosts, keeper = self.world.hosts, self.world.keeper
+        needed = self.last_primary.server.connections
+        return any(
+            hosts[name].lost or not hosts[name].up or hosts[name].server.connections < needed
+            if name in hosts
+            else keeper is None or keeper.name != name
+            for name in receivers
+        )
 
 
 def _is_half_overwritten(host: Host) -> bool:

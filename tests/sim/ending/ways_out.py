@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from failoverd.core.facts.cluster import NodeName
 from failoverd.core.reporting.next_steps import Action
 from failoverd.core.state.states import Watching
 from failoverd.observability.documents import NextStepStatus, Status
@@ -22,6 +21,8 @@ PATIENCE_S = 12
 BETWEEN_STEPS_S = 3.0
 REFUSED_S = 2
 """For how long the status may offer a first step that would be refused."""
+RETRY_S = 30
+"""For how long the status may offer no step while the daemon retries a blocked failover."""
 STEADY_S = 5
 """For how long writes must work before they count as restored."""
 
@@ -89,6 +90,9 @@ class WaysOut:
             self._stop_extra_daemons()
         if self.oracle.writer() is None:
             self._status = self.operator.read()
+            if not self._steps and self.reasons:  # The daemon may be in the middle of a retry.
+                self._wait_for(lambda: self.watch() or bool(self._steps), at_most_s=RETRY_S)
+        if self.oracle.writer() is None:
             if not self.oracle.survivors():
                 self._check_names_lost_host()
                 return
@@ -112,8 +116,8 @@ class WaysOut:
 
     def _names_lost_host(self) -> bool:
         repairs = (Action.BRING_BACK, Action.REPAIR_SERVER)
-        nodes = (step["node"] for step in self._steps if step["action"] in repairs)
-        return any(self.world.hosts[NodeName(node)].lost for node in nodes if node)
+        named = {step["node"] for step in self._steps if step["action"] in repairs}
+        return any(host.name in named for host in self.oracle.casualties())
 
     def _await_new_steps(self) -> None:
         self._offered_s = 0
@@ -158,9 +162,11 @@ class WaysOut:
                 f"{writer.name} lacks {lost}",
             )
 
-    def _wait_for(self, condition: Callable[[], bool], lasting_s: int = 1) -> bool:
+    def _wait_for(
+        self, condition: Callable[[], bool], lasting_s: int = 1, at_most_s: float = BOUND_S
+    ) -> bool:
         held_s = 0
-        for _ in range(int(BOUND_S)):
+        for _ in range(int(at_most_s)):
             self.world.kernel.run_until(self.world.now + 1.0)
             held_s = held_s + 1 if condition() else 0
             if held_s >= lasting_s:

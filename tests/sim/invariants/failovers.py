@@ -157,6 +157,9 @@ class Failovers:
             known.forward_then, known.restarts_then = d.wall_forward, d.restarts
         if incident is not None and incident.trigger is Trigger.AUTOMATIC:
             known.automatic += 1
+        known.saw_well.add(candidate)  # The daemon has committed a write there.
+        # Promoting a standby from another history leaves the other nodes forked (rule 2c).
+        self.world.may_have_forked |= before.memory.timeline not in dict(server.history)
         if self.world.hands or self.world.lied:
             return
         wrote_at = self.wrote_at.get(candidate, -9.0)

@@ -91,6 +91,12 @@ class Losses:
         is_guaranteed = loss.sentence.startswith(ACKNOWLEDGED_ARE_SAFE)
         if before.state.loss.synchronous_only or is_unknown or is_guaranteed:
             return
+        is_accepted = before.incident and before.incident.accept_loss_bytes is not None
+        if loss.least_bytes is not None and is_accepted:
+            # Only the lower bound is claimed, and the decision was the operator's.
+            if loss.least_bytes > lost + NO_COMMITS * RECORD_BYTES:
+                self.fail(f"{candidate}: at least {loss.least_bytes} bytes are claimed, of {lost}")
+            return
         if loss.least_bytes is not None:
             # The estimate is not shown, but the decision rested on it, so it must still hold.
             loss = replace(loss, lost_bytes=before.state.loss.lost_bytes)
