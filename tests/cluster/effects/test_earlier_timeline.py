@@ -1,8 +1,11 @@
 """A standby that has not reached the lost primary's timeline gets its WAL, or skips its number."""
 
+from dataclasses import replace
+
 import pytest
 
 from failoverd.core.facts.cluster import Lsn, NodeName, Timeline
+from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.state.effects import Salvage
 from failoverd.core.state.results import NotSalvaged, Salvaged
 from failoverd.demo import postgres
@@ -10,6 +13,7 @@ from failoverd.effects import salvage as salvage_effect
 from failoverd.effects.perform import perform
 from failoverd.transport.host import timeline_history
 from tests.cluster.harness import servers
+from tests.cluster.harness.keeper import running_keeper
 from tests.cluster.harness.salvage import EPOCH, Scene, flushed, hold_back, received, rows, write
 from tests.cluster.harness.servers import host_client
 
@@ -83,6 +87,29 @@ async def test_old_primary_gets_all_wal_of_its_lost_successor(cluster):
     assert (facts.wal_timeline, facts.wal_history) == (2, await history_of(s.primary, 2))
     assert s.promoted() == s.wanted
     assert s.switch_point() == result.end.end
+
+
+async def test_old_primary_gets_the_keepers_wal_of_its_lost_successor(cluster, tmp_path):
+    pg1, pg2 = cluster.pg1, cluster["pg2"]
+    async with running_keeper(tmp_path / "keeper", tmp_path) as keeper:
+        await keeper.follow(pg1, keep_from=None)
+        postgres.stop(pg1)
+        await keeper.detach()
+        promote(pg2)
+        await keeper.follow(pg2, keep_from=None)
+        write(pg2, 20)
+        await keeper.catch_up(pg2)
+        s = Scene(pg2, pg1, timeline=2).crash()
+        kept = await keeper.detach()
+    start_as_standby(pg1)
+    effect = Salvage(
+        NodeName("pg2"), NodeName("pg1"), KEEPER, await s.freeze(), kept.timeline, EPOCH,
+        kept.wal_end, history=await history_of(pg2, 2),
+    )  # fmt: skip
+    result = await perform(effect, replace(s.context(), keeper=keeper))
+    assert isinstance(result, Salvaged), result.evidence.sentence
+    assert s.promoted() == s.wanted
+    assert s.switch_point() == kept.end
 
 
 async def test_standby_segments_before_the_fork_gets_both_timelines_and_survives_a_restart(cluster):

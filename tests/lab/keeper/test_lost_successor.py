@@ -9,7 +9,8 @@ from tests.lab.harness.booted_cluster import FailoverdSite
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(400)]
 
 TIMELINE = "select substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)::int"
-CONFIRM = ("confirm-fenced", "pg2", "--reason", "its host is dead", "--yes")
+AT_ONCE = ("--yes", "--no-wait")
+CONFIRM = ("confirm-fenced", "pg2", "--reason", "its host is dead", *AT_ONCE)
 
 
 def lose_successor(site):
@@ -22,7 +23,7 @@ def lose_successor(site):
     site.wait_for_writes()
     site.power_off(pg2)
     site.power_on(pg1)
-    site.wait(lambda: accepts(site, "rejoin", "pg1", "--yes"), "pg1 is started as a standby")
+    site.wait(lambda: accepts(site, "rejoin", "pg1", *AT_ONCE), "pg1 is to be started")
 
 
 def accepts(site, *words) -> bool:
@@ -63,7 +64,7 @@ def test_old_primary_beyond_the_fork_takes_over_only_on_command_and_overwrites_n
     site.power_on(pg2)
     site.wait(lambda: "failoverd rejoin pg2" in site.monitor.failoverd_output("status"), "advice")
     site.assert_holds(lambda: pg2.postmaster is None, 10, "pg2 keeps its data")
-    site.wait(lambda: accepts(site, "rejoin", "pg2", "--yes"), "pg2 rejoins")
+    site.wait(lambda: accepts(site, "rejoin", "pg2", *AT_ONCE), "pg2 rejoins")
     site.wait_until_protected()
     assert pg2.sql("select count(*) from only_on_pg1") == "0"
     site.assert_never_two_primaries()
