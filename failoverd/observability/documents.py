@@ -431,9 +431,9 @@ class NodeStatus(TypedDict):
     being_replaced: bool
     job_detail: str
     way_back: NotRequired[str]
+    """What an operator must know or do to bring the node back as a standby; otherwise empty."""
     stands_by: NotRequired[bool]
     """Whether a rejoining node runs as a standby on its own data, because the primary is down."""
-    """What an operator must know or do to bring the node back as a standby; otherwise empty."""
     rejoin_in_s: float | None
     progress: ProgressStatus | None
     """The progress of the copy or rewind that is running on this node."""

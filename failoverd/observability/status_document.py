@@ -32,10 +32,11 @@ from failoverd.core.reconcile.site_coverage import site_losses
 from failoverd.core.reporting.advice import (
     expectation,
 )
-from failoverd.core.reporting.next_steps import WayOut
+from failoverd.core.reporting.next_steps import Action, WayOut
 from failoverd.core.reporting.pending_effects import pending_pause, pending_relax, pending_resume
 from failoverd.core.reporting.restore import pending_adopt, pending_hold, restore_text
 from failoverd.core.reporting.sentences import is_balanced, primary_message, state_sentence
+from failoverd.core.reporting.way_out import advice_for_block
 from failoverd.core.state.events import OperatorAdopts
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, Suspect, name_of
@@ -181,7 +182,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "blocked": _blocked(
             as_blocked,
             now,
-            verdict.way_out if leads else WayOut(),
+            verdict.way_out if leads else None,
             retrying=block is not machine.state,
         ),
         "obstacle": verdict.way_out.obstacle,
@@ -364,17 +365,21 @@ def _dead_man(machine: Machine, now: Now, policy: Policy) -> DeadManStatus | Non
 
 
 def _blocked(
-    machine: Machine, now: Now, way_out: WayOut, *, retrying: bool
+    machine: Machine, now: Now, way_out: WayOut | None, *, retrying: bool
 ) -> BlockedStatus | None:
     state = machine.state
     if not isinstance(state, Blocked):
         return None
+    way = way_out or WayOut()
+    step = next((step for step in way.steps if step.command), None)
+    # A script may run this command, and a reload achieves nothing without the edit before it.
+    step = None if step is None or step.action is Action.CONFIGURE else step
     return {
         "reason": state.reason,
         "why": state.why,
-        "advice": way_out.advice,
-        "command": way_out.command,
-        "command_effect": next((step.risk for step in way_out.steps if step.command), ""),
+        "advice": "" if way_out is None else advice_for_block(state, way_out),
+        "command": "" if step is None else way.command,
+        "command_effect": "" if step is None else step.risk,
         "retrying": retrying,
         "retry_in_s": round(max(0.0, state.retry_at - now.monotonic), 1),
     }

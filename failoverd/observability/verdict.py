@@ -324,6 +324,7 @@ def _primary_problem(machine: Machine, diagnosis: Diagnosis, obstacle: str) -> P
         message = Message(
             f"{primary} has no free connection, and its commits may be waiting for a standby."
         )
+        obstacle = ""  # It would state as a fact what could not be queried.
     fault = f"{primary} {ROW_OF[diagnosis].summary}"
     problem = _fitted(Kind.PRIMARY, Level.CRITICAL, message, f"{fault}.")
     fault = how_it_stopped(machine.primary_report, diagnosis) or fault

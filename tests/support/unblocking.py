@@ -110,7 +110,7 @@ class Cluster:
     def types(self, line):
         """Run a command line, and return its output and exit status."""
         words = shlex.split(line, comments=True)
-        if words[0] == "psql":
+        if words[:4] == ["sudo", "-u", "postgres", "psql"]:
             self.pg1 = NEW_PRIMARY if "pg_promote" in line else self.pg1
             self.pg2 = cut_off() if "reset primary_slot_name" in line else self.pg2
             return "", 0

@@ -32,6 +32,8 @@ def with_presumed_primary(machine: Machine, policy: Policy) -> Machine:
     reports = [machine.view.report(node) for node in sorted(policy.nodes)]
     if machine.memory.primary or machine.writers or not all(report.round for report in reports):
         return machine
+    if all(report.is_standby for report in reports):
+        return machine
     identifiers = {identifier for report in reports if (identifier := _identifier(report))}
     if len(identifiers | ({machine.memory.system_identifier} - {None})) > 1:
         return machine

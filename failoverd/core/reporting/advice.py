@@ -140,7 +140,8 @@ def _why_not_streaming(machine: Machine, node: NodeName, policy: Policy) -> Iter
     elif job is None and _is_replay_stuck(machine, node):
         yield f"{node} neither replays WAL nor tries to stream. Its restore_command may be hanging."
         command = f"If so, repair the archive, or restart the standby without it: {rejoin}"
-    if command and not command_refusal(machine, events.OperatorRejoins("", node), policy):
+    is_accepted = not command_refusal(machine, events.OperatorRejoins("", node), policy)
+    if command and is_accepted and machine.writers:  # Each command needs a primary to follow.
         yield command
 
 

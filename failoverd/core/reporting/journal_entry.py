@@ -63,7 +63,7 @@ from failoverd.core.reporting.sentences import (
     state_change_message,
 )
 from failoverd.core.reporting.synchronous import bytes_from_keeper, relaxation_end_text
-from failoverd.core.reporting.way_out import way_out_of_block
+from failoverd.core.reporting.way_out import advice_for_block, way_out_of_block
 from failoverd.core.state import effects, events, results, states
 from failoverd.core.state.effect_traits import traits_of
 from failoverd.core.state.jobs import Job
@@ -410,7 +410,9 @@ def entry_parts(
     own_kind = EntryKind.REPLY if is_reply else EntryKind.COMMAND
     parts = [EntryPart(own_kind, event_message(_as_judged(event, before), before))]
     if moved:
-        advice = as_sentence(way_out_of_block(after, policy).advice)
+        advice = ""
+        if isinstance(after.state, states.Blocked):
+            advice = as_sentence(advice_for_block(after.state, way_out_of_block(after, policy)))
         message = state_change_message(before, after, election)
         message = replace(message, hint=advice or message.hint)
         parts = [] if _is_failure_already_described(event, after) else parts

@@ -10,7 +10,7 @@ from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import PATIENCE_S, RELOAD, StepPlan
 from failoverd.core.reporting.survivor_steps import repair_login, repair_ssh, survives
-from failoverd.core.reporting.takeover_steps import can_fence, confirm_off
+from failoverd.core.reporting.takeover_steps import can_fence, confirm_off, site_takeover
 from failoverd.core.state import events
 from failoverd.core.state.jobs import RECORDED
 from failoverd.core.state.states import Blocked, BlockReason, Confirming
@@ -106,6 +106,8 @@ def without_pending_promotion(plan: StepPlan) -> Settled:
         if survives(machine, node):
             return _promotion_completed(plan, node), True
         risk = f"This loses any commits that {node} acknowledged after its promotion."
+        if takeover := site_takeover(plan, node):
+            return takeover.with_risk(risk), True
         obstacle = f"{node} was asked to promote, and must come back or be given up"
         plan = confirm_off(plan, obstacle, node, risk)
     return plan, False

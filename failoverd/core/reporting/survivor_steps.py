@@ -82,7 +82,8 @@ def _released(plan: StepPlan, node: NodeName) -> StepPlan:
     """Add the steps that undo an operator's own exclusion of the node."""
     if node in plan.machine.memory.maintenance:
         command = events.OperatorMaintains("", node, None)
-        plan = plan.run(f"{node} is in maintenance", f"End the maintenance of {node}.", command)
+        summary = f"End the maintenance of {node}, so that it can take over."
+        plan = plan.run(f"{node} is in maintenance", summary, command)
     if plan.policy.nodes[node].never:
         summary = f"Remove `priority: never` of {node} from the configuration, and reload."
         step = NextStep(Action.CONFIGURE, summary, node, "failoverd reload")

@@ -24,7 +24,7 @@ from failoverd.core.failover.resuming import is_failover_configured
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reporting.next_steps import Action
 from failoverd.core.reporting.step_plan import StepPlan
-from failoverd.core.reporting.survivor_steps import made_fit
+from failoverd.core.reporting.survivor_steps import made_fit, survives
 from failoverd.core.reporting.waiting_commit_steps import with_receivers
 from failoverd.core.state import events
 from failoverd.core.state.machine import Machine, mode_of
@@ -64,6 +64,20 @@ def best_takeover(plan: StepPlan) -> StepPlan | None:
     return best and _with_receivers(best)
 
 
+def site_takeover(plan: StepPlan, node: NodeName) -> StepPlan | None:
+    """Return the takeover in which one command gives up this node with the primary's whole site."""
+    site = plan.policy.site_of(plan.primary)
+    if site != plan.policy.site_of(node) or not _is_site_lost(plan):
+        return None
+    takeover = _by_confirmation(plan)
+    return takeover and _with_receivers(takeover)
+
+
+def _is_site_lost(plan: StepPlan) -> bool:
+    site = plan.policy.site_of(plan.primary)
+    return bool(site) and not responding_in(plan.machine, site, plan.policy)
+
+
 def _with_receivers(takeover: Takeover) -> StepPlan:
     plan, election = takeover
     return with_receivers(plan, election.candidate) if plan.steps and election.candidate else plan
@@ -100,10 +114,7 @@ def _finished(plan: StepPlan) -> Takeover | None:
 def can_fence(machine: Machine, policy: Policy) -> bool:
     """Return whether failoverd can prove by itself that the primary is stopped."""
     report, state = machine.primary_report, machine.state
-    # A failed restart of the old primary has the same reason, but returns to a first attempt.
-    is_unproved = isinstance(state, Blocked) and state.reason is BlockReason.NO_FENCE_PROOF
-    has_failed = isinstance(state, Blocked) and is_unproved and state.returns_to
-    if is_displaced(machine) or (has_failed and has_failed.attempt):
+    if is_displaced(machine) or (isinstance(state, Blocked) and has_fence_failed(state)):
         return False
     calibration, facts = machine.memory.calibrations.get(report.name), report.host.facts
     if facts is not None:
@@ -111,6 +122,12 @@ def can_fence(machine: Machine, policy: Policy) -> bool:
     gate = machine.gates.get(report.name)
     has_agent = policy.fences_without_host and (gate is None or gate.holds)
     return has_agent or _can_switch_prove(machine)
+
+
+def has_fence_failed(block: Blocked) -> bool:
+    # A failed restart of the old primary has the same reason, but returns to a first attempt.
+    is_retry = block.returns_to is not None and block.returns_to.attempt > 0
+    return block.reason is BlockReason.NO_FENCE_PROOF and is_retry
 
 
 def _can_switch_prove(machine: Machine) -> bool:
@@ -156,6 +173,9 @@ def _by_order(plan: StepPlan) -> Takeover | None:
         if election.candidate is not None and plan.accepts(command):
             risk = _risk(plan, election, overrules=bool(command.overrule_synchronous))
             summary = f"Promote {election.candidate}."
+            is_lossy = command.overrule_synchronous or command.accept_loss_bytes is not None
+            if is_lossy and not plan.machine.primary_report.host.look.ok:
+                summary = f"Unless {plan.primary} can come back, promote {election.candidate}."
             ordered = plan.run(_why_by_order(plan, command), summary, command, risk)
             if not _is_agent_skipped(ordered):
                 return ordered, election
@@ -200,9 +220,12 @@ def _why_by_order(plan: StepPlan, command: events.OperatorFailover) -> str:
 
 def _by_confirmation(plan: StepPlan) -> Takeover | None:
     primary, site = plan.primary, plan.policy.site_of(plan.primary)
-    is_site_lost = site and not responding_in(plan.machine, site, plan.policy)
+    is_site_lost = _is_site_lost(plan)
     subject = f"site {site}" if is_site_lost else primary
-    plan = plan.keep_off(f"failoverd cannot verify that {subject} is off", primary, subject)
+    if is_displaced(plan.machine):
+        plan = plan.keep_off("its data volume or address is wrong", primary, f"the real {primary}")
+    else:
+        plan = plan.keep_off(f"failoverd cannot verify that {subject} is off", primary, subject)
     for overrules in (False, True):
         command = events.OperatorVouches(
             "", primary, f"{subject} is off", overrule_synchronous=overrules
@@ -225,7 +248,8 @@ def _risk(plan: StepPlan, election: Election, *, overrules: bool = False) -> str
         return "This can lose commits that did not wait for synchronous replication."
     if loss is not None and loss.nothing:
         return ""
-    if plan.machine.primary_report.host.look.ok and plan.policy.salvage:
+    has_disk = plan.machine.primary_report.host.look.ok and survives(plan.machine, primary)
+    if has_disk and plan.policy.salvage:
         return f"This loses any commits that cannot be read from the disk of {primary}."
     return f"This loses the commits that only {primary} has{_amount(election)}."
 

@@ -19,6 +19,7 @@ from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, past_threshold
 from failoverd.core.facts.cluster import Now, Outcome, WallTime
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.presumed_primary import unconfirmed_rivals, with_presumed_primary
+from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
 from failoverd.core.reporting.all_in_recovery import promote_by_hand
@@ -39,12 +40,13 @@ from failoverd.core.reporting.survivor_steps import (
     survives,
 )
 from failoverd.core.reporting.synchronous import why_commits_wait
-from failoverd.core.reporting.takeover_steps import best_takeover, confirm_off
+from failoverd.core.reporting.takeover_steps import best_takeover, confirm_off, has_fence_failed
 from failoverd.core.reporting.waiting_commit_steps import release_commits
 from failoverd.core.state import events
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, BlockReason, Paused
+from failoverd.text import as_sentence
 
 
 def way_out(machine: Machine, now: Now, policy: Policy, *, commits_hang: bool = False) -> WayOut:
@@ -80,6 +82,16 @@ def way_out_of_block(machine: Machine, policy: Policy) -> WayOut:
     is_limited = state.reason in (BlockReason.COOLDOWN, BlockReason.TOO_MANY_FAILOVERS)
     wall = WallTime((machine.last_confirmed or 0.0) if is_limited else math.inf)
     return way_out(machine, Now(machine.entered_at, wall), policy)
+
+
+def advice_for_block(block: Blocked, way: WayOut) -> str:
+    """Return the way out on one line, with what only the action that failed can tell."""
+    if not way.steps:
+        return block.advice
+    first = way.steps[0]
+    if block.advice and first.action is Action.KEEP_OFF and has_fence_failed(block):
+        first = replace(first, summary=as_sentence(block.advice))  # It says how to fence by hand.
+    return replace(way, steps=(first, *way.steps[1:])).advice
 
 
 def _has_lasted(plan: StepPlan) -> bool:
@@ -140,7 +152,9 @@ def _while_down(plan: StepPlan) -> StepPlan:
     if plan.machine.diagnosis is Diagnosis.DEMOTED and not machine.in_procedure:
         return promote_by_hand(plan)
     is_up = survives(plan.machine, plan.primary)
-    if plan.machine.is_held and is_up:
+    # An upgrade replaces the cluster on purpose.
+    is_upgraded = machine.hold and machine.hold.purpose is HoldPurpose.UPGRADE
+    if plan.machine.is_held and (is_up or (is_upgraded and is_displaced(machine))):
         return _during_hold(plan)
     plan, is_settled = without_pending_promotion(_acting(plan))
     if is_settled:
@@ -197,7 +211,8 @@ def _acting(plan: StepPlan) -> StepPlan:
         plan = plan.then("failover.mode is observe", step)
         plan = replace(plan, policy=replace(policy, mode=Mode.MANUAL))
     if isinstance(machine.state, Paused) and not machine.is_held:
-        plan = plan.run("failoverd is paused", "End the pause.", events.OperatorResume(""))
+        effect = ", which may start a failover" if resume_warning(machine, plan.policy) else ""
+        plan = plan.run("failoverd is paused", f"End the pause{effect}.", events.OperatorResume(""))
     return plan
 
 

@@ -12,8 +12,8 @@ from failoverd.cli.status import status_screen
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import Lsn, Outcome, Timeline, WalEnd
 from failoverd.core.policy import Mode
-from failoverd.core.reporting.advice import advice_to_unblock, command_to_unblock
 from failoverd.core.reporting.journal_entry import journal_entry
+from failoverd.core.reporting.step_plan import PATIENCE_S
 from failoverd.core.state.effects import (
     Confirm,
     Fence,
@@ -23,7 +23,6 @@ from failoverd.core.state.effects import (
     Unfence,
 )
 from failoverd.core.state.events import Observed, OperatorAdopts, OperatorPause, Replied
-from failoverd.core.state.jobs import start_by_hand_advice
 from failoverd.core.state.results import NotSalvaged, Thawed, Unfenced
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Paused, Reverting
 from failoverd.core.transitions import REVERTS
@@ -48,6 +47,7 @@ from tests.support.builders import (
 from tests.support.failover_stages import NEW_PRIMARY, QUIET, confirming, promoting, salvaging
 from tests.support.salvage import MEGABYTE
 from tests.support.unblocking import Cluster
+from tests.support.ways_out import way_out_of
 
 
 def host_gone(written=0):
@@ -117,14 +117,23 @@ BLOCKED = {
 """For each reason, the situations that need different commands."""
 
 
+def loses_patience(cluster):
+    """Show the same nodes later. There are no steps while a replay may still end the block."""
+    daemon = cluster.daemon
+    daemon.at += PATIENCE_S + 1
+    later = Observed(view(cluster.pg1, cluster.pg2, at=daemon.at))
+    daemon.machine = daemon.machine.with_view(later, daemon.policy)
+
+
 @pytest.mark.parametrize("reason", BlockReason)
 def test_command_shown_by_status_unblocks_the_cluster(reason):
     for scene in BLOCKED[reason]:
         cluster, typed = scene(), []
         assert cluster.daemon.state.reason is reason
         while isinstance(cluster.daemon.state, Blocked):
+            if not cluster.blocked["command"]:
+                loses_patience(cluster)
             typed.append(cluster.blocked["command"])
-            cluster.daemon.at += 10  # There are no steps while a replay may still end the block.
             assert typed[-1] in status_screen(cluster.status)
             assert len(typed) < 3, typed
             assert "refused" not in cluster.types(typed[-1])[0]
@@ -219,21 +228,21 @@ def test_no_command_is_suggested_when_it_would_be_refused():
 
 def test_advice_after_a_failed_fence_precedes_confirm_fenced_whatever_its_words():
     daemon, advice = host_gone().daemon, "see failoverd status and power it off"
-    machine = replace(daemon.machine, state=replace(daemon.state, advice=advice))
-    assert f"{advice}, then: failoverd confirm" in advice_to_unblock(machine, daemon.policy)
+    daemon.machine = replace(daemon.machine, state=replace(daemon.state, advice=advice))
+    assert (
+        Cluster(daemon, gone(), cut_off())
+        .blocked["advice"]
+        .startswith("see failoverd status and power it off. Promote pg2: failoverd confirm-fenced")
+    )
 
 
-def test_advice_offers_repair_and_confirm_fenced_as_alternatives():
+def test_advice_after_a_failed_restart_still_asks_to_keep_the_node_off():
     daemon = host_gone().daemon
-    advice = start_by_hand_advice(PG1)
     last_attempt = Reverting(PG1, restart=True, then=None, why="ann asked", attempt=REVERTS)
     daemon.machine = replace(daemon.machine, state=last_attempt)
     daemon.sees(gone(), cut_off())
-    full_advice = advice_to_unblock(daemon.machine, daemon.policy)
-    assert (
-        f"{advice}; or make sure that the node is off and stays off, then: failoverd confirm"
-        in full_advice
-    )
+    advice = Cluster(daemon, gone(), cut_off()).blocked["advice"]
+    assert advice.startswith("Make sure that pg1 is off and stays off. Promote pg2: failoverd conf")
 
 
 def test_unblocking_command_is_in_notification_and_journal_entry():
@@ -243,7 +252,7 @@ def test_unblocking_command_is_in_notification_and_journal_entry():
     before, event = daemon.machine, Replied(daemon.machine.visit, daemon.asked(Fence)[0], FAILED)
     after = daemon.happens(event).machine
     entry = journal_entry(before, event, after, daemon.policy)
-    command = command_to_unblock(after, daemon.policy)
+    command = way_out_of(daemon).command
     assert command.startswith("failoverd confirm-fenced pg1 --accept-loss 16MB")
     assert command in entry.sentence
     status = status_document("main", after, daemon.now, daemon.policy)

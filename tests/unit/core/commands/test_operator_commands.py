@@ -210,7 +210,6 @@ def test_resume_before_primary_is_known_returns_to_starting():
         (gone(), streaming(age=-0.5)),
         (gone(), gone()),
         (says(Outcome.MISCONFIGURED), streaming()),
-        (dead(boot="another"), cut_off()),
         (dead(), gone()),
         (healthy(), gone()),
     ],
@@ -253,7 +252,7 @@ def test_confirm_fenced_is_refused_if_primary_may_be_alive():
     assert isinstance(blocked.state, Blocked)
     assert "starting up" in (refused(blocked, VOUCH) or "")
     unseen = crashed().answered(Fence, FAILED).sees(gone(), gone())
-    assert "cannot reach any server" in (refused(unseen, VOUCH) or "")
+    assert "no standby can take over" in (refused(unseen, VOUCH) or "")
 
 
 def test_ack_resets_cooldown_and_daily_count():

@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import Epoch, Lsn
-from failoverd.core.reporting.advice import command_to_unblock
 from failoverd.core.reporting.journal_entry import EntryKind, journal_entry
 from failoverd.core.state.effects import Rejoin, Repoint
 from failoverd.core.state.events import Observed, OperatorAdopts, OperatorRejoins
@@ -26,6 +25,7 @@ from tests.support.builders import (
     streaming,
     watching,
 )
+from tests.support.ways_out import way_out_of
 
 POLICY = replace(PAIR, can_rejoin=True, rejoin_delay_s=0.0)
 
@@ -84,14 +84,14 @@ def test_primary_restored_as_a_standby_beside_a_fenced_node_gets_a_command_with_
     daemon = watching().sees(cut_off(500), dead())
     machine = daemon.machine.with_job(PG2, NodeJob(Job.QUARANTINED, Epoch(1)))
     machine = replace(machine, memory=replace(machine.memory, flushed={PG1: Lsn(HERE)}))
-    command = command_to_unblock(machine, PAIR)
-    assert "pg_promote()'   # on pg1" in command
-    assert command.endswith("gives up at least 500 bytes of WAL")
+    way = way_out_of(replace(daemon, machine=machine))
+    assert "pg_promote()'   # on pg1" in way.command
+    assert way.steps[-1].risk.endswith("at least 500 bytes of WAL.")
 
 
 def test_standby_that_is_ahead_of_a_demoted_primary_is_the_one_to_promote():
     daemon = watching(TRIO).sees(cut_off(500), cut_off(100), cut_off())
-    assert "pg_promote()'   # on pg3" in command_to_unblock(daemon.machine, TRIO)
+    assert "pg_promote()'   # on pg3" in way_out_of(daemon).command
 
 
 def test_standby_beyond_a_point_in_time_restore_is_not_rebuilt_automatically():

@@ -9,11 +9,12 @@ from failoverd.core.facts.cluster import Outcome
 from failoverd.core.facts.dead_man import Phase
 from failoverd.core.failover.preconditions import preview_failover
 from failoverd.core.policy import Choice
-from failoverd.core.reporting.advice import command_by_hand, expectation
+from failoverd.core.reporting.advice import expectation
 from failoverd.core.state.states import Fencing, Suspect
 from tests.support.builders import PG2, PG3, says
 from tests.support.lease import UNATTENDED_TRIO, leased_cluster, primary, witness
 from tests.support.smart_shutdown import shutting_down
+from tests.support.ways_out import way_out_of
 
 IN_USE = shutting_down(application_sessions=2, has_watcher=True)
 
@@ -31,7 +32,7 @@ def test_limit_applies_while_applications_stay_connected():
 def advice_of(cluster):
     machine, policy = cluster.machine, cluster.policy
     preview = preview_failover(machine, cluster.now, policy)
-    return expectation(machine, preview, policy), command_by_hand(machine, policy)
+    return expectation(machine, preview, policy), way_out_of(cluster).command
 
 
 def test_advice_gives_the_time_left_and_the_command():

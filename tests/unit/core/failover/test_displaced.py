@@ -65,9 +65,11 @@ def test_command_in_status_promotes_the_standby(other):
     assert isinstance(cluster.daemon.state, Suspect)
     assert cluster.status["diagnosis"] == Diagnosis.MISCONFIGURED
     assert OTHER in cluster.status["diagnosis_detail"]
-    command = cluster.status["headline"][1].partition("then: ")[2]
+    assert "its data volume or address is wrong" in cluster.status["headline"][0]
+    keep_off, command = cluster.status["next_steps"][0], cluster.status["next_steps"][1]["command"]
+    assert keep_off["summary"] == "Make sure that the real pg1 is off and stays off."
     assert command.startswith("failoverd confirm-fenced pg1")
-    output, exit_status = cluster.types(command.replace("...", "its volume is gone"))
+    output, exit_status = cluster.types(command)
     assert exit_status == 0, output
     assert cluster.daemon.machine.memory.primary == PG2
     assert cluster.pg1 is other
@@ -77,7 +79,7 @@ def test_command_in_status_promotes_the_standby(other):
 def test_confirmation_is_refused_while_a_standby_streams(other):
     daemon = displaced(other, streaming(upstream="192.0.2.99"))
     assert "pg2 still streams" in command_refusal(daemon.machine, CONFIRMATION, daemon.policy)
-    assert "confirm-fenced" not in Cluster(daemon, other, streaming()).status["headline"][1]
+    assert "confirm-fenced" not in str(Cluster(daemon, other, streaming()).status)
 
 
 def test_confirmation_is_refused_for_a_wrong_password():

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import Lsn
-from failoverd.core.reporting.advice import advice_to_unblock
 from failoverd.core.reporting.sentences import state_sentence
+from failoverd.core.reporting.way_out import advice_for_block
 from failoverd.core.state.effects import (
     Confirm,
     Fence,
@@ -66,6 +66,7 @@ from tests.support.failover_stages import (
     promoting,
     three_promoting,
 )
+from tests.support.ways_out import way_out_of
 
 
 def test_old_primary_found_alive_after_promotion_request_is_fenced():
@@ -333,4 +334,5 @@ def test_candidate_stopped_after_promotion_is_never_retired():
 
 def test_operator_is_told_to_wait_for_a_candidate_that_is_making_progress():
     daemon = promoting().answered(Promote, EffectFailed(REPLAYING, WORDS))
-    assert advice_to_unblock(daemon.machine, daemon.policy).startswith("wait")
+    assert way_out_of(daemon).steps == ()
+    assert advice_for_block(daemon.state, way_out_of(daemon)).startswith("wait")

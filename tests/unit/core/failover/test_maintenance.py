@@ -11,7 +11,6 @@ from failoverd.core.commands.stopping_standby import why_not_to_stop_yet
 from failoverd.core.facts.cluster import Outcome, WallTime
 from failoverd.core.readiness.checks import run_checks
 from failoverd.core.readiness.survey import Verdict
-from failoverd.core.reporting.advice import command_to_unblock
 from failoverd.core.reporting.journal_entry import journal_entry
 from failoverd.core.state.daemon_restart import follower_machine, take_over_machine
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, SetSynchronous
@@ -36,6 +35,7 @@ from tests.support.builders import (
     watching,
 )
 from tests.support.dead_man import BOTH, THREE, armed, well
+from tests.support.ways_out import way_out_of
 
 
 def start_maintenance(daemon, node=PG2, for_s=3600.0, reason="a new kernel"):
@@ -59,7 +59,8 @@ def test_only_standby_in_maintenance_blocks_failover_until_it_ends():
     assert isinstance(daemon.state, Blocked)
     assert daemon.state.reason is BlockReason.NO_CANDIDATE
     assert "pg2 is in maintenance" in daemon.state.why
-    assert command_to_unblock(daemon.machine, PAIR) == "failoverd maintenance off pg2"
+    assert "failoverd maintenance off pg2" in daemon.state.why
+    assert way_out_of(daemon).command == "failoverd unfence pg1"  # That loses nothing.
     ended = daemon.told(OperatorMaintains("ann", PG2, None))
     assert ended.last.wake_at == ended.now.monotonic
     assert isinstance(ended.wakes(0.0).state, Fencing)

@@ -13,7 +13,6 @@ from failoverd.core.facts.cluster import Frozen, Lsn, Outcome, Timeline, WalEnd,
 from failoverd.core.facts.keeper import KEEPER
 from failoverd.core.failover.sync_setting import sync_setting
 from failoverd.core.reconcile.site_coverage import site_losses
-from failoverd.core.reporting.advice import command_to_unblock
 from failoverd.core.reporting.sentences import event_text
 from failoverd.core.state.effects import (
     Fence,
@@ -53,6 +52,7 @@ from tests.support.builders import (
     watching,
 )
 from tests.support.sites import OTHER_SITE, SYNCHRONOUS, copying_from_remote, sites
+from tests.support.ways_out import way_out_of
 
 
 @pytest.mark.parametrize("leaves_site", [False, True])
@@ -156,7 +156,7 @@ def lost_east():
 
 def test_one_command_confirms_every_node_of_a_lost_site():
     daemon = lost_east()
-    command = command_to_unblock(daemon.machine, daemon.policy)
+    command = way_out_of(daemon).command
     assert command == "failoverd confirm-fenced --site east --reason 'site east is off'"
     daemon.told(OperatorVouches("root", "", "it is off", site="east")).wakes(0.01)
     daemon.froze({PG3: HERE})

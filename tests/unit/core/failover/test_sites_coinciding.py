@@ -12,7 +12,6 @@ from failoverd.core.facts.cluster import Frozen, Lsn, Outcome, Timeline, WalEnd,
 from failoverd.core.failover.sync_setting import has_fallen_back
 from failoverd.core.reconcile.coverage import Action, coverage
 from failoverd.core.reconcile.site_coverage import site_losses
-from failoverd.core.reporting.advice import command_to_unblock
 from failoverd.core.state.effects import Confirm, Fence, Freeze, Promote, Salvage, Thaw
 from failoverd.core.state.events import (
     OperatorPause,
@@ -42,6 +41,7 @@ from tests.support.builders import (
     watching,
 )
 from tests.support.sites import OTHER_SITE, SYNCHRONOUS, copying_from_remote, sites
+from tests.support.ways_out import way_out_of
 
 COPIED = Salvaged(WalLoss(0, True, ""), WORDS, WalEnd(Timeline(1), Lsn(HERE), Lsn(HERE + 100)))
 EAST_IS_OFF = OperatorVouches("root", "", "it is off", site="east")
@@ -88,15 +88,13 @@ def promoting_locally():
 def test_confirming_only_the_promoted_node_of_a_lost_site_leaves_a_way_on():
     daemon = site_goes_dark(promoting_locally().answered(Promote, Promoted(WORDS)))
     site_goes_dark(daemon.told(OperatorVouches("root", PG2, "it is off")))
-    assert "confirm-fenced --site east" in command_to_unblock(daemon.machine, daemon.policy)
+    assert "confirm-fenced --site east" in way_out_of(daemon).command
 
 
 @pytest.mark.parametrize("result", [FAILED, Promoted(WORDS)])
 def test_one_command_recovers_from_a_site_that_is_lost_during_a_local_promotion(result):
     daemon = site_goes_dark(promoting_locally().answered(Promote, result))
-    assert command_to_unblock(daemon.machine, daemon.policy).startswith(
-        "failoverd confirm-fenced --site east"
-    )
+    assert way_out_of(daemon).command.startswith("failoverd confirm-fenced --site east")
     confirmation = replace(EAST_IS_OFF, accept_loss_bytes=1 << 24)
     assert command_refusal(daemon.machine, confirmation, daemon.policy) is None
     daemon.told(confirmation).wakes(0.01)

@@ -40,7 +40,7 @@ from tests.support.builders import (
     watching,
 )
 
-SAYS_SO = re.compile(r"take over|start a failover|failover continue|replace[s ]")
+SAYS_SO = re.compile(r"take over|start a failover|another failover|[Pp]romote |replace[s ]")
 LIFTS_A_RESTRAINT = {
     "failoverd resume": events.OperatorResume("dba"),
     "failoverd ack": events.OperatorAcknowledges("dba"),

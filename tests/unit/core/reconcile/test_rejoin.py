@@ -417,9 +417,11 @@ def test_replication_settings_are_quoted_for_libpq_and_postgresql():
     assert slot_name("PG-1.example") == "pg_1_example"
 
 
-def test_rejoin_is_refused_without_primary():
+def test_rejoin_without_primary_only_starts_the_node_as_a_standby():
     daemon = quarantined().sees(dead(), dead())
-    assert "no writable primary to follow" in command_refusal(daemon.machine, REJOIN, AUTO)
+    assert command_refusal(daemon.machine, REJOIN, AUTO) is None
+    (rejoin,) = daemon.told(REJOIN).asked(Rejoin)
+    assert rejoin.without_primary
 
 
 @pytest.mark.parametrize(

@@ -6,9 +6,9 @@ import pytest
 
 from failoverd.cli.status import status_screen
 from failoverd.core.facts.cluster import Installation
-from failoverd.core.reporting.advice import command_to_unblock
 from tests.support.builders import HOSTS, PAIR, PG1, PG2, Daemon, cut_off, gone, streaming, watching
 from tests.support.unblocking import Cluster
+from tests.support.ways_out import way_out_of
 
 with_and_without_journal = pytest.mark.parametrize("start", [watching, Daemon])
 
@@ -31,8 +31,10 @@ def screen(daemon, pg1, pg2):
 )
 def test_status_names_the_cause_the_risk_and_the_most_advanced_node(start, pg1, pg2, best):
     text = screen(start(), pg1, pg2)
-    assert "every node is in recovery. Make sure that no primary runs elsewhere" in text
-    assert f"then: psql -c 'select pg_promote()'   # on {best}," in text
+    assert "every node is in recovery.\n1. Unless a primary runs elsewhere" in text
+    assert f": sudo -u postgres psql -c 'select pg_promote()'   # on {best}\n" in text
+    assert f"This gives up whatever {best} lacks" in text
+    assert "failoverd rejoin" not in text
 
 
 @with_and_without_journal
@@ -43,13 +45,19 @@ def test_status_names_the_cause_the_risk_and_the_most_advanced_node(start, pg1, 
         (cut_off(recovery_target=True), streaming(), "pg1 has a recovery target"),
         (cut_off(500, is_replaying=True), cut_off(), "pg1 is still replaying"),
         (cut_off(), cut_off(-500, system_identifier="8"), "different clusters"),
-        (cut_off(), gone(), "no answer"),
     ],
 )
 def test_no_promotion_is_suggested_if_it_could_do_harm(start, pg1, pg2, cause):
     text = screen(start(), pg1, pg2)
     assert cause in text
     assert "pg_promote" not in text
+
+
+@with_and_without_journal
+def test_silent_node_must_be_off_before_the_promotion(start):
+    lines = screen(start(), cut_off(), gone()).splitlines()
+    assert lines[1] == "1. Make sure that pg2 is off and stays off."
+    assert lines[2].endswith("pg_promote()'   # on pg1")
 
 
 def test_tie_goes_to_the_node_that_the_other_follows():
@@ -59,14 +67,16 @@ def test_tie_goes_to_the_node_that_the_other_follows():
 def test_wal_of_an_excluded_node_counts_as_lost():
     policy = replace(PAIR, nodes={**PAIR.nodes, PG2: replace(PAIR.nodes[PG2], never=True)})
     text = screen(watching(policy), cut_off(), cut_off(-500))
-    assert "on pg1, as the owner of the data directory; this gives up at least 500 bytes" in text
+    assert "This gives up whatever pg1 lacks, at least 500 bytes" in text
 
 
 def test_command_names_the_servers_own_port_and_socket():
     machine = watching().sees(cut_off(), streaming()).machine
     installations = {PG1: Installation("/data", "/bin", 5433, "/my sockets")}
     machine = replace(machine, memory=replace(machine.memory, installations=installations))
-    assert command_to_unblock(machine, PAIR).startswith("psql -p 5433 -h '/my sockets' -c")
+    assert way_out_of(replace(watching(), machine=machine)).command.startswith(
+        "sudo -u postgres psql -p 5433 -h '/my sockets' -c"
+    )
 
 
 def test_hanging_archive_does_not_withhold_the_command_for_ever():

@@ -168,16 +168,14 @@ def test_failed_fence_entry_includes_advice():
     story = Story().all_well().primary_dies()
     fence, *_ = effects_of_state(story.machine, story.policy)
     assert isinstance(fence, Fence)
-    failed = EffectFailed(
-        "timed_out", Evidence("no answer from pg1"), "failoverd confirm-fenced pg1"
-    )
+    failed = EffectFailed("timed_out", Evidence("no answer from pg1"), "power off pg1")
     story.happens(Replied(story.machine.visit, fence, failed))
     entry = story.entries[-1]
     assert entry.kind is EntryKind.TRANSITION
     assert (
-        "Blocked: pg1 has crashed; no answer from pg1. To do: failoverd confirm-fenced pg1"
-        in entry.sentence
-    )
+        "Blocked: pg1 has crashed; no answer from pg1. To do: power off pg1."
+        " Promote pg2: failoverd confirm-fenced pg1"
+    ) in entry.sentence
 
 
 def test_late_reply_is_journaled_without_changing_state():

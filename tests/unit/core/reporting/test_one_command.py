@@ -4,7 +4,6 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import Outcome
-from failoverd.core.reporting.advice import _accepted_command, command_to_unblock
 from failoverd.core.state.effects import Fence
 from failoverd.core.state.events import OperatorFailover, OperatorVouches, Trigger
 from failoverd.core.state.states import Blocked, Electing, Fencing, Salvaging, Suspect
@@ -22,6 +21,7 @@ from tests.support.builders import (
     streaming,
     watching,
 )
+from tests.support.ways_out import way_out_of
 
 MB = 1 << 20
 
@@ -39,15 +39,13 @@ def lost_after_a_burst(policy):
 
 
 def read_and_paste(daemon, seconds):
-    command = _accepted_command(daemon.machine, daemon.policy)
+    command = way_out_of(daemon).steps[-1].event
     return lose_host(daemon, seconds, lag=-30 * MB).told(command)
 
 
 def test_one_command_names_both_the_fence_and_the_loss():
     daemon = lost_after_a_burst(PAIR)
-    assert command_to_unblock(daemon.machine, daemon.policy).startswith(
-        "failoverd confirm-fenced pg1 --accept-loss "
-    )
+    assert way_out_of(daemon).command.startswith("failoverd confirm-fenced pg1 --accept-loss ")
     assert read_and_paste(daemon, 120).asked(Fence) == []
     assert isinstance(daemon.wakes(0).state, Electing)
     assert isinstance(daemon.froze({PG2: HERE + 30 * MB}).state, Salvaging)
@@ -63,7 +61,7 @@ def test_cooldown_with_a_lost_host_asks_for_the_confirmation_at_once():
     daemon = watching(PAIR)
     daemon.machine = replace(daemon.machine, last_confirmed=daemon.now.wall)
     lose_host(daemon)
-    assert "confirm-fenced pg1" in command_to_unblock(daemon.machine, daemon.policy)
+    assert "confirm-fenced pg1" in way_out_of(daemon).command
 
 
 def two_of_three_lost(primary):
@@ -77,7 +75,7 @@ def two_of_three_lost(primary):
 
 def test_losing_two_of_three_synchronous_nodes_needs_the_explicit_flag():
     daemon = two_of_three_lost(gone())
-    assert "--overrule-synchronous --reason" in command_to_unblock(daemon.machine, daemon.policy)
+    assert "--overrule-synchronous --reason" in way_out_of(daemon).command
     confirmation = OperatorVouches("dba", PG1, "both racks burned", 16 * MB)
     assert isinstance(daemon.told(confirmation).state, Blocked)
     daemon.told(replace(confirmation, overrule_synchronous=True)).wakes(0).froze({PG3: HERE})

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 from failoverd.core.facts.cluster import ClusterView, Frozen, Lsn, Timeline
 from failoverd.core.policy import Policy
-from failoverd.core.reporting.advice import command_to_unblock
 from failoverd.core.state.effects import Confirm, Freeze, Promote
 from failoverd.core.state.events import Observed, OperatorVouches
 from failoverd.core.state.results import FrozenAt, Promoted
@@ -29,6 +28,7 @@ from tests.support.builders import (
     watching,
 )
 from tests.support.failover_stages import NEW_PRIMARY, asked_in_vain, three_promoting
+from tests.support.ways_out import way_out_of
 
 
 def without_pg2():
@@ -39,7 +39,8 @@ def assert_blocked_on_pg2(daemon):
     assert isinstance(daemon.state, Blocked)
     assert "the promotion of pg2 was requested" in daemon.state.why
     assert "no longer in the configuration" in daemon.state.why
-    assert "failoverd confirm-fenced pg2" in command_to_unblock(daemon.machine, daemon.policy)
+    assert way_out_of(daemon).advice.startswith("Add pg2 to the configuration again")
+    assert "failoverd confirm-fenced pg2" in way_out_of(replace(daemon, policy=TRIO)).command
     assert daemon.machine.promotion_requested == {PG2}
     return daemon
 

@@ -3,11 +3,11 @@
 from dataclasses import replace
 
 from failoverd.core.commands.operator_commands import command_refusal
-from failoverd.core.reporting.advice import command_to_unblock
 from failoverd.core.state.effects import DisarmDeadMan, Restart
 from failoverd.core.state.events import OperatorAdopts, OperatorUnfences
 from tests.support.builders import PG1, PG2, gone
 from tests.support.unattended import down_primary, healthy_cluster
+from tests.support.ways_out import way_out_of
 
 
 def sees_both_held(cluster, recorded_timeline):
@@ -25,7 +25,7 @@ def test_replaced_primary_cannot_be_unfenced_and_its_successor_can_be_adopted():
     assert cluster.asked(Restart) == []
     refusal = command_refusal(cluster.machine, OperatorUnfences("root", PG1), cluster.policy)
     assert "pg2 became the primary on timeline 2" in refusal
-    assert command_to_unblock(cluster.machine, cluster.policy) == "failoverd adopt pg2"
+    assert way_out_of(cluster).command == "failoverd adopt pg2"
 
     (start,) = sees_both_held(cluster.told(OperatorAdopts("root", PG2)), 2).asked(Restart)
     assert (start.node, start.as_primary, start.timeline, start.fenced) == (PG2, True, 2, {PG1})

@@ -1,0 +1,25 @@
+"""Read the way out of an outage from a scripted daemon."""
+
+from __future__ import annotations
+
+from failoverd.core.commands.operator_commands import command_refusal
+from failoverd.core.reporting.next_steps import WayOut
+from failoverd.core.reporting.way_out import way_out
+from tests.support.builders import Daemon
+
+
+def way_out_of(daemon: Daemon) -> WayOut:
+    return way_out(daemon.machine, daemon.now, daemon.policy)
+
+
+def lines_of(way: WayOut) -> list[str]:
+    """Return each step as its command, or as its action and node if it has no command."""
+    return [step.command or f"{step.action} {step.node or ''}".strip() for step in way.steps]
+
+
+def carry_out(daemon: Daemon, way: WayOut) -> Daemon:
+    """Give the daemon each of its commands in order, and check that it accepts them."""
+    for command in filter(None, (step.event for step in way.steps)):
+        assert command_refusal(daemon.machine, command, daemon.policy) is None
+        daemon.told(command)
+    return daemon
