@@ -103,6 +103,8 @@ def _has_lasted(plan: StepPlan) -> bool:
         return True
     if not machine.looked_at:
         return plan.now.monotonic - machine.entered_at >= policy.threshold_s
+    if machine.diagnosis is None:
+        return False  # The primary has just been recognized, and the next poll assesses it.
     report, memory = machine.primary_report, machine.memory
     if report.heard or machine.diagnosis in (Diagnosis.BLIND, Diagnosis.PARTITIONED):
         worked_at = memory.primary_lsn_at
