@@ -10,26 +10,16 @@ import time
 import pytest
 
 from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.host_names import DOMAIN, name_servers, publish_names
 from tests.lab.harness.powered import DebianServer
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(400)]
 
-DOMAIN = "db.test"
 WRITES_RETURN_WITHIN_S = 45
 """A lost host whose name still resolves stops writes for about ten seconds."""
 
 LEASE_ENDED_S = 20
 CONFIRM = ("confirm-fenced", "pg1", "--reason", "the machine was deleted", "--yes")
-
-
-def publish_names(site, servers, sources="files"):
-    """Make exactly the names of these servers resolve, on every host that is on."""
-    lines = "".join(f"{server.address} {server.name}.{DOMAIN}\n" for server in servers)
-    for host in site.hosts:
-        if host.is_on:
-            own = f"127.0.0.1 localhost\n127.0.1.1 {host.name}\n"
-            host.run(["sed", "-i", f"s/^hosts:.*/hosts: {sources}/", "/etc/nsswitch.conf"])
-            host.run(["sh", "-c", "cat >/etc/hosts"], input=own + lines)
 
 
 def hang_name_server(site):
@@ -47,13 +37,7 @@ def install_by_name(lab, *options, standbys=1):
     site = FailoverdSite(lab, standbys, DebianServer)
     site.create_cluster()
     site.prepare_login()
-    publish_names(site, site.servers)
-    site.monitor.run(["rm", "/root/.ssh/config"])
-    for server in site.servers:
-        by_name = f"s/^{server.address} /{server.name}.{DOMAIN} /"
-        site.monitor.run(["sed", "-i", by_name, "/root/.ssh/known_hosts"])
-    site.sync()
-    names = [f"{server.name}.{DOMAIN}" for server in site.servers]
+    names = name_servers(site)
     site.monitor.failoverd(
         "setup", "--yes", "--applications", "direct", *options, *names, timeout_s=300
     )
@@ -116,7 +100,8 @@ def test_restarted_daemon_recovers_from_a_crash_while_the_name_server_hangs(lab,
     hang_name_server(site)
     site.monitor.systemctl("restart", "failoverd")
     site.wait_until_protected()
-    assert f"uses its last known address {pg1.address}" in site.monitor.failoverd_output("check")
+    check = site.monitor.failoverd("check", check=False, timeout_s=100).stdout
+    assert f"uses its last known address {pg1.address}" in check
 
     site.kill_postmasters(pg1)
     site.wait_for_writes(WRITES_RETURN_WITHIN_S)

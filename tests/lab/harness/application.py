@@ -12,12 +12,13 @@ import asyncio
 import functools
 import itertools
 import json
+import math
 import os
 import sys
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import asyncpg
@@ -47,6 +48,8 @@ class Settings:
     connect_timeout_s: float = 0.5
     write_timeout_s: float = 1.0
     reconnect_pause_s: float = 0.02
+    session_lifetime_s: float | None = None
+    """After how long a session is replaced, as a pool does, or None to keep it until it fails."""
 
     @property
     def interval_s(self) -> float:
@@ -58,6 +61,7 @@ class Session:
     node: str
     timeline: int
     connection: asyncpg.Connection
+    opened_at: float = field(default_factory=time.monotonic)
 
 
 def log(*words: object) -> None:
@@ -134,6 +138,9 @@ async def write_for_ever(
         log(number, time.time(), session.node, session.timeline, sent_at)
         if is_ordinary:
             os.fdatasync(sys.stdout.fileno())
+        if time.monotonic() - session.opened_at > (settings.session_lifetime_s or math.inf):
+            session.connection.terminate()
+            session = None
         due = max(due + settings.interval_s, time.monotonic() - backlog_s)
         await asyncio.sleep(due - time.monotonic())
 

@@ -146,11 +146,11 @@ class Site:
     def _outside(server: PoweredServer, setting: str) -> Path:
         return Path(f"/proc/{server.init_pid}/root" + server.sql(f"show {setting}"))
 
-    def start_clients(self) -> None:
+    def start_clients(self, **settings: Any) -> None:
         self._started_at = time.time()
         hosts = self.lab.app, self.lab.application_host("client", "192.0.2.3")
         self.application, self.second_client = (
-            host.start_ledger(self.servers, **CLIENT_SETTINGS) for host in hosts
+            host.start_ledger(self.servers, **CLIENT_SETTINGS, **settings) for host in hosts
         )
         self._first_primary = self.application.commits[0].node
 

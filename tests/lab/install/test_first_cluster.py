@@ -1,4 +1,4 @@
-"""The README's first cluster, installed from the Debian package on hosts that really boot."""
+"""The README's first cluster, on hosts that really boot, mostly from the Debian package."""
 
 from __future__ import annotations
 
@@ -6,24 +6,28 @@ import time
 
 import pytest
 
+from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.figures import ClientRecords, false_figures, reports_since
+from tests.lab.harness.host_names import name_servers, publish_names
 from tests.lab.harness.package import INSTALLED_FROM, PackagedDebian13Site, PackagedSite
 from tests.lab.harness.safeguards import postmaster_pid
 from tests.lab.harness.server import APPLICATION_ROLE
 
-pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(900)]
 
 DIRECT, YES = "1", "y"
 MOST_LOST_S = 10
 """The limit that setup states when it offers automatic recovery."""
+SESSION_LIFETIME_S = 5
+RECOVERS_WITHIN_S = 45
 IS_BALANCED = """
 select (select sum(abalance) from pgbench_accounts) = (select sum(delta) from pgbench_history)
 """
 
 
-def start_pgbench(site):
+def start_pgbench(site, names=(), seconds=900):
     """Run pgbench on the monitor. It ends with its connections, so start it again and again."""
-    hosts = ",".join(server.address for server in site.servers)
+    hosts = ",".join(names or [server.address for server in site.servers])
     target = (
         f"host={hosts} user={APPLICATION_ROLE} dbname=postgres target_session_attrs=read-write"
         " connect_timeout=2 tcp_user_timeout=2000 keepalives_idle=1 keepalives_interval=1"
@@ -32,7 +36,7 @@ def start_pgbench(site):
     site.monitor.run(["pgbench", "--initialize", "--quiet", target], timeout_s=120)
     site.monitor.run([
         "systemd-run", "-p", "Restart=always", "-p", "StartLimitIntervalSec=0",
-        "pgbench", "--no-vacuum", "--client=4", "--rate=100", "--time=900", target,
+        "pgbench", "--no-vacuum", "--client=4", "--rate=100", f"--time={seconds}", target,
     ])  # fmt: skip
 
 
@@ -46,18 +50,22 @@ def wait_for_pgbench(site):
 
 def first_cluster(lab, kind=PackagedSite):
     site = kind.before_setup(lab)
-    site.monitor.run(
-        ["script", "-qefc", "failoverd setup pg1 pg2", "/dev/null"],
-        input=f"{DIRECT}\n{YES}\n{YES}\n{YES}\n",
-        timeout_s=300,
-    )
-    site.start_clients()
-    site.wait_until_protected()
+    set_up(site, ["pg1", "pg2"])
     return site
 
 
+def set_up(site, names, **client_settings):
+    site.monitor.run(
+        ["script", "-qefc", f"failoverd setup {' '.join(names)}", "/dev/null"],
+        input=f"{DIRECT}\n{YES}\n{YES}\n{YES}\n",
+        timeout_s=300,
+    )
+    site.start_clients(**client_settings)
+    site.wait_until_protected()
+
+
 def wait_until_a_lost_host_is_covered(site):
-    promise = "If pg1 crashed or its host were lost, pg2 would take over."
+    promise = f"its host were lost, {site.standbys[0].name} would take over."
     site.wait(lambda: promise in site.monitor.failoverd_output("status"), "a lost host is covered")
 
 
@@ -73,6 +81,50 @@ def assert_report_agrees_with_the_clients(site, cut_at):
     assert list(false_figures([{**report, "divergences": []}], records)) == []
 
 
+def from_the_checkout(lab):
+    """Return the hosts of `PackagedSite.before_setup`, without the time to build the package."""
+    site = FailoverdSite(lab, 1, FailoverdSite.server_kind)
+    site.create_cluster(with_standbys=False)
+    site.prepare_login()
+    return site
+
+
+@pytest.mark.parametrize(
+    "boot",
+    [from_the_checkout, pytest.param(PackagedSite.before_setup, marks=pytest.mark.campaign)],
+    ids=["checkout", "package"],
+)
+def test_first_cluster_recovers_from_a_plain_kill_and_then_from_a_deleted_machine(lab, boot):
+    """No command is typed after setup. Like a pool, every client replaces its sessions in time."""
+    site = boot(lab)
+    pg1, pg2 = site.servers
+    names = name_servers(site)
+    set_up(site, names, session_lifetime_s=SESSION_LIFETIME_S)
+    start_pgbench(site, names, SESSION_LIFETIME_S)
+    wait_for_pgbench(site)
+    wait_until_a_lost_host_is_covered(site)
+
+    pg1.run(["sh", "-c", f"kill $(head -1 {pg1.sql('show data_directory')}/postmaster.pid)"])
+    site.wait(lambda: site.primary is pg2, "pg2 takes over", SESSION_LIFETIME_S + RECOVERS_WITHIN_S)
+    assert "received smart shutdown request" in pg1.server_log_text
+    wait_for_pgbench(site)
+    site.wait_until_protected()
+    site.assert_nothing_lost()
+    wait_until_a_lost_host_is_covered(site)
+
+    deleted_at = time.time()
+    site.power_off(pg2)
+    publish_names(site, [pg1])
+    site.wait(lambda: site.primary is pg1, "pg1 takes over", RECOVERS_WITHIN_S)
+    wait_for_pgbench(site)
+    assert pg1.sql(IS_BALANCED) == "t"
+    site.assert_never_two_primaries()
+    clients = (site.application, site.second_client)
+    lost = [commit for client in clients for commit in site.lost_commits(client)]
+    assert [commit for commit in lost if commit.at < deleted_at - MOST_LOST_S] == []
+
+
+@pytest.mark.campaign
 @pytest.mark.parametrize(
     "kind", [PackagedSite, PackagedDebian13Site], ids=["debian-12", "debian-13"]
 )
@@ -98,6 +150,7 @@ def test_first_cluster_survives_a_power_cut_under_pgbench(lab, kind):
     assert_report_agrees_with_the_clients(site, cut_at)
 
 
+@pytest.mark.campaign
 def test_without_the_package_a_replaced_primary_stays_fenced_and_a_primary_restarts(lab):
     site = first_cluster(lab)
     pg1, pg2 = site.servers
