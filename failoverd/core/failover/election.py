@@ -83,6 +83,8 @@ def eligible_position(
     if server is None:
         how = "" if report.fresh.ok else f" ({report.fresh.outcome.words})"
         return f"is not responding{how}"
+    if frozen is None and report.is_shutting_down:
+        return "is shutting down"
     detached = None if frozen is None else frozen.get(report.name)
     timeline = own_timeline(report, memory, detached)
     unfit = _why_ineligible(server, memory) or _why_timeline_unfit(timeline, report, memory)

@@ -75,6 +75,13 @@ def test_switch_is_disarmed_if_an_older_watcher_holds_the_shutdown_open():
     assert cluster.machine.dead_man.phase is Phase.DISARMING
 
 
+def test_standby_that_is_shutting_down_is_not_promised_to_take_over():
+    cluster = leased_cluster().sees(primary(), shutting_down(witness(), application_sessions=1))
+    preview = preview_failover(cluster.machine, cluster.now, cluster.policy)
+    assert preview.candidate is None
+    assert "pg2 is shutting down" in preview.obstacles[0]
+
+
 def test_standby_that_refuses_logins_is_no_longer_a_witness():
     cluster = leased_cluster(UNATTENDED_TRIO)
     for _ in range(4):
