@@ -459,4 +459,16 @@ def while_fence_is_pending(
     if {diagnosis, fencing.incident.diagnosis} <= SEEN_DEAD:
         # The mode may date from while the host was away. Its boot may be starting the server now.
         fencing = replace(fencing, mode=StopMode.DEAD_ONLY)
+    fencing = replace(fencing, incident=_with_last_resort(fencing.incident, state, machine, policy))
     return fencing if due and may_fence_again(fencing.incident, machine, policy) else state
+
+
+def _with_last_resort(
+    incident: Incident, state: Blocked, machine: Machine, policy: Policy
+) -> Incident:
+    """Try a standby again whose promotion failed, if it runs again and no other can take over."""
+    reports = map(machine.view.report, incident.given_up)
+    running = [r.name for r in reports if r.is_standby and r.began_at > state.since]
+    if running and trial_election(incident, machine, policy).candidate is None:
+        return incident.with_candidate(running[0])
+    return incident
