@@ -80,7 +80,10 @@ def primary_restarted(plan: StepPlan) -> StepPlan:
 def _started_again(plan: StepPlan, risk: str = "") -> StepPlan:
     """Add `unfence`, after what the operator must verify because failoverd cannot."""
     machine, primary = plan.machine, plan.primary
-    for node in unseen_nodes(machine, plan.policy):
+    unseen = unseen_nodes(machine, plan.policy)
+    if unseen:
+        risk = f"{risk} If {' or '.join(unseen)} was promoted, its commits are lost.".strip()
+    for node in unseen:
         step = NextStep(Action.KEEP_OFF, f"Make sure that {node} is off, or is a standby.", node)
         is_hidden = survives(machine, node)
         why = "failoverd cannot see its role" if is_hidden else "it is unreachable"

@@ -166,10 +166,13 @@ def _has_been_tried(plan: StepPlan) -> bool:
 
 def _by_order(plan: StepPlan) -> Takeover | None:
     state = plan.machine.state
-    if _has_been_tried(plan) and isinstance(state, Blocked) and state.reason in _AFTER_ELECTION:
+    has_elected = isinstance(state, Blocked) and state.reason in _AFTER_ELECTION
+    is_tried = has_elected and _has_been_tried(plan)
+    if is_tried:
         # If a standby seems fit all the same, the copy of its missing WAL has failed.
         plan = replace(plan, policy=replace(plan.policy, salvage=False))
-    for command, election in _orders(plan.machine, plan.policy):
+    is_doubtful = is_tried and plan.machine.primary_report.held_by_our_guard
+    for command, election in _orders(plan.machine, plan.policy, accepts_loss=is_doubtful):
         if election.candidate is not None and plan.accepts(command):
             risk = _risk(plan, election, overrules=bool(command.overrule_synchronous))
             summary = f"Promote {election.candidate}."
@@ -189,13 +192,18 @@ def _is_agent_skipped(plan: StepPlan) -> bool:
     return needs_agent and bool(why_not_power_off(machine.incident, machine, plan.policy))
 
 
-def _orders(machine: Machine, policy: Policy) -> Iterator[tuple[events.OperatorFailover, Election]]:
-    """Yield the `failover` commands to try, the safest first."""
+def _orders(
+    machine: Machine, policy: Policy, *, accepts_loss: bool
+) -> Iterator[tuple[events.OperatorFailover, Election]]:
+    """Yield the `failover` commands to try, the safest first.
+
+    `accepts_loss` is for a loss that only the fence has shown, as on a disk that lacks WAL.
+    """
     for reason in ("", "no other standby can come back"):
         command = events.OperatorFailover(events.Trigger.COMMAND, "", overrule_synchronous=reason)
         election = loss_by_order(*going_back(machine, command), policy)
         loss = election.loss
-        if loss is None or stays_within_limit(loss, machine, policy):
+        if loss is None or (stays_within_limit(loss, machine, policy) and not accepts_loss):
             yield command, election
         yield replace(command, accept_loss_bytes=size_to_accept(loss)), election
 

@@ -236,12 +236,15 @@ def _during_hold(plan: StepPlan) -> StepPlan:
 def _bring_back(plan: StepPlan, *, has_promoted: bool) -> StepPlan:
     """Return the only step that is left if no surviving node could serve."""
     machine, primary = plan.machine, plan.primary
+    down = [node for node in sorted(plan.policy.nodes) if not survives(machine, node)]
+    others = " or ".join(node for node in down if node != primary)
+    or_another = others and f", or else that of {others}"
     if machine.primary_report.lacks_data_directory or is_displaced(machine):
         summary = f"Bring back the disk with the data of {primary}, or restore a backup there."
-    elif any(report.answers for report in machine.view.nodes.values()):
-        summary = f"Bring back the host of {primary}."
+    elif any(r.answers or r.host.look.ok for r in machine.view.nodes.values()):
+        summary = f"Bring back the host of {primary}{or_another}."
     else:
-        summary = f"Bring back the host of {primary}, or repair failoverd's network path to it."
+        summary = f"Check failoverd's network, and bring back the host of {primary}{or_another}."
     step = NextStep(Action.BRING_BACK, summary, primary)
     if has_promoted:  # Until that is settled, the primary would only be fenced again.
         return plan.then("", step)

@@ -425,17 +425,17 @@ class Machine:
     def stopped_successor(self) -> tuple[Timeline, NodeName] | None:
         """Return the timeline and name of a stopped node that has replaced the journal's primary.
 
-        Its host's record shows that. The journal lacks it if it was restored from an older image.
+        Its host shows that. The journal lacks it after a restore, or after a promotion by hand.
         """
         memory = self.memory
         explained = {*self.promotion_requested, memory.primary}
         explained |= {node for node, job in self.jobs.items() if job.job in RECORDED}
         successors = (
-            (facts.recorded_timeline, name)
+            (timeline, name)
             for name, report in self.view.nodes.items()
             if name not in explained and report.server is None and (facts := report.host.facts)
             if facts.guard is Guard.NONE and facts.system_identifier == memory.system_identifier
-            if facts.recorded_timeline and facts.recorded_timeline > memory.timeline
+            if (timeline := facts.recorded_timeline or facts.control_timeline) > memory.timeline
         )
         return max(successors, default=None) if memory.primary and not self.writers else None
 

@@ -67,6 +67,11 @@ class Operator:
             host.lost = True
             self.world.power_off(host)
             return None
+        if host.lost and action is Action.BRING_BACK:
+            named = (
+                h for h in hosts.values() if h.name in step["summary"] and not (h.lost or h.up)
+            )
+            host = next(named, host)
         if host.lost:
             return f"{host.name} is lost for good"
         by_action: dict[Action, Callable[[Host], str | None]] = {

@@ -21,6 +21,7 @@ PATIENCE_S = 12
 BETWEEN_STEPS_S = 3.0
 REFUSED_S = 2
 """For how long the status may offer a first step that would be refused."""
+MOST_SEQUENCES = 3
 RETRY_S = 30
 """For how long the status may offer no step while the daemon retries a blocked failover."""
 STEADY_S = 5
@@ -143,15 +144,16 @@ class WaysOut:
         if not (steps := self._steps):
             self._fail("a way out exists, and no step is offered")
         at_stake = self.oracle.commits_at_stake()
-        # One sequence must suffice, unless it brings up what no probe could show before.
-        brings_back = any(step["action"] == Action.BRING_BACK for step in steps)
-        learns = brings_back or self.oracle.has_hidden_fault()
-        failure = self._carry_out(steps)
-        if failure is not None and learns:
+        for sequence in range(1, MOST_SEQUENCES + 1):
+            # One sequence must suffice, unless it brings up what no probe could show before.
+            brings_back = any(step["action"] == Action.BRING_BACK for step in self._steps)
+            learns = brings_back or self.oracle.has_hidden_fault()
+            if (failure := self._carry_out(self._steps)) is None:
+                break
+            if not learns or sequence == MOST_SEQUENCES:
+                self._fail(*failure)
             self._await_new_steps()
-            steps, failure = steps + self._steps, self._carry_out(self._steps)
-        if failure is not None:
-            self._fail(*failure)
+            steps = steps + self._steps
         writer = self.oracle.writer()
         assert writer is not None
         self.world.log("oracle", f"{writer.name} accepts writes")

@@ -90,6 +90,7 @@ class RecoveryChecks:
             self.fail(f"{d.name} restarts {host.name} without {sorted(effect.unreachable)}")
         for other in self.world.servers():
             was_promoted = not other.standby_signal and other.promoted_at < began
+            was_promoted = was_promoted and other.timeline >= host.server.timeline  # No old image.
             if other is host.server or not was_promoted or d.machine.kept_out(other.name):
                 continue
             if other.name == d.machine.memory.primary and not other.may_commit():
