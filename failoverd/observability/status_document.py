@@ -36,7 +36,7 @@ from failoverd.core.reporting.next_steps import Action, WayOut
 from failoverd.core.reporting.pending_effects import pending_pause, pending_relax, pending_resume
 from failoverd.core.reporting.restore import pending_adopt, pending_hold, restore_text
 from failoverd.core.reporting.sentences import is_balanced, primary_message, state_sentence
-from failoverd.core.reporting.way_out import advice_for_block
+from failoverd.core.reporting.way_out import advice_for_block, with_confirmation
 from failoverd.core.state.events import OperatorAdopts
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Blocked, Suspect, name_of
@@ -182,7 +182,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "blocked": _blocked(
             as_blocked,
             now,
-            verdict.way_out if leads else None,
+            with_confirmation(verdict.way_out, as_blocked, now, policy) if leads else None,
             retrying=block is not machine.state,
         ),
         "obstacle": verdict.way_out.obstacle,
@@ -377,7 +377,7 @@ def _blocked(
     return {
         "reason": state.reason,
         "why": state.why,
-        "advice": "" if way_out is None else advice_for_block(state, way_out),
+        "advice": "" if way_out is None else advice_for_block(machine, way_out),
         "command": "" if step is None else way.command,
         "command_effect": "" if step is None else step.risk,
         "retrying": retrying,

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.memory import backlog_bytes
 from failoverd.core.facts.cluster import NodeName, Now
+from failoverd.core.failover.displaced import is_displaced
 from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import (
     preview_failover,
@@ -22,7 +23,7 @@ from failoverd.core.reconcile.nodes import is_held_back, keeps_failing_to_rejoin
 from failoverd.core.reconcile.site_coverage import site_losses
 from failoverd.core.reporting.synchronous import keeper_fix, keeper_report, way_to_release_commits
 from failoverd.core.reporting.way_out import way_out
-from failoverd.core.state.events import OperatorFailover, OperatorResume
+from failoverd.core.state.events import OperatorFailover
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked
@@ -46,8 +47,9 @@ def survey_of(
     way = way_out(machine, now, policy)
     is_order = bool(way.steps) and isinstance(way.steps[0].event, OperatorFailover)
     by_hand = way.command if is_order and not isinstance(machine.state, Blocked) else ""
-    # A server may be down on purpose during a pause, so no check advises ending it.
-    ends_pause = any(isinstance(step.event, OperatorResume) for step in way.steps)
+    # Otherwise each check has a more specific fix. A server may be down on purpose in a pause.
+    is_stuck = isinstance(machine.state, Blocked) or not machine.memory.primary
+    is_stuck = (is_stuck or is_displaced(machine)) and machine.paused_by is None
     survey = Survey(
         at=now.wall,
         view=machine.view,
@@ -97,7 +99,7 @@ def survey_of(
         awaiting_upgrade=frozenset(filter(machine.awaits_upgrade, policy.nodes)),
         to_add_again=frozenset(filter(machine.must_be_added_again, policy.nodes)),
         held_back=frozenset(node for node, job in machine.jobs.items() if is_held_back(job)),
-        to_do="" if by_hand or ends_pause else way.advice,
+        to_do=way.advice if is_stuck and not by_hand else "",
         by_hand=by_hand,
         obstacles=preview.obstacles,
         commands=preview.commands,

@@ -6,16 +6,19 @@ import json
 import sqlite3
 import subprocess
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from failoverd.core.facts.cluster import FROZEN_SLOT, ClusterView, Instant, Now
+from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.facts.cluster import FROZEN_SLOT, ClusterView, Epoch, Instant, Now
 from failoverd.core.leadership import Term
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.journal_entry import JournalEntry
 from failoverd.core.state.daemon_restart import restore_machine
 from failoverd.core.state.events import Event
+from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, BlockReason, Starting
 from failoverd.daemon.etcd_records import (
@@ -27,7 +30,7 @@ from failoverd.daemon.etcd_records import (
 )
 from failoverd.daemon.leadership import DaemonIdentity, EtcdLeadership, EtcdLease, TermRecord, Terms
 from failoverd.daemon.notifications import Spool
-from failoverd.journal.codec import dumps, loads
+from failoverd.journal.codec import decode, dumps, encode, loads
 from failoverd.journal.records import Record
 from failoverd.journal.store import Journal
 from failoverd.observability.history import Incidents
@@ -164,3 +167,17 @@ def test_term_and_notification_files_round_trip(tmp_path):
 def test_frozen_slot_prefix_is_unchanged():
     """The slot name identifies a standby that the first release froze."""
     assert FROZEN_SLOT == "failoverd_frozen_"
+
+
+@pytest.mark.parametrize(
+    ("value", "change", "stored"),
+    [
+        (Memory(), {"is_presumed": True}, True),
+        (NodeJob(Job.REJOINING, Epoch(1)), {"returns_to": Job.QUARANTINED}, "quarantined"),
+    ],
+)
+def test_field_for_ending_an_outage_is_stored_only_when_it_is_set(value, change, stored):
+    (name,), changed = change, replace(value, **change)
+    assert name not in encode(value)
+    assert encode(changed) == {**encode(value), name: stored}
+    assert decode(type(value), encode(changed)) == changed

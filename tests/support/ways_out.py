@@ -3,9 +3,24 @@
 from __future__ import annotations
 
 from failoverd.core.commands.operator_commands import command_refusal
+from failoverd.core.facts.cluster import ControlState, Guard, Outcome
 from failoverd.core.reporting.next_steps import WayOut
+from failoverd.core.reporting.step_plan import PATIENCE_S
 from failoverd.core.reporting.way_out import way_out
-from tests.support.builders import Daemon
+from failoverd.core.state.effects import Fence
+from tests.support.builders import FAILED, Daemon, NodeIs, cut_off, dead
+
+ALONE = cut_off(reach=Outcome.TIMED_OUT)
+"""A standby whose host cannot reach the primary either."""
+STOPPED_STANDBY = dead(ControlState.SHUT_DOWN_IN_RECOVERY, guard=Guard.FOREIGN)
+
+
+def lasting(daemon: Daemon, *nodes: NodeIs) -> Daemon:
+    """Show the same nodes until no step is held back any longer. Every fence fails."""
+    for _ in range(8):
+        if daemon.sees(*nodes, after=PATIENCE_S / 6).asked(Fence):
+            daemon.answered(Fence, FAILED)
+    return daemon
 
 
 def way_out_of(daemon: Daemon) -> WayOut:

@@ -410,9 +410,7 @@ def entry_parts(
     own_kind = EntryKind.REPLY if is_reply else EntryKind.COMMAND
     parts = [EntryPart(own_kind, event_message(_as_judged(event, before), before))]
     if moved:
-        advice = ""
-        if isinstance(after.state, states.Blocked):
-            advice = as_sentence(advice_for_block(after.state, way_out_of_block(after, policy)))
+        advice = as_sentence(advice_for_block(after, way_out_of_block(after, policy)))
         message = state_change_message(before, after, election)
         message = replace(message, hint=advice or message.hint)
         parts = [] if _is_failure_already_described(event, after) else parts

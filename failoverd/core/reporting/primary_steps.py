@@ -67,7 +67,8 @@ def primary_restarted(plan: StepPlan) -> StepPlan:
     if takeover is not None:
         return takeover
     if not has_failed:
-        return _started_again(plan)
+        later = best_takeover(plan)  # A standby that is being started may yet take over.
+        return later if later and later.waits and not later.steps else _started_again(plan)
     if facts.last_error or (restart is not None and restart.has_failed):
         error = quoted_error(facts.last_error)
         summary = f"Fix the error in the log of {primary}{error}, or restore its data."

@@ -69,6 +69,11 @@ def site_takeover(plan: StepPlan, node: NodeName) -> StepPlan | None:
     site = plan.policy.site_of(plan.primary)
     if site != plan.policy.site_of(node) or not _is_site_lost(plan):
         return None
+    return confirmed_takeover(plan)
+
+
+def confirmed_takeover(plan: StepPlan) -> StepPlan | None:
+    """Return the takeover in which an operator vouches for the primary, if it would be accepted."""
     takeover = _by_confirmation(plan)
     return takeover and _with_receivers(takeover)
 

@@ -40,12 +40,17 @@ from failoverd.core.reporting.survivor_steps import (
     survives,
 )
 from failoverd.core.reporting.synchronous import why_commits_wait
-from failoverd.core.reporting.takeover_steps import best_takeover, confirm_off, has_fence_failed
+from failoverd.core.reporting.takeover_steps import (
+    best_takeover,
+    confirm_off,
+    confirmed_takeover,
+    has_fence_failed,
+)
 from failoverd.core.reporting.waiting_commit_steps import release_commits
 from failoverd.core.state import events
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.states import Blocked, BlockReason, Paused
+from failoverd.core.state.states import Blocked, BlockReason, Paused, Suspect
 from failoverd.text import as_sentence
 
 
@@ -81,17 +86,39 @@ def way_out_of_block(machine: Machine, policy: Policy) -> WayOut:
         return WayOut()
     is_limited = state.reason in (BlockReason.COOLDOWN, BlockReason.TOO_MANY_FAILOVERS)
     wall = WallTime((machine.last_confirmed or 0.0) if is_limited else math.inf)
-    return way_out(machine, Now(machine.entered_at, wall), policy)
+    now = Now(machine.entered_at, wall)
+    return with_confirmation(way_out(machine, now, policy), machine, now, policy)
 
 
-def advice_for_block(block: Blocked, way: WayOut) -> str:
+def with_confirmation(way: WayOut, machine: Machine, now: Now, policy: Policy) -> WayOut:
+    """After a failed fence, add `confirm-fenced` as the alternative to a mere repair."""
+    state = machine.state
+    if way.command or not (way.steps and isinstance(state, Blocked) and has_fence_failed(state)):
+        return way
+    takeover = confirmed_takeover(StepPlan(machine, now, policy))
+    if takeover is None:
+        return way
+    otherwise = NextStep(Action.KEEP_OFF, "If that is not possible:")
+    return replace(way, steps=(*way.steps, otherwise, *takeover.steps))
+
+
+def advice_for_block(machine: Machine, way: WayOut) -> str:
     """Return the way out on one line, with what only the action that failed can tell."""
+    block, primary = machine.state, machine.memory.primary
+    if not isinstance(block, Blocked):
+        return ""
     if not way.steps:
         return block.advice
-    first = way.steps[0]
-    if block.advice and first.action is Action.KEEP_OFF and has_fence_failed(block):
-        first = replace(first, summary=as_sentence(block.advice))  # It says how to fence by hand.
-    return replace(way, steps=(first, *way.steps[1:])).advice
+    if not (block.advice and has_fence_failed(block)):
+        return way.advice
+    by_hand = as_sentence(block.advice)  # It has the commands that fence the primary.
+    steps = (
+        replace(step, summary=by_hand)
+        if (step.action, step.node) == (Action.KEEP_OFF, primary)
+        else step
+        for step in way.steps
+    )
+    return replace(way, steps=tuple(steps)).advice
 
 
 def _has_lasted(plan: StepPlan) -> bool:
@@ -99,7 +126,8 @@ def _has_lasted(plan: StepPlan) -> bool:
     machine, policy = plan.machine, plan.policy
     if not all(machine.view.report(node).round for node in policy.nodes):
         return False
-    if isinstance(machine.state, Blocked):
+    state = machine.state
+    if isinstance(state, Blocked) or (isinstance(state, Suspect) and state.would):
         return True
     if not machine.looked_at:
         return plan.now.monotonic - machine.entered_at >= policy.threshold_s

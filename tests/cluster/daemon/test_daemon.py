@@ -151,10 +151,10 @@ def test_failover_to_an_unknown_node_is_refused(running):
     assert "unknown node 'pg9'" in refused.stderr
 
 
-def test_confirm_fenced_is_refused_if_no_failover_is_waiting(running):
+def test_confirm_fenced_is_refused_if_the_primary_is_healthy(running):
     refused = running.failoverd("confirm-fenced", "pg1", "--reason", "because", "--yes")
     assert refused.returncode == 1
-    assert "no failover is waiting for confirmation" in refused.stderr
+    assert "pg1 is healthy" in refused.stderr
 
 
 def test_reload_rejects_an_invalid_configuration_and_keeps_watching(running):

@@ -29,7 +29,7 @@ def test_cooldown_blocks_second_failover(lab):
     w.pg2.kill9_postmaster()
     status = lab.monitor.wait_for_state("blocked", 20)
     assert status["blocked"]["reason"] == "cooldown"
-    assert status["blocked"]["advice"] == "failoverd ack"
+    assert status["blocked"]["command"] == "failoverd ack"
     before = lab.monitor.metric("failoverd_probe_duration_seconds_count", node="pg2", kind="fresh")
     w.wait(
         lambda: (

@@ -92,7 +92,7 @@ def test_suggested_commands_stop_debian_server(lab):
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.sigstop_all()
     advice = lab.monitor.wait_for_state("blocked", 60)["blocked"]["advice"]
-    commands = advice.partition("data directory: ")[2].partition("),")[0]
+    commands = advice.partition("data directory: ")[2].partition(").")[0]
     assert commands.endswith("; pg_ctlcluster 15 main stop -m immediate")
     assert advice.startswith("power off the host of pg1")
     w.pg1.sigcont_all()

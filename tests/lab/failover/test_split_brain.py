@@ -73,7 +73,7 @@ def test_returning_isolated_primary_raises_alert_and_diverged_commits_are_counte
     lab.heal()
     status = lab.monitor.wait_for_state("blocked", 20)
     assert status["blocked"]["reason"] == "split_brain"
-    assert status["blocked"]["advice"] == "failoverd fence pg1"
+    assert status["blocked"]["command"] == "failoverd fence pg1"
     assert status["diagnosis"] == "split_brain"
     assert lab.monitor.metric("failoverd_blocked", reason="split_brain") == 1
     assert lab.monitor.metric("failoverd_diagnosis", diagnosis="split_brain") == 1

@@ -125,7 +125,7 @@ def test_suggested_commands_fence_always_restarting_unit(lab):
     lab.drop(lab.monitor, w.pg1, 22)
     w.pg1.sigstop_all()
     advice = lab.monitor.wait_for_state("blocked", 60)["blocked"]["advice"]
-    commands = advice.partition("data directory: ")[2].partition("),")[0]
+    commands = advice.partition("data directory: ")[2].partition(").")[0]
     assert commands.endswith(f"; sudo systemctl stop {UNIT}")
     w.pg1.run(["sh", "-c", commands], user="postgres")
     assert w.pg1.postmaster is None

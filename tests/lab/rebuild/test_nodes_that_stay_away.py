@@ -93,7 +93,8 @@ def test_printed_command_ends_the_recovery_of_the_whole_cluster(lab):
         server.systemctl("start", server.service)
     site.monitor.systemctl("start", "failoverd")
 
-    match = wait_for_status(site.monitor, r"every node is in recovery.* then: (.* # on (\w+),.*)")
+    step = r"every node is in recovery.*\n1\. .*: sudo -u postgres (.* # on (\w+))"
+    match = wait_for_status(site.monitor, step)
     assert all(server.in_recovery for server in site.servers)
     site.server(match[2]).run(["sh", "-ec", match[1]], user="postgres")
     site.wait_until_protected(60)

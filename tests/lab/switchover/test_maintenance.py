@@ -12,8 +12,7 @@ pytestmark = pytest.mark.lab
 def crash_and_end_maintenance(w, primary, standby):
     primary.kill9_postmaster()
     w.wait(lambda: w.status()["state"] == "blocked", 20, "it says that nobody may take over")
-    command = f"failoverd maintenance off {standby}"
-    assert w.status()["blocked"]["command"] == command
+    assert f"failoverd maintenance off {standby}" in w.status()["blocked"]["why"]
     w.lab.monitor.failoverd("maintenance", "off", standby)
     w.wait(lambda: w.status()["primary"] == standby, 30, f"{standby} took over")
 

@@ -120,13 +120,13 @@ def test_keeper_is_drawn_below_the_primary_and_marked_if_it_stops():
     assert "keeper" not in topology(shown(Story().all_well()).status)
 
 
-def test_header_leaves_the_command_and_the_details_to_the_body():
+def test_header_names_the_obstacle_and_leaves_the_command_to_the_body():
     status = StrictPair().runs().runs(5, FULL, has_standby=False).status
     header, _, body = page([ClusterOnPage(status)], []).partition('<div class="box"')
-    assert "Commits hang on pg1." in header
-    for text in ("failoverd relax", "Why: pg2 is down"):
-        assert text in body
-        assert text not in header
+    assert "Commits hang" in header
+    assert "pg2 is down" in header
+    assert "failoverd relax" in body
+    assert "failoverd relax" not in header
 
 
 def test_replication_cycle_is_drawn():

@@ -77,7 +77,7 @@ def test_rejoin_without_waiting_only_sends_the_request(not_to_wait, monkeypatch)
 
     def ask(_daemon, method, where, *_):
         requests.append((method, where))
-        return 200, {"clusters": [{"cluster": "main"}], "ok": True}
+        return 200, {"clusters": [{"cluster": "main"}], "nodes": {}, "ok": True}
 
     monkeypatch.setattr(context, "ask", ask)
     result = CliRunner().invoke(cli, ["rejoin", "pg1", "--yes", *not_to_wait])

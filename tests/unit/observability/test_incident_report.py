@@ -174,7 +174,7 @@ def blocked_story():
 def test_blocked_failover_is_reported_as_under_way():
     rows = entries_of(blocked_story())
     assert outcome_of(rows) == "under_way"
-    assert "To do: failoverd confirm-fenced pg1" in report.markdown("main", 1, rows)
+    assert "Promote pg2: failoverd confirm-fenced pg1" in report.markdown("main", 1, rows)
 
 
 def test_report_names_operator_who_confirmed_the_fence():

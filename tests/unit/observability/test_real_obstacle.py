@@ -28,7 +28,7 @@ def test_lost_host_without_a_fence_needs_the_operator_during_the_cooldown():
         cluster.sees(gone(), cut_off())
     assert cluster.state.reason is BlockReason.COOLDOWN
     verdict = cluster.status()["verdict"]
-    assert "cannot be fenced" in verdict["problems"][0]["sentence"]
+    assert "cannot verify that pg1 is off" in verdict["problems"][0]["sentence"]
     assert verdict["needs_operator"]
 
 

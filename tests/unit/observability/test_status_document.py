@@ -82,7 +82,7 @@ def test_blocked_status_has_command_and_retry_time():
     blocked = shown(story)["blocked"]
     assert blocked["reason"] == "no_fence_proof"
     assert blocked["command"].startswith("failoverd confirm-fenced pg1 --accept-loss ")
-    assert blocked["advice"] == f"turn pg1 off, then: {blocked['command']}"
+    assert blocked["advice"] == f"turn pg1 off. Promote pg2: {blocked['command']}"
     assert blocked["retry_in_s"] > 0
 
 

@@ -8,16 +8,29 @@ from pathlib import Path
 import pytest
 
 from failoverd.api.page import ClusterOnPage, page, topology
-from failoverd.core.facts.cluster import GateState, Lsn, Outcome
+from failoverd.core.facts.cluster import ClusterView, GateState, Lsn, Outcome
 from failoverd.core.readiness.survey import Check, Verdict
 from failoverd.core.reporting.message import Message
-from failoverd.core.state.effects import Restart
+from failoverd.core.state.effects import Promote, Restart
+from failoverd.core.state.events import Observed
 from failoverd.core.state.jobs import TRIES, Job, NodeJob
-from failoverd.core.state.states import Blocked, BlockReason
 from failoverd.observability.node_table import node_state
 from failoverd.observability.status_document import readiness_document, status_document
 from failoverd.observability.verdict import Kind, Level, _fitted
-from tests.support.builders import HERE, PAIR, PG2, dead, gone, healthy, says, sender, streaming
+from tests.support.builders import (
+    FAILED,
+    HERE,
+    PAIR,
+    PG1,
+    PG2,
+    cut_off,
+    dead,
+    gone,
+    healthy,
+    says,
+    sender,
+    streaming,
+)
 from tests.support.failover_stages import NEW_PRIMARY, promoting
 from tests.support.reported import reported
 from tests.support.unattended import detached_standby, down_standby
@@ -208,10 +221,10 @@ def test_all_is_well_needs_current_checks_that_do_not_fail(checks, expected):
 
 def test_block_needs_an_operator_only_once_it_has_lasted():
     cluster = pair().sees(dead(), gone()).sees(dead(), gone())
-    assert verdict(cluster).startswith("Blocked: pg1 has crashed; no standby can take over")
+    assert verdict(cluster).startswith("Blocked: pg1 has crashed; pg2 may have been promoted")
     for _ in range(10):
         cluster.sees(dead(), gone())
-    assert verdict(cluster).startswith("Needs you: pg1 has crashed; no standby can take over")
+    assert verdict(cluster).startswith("Needs you: pg1 has crashed; pg2 may have been promoted")
 
 
 def test_block_needs_no_operator_while_the_missing_standby_is_being_restarted():
@@ -236,10 +249,10 @@ def test_detail_does_not_repeat_the_sentence():
 
 
 def test_pending_promotion_needs_no_operator_once_the_standby_accepts_writes():
-    cluster = promoting()
-    block = Blocked(BlockReason.PROMOTION_PENDING, "", cluster.now.monotonic, cluster.now.monotonic)
-    later = replace(cluster.now, monotonic=cluster.now.monotonic + 20)
-    blocked = replace(cluster.machine, state=block)
+    cluster = promoting().answered(Promote, FAILED)
+    later = replace(cluster.now, monotonic=cluster.now.monotonic + 40)
+    stalled = ClusterView({PG1: dead()(PG1, later.monotonic), PG2: cut_off()(PG2, later.monotonic)})
+    blocked = cluster.machine.with_view(Observed(stalled), PAIR)
     assert status_document("main", blocked, later, PAIR)["verdict"]["needs_operator"]
     view = cluster.machine.view
     view = replace(view, nodes={**view.nodes, PG2: NEW_PRIMARY(PG2, cluster.now.monotonic)})

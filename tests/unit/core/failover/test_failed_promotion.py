@@ -335,4 +335,4 @@ def test_candidate_stopped_after_promotion_is_never_retired():
 def test_operator_is_told_to_wait_for_a_candidate_that_is_making_progress():
     daemon = promoting().answered(Promote, EffectFailed(REPLAYING, WORDS))
     assert way_out_of(daemon).steps == ()
-    assert advice_for_block(daemon.state, way_out_of(daemon)).startswith("wait")
+    assert advice_for_block(daemon.machine, way_out_of(daemon)).startswith("wait")

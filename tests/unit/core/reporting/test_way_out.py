@@ -1,0 +1,319 @@
+"""Each outage has a complete sequence of steps, whose commands the daemon accepts in order."""
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import ControlState, HostReport, Outcome, WallTime
+from failoverd.core.policy import CooldownMode, Mode
+from failoverd.core.reporting.next_steps import WayOut
+from failoverd.core.reporting.way_out import way_out
+from failoverd.core.state import events
+from failoverd.core.state.effects import Confirm, Fence, Promote, Rejoin, Unfence
+from failoverd.core.state.hold import HoldPurpose
+from failoverd.core.state.results import REPLAYING, Rejoining
+from failoverd.core.state.states import Electing, Fencing, Reverting
+from tests.support.builders import (
+    FAILED,
+    PAIR,
+    PG1,
+    PG2,
+    PG3,
+    TRIO,
+    WORDS,
+    crashed,
+    cut_off,
+    dead,
+    frozen_elsewhere,
+    gone,
+    healthy,
+    hung,
+    look,
+    says,
+    sender,
+    streaming,
+    watching,
+)
+from tests.support.failover_stages import NEW_PRIMARY, confirming, three_promoting
+from tests.support.strict_pair import StrictPair
+from tests.support.unblocking import Cluster
+from tests.support.ways_out import (
+    ALONE,
+    STOPPED_STANDBY,
+    carry_out,
+    lasting,
+    lines_of,
+    way_out_of,
+)
+
+MANUAL = replace(PAIR, mode=Mode.MANUAL)
+STOPPED = dead(ControlState.SHUT_DOWN)
+CONFIRM_PG1 = "failoverd confirm-fenced pg1 --accept-loss 16MB --reason 'pg1 is off'"
+ONLY_PG1 = "This loses the commits that only pg1 has."
+
+
+def without_ssh(node):
+    return lambda name, at: replace(
+        node(name, at), host=HostReport(look(Outcome.MISCONFIGURED, at))
+    )
+
+
+# While failoverd needs no help.
+def test_healthy_cluster_needs_no_step():
+    assert way_out_of(watching()) == WayOut()
+
+
+def test_single_bad_probe_needs_no_step():
+    assert way_out_of(watching(MANUAL).sees(gone(), ALONE)) == WayOut()
+
+
+def test_failover_in_progress_needs_no_step():
+    assert way_out_of(crashed()) == WayOut()
+
+
+# failoverd's own access.
+@pytest.mark.parametrize(
+    ("fault", "obstacle"),
+    [
+        ({"journal_failing": "No space left"}, "failoverd cannot write its journal"),
+        ({"our_network_down": True}, "the network of failoverd's host is down"),
+    ],
+)
+def test_failoverds_own_host_is_repaired_first(fault, obstacle):
+    daemon = lasting(watching(MANUAL), gone(), ALONE)
+    daemon.machine = replace(daemon.machine, view=replace(daemon.machine.view, **fault))
+    way = way_out_of(daemon)
+    assert (way.obstacle, lines_of(way)) == (obstacle, ["repair_access"])
+
+
+@pytest.mark.parametrize(
+    ("primary", "standby", "obstacle"),
+    [
+        (says(Outcome.MISCONFIGURED), streaming(), "failoverd has no SQL access to pg1"),
+        (gone(), streaming(age=-0.5), "failoverd cannot reach pg1"),
+    ],
+)
+def test_primary_that_may_be_working_is_not_replaced(primary, standby, obstacle):
+    way = way_out_of(lasting(watching(), primary, standby))
+    assert (way.obstacle, lines_of(way)) == (obstacle, ["repair_access pg1"])
+
+
+def test_ssh_is_repaired_first_and_the_block_still_offers_the_confirmation():
+    daemon = crashed().answered(Fence, FAILED).sees(without_ssh(dead()), cut_off(), after=0.5)
+    assert lines_of(way_out_of(daemon)) == ["repair_access pg1"]
+    blocked = Cluster(daemon, None, None).blocked
+    assert blocked["command"] == CONFIRM_PG1
+    assert "If that is not possible: do it by hand. Promote pg2: " in blocked["advice"]
+
+
+# What keeps failoverd from acting.
+def test_pause_is_ended_before_the_confirmation():
+    daemon = lasting(watching().told(events.OperatorPause("ann")), gone(), ALONE)
+    way = way_out_of(daemon)
+    assert way.obstacle == "failoverd is paused"
+    assert lines_of(way) == ["failoverd resume", "keep_off pg1", CONFIRM_PG1]
+    assert "may start a failover" in way.steps[0].summary
+    assert isinstance(carry_out(daemon, way).state, (Fencing, Electing))
+
+
+def test_observe_mode_is_changed_before_the_failover():
+    daemon = lasting(watching(replace(PAIR, mode=Mode.OBSERVE)), hung(), ALONE)
+    way = way_out_of(daemon)
+    assert lines_of(way) == ["failoverd reload", "failoverd failover"]
+    assert carry_out(replace(daemon, policy=MANUAL), way).asked(Fence)
+
+
+def test_cooldown_is_ended_with_ack():
+    daemon = watching(replace(PAIR, cooldown_mode=CooldownMode.STRICT))
+    daemon.machine = replace(daemon.machine, last_confirmed=daemon.now.wall)
+    way = way_out_of(lasting(daemon, hung(), ALONE))
+    assert lines_of(way) == ["failoverd ack"]
+    assert lasting(carry_out(daemon, way), hung(), ALONE).machine.in_procedure
+
+
+# Replacing the primary.
+def test_manual_mode_needs_only_the_failover_command():
+    daemon = lasting(watching(MANUAL), dead(), cut_off())
+    way = way_out_of(daemon)
+    assert lines_of(way) == ["failoverd failover"]
+    assert way.steps[0].risk == "This loses any commits that cannot be read from the disk of pg1."
+    assert carry_out(daemon, way).asked(Fence)
+
+
+def test_lost_host_must_be_off_before_the_confirmation():
+    daemon = lasting(watching(), gone(), ALONE)
+    way = way_out_of(daemon)
+    assert way.obstacle == "failoverd cannot verify that pg1 is off"
+    assert (lines_of(way), way.steps[-1].risk) == (["keep_off pg1", CONFIRM_PG1], ONLY_PG1)
+    assert isinstance(carry_out(daemon, way).state, Electing)
+
+
+def test_stopped_standby_is_started_before_the_confirmation():
+    daemon = lasting(watching(), gone(), STOPPED_STANDBY)
+    way = way_out_of(daemon)
+    assert way.obstacle == "pg2 is stopped"
+    assert lines_of(way) == ["failoverd rejoin pg2", "keep_off pg1", CONFIRM_PG1]
+    carry_out(daemon, WayOut(steps=way.steps[:1])).sees(gone(), ALONE)
+    daemon.answered(Rejoin, Rejoining(False, WORDS, stands_by=True))
+    carry_out(lasting(daemon, gone(), ALONE), WayOut(steps=way.steps[1:]))
+    assert isinstance(daemon.state, Electing)
+
+
+def test_maintenance_of_the_only_standby_is_ended_before_the_confirmation():
+    daemon = watching()
+    daemon.told(events.OperatorMaintains("ann", PG2, WallTime(daemon.now.wall + 3600)))
+    way = way_out_of(lasting(daemon, gone(), ALONE))
+    assert lines_of(way) == ["failoverd maintenance off pg2", "keep_off pg1", CONFIRM_PG1]
+    assert carry_out(daemon, way).machine.in_procedure
+
+
+def test_only_standby_loses_its_priority_of_never():
+    nodes = {**PAIR.nodes, PG2: replace(PAIR.nodes[PG2], never=True)}
+    daemon = lasting(watching(replace(PAIR, nodes=nodes)), gone(), ALONE)
+    way = way_out_of(daemon)
+    assert lines_of(way) == ["failoverd reload", "keep_off pg1", CONFIRM_PG1]
+    assert Cluster(daemon, None, None).blocked["command"] == ""
+    assert carry_out(replace(daemon, policy=PAIR), way).machine.in_procedure
+
+
+@pytest.mark.parametrize(
+    ("standby", "repair"),
+    [
+        (without_ssh(ALONE), "repair_access pg2"),
+        (says(Outcome.MISCONFIGURED), "repair_access pg2"),
+        (says(Outcome.TOO_MANY_CONNECTIONS), "repair_server pg2"),
+        (cut_off(reach=Outcome.TIMED_OUT, recovery_target=True), "repair_server pg2"),
+    ],
+)
+def test_only_standby_is_repaired_before_the_confirmation(standby, repair):
+    way = way_out_of(lasting(watching(), gone(), standby))
+    assert lines_of(way) == [repair, "keep_off pg1", CONFIRM_PG1]
+
+
+def two_of_three_lost(second):
+    senders = (sender(PG2, "quorum"), sender(PG3, "quorum"))
+    daemon = watching(TRIO, primary=healthy(sync="ANY 1 (pg2, pg3)", senders=senders))
+    return lasting(daemon, gone(), second, ALONE)
+
+
+def test_stopped_synchronous_standby_is_started_instead_of_overruling_the_guarantee():
+    lines = lines_of(way_out_of(two_of_three_lost(STOPPED_STANDBY)))
+    assert lines[0] == "failoverd rejoin pg2"
+    assert "--overrule-synchronous" not in lines[-1]
+
+
+def test_overruled_guarantee_states_its_risk():
+    daemon = two_of_three_lost(gone())
+    way = way_out_of(daemon)
+    assert "--overrule-synchronous" in way.steps[1].command
+    assert way.steps[1].risk.startswith("This can lose acknowledged commits, even synchronous")
+    assert carry_out(daemon, way).machine.in_procedure
+
+
+def test_commits_are_released_if_the_new_primary_would_have_no_receiver():
+    standby = cut_off(reach=Outcome.TIMED_OUT, synchronous_standby_names="pg1")
+    *_, release = way_out_of(lasting(watching(), gone(), standby)).steps
+    assert (release.run_on, "synchronous_standby_names = ''" in release.command) == (PG2, True)
+    assert release.risk == "A failover can lose the commits that are made from then on."
+
+
+def test_host_must_come_back_if_no_node_survives():
+    way = way_out_of(lasting(watching(), gone(), gone()))
+    assert (way.obstacle, lines_of(way)) == ("no standby can take over", ["bring_back pg1"])
+
+
+# Keeping the primary.
+def test_stopped_primary_is_started_after_the_operator_rules_out_a_promotion():
+    daemon = lasting(watching(), STOPPED, gone())
+    way = way_out_of(daemon)
+    assert lines_of(way) == ["keep_off pg2", "failoverd unfence pg1"]
+    assert isinstance(carry_out(daemon, way).state, Reverting)
+
+
+def test_hung_primary_without_a_standby_is_repaired():
+    way = way_out_of(lasting(watching(), hung(), gone()))
+    assert (way.obstacle, lines_of(way)) == ("no standby can take over", ["repair_server pg1"])
+
+
+def test_full_primary_is_not_replaced():
+    way = way_out_of(lasting(watching(), says(Outcome.TOO_MANY_CONNECTIONS), streaming()))
+    assert (way.obstacle, lines_of(way)) == ("pg1 has no free connection", ["repair_server pg1"])
+
+
+def test_hanging_commits_are_released_with_relax():
+    pair = StrictPair().runs()
+    way = way_out(pair.machine, pair.now, pair.policy, commits_hang=True)
+    assert lines_of(way) == ["failoverd relax --for 1h"]
+    assert carry_out(pair, way).machine.relaxed
+
+
+def test_restore_is_finished_instead_of_replacing_the_primary():
+    daemon = watching().told(events.OperatorHolds("ann", PG1, HoldPurpose.RESTORE))
+    way = way_out_of(lasting(daemon, STOPPED, cut_off()))
+    assert lines_of(way) == ["repair_server pg1", "failoverd adopt pg1"]
+    assert "lost in its restore" in way.steps[-1].risk
+
+
+def test_upgraded_cluster_is_not_given_up():
+    daemon = watching().told(events.OperatorHolds("ann", PG1, HoldPurpose.UPGRADE))
+    way = way_out_of(lasting(daemon, healthy(system_identifier="8"), cut_off()))
+    assert lines_of(way) == ["repair_server pg1", "failoverd setup"]
+
+
+# Other nodes that are, or may become, a primary.
+def test_split_brain_keeps_the_primary_that_has_the_clients():
+    daemon = watching().sees(healthy(), NEW_PRIMARY).sees(healthy(), NEW_PRIMARY)
+    way = way_out_of(daemon)
+    assert lines_of(way) == ["failoverd fence pg2"]
+    assert "only pg2 has" in way.steps[-1].risk
+    assert carry_out(daemon, way).machine.kept_out(PG2)
+
+
+def test_node_promoted_during_a_pause_is_adopted_once_the_old_primary_is_off():
+    daemon = lasting(watching().told(events.OperatorPause("ann")), gone(), NEW_PRIMARY)
+    way = way_out_of(daemon)
+    assert lines_of(way) == ["keep_off pg1", "failoverd adopt pg2"]
+    assert carry_out(daemon, way).machine.memory.primary == PG2
+
+
+def test_unconfirmed_new_primary_is_adopted():
+    daemon = confirming().answered(Confirm, FAILED).sees(dead(), NEW_PRIMARY, after=0.5)
+    assert lines_of(way_out_of(daemon)) == ["failoverd adopt pg2"]
+
+
+def test_lost_candidate_is_given_up_with_its_commits():
+    daemon = three_promoting().answered(Promote, FAILED).sees(dead(), gone(), cut_off(), after=0.5)
+    way = way_out_of(daemon)
+    assert lines_of(way)[:2] == [
+        "keep_off pg2",
+        "failoverd confirm-fenced pg2 --reason 'pg2 is off'",
+    ]
+    assert "acknowledged after its promotion" in way.steps[1].risk
+    assert not carry_out(daemon, way).machine.promotion_requested
+
+
+def test_standby_detached_by_another_daemon_is_released_first():
+    way = way_out_of(lasting(watching(), gone(), frozen_elsewhere))
+    assert way.obstacle == "pg2 was detached by another failoverd"
+    assert ("reset primary_slot_name" in way.steps[0].command, way.steps[0].run_on) == (True, PG2)
+    assert lines_of(way)[1:] == ["keep_off pg1", CONFIRM_PG1]
+
+
+# A start that an operator has ordered.
+def unfenced_in_vain(result):
+    daemon = lasting(watching(), STOPPED, gone()).told(events.OperatorUnfences("ann", PG1))
+    return daemon.answered(Unfence, result)
+
+
+def test_failed_unfence_is_followed_by_a_repair_instead_of_the_same_command():
+    daemon = unfenced_in_vain(FAILED)
+    assert daemon.machine.restarts[PG1].has_failed
+    for _ in range(20):
+        if daemon.sees(STOPPED, gone(), after=10).asked(Unfence):
+            daemon.answered(Unfence, FAILED)
+    lines = lines_of(way_out_of(daemon))
+    assert (lines[0], lines[-1]) == ("repair_server pg1", "failoverd unfence pg1")
+
+
+def test_unfence_that_is_still_replaying_has_not_failed():
+    assert not unfenced_in_vain(replace(FAILED, reason=REPLAYING)).machine.restarts
