@@ -37,7 +37,7 @@ _FENCES = of(
 )  # fmt: skip
 
 _FREEZES = of(
-    ("failed-freeze-counts", 'attempt.done(await attempt.act_now("freeze", context.limits.freeze_s, **method))\n    try:\n        position = Lsn.parse(answer.field("position"))', 'await attempt.act_now("freeze", context.limits.freeze_s, **method)\n    try:\n        position = Lsn.parse(answer.field("position") or "0/0")',
+    ("failed-freeze-counts", '    attempt.done(answer, STALE_EPOCH if answer.exit_status == HostExit.STALE_EPOCH else "")\n    try:\n        position = Lsn.parse(answer.field("position"))', '    try:\n        position = Lsn.parse(answer.field("position") or "0/0")',
      "A standby counts as frozen although its host refused."),
     ("freeze-backdated", "    context.frozen_at[effect.node, effect.epoch] = context.boottime()\n", "    context.frozen_at[effect.node, effect.epoch] = 0.0\n",
      "A witness counts as frozen since long before it was."),

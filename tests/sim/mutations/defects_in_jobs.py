@@ -56,13 +56,13 @@ OTHERS = [
          "Two writable nodes are no split brain."),
     ),
     *of(
-        ("vouched-while-heard", "    if (report.heard and not displaced) or diagnosis in _ALIVE_OR_UNOBSERVABLE:\n", "    if False:\n",
+        ("vouched-while-heard", "    if alive := _why_primary_may_run(machine, policy):\n        return alive\n", "",
          "A word is taken against a primary that answers."),
         ("paused-in-procedure", "    return machine.state if machine.in_procedure or machine.is_redirecting else Paused(by)\n", "    return Paused(by)\n",
          "A pause ends a failover in the middle."),
         ("order-in-procedure", "Settling):\n        return _IN_PROGRESS\n    if restore.goes_back(", "Settling):\n        pass\n    if restore.goes_back(",
          "A second failover is ordered in the middle of one."),
-        ("order-against-partition", "    if diagnosis not in OVERRIDABLE:\n", "    if False:\n",
+        ("order-against-partition", "    if diagnosis not in OVERRIDABLE and not is_unclear:\n", "    if False:\n",
          "An order overrides that others reach the primary."),
     ),
     *of(
