@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from failoverd import clock
-from failoverd.core.facts.cluster import ClusterView, CommandRun, Epoch, ProofKind
+from failoverd.core.facts.cluster import ClusterView, Epoch, ProofKind
 from failoverd.core.facts.dead_man import Arming, Phase
 from failoverd.core.state.effects import ArmDeadMan, Fence, StopMode
 from failoverd.demo import postgres
@@ -387,6 +387,6 @@ async def test_daemon_arms_and_its_proof_ends_after_the_server_has_stopped(gated
     assert (await host_client(standby).act("freeze")).done
     attempt = Attempt(replace(context, arming=arming), PG1, "no_proof", EPOCH)
     # The proof would leave a host that answers to the method `stop`, unless that has failed.
-    attempt.runs.done.append(CommandRun(PG1, "stop immediate", "", 0.0, 11))
+    attempt.runs.answered.add((PG1, "stop"))
     proof = await dead_man_expired(Fence(PG1, StopMode.FAST, EPOCH), attempt)
     assert (proof.kind, postgres.processes(gated.server)) == (ProofKind.DEAD_MAN_EXPIRED, ())
