@@ -16,12 +16,23 @@ peer_psql() {
 	case $conninfo in *"$LINE_END$2 "*) conninfo=${conninfo#*"$LINE_END$2 "} ;; *) return 2 ;; esac
 	shift 2
 	conninfo=${conninfo%%"$LINE_END"*}
-	[ "$ASK_BY_NAME" = yes ] || use_last_address
+	[ "$ASK_BY_NAME" = yes ] || has_other_peers || use_last_address
 	passfile=PGAPPNAME=failoverd
 	! read -r password_line <"$LEASE/pgpass" || [ -z "$password_line" ] || passfile=PGPASSFILE=$LEASE/$ASK_PASSFILE
 	# shellcheck disable=SC2086 # split the command prefix into words
 	$words $AS_WATCHER env "$passfile" PGGSSENCMODE=disable "$FD_bin_dir/psql" -X -w -q -A -t -v VERBOSITY=sqlstate \
 		-d "$conninfo replication=true $ASK_OPTIONS options='-c default_transaction_read_only=off'" "$@"
+}
+
+# Succeed if some peer is no witness. A fence proof does not wait for its freeze, so it must not
+# vouch from an address that it has taken over from a witness.
+has_other_peers() {
+	other_peers=$FD_peers$LINE_END
+	while [ -n "${WITNESSES-}" ] && [ -n "${other_peers%%"$LINE_END"*}" ]; do
+		case " $WITNESSES " in *" ${other_peers%% *} "*) ;; *) return 0 ;; esac
+		other_peers=${other_peers#*"$LINE_END"}
+	done
+	return 1
 }
 
 # Make conninfo try the peer's last known address first, unless its name resolves at once. The daemon

@@ -181,3 +181,13 @@ async def test_witness_vouches_at_its_last_address_if_its_name_does_not_resolve(
     gated.wait_for_beat(uptime_cs() + GRANT_CS + 100)
 
     assert (gated.watcher().phase, count_starts(gated)) == ("armed", starts)
+
+
+async def test_last_address_is_not_used_while_some_peer_is_no_witness(gated, standby):
+    name = "no..name"
+    login = f"host={name} port={standby.port} user={postgres.SUPERUSER}"
+    witness = f"{standby.name} {login} hostaddr=127.0.0.1 host={name} hostaddr=''"
+    gated.restart_through_gate()
+    await gated.arm(standby, peers=f"{witness}\nother {login}")
+
+    gated.wait_for_phase("expired")
