@@ -13,7 +13,10 @@ DESIGN = (ROOT / "docs" / "design.md").read_text()
 RULES = DESIGN.partition("## Safety rules\n")[2].partition("\n## ")[0]
 CLAUSE = re.compile(r"^- (\S+)\. (.*(?:\n  .*)*)", re.MULTILINE)
 CHECK = re.compile(r"\[(test|invariant)\]\(\.\./(tests/[\w/]+\.py)#(\w+)\),?")
-PLACES = {"test": r".*/test_\w+\.py#test_", "invariant": r"tests/(sim/invariants|explore)/"}
+PLACES = {
+    "test": r".*/test_\w+\.py#test_",
+    "invariant": r"tests/(sim/(invariants|ending)|explore)/",
+}
 
 
 def exists(kind, file, function):
