@@ -34,6 +34,7 @@ from failoverd.cli.following import (
     SWITCHOVER_S,
     current_state,
     follows,
+    is_given,
     is_retrying,
     over_since,
     overrule_fields,
@@ -466,6 +467,10 @@ def drill(obj: Context, *, to: str | None, lose_slots: bool, force: bool) -> Non
     print_verdict(obj)
 
 
+START_S = 60.0
+"""How long `rejoin` waits for a start during an outage, before it refers to the status."""
+
+
 @click.command()
 @click.argument("node")
 @follows(3600.0)
@@ -483,6 +488,7 @@ def rejoin(obj: Context, node: str) -> None:
         )
     else:
         plan = obj.announce(f"About to start {node} of cluster {obj.cluster} as a standby.")
+        obj.timeout_s = obj.timeout_s if is_given("timeout_s") else START_S
     obj.act("rejoin", {"node": node}, f"{plan}Accepted: rejoining {node}.")
     if not obj.timeout_s:  # The first release used --timeout 0 for --no-wait.
         return

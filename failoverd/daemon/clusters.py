@@ -100,6 +100,7 @@ from failoverd.observability.recent_samples import RecentHours
 from failoverd.observability.rolling_restart import restart_plan_document
 from failoverd.observability.status_document import changes as changed_checks
 from failoverd.observability.status_document import readiness_document, status_document
+from failoverd.observability.step_lines import for_cluster
 from failoverd.observability.verdict import Symptoms, symptoms
 from failoverd.resolver import RESOLVER
 from failoverd.survey.application import application_of
@@ -463,6 +464,8 @@ class Clusters:
             cluster, supervisor.machine, now, supervisor.policy, last, leads=standing.leads,
             readiness=readiness, ongoing=self._metrics.clusters[cluster].ongoing,
         )  # fmt: skip
+        if len(self.supervisors) > 1:
+            document["next_steps"] = for_cluster(document["next_steps"], cluster)
         if readers := supervisor.read_routing.status():
             document["readers"] = readers
         if end_to_end := supervisor.end_to_end.status():

@@ -19,6 +19,16 @@ def step_document(step: NextStep) -> NextStepStatus:
     }
 
 
+def for_cluster(steps: Sequence[NextStepStatus], cluster: str) -> list[NextStepStatus]:
+    """Return the steps with `--cluster`, which a daemon with several clusters requires."""
+    return [
+        {**step, "command": f"{step['command']} --cluster {cluster}"}
+        if step["action"] == Action.COMMAND
+        else step
+        for step in steps
+    ]
+
+
 def shell_line(step: NextStepStatus) -> str:
     """Return a step's command, with the host as a comment, so that both can be pasted."""
     return f"{step['command']}   # on {step['run_on']}" if step["run_on"] else step["command"]

@@ -34,6 +34,8 @@ class StartObstacle:
     condition: str
     """When or why to run the command."""
     command: str
+    lacks_wal: bool = False
+    """Whether it cannot become consistent with the WAL that it has."""
 
 
 def is_starting(report: NodeReport) -> bool:
@@ -60,7 +62,7 @@ def start_obstacle(report: NodeReport, installation: Installation | None) -> Sta
     # An archive may have supplied the file since the error was logged.
     if wal_file and wal_file[0][_TIMELINE_DIGITS:] >= facts.recovering[_TIMELINE_DIGITS:]:
         problem = f"needs the WAL file {wal_file[0]} to become consistent{facts.log_quote}"
-        return StartObstacle(problem, "unless an archive can supply that file", rebuild)
+        return StartObstacle(problem, "unless an archive can supply that file", rebuild, True)
     problem = "is not consistent yet"
     if facts.last_error and not wal_file:
         return StartObstacle(problem + facts.log_quote, "if you cannot fix that error", rebuild)

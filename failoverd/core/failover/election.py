@@ -36,6 +36,7 @@ from failoverd.core.diagnosis.standby_history import (
     own_timeline,
     position_on_history,
 )
+from failoverd.core.diagnosis.starting_standby import is_replaying_own_wal
 from failoverd.core.facts.cluster import (
     NO_CANDIDATE_TEXT,
     ClusterView,
@@ -58,9 +59,6 @@ from failoverd.core.facts.sync_guarantee import SyncGuarantee, parse_setting
 from failoverd.core.failover.loss_estimate import size_to_accept, unobserved_writing_s, wal_loss
 from failoverd.core.policy import Policy
 from failoverd.text import listed, size, span
-
-REPLAY_IDLE_S = 2.0
-"""How long a restarted standby's replay must stand still to show that it has no more WAL."""
 
 
 def eligible_position(
@@ -176,12 +174,8 @@ def _why_position_unknown(server: ServerFacts, report: NodeReport, memory: Memor
 
     After a restart, a standby reports less WAL than it has until it has replayed all of it.
     """
-    if not server.position_unknown or server.replay_paused or server.apply_delay_ms:
-        return None
-    stalled = memory.replay_stands.get(report.name)
-    if stalled is not None and server.seen_at - stalled.since >= REPLAY_IDLE_S:
-        return None
-    return "was restarted and is still replaying its local WAL"
+    is_replaying = is_replaying_own_wal(server, report.name, memory)
+    return "was restarted and is still replaying its local WAL" if is_replaying else None
 
 
 BACKLOG_STEP_BYTES = 16 * 1024 * 1024

@@ -244,13 +244,13 @@ def block(
 def stop_mode(incident: Incident) -> StopMode:
     """Return how to stop the old primary when fencing it, which depends on how it failed.
 
-    A dead server is only verified to be dead. A hung or unreachable one gets an immediate shutdown,
-    and any other a fast shutdown.
+    A dead server is only verified to be dead. One that does not answer gets an immediate shutdown,
+    and any other a fast shutdown, which disarms its dead-man switch.
     """
     match incident.diagnosis:
         case Diagnosis.CRASHED | Diagnosis.STOPPED:
             return StopMode.DEAD_ONLY
-        case Diagnosis.HUNG | Diagnosis.HALF_HUNG | Diagnosis.UNREACHABLE:
+        case Diagnosis.HUNG | Diagnosis.HALF_HUNG | Diagnosis.UNREACHABLE | Diagnosis.UNCLEAR:
             return StopMode.IMMEDIATE
         case _:
             return StopMode.FAST

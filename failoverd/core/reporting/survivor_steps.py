@@ -73,7 +73,8 @@ def made_fit(plan: StepPlan, node: NodeName) -> StepPlan | None:
     report = plan.machine.view.report(node)
     if report.host.look.outcome not in (Outcome.OK, Outcome.NOT_TRIED):
         reached = HostReport(Look(Outcome.OK, report.began_at, report.began_at))
-        plan = repair_ssh(plan, node).expecting(replace(report, host=reached))
+        tried = plan.machine.primary_report.fresh  # From there, the primary is just as silent.
+        plan = repair_ssh(plan, node).expecting(replace(report, host=reached, reach_primary=tried))
     running = _running(_released(plan, node), node)
     return running and _promotable(running, node)
 
@@ -125,15 +126,17 @@ def _running(plan: StepPlan, node: NodeName) -> StepPlan | None:
 def _started(plan: StepPlan, node: NodeName) -> StepPlan | None:
     """Handle a standby that runs but accepts no connections. It may never become consistent."""
     report = plan.machine.view.report(node)
-    obstacle = start_obstacle(report, None)
-    if (
-        obstacle is not None
-        and report.host.facts
-        and report.host.facts.postmaster_status == "standby"
-    ):
+    obstacle, facts = start_obstacle(report, None), report.host.facts
+    if obstacle is not None and facts is not None and facts.postmaster_status == "standby":
         step = NextStep(Action.REPAIR_SERVER, f"Turn hot_standby on, and restart {node}.", node)
         return as_standby(plan.then(f"{node} {obstacle.problem}", step), node)
-    return as_standby(plan.waiting(f"{node} is starting"), node) if plan.may_wait else None
+    if plan.may_wait:
+        return as_standby(plan.waiting(f"{node} is starting"), node)
+    if obstacle is not None and obstacle.lacks_wal:
+        return None
+    summary = f"If {node} makes no progress, check its log and its restore_command."
+    step = NextStep(Action.REPAIR_SERVER, summary, node)
+    return as_standby(plan.then(f"{node} has not finished starting", step), node)
 
 
 def _rejoined(plan: StepPlan, node: NodeName, obstacle: str) -> StepPlan | None:

@@ -16,7 +16,7 @@ from failoverd.core.state.hold import HoldPurpose
 from failoverd.daemon.notifications import verdict_notice
 from failoverd.observability import ongoing_problems
 from failoverd.observability.status_document import readiness_document, status_document
-from failoverd.observability.step_lines import to_do_lines
+from failoverd.observability.step_lines import for_cluster, step_document, to_do_lines
 from tests.support.builders import PAIR, PG1, PG2, cut_off, dead
 from tests.support.reported import reported
 from tests.support.strict_pair import FULL, StrictPair
@@ -107,3 +107,13 @@ def test_advice_of_an_older_daemon_is_rendered_as_steps():
     hanging = {"blocked": None, "synchronous": {"command": "failoverd relax --for 1h"}}
     assert to_do_lines(hanging)[0].endswith(": failoverd relax --for 1h")
     assert to_do_lines(hanging | {"headline": ["Run: failoverd relax --for 1h", ""]}) == []
+
+
+def test_cluster_option_is_added_to_failoverds_commands_only():
+    ours = NextStep(Action.COMMAND, "Resume.", command="failoverd resume")
+    other = NextStep(Action.PROMOTE, "Promote.", command="psql -c 'select pg_promote()'")
+    steps = for_cluster([step_document(ours), step_document(other)], "billing")
+    assert [step["command"] for step in steps] == [
+        "failoverd resume --cluster billing",
+        other.command,
+    ]

@@ -9,7 +9,7 @@ from failoverd.core.diagnosis.diagnosis import Diagnosis
 from failoverd.core.facts.cluster import Epoch, Outcome
 from failoverd.core.policy import Mode, RejoinChoice
 from failoverd.core.state import events
-from failoverd.core.state.effects import Fence, Promote, Rejoin
+from failoverd.core.state.effects import Fence, Promote, Rejoin, StopMode
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.results import REJOIN_FAILED, EffectFailed, Rejoining
 from failoverd.core.state.states import Fencing
@@ -98,6 +98,8 @@ def test_failover_for_an_unclear_diagnosis_begins_with_the_fence():
     daemon = watching().sees(dead(boot="another"), cut_off())
     assert daemon.machine.diagnosis is Diagnosis.UNCLEAR
     assert daemon.told(FAILOVER).asked(Fence)
+    # A fast shutdown would disarm the dead-man switch, which may be the only proof.
+    assert daemon.machine.state.mode is StopMode.IMMEDIATE
 
 
 def test_failover_for_an_unclear_diagnosis_is_refused_while_a_standby_hears_the_primary():

@@ -190,6 +190,11 @@ def test_only_standby_is_repaired_before_the_confirmation(standby, repair):
     assert lines_of(way) == [repair, "keep_off pg1", CONFIRM_PG1]
 
 
+def test_standby_that_does_not_finish_starting_is_repaired_instead_of_given_up():
+    daemon = lasting(watching(), gone(), says(Outcome.STARTING_UP))
+    assert lines_of(way_out_of(daemon)) == ["repair_server pg2", "keep_off pg1", CONFIRM_PG1]
+
+
 def two_of_three_lost(second):
     senders = (sender(PG2, "quorum"), sender(PG3, "quorum"))
     daemon = watching(TRIO, primary=healthy(sync="ANY 1 (pg2, pg3)", senders=senders))
