@@ -56,6 +56,7 @@ from failoverd.cli.verification import (
 from failoverd.observability.documents import Status
 from failoverd.observability.headline import clock_time
 from failoverd.observability.node_table import node_state
+from failoverd.observability.step_lines import to_do_lines
 from failoverd.text import as_sentence, capital, listed
 
 
@@ -267,6 +268,9 @@ def failover(
     if overrule_synchronous:
         body |= overrule_fields(reason)
     before, old = obj.with_primary()
+    if before["incident"] and before["blocked"] and (to_do := to_do_lines(before)):
+        # This command only retries the fence, which fails again if the host is still lost.
+        click.echo("\n".join(["A failover has already begun, and is blocked.", *to_do]))
     if going_back := going_back_text(before, to):
         current_status(obj)
     # An urgent failover must not wait for a rehearsal, so only a suspended daemon is asked.

@@ -204,6 +204,12 @@ def test_insufficient_accept_loss_is_refused_with_a_working_command():
     assert cluster.daemon.machine.memory.primary == PG2
 
 
+def test_failover_command_shows_the_steps_of_a_failover_that_is_blocked():
+    cluster = waits(host_gone(written=MEGABYTE), 5)
+    command = cluster.blocked["command"]
+    assert command in cluster.types("failoverd failover")[0]
+
+
 def test_off_since_excludes_later_time_from_estimated_loss(monkeypatch):
     cluster = host_gone(written=MEGABYTE)
     daemon, went_off = cluster.daemon, datetime.fromtimestamp(cluster.daemon.now.wall, UTC)
