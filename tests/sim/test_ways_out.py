@@ -27,7 +27,7 @@ STANDBYS_LAG = Fault(5.0, "cut from standbys", "writer", 2.0)
 def verdict(monkeypatch, steps, lost=(PG1,), **changes):
     """Lose hosts that cannot be fenced, while the status offers these steps."""
     way = WayOut("pg1 is lost", steps)
-    monkeypatch.setattr("failoverd.observability.status_document.way_out", lambda *_, **__: way)
+    monkeypatch.setattr("failoverd.observability.ongoing_problems.way_out", lambda *_, **__: way)
     losses = tuple(HostLoss(6.0, node) for node in lost)
     return run_plan(replace(plan(STANDBYS_LAG), losses=losses, trouble_ends=8.0, **changes)).broken
 
