@@ -292,8 +292,12 @@ def _responded_recently(machine: Machine, policy: Policy) -> bool:
 
 
 def must_go_back(state: states.Fencing, failed: EffectFailed, machine: Machine) -> bool:
-    """Return whether to undo a switchover because the primary's stop could not be verified."""
-    planned = state.incident.trigger is Trigger.SWITCHOVER
+    """Return whether to undo a switchover because the primary's stop could not be verified.
+
+    A lost host cannot be restarted, and each attempt would lock out the operator's commands.
+    """
+    is_lost = machine.diagnosis is Diagnosis.UNREACHABLE
+    planned = state.incident.trigger is Trigger.SWITCHOVER and not is_lost
     return planned and not machine.promotion_requested and failed.reason != STALE_EPOCH
 
 

@@ -48,6 +48,7 @@ from failoverd.core.state.results import (
     Unguarded,
 )
 from failoverd.core.state.states import (
+    BlockReason,
     Fencing,
     Preparation,
     Promoting,
@@ -75,6 +76,7 @@ from tests.support.builders import (
     view,
     watching,
 )
+from tests.support.ways_out import ALONE, way_out_of
 
 READY = replace(PAIR, can_rejoin=True, rejoin_delay_s=60.0)
 OF_THREE = replace(TRIO, can_rejoin=True)
@@ -269,6 +271,14 @@ def test_failed_fence_reverts_switchover_immediately():
     daemon = checkpointed().answered(Fence, FAILED)
     assert isinstance(daemon.state, Reverting)
     assert daemon.state.restart
+
+
+def test_switchover_whose_primary_is_lost_awaits_a_confirmation_instead_of_reverting():
+    daemon = checkpointed()
+    for _ in range(4):
+        daemon.sees(gone(), ALONE)
+    assert way_out_of(daemon.answered(Fence, FAILED)).steps[-1].event.node == PG1
+    assert daemon.state.reason is BlockReason.NO_FENCE_PROOF
 
 
 def test_drill_ends_when_switchover_is_reverted():
