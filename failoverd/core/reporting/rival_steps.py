@@ -5,14 +5,18 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.facts.cluster import Guard, Look, NodeName, Outcome
-from failoverd.core.failover.crash_restart_safety import has_primary_role, why_not_restart
+from failoverd.core.failover.crash_restart_safety import (
+    down_facts,
+    has_primary_role,
+    why_not_restart,
+)
 from failoverd.core.reconcile.split_brain import stale_writers
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import PATIENCE_S, RELOAD, StepPlan
 from failoverd.core.reporting.survivor_steps import repair_login, repair_ssh, survives
 from failoverd.core.reporting.takeover_steps import can_fence, confirm_off, site_takeover
 from failoverd.core.state import events
-from failoverd.core.state.jobs import RECORDED
+from failoverd.core.state.jobs import RECORDED, Job, NodeJob
 from failoverd.core.state.states import Blocked, BlockReason, Confirming
 
 Settled = tuple[StepPlan, bool]
@@ -97,7 +101,10 @@ def without_pending_promotion(plan: StepPlan) -> Settled:
         adopt = events.OperatorAdopts("", node)
         plan = plan.run(obstacle, f"Keep {node} as the primary.", adopt)
         old = machine.primary_report.name
-        return (plan if survives(machine, old) else confirm_off(plan, "", old)), True
+        if not survives(machine, old):
+            return confirm_off(plan, "", old), False
+        fenced = NodeJob(Job.QUARANTINED, plan.machine.epoch)  # The adoption fences it.
+        return replace(plan, machine=plan.machine.with_job(old, fenced)), False
     for node in sorted(machine.promotion_requested):
         if node not in plan.policy.nodes:
             summary = f"Add {node} to the configuration again, and reload."
@@ -133,6 +140,9 @@ def _promotion_completed(plan: StepPlan, node: NodeName) -> StepPlan:
         restart = machine.restarts.get(node)
         if why_not_restart(machine, node, plan.policy) and not (restart and restart.is_under_way):
             plan = plan.start_by_hand(f"{node} was promoted, but has stopped", node)
+    elif down_facts(machine, node) and not can_fence(machine, plan.policy):
+        # Otherwise failoverd would give it up, and need the operator's confirmation once more.
+        plan = plan.start_by_hand(f"{node} is stopped", node)
     elif not report.writable and state.reason is BlockReason.PROMOTION_PENDING:
         is_replaying = report.is_standby and replay and report.began_at - replay.since < PATIENCE_S
         if not is_replaying and plan.accepts(fence := events.OperatorFences("", node)):

@@ -18,6 +18,7 @@ from failoverd.core.commands.restore import finishing_command, is_choice_of_hist
 from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, past_threshold
 from failoverd.core.facts.cluster import Now, Outcome, WallTime
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
+from failoverd.core.failover.preconditions import trial_election
 from failoverd.core.failover.presumed_primary import unconfirmed_rivals, with_presumed_primary
 from failoverd.core.failover.resuming import resume_warning
 from failoverd.core.policy import Mode, Policy
@@ -42,15 +43,16 @@ from failoverd.core.reporting.survivor_steps import (
 from failoverd.core.reporting.synchronous import why_commits_wait
 from failoverd.core.reporting.takeover_steps import (
     best_takeover,
+    can_fence,
     confirm_off,
     confirmed_takeover,
     has_fence_failed,
 )
-from failoverd.core.reporting.waiting_commit_steps import release_commits
+from failoverd.core.reporting.waiting_commit_steps import release_commits, with_receivers
 from failoverd.core.state import events
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.states import Blocked, BlockReason, Paused, Suspect
+from failoverd.core.state.states import Blocked, BlockReason, Suspect
 from failoverd.text import as_sentence
 
 
@@ -176,19 +178,23 @@ def _while_down(plan: StepPlan) -> StepPlan:
         if is_settled:
             return plan
     if machine.memory.primary is None:
-        return promote_by_hand(plan)
+        return _promoted_by_hand(plan)
     if access := _repair_access(plan):
         return access
     if plan.machine.diagnosis is Diagnosis.DEMOTED and not machine.in_procedure:
-        return promote_by_hand(plan)
+        return _promoted_by_hand(plan)
     is_up = survives(plan.machine, plan.primary)
     # An upgrade replaces the cluster on purpose.
     is_upgraded = machine.hold and machine.hold.purpose is HoldPurpose.UPGRADE
-    if plan.machine.is_held and (is_up or (is_upgraded and is_displaced(machine))):
+    is_held = plan.machine.is_held and not machine.promotion_requested
+    if is_held and (is_up or (is_upgraded and is_displaced(machine))):
         return _during_hold(plan)
     plan, is_settled = without_pending_promotion(_acting(plan))
     if is_settled:
         return plan
+    is_up = survives(plan.machine, plan.primary)
+    if machine.promotion_requested and is_up and can_fence(machine, plan.policy):
+        return _after_giving_up(plan)
     if plan.machine.primary_report.heard and is_up and not plan.machine.primary_report.is_standby:
         return repair_running_primary(plan)
     plan = without_foreign_freezes(plan)
@@ -197,6 +203,23 @@ def _while_down(plan: StepPlan) -> StepPlan:
     if is_up:
         return primary_restarted(plan)
     return best_takeover(plan) or _bring_back(plan, has_promoted=bool(machine.promotion_requested))
+
+
+def _after_giving_up(plan: StepPlan) -> StepPlan:
+    """Finish the plan for a failover that continues by itself once its promotion is given up.
+
+    It promotes another standby, or else restarts the old primary, unless that one is held.
+    """
+    candidate = trial_election(plan.machine.incident, plan.machine, plan.policy).candidate
+    if candidate is None and plan.machine.is_held:
+        return _during_hold(plan)
+    return with_receivers(plan, candidate or plan.primary)
+
+
+def _promoted_by_hand(plan: StepPlan) -> StepPlan:
+    """Return the steps for a promotion by hand, which failoverd follows only after a pause."""
+    plan = promote_by_hand(plan)
+    return _unpaused(plan) if any(step.action is Action.PROMOTE for step in plan.steps) else plan
 
 
 def _repair_access(plan: StepPlan) -> StepPlan | None:
@@ -240,7 +263,12 @@ def _acting(plan: StepPlan) -> StepPlan:
         step = NextStep(Action.CONFIGURE, summary, command="failoverd reload")
         plan = plan.then("failover.mode is observe", step)
         plan = replace(plan, policy=replace(policy, mode=Mode.MANUAL))
-    if isinstance(machine.state, Paused) and not machine.is_held:
+    return _unpaused(plan)
+
+
+def _unpaused(plan: StepPlan) -> StepPlan:
+    machine = plan.machine
+    if machine.paused_by is not None and not machine.is_held:
         effect = ", which may start a failover" if resume_warning(machine, plan.policy) else ""
         plan = plan.run("failoverd is paused", f"End the pause{effect}.", events.OperatorResume(""))
     return plan
@@ -255,10 +283,9 @@ def _during_hold(plan: StepPlan) -> StepPlan:
     plan = plan.then(obstacle, NextStep(Action.REPAIR_SERVER, summary, primary))
     is_restore = hold.purpose is HoldPurpose.RESTORE
     risk = f"This gives up the commits that {primary} lost in its restore." if is_restore else ""
-    step = NextStep(
-        Action.COMMAND, "Admit applications.", primary, finishing_command(hold), risk=risk
-    )
-    return plan.then(obstacle, step)
+    line, event = finishing_command(hold), events.OperatorAdopts("", primary)
+    step = NextStep(Action.COMMAND, "Admit applications.", primary, line, risk=risk)
+    return plan.then(obstacle, replace(step, event=event) if is_restore else step)
 
 
 def _bring_back(plan: StepPlan, *, has_promoted: bool) -> StepPlan:

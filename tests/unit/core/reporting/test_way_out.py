@@ -34,7 +34,7 @@ from tests.support.builders import (
     streaming,
     watching,
 )
-from tests.support.failover_stages import NEW_PRIMARY, confirming, three_promoting
+from tests.support.failover_stages import NEW_PRIMARY, confirming, promoting, three_promoting
 from tests.support.strict_pair import StrictPair
 from tests.support.unblocking import Cluster
 from tests.support.ways_out import (
@@ -257,6 +257,7 @@ def test_restore_is_finished_instead_of_replacing_the_primary():
     way = way_out_of(lasting(daemon, STOPPED, cut_off()))
     assert lines_of(way) == ["repair_server pg1", "failoverd adopt pg1"]
     assert "lost in its restore" in way.steps[-1].risk
+    assert way.steps[-1].event == events.OperatorAdopts("", PG1)
 
 
 def test_upgraded_cluster_is_not_given_up():
@@ -289,12 +290,51 @@ def test_unconfirmed_new_primary_is_adopted():
 def test_lost_candidate_is_given_up_with_its_commits():
     daemon = three_promoting().answered(Promote, FAILED).sees(dead(), gone(), cut_off(), after=0.5)
     way = way_out_of(daemon)
-    assert lines_of(way)[:2] == [
+    assert lines_of(way) == [
         "keep_off pg2",
         "failoverd confirm-fenced pg2 --reason 'pg2 is off'",
     ]
     assert "acknowledged after its promotion" in way.steps[1].risk
     assert not carry_out(daemon, way).machine.promotion_requested
+
+
+GIVE_UP_PG2 = ["keep_off pg2", "failoverd confirm-fenced pg2 --reason 'pg2 is off'"]
+
+
+def test_old_primary_needs_no_step_once_the_only_candidate_is_given_up():
+    daemon = promoting().answered(Promote, FAILED).sees(dead(), gone(), after=0.5)
+    assert lines_of(way_out_of(daemon)) == GIVE_UP_PG2
+
+
+def test_pause_that_awaits_the_failover_is_ended_before_its_candidate_is_given_up():
+    daemon = promoting().told(events.OperatorPause("ann")).answered(Promote, FAILED)
+    daemon.sees(dead(), gone(), after=0.5)
+    assert lines_of(way_out_of(daemon)) == ["failoverd resume", *GIVE_UP_PG2]
+
+
+def test_stopped_candidate_is_started_before_the_old_primary_is_confirmed_off():
+    daemon = lasting(promoting().answered(Promote, FAILED), gone(), STOPPED_STANDBY)
+    assert lines_of(way_out_of(daemon))[:2] == ["start_server pg2", "keep_off pg1"]
+
+
+def test_hold_is_finished_only_after_its_failover_gives_up_the_lost_candidate():
+    daemon = promoting().answered(Promote, FAILED).sees(dead(), gone(), after=0.5)
+    hold = watching().told(events.OperatorHolds("ann", PG1, HoldPurpose.RESTORE)).machine.hold
+    daemon.machine = replace(daemon.machine, hold=hold, paused_by="ann")
+    lines = lines_of(way_out_of(daemon))
+    assert lines == [*GIVE_UP_PG2, "repair_server pg1", "failoverd adopt pg1"]
+
+
+def test_stopped_successor_is_started_after_its_adoption():
+    successor = dead(ControlState.SHUT_DOWN, timeline=2)
+    lines = lines_of(way_out_of(lasting(watching(MANUAL), gone(), successor)))
+    assert (lines[0], lines[-1]) == ("failoverd adopt pg2", "failoverd unfence pg2")
+
+
+def test_promotion_by_hand_is_followed_by_the_end_of_a_pause():
+    daemon = lasting(watching().told(events.OperatorPause("ann")), cut_off(), cut_off())
+    promote, resume = way_out_of(daemon).steps
+    assert ("pg_promote" in promote.command, resume.command) == (True, "failoverd resume")
 
 
 def test_standby_detached_by_another_daemon_is_released_first():
