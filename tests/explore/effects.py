@@ -46,6 +46,7 @@ from tests.explore.fences import (
     powered_off,
     quarantined,
 )
+from tests.explore.probes import history_of
 from tests.explore.world import EVIDENCE, FAILED, UP, World
 
 STALE = EffectFailed(STALE_EPOCH, EVIDENCE)
@@ -142,7 +143,8 @@ def _confirm(world: World, effect: Confirm) -> Done:
     if not server.answers or server.recovery or server.timeline <= effect.old_timeline:
         return world, FAILED
     timeline, lsn = Timeline(server.timeline), Lsn(server.position)
-    return world, Confirmed(timeline, lsn, False, ("selected new timeline",), "", EVIDENCE)
+    log, history = ("selected new timeline",), history_of(server)
+    return world, Confirmed(timeline, lsn, False, log, "", EVIDENCE, history=history)
 
 
 WITHOUT_EPOCH: dict[type, Callable[[World, Any], Done]] = {

@@ -14,7 +14,8 @@ from failoverd.core.policy import Policy
 from failoverd.core.state.states import Starting, State
 from tests.explore.moves import moves
 from tests.explore.node import Budget, Node, first
-from tests.explore.rules import Broken, check_site
+from tests.explore.rules import Broken, check_site, invariants
+from tests.explore.scenarios import Scenario
 from tests.explore.state_keys import key
 
 
@@ -41,9 +42,12 @@ def explore(
     known: bool = True,
     agent: bool = False,
     gated: bool = False,
+    check_state: Callable[[Node], None] = lambda node: None,
 ) -> Findings:
+    """Apply `check` to every transition, and `check_state` once to every distinct state."""
     found = Findings()
     start = first(policy, budget, standbys, known=known, agent=agent, gated=gated)
+    check_state(start)
     seen = {key(start)}
     queue = deque([(start, 0)])
     came_from: dict[int, tuple[int, str]] = {}
@@ -58,19 +62,36 @@ def explore(
             left = Starting if what == "kill" else type(node.machine.state)
             if type(after.machine.state) is not left:
                 found.transitions.add((left, type(after.machine.state)))
+            same = key(after)
+            is_new = same not in seen and len(seen) < limit
             try:
                 check(node, after)
                 check_site(after, policy)
+                if is_new:
+                    check_state(after)
             except AssertionError as error:
                 raise Broken(f"{error}\n{story(came_from, id(node), what)}\n{after}") from error
-            same = key(after)
-            if same not in seen and len(seen) < limit:
+            if is_new:
                 seen.add(same)
                 came_from[id(after)] = (id(node), what)
                 _KEPT.append(after)
                 queue.append((after, depth + 1))
     _KEPT.clear()
     return found
+
+
+def explore_scenario(scenario: Scenario, check_state: Callable[[Node], None]) -> Findings:
+    return explore(
+        scenario.policy,
+        scenario.budget,
+        invariants,
+        standbys=scenario.standbys,
+        known=scenario.known,
+        agent=scenario.agent,
+        gated=scenario.gated,
+        limit=scenario.most_states,
+        check_state=check_state,
+    )
 
 
 _KEPT: list[Node] = []

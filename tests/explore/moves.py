@@ -168,8 +168,7 @@ def faults(node: Node) -> Iterator[tuple[str, Node]]:
         if server.answers and budget.hands:
             spent = replace(budget, hands=budget.hands - 1)
             if server.recovery:
-                timeline = max(s.timeline for s in world.servers) + 1
-                by_hand = to(spent, recovery=False, timeline=timeline)
+                by_hand = replace(node, world=world.promoted(name), budget=spent)
                 yield f"{name} is promoted by hand", replace(by_hand, changed_by_hand=True)
             else:
                 by_hand = to(spent, recovery=True)

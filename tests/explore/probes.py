@@ -23,6 +23,7 @@ from failoverd.core.facts.cluster import (
     Sender,
     ServerFacts,
     Timeline,
+    TimelineHistory,
 )
 from failoverd.core.facts.dead_man import FIRED
 from tests.explore.keeper import senders
@@ -91,13 +92,14 @@ def server_facts(world: World, name: NodeName, now: Instant) -> ServerFacts:
         in_recovery=server.recovery,
         timeline=Timeline(server.timeline),
         version=160000,
-        postmaster_started="1",
+        postmaster_started="60" if server.restored else "1",
         backend_pid=2,
         data_directory="/data",
         written_lsn=None if server.recovery else Lsn(server.position),
         received_lsn=Lsn(server.position) if server.recovery else None,
         replayed_lsn=None,
         receiver=receiver,
+        history=None if server.recovery else history_of(server),
         markers=frozenset({LEASE_NAME} if server.marker else ()),
         synchronous_standby_names=server.synchronous,
         senders=senders(world, name)
@@ -113,6 +115,10 @@ def server_facts(world: World, name: NodeName, now: Instant) -> ServerFacts:
     )
 
 
+def history_of(server: Server) -> TimelineHistory:
+    return tuple((Timeline(timeline), Lsn(end)) for timeline, end in server.history)
+
+
 def host_facts(server: Server, now: Instant) -> HostFacts:
     runs = server.process in (UP, HUNG)
     is_standby = server.recovery and server.gate is not GateState.UNSUPPORTED
@@ -125,6 +131,8 @@ def host_facts(server: Server, now: Instant) -> HostFacts:
         system_identifier=SYSTEM,
         control_state=control(server),
         control_timeline=Timeline(server.timeline),
+        wal_timeline=Timeline(server.timeline),
+        wal_history=history_of(server),
         checkpoint_lsn=Lsn(server.position),
         processes=((1, "S"), (2, "S")) if runs else (),
         postmaster_pid=None if server.process == CLEAN else 1,

@@ -85,8 +85,10 @@ def repoint(world: World, effect: Repoint) -> Done:
     if server.process != UP or not server.recovery:
         return world, FAILED
     # Its WAL on the old timeline was received before the fork.
-    timeline = max(server.timeline, world[upstream].timeline)
-    told = replace(server, frozen=0, follows=upstream, timeline=timeline)
+    newest = max(server, world[upstream], key=lambda one: one.timeline)
+    told = replace(
+        server, frozen=0, follows=upstream, timeline=newest.timeline, history=newest.history
+    )
     return world.having(effect.node, told), Repointed(EVIDENCE)
 
 
@@ -138,8 +140,7 @@ def promoted(world: World, effect: Promote, now: Instant) -> Done:
         return world, Promoted(EVIDENCE)
     if server.frozen != effect.epoch or Lsn(server.position) < effect.position:
         return world, EffectFailed("refused", EVIDENCE)
-    timeline = max(s.timeline for s in world.servers) + 1
-    new = replace(server, recovery=False, timeline=timeline)
+    new = world.promoted(effect.candidate)[effect.candidate]
     if effect.synchronous is not None:
         at = server.position
         new = replace(new, synchronous=effect.synchronous, fork=at, acknowledged=at)
@@ -149,6 +150,8 @@ def promoted(world: World, effect: Promote, now: Instant) -> Done:
 def rejoined(world: World, effect: Rejoin) -> Done:
     """Rewind the node and start it as a standby, discarding what it alone had written."""
     server, source = world[effect.node], world[effect.primary]
+    if effect.without_primary:
+        return _stand_by(world, effect)
     if server.process in (UP, HUNG) and not server.recovery:
         return world, EffectFailed(REJOIN_FAILED, EVIDENCE)
     if not source.answers or source.recovery:
@@ -157,6 +160,17 @@ def rejoined(world: World, effect: Rejoin) -> Done:
         server = replace(server.released(), record=0, fired=False, starting=False)
     back = replace(
         server, process=UP, recovery=True, guard=0, frozen=0, follows=effect.primary,
-        timeline=source.timeline, position=source.position,
+        timeline=source.timeline, position=source.position, history=source.history,
     )  # fmt: skip
     return world.having(effect.node, back), Rejoined(EVIDENCE)
+
+
+def _stand_by(world: World, effect: Rejoin) -> Done:
+    """Start the node as a standby on its own data. A former primary gets a guard first."""
+    server = world[effect.node]
+    if server.process in (UP, HUNG):
+        stands_by = server.process == UP and server.recovery
+        return world, Rejoining(False, EVIDENCE, stands_by=stands_by)
+    if not server.recovery:
+        world = world.having(effect.node, replace(server, guard=server.guard or effect.epoch))
+    return world.started_by_unit(effect.node), Rejoining(effect.begun, EVIDENCE)

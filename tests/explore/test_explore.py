@@ -18,32 +18,28 @@ from tests.explore.effects import (
     TIMED_ON_HOSTS,
     WITHOUT_EPOCH,
 )
-from tests.explore.explorer import Findings, explore
-from tests.explore.rules import healed, in_order, invariants, settles
+from tests.explore.explorer import Findings, explore_scenario
+from tests.explore.rules import healed, in_order, settles
 from tests.explore.scenarios import SCENARIOS
+from tests.explore.ways_out import WaysOut
 
 
 @functools.cache
 def findings(name: str) -> Findings:
     scenario = SCENARIOS[name]
-    found = explore(
-        scenario.policy,
-        scenario.budget,
-        invariants,
-        standbys=scenario.standbys,
-        known=scenario.known,
-        agent=scenario.agent,
-        gated=scenario.gated,
-        limit=scenario.most_states,
-    )
+    ways_out = WaysOut(scenario.policy)
+    found = explore_scenario(scenario, ways_out.check)
     print(f"\n{name}: {found.states} states, {found.steps} steps, {found.depth} deep")  # noqa: T201
+    print(f"ways out: {ways_out.line}")  # noqa: T201
+    for node in found.sample:
+        ways_out.check_with_losses(node)
     return found
 
 
 @pytest.mark.campaign
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_invariants_hold_and_repaired_cluster_recovers(name):
+def test_invariants_hold_a_way_out_exists_and_repaired_cluster_recovers(name):
     scenario = SCENARIOS[name]
     found = findings(name)
     assert found.sample
@@ -70,7 +66,7 @@ def test_every_effect_is_modelled():
 
 
 @pytest.mark.campaign
-@pytest.mark.timeout(1200)  # whichever runs first explores every world
+@pytest.mark.timeout(2400)  # whichever runs first explores every world
 def test_exactly_the_declared_transitions_occur():
     seen: set[tuple[type[State], type[State]]] = set()
     for name in SCENARIOS:

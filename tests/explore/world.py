@@ -79,6 +79,10 @@ class Server:
     """The position up to which it has acknowledged commits as a primary."""
     fork: int = 0
     """The position at which it was promoted."""
+    history: tuple[tuple[int, int], ...] = ()
+    """Each ancestor of its timeline, with the position at which that ancestor was left."""
+    restored: bool = False
+    """Whether an operator has restored it during a hold, which starts a new postmaster."""
 
     @property
     def keeps_lease(self) -> bool:
@@ -151,6 +155,14 @@ class World:
     @property
     def names(self) -> tuple[NodeName, ...]:
         return NAMES[: len(self.servers)]
+
+    def promoted(self, name: NodeName) -> World:
+        """Return the cluster after the node has left recovery, which removes its guard."""
+        server, timeline = self[name], max(other.timeline for other in self.servers) + 1
+        history = (*server.history, (server.timeline, server.position))
+        return self.having(
+            name, replace(server, recovery=False, guard=0, timeline=timeline, history=history)
+        )
 
     def fires(self, name: NodeName) -> World:
         """Return the cluster after an older host program's switch has fenced the node."""

@@ -1,0 +1,99 @@
+"""Carries out one step of the status document in the explorer's world, exactly as it is offered."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from failoverd.core.commands.operator_commands import command_refusal
+from failoverd.core.facts.cluster import NodeName
+from failoverd.core.policy import Mode, Policy
+from failoverd.core.reporting.next_steps import Action, NextStep
+from tests.explore.node import Node, happens
+from tests.explore.restarts import without_power
+from tests.explore.world import DEAD, HUNG, UP, Server, World
+
+
+def is_lost(server: Server) -> bool:
+    """Return whether the host is gone for good, and not merely out of the daemon's reach."""
+    return not server.host and (server.process != UP or server.isolated)
+
+
+def survivors(world: World) -> list[NodeName]:
+    """Return the nodes that could serve. A host that is up always has its data in this world."""
+    return [name for name in world.names if not is_lost(world[name])]
+
+
+def describe(step: NextStep) -> str:
+    return step.command if step.action is Action.COMMAND else f"{step.action} {step.node or ''}"
+
+
+def take_step(node: Node, policy: Policy, step: NextStep) -> tuple[Node, Policy]:
+    """Return the state and the configuration after the step. Fail if it cannot be taken."""
+    if step.action is Action.COMMAND:
+        assert step.event is not None, f"`{step.command}` has no event"
+        command = replace(step.event, by="operator")
+        refusal = command_refusal(node.machine, command, policy)
+        assert refusal is None, f"`{step.command}` is refused: {refusal}"
+        if getattr(command, "overrule_synchronous", False):
+            assert step.risk, f"`{step.command}` states no risk"
+            node = replace(node, world=_without_acknowledgments(node.world))
+        return happens(node, command, policy), policy
+    if step.action is Action.CONFIGURE:
+        assert policy.mode is Mode.OBSERVE, f"nothing needs to be configured: {step.summary}"
+        return node, replace(policy, mode=Mode.MANUAL)
+    assert step.node is not None, f"nothing is wrong with failoverd's host: {step.summary}"
+    is_possible = step.action is Action.KEEP_OFF or not is_lost(node.world[step.node])
+    assert is_possible, f"a step needs a host that is lost: {step.summary}"
+    if step.action is Action.REPAIR_SERVER and node.machine.is_held:
+        server = replace(node.world[step.node], restored=True)
+        node = replace(node, world=node.world.having(step.node, server))
+    return replace(node, world=_ON_HOSTS[step.action](node.world, step.node, step)), policy
+
+
+def _without_acknowledgments(world: World) -> World:
+    """Release the daemon from its promise to keep the commits that were acknowledged so far."""
+    servers = (replace(server, acknowledged=Server().acknowledged) for server in world.servers)
+    return replace(world, servers=tuple(servers))
+
+
+def _keep_off(world: World, name: NodeName, step: NextStep) -> World:
+    assert survivors(world) != [name], f"the last survivor is turned off: {step.summary}"
+    return without_power(world, name)
+
+
+def _start(world: World, name: NodeName, step: NextStep) -> World:
+    return world if world[name].process in (UP, HUNG) else world.started_by_unit(name)
+
+
+def _promote(world: World, name: NodeName, step: NextStep) -> World:
+    server = world[name]
+    assert server.process == UP, f"a stopped server cannot be promoted: {step.summary}"
+    assert server.recovery, f"a primary cannot be promoted: {step.summary}"
+    return world.promoted(name)
+
+
+def _reconnect(world: World, name: NodeName, step: NextStep) -> World:
+    assert not world[name].host, f"nothing is wrong with the access: {step.summary}"
+    return world.having(name, world[name].reachable())
+
+
+def _repair(world: World, name: NodeName, step: NextStep) -> World:
+    """Release waiting commits, restart a hung server, or finish the work of a hold."""
+    server = world[name]
+    if "synchronous_standby_names" in step.command:
+        assert server.process == UP, f"a stopped server accepts no session: {step.summary}"
+        return world.having(name, replace(server, synchronous=""))
+    assert not step.command, f"the explorer has no model of this repair: {step.command}"
+    assert server.process != UP, f"nothing is wrong with the server: {step.summary}"
+    return world.having(name, replace(server, process=DEAD)).started_by_unit(name)
+
+
+_ON_HOSTS: dict[Action, Callable[[World, NodeName, NextStep], World]] = {
+    Action.KEEP_OFF: _keep_off,
+    Action.START_SERVER: _start,
+    Action.PROMOTE: _promote,
+    Action.BRING_BACK: _reconnect,
+    Action.REPAIR_ACCESS: _reconnect,
+    Action.REPAIR_SERVER: _repair,
+}
