@@ -572,7 +572,13 @@ class Machine:
 
     def must_rejoin(self, node: NodeName) -> bool:
         """Return whether the node is left out of elections, whatever WAL it has."""
-        return self.kept_out(node) and not self.stands_by(node)
+        return self.kept_out(node) and not (self.stands_by(node) or self._is_rebuilt(node))
+
+    def _is_rebuilt(self, node: NodeName) -> bool:
+        """Return whether someone else has made a fenced node a standby, which now runs."""
+        report = self.view.report(node)
+        is_regular = report.host.facts is not None and report.host.facts.guard is Guard.FOREIGN
+        return self.jobs[node].job is Job.QUARANTINED and is_regular and report.is_standby
 
     def kept_out(self, node: NodeName) -> bool:
         """Return whether the node is fenced or about to be."""

@@ -92,8 +92,9 @@ class Losses:
         if before.state.loss.synchronous_only or is_unknown or is_guaranteed:
             return
         is_accepted = before.incident and before.incident.accept_loss_bytes is not None
-        if loss.least_bytes is not None and is_accepted:
-            # Only the lower bound is claimed, and the decision was the operator's.
+        has_estimate = before.state.loss.lost_bytes != loss.least_bytes
+        if loss.least_bytes is not None and (is_accepted or not has_estimate):
+            # Only the lower bound is claimed, and no estimate has decided.
             if loss.least_bytes > lost + NO_COMMITS * RECORD_BYTES:
                 self.fail(f"{candidate}: at least {loss.least_bytes} bytes are claimed, of {lost}")
             return

@@ -131,3 +131,9 @@ def test_confirmation_is_refused_during_a_pause_or_an_election():
     paused = lasting(watching().told(events.OperatorPause("ann")), gone(), ALONE)
     assert "paused" in refusal(paused, CONFIRM)
     assert "in progress" in refusal(electing(), CONFIRM)
+
+
+def test_fenced_node_that_was_rebuilt_by_hand_can_take_over_before_it_has_streamed():
+    daemon = lasting(watching(MANUAL), gone(), ALONE)
+    daemon.machine = daemon.machine.with_job(PG2, NodeJob(Job.QUARANTINED, Epoch(1)))
+    assert refusal(daemon, CONFIRM) == ""
