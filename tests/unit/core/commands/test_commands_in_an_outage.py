@@ -6,7 +6,7 @@ import pytest
 
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.diagnosis.diagnosis import Diagnosis
-from failoverd.core.facts.cluster import Epoch, Outcome
+from failoverd.core.facts.cluster import Epoch, Guard, Outcome
 from failoverd.core.policy import Mode, RejoinChoice
 from failoverd.core.state import events
 from failoverd.core.state.effects import Fence, Promote, Rejoin, StopMode
@@ -24,6 +24,7 @@ from tests.support.builders import (
     dead,
     gone,
     healthy,
+    host,
     streaming,
     watching,
 )
@@ -133,7 +134,11 @@ def test_confirmation_is_refused_during_a_pause_or_an_election():
     assert "in progress" in refusal(electing(), CONFIRM)
 
 
-def test_fenced_node_that_was_rebuilt_by_hand_can_take_over_before_it_has_streamed():
-    daemon = lasting(watching(MANUAL), gone(), ALONE)
+@pytest.mark.parametrize(("guard", "is_accepted"), [(Guard.FOREIGN, True), (Guard.OURS, False)])
+def test_fenced_node_can_take_over_once_it_was_rebuilt_by_hand(guard, is_accepted):
+    def standby(name, at):
+        return replace(ALONE(name, at), host=host(at, guard=guard))
+
+    daemon = lasting(watching(MANUAL), gone(), standby)
     daemon.machine = daemon.machine.with_job(PG2, NodeJob(Job.QUARANTINED, Epoch(1)))
-    assert refusal(daemon, CONFIRM) == ""
+    assert (refusal(daemon, CONFIRM) == "") is is_accepted
