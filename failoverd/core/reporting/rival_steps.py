@@ -53,16 +53,18 @@ def without_other_writers(plan: StepPlan, acting: StepPlan) -> Settled:
     """
     machine, node = plan.machine, plan.machine.other_writers[0]
     obstacle = f"{node} accepts writes, but is not known as the primary"
-    is_known = machine.memory.primary is not None or isinstance(machine.state, Blocked)
-    if machine.paused_by is None and (machine.promoted_by_others or not is_known):
+    primary = machine.memory.primary
+    is_first = primary is None and machine.only_writer and not isinstance(machine.state, Blocked)
+    if machine.paused_by is None and (machine.promoted_by_others or is_first):
         return plan, True
-    is_replaced = node in machine.jobs and machine.jobs[node].job in RECORDED
+    is_replaced = primary and node in machine.jobs and machine.jobs[node].job in RECORDED
     if is_replaced and not machine.promoted_by_others:
         if acting.accepts(events.OperatorFences("", node)):
             return _fenced(acting, obstacle, node), False
         return acting.keep_off(obstacle, node), False
-    if machine.memory.primary is not None and not survives(machine, plan.primary):
-        plan = plan.keep_off(obstacle, plan.primary)
+    for rival in [primary] if primary else sorted(plan.policy.nodes):
+        if not survives(machine, rival):
+            plan = plan.keep_off(obstacle, rival)
     risk = f"This gives up the commits that {node} lacks."
     return plan.run(
         obstacle, f"Keep {node} as the primary.", events.OperatorAdopts("", node), risk

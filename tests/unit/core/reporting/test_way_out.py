@@ -12,7 +12,7 @@ from failoverd.core.state import events
 from failoverd.core.state.effects import Confirm, Fence, Promote, Rejoin, Unfence
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.results import REPLAYING, Rejoining
-from failoverd.core.state.states import Electing, Fencing, Reverting
+from failoverd.core.state.states import Electing, Fencing, Reverting, Starting
 from tests.support.builders import (
     FAILED,
     PAIR,
@@ -280,6 +280,15 @@ def test_node_promoted_during_a_pause_is_adopted_once_the_old_primary_is_off():
     way = way_out_of(daemon)
     assert lines_of(way) == ["keep_off pg1", "failoverd adopt pg2"]
     assert carry_out(daemon, way).machine.memory.primary == PG2
+
+
+def test_outdated_writer_is_adopted_if_its_successor_is_lost_before_it_is_known():
+    daemon = watching()
+    memory = replace(daemon.machine.memory, primary=None, timeline=2)
+    daemon.machine = replace(daemon.machine, memory=memory, state=Starting())
+    way = way_out_of(lasting(daemon, healthy(), gone()))
+    assert lines_of(way) == ["keep_off pg2", "failoverd adopt pg1"]
+    assert carry_out(daemon, way).machine.memory.primary == PG1
 
 
 def test_unconfirmed_new_primary_is_adopted():
