@@ -7,7 +7,7 @@ from dataclasses import replace
 from failoverd.core.facts.cluster import GateState, ProofKind
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.policy import Policy
-from failoverd.core.state.effects import Effect, Fence, Promote, Restart
+from failoverd.core.state.effects import Effect, Fence, Promote, Restart, StopMode
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.recovery import RestartPhase
@@ -129,11 +129,14 @@ def asked_for(effect: Effect, node: Node) -> None:
             if not unseen and not node.vouched and not is_refused:
                 assert not old.writable, f"{proof.node} takes writes"
                 assert old.guard or old.process != UP, f"{proof.node} is not fenced"
-        case Fence(node=name) if not m.promotion_requested and name == m.memory.primary:
+        case Fence(node=name, mode=mode) if not m.promotion_requested and name == m.memory.primary:
             heard = [n for n in node.seen.names if n != name and node.seen[n].process == UP]
             heard = heard or [r.name for r in m.view.others(name) if r.answers]
             by_order = m.incident is not None and m.incident.trigger != Trigger.AUTOMATIC
-            assert heard or m.incident is None or by_order or node.vouched or m.saved, (
+            # A standby may be lost before a retry. This mode cannot stop a server that runs.
+            is_retry = isinstance(m.state, Fencing) and m.state.attempt > 0
+            is_begun = bool(m.saved) or (is_retry and mode is StopMode.DEAD_ONLY)
+            assert heard or m.incident is None or by_order or node.vouched or is_begun, (
                 "fenced with no standby that answers"
             )
         case Restart(node=name, as_primary=True) if name not in m.promotion_requested:

@@ -172,5 +172,6 @@ def _stand_by(world: World, effect: Rejoin) -> Done:
         stands_by = server.process == UP and server.recovery
         return world, Rejoining(False, EVIDENCE, stands_by=stands_by)
     if not server.recovery:
-        world = world.having(effect.node, replace(server, guard=server.guard or effect.epoch))
+        guard = server.guard or effect.epoch or 1  # Here, 0 would mean that there is no guard.
+        world = world.having(effect.node, replace(server, guard=guard))
     return world.started_by_unit(effect.node), Rejoining(effect.begun, EVIDENCE)

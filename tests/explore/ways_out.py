@@ -88,11 +88,14 @@ class Run:
         self.offered_probes = self.offered_probes + 1 if before and before == self.steps else 0
 
     def _names_lost_host(self) -> bool:
-        if survivors(self.node.world):
-            return False
-        is_named = any(step.action is Action.BRING_BACK for step in self.offered.steps)
-        assert is_named, f"no server has survived, and no step names a host: {self.steps}"
-        return True
+        """Return whether a lost host must come back, because no survivor can be reached."""
+        world = self.node.world
+        named = [step.node for step in self.offered.steps if step.action is Action.BRING_BACK]
+        assert named or survivors(world), (
+            f"nothing survives, and no step names a host: {self.steps}"
+        )
+        is_any_reachable = any(server.host for server in world.servers)
+        return not is_any_reachable and any(name and is_lost(world[name]) for name in named)
 
     def _take_steps(self) -> None:
         assert not self.has_acted, f"a second sequence of steps is needed: {self.steps}"
