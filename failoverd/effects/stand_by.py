@@ -33,7 +33,12 @@ async def stand_by(effect: Rejoin, context: EffectContext) -> Rejoining:
         sentence = f"{node} is still rejoining, although {effect.primary} is down"
         return Rejoining(effect.begun, attempt.evidence(sentence))
     if not await _runs_as_standby(attempt):
-        await _start(attempt)
+        facts = await attempt.look()
+        if facts.is_half_overwritten:
+            sentence = f"{node} is partly overwritten, and waits for a primary to copy"
+            return Rejoining(effect.begun, attempt.evidence(sentence))
+        if not facts.processes:
+            await _start(attempt, facts, status.field("missing_volume"))
         return Rejoining(effect.begun, attempt.evidence(f"{node} is starting on its own data"))
     if status.field("phase") != "none":
         # A leftover record could make the rejoin after a promotion skip its rewind.
@@ -47,11 +52,11 @@ async def _runs_as_standby(attempt: Attempt) -> bool:
     return role.ok and bool(role.row["in_recovery"])
 
 
-async def _start(attempt: Attempt) -> None:
-    """Start the server unless it is starting already, and fail if it exits at once."""
-    context, facts = attempt.context, await attempt.look()
-    if facts.processes:
-        return
+async def _start(attempt: Attempt, facts: HostFacts, missing_volume: str) -> None:
+    """Start the server unless it lacks a file system, and fail if it exits at once."""
+    context = attempt.context
+    if missing_volume:  # Crash recovery would skip those files for good.
+        raise attempt.not_done(f"{attempt.name} was not started: {missing_volume}", REJOIN_FAILED)
     if facts.guard is Guard.NONE:
         mode = StopMode.DEAD_ONLY
         attempt.done(await attempt.act("stop", facts, context.limits.fence_s, mode=mode))

@@ -113,6 +113,9 @@ verb_rejoin_status() {
 	if [ -z "$PHASE" ] && shutdown=$(find_data_dir && [ "$CONTROL_STATE" = 'shut down' ] && echo "$CONTROL_TIMELINE:$CHECKPOINT_LSN"); then
 		say shutdown "$shutdown"
 	fi
+	if [ "$is_running" = no ] && unmounted=$(find_data_dir && read -r MAJOR <"$DATA/PG_VERSION" && missing_volume); then
+		say missing_volume "$unmounted"
+	fi
 	finish 0 seen ""
 }
 

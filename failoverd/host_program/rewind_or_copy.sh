@@ -105,10 +105,18 @@ lock_and_check() {
 # Fail if the WAL or a tablespace is missing. Crash recovery would skip its files for good, and a
 # rewind or a copy would fill the mount point. A rewind or a restore may itself leave them incomplete.
 check_volumes() {
+	unmounted=$(missing_volume)
+	[ -z "$unmounted" ] || rejoin_failed "$unmounted" unusable
+}
+
+# Print which of them is missing, or nothing.
+missing_volume() {
 	{ [ ! -e "$WORK/spoiled" ] && [ ! -e "$DATA/backup_label" ]; } || return 0
-	has_wal || rejoin_failed "$DATA/pg_wal has no WAL. Is its file system mounted?" unusable
-	each_entry "$DATA/pg_tblspc" has_tablespace_data ||
-		rejoin_failed "the tablespace in $(readlink "$DATA/pg_tblspc/$tablespace") has no data. Is its file system mounted?" unusable
+	if ! has_wal; then
+		printf '%s/pg_wal has no WAL. Is its file system mounted?' "$DATA"
+	elif ! each_entry "$DATA/pg_tblspc" has_tablespace_data; then
+		printf 'the tablespace in %s has no data. Is its file system mounted?' "$(readlink "$DATA/pg_tblspc/$tablespace")"
+	fi
 }
 
 has_tablespace_data() {

@@ -140,12 +140,20 @@ say_own_timeline() {
 	say own_timeline "$((0x$newest_segment))"
 }
 
+# A rejoin sets the mode o+x while it overwrites the data (rewind_or_copy.sh). A probe runs before the
+# rejoin's own functions are defined.
+say_if_half_overwritten() {
+	[ -e "$DATA.failoverd/state" ] || [ -e "$HOST_STATE/rejoin.$FD_port/state" ] || return 0
+	case $(stat -c %a "$DATA" 2>/dev/null) in *[1357]) say half_overwritten yes ;; esac
+}
+
 verb_status() {
 	find_data_dir
 	scan
 	keep_logged_in
 	facts
 	say_own_timeline
+	[ -n "$PROCESSES" ] || say_if_half_overwritten
 	say_dead_man
 	[ -z "$FD_free_space$FD_safeguards" ] || say_free_space
 	if [ -n "$FD_safeguards" ]; then

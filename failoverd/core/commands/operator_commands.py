@@ -493,8 +493,11 @@ def _refuse_stand_by(machine: Machine, node: NodeName) -> str | None:
     """Return why a node must not be started as a standby while there is no primary to follow."""
     if node in machine.promotion_requested:
         return f"{node} was asked to promote. For the next step: failoverd status"
-    if not machine.view.report(node).host.look.ok:
+    host = machine.view.report(node).host
+    if not host.look.ok:
         return f"the host of {node} does not respond"
+    if host.facts is not None and host.facts.is_half_overwritten:
+        return f"an unfinished rejoin has partly overwritten {node}, so it needs a primary to copy"
     return None
 
 
@@ -701,6 +704,9 @@ def _why_primary_may_run(machine: Machine, policy: Policy) -> str:
     can_verify = calibrated_host(machine.memory, report) is not None
     if can_verify and not (machine.in_procedure or machine.is_held):
         return f"failoverd can stop {report.name} itself. To replace it: failoverd failover"
+    facts = report.host.facts if report.host_of_now else None
+    if facts and facts.processes and facts.control_state is ControlState.IN_PRODUCTION:
+        return f"the host of {report.name} shows that its PostgreSQL processes are still running"
     return ""
 
 

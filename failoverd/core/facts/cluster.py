@@ -460,6 +460,8 @@ class HostFacts:
     """
     wal_history: TimelineHistory = stored((), added=True)
     """The history of `wal_timeline`. It is empty if there is no such file."""
+    is_half_overwritten: bool = stored(False, added=True)
+    """Whether a rewind or a copy has begun to replace the data, and has not finished."""
 
     @property
     def log_quote(self) -> str:

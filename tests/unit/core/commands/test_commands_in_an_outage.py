@@ -29,7 +29,8 @@ from tests.support.builders import (
     watching,
 )
 from tests.support.failover_stages import electing, promoting
-from tests.support.ways_out import ALONE, STOPPED_STANDBY, lasting
+from tests.support.unattended import on_host
+from tests.support.ways_out import ALONE, STOPPED_STANDBY, lasting, lines_of, way_out_of
 
 MANUAL = replace(PAIR, mode=Mode.MANUAL, can_rejoin=True, rejoin=RejoinChoice.MANUAL)
 REJOIN = events.OperatorRejoins("ann", PG2)
@@ -77,6 +78,16 @@ def test_node_that_does_not_start_returns_to_its_earlier_job():
 def test_rejoin_without_a_primary_is_refused_for_a_lost_host_or_a_promoted_node():
     assert "does not respond" in refusal(lasting(watching(), dead(), gone()), REJOIN)
     assert "was asked to promote" in refusal(promoting().answered(Promote, FAILED), REJOIN)
+
+
+def test_half_rewound_node_is_neither_started_nor_offered_for_repair():
+    error = "FATAL: data directory has invalid permissions"
+    rewound = on_host(STOPPED_STANDBY, is_half_overwritten=True, last_error=error)
+    daemon = watching(MANUAL)
+    daemon.machine = daemon.machine.with_job(PG2, NodeJob(Job.QUARANTINED, Epoch(1), failures=1))
+    lasting(daemon, gone(), rewound)
+    assert lines_of(way_out_of(daemon)) == ["bring_back pg1"]
+    assert "partly overwritten" in refusal(daemon, REJOIN)
 
 
 def test_failover_retries_a_pending_fence_at_once_within_the_same_incident():

@@ -19,6 +19,7 @@ from tests.support.builders import (
     dead,
     gone,
     healthy,
+    hung,
     streaming,
 )
 from tests.support.unattended import on_host
@@ -84,6 +85,16 @@ def test_second_silent_node_must_be_confirmed_before_a_standby_takes_over():
     way = way_out_of(daemon)
     assert [step.node for step in way.steps] == [PG2, PG2, PG1, PG1]
     assert carry_out(daemon, way).machine.in_procedure
+
+
+def test_hung_primary_is_not_confirmed_off_while_its_host_shows_its_processes():
+    daemon = without_journal(hung(), STANDBY)
+    way = way_out_of(daemon)
+    assert lines_of(way)[0] == "keep_off pg1"
+    assert "still running" in (
+        command_refusal(daemon.machine, way.steps[1].event, daemon.policy) or ""
+    )
+    assert carry_out(lasting(daemon, dead(), STANDBY), way).machine.in_procedure
 
 
 def test_stopped_primary_can_be_started():

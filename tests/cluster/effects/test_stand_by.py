@@ -1,0 +1,65 @@
+"""Starting a fenced node as a standby on its own data, while there is no primary."""
+
+import pytest
+
+from failoverd.core.facts.cluster import Epoch, NodeName
+from failoverd.core.state.effects import Rejoin
+from failoverd.core.state.results import REJOIN_FAILED, EffectFailed, Rejoining
+from failoverd.demo import postgres
+from failoverd.effects.perform import perform
+from tests.cluster.harness import servers
+from tests.cluster.harness.effect_context import effect_context
+from tests.cluster.harness.servers import chown_to_server_user, host_client
+
+pytestmark = pytest.mark.long
+
+STAND_BY = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7), begun=True, without_primary=True)
+
+
+@pytest.fixture
+def server(installation, work_dir, running):
+    return running(servers.start_primary(installation, work_dir))
+
+
+async def crash_and_fence(server):
+    context = effect_context(server)
+    postgres.kill(server)
+    assert (await host_client(server).act("stop", mode="dead_only")).done
+    return context
+
+
+async def test_node_is_started_only_once_its_tablespace_is_mounted(server):
+    space = server.directory / "space"
+    space.mkdir()
+    chown_to_server_user(space)
+    postgres.sql(server, f"create tablespace space location '{space}';")
+    postgres.sql(server, "create table spaced tablespace space as select 1 n;")
+    postgres.sql(server, "checkpoint;")
+    context = await crash_and_fence(server)
+    (contents,) = space.iterdir()
+    unmounted = contents.rename(server.directory / "unmounted")
+
+    result = await perform(STAND_BY, context)
+    assert isinstance(result, EffectFailed), result
+    assert result.reason == REJOIN_FAILED
+    assert f"the tablespace in {space} has no data" in result.evidence.sentence
+    assert not (await host_client(server).facts()).processes
+
+    unmounted.rename(contents)
+    assert isinstance(await perform(STAND_BY, context), Rejoining)
+    servers.wait_until(lambda: servers.in_recovery(server), "it runs as a standby")
+    assert postgres.sql(server, "select n from spaced;") == "1"
+
+
+async def test_node_whose_rewind_was_cut_short_keeps_waiting_for_a_primary(server):
+    context = await crash_and_fence(server)
+    work = server.directory / "data.failoverd"
+    work.mkdir()
+    (work / "state").write_text("phase=failed\nmethod=rewind\n")
+    assert not (await host_client(server).facts()).is_half_overwritten
+    server.data_dir.chmod(0o701)
+
+    result = await perform(STAND_BY, context)
+    assert isinstance(result, Rejoining), result
+    assert (result.begun, result.stands_by) == (True, False)
+    assert (await host_client(server).facts()).is_half_overwritten
