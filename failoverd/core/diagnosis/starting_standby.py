@@ -10,10 +10,10 @@ import re
 from dataclasses import dataclass
 
 from failoverd.core.diagnosis.memory import Memory
+from failoverd.core.diagnosis.standby_history import own_timeline
 from failoverd.core.facts.cluster import (
     Guard,
     Installation,
-    NodeName,
     NodeReport,
     Outcome,
     ServerFacts,
@@ -25,6 +25,9 @@ _TIMELINE_DIGITS = 8
 
 REPLAY_IDLE_S = 2.0
 """How long a restarted standby's replay must stand still to show that it has no more WAL."""
+
+REPLAY_STALL_S = 30.0
+"""The same period for a busy replay on an earlier timeline, where more WAL may be a divergence."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,12 +45,14 @@ def is_starting(report: NodeReport) -> bool:
     return report.server is None and report.fresh.outcome is Outcome.STARTING_UP
 
 
-def is_replaying_own_wal(server: ServerFacts, node: NodeName, memory: Memory) -> bool:
+def is_replaying_own_wal(server: ServerFacts, report: NodeReport, memory: Memory) -> bool:
     """Return whether a restarted standby may still have more WAL on its disk than it reports."""
     if not server.position_unknown or server.replay_paused or server.apply_delay_ms:
         return False
-    replay = memory.replay_stands.get(node)
-    return replay is None or server.seen_at - replay.since < REPLAY_IDLE_S
+    replay = memory.replay_stands.get(report.name)
+    may_pass_fork = server.is_replaying and own_timeline(report, memory) < memory.timeline
+    patience_s = REPLAY_STALL_S if may_pass_fork else REPLAY_IDLE_S
+    return replay is None or server.seen_at - replay.since < patience_s
 
 
 def start_obstacle(report: NodeReport, installation: Installation | None) -> StartObstacle | None:

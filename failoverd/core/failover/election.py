@@ -174,7 +174,7 @@ def _why_position_unknown(server: ServerFacts, report: NodeReport, memory: Memor
 
     After a restart, a standby reports less WAL than it has until it has replayed all of it.
     """
-    is_replaying = is_replaying_own_wal(server, report.name, memory)
+    is_replaying = is_replaying_own_wal(server, report, memory)
     return "was restarted and is still replaying its local WAL" if is_replaying else None
 
 

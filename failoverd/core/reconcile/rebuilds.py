@@ -74,8 +74,9 @@ def record_rejoin(
 
 
 def _has_replayed_own_wal(machine: Machine, node: NodeName) -> bool:
-    server = machine.view.server(node)
-    return server is not None and not is_replaying_own_wal(server, node, machine.memory)
+    report = machine.view.report(node)
+    server = report.server
+    return server is not None and not is_replaying_own_wal(server, report, machine.memory)
 
 
 def _is_same_request(job: NodeJob, effect: effects.Rejoin) -> bool:

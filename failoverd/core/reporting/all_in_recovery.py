@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.memory import Replay, has_missed_failover
 from failoverd.core.diagnosis.starting_standby import is_starting
-from failoverd.core.facts.cluster import Lsn, NodeName, ServerFacts
+from failoverd.core.facts.cluster import Guard, Lsn, NodeName, ServerFacts
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.rival_steps import without_foreign_freezes
@@ -68,6 +68,8 @@ def _accounted_for(plan: StepPlan, node: NodeName) -> StepPlan:
     if facts is None or facts.processes:
         is_young = plan.may_wait or is_starting(report)
         return plan.waiting(f"{node} is starting") if is_young else repair_login(plan, node)
+    if facts.guard is Guard.NONE:
+        return plan.keep_off(f"{node} would start as a primary", node)
     return as_standby(plan.start_by_hand(f"{node} is stopped", node), node)
 
 

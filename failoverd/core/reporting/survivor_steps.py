@@ -118,7 +118,7 @@ def _running(plan: StepPlan, node: NodeName) -> StepPlan | None:
     is_stopping = report.fresh.outcome is Outcome.SHUTTING_DOWN
     if machine.must_rejoin(node) or node in given_up or is_stopping:
         return _rejoined(plan, node, f"{node} is out of service")
-    if report.server and is_replaying_own_wal(report.server, node, machine.memory):
+    if report.server and is_replaying_own_wal(report.server, report, machine.memory):
         plan = plan.waiting(f"{node} is replaying its WAL")
     return as_standby(plan, node)
 

@@ -181,7 +181,8 @@ def _while_down(plan: StepPlan) -> StepPlan:
         return _promoted_by_hand(plan)
     if access := _repair_access(plan):
         return access
-    if plan.machine.diagnosis is Diagnosis.DEMOTED and not machine.in_procedure:
+    is_demoted = plan.machine.diagnosis is Diagnosis.DEMOTED
+    if is_demoted and not (machine.in_procedure or machine.stopped_successor):
         return _promoted_by_hand(plan)
     is_up = survives(plan.machine, plan.primary)
     # An upgrade replaces the cluster on purpose.

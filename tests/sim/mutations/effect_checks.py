@@ -28,7 +28,7 @@ WITHOUT_DEFECT = {
     "repoint": 11,
     "salvage": 9,
     "salvage_slots": 3,
-    "stand_by": 5,
+    "stand_by": 6,
     "start_gate": 1,
     "wal_consumers": 1,
 }

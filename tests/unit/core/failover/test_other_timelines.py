@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from failoverd.core.diagnosis.memory import Replay
 from failoverd.core.diagnosis.standby_history import forks_after_promotion
 from failoverd.core.facts.cluster import ControlState, Frozen, Lsn, Timeline, WalEnd, WalLoss
 from failoverd.core.facts.divergence import Divergence
@@ -103,6 +104,18 @@ def test_record_that_was_still_arriving_at_the_fork_is_no_departure():
     election = elected(standby(1, page_end, replayed_lsn=Lsn(FORK)))
     assert (election.candidate, election.position) == (PG2, Lsn(FORK))
     assert elected(standby(1, page_end, replayed_lsn=Lsn(FORK), is_replaying=True)).loss is None
+
+
+@pytest.mark.parametrize(
+    ("timeline", "is_replaying", "stood_s", "candidate"),
+    [(1, True, 5, None), (1, False, 5, PG2), (1, True, 60, PG2), (2, True, 5, PG2)],
+)
+def test_slow_wal_record_does_not_hide_wal_beyond_the_fork(
+    timeline, is_replaying, stood_s, candidate
+):
+    pg2 = standby(timeline, FORK, position_unknown=True, is_replaying=is_replaying)
+    stands = {PG2: Replay(Lsn(FORK), 110 - stood_s, 110)}
+    assert elected(pg2, replay_stands=stands).candidate == candidate
 
 
 def test_restarted_standby_on_an_earlier_timeline_must_first_replay_its_wal():

@@ -6,9 +6,20 @@ import pytest
 
 from failoverd.cli.status import status_screen
 from failoverd.core.facts.cluster import Installation
-from tests.support.builders import HOSTS, PAIR, PG1, PG2, Daemon, cut_off, gone, streaming, watching
+from tests.support.builders import (
+    HOSTS,
+    PAIR,
+    PG1,
+    PG2,
+    Daemon,
+    cut_off,
+    dead,
+    gone,
+    streaming,
+    watching,
+)
 from tests.support.unblocking import Cluster
-from tests.support.ways_out import way_out_of
+from tests.support.ways_out import STOPPED_STANDBY, lasting, lines_of, way_out_of
 
 with_and_without_journal = pytest.mark.parametrize("start", [watching, Daemon])
 
@@ -87,3 +98,22 @@ def test_hanging_archive_does_not_withhold_the_command_for_ever():
 def test_former_primary_with_a_dormant_delay_is_not_passed_over():
     delayed = cut_off(500, position_unknown=True, apply_delay_ms=60_000)
     assert "hides how much WAL pg1 has" in screen(watching(), delayed, cut_off())
+
+
+def test_stopped_standby_is_started_before_the_promotion():
+    steps = way_out_of(lasting(watching(), cut_off(), STOPPED_STANDBY)).steps
+    assert [step.action for step in steps] == ["start_server", "promote"]
+
+
+def test_node_that_would_start_as_a_primary_is_kept_off_for_the_promotion():
+    lines = lines_of(way_out_of(lasting(watching(), cut_off(), dead())))
+    assert lines == ["keep_off pg2", "sudo -u postgres psql -c 'select pg_promote()'"]
+
+
+def test_primary_that_crashed_after_a_switchover_by_hand_is_adopted():
+    nodes = cut_off(timeline=2), dead(timeline=2)
+    daemon = lasting(watching(), *nodes)
+    way = way_out_of(daemon)
+    assert lines_of(way) == ["failoverd adopt pg2", "failoverd unfence pg2"]
+    daemon.told(way.steps[0].event)
+    assert lines_of(way_out_of(lasting(daemon, *nodes))) == ["failoverd unfence pg2"]
