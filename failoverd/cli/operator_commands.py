@@ -156,11 +156,12 @@ def _act_between_attempts(obj: Context, verb: str, body: dict[str, Any], accepte
         if not (now["state"] in ATTEMPTS or is_retrying(now)) or accepted_at >= deadline:
             fail(f"refused: {answer['message']}")
         if not announced:
-            click.echo("failoverd is in the middle of a failover attempt. Waiting for the result.")
+            click.echo(_WAITING_FOR_ATTEMPT)
         announced = True
         time.sleep(POLL_S)  # A blocked failover may be retried after only a second.
 
 
+_WAITING_FOR_ATTEMPT = "failoverd is in the middle of a failover attempt. Waiting for the result."
 ATTEMPTS = frozenset({"fencing", "electing", "salvaging", "promoting", "confirming", "reverting"})
 OWN_ATTEMPT_S = 120.0
 """How long a command waits for the daemon's own failover attempt to end before it gives up.
@@ -267,6 +268,9 @@ def failover(
     body: dict[str, Any] = {"to": to, "accept_loss_bytes": accepted}
     if overrule_synchronous:
         body |= overrule_fields(reason)
+    if not dry_run and obj.status()["primary"] is None:
+        _fail_over_without_journal(obj, body)
+        return
     before, old = obj.with_primary()
     if before["incident"] and before["blocked"] and (to_do := to_do_lines(before)):
         # This command only retries the fence, which fails again if the host is still lost.
@@ -287,9 +291,34 @@ def failover(
         tell_dry_run(obj, body, verbose=verbose)
     target = to or "the best standby"
     plan = obj.announce(f"About to stop {old} of cluster {obj.cluster} and promote {target}.")
+    if accepted is not None or overrule_synchronous:
+        _await_own_attempt(obj, old)
     accepted_at = time.monotonic()  # noqa: TID251 - CLI timing
     obj.act("failover", body, f"{plan}Accepted: failing over to {target}.")
     _follow_failover(obj, old, over_since(accepted_at))
+
+
+def _await_own_attempt(obj: Context, old: str) -> None:
+    """Wait for the end of the daemon's attempt at a failover. Exit with 1 if it has succeeded."""
+    deadline, now = time.monotonic() + OWN_ATTEMPT_S, obj.status()  # noqa: TID251 - CLI timing
+    if now["state"] in ATTEMPTS:
+        click.echo(_WAITING_FOR_ATTEMPT)
+    while now["state"] in ATTEMPTS and time.monotonic() < deadline:  # noqa: TID251
+        time.sleep(POLL_S)
+        now = obj.status()
+    if now["primary"] != old:
+        fail(f"refused: {now['primary']} has taken over from {old} in the meantime")
+
+
+def _fail_over_without_journal(obj: Context, body: dict[str, Any]) -> None:
+    """Ask a daemon that knows no primary to replace the one that the disks point to."""
+    target = body["to"] or "the best standby"
+    plan = obj.announce(
+        f"About to fence the former primary of {obj.cluster}, and promote {target}."
+    )
+    accepted_at = time.monotonic()  # noqa: TID251 - CLI timing
+    obj.act("failover", body, f"{plan}Accepted: failing over to {target}.")
+    _follow_failover(obj, "", over_since(accepted_at))
 
 
 def _bytes_of(accept_loss: str | None) -> int | None:
@@ -353,8 +382,8 @@ def _follow_failover(obj: Context, old: str, over: Callable[[Status], bool]) -> 
     after = obj.follow(over)
     if after["state"] == "blocked":
         sys.exit(EXIT_REFUSED)
-    if after["primary"] == old:
-        fail(current_state(old, after))
+    if after["primary"] == old or not (old or after["diagnosis"] in (None, *SERVES)):
+        fail(current_state(after["primary"] or old, after))
     if "restore" in after and old in after["restore"]["other_history"]:
         # The verdict says how that node returns only once it has been probed.
         after = verify(

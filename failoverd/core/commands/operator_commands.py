@@ -850,9 +850,12 @@ def _fence(machine: Machine, command: events.OperatorFences, *_: object) -> Appl
 
 def _unfence(machine: Machine, command: events.OperatorUnfences, *_: object) -> Applied:
     why = f"{command.by} asked to unfence {command.node} and restart it as the primary"
-    if machine.incident is None:  # The host may have seen the current epoch from another daemon.
-        machine = replace(machine, epoch=machine.next_epoch)
-    return machine, Reverting(command.node, True, None, why)
+    return _with_own_epoch(machine), Reverting(command.node, True, None, why)
+
+
+def _with_own_epoch(machine: Machine) -> Machine:
+    """Take an epoch that no host has seen from another daemon, unless a failover has one."""
+    return machine if machine.incident else replace(machine, epoch=machine.next_epoch)
 
 
 def _adopt(machine: Machine, command: events.OperatorAdopts, now: Now, policy: Policy) -> Applied:
@@ -879,7 +882,9 @@ def _accept(machine: Machine, command: events.OperatorAccepts, *_: object) -> Ap
 def _rejoin(machine: Machine, command: events.OperatorRejoins, *_: object) -> Applied:
     memory = machine.memory
     if not machine.writers:
-        return _stand_by(with_epoch(machine), command), _without_giving_up(machine, command.node)
+        return _stand_by(_with_own_epoch(machine), command), _without_giving_up(
+            machine, command.node
+        )
     if memory.restore is not None and memory.may_have_lost_commits(command.node):
         forked = dict.fromkeys(memory.restore.unchecked, "may have WAL that the primary has lost")
         memory = replace(memory, restore=None, forked={**forked, **memory.forked})

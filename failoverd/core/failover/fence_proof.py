@@ -459,7 +459,10 @@ def while_fence_is_pending(
     if {diagnosis, fencing.incident.diagnosis} <= SEEN_DEAD:
         # The mode may date from while the host was away. Its boot may be starting the server now.
         fencing = replace(fencing, mode=StopMode.DEAD_ONLY)
-    fencing = replace(fencing, incident=_with_last_resort(fencing.incident, state, machine, policy))
+    # A witness that has come back must be detached too, or the dead-man switch proves nothing.
+    standbys = tuple(sorted({*fencing.standbys, *machine.standbys(policy)}))
+    incident = _with_last_resort(fencing.incident, state, machine, policy)
+    fencing = replace(fencing, standbys=standbys, incident=incident)
     return fencing if due and may_fence_again(fencing.incident, machine, policy) else state
 
 

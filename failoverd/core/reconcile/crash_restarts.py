@@ -100,15 +100,17 @@ def record_restart(machine: Machine, reply: Replied, effect: effects.Restart, no
 
 
 def record_failed_unfence(machine: Machine, reply: Replied, node: NodeName, now: Now) -> Machine:
-    """Remember that an operator could not start the primary, so that the advice moves on."""
-    result, is_ordered = reply.result, machine.incident is None and node == machine.memory.primary
-    if not (is_ordered and isinstance(machine.state, Reverting)) or node in machine.restarts:
+    """Remember that the primary could not be started again, so that the advice moves on."""
+    result, restart = reply.result, machine.restarts.get(node)
+    if not (isinstance(machine.state, Reverting) and node == machine.memory.primary):
         return machine
     if not isinstance(result, results.EffectFailed) or result.reason == results.REPLAYING:
         return machine
-    restart = ServerRestart(RestartPhase.REFUSED, True, "", since=now.monotonic)
+    if not machine.primary_report.host.look.ok or (restart is not None and restart.has_failed):
+        return machine
+    restart = restart or ServerRestart(RestartPhase.REFUSED, True, "", since=now.monotonic)
     restart = _after_refused_start(restart, result.evidence.sentence, now)
-    return _with_restart(machine, node, replace(restart, failed_starts=(now.wall,)))
+    return _with_restart(machine, node, replace(restart, request=None, failed_starts=(now.wall,)))
 
 
 def restart_change_text(before: Machine, after: Machine) -> str:

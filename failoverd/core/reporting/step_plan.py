@@ -47,7 +47,9 @@ class StepPlan:
     @property
     def may_wait(self) -> bool:
         """Return whether the outage is young, and no step comes before the waiting."""
-        since = self.machine.memory.last_alive_at or self.machine.entered_at
+        since = min(
+            filter(None, (self.machine.memory.last_alive_at, self.machine.entered_at)), default=0.0
+        )
         return not self.steps and self.now.monotonic - since < PATIENCE_S
 
     def waiting(self, obstacle: str) -> StepPlan:

@@ -28,7 +28,7 @@ from failoverd.core.reporting.survivor_steps import made_fit, survives
 from failoverd.core.reporting.waiting_commit_steps import with_receivers
 from failoverd.core.state import events
 from failoverd.core.state.machine import Machine, mode_of
-from failoverd.core.state.states import Blocked, BlockReason, Fencing
+from failoverd.core.state.states import Blocked, BlockReason, Fencing, Incident
 from failoverd.text import size
 
 Takeover = tuple[StepPlan, Election]
@@ -85,7 +85,10 @@ def _is_site_lost(plan: StepPlan) -> bool:
 
 def _with_receivers(takeover: Takeover) -> StepPlan:
     plan, election = takeover
-    return with_receivers(plan, election.candidate) if plan.steps and election.candidate else plan
+    if not (plan.steps and election.candidate):
+        return plan
+    has_departed = election.loss is not None and bool(election.loss.departure)
+    return with_receivers(plan, election.candidate, can_be_followed=not has_departed)
 
 
 def _cost(takeover: Takeover) -> tuple[int, ...]:
@@ -161,6 +164,8 @@ def _automatic(plan: StepPlan) -> Takeover | None:
         plan = plan.run(_RATE_LIMITS[started.reason], "Allow another failover.", command)
     elif not isinstance(started, Fencing) or _has_been_tried(plan):
         return None
+    if _is_agent_skipped(plan, incident):
+        return None
     return plan.with_risk(_risk(plan, election)), election
 
 
@@ -177,7 +182,9 @@ def _by_order(plan: StepPlan) -> Takeover | None:
         # If a standby seems fit all the same, the copy of its missing WAL has failed.
         plan = replace(plan, policy=replace(plan.policy, salvage=False))
     is_doubtful = is_tried and plan.machine.primary_report.held_by_our_guard
-    for command, election in _orders(plan.machine, plan.policy, accepts_loss=is_doubtful):
+    for order, election in _orders(plan.machine, plan.policy, accepts_loss=is_doubtful):
+        # If an earlier step sets off the failover, this one must not replace the new primary.
+        command = replace(order, to=election.candidate) if plan.steps else order
         if election.candidate is not None and plan.accepts(command):
             risk = _risk(plan, election, overrules=bool(command.overrule_synchronous))
             summary = f"Promote {election.candidate}."
@@ -185,16 +192,16 @@ def _by_order(plan: StepPlan) -> Takeover | None:
             if is_lossy and not plan.machine.primary_report.host.look.ok:
                 summary = f"Unless {plan.primary} can come back, promote {election.candidate}."
             ordered = plan.run(_why_by_order(plan, command), summary, command, risk)
-            if not _is_agent_skipped(ordered):
+            if not _is_agent_skipped(ordered, ordered.machine.incident):
                 return ordered, election
     return None
 
 
-def _is_agent_skipped(plan: StepPlan) -> bool:
+def _is_agent_skipped(plan: StepPlan, incident: Incident | None) -> bool:
     """Return whether the fence needs a power-off, which rule 22 would not allow."""
     machine = plan.machine
     needs_agent = machine.primary_report.host.facts is None and not _can_switch_prove(machine)
-    return needs_agent and bool(why_not_power_off(machine.incident, machine, plan.policy))
+    return needs_agent and bool(why_not_power_off(incident, machine, plan.policy))
 
 
 def _orders(

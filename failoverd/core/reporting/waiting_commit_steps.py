@@ -31,10 +31,10 @@ def release_commits(plan: StepPlan, obstacle: str, node: NodeName) -> StepPlan:
     return plan.on_host(obstacle, Action.REPAIR_SERVER, summary, node, line, _RISK)
 
 
-def with_receivers(plan: StepPlan, node: NodeName) -> StepPlan:
+def with_receivers(plan: StepPlan, node: NodeName, *, can_be_followed: bool = True) -> StepPlan:
     """Add that step if too few receivers would be left once this node is the primary."""
     machine, policy = plan.machine, plan.policy
-    left = {n for n in policy.nodes if n != node and _would_stream(plan, n)}
+    left = {n for n in policy.nodes if n != node and can_be_followed and _would_stream(plan, n)}
     if is_strict(machine, policy):
         keeper = machine.keeper_seen
         left |= {KEEPER} if keeper and keeper.state is not KeeperState.FAILING else set()

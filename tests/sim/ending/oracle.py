@@ -213,12 +213,21 @@ class Oracle:
         """Return whether a receiver is gone, or cannot replay to show how much WAL it has."""
         hosts, keeper = self.world.hosts, self.world.keeper
         needed = self.last_primary.server.connections
+        retired = {
+            n for d in self.daemons if d.machine.incident for n in d.machine.incident.given_up
+        }
         return any(
-            hosts[name].lost or not hosts[name].up or hosts[name].server.connections < needed
+            name in retired or _stays_silent(hosts[name]) or hosts[name].server.connections < needed
             if name in hosts
             else keeper is None or keeper.name != name
             for name in receivers
         )
+
+
+def _stays_silent(host: Host) -> bool:
+    """Return whether the server is gone, or was stopped by a fence or by an operator."""
+    is_stopped = host.server.marker is not None or host.stopped_on_purpose_at is not None
+    return host.lost or not host.up or (is_stopped and not host.server.postmaster)
 
 
 def _is_half_overwritten(host: Host) -> bool:

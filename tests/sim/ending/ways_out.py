@@ -22,6 +22,7 @@ BETWEEN_STEPS_S = 3.0
 REFUSED_S = 2
 """For how long the status may offer a first step that would be refused."""
 MOST_SEQUENCES = 3
+NEEDLESS_S = 10
 RETRY_S = 30
 """For how long the status may offer no step while the daemon retries a blocked failover."""
 STEADY_S = 5
@@ -120,6 +121,9 @@ class WaysOut:
         named = {step["node"] for step in self._steps if step["action"] in repairs}
         return any(host.name in named for host in self.oracle.casualties())
 
+    def _has_writer(self) -> bool:
+        return self.oracle.writer() is not None
+
     def _await_new_steps(self) -> None:
         self._offered_s = 0
         self._wait_for(lambda: self.watch() or self.oracle.writer() is not None)
@@ -128,10 +132,11 @@ class WaysOut:
         """Take the steps until one fails. Return that failure, unless the writes are back."""
         for step in steps:
             obstacle = self.operator.do(step)
-            if obstacle is not None and self.oracle.writer() is None:
+            # An earlier step may have set off a failover, which makes this one needless.
+            if obstacle is not None and not self._wait_for(self._has_writer, at_most_s=NEEDLESS_S):
                 return f"the step {_name(step)} fails", f"{obstacle}; {describe(step)}"
             self.world.kernel.run_until(self.world.now + BETWEEN_STEPS_S)
-        if self._wait_for(lambda: self.oracle.writer() is not None, STEADY_S):
+        if self._wait_for(self._has_writer, STEADY_S):
             return None
         self._status = self.operator.read()
         return f"writes are still down after {', '.join(map(_name, steps))}", ""

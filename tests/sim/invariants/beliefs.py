@@ -233,8 +233,11 @@ class Beliefs:
         memory = after.memory
         # Promoting a standby from an earlier timeline can fork the history too (rule 2c).
         is_accepted = after.incident is not None and after.incident.accept_loss_bytes is not None
-        timelines = (self.world.server(node).timeline for node in after.promotion_requested)
-        self.world.may_have_forked |= is_accepted and any(t < memory.timeline for t in timelines)
+        for server in map(self.world.server, after.promotion_requested if is_accepted else ()):
+            self.world.may_have_forked |= memory.timeline not in (
+                server.timeline,
+                *dict(server.history),
+            )
         is_forked = memory.forked and not self.world.may_have_forked
         is_reported = memory.restore or is_forked or rewound_bytes(before.memory, memory)
         if is_reported and not (self.world.restored_in_life or self.world.hands):

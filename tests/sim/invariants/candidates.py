@@ -29,7 +29,9 @@ def fits(world: World, server: Server, effect: Promote, d: Daemon, stood: Stood)
     is_judged = primary is not None and primary != server.name and not world.hands
     if is_judged and (reason := _off_history(world.server(primary), server, d)):
         return reason
-    if primary is not None and server.connections < world.server(primary).connections:
+    # The settings of a primary that is only presumed were never seen.
+    is_known = primary is not None and not d.machine.memory.is_presumed
+    if primary and is_known and server.connections < world.server(primary).connections:
         return f"{server.name} is asked to promote, and its settings would stop it"
     if server.system != d.machine.memory.system_identifier:
         return f"{server.name} of another cluster is asked to promote"

@@ -119,7 +119,7 @@ def test_pause_is_ended_before_the_confirmation():
 def test_observe_mode_is_changed_before_the_failover():
     daemon = lasting(watching(replace(PAIR, mode=Mode.OBSERVE)), hung(), ALONE)
     way = way_out_of(daemon)
-    assert lines_of(way) == ["failoverd reload", "failoverd failover"]
+    assert lines_of(way) == ["failoverd reload", "failoverd failover --to pg2"]
     assert carry_out(replace(daemon, policy=MANUAL), way).asked(Fence)
 
 
