@@ -213,9 +213,8 @@ class Oracle:
         """Return whether a receiver is gone, or cannot replay to show how much WAL it has."""
         hosts, keeper = self.world.hosts, self.world.keeper
         needed = self.last_primary.server.connections
-        retired = {
-            n for d in self.daemons if d.machine.incident for n in d.machine.incident.given_up
-        }
+        incidents = (d.machine.incident for d in self.daemons if d.alive)
+        retired = {node for incident in incidents if incident for node in incident.given_up}
         return any(
             name in retired or _stays_silent(hosts[name]) or hosts[name].server.connections < needed
             if name in hosts
