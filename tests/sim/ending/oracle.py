@@ -156,6 +156,8 @@ class Oracle:
         # A request that got no answer may have been carried out, whatever the world knows.
         if any(self.world.hosts[node].lost for node in d.machine.promotion_requested):
             yield "a lost node was asked to promote"
+        if _has_unexplained_guard(primary):
+            yield f"the host program of {primary.name} cannot say who wrote its standby.signal"
         if not primary.up and not self._can_be_fenced(d, primary):
             yield f"no fence of {primary.name} can be proved"
         if primary.lost or primary.wal_unreadable or not primary.up:
@@ -221,6 +223,13 @@ class Oracle:
             else keeper is None or keeper.name != name
             for name in receivers
         )
+
+
+def _has_unexplained_guard(host: Host) -> bool:
+    """Return whether the first release's dead-man switch has fired, which a reboot hides."""
+    marker = host.server.marker if host.server.standby_signal else None
+    is_oldest = host.gate is GateState.UNSUPPORTED and host.older_switch is None
+    return is_oldest and marker is not None and marker[1] == "dead_man"
 
 
 def _stays_silent(host: Host) -> bool:
