@@ -1,4 +1,4 @@
-"""Checks for a way out from every state of the smaller scenarios, also if one more host is lost."""
+"""Checks for a way out from whole small scenarios and samples of all, also with a host lost."""
 
 from __future__ import annotations
 
@@ -13,10 +13,12 @@ from tests.explore.explorer import explore_scenario
 from tests.explore.node import Budget
 from tests.explore.rules import Broken
 from tests.explore.scenarios import SCENARIOS, Scenario
+from tests.explore.walks import random_walk
 from tests.explore.ways_out import BY_STEPS, HOST_NAMED, UNATTENDED, WaysOut, status_steps
 
 QUICK = ("the very beginning", "two manual changes", "a manual change and orders")
-LONG = ("nothing is done in observe mode",)
+LONG = ("nothing is done in observe mode", "a manual change, and an operator who adopts and fences")
+WALKS = 3
 LOST_HOST = Scenario(Budget(losses=1), most_states=10)
 """Without a fence agent or a dead-man switch, only an operator can replace a lost primary."""
 
@@ -30,6 +32,24 @@ def test_way_out_exists_from_every_state(name):
     print(f"\n{name}: {found.states} states; {ways_out.line}")  # noqa: T201
     assert ways_out.outcomes.total() > found.states
     assert ways_out.outcomes[BY_STEPS]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_way_out_exists_along_random_paths(name):
+    scenario = SCENARIOS[name]
+    ways_out = WaysOut(scenario.policy)
+    for seed in range(WALKS):
+        path = []
+        for what, node in random_walk(scenario, f"{name} {seed}"):
+            path.append(what)
+            try:
+                if len(path) % WALKS == seed:
+                    ways_out.check_with_losses(node)
+            except Broken as error:
+                raise Broken(f"{error}\n{' -> '.join(path)}") from None
+    print(f"\n{name}: {ways_out.line}")  # noqa: T201
+    assert ways_out.outcomes
 
 
 def explored_with(change):

@@ -17,6 +17,8 @@ from itertools import chain
 from failoverd.core.diagnosis.diagnosis import FINE
 from failoverd.core.policy import Policy
 from failoverd.core.reporting.next_steps import Action, NextStep, WayOut
+from failoverd.core.state.events import OperatorRejoins
+from failoverd.core.state.jobs import Job
 from failoverd.core.state.states import Blocked, Paused, Watching, name_of
 from failoverd.observability.ongoing_problems import Ongoing
 from tests.explore import keeper
@@ -102,7 +104,9 @@ class Run:
         self.story.append(f"the status offers {self.steps}")
         for step in self.offered.steps:
             self._take(step)
-            for _ in range(PROBES_BETWEEN_STEPS):
+            for probes in range(MOST_PROBES):
+                if probes >= PROBES_BETWEEN_STEPS and not _is_still_running(step, self.node):
+                    break
                 self._answer_effects()
                 self._advance(*looked(self.node, self.node.now + 1.0, self.policy))
         self.offered, self.offered_probes, self.has_acted = WayOut(), 0, True
@@ -128,6 +132,15 @@ class Run:
         before, self.node = self.node, after
         invariants(before, after)
         check_site(after, self.policy)
+
+
+def _is_still_running(step: NextStep, node: Node) -> bool:
+    """Return whether the step's command has yet to return. Only `failoverd rejoin` is slow."""
+    if not isinstance(step.event, OperatorRejoins):
+        return False
+    job = node.machine.jobs.get(step.event.node)
+    is_rejoining = job is not None and job.job is Job.REJOINING
+    return is_rejoining and not node.machine.stands_by(step.event.node)
 
 
 def _host_moves(node: Node) -> Iterator[tuple[str, Node]]:
