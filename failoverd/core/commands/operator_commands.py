@@ -675,7 +675,8 @@ def _refuse_for_node(
         return alive
     if machine.promotion_requested:
         return None
-    if not machine.in_procedure and (obstacle := why_nobody_is_promoted(machine)) is not None:
+    is_checked_later = machine.in_procedure and not machine.stopped_successor
+    if not is_checked_later and (obstacle := why_nobody_is_promoted(machine)) is not None:
         return obstacle[0]
     refusal = _refuse_for_rivals(machine, policy) or _refuse_off_since(machine, command)
     return refusal or _refuse_loss(machine, command, policy)

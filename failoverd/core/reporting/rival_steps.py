@@ -62,6 +62,8 @@ def without_other_writers(plan: StepPlan, acting: StepPlan) -> Settled:
         if acting.accepts(events.OperatorFences("", node)):
             return _fenced(acting, obstacle, node), False
         return acting.keep_off(obstacle, node), False
+    if primary and (repair := _role_revealed(plan, primary)):
+        return repair, True
     for rival in [primary] if primary else sorted(plan.policy.nodes):
         if not survives(machine, rival):
             plan = plan.keep_off(obstacle, rival)
@@ -69,6 +71,17 @@ def without_other_writers(plan: StepPlan, acting: StepPlan) -> Settled:
     return plan.run(
         obstacle, f"Keep {node} as the primary.", events.OperatorAdopts("", node), risk
     ), True
+
+
+def _role_revealed(plan: StepPlan, node: NodeName) -> StepPlan | None:
+    """Return the repair if the node may be serving clients, and only refuses our sessions."""
+    report = plan.machine.view.report(node)
+    if report.server is None and report.fresh.outcome is Outcome.MISCONFIGURED:
+        return repair_login(plan, node)
+    if report.server is None and report.fresh.outcome is Outcome.TOO_MANY_CONNECTIONS:
+        step = NextStep(Action.REPAIR_SERVER, f"End some sessions on {node}.", node)
+        return plan.then(f"{node} has no free connection", step)
+    return None
 
 
 def without_foreign_freezes(plan: StepPlan) -> StepPlan:
