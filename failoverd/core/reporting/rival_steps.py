@@ -141,6 +141,10 @@ def _promotion_completed(plan: StepPlan, node: NodeName) -> StepPlan:
     report, replay = machine.view.report(node), machine.memory.replay_stands.get(node)
     if not isinstance(state, Blocked):
         return plan
+    is_current = report.began_at >= state.since  # An earlier probe may predate the promotion.
+    if report.is_standby and is_current and isinstance(state.returns_to, Confirming):
+        obstacle, line = f"{node} is in recovery again", plan.sql(node, "select pg_promote()")
+        return plan.on_host(obstacle, Action.PROMOTE, f"Promote {node} again.", node, line)
     if report.writable and isinstance(state.returns_to, Confirming):
         obstacle, adopt = (
             f"{node} has not committed the test write",

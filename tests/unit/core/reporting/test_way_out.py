@@ -291,6 +291,12 @@ def test_outdated_writer_is_adopted_if_its_successor_is_lost_before_it_is_known(
     assert carry_out(daemon, way).machine.memory.primary == PG1
 
 
+def test_unconfirmed_new_primary_that_was_demoted_is_promoted_again():
+    daemon = confirming().answered(Confirm, FAILED).sees(dead(), cut_off(), after=0.5)
+    (step,) = way_out_of(daemon).steps
+    assert (step.run_on, "pg_promote" in step.command) == (PG2, True)
+
+
 def test_unconfirmed_new_primary_is_adopted():
     daemon = confirming().answered(Confirm, FAILED).sees(dead(), NEW_PRIMARY, after=0.5)
     assert lines_of(way_out_of(daemon)) == ["failoverd adopt pg2"]
