@@ -36,6 +36,14 @@ def end_split_brain(plan: StepPlan) -> StepPlan:
     return plan
 
 
+def without_rivals_of_candidate(plan: StepPlan) -> StepPlan:
+    """Stop the nodes that accept writes beside the one which the blocked failover has promoted."""
+    for node in plan.machine.unexpected_writers:
+        risk = f"This gives up the commits that only {node} has."
+        plan = plan.keep_off("several nodes accept writes", node).with_risk(risk)
+    return plan
+
+
 def _fenced(plan: StepPlan, obstacle: str, node: NodeName) -> StepPlan:
     risk = f"This gives up the commits that only {node} has, which `failoverd report` counts."
     report = plan.machine.view.report(node)

@@ -32,6 +32,7 @@ from failoverd.core.reporting.rival_steps import (
     without_foreign_freezes,
     without_other_writers,
     without_pending_promotion,
+    without_rivals_of_candidate,
 )
 from failoverd.core.reporting.step_plan import StepPlan
 from failoverd.core.reporting.survivor_steps import (
@@ -69,6 +70,8 @@ def way_out(machine: Machine, now: Now, policy: Policy, *, commits_hang: bool = 
     is_working = (machine.in_procedure or machine.is_redirecting) and not is_blocked
     if is_working or is_primary_down_on_purpose(machine) or not _has_lasted(plan):
         return WayOut()
+    if machine.unexpected_writers and machine.promotion_requested.intersection(machine.writers):
+        return without_rivals_of_candidate(plan).way_out
     if machine.several_write:
         is_proven = isinstance(state, Blocked) and state.reason is BlockReason.SPLIT_BRAIN
         is_due = is_proven or machine.diagnosis is Diagnosis.SPLIT_BRAIN

@@ -297,6 +297,12 @@ def test_unconfirmed_new_primary_that_was_demoted_is_promoted_again():
     assert (step.run_on, "pg_promote" in step.command) == (PG2, True)
 
 
+def test_node_that_writes_beside_the_promoted_one_is_turned_off():
+    daemon = three_promoting().answered(Promote, FAILED)
+    way = way_out_of(daemon.sees(dead(), NEW_PRIMARY, NEW_PRIMARY, after=0.5))
+    assert (lines_of(way), "only pg3 has" in way.steps[0].risk) == (["keep_off pg3"], True)
+
+
 def test_unconfirmed_new_primary_is_adopted():
     daemon = confirming().answered(Confirm, FAILED).sees(dead(), NEW_PRIMARY, after=0.5)
     assert lines_of(way_out_of(daemon)) == ["failoverd adopt pg2"]
