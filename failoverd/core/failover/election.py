@@ -533,7 +533,8 @@ def _judge_departure(
         lost_bytes, amount = counted.lost_bytes, unproven_loss_text(counted.lost_bytes)
     sentence = f"{amount}: {name} {departure.why}, so the old primary's history is given up"
     loss = WalLoss(lost_bytes, False, sentence, departure=departure.why)
-    if _guarantees_to_honor(memory):
+    # The keeper may hold acknowledged commits before the new primary's guarantee is in force.
+    if _guarantees_to_honor(memory) or terms.keeper is not None:
         if not terms.synchronous_overruled:
             return loss, "may lack acknowledged commits"
         loss = replace(loss, sentence=f"{sentence}; {OVERRULED_CAVEAT}")

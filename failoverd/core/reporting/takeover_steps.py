@@ -264,6 +264,8 @@ def _risk(plan: StepPlan, election: Election, *, overrules: bool = False) -> str
     loss, primary = election.loss, plan.primary
     if overrules:
         return f"This can lose acknowledged commits, even synchronous ones{_amount(election)}."
+    if loss is not None and loss.departure:
+        return f"This gives up every commit that {election.candidate} lacks{_amount(election)}."
     if loss is not None and loss.synchronous_only and loss.proven:
         return "This can lose commits that did not wait for synchronous replication."
     if loss is not None and loss.nothing:

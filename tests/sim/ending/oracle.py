@@ -203,6 +203,8 @@ class Oracle:
             yield "a lost receiver may have had the only copy of a synchronous commit"
         if sync is not None and self.commits_at_stake() - self._surviving_wal(primary):
             yield "no survivor has every synchronous commit"
+        if self.world.keeper is not None and not self.world.keeper.name:
+            yield "the keeper has lost WAL, and nothing shows which commits were in it"
         if self.policy.max_data_loss_bytes < SMALL_LIMIT_BYTES:
             yield "the loss may exceed max_data_loss"
 

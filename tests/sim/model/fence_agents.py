@@ -53,6 +53,7 @@ def _status(world: World, host: Host, running: RunningEffect | None) -> Steps:
         return UNREACHABLE
     world.happened("answers", running)
     is_on = host.up and host.agent != "lying"
+    host.server.powered_off |= not host.up  # This answer is a proof, like that of a power-off.
     return FinishedProgram(0, "Status: ON") if is_on else FinishedProgram(2, "Status: OFF")
 
 

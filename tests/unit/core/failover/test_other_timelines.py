@@ -164,6 +164,12 @@ def test_departed_standby_respects_the_accepted_size_and_the_guarantee():
     assert elected(departed, terms=overruled, promise=promise).candidate == PG2
 
 
+def test_departed_standby_does_not_give_up_the_keepers_wal_without_an_overruling():
+    departed, terms = standby(1, HERE + MB), replace(ACCEPTED, keeper=KEPT)
+    assert "acknowledged commits" in elected(departed, terms=terms).sentence
+    assert elected(departed, terms=replace(terms, synchronous_overruled=True)).candidate == PG2
+
+
 def test_departed_standby_neither_outranks_nor_vouches_for_another():
     departed, lagging = standby(1, HERE + MB), standby(2, HERE - 8)
     assert elected(departed, lagging, ACCEPTED).candidate == PG3
