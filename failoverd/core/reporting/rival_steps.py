@@ -123,7 +123,9 @@ def without_pending_promotion(plan: StepPlan) -> Settled:
         obstacle = f"{node} became the primary, which the journal does not record"
         adopt = events.OperatorAdopts("", node)
         plan = plan.run(obstacle, f"Keep {node} as the primary.", adopt)
-        old = machine.primary_report.name
+        # An adoption discards the probes, and the next ones will show the same.
+        plan = replace(plan, machine=replace(plan.machine, view=machine.view))
+        plan, old = plan.expecting(machine.view.report(node)), machine.primary_report.name
         if not survives(machine, old):
             return confirm_off(plan, "", old), False
         fenced = NodeJob(Job.QUARANTINED, plan.machine.epoch)  # The adoption fences it.

@@ -35,10 +35,10 @@ async def test_commands_need_the_token_but_status_does_not(tmp_path, authority):
         assert (status, "Authorization: Bearer" in output) == (1, True)
 
 
-@pytest.mark.parametrize("command", ["failover", "switchover", "drill"])
+@pytest.mark.parametrize("command", ["failover --dry-run", "switchover", "drill"])
 async def test_command_is_refused_while_primary_is_unknown(tmp_path, authority, command):
     async with daemon(configured(tmp_path, TLS, WITH_TOKEN)) as port:
-        status, output = await run_cli(port, command, "--yes")
+        status, output = await run_cli(port, *command.split(), "--yes")
     assert status == 1
     assert output == ("refused: the primary is not known yet. Probing every node.\n")
 
