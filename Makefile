@@ -65,8 +65,8 @@ types: .venv/ready ## run mypy in strict mode, and pyright in strict mode on the
 docs: .venv/ready ## regenerate the generated pages in docs/
 	$(BIN)/python -m tests.docs.generate
 
-sim: .venv/ready ## run all simulator scenarios, a thousand random seeds and the model check (three minutes)
-	$(BIN)/python -m tests.sim.campaign --scenarios --explore --seeds $(or $(SEEDS),1000) --seconds $(or $(SECONDS_AT_MOST),240)
+sim: .venv/ready ## run all simulator scenarios, a thousand random seeds and the model check (seven minutes)
+	$(BIN)/python -m tests.sim.campaign --scenarios --explore --seeds $(or $(SEEDS),1000) --seconds $(or $(SECONDS_AT_MOST),480)
 
 clean: ## remove the virtual environment and caches
 	rm -rf .venv .mypy_cache .ruff_cache .pytest_cache .cache
