@@ -494,7 +494,8 @@ def _refuse_stand_by(machine: Machine, node: NodeName) -> str | None:
     if node in machine.promotion_requested:
         return f"{node} was asked to promote. For the next step: failoverd status"
     host = machine.view.report(node).host
-    if not host.look.ok:
+    # A login that has just been repaired shows only in the next probe.
+    if host.look.outcome not in (Outcome.OK, Outcome.MISCONFIGURED):
         return f"the host of {node} does not respond"
     if host.facts is not None and host.facts.is_half_overwritten:
         return f"an unfinished rejoin has partly overwritten {node}, so it needs a primary to copy"

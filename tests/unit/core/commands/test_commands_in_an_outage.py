@@ -6,7 +6,7 @@ import pytest
 
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.diagnosis.diagnosis import Diagnosis
-from failoverd.core.facts.cluster import Epoch, Guard, Outcome
+from failoverd.core.facts.cluster import Epoch, Guard, HostReport, Outcome
 from failoverd.core.policy import Mode, RejoinChoice
 from failoverd.core.state import events
 from failoverd.core.state.effects import Fence, Promote, Rejoin, StopMode
@@ -25,6 +25,7 @@ from tests.support.builders import (
     gone,
     healthy,
     host,
+    look,
     streaming,
     watching,
 )
@@ -78,6 +79,13 @@ def test_node_that_does_not_start_returns_to_its_earlier_job():
 def test_rejoin_without_a_primary_is_refused_for_a_lost_host_or_a_promoted_node():
     assert "does not respond" in refusal(lasting(watching(), dead(), gone()), REJOIN)
     assert "was asked to promote" in refusal(promoting().answered(Promote, FAILED), REJOIN)
+
+
+def test_rejoin_without_a_primary_does_not_wait_for_a_probe_of_a_repaired_login():
+    def standby(name, at):
+        return replace(STOPPED_STANDBY(name, at), host=HostReport(look(Outcome.MISCONFIGURED, at)))
+
+    assert refusal(lasting(watching(), gone(), standby), REJOIN) == ""
 
 
 def test_half_rewound_node_is_neither_started_nor_offered_for_repair():
