@@ -49,6 +49,7 @@ def with_presumed_primary(machine: Machine, policy: Policy) -> Machine:
         is_presumed=True,
         seen_healthy=False,
         timeline=timeline,
+        history=machine.memory.history if timeline == machine.memory.timeline else None,
         system_identifier=machine.memory.system_identifier or min(identifiers, default=None),
         version=max(versions, default=machine.memory.version),
     )
