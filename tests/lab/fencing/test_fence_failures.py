@@ -269,7 +269,8 @@ def test_failing_fence_command_blocks_and_its_output_is_reported(lab):
 def test_old_primary_is_restarted_if_no_candidate_remains(lab):
     w = watched(lab, rate=50, dead_man=False)
     old_primary_takes_writes_again(lab, w, w.pg1.kill9_all)
-    assert "was restarted as the primary" in w.daemon.log_text
+    # A probe can see the server before the start's reply has arrived.
+    w.wait(lambda: "was restarted as the primary" in w.daemon.log_text, 30, "the restart is logged")
 
 
 @pytest.mark.campaign
