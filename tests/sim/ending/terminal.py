@@ -100,7 +100,9 @@ def type_command(d: Daemon, line: str, *, dry_run: bool = False) -> Command | st
         for module in WAITING_MODULES:
             stack.enter_context(patch(f"{module}.time", time))
         try:
-            command.main(words, name, obj=SimulatedContext(d, submit), standalone_mode=False)
+            # Use the CLI's own settings, because click caches the first help option it creates.
+            settings = {**cli.context_settings, "obj": SimulatedContext(d, submit)}
+            command.main(words, name, standalone_mode=False, **settings)
         except Accepted as accepted:
             return accepted.command
         except BlockingIOError:
