@@ -18,7 +18,8 @@ def lose_successor(site):
     pg1, pg2 = site.servers
     site.wait(lambda: site.primary is pg2, "pg2 has taken over")
     site.wait(lambda: site.status()["state"] == "watching", "the failover has ended")
-    site.wait_for_writes()
+    # Until a probe has shown the guarantee, the loss is unknown and must be accepted.
+    site.wait(lambda: site.status()["synchronous"]["in_force"], "the guarantee is in force")
     pg2.sql("select pg_switch_wal()")
     site.wait_for_writes()
     site.power_off(pg2)
