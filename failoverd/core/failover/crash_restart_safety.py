@@ -159,12 +159,12 @@ def why_not_restart_if_down(
     )
     if policy.restart_without_standbys and _was_stopped_by_switch(down_facts(machine, node)):
         may_ignore = may_ignore or not any(_responds(machine, other) for other in unseen)
-    if unseen and (not may_ignore or any(_was_promoted(machine, other) for other in unseen)):
+    if unseen and (not may_ignore or any(was_promoted(machine, other) for other in unseen)):
         return f"{they(unseen, 'is', 'are')} unreachable and may have been promoted"
     return ""
 
 
-def _was_promoted(machine: Machine, node: NodeName) -> bool:
+def was_promoted(machine: Machine, node: NodeName) -> bool:
     """Return whether a node was on a later timeline than the primary when it was last seen."""
     last, record = machine.view.report(node).last_server, machine.primary_record
     if last is not None:

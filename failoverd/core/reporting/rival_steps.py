@@ -8,6 +8,8 @@ from failoverd.core.facts.cluster import Guard, Look, NodeName, Outcome
 from failoverd.core.failover.crash_restart_safety import (
     down_facts,
     has_primary_role,
+    unseen_nodes,
+    was_promoted,
     why_not_restart,
 )
 from failoverd.core.reconcile.split_brain import stale_writers
@@ -41,6 +43,22 @@ def without_rivals_of_candidate(plan: StepPlan) -> StepPlan:
     for node in plan.machine.unexpected_writers:
         risk = f"This gives up the commits that only {node} has."
         plan = plan.keep_off("several nodes accept writes", node).with_risk(risk)
+    return plan
+
+
+def without_silent_successors(plan: StepPlan) -> StepPlan:
+    """Rule out each node that was seen promoted and no longer answers.
+
+    It may still serve clients, and then only the waiting commits keep the old primary from serving
+    as well.
+    """
+    machine = plan.machine
+    for node in unseen_nodes(machine, plan.policy):
+        facts = machine.view.report(node).host.facts
+        is_later = facts is not None and facts.control_timeline > machine.memory.timeline
+        if is_later or was_promoted(machine, node):
+            risk = f"This gives up the commits that only {node} has."
+            plan = plan.keep_off(f"{node} may have been promoted", node).with_risk(risk)
     return plan
 
 

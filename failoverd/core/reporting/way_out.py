@@ -33,6 +33,7 @@ from failoverd.core.reporting.rival_steps import (
     without_other_writers,
     without_pending_promotion,
     without_rivals_of_candidate,
+    without_silent_successors,
 )
 from failoverd.core.reporting.step_plan import StepPlan
 from failoverd.core.reporting.survivor_steps import (
@@ -63,7 +64,9 @@ def way_out(machine: Machine, now: Now, policy: Policy, *, commits_hang: bool = 
     is_blocked = isinstance(state, Blocked)
     if machine.diagnosis in FINE and not (machine.in_procedure or machine.several_write):
         return _while_serving(plan, commits_hang=commits_hang).way_out
-    if may_hang_unseen(machine) or (commits_hang and machine.diagnosis is Diagnosis.BUSY):
+    is_full = may_hang_unseen(machine) or (commits_hang and machine.diagnosis is Diagnosis.BUSY)
+    # The commits of a primary that is being replaced must keep waiting.
+    if is_full and not (machine.other_writers or machine.promotion_requested):
         return _while_serving(plan, commits_hang=True).way_out
     if own := _repair_own_host(plan):
         return own.way_out
@@ -157,7 +160,7 @@ def _while_serving(plan: StepPlan, *, commits_hang: bool) -> StepPlan:
         return plan
     if commits_hang:
         why = why_commits_wait(machine, plan.policy) or "too few synchronous standbys answer"
-        return release_commits(plan, why, primary)
+        return release_commits(without_silent_successors(plan), why, primary)
     return repair_running_primary(plan) if machine.diagnosis is Diagnosis.READ_ONLY else plan
 
 

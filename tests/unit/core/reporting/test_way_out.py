@@ -282,6 +282,29 @@ def test_node_promoted_during_a_pause_is_adopted_once_the_old_primary_is_off():
     assert carry_out(daemon, way).machine.memory.primary == PG2
 
 
+def with_synchronous_standby():
+    return watching(primary=healthy(sync="pg2", senders=(sender(PG2, "sync"),)))
+
+
+def test_commits_of_a_full_primary_are_not_released_beside_a_promoted_node():
+    daemon = with_synchronous_standby().told(events.OperatorPause("ann"))
+    way = way_out_of(lasting(daemon, says(Outcome.TOO_MANY_CONNECTIONS), NEW_PRIMARY))
+    assert way.steps
+    assert not any("synchronous_standby_names" in step.command for step in way.steps)
+
+
+def unanswering_successor(name, at):
+    return replace(gone()(name, at), last_server=NEW_PRIMARY(name, at).server)
+
+
+@pytest.mark.parametrize("successor", [unanswering_successor, dead(timeline=2)])
+def test_promoted_node_is_turned_off_before_the_old_primary_commits_again(successor):
+    daemon = lasting(with_synchronous_standby(), healthy(sync="pg2", sync_waiters=5), successor)
+    way = way_out(daemon.machine, daemon.now, daemon.policy, commits_hang=True)
+    assert (lines_of(way)[0], "only pg2 has" in way.steps[0].risk) == ("keep_off pg2", True)
+    assert "synchronous_standby_names = ''" in way.steps[1].command
+
+
 def test_outdated_writer_is_adopted_if_its_successor_is_lost_before_it_is_known():
     daemon = watching()
     memory = replace(daemon.machine.memory, primary=None, timeline=2)
