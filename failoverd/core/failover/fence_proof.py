@@ -33,7 +33,7 @@ from failoverd.core.facts.cluster import (
 )
 from failoverd.core.facts.dead_man import Phase
 from failoverd.core.facts.loss_statement import NOT_KNOWN
-from failoverd.core.failover.crash_restart_safety import why_not_restart
+from failoverd.core.failover.crash_restart_safety import down_cause, why_not_restart
 from failoverd.core.failover.election import Election, eligible_position
 from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.preconditions import (
@@ -412,10 +412,21 @@ def give_up_fence(fencing: Fencing, machine: Machine, by: str) -> Reverting:
 def go_back(proof: FenceProof, then: BlockReason, why: str, machine: Machine) -> Reverting:
     """Return the state that undoes a failover and puts the fenced old primary back in service.
 
-    The old primary is not restarted if another node was promoted outside this failover.
+    The old primary is not restarted if another node was promoted outside this failover. One that
+    was stopped deliberately only loses its guard (rule 20h).
     """
     replaced, lacks = bool(machine.on_later_timeline), proof.lacks_wal
+    if not (replaced or lacks) and _was_stopped_deliberately(proof.node, machine):
+        return Reverting(proof.node, False, then, why)
     return Reverting(proof.node, True, then, why, has_successor=replaced, lacks_wal=lacks)
+
+
+def _was_stopped_deliberately(node: NodeName, machine: Machine) -> bool:
+    """Return whether someone else's shutdown of the primary set off this automatic failover."""
+    incident, facts = machine.incident, machine.view.report(node).host.facts
+    if incident is None or facts is None or incident.trigger is not Trigger.AUTOMATIC:
+        return False
+    return incident.diagnosis is Diagnosis.STOPPED and down_cause(machine, node, facts) is None
 
 
 def was_started_under_guard(machine: Machine) -> bool:

@@ -16,13 +16,21 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.dead_man import FIRED
 from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.policy import CooldownMode, Mode, OnCrash
-from failoverd.core.state.effects import Fence, Promote, Restart, Salvage
+from failoverd.core.state.effects import (
+    Fence,
+    Promote,
+    ReadSettings,
+    Restart,
+    Salvage,
+    Unfence,
+    Unguard,
+)
 from failoverd.core.state.events import OperatorAcknowledges, OperatorMaintains, OperatorPause
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Suspect, Watching
-from tests.support.builders import HERE, PAIR, PG1, PG2, WORDS, gone, healthy, hung, look
+from tests.support.builders import FAILED, HERE, PAIR, PG1, PG2, WORDS, gone, healthy, hung, look
 from tests.support.failover_stages import NOTHING
 from tests.support.lease import leased_cluster, witness
 from tests.support.unattended import (
@@ -78,6 +86,24 @@ def test_standby_is_not_restarted_if_stopped_on_purpose_or_unsafe_to_start(stopp
 def test_clean_shutdown_followed_by_a_boot_is_not_a_deliberate_stop():
     booted = down_standby(control=ControlState.SHUT_DOWN_IN_RECOVERY, boot_id="second")
     assert restarted_nodes(healthy_cluster(PAIR).sees(primary(), booted)) == [(PG2, False)]
+
+
+@pytest.mark.parametrize(
+    ("stop", "undo"),
+    [
+        ({"control": ControlState.SHUT_DOWN}, Unguard),
+        ({"control": ControlState.SHUT_DOWN, "unit_crashed": True}, Unfence),
+        ({"control": ControlState.IN_PRODUCTION}, Unfence),
+    ],
+)
+def test_reverted_failover_does_not_undo_a_deliberate_stop(stop, undo):
+    cluster = healthy_cluster(PAIR)
+    while not cluster.asked(Fence):
+        cluster.sees(down_primary(**stop), detached_standby())
+    cluster.fenced(control=stop["control"], checkpoint=HERE - 100)
+    stopped_too = down_standby(control=ControlState.SHUT_DOWN_IN_RECOVERY)
+    cluster.sees(down_primary(guard=Guard.OURS, **stop), stopped_too, after=0.1)
+    assert [type(effect) for effect in cluster.answered(ReadSettings, FAILED).asks] == [undo]
 
 
 @pytest.mark.parametrize(
