@@ -52,7 +52,14 @@ def survives(machine: Machine, node: NodeName) -> bool:
 
 
 def repair_ssh(plan: StepPlan, node: NodeName) -> StepPlan:
-    error = quoted_error(plan.machine.view.report(node).host.look.detail)
+    """Add the step for a host that failoverd cannot probe. A timeout may be only a slow host."""
+    look = plan.machine.view.report(node).host.look
+    if look.outcome is Outcome.TIMED_OUT:
+        obstacle = f"the host of {node} is slow to answer over SSH"
+        summary = f"If {node} stays slow, check its load, its disks and the path to its SSH port."
+        step = NextStep(Action.REPAIR_ACCESS, summary, node)
+        return plan.waiting(obstacle) if plan.may_wait else plan.then(obstacle, step)
+    error = quoted_error(look.detail)
     summary = f"Repair failoverd's SSH access to {node}{error}. `failoverd check` shows how."
     step = NextStep(Action.REPAIR_ACCESS, summary, node)
     return plan.then(f"failoverd has no SSH access to {node}", step)

@@ -190,6 +190,20 @@ def test_only_standby_is_repaired_before_the_confirmation(standby, repair):
     assert lines_of(way) == [repair, "keep_off pg1", CONFIRM_PG1]
 
 
+def test_host_probe_that_timed_out_is_not_blamed_on_the_access():
+    def slow(name, at):
+        return replace(ALONE(name, at), host=HostReport(look(Outcome.TIMED_OUT, at)))
+
+    daemon = watching(MANUAL)
+    for _ in range(6):
+        daemon.sees(gone(), slow)
+    obstacle = "the host of pg2 is slow to answer over SSH"
+    assert way_out_of(daemon) == WayOut(obstacle)
+    way = way_out_of(lasting(daemon, gone(), slow))
+    assert (way.obstacle, lines_of(way)[1:]) == (obstacle, ["keep_off pg1", CONFIRM_PG1])
+    assert way.steps[0].summary.startswith("If pg2 stays slow")
+
+
 def test_standby_that_does_not_finish_starting_is_repaired_instead_of_given_up():
     daemon = lasting(watching(), gone(), says(Outcome.STARTING_UP))
     assert lines_of(way_out_of(daemon)) == ["repair_server pg2", "keep_off pg1", CONFIRM_PG1]
