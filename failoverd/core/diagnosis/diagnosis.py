@@ -96,7 +96,11 @@ def sql_is_silent(view: PrimaryView) -> bool:
 def blind(view: PrimaryView) -> bool:
     if view.primary.our_fault or view.view.our_network_down or view.view.journal_failing:
         return True
-    return not any(r.heard or r.host_answers for r in view.view.nodes.values())
+    # A host that finds no data directory has answered too.
+    return not any(
+        r.heard or r.host_answers or (r.lacks_data_directory and r.host_of_now)
+        for r in view.view.nodes.values()
+    )
 
 
 def split_brain(view: PrimaryView) -> bool:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import ControlState, HostReport, Outcome, WallTime
+from failoverd.core.facts.cluster import NO_DATA_DIR, ControlState, HostReport, Outcome, WallTime
 from failoverd.core.policy import CooldownMode, Mode
 from failoverd.core.reporting.next_steps import WayOut
 from failoverd.core.reporting.way_out import way_out
@@ -239,6 +239,17 @@ def test_commits_are_released_if_the_new_primary_would_have_no_receiver():
 def test_host_must_come_back_if_no_node_survives():
     way = way_out_of(lasting(watching(), gone(), gone()))
     assert (way.obstacle, lines_of(way)) == ("no standby can take over", ["bring_back pg1"])
+
+
+def without_data(name, at):
+    missing = replace(look(Outcome.REJECTED, at), code=NO_DATA_DIR)
+    return replace(dead()(name, at), host=HostReport(missing))
+
+
+def test_deleted_data_directory_is_named_although_no_other_node_answers():
+    status = Cluster(lasting(watching(), without_data, gone()), None, None).status
+    assert "pg1 has no data directory; no standby can take over." in status["headline"][0]
+    assert status["next_steps"][0]["summary"].startswith("Bring back the disk with the data of pg1")
 
 
 # Keeping the primary.
