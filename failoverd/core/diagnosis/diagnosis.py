@@ -409,10 +409,21 @@ def was_stopped_by_switch(primary: NodeReport, diagnosis: Diagnosis | None) -> b
     return diagnosis is Diagnosis.CRASHED and facts is not None and facts.dead_man == FIRED
 
 
+def is_between_starts(primary: NodeReport, diagnosis: Diagnosis | None) -> bool:
+    """Return whether a primary only seems cut off, because a round straddled its start or stop."""
+    facts = primary.current_host_facts
+    if diagnosis is not Diagnosis.PARTITIONED or facts is None:
+        return False
+    is_unready = not facts.processes or facts.postmaster_status in ("starting", "stopping")
+    return is_unready and primary.fresh.outcome is Outcome.REFUSED
+
+
 def how_it_stopped(primary: NodeReport, diagnosis: Diagnosis | None) -> str:
     """Describe a primary whose diagnosis alone would mislead, or return ""."""
     if primary.lacks_data_directory and diagnosis in (Diagnosis.UNREACHABLE, Diagnosis.UNCLEAR):
         return f"{primary.name} has no data directory"
+    if is_between_starts(primary, diagnosis):
+        return f"{primary.name} is starting or stopping"
     facts = primary.host.facts
     if diagnosis is not Diagnosis.CRASHED or facts is None:
         return ""

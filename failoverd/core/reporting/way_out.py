@@ -15,7 +15,7 @@ import math
 from dataclasses import replace
 
 from failoverd.core.commands.restore import finishing_command, is_choice_of_history
-from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, past_threshold
+from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, is_between_starts, past_threshold
 from failoverd.core.facts.cluster import Now, Outcome, WallTime
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.preconditions import trial_election
@@ -241,7 +241,8 @@ def _repair_access(plan: StepPlan) -> StepPlan | None:
         step = NextStep(Action.CONFIGURE, summary, primary, "failoverd reload")
         return plan.then(f"{primary} runs at another address", step)
     restart = machine.restarts.get(primary)
-    if machine.diagnosis is Diagnosis.PARTITIONED and restart and restart.is_under_way:
+    is_restarted = machine.diagnosis is Diagnosis.PARTITIONED and restart and restart.is_under_way
+    if is_restarted or is_between_starts(report, machine.diagnosis):
         return plan  # The probes of one round have straddled a start.
     if machine.diagnosis is Diagnosis.PARTITIONED:
         summary = f"Repair the network path from failoverd's host to {primary}."

@@ -98,6 +98,14 @@ def test_primary_that_may_be_working_is_not_replaced(primary, standby, obstacle)
     assert (way.obstacle, lines_of(way)) == (obstacle, ["repair_access pg1"])
 
 
+def test_primary_in_a_restart_loop_is_not_called_alive():
+    daemon = lasting(watching(MANUAL), dead(), cut_off())
+    daemon.sees(dead(), cut_off(reach=Outcome.REJECTED))
+    status = Cluster(daemon, None, None).status
+    assert (status["diagnosis"], status["next_steps"]) == ("partitioned", [])
+    assert status["headline"][0].startswith("pg1 is starting or stopping.")
+
+
 def test_ssh_is_repaired_first_and_the_block_still_offers_the_confirmation():
     daemon = crashed().answered(Fence, FAILED).sees(without_ssh(dead()), cut_off(), after=0.5)
     assert lines_of(way_out_of(daemon)) == ["repair_access pg1"]
