@@ -5,16 +5,17 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis
-from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.cluster import Look, Outcome
 from failoverd.core.failover.crash_restart_safety import unseen_nodes, why_not_restart
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import RELOAD, StepPlan
 from failoverd.core.reporting.survivor_steps import quoted_error, repair_ssh, survives
-from failoverd.core.reporting.takeover_steps import best_takeover, plain_takeover
+from failoverd.core.reporting.takeover_steps import best_takeover, exceeds_limits, plain_takeover
 from failoverd.core.reporting.waiting_commit_steps import with_receivers
 from failoverd.core.state import events
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import Blocked, Suspect
+from failoverd.text import shell_word
 
 
 def repair_running_primary(plan: StepPlan) -> StepPlan:
@@ -33,7 +34,10 @@ def repair_running_primary(plan: StepPlan) -> StepPlan:
         return StepPlan(machine, plan.now, plan.policy).then(
             f"{primary} has no free connection", step
         )
-    if takeover := best_takeover(plan):
+    takeover = best_takeover(plan)
+    if _can_be_killed(plan) and (takeover is None or exceeds_limits(takeover)):
+        return primary_restarted(_killed(plan))
+    if takeover:
         return takeover
     if report.fresh.outcome is Outcome.SHUTTING_DOWN:
         summary = f"End the remaining sessions on {primary}, so that it stops."
@@ -44,7 +48,31 @@ def repair_running_primary(plan: StepPlan) -> StepPlan:
     error = quoted_error(report.write.detail if report.serves else report.fresh.detail)
     problem = ROW_OF[diagnosis or Diagnosis.UNCLEAR].summary
     summary = f"Repair or restart the server on {primary}, which {problem}{error}."
-    return plan.then("no standby can take over", NextStep(Action.REPAIR_SERVER, summary, primary))
+    plan = plan.then("no standby can take over", NextStep(Action.REPAIR_SERVER, summary, primary))
+    return with_receivers(plan, primary)
+
+
+def _can_be_killed(plan: StepPlan) -> bool:
+    """Return whether a restart may cure a hung primary: none was tried, and no disk holds it."""
+    machine, facts = plan.machine, plan.machine.primary_report.host.facts
+    if machine.diagnosis is not Diagnosis.HUNG or facts is None or machine.in_procedure:
+        return False
+    return plan.primary not in machine.restarts and "D" not in dict(facts.processes).values()
+
+
+def _killed(plan: StepPlan) -> StepPlan:
+    """Add the step that turns the hang into a crash, whose recovery keeps every commit."""
+    primary, report = plan.primary, plan.machine.primary_report
+    installation = plan.machine.memory.installations.get(primary)
+    unit = installation and installation.service
+    command = f"systemctl kill --signal=KILL {shell_word(unit)}" if unit else ""
+    summary = f"Kill every process of the hung server on {primary}, so that it can be restarted."
+    obstacle = "no standby can take over without a loss"
+    plan = plan.on_host(obstacle, Action.REPAIR_SERVER, summary, primary, command)
+    facts = report.host.facts and replace(report.host.facts, processes=(), listener=False)
+    refused = Look(Outcome.REFUSED, report.began_at, report.began_at)
+    host = replace(report.host, facts=facts, local_socket=refused)
+    return plan.expecting(replace(report, held=refused, fresh=refused, host=host))
 
 
 def primary_restarted(plan: StepPlan) -> StepPlan:

@@ -44,7 +44,7 @@ _REPAIRS = (Action.REPAIR_ACCESS, Action.REPAIR_SERVER, Action.CONFIGURE)
 def plain_takeover(plan: StepPlan) -> StepPlan | None:
     """Return a takeover that needs no repair and stays within the loss limits, if there is one."""
     takeover = _finished(plan) if can_fence(plan.machine, plan.policy) else None
-    return None if takeover is None or _exceeds_limits(takeover) else _with_receivers(takeover)
+    return None if takeover is None or exceeds_limits(takeover[0]) else _with_receivers(takeover)
 
 
 def best_takeover(plan: StepPlan) -> StepPlan | None:
@@ -99,8 +99,9 @@ def _cost(takeover: Takeover) -> tuple[int, ...]:
     return overrules, repairs, lost_bytes, plan.waits, len(plan.steps)
 
 
-def _exceeds_limits(takeover: Takeover) -> bool:
-    commands = (step.event for step in takeover[0].steps)
+def exceeds_limits(plan: StepPlan) -> bool:
+    """Return whether a step orders a failover that the loss limits would not allow."""
+    commands = (step.event for step in plan.steps)
     return any(
         command.accept_loss_bytes is not None or command.overrule_synchronous
         for command in commands

@@ -7,10 +7,12 @@ from failoverd.core.facts.keeper import KEEPER, KeeperState
 from failoverd.core.facts.sync_guarantee import CLEAR_SETTING, parse_setting
 from failoverd.core.failover.sync_setting import is_strict, strict_receivers
 from failoverd.core.policy import Mode
+from failoverd.core.reconcile.nodes import rejoins_by_itself
 from failoverd.core.reporting.next_steps import Action
 from failoverd.core.reporting.step_plan import StepPlan
 from failoverd.core.reporting.survivor_steps import survives
 from failoverd.core.state import events
+from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine, mode_of
 
 RELAX_S = 3600.0
@@ -57,4 +59,8 @@ def _last_setting(machine: Machine, node: NodeName) -> str:
 
 def _would_stream(plan: StepPlan, node: NodeName) -> bool:
     """Return whether the node is expected to follow the next primary without an operator."""
-    return survives(plan.machine, node) and plan.machine.view.report(node).is_standby
+    machine, job = plan.machine, plan.machine.jobs.get(node)
+    is_diverged = job is not None and job.job is Job.DIVERGED
+    if is_diverged and not rejoins_by_itself(machine, node, plan.policy):
+        return False
+    return survives(machine, node) and machine.view.report(node).is_standby

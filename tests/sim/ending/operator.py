@@ -130,6 +130,9 @@ class Operator:
         if not (command or server.processes):
             host.starts_fail = False
             return None
+        if (server.stopped or server.orphan) and "psql" not in command:
+            world.die(server)
+            return None
         if not server.lets_in(world.now):
             return f"{host.name} accepts no session"
         if "synchronous_standby_names" in command:

@@ -11,6 +11,7 @@ from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state import events
 from failoverd.core.state.effects import Confirm, Fence, Promote, Rejoin, Unfence
 from failoverd.core.state.hold import HoldPurpose
+from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.results import REPLAYING, Rejoining
 from failoverd.core.state.states import Electing, Fencing, Reverting, Starting
 from tests.support.builders import (
@@ -36,6 +37,7 @@ from tests.support.builders import (
 )
 from tests.support.failover_stages import NEW_PRIMARY, confirming, promoting, three_promoting
 from tests.support.strict_pair import StrictPair
+from tests.support.unattended import on_host
 from tests.support.unblocking import Cluster
 from tests.support.ways_out import (
     ALONE,
@@ -268,9 +270,31 @@ def test_stopped_primary_is_started_after_the_operator_rules_out_a_promotion():
     assert isinstance(carry_out(daemon, way).state, Reverting)
 
 
-def test_hung_primary_without_a_standby_is_repaired():
-    way = way_out_of(lasting(watching(), hung(), gone()))
-    assert (way.obstacle, lines_of(way)) == ("no standby can take over", ["repair_server pg1"])
+def with_forked_standby():
+    daemon = with_synchronous_standby()
+    memory = replace(daemon.machine.memory, forked={PG2: "has WAL of its own"})
+    job = NodeJob(Job.DIVERGED, daemon.machine.epoch)
+    daemon.machine = replace(daemon.machine, memory=memory).with_job(PG2, job)
+    return daemon
+
+
+def test_hung_primary_without_a_standby_is_killed_and_started():
+    daemon = lasting(watching(), hung(), gone())
+    way = way_out_of(daemon)
+    assert lines_of(way) == ["repair_server pg1", "keep_off pg2", "failoverd unfence pg1"]
+    assert carry_out(daemon.sees(dead(), gone()), way).asked(Unfence)
+
+
+def test_hung_primary_is_restarted_instead_of_promoting_a_standby_that_cannot_follow_it():
+    kill, *_, release = way_out_of(lasting(with_forked_standby(), hung(), ALONE)).steps
+    assert (kill.node, kill.summary.startswith("Kill"), kill.risk) == (PG1, True, "")
+    assert (release.run_on, "synchronous_standby_names = ''" in release.command) == (PG1, True)
+
+
+def test_primary_that_waits_for_its_disk_is_replaced_even_by_the_last_resort():
+    stuck = on_host(hung(), processes=((10, "D"),))
+    order, *_ = way_out_of(lasting(with_forked_standby(), stuck, ALONE)).steps
+    assert order.event.overrule_synchronous
 
 
 def test_full_primary_is_not_replaced():
