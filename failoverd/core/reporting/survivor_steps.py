@@ -220,7 +220,9 @@ def _expected_server(machine: Machine, report: NodeReport) -> ServerFacts:
 def _expected_position(machine: Machine, report: NodeReport) -> Lsn:
     """Return the least favorable end of the node's WAL, so that no later step is refused."""
     memory, facts, last = machine.memory, report.host.facts, report.last_server
-    known = [memory.flushed.get(report.name), facts.checkpoint_lsn if facts else None]
+    known = [memory.flushed.get(report.name)]
+    if facts is not None and facts.checkpoint_lsn is not None:
+        known.append(Lsn(facts.checkpoint_lsn.bytes + 1))  # The record itself lies beyond its LSN.
     if last is not None:
         known += [last.received_lsn, last.written_lsn]
     position = max(filter(None, known), default=Lsn(1))

@@ -241,5 +241,4 @@ def _stays_silent(host: Host) -> bool:
 
 
 def _is_half_overwritten(host: Host) -> bool:
-    rejoin = host.rejoin
-    return rejoin is not None and not rejoin.is_untouched and rejoin.phase != "started"
+    return host.rejoin is not None and host.rejoin.is_half_done

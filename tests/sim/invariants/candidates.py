@@ -46,7 +46,7 @@ def _off_history(primary: Server, server: Server, d: Daemon) -> str | None:
     """Check the timeline that the promotion will take, and who chose a departed standby (2c)."""
     if server.timeline >= primary.timeline:
         return None
-    if max(server.heading[0], server.placeholders) < d.machine.memory.timeline:
+    if max(server.timeline, server.heading[0], server.placeholders) < d.machine.memory.timeline:
         return f"{server.name} on timeline {server.timeline} would use {primary.timeline} again"
     incident = d.machine.incident
     is_accepted = incident is not None and incident.accept_loss_bytes is not None

@@ -240,6 +240,7 @@ class Invariants:
     def _asked(self, server: Server, effect: Promote, d: Daemon) -> None:
         if self.independent:
             self._started_this_moment(server)
+            self._elected_apart(server, d)
         writers = self._writers(server)
         if writers:
             self.fail(f"{d.name} asks {server.name} to promote, and {writers} can take commits")
@@ -268,6 +269,17 @@ class Invariants:
                 and self.world.now - server.started_at < 0.1
             ):
                 server.by_hand = True
+
+    def _elected_apart(self, candidate: Server, d: Daemon) -> None:
+        """Exempt the other independent daemon's candidate, if this daemon never tried to freeze it.
+
+        Only a host that both daemons ask can decide between them (docs/guarantees.md).
+        """
+        rivals = (other.machine for other in self.daemons if other is not d and other.alive)
+        requested = {node for machine in rivals for node in machine.promotion_requested}
+        for node in requested - {candidate.name}:
+            if d.machine.must_rejoin(node):
+                self.world.server(node).by_hand = True
 
     def _stopping(self, server: Server, act: Act) -> None:
         """Check that a fence stops no primary that is healthy or that others can reach (rule 4)."""

@@ -28,6 +28,11 @@ class RejoinState:
     is_untouched: bool = True
     is_cancelled: bool = False
 
+    @property
+    def is_half_done(self) -> bool:
+        """Whether the data is partly overwritten, so that no server can start on it."""
+        return not self.is_untouched and self.phase != "started" and self.cause != "not_started"
+
 
 def _is_running(host: Host) -> bool:
     return host.rejoin is not None and host.rejoin.process.alive
