@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis
-from failoverd.core.facts.cluster import Look, Outcome
+from failoverd.core.facts.cluster import GateState, Look, Outcome
 from failoverd.core.failover.crash_restart_safety import unseen_nodes, why_not_restart
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import RELOAD, StepPlan
@@ -36,7 +36,7 @@ def repair_running_primary(plan: StepPlan) -> StepPlan:
         )
     takeover = best_takeover(plan)
     if _can_be_killed(plan) and (takeover is None or exceeds_limits(takeover)):
-        return primary_restarted(_killed(plan))
+        return _killed_and_started(plan)
     if takeover:
         return takeover
     if report.fresh.outcome is Outcome.SHUTTING_DOWN:
@@ -60,19 +60,25 @@ def _can_be_killed(plan: StepPlan) -> bool:
     return plan.primary not in machine.restarts and "D" not in dict(facts.processes).values()
 
 
-def _killed(plan: StepPlan) -> StepPlan:
-    """Add the step that turns the hang into a crash, whose recovery keeps every commit."""
+def _killed_and_started(plan: StepPlan) -> StepPlan:
+    """Return the steps that end a hang by crash recovery, which keeps every commit."""
     primary, report = plan.primary, plan.machine.primary_report
-    installation = plan.machine.memory.installations.get(primary)
-    unit = installation and installation.service
-    command = f"systemctl kill --signal=KILL {shell_word(unit)}" if unit else ""
-    summary = f"Kill every process of the hung server on {primary}, so that it can be restarted."
+    installation, command = plan.machine.memory.installations.get(primary), ""
+    if installation and installation.service:
+        unit = shell_word(installation.service)
+        command = f"systemctl kill --signal=KILL {unit}; systemctl restart --no-block {unit}"
+    summary = f"Kill every process of the hung server on {primary}, and start it again."
     obstacle = "no standby can take over without a loss"
     plan = plan.on_host(obstacle, Action.REPAIR_SERVER, summary, primary, command)
-    facts = report.host.facts and replace(report.host.facts, processes=(), listener=False)
+    facts = report.host.facts
+    if facts is None or facts.start_gate is not GateState.CLOSED:
+        return with_receivers(plan, primary)
+    facts = replace(facts, processes=(), listener=False, start_requested=True)
     refused = Look(Outcome.REFUSED, report.began_at, report.began_at)
     host = replace(report.host, facts=facts, local_socket=refused)
-    return plan.expecting(replace(report, held=refused, fresh=refused, host=host))
+    return primary_restarted(
+        plan.expecting(replace(report, held=refused, fresh=refused, host=host))
+    )
 
 
 def primary_restarted(plan: StepPlan) -> StepPlan:

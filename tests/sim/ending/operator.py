@@ -132,6 +132,7 @@ class Operator:
             return None
         if (server.stopped or server.orphan) and "psql" not in command:
             world.die(server)
+            world.start_service(host, by=BY)
             return None
         if not server.lets_in(world.now):
             return f"{host.name} accepts no session"

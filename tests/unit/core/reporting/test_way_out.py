@@ -4,7 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from failoverd.core.facts.cluster import NO_DATA_DIR, ControlState, HostReport, Outcome, WallTime
+from failoverd.core.facts.cluster import (
+    NO_DATA_DIR,
+    ControlState,
+    GateState,
+    HostReport,
+    Outcome,
+    WallTime,
+)
 from failoverd.core.policy import CooldownMode, Mode
 from failoverd.core.reporting.next_steps import WayOut
 from failoverd.core.reporting.way_out import way_out
@@ -278,8 +285,12 @@ def with_forked_standby():
     return daemon
 
 
-def test_hung_primary_without_a_standby_is_killed_and_started():
-    daemon = lasting(watching(), hung(), gone())
+def test_hung_primary_without_a_gate_is_only_restarted():
+    assert lines_of(way_out_of(lasting(watching(), hung(), gone()))) == ["repair_server pg1"]
+
+
+def test_hung_primary_is_let_through_its_gate_after_the_operator_rules_out_a_promotion():
+    daemon = lasting(watching(), on_host(hung(), GateState.CLOSED), gone())
     way = way_out_of(daemon)
     assert lines_of(way) == ["repair_server pg1", "keep_off pg2", "failoverd unfence pg1"]
     assert carry_out(daemon.sees(dead(), gone()), way).asked(Unfence)
