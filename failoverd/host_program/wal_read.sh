@@ -189,7 +189,11 @@ read_window() {
 		MESSAGE=${MESSAGE#*lsn: }
 		MESSAGE=${MESSAGE%%,*}:
 		;;
-	*) UNREAD="pg_waldump: $(printf '%s\n' "$MESSAGE" | grep -m 1 -v 'first record is after')" && return 1 ;;
+	*)
+		UNREAD=$(printf '%s\n' "$MESSAGE" | grep -m 1 -v 'first record is after')
+		UNREAD="pg_waldump: ${UNREAD#pg_waldump: }"
+		return 1
+		;;
 	esac
 	is_lsn "${MESSAGE%%:*}" || { UNREAD="cannot parse the output of pg_waldump" && return 1; }
 	read_position "${MESSAGE%%:*}"

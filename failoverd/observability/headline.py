@@ -293,6 +293,7 @@ def what_happened_to(
 _HAPPENED = {
     "crashed": "crashed",
     "stopped": "was shut down",
+    "busy": "refused new sessions",
     "hung": "hung",
     "half_hung": "stopped accepting connections",
     "unwritable": "could no longer write",

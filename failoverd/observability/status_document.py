@@ -342,6 +342,8 @@ def _diagnosis_detail(machine: Machine, now: Now, policy: Policy) -> str:
         Diagnosis.BUSY: ("busy_limit", policy.busy_limit_s),
         Diagnosis.HALF_HUNG: ("half_hung_after", policy.half_hung_after_s),
     }
+    if machine.memory.shutting_down_since is not None:
+        limits[Diagnosis.BUSY] = limits[Diagnosis.RECOVERING]
     state, lasted = machine.state, ""
     if isinstance(state, Suspect) and state.diagnosis in limits:
         key, limit_s = limits[state.diagnosis]

@@ -61,7 +61,7 @@ from failoverd.core.state import states
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.jobs import RECORDED, Job
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.recovery import RestartPhase
+from failoverd.core.state.recovery import RestartPhase, ServerRestart
 from failoverd.core.state.rolling_restart import RollingStep
 from failoverd.core.state.states import Blocked, BlockReason
 from failoverd.observability.headline import clock_time
@@ -410,7 +410,9 @@ def _journal_problems(machine: Machine) -> Iterator[Problem]:
         yield Problem(Kind.DISK_FULL, Level.CRITICAL, sentence, hint=hint)
 
 
-_RESTARTING = (RestartPhase.REQUESTED, RestartPhase.STARTED, RestartPhase.FAILED)
+def _has_own_problem(restart: ServerRestart) -> bool:
+    is_restarting = restart.is_under_way and not restart.is_refused
+    return is_restarting or restart.phase is RestartPhase.GAVE_UP
 
 
 def _restart_problems(machine: Machine) -> Iterator[Problem]:
@@ -418,7 +420,7 @@ def _restart_problems(machine: Machine) -> Iterator[Problem]:
         if restart.phase is RestartPhase.GAVE_UP:
             sentence = f"{node} does not start, and failoverd has stopped trying."
             yield Problem(Kind.RESTART_FAILED, Level.CRITICAL, sentence, node, needs_operator=True)
-        elif restart.phase in _RESTARTING:
+        elif _has_own_problem(restart):
             yield Problem(Kind.NODE, Level.DEGRADED, f"{node} is being restarted.", node)
 
 
@@ -549,7 +551,7 @@ def _standby_problems(
     excused = {*machine.memory.maintenance, *awaited} - machine.memory.forked.keys()
     for node in sorted(policy.nodes.keys() - excused):
         restart = machine.restarts.get(node)
-        if restart is not None and restart.phase in (*_RESTARTING, RestartPhase.GAVE_UP):
+        if restart is not None and _has_own_problem(restart):
             continue
         if not machine.view.report(node).round:
             yield Problem(Kind.STARTING, Level.PENDING, f"Probing {node}.", node)

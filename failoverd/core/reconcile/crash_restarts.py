@@ -213,7 +213,8 @@ def _request_restart(
     restart = ServerRestart(
         RestartPhase.REQUESTED, as_primary, why, number, (*recent, now.wall), now.monotonic
     )
-    return _with_restart(machine, node, replace(restart, request=request))
+    restart = replace(restart, request=request, follows_refusal=old is not None and old.is_refused)
+    return _with_restart(machine, node, restart)
 
 
 def _track_restart(

@@ -6,14 +6,23 @@ from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis
 from failoverd.core.facts.cluster import GateState, Look, Outcome
-from failoverd.core.failover.crash_restart_safety import unseen_nodes, why_not_restart
+from failoverd.core.failover.crash_restart_safety import (
+    down_cause,
+    down_facts,
+    unseen_nodes,
+    why_not_restart,
+)
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import RELOAD, StepPlan
-from failoverd.core.reporting.survivor_steps import quoted_error, repair_ssh, survives
+from failoverd.core.reporting.survivor_steps import (
+    does_not_restart,
+    quoted_error,
+    repair_ssh,
+    survives,
+)
 from failoverd.core.reporting.takeover_steps import best_takeover, exceeds_limits, plain_takeover
 from failoverd.core.reporting.waiting_commit_steps import with_receivers
 from failoverd.core.state import events
-from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import Blocked, Suspect
 from failoverd.text import shell_word
 
@@ -88,16 +97,17 @@ def primary_restarted(plan: StepPlan) -> StepPlan:
     facts = report.host.facts
     if facts is None:
         return best_takeover(plan) or repair_ssh(plan, primary)
-    if restart is not None and restart.is_under_way and not machine.in_procedure:
+    is_hopeless = does_not_restart(machine, primary)
+    if restart is not None and restart.is_under_way and not (is_hopeless or machine.in_procedure):
         return plan
     if facts.processes and not report.held_by_our_guard:
         return repair_running_primary(plan)
-    has_failed = machine.in_procedure or (
-        restart is not None and restart.phase in (RestartPhase.GAVE_UP, RestartPhase.REFUSED)
-    )
+    has_failed = machine.in_procedure or is_hopeless
     if not has_failed and not why_not_restart(machine, primary, plan.policy):
         return with_receivers(plan, primary) if plan.steps else plan
     takeover = best_takeover(plan) if has_failed else plain_takeover(plan)
+    if takeover is not None and is_hopeless and takeover.obstacle:
+        return replace(takeover, obstacle=f"{primary} does not start, and {takeover.obstacle}")
     if takeover is not None:
         return takeover
     if not has_failed:
@@ -123,7 +133,11 @@ def _started_again(plan: StepPlan, risk: str = "") -> StepPlan:
         is_hidden = survives(machine, node)
         why = "failoverd cannot see its role" if is_hidden else "it is unreachable"
         plan = plan.then(f"{node} may have been promoted, because {why}", step)
-    obstacle = why_not_restart(machine, primary, plan.policy) or f"{primary} is not restarted"
+    facts = down_facts(machine, primary)
+    if facts is not None and down_cause(machine, primary, facts) is None:
+        obstacle = "failoverd does not undo a deliberate stop"
+    else:
+        obstacle = why_not_restart(machine, primary, plan.policy) or f"{primary} is not restarted"
     command = events.OperatorUnfences("", primary)
     plan = plan.run(obstacle, f"Start {primary} as the primary.", command, risk)
     return with_receivers(plan, primary)

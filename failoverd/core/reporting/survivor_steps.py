@@ -51,6 +51,12 @@ def survives(machine: Machine, node: NodeName) -> bool:
     return is_up and not (report.lacks_data_directory or other_cluster_at(machine.memory, report))
 
 
+def does_not_restart(machine: Machine, node: NodeName) -> bool:
+    """Return whether failoverd has tried to restart the node's server, and is getting nowhere."""
+    restart = machine.restarts.get(node)
+    return restart is not None and (restart.is_refused or restart.phase is RestartPhase.GAVE_UP)
+
+
 def repair_ssh(plan: StepPlan, node: NodeName) -> StepPlan:
     """Add the step for a host that failoverd cannot probe. A timeout may be only a slow host."""
     look = plan.machine.view.report(node).host.look
@@ -159,14 +165,15 @@ def _rejoined(plan: StepPlan, node: NodeName, obstacle: str) -> StepPlan | None:
         error = quoted_error(facts.last_error)
         summary = f"Unless {plan.primary} can come back, fix the error in the log of {node}{error}."
         plan = plan.then(f"{node} does not start", NextStep(Action.REPAIR_SERVER, summary, node))
-    return as_standby(plan.run(obstacle, f"Start {node} as a standby.", command), node)
+    summary = f"Start {node} as a standby, so that it can take over."
+    return as_standby(plan.run(obstacle, summary, command), node)
 
 
 def _starts_by_itself(plan: StepPlan, node: NodeName) -> bool:
     job, restart = plan.machine.jobs.get(node), plan.machine.restarts.get(node)
     if job is not None and job.job is Job.REJOINING:
         return not job.is_rebuilding
-    if restart is not None and restart.phase is RestartPhase.REFUSED:
+    if restart is not None and restart.is_refused:
         return False
     return not why_not_restart(plan.machine, node, plan.policy)
 

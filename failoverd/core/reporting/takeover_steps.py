@@ -12,7 +12,7 @@ from failoverd.core.commands.operator_commands import (
 )
 from failoverd.core.commands.restore import going_back
 from failoverd.core.commands.suggested_loss import stays_within_limit
-from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis, FailsOver
+from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
 from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.facts.loss_statement import stated_bytes
 from failoverd.core.failover.displaced import is_displaced
@@ -24,7 +24,7 @@ from failoverd.core.failover.resuming import is_failover_configured
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reporting.next_steps import Action
 from failoverd.core.reporting.step_plan import StepPlan
-from failoverd.core.reporting.survivor_steps import made_fit, survives
+from failoverd.core.reporting.survivor_steps import does_not_restart, made_fit, survives
 from failoverd.core.reporting.waiting_commit_steps import with_receivers
 from failoverd.core.state import events
 from failoverd.core.state.machine import Machine, mode_of
@@ -38,6 +38,8 @@ _RATE_LIMITS = {
     BlockReason.TOO_MANY_FAILOVERS: "the daily failover limit is reached",
 }
 _AFTER_ELECTION = (BlockReason.NO_CANDIDATE, BlockReason.LOSS_TOO_LARGE, BlockReason.NO_FENCE_PROOF)
+_CHECKED = "checked by hand"
+"""The `--reason` of a suggested confirmation."""
 _REPAIRS = (Action.REPAIR_ACCESS, Action.REPAIR_SERVER, Action.CONFIGURE)
 
 
@@ -235,8 +237,9 @@ def _why_by_order(plan: StepPlan, command: events.OperatorFailover) -> str:
         return "failover.across_sites is manual"
     if isinstance(machine.state, Blocked):
         return "the automatic failover is blocked"
-    is_slow = machine.diagnosis in (Diagnosis.BUSY, Diagnosis.RECOVERING)
-    return "no automatic failover follows yet" if is_slow else "no automatic failover follows"
+    if machine.primary_report.fresh.outcome is Outcome.SHUTTING_DOWN:
+        return "its shutdown has not finished"
+    return "this alone does not trigger a failover"
 
 
 def _by_confirmation(plan: StepPlan) -> Takeover | None:
@@ -248,9 +251,7 @@ def _by_confirmation(plan: StepPlan) -> Takeover | None:
     else:
         plan = plan.keep_off(f"failoverd cannot verify that {subject} is off", primary, subject)
     for overrules in (False, True):
-        command = events.OperatorVouches(
-            "", primary, f"{subject} is off", overrule_synchronous=overrules
-        )
+        command = events.OperatorVouches("", primary, _CHECKED, overrule_synchronous=overrules)
         command = replace(command, site=site) if is_site_lost else command
         election = loss_by_confirming(*going_back(plan.machine, command), plan.policy)
         command = replace(command, accept_loss_bytes=size_to_accept(election.loss))
@@ -272,20 +273,20 @@ def _risk(plan: StepPlan, election: Election, *, overrules: bool = False) -> str
     if loss is not None and loss.nothing:
         return ""
     has_disk = plan.machine.primary_report.host.look.ok and survives(plan.machine, primary)
-    if has_disk and plan.policy.salvage:
-        return f"This loses any commits that cannot be read from the disk of {primary}."
-    return f"This loses the commits that only {primary} has{_amount(election)}."
+    if has_disk and plan.policy.salvage and not does_not_restart(plan.machine, primary):
+        return f"This loses nothing unless the WAL on the disk of {primary} cannot be read."
+    return f"This loses any commits that only {primary} has{_amount(election)}."
 
 
 def _amount(election: Election) -> str:
     loss = election.loss
     if loss is None or not stated_bytes(loss):
         return ""
-    qualifier = "" if loss.proven else "about " if loss.least_bytes is None else "at least "
+    qualifier = "" if loss.proven else "up to about " if loss.least_bytes is None else "at least "
     return f" ({qualifier}{size(stated_bytes(loss))} of WAL)"
 
 
 def confirm_off(plan: StepPlan, obstacle: str, node: NodeName, risk: str = "") -> StepPlan:
     """Add the steps by which an operator vouches for a node that failoverd cannot fence."""
-    command = events.OperatorVouches("", node, f"{node} is off")
+    command = events.OperatorVouches("", node, _CHECKED)
     return plan.keep_off(obstacle, node).run("", f"Continue without {node}.", command, risk)

@@ -15,7 +15,14 @@ import math
 from dataclasses import replace
 
 from failoverd.core.commands.restore import finishing_command, is_choice_of_history
-from failoverd.core.diagnosis.diagnosis import FINE, Diagnosis, is_between_starts, past_threshold
+from failoverd.core.diagnosis.diagnosis import (
+    FINE,
+    Diagnosis,
+    PrimaryView,
+    is_between_starts,
+    is_heard_by_others,
+    past_threshold,
+)
 from failoverd.core.facts.cluster import Now, Outcome, WallTime
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.preconditions import trial_election
@@ -178,7 +185,7 @@ def _repair_own_host(plan: StepPlan) -> StepPlan | None:
 
 
 def _while_down(plan: StepPlan) -> StepPlan:
-    machine = plan.machine
+    machine, before = plan.machine, plan
     if machine.other_writers and not machine.promotion_requested.issuperset(machine.other_writers):
         plan, is_settled = without_other_writers(plan, _acting(plan))
         if is_settled:
@@ -209,7 +216,12 @@ def _while_down(plan: StepPlan) -> StepPlan:
         plan = confirm_off(plan, f"failoverd cannot verify that {node} is not the primary", node)
     if is_up:
         return primary_restarted(plan)
-    return best_takeover(plan) or _bring_back(plan, has_promoted=bool(machine.promotion_requested))
+    if takeover := best_takeover(plan):
+        return takeover
+    view = PrimaryView(machine.view, machine.memory, plan.policy)
+    if is_heard_by_others(view) and before.may_wait:
+        return before.waiting(f"another host may still hear from {plan.primary}")
+    return _bring_back(plan, has_promoted=bool(machine.promotion_requested))
 
 
 def _after_giving_up(plan: StepPlan) -> StepPlan:

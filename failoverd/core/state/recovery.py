@@ -66,6 +66,14 @@ class ServerRestart:
 
     A restarted daemon discards it, and decides again whether to start the server.
     """
+    follows_refusal: bool = stored(False, added=True)
+    """Whether the previous attempt was refused."""
+
+    @property
+    def is_refused(self) -> bool:
+        """Return whether the restart was refused. A retry changes that only by its result."""
+        is_retry = self.phase is RestartPhase.REQUESTED and self.follows_refusal
+        return is_retry or self.phase is RestartPhase.REFUSED
 
     @property
     def has_failed(self) -> bool:

@@ -157,7 +157,7 @@ def lost_east():
 def test_one_command_confirms_every_node_of_a_lost_site():
     daemon = lost_east()
     command = way_out_of(daemon).command
-    assert command == "failoverd confirm-fenced --site east --reason 'site east is off'"
+    assert command == "failoverd confirm-fenced --site east --reason 'checked by hand'"
     daemon.told(OperatorVouches("root", "", "it is off", site="east")).wakes(0.01)
     daemon.froze({PG3: HERE})
     assert daemon.asked(Salvage)[0].candidate == PG3

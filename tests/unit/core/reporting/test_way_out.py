@@ -16,7 +16,7 @@ from failoverd.core.policy import CooldownMode, Mode
 from failoverd.core.reporting.next_steps import WayOut
 from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state import events
-from failoverd.core.state.effects import Confirm, Fence, Promote, Rejoin, Unfence
+from failoverd.core.state.effects import Confirm, Fence, Promote, Rejoin, Restart, Unfence
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.results import REPLAYING, Rejoining
@@ -44,7 +44,7 @@ from tests.support.builders import (
 )
 from tests.support.failover_stages import NEW_PRIMARY, confirming, promoting, three_promoting
 from tests.support.strict_pair import StrictPair
-from tests.support.unattended import on_host
+from tests.support.unattended import healthy_cluster, on_host
 from tests.support.unblocking import Cluster
 from tests.support.ways_out import (
     ALONE,
@@ -57,8 +57,8 @@ from tests.support.ways_out import (
 
 MANUAL = replace(PAIR, mode=Mode.MANUAL)
 STOPPED = dead(ControlState.SHUT_DOWN)
-CONFIRM_PG1 = "failoverd confirm-fenced pg1 --accept-loss 16MB --reason 'pg1 is off'"
-ONLY_PG1 = "This loses the commits that only pg1 has."
+CONFIRM_PG1 = "failoverd confirm-fenced pg1 --accept-loss 16MB --reason 'checked by hand'"
+ONLY_PG1 = "This loses any commits that only pg1 has."
 
 
 def without_ssh(node):
@@ -153,8 +153,19 @@ def test_manual_mode_needs_only_the_failover_command():
     daemon = lasting(watching(MANUAL), dead(), cut_off())
     way = way_out_of(daemon)
     assert lines_of(way) == ["failoverd failover"]
-    assert way.steps[0].risk == "This loses any commits that cannot be read from the disk of pg1."
+    assert way.steps[0].risk.startswith("This loses nothing unless the WAL on the disk of pg1")
     assert carry_out(daemon, way).asked(Fence)
+
+
+def test_steps_stay_the_same_while_a_refused_restart_is_retried():
+    nodes = on_host(dead()), STOPPED_STANDBY
+    daemon = lasting(healthy_cluster(PAIR), *nodes)
+    refused = way_out_of(daemon.answered(Restart, replace(FAILED, reason="unsafe")))
+    assert refused.obstacle == "pg1 does not start, and pg2 is stopped"
+    assert refused.steps[-1].risk.startswith("This loses any commits that only pg1 has")
+    assert daemon.sees(*nodes, after=6).asked(Restart)
+    assert lines_of(way_out_of(daemon)) == lines_of(refused)
+    assert "being restarted" not in str(Cluster(daemon, None, None).status["verdict"])
 
 
 def test_lost_host_must_be_off_before_the_confirmation():
@@ -404,13 +415,13 @@ def test_lost_candidate_is_given_up_with_its_commits():
     way = way_out_of(daemon)
     assert lines_of(way) == [
         "keep_off pg2",
-        "failoverd confirm-fenced pg2 --reason 'pg2 is off'",
+        "failoverd confirm-fenced pg2 --reason 'checked by hand'",
     ]
     assert "acknowledged after its promotion" in way.steps[1].risk
     assert not carry_out(daemon, way).machine.promotion_requested
 
 
-GIVE_UP_PG2 = ["keep_off pg2", "failoverd confirm-fenced pg2 --reason 'pg2 is off'"]
+GIVE_UP_PG2 = ["keep_off pg2", "failoverd confirm-fenced pg2 --reason 'checked by hand'"]
 
 
 def test_old_primary_needs_no_step_once_the_only_candidate_is_given_up():
