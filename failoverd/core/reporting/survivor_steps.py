@@ -128,12 +128,25 @@ def _running(plan: StepPlan, node: NodeName) -> StepPlan | None:
         is_new = report.fresh.outcome is Outcome.REFUSED and plan.may_wait
         plan = plan.waiting(f"{node} is starting") if is_new else repair_login(plan, node)
     given_up = () if machine.incident is None else machine.incident.given_up
-    is_stopping = report.fresh.outcome is Outcome.SHUTTING_DOWN
-    if machine.must_rejoin(node) or node in given_up or is_stopping:
+    if report.is_shutting_down:
+        return _rejoined(_stopped_at_once(plan, node), node, f"{node} is shutting down")
+    if machine.must_rejoin(node) or node in given_up:
         return _rejoined(plan, node, f"{node} is out of service")
     if report.server and is_replaying_own_wal(report.server, report, machine.memory):
         plan = plan.waiting(f"{node} is replaying its WAL")
     return as_standby(plan, node)
+
+
+def _stopped_at_once(plan: StepPlan, node: NodeName) -> StepPlan:
+    """Add the step that ends a smart shutdown, which otherwise lasts as long as any session."""
+    report = plan.machine.view.report(node)
+    facts, server = report.host.facts, report.server
+    is_held_open = server.application_sessions if server else not plan.may_wait
+    if not (is_held_open and facts and facts.postmaster_pid):
+        return plan
+    summary = f"End the remaining sessions on {node}, so that it stops."
+    command = f"kill -INT {facts.postmaster_pid}"
+    return plan.on_host(f"{node} is shutting down", Action.REPAIR_SERVER, summary, node, command)
 
 
 def _started(plan: StepPlan, node: NodeName) -> StepPlan | None:

@@ -130,6 +130,9 @@ class Operator:
         if not (command or server.processes):
             host.starts_fail = False
             return None
+        if command.startswith("kill -INT"):
+            world.shut_down(server)
+            return None
         if (server.stopped or server.orphan) and "psql" not in command:
             world.die(server)
             world.start_service(host, by=BY)

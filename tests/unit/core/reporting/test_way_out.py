@@ -232,6 +232,16 @@ def test_host_probe_that_timed_out_is_not_blamed_on_the_access():
     assert way.steps[0].summary.startswith("If pg2 stays slow")
 
 
+def test_smart_shutdown_of_the_only_standby_is_ended_before_it_is_started_again():
+    def held_open(name, at):
+        report = cut_off(reach=Outcome.TIMED_OUT, application_sessions=2)(name, at)
+        return replace(report, fresh=look(Outcome.SHUTTING_DOWN, at))
+
+    way = way_out_of(lasting(watching(), gone(), held_open))
+    assert (way.obstacle, way.steps[0].run_on) == ("pg2 is shutting down", PG2)
+    assert lines_of(way) == ["kill -INT 10", "failoverd rejoin pg2", "keep_off pg1", CONFIRM_PG1]
+
+
 def test_standby_that_does_not_finish_starting_is_repaired_instead_of_given_up():
     daemon = lasting(watching(), gone(), says(Outcome.STARTING_UP))
     assert lines_of(way_out_of(daemon)) == ["repair_server pg2", "keep_off pg1", CONFIRM_PG1]
