@@ -52,9 +52,17 @@ def promote_by_hand(plan: StepPlan) -> StepPlan:
     amount = f", at least {size(lost_bytes)} of WAL" if lost_bytes > 0 else ""
     summary = f"Unless a primary runs elsewhere or a restore is in progress, promote {best}."
     command = plan.sql(best, "select pg_promote()")
-    risk = f"This gives up whatever {best} lacks{amount}."
+    risk = f"This gives up whatever {best} lacks{amount}.{_keeper_risk(standbys[best], machine)}"
     plan = plan.on_host("every node is in recovery", Action.PROMOTE, summary, best, command, risk)
     return with_receivers(plan, best)
+
+
+def _keeper_risk(server: ServerFacts, machine: Machine) -> str:
+    """Return a further sentence if the keeper has WAL that a promotion by hand leaves behind."""
+    wal = machine.keeper_seen and machine.keeper_seen.wal
+    if not wal or wal.system_identifier != server.system_identifier or wal.end <= _wal_end(server):
+        return ""
+    return f" The keeper has {size(wal.end - _wal_end(server))} more, which may hold commits."
 
 
 def _accounted_for(plan: StepPlan, node: NodeName) -> StepPlan:

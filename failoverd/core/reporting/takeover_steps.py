@@ -17,6 +17,7 @@ from failoverd.core.facts.cluster import NodeName, Outcome
 from failoverd.core.facts.loss_statement import stated_bytes
 from failoverd.core.failover.displaced import is_displaced
 from failoverd.core.failover.election import Election
+from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.loss_estimate import size_to_accept
 from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import new_incident, start_failover, trial_election
@@ -272,6 +273,8 @@ def _risk(plan: StepPlan, election: Election, *, overrules: bool = False) -> str
         return "This can lose commits that did not wait for synchronous replication."
     if loss is not None and loss.nothing:
         return ""
+    if plan.policy.keeper and observed_keeper(plan.machine) is None:
+        return f"This loses the commits that only {primary} or the keeper has{_amount(election)}."
     has_disk = plan.machine.primary_report.host.look.ok and survives(plan.machine, primary)
     if has_disk and plan.policy.salvage and not does_not_restart(plan.machine, primary):
         return f"This loses nothing unless the WAL on the disk of {primary} cannot be read."

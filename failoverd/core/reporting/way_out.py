@@ -213,7 +213,9 @@ def _while_down(plan: StepPlan) -> StepPlan:
         return repair_running_primary(plan)
     plan = without_foreign_freezes(plan)
     for node in unconfirmed_rivals(plan.machine, plan.policy):
-        plan = confirm_off(plan, f"failoverd cannot verify that {node} is not the primary", node)
+        obstacle = f"failoverd cannot verify that {node} is not the primary"
+        risk = f"If {node} was the primary, this loses the commits that only it has."
+        plan = confirm_off(plan, obstacle, node, risk)
     if is_up:
         return primary_restarted(plan)
     if takeover := best_takeover(plan):

@@ -4,11 +4,13 @@ import pytest
 
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import Guard, Outcome
+from failoverd.core.facts.keeper import KeeperReport, KeeperState
 from failoverd.core.failover.presumed_primary import with_presumed_primary
 from failoverd.core.state import events
 from failoverd.core.state.effects import Unfence
 from failoverd.core.state.states import Starting
 from tests.support.builders import (
+    HERE,
     HOSTS,
     PG1,
     PG2,
@@ -22,6 +24,7 @@ from tests.support.builders import (
     hung,
     streaming,
 )
+from tests.support.keeper import KEPT, KeeperDaemon, kept
 from tests.support.unattended import on_host
 from tests.support.ways_out import ALONE, STOPPED_STANDBY, carry_out, lasting, lines_of, way_out_of
 
@@ -85,6 +88,33 @@ def test_second_silent_node_must_be_confirmed_before_a_standby_takes_over():
     way = way_out_of(daemon)
     assert [step.node for step in way.steps] == [PG2, PG2, PG1, PG1]
     assert carry_out(daemon, way).machine.in_procedure
+
+
+def test_giving_up_a_node_that_may_be_the_primary_states_the_loss():
+    _, confirm, start = way_out_of(without_journal(dead(), gone())).steps
+    assert confirm.risk == "If pg2 was the primary, this loses the commits that only it has."
+    assert start.command == "failoverd unfence pg1"
+
+
+def risks_with_keeper(report, first):
+    standby = on_host(ALONE, guard=Guard.FOREIGN, wal_timeline=1)
+    daemon = lasting(KeeperDaemon(KEPT, report=report), first or standby, standby)
+    return " ".join(step.risk for step in way_out_of(daemon).steps)
+
+
+LATER_KEEPER = KeeperReport(KeeperState.STREAMING, kept(HERE + 500, timeline=2))
+
+
+@pytest.mark.parametrize(
+    ("report", "first", "risk"),
+    [
+        (LATER_KEEPER, gone(), "can lose acknowledged commits"),
+        (LATER_KEEPER, None, "The keeper has 500 bytes more"),
+        (KeeperReport(KeeperState.FAILING, None), gone(), "only pg1 or the keeper has"),
+    ],
+)
+def test_keepers_wal_is_not_given_up_without_a_stated_risk(report, first, risk):
+    assert risk in risks_with_keeper(report, first)
 
 
 def test_hung_primary_is_not_confirmed_off_while_its_host_shows_its_processes():
