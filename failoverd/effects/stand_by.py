@@ -80,7 +80,7 @@ async def _start(attempt: Attempt, facts: HostFacts, missing_volume: str) -> Non
 async def _start_under_signal_file(attempt: Attempt, facts: HostFacts) -> HostAnswer:
     context = attempt.context
     limit_s = context.limits.start_s + START_GRACE_S
-    if facts.guard is Guard.OURS:  # This also enables a service that the fence has disabled.
-        return await attempt.act("start", facts, limit_s)
     timeline = str(context.memory.timeline)
+    if facts.guard is Guard.OURS:  # This also enables a service that the fence has disabled.
+        return await attempt.act("start", facts, limit_s, timeline=timeline)
     return await attempt.act("restart", facts, limit_s, mode="standby", timeline=timeline)

@@ -58,13 +58,21 @@ check_not_held_down() {
 
 # A starting standby follows the newest timeline in its archive, even if a restored test server left it.
 # The method `follow` says that the primary accepts writes on FD_timeline, so no later one is wanted.
-avoid_later_timelines() {
-	{ [ "$FD_method" = follow ] && ! is_frozen && may_be_set restore_command; } || return 0
+#
+# Without a primary, the standby may have to take over, which it cannot while its start waits for the
+# archive. Its own WAL makes it consistent, unless it is a backup. A freeze gives the archive back.
+avoid_faulty_archive() {
+	{ is_number "$FD_timeline" && ! is_frozen && may_be_set restore_command; } || return 0
 	{ RESTORE_COMMAND=$(configured restore_command) && [ -n "$RESTORE_COMMAND" ]; } || return 0
 	SERVER_ENVIRONMENT=$(print_launcher | sed '$d')
-	limit_fetches 3
-	find_later_timelines "$FD_timeline"
-	[ "$ARCHIVE_TIMELINE" = "$FD_timeline" ] || { begin_bypass && hide_later_timelines; }
+	if [ "$FD_method" = follow ]; then
+		limit_fetches 3
+		find_later_timelines "$FD_timeline"
+		[ "$ARCHIVE_TIMELINE" = "$FD_timeline" ] || { begin_bypass && hide_later_timelines; }
+	elif [ ! -e "$DATA/backup_label" ]; then
+		try_archive "$FD_timeline"
+		[ "$ARCHIVE_STATUS" -lt "$TIMED_OUT" ] || begin_bypass
+	fi
 }
 
 # FD_mode is the role: primary or standby.
@@ -84,7 +92,7 @@ verb_restart() {
 	check_not_held_down
 	note_log
 	say_last_error
-	if [ "$FD_mode" = primary ]; then permit_or_finish; else avoid_later_timelines; fi
+	if [ "$FD_mode" = primary ]; then permit_or_finish; else avoid_faulty_archive; fi
 	exec 9<&- # recovery may take long, and a fence must not wait for it
 	start_and_finish
 }

@@ -109,7 +109,7 @@ verb_stop_and_start() {
 	[ -z "$PROCESSES" ] || stop_fast || stop_immediately || not_done not_stopped "the server did not stop"
 	write_state_note "$last_restart" "$FD_since" # without it, a repeated call restarts the server again
 	note_log
-	if [ "$FD_mode" = primary ]; then permit_or_finish; else avoid_later_timelines; fi
+	if [ "$FD_mode" = primary ]; then permit_or_finish; else avoid_faulty_archive; fi
 	exec 9<&- # a fence must not wait for the start
 	start_and_finish
 }

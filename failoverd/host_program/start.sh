@@ -41,6 +41,7 @@ verb_start() {
 	scan
 	if [ -z "$PROCESSES" ]; then
 		note_log
+		[ ! -e "$DATA/standby.signal" ] || avoid_faulty_archive
 		permit_or_finish
 		start_and_finish
 	fi

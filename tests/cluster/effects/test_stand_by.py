@@ -51,6 +51,22 @@ async def test_node_is_started_only_once_its_tablespace_is_mounted(server):
     assert postgres.sql(server, "select n from spaced;") == "1"
 
 
+@pytest.mark.parametrize("is_guarded", [True, False])
+async def test_node_with_a_hanging_archive_starts_without_it_until_it_is_frozen(server, is_guarded):
+    postgres.sql(server, "alter system set restore_command = 'sleep 600';")
+    settings = server.data_dir / "postgresql.auto.conf"
+    context = await crash_and_fence(server)
+    if not is_guarded:
+        (server.data_dir / "failoverd.guard").unlink()
+
+    assert isinstance(await perform(STAND_BY, context), Rejoining)
+    servers.wait_until(lambda: servers.in_recovery(server), "it runs as a standby")
+    assert (await perform(STAND_BY, context)).stands_by
+
+    assert (await host_client(server).act("freeze")).done
+    assert "restore_command = 'sleep 600'" in settings.read_text()
+
+
 async def test_node_whose_rewind_was_cut_short_keeps_waiting_for_a_primary(server):
     context = await crash_and_fence(server)
     work = server.directory / "data.failoverd"
