@@ -107,9 +107,9 @@ class WriteWatch:
         unseen_s = refused_s if self._accepted_at is None else now.monotonic - self._accepted_at
         is_overdue, excuse = unseen_s >= limit_s, _excuse(machine, now, is_blocked=is_blocked)
         if since is not None and unseen_s - refused_s < limit_s:
-            # An unreachable primary may still serve other clients.
-            text = _UNSEEN if machine.diagnosis is Diagnosis.UNREACHABLE else _DOWN
-            return WriteOutage(refused_s, _lasting(text, refused_s), is_overdue, excuse)
+            if machine.diagnosis is Diagnosis.UNREACHABLE:  # It may still serve other clients.
+                return WriteOutage(refused_s, _lasting(_UNSEEN, unseen_s), is_overdue, excuse)
+            return WriteOutage(refused_s, _lasting(_DOWN, refused_s), is_overdue, excuse)
         if not is_overdue:
             return None
         if since is None and _is_stopping(machine):

@@ -108,7 +108,7 @@ def test_block_ends_when_a_retry_succeeds():
 
 def test_blocked_page_has_an_outage_clock_and_a_command_to_copy():
     text = page([ClusterOnPage(blocked().status())], [])
-    assert "No write has been seen for 4 s." in text
+    assert "No write has been seen for 5 s." in text
     assert 'class="command" tabindex="0">failoverd confirm-fenced pg1' in text
 
 

@@ -177,6 +177,11 @@ def test_time_out_of_sight_is_not_claimed_as_downtime():
     assert "No write has been seen for 63 s." in cluster.status()["headline"][0]
 
 
+def test_short_time_out_of_sight_counts_as_time_without_a_write():
+    cluster = polled(polled(paused(), 10, gone(), gone()), 10, gone(), cut_off())
+    assert "No write has been seen for 20 s." in cluster.status()["headline"][0]
+
+
 def test_maintenance_excuses_an_outage_for_as_long_as_it_was_announced():
     cluster = polled(paused(30, is_maintenance=True), 20, dead(), gone())
     assert not pages(cluster)
