@@ -57,6 +57,11 @@ def boot_cluster(lab: Lab, layout: Layout, images: Path) -> FailoverdSite:
     site.power_on(site.monitor)
     site.start_clients()
     site.wait_until_protected()
+    # A standby that booted first has only just connected, which the daemon may not have seen yet.
+    site.wait(
+        lambda: all(node["job"] == "ok" for node in site.status()["nodes"].values()),
+        "no node has a job",
+    )
     return site
 
 

@@ -372,6 +372,8 @@ def standby_diverged(world: World) -> None:
     site, primary, standby = world.site, world.site.primary, world.standby
     site.reconfigure({"rebuild": {"max_rate": "1MB"}})
     site.lab.network.reject(standby, primary, primary.port)
+    # The checkpoint would wait for a WAL sender that is blocked on its socket.
+    site.lab.network.cut_sessions(standby, primary, primary.port)
     primary.sql("alter system set wal_keep_size = 0")
     primary.sql("alter system set max_slot_wal_keep_size = '32MB'; select pg_reload_conf()")
     for _ in range(5):
