@@ -2,17 +2,33 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from failoverd.core.commands.operator_commands import command_refusal
-from failoverd.core.facts.cluster import ControlState, Guard, Outcome
+from failoverd.core.facts.cluster import (
+    NO_DATA_DIR,
+    ControlState,
+    Guard,
+    HostReport,
+    NodeName,
+    NodeReport,
+    Outcome,
+)
 from failoverd.core.reporting.next_steps import WayOut
 from failoverd.core.reporting.step_plan import PATIENCE_S
 from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state.effects import Fence
-from tests.support.builders import FAILED, Daemon, NodeIs, cut_off, dead
+from tests.support.builders import FAILED, Daemon, NodeIs, cut_off, dead, look
 
 ALONE = cut_off(reach=Outcome.TIMED_OUT)
 """A standby whose host cannot reach the primary either."""
 STOPPED_STANDBY = dead(ControlState.SHUT_DOWN_IN_RECOVERY, guard=Guard.FOREIGN)
+
+
+def without_data(name: NodeName, at: float) -> NodeReport:
+    """Describe a node whose host finds no data directory."""
+    missing = replace(look(Outcome.REJECTED, at), code=NO_DATA_DIR)
+    return replace(dead()(name, at), host=HostReport(missing))
 
 
 def lasting(daemon: Daemon, *nodes: NodeIs) -> Daemon:

@@ -38,6 +38,7 @@ def record_rejoin(
     polled = replace(
         job, attempt=job.attempt + 1, detail=result.evidence.sentence, progress=None, told=False
     )
+    lacks_data = machine.view.report(node).lacks_data_directory
     match result:
         case results.Rejoining(stands_by=True):
             retry_at, told = in_seconds(now, LAST_POLL_S), _has_replayed_own_wal(machine, node)
@@ -57,7 +58,9 @@ def record_rejoin(
             if job.rebuild is not None:
                 machine = with_result(machine, node, RebuildResult(True, polled.detail))
             return machine.without_freeze(node).without_job(node)
-        case results.EffectFailed(reason=results.REJOIN_FAILED) if job.returns_to is not None:
+        case results.EffectFailed(reason=reason) if job.returns_to is not None and (
+            reason == results.REJOIN_FAILED or lacks_data
+        ):
             failed = replace(
                 earlier_job(polled), failures=max(1, job.failures), detail=polled.detail
             )

@@ -51,6 +51,13 @@ def survives(machine: Machine, node: NodeName) -> bool:
     return is_up and not (report.lacks_data_directory or other_cluster_at(machine.memory, report))
 
 
+def may_be_erased(machine: Machine, node: NodeName) -> bool:
+    """Return whether a rebuild was deleting the node's data when failoverd lost its SSH access."""
+    job, report = machine.jobs.get(node), machine.view.report(node)
+    is_in_place = job is not None and job.begun and job.rebuild is not None and job.rebuild.in_place
+    return is_in_place and not report.heard and report.host.look.outcome is Outcome.MISCONFIGURED
+
+
 def does_not_restart(machine: Machine, node: NodeName) -> bool:
     """Return whether failoverd has tried to restart the node's server, and is getting nowhere."""
     restart = machine.restarts.get(node)
@@ -81,9 +88,9 @@ def repair_login(plan: StepPlan, node: NodeName) -> StepPlan:
 
 def made_fit(plan: StepPlan, node: NodeName) -> StepPlan | None:
     """Add the steps after which the node runs as an eligible standby. Return None if none do."""
-    if not survives(plan.machine, node) or plan.machine.view.report(node).writable:
-        return None
     report = plan.machine.view.report(node)
+    if not survives(plan.machine, node) or report.writable or may_be_erased(plan.machine, node):
+        return None
     if report.host.look.outcome not in (Outcome.OK, Outcome.NOT_TRIED):
         reached = HostReport(Look(Outcome.OK, report.began_at, report.began_at))
         tried = plan.machine.primary_report.fresh  # From there, the primary is just as silent.

@@ -44,6 +44,7 @@ from failoverd.core.reporting.rival_steps import (
 )
 from failoverd.core.reporting.step_plan import StepPlan
 from failoverd.core.reporting.survivor_steps import (
+    may_be_erased,
     quoted_error,
     repair_login,
     repair_ssh,
@@ -311,21 +312,24 @@ def _during_hold(plan: StepPlan) -> StepPlan:
 
 
 def _bring_back(plan: StepPlan, *, has_promoted: bool) -> StepPlan:
-    """Return the only step that is left if no surviving node could serve."""
-    machine, primary = plan.machine, plan.primary
-    down = [node for node in sorted(plan.policy.nodes) if not survives(machine, node)]
+    """Return the steps that are left if no surviving node is known to be able to serve."""
+    machine, primary, nodes = plan.machine, plan.primary, sorted(plan.policy.nodes)
+    emptied = [node for node in nodes if machine.view.report(node).lacks_data_directory]
+    down = [node for node in nodes if not survives(machine, node) and node not in emptied]
     others = " or ".join(node for node in down if node != primary)
     or_another = others and f", or else that of {others}"
-    if machine.primary_report.lacks_data_directory or is_displaced(machine):
+    if primary in emptied or is_displaced(machine):
         summary = f"Bring back the disk with the data of {primary}, or restore a backup there."
-    elif any(r.answers or r.host.look.ok for r in machine.view.nodes.values()):
+    elif down != nodes or any(r.answers or r.host.look.ok for r in machine.view.nodes.values()):
         summary = f"Bring back the host of {primary}{or_another}."
     else:
         summary = f"Check failoverd's network, and bring back the host of {primary}{or_another}."
     step = NextStep(Action.BRING_BACK, summary, primary)
     if has_promoted:  # Until that is settled, the primary would only be fenced again.
         return plan.then("", step)
-    return replace(plan, obstacle="no standby can take over", steps=(step, *_resuming(plan)))
+    repairs = [repair_ssh(plan, node).steps[-1] for node in nodes if may_be_erased(machine, node)]
+    steps = (*repairs, step, *_resuming(plan))
+    return replace(plan, obstacle="no standby can take over", steps=steps)
 
 
 def _resuming(plan: StepPlan) -> list[NextStep]:

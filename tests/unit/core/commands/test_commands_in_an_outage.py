@@ -31,7 +31,14 @@ from tests.support.builders import (
 )
 from tests.support.failover_stages import electing, promoting
 from tests.support.unattended import on_host
-from tests.support.ways_out import ALONE, STOPPED_STANDBY, lasting, lines_of, way_out_of
+from tests.support.ways_out import (
+    ALONE,
+    STOPPED_STANDBY,
+    lasting,
+    lines_of,
+    way_out_of,
+    without_data,
+)
 
 MANUAL = replace(PAIR, mode=Mode.MANUAL, can_rejoin=True, rejoin=RejoinChoice.MANUAL)
 REJOIN = events.OperatorRejoins("ann", PG2)
@@ -74,6 +81,12 @@ def test_node_that_does_not_start_returns_to_its_earlier_job():
     daemon = asked_to_stand_by().answered(Rejoin, EffectFailed(REJOIN_FAILED, WORDS))
     job = daemon.machine.jobs[PG2]
     assert (job.job, job.returns_to, job.failures) == (Job.QUARANTINED, None, 1)
+
+
+def test_request_to_stand_by_ends_if_the_node_turns_out_to_have_no_data():
+    daemon = asked_to_stand_by().sees(gone(), without_data).answered(Rejoin, FAILED)
+    job = daemon.machine.jobs[PG2]
+    assert (job.job, job.returns_to) == (Job.QUARANTINED, None)
 
 
 def test_rejoin_without_a_primary_is_refused_for_a_lost_host_or_a_promoted_node():

@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import (
-    NO_DATA_DIR,
     ControlState,
     GateState,
     HostReport,
@@ -19,6 +18,7 @@ from failoverd.core.state import events
 from failoverd.core.state.effects import Confirm, Fence, Promote, Rejoin, Restart, Unfence
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.rebuild import RebuildRequest
 from failoverd.core.state.results import REPLAYING, Rejoining
 from failoverd.core.state.states import Electing, Fencing, Reverting, Starting
 from tests.support.builders import (
@@ -53,6 +53,7 @@ from tests.support.ways_out import (
     lasting,
     lines_of,
     way_out_of,
+    without_data,
 )
 
 MANUAL = replace(PAIR, mode=Mode.MANUAL)
@@ -279,9 +280,14 @@ def test_host_must_come_back_if_no_node_survives():
     assert (way.obstacle, lines_of(way)) == ("no standby can take over", ["bring_back pg1"])
 
 
-def without_data(name, at):
-    missing = replace(look(Outcome.REJECTED, at), code=NO_DATA_DIR)
-    return replace(dead()(name, at), host=HostReport(missing))
+def test_node_that_a_rebuild_was_erasing_is_not_expected_to_start():
+    daemon = lasting(watching(), gone(), without_ssh(STOPPED_STANDBY))
+    request = RebuildRequest(1, in_place=True)
+    job = NodeJob(Job.REJOINING, daemon.machine.epoch, begun=True, rebuild=request)
+    daemon.machine = daemon.machine.with_job(PG2, job)
+    assert lines_of(way_out_of(daemon)) == ["repair_access pg2", "bring_back pg1"]
+    (step,) = way_out_of(lasting(daemon, gone(), without_data)).steps
+    assert step.summary == "Bring back the host of pg1."
 
 
 def test_deleted_data_directory_is_named_although_no_other_node_answers():
