@@ -110,7 +110,8 @@ def confirm_fenced(
     message = f"Accepted: continuing without {subject}, which you have confirmed to be off."
     before = current_status(obj)
     accepted_at = _act_between_attempts(obj, "fenced", body, message)
-    old = before["primary"] or ""
+    # A daemon without a journal presumes a primary only when it accepts the command.
+    old = before["primary"] or obj.status()["primary"] or ""
     old_site = before["nodes"][old].get("site") if old and site else None
     if name not in (old, old_site) and not before["incident"]:
         return  # It is not the primary, so there is no failover to follow.

@@ -10,7 +10,7 @@ import pytest
 from failoverd import clock
 from failoverd.cli.status import status_screen
 from failoverd.core.commands.operator_commands import command_refusal
-from failoverd.core.facts.cluster import Lsn, Outcome, Timeline, WalEnd
+from failoverd.core.facts.cluster import Guard, Lsn, Outcome, Timeline, WalEnd
 from failoverd.core.policy import Mode
 from failoverd.core.reporting.journal_entry import journal_entry
 from failoverd.core.reporting.step_plan import PATIENCE_S
@@ -35,6 +35,7 @@ from tests.support.builders import (
     PG1,
     PG2,
     WORDS,
+    Daemon,
     cut_off,
     dead,
     frozen_elsewhere,
@@ -46,8 +47,9 @@ from tests.support.builders import (
 )
 from tests.support.failover_stages import NEW_PRIMARY, QUIET, confirming, promoting, salvaging
 from tests.support.salvage import MEGABYTE
+from tests.support.unattended import on_host
 from tests.support.unblocking import Cluster
-from tests.support.ways_out import way_out_of
+from tests.support.ways_out import ALONE, lasting, way_out_of
 
 
 def host_gone(written=0):
@@ -279,3 +281,10 @@ def test_overrule_synchronous_requires_a_reason_and_applies_to_the_incident(comm
     is_promoted = daemon.machine.memory.primary == PG2
     assert is_promoted == command.startswith("confirm-fenced")
     assert is_promoted or incident.overrule_synchronous
+
+
+def test_confirmation_without_a_journal_follows_the_failover():
+    standby = on_host(ALONE, guard=Guard.FOREIGN)
+    cluster = Cluster(lasting(Daemon(), gone(), standby), gone(), standby)
+    _, exit_status = cluster.types(way_out_of(cluster.daemon).command)
+    assert (exit_status, cluster.daemon.machine.memory.primary) == (0, PG2)
