@@ -187,6 +187,7 @@ class PollSchedule:
             and bool(policy.synchronous_managed or machine.memory.promise),
             is_wal_needed=write and bool(machine.jobs.keys() - {primary}),
             explains_stall=host and _needs_stall_explained(machine, name),
+            explains_failed_start=name in machine.restarts and machine.restarts[name].has_failed,
         )
 
 

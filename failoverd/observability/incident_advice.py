@@ -217,7 +217,7 @@ def _loss_steps(records: TimedEntries, old: str) -> list[str]:
         return [f"Inform the owners of the data: {loss.sentence}."]
     if counted and counted.commits:
         return [f"Inform the owners of the data: {counted.sentence}."]
-    figure = "an estimate" if loss.least_bytes is None else "unknown"
+    figure = "an estimate" if loss.lost_bytes and loss.least_bytes is None else "unknown"
     if any(entry.of_incident for _, entry in records):
         return [f"The loss remains {figure}, because {old} no longer has its own WAL."]
     return [f"The loss is {figure}. This report is updated once the WAL of {old} is readable."]

@@ -11,7 +11,12 @@ from failoverd.core.commands.stopping_standby import (
     why_not_to_stop_yet,
 )
 from failoverd.core.diagnosis.diagnosis import FINE
-from failoverd.core.diagnosis.memory import backlog_bytes, backlog_sentence, changed_identity
+from failoverd.core.diagnosis.memory import (
+    backlog_bytes,
+    backlog_sentence,
+    changed_identity,
+    last_heard_by,
+)
 from failoverd.core.facts.cluster import (
     GateState,
     NodeName,
@@ -92,7 +97,7 @@ def node_status(
         "last_role": role_of(replace(report, server=server or report.last_server)),
         "stale": is_stale(machine, name, now, policy),
         "lag_is_current": primary is not None and not primary.in_recovery,
-        "upstream_is_up": upstream is None or upstream.heard,
+        "upstream_is_up": upstream is None or _is_heard(upstream, report, machine, policy),
         "replay_backlog_bytes": backlog_bytes(server),
         "replay": backlog_sentence(server, machine.memory.replay_stands.get(name)),
         "replay_paused": server is not None and server.replay_paused,
@@ -250,6 +255,13 @@ def _maintenance(node: NodeName, machine: Machine, policy: Policy) -> Maintenanc
         "commits_would_hang": commits_would_hang(machine, node, policy),
         "pending": list(pending_maintenance(machine, node, policy)),
     }
+
+
+def _is_heard(upstream: NodeReport, standby: NodeReport, machine: Machine, policy: Policy) -> bool:
+    """Return whether a standby's upstream answers failoverd, or at least that standby."""
+    if upstream.heard or upstream.name != machine.memory.primary:
+        return upstream.heard
+    return last_heard_by(standby, upstream, machine.memory, policy) is not None
 
 
 def _upstream_of(server: ServerFacts | None, policy: Policy) -> str | None:

@@ -79,7 +79,7 @@ class WriteWatch:
         """Yield a time after which new WAL has reached a standby, if the primary is out of sight.
 
         A primary that answers is judged by its answers, because it also writes WAL while its
-        commits hang or while it shuts down.
+        commits hang or while it turns every new session away.
         """
         for node in machine.writers:
             if (server := machine.view.server(node)) and server.written_lsn:
@@ -90,7 +90,7 @@ class WriteWatch:
         if not ends:
             return
         latest, known = max(ends), self._wal_end or max(ends)
-        if latest[0] > known[0] and not _is_stopping(machine):
+        if latest[0] > known[0] and not _turns_sessions_away(machine):
             yield known[1]
         self._wal_end = max(latest[0], known[0]), max(latest[1], known[1])
 
@@ -112,8 +112,8 @@ class WriteWatch:
             return WriteOutage(refused_s, _lasting(_DOWN, refused_s), is_overdue, excuse)
         if not is_overdue:
             return None
-        if since is None and _is_stopping(machine):
-            return WriteOutage(unseen_s, _lasting(_STOPPING, unseen_s), is_overdue, excuse)
+        if since is None and _turns_sessions_away(machine):
+            return WriteOutage(unseen_s, _lasting(_TURNED_AWAY, unseen_s), is_overdue, excuse)
         if since is None and (witness := _witness(machine, policy)):
             alive = f"{witness} still hears from {machine.memory.primary}."
             sentence = f"{alive} {_lasting(_UNVERIFIED, unseen_s)}"
@@ -123,7 +123,7 @@ class WriteWatch:
 
 _DOWN = "Writes have been down for {}."
 _UNSEEN = "No write has been seen for {}."
-_STOPPING = "Writes have been down for {} for new sessions."
+_TURNED_AWAY = "Writes have been down for {} for new sessions."
 _UNVERIFIED = "Writes have been unverified for {}."
 
 
@@ -170,8 +170,11 @@ def _is_shutting_down(report: NodeReport) -> bool:
     return Outcome.SHUTTING_DOWN in (report.held.outcome, report.fresh.outcome)
 
 
-def _is_stopping(machine: Machine) -> bool:
-    return machine.looked_at and _is_shutting_down(machine.primary_report)
+def _turns_sessions_away(machine: Machine) -> bool:
+    if not machine.looked_at:
+        return False
+    report = machine.primary_report
+    return _is_shutting_down(report) or report.fresh.outcome is Outcome.FAILING
 
 
 def _witness(machine: Machine, policy: Policy) -> NodeName | None:

@@ -182,6 +182,8 @@ class Attention:
     timeout_s: float
     explains_stall: bool = False
     """Whether a routine host probe also looks for the reason why a standby does not stream."""
+    explains_failed_start: bool = False
+    """Whether even an urgent host probe measures the free space, because a start has failed."""
     commits_may_wait: bool = False
     """Whether commits that wait for a standby can take all of the server's connections."""
     is_wal_needed: bool = False
@@ -597,7 +599,10 @@ class NodeProbe:
         """
         return await look_at_host(
             self._host,
-            self._arguments,
+            {
+                **self._arguments,
+                **({"free_space": "yes"} if attention.explains_failed_start else {}),
+            },
             self._monotonic,
             _host_limit_s(attention.timeout_s) * (2 if self._is_host_slow else 1),
             socket_s=_socket_limit_s(attention.timeout_s - late_s) if local_socket else None,

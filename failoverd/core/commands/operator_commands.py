@@ -543,7 +543,11 @@ def _refuse_failover(
     if policy.mode is Mode.OBSERVE:
         return _OBSERVE_MODE
     diagnosis = diagnose(machine.view, machine.memory, policy)
-    is_unclear = diagnosis is Diagnosis.UNCLEAR and not _is_heard_by_others(machine, policy)
+    # A server that answers us with a fatal error is not merely out of our sight (rule 4).
+    is_failing = machine.primary_report.fresh.outcome is Outcome.FAILING
+    is_unclear = diagnosis is Diagnosis.UNCLEAR and (
+        is_failing or not _is_heard_by_others(machine, policy)
+    )
     if diagnosis not in OVERRIDABLE and not is_unclear:
         way_out = ". For the next step: failoverd status" if is_displaced(machine) else ""
         return describe(machine.memory.primary, diagnosis) + way_out

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import SEEN_DEAD, Diagnosis
-from failoverd.core.facts.cluster import Epoch, NodeName, Now, Timeline, in_seconds
+from failoverd.core.facts.cluster import Epoch, NodeName, NodeReport, Now, Timeline, in_seconds
 from failoverd.core.failover.crash_restart_safety import (
     DownCause,
     down_cause,
@@ -38,6 +38,9 @@ from failoverd.text import as_sentence, span
 
 FAILED_RETRY_S = 1.0
 REFUSED_RETRY_S = 5.0
+
+_INVALID_AUTHORIZATION = "28"
+"""The SQLSTATE class of a rejected login."""
 
 
 def update_restarts(machine: Machine, now: Now, policy: Policy) -> Machine:
@@ -234,13 +237,18 @@ def _track_restart(
         return restart
     if restart.phase is RestartPhase.STARTED:
         return _track_start(restart, machine, node, now)
-    if report.server is not None:
+    if _is_up(report):
         return replace(restart, phase=RestartPhase.RUNNING, retry_at=None)
     # A failover waits for the primary's next attempt. A standby's host is not probed in each round.
     is_awaited = restart.phase is RestartPhase.FAILED and restart.as_primary
     if is_awaited and (why := why_not_restart(machine, node, policy)):
         return replace(restart, phase=RestartPhase.REFUSED, why=f"{restart.why}; {why}")
     return restart
+
+
+def _is_up(report: NodeReport) -> bool:
+    """Return whether the server has finished starting. Only then does it check a login."""
+    return report.server is not None or report.fresh.code.startswith(_INVALID_AUTHORIZATION)
 
 
 def _track_request(
@@ -272,7 +280,7 @@ def _track_start(
         return _after_failed_start(
             restart, node, f"the server is not running after the attempt to start it{logged}", now
         )
-    is_stable = report.server is not None and report.began_at - restart.since >= STABLE_AFTER_S
+    is_stable = _is_up(report) and report.began_at - restart.since >= STABLE_AFTER_S
     if is_stable or facts is not None:  # It is up, or was stopped deliberately.
         return replace(
             restart, phase=RestartPhase.RUNNING, failed_starts=restart.failed_starts[:-1]

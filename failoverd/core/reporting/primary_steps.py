@@ -16,8 +16,10 @@ from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import RELOAD, StepPlan
 from failoverd.core.reporting.survivor_steps import (
     does_not_restart,
+    is_disk_full,
     quoted_error,
     repair_ssh,
+    start_repaired,
     survives,
 )
 from failoverd.core.reporting.takeover_steps import best_takeover, exceeds_limits, plain_takeover
@@ -107,17 +109,16 @@ def primary_restarted(plan: StepPlan) -> StepPlan:
         return with_receivers(plan, primary) if plan.steps else plan
     takeover = best_takeover(plan) if has_failed else plain_takeover(plan)
     if takeover is not None and is_hopeless and takeover.obstacle:
-        return replace(takeover, obstacle=f"{primary} does not start, and {takeover.obstacle}")
+        takeover = replace(takeover, obstacle=f"{primary} does not start, and {takeover.obstacle}")
+        if is_disk_full(facts) and any(s.action is Action.REPAIR_SERVER for s in takeover.steps):
+            takeover = None  # The repair of the primary is as simple, and loses nothing.
     if takeover is not None:
         return takeover
     if not has_failed:
         later = best_takeover(plan)  # A standby that is being started may yet take over.
         return later if later and later.waits and not later.steps else _started_again(plan)
     if facts.last_error or (restart is not None and restart.has_failed):
-        error = quoted_error(facts.last_error)
-        summary = f"Fix the error in the log of {primary}{error}, or restore its data."
-        step = NextStep(Action.REPAIR_SERVER, summary, primary)
-        plan = plan.then(f"{primary} does not start", step)
+        plan = start_repaired(plan, primary, facts)
     risk = f"This loses any commits that are missing from the disk of {primary}."
     return _started_again(plan, risk)
 

@@ -123,9 +123,12 @@ class StepPlan:
         summary = f"Make sure that {subject or node} is off and stays off."
         plan = self.then(obstacle, NextStep(Action.KEEP_OFF, summary, node))
         report = self.machine.view.report(node)
-        facts = report.host.facts
-        if not (report.heard or (facts and facts.processes)):
-            return plan
         silent = Look(Outcome.TIMED_OUT, report.began_at, report.began_at)
+        facts, is_failing = report.host.facts, report.fresh.outcome is Outcome.FAILING
+        if not (report.heard or is_failing or (facts and facts.processes)):
+            return plan
+        for other in self.machine.view.others(node) if is_failing else ():
+            server = other.server and replace(other.server, receiver=None, receiver_readable=True)
+            plan = plan.expecting(replace(other, server=server, reach_primary=silent))
         off = replace(report, held=silent, fresh=silent, server=None, host=HostReport(silent))
         return plan.expecting(off)

@@ -13,6 +13,7 @@ from failoverd.core.diagnosis.starting_standby import (
 )
 from failoverd.core.facts.cluster import (
     ControlState,
+    HostFacts,
     HostReport,
     Look,
     Lsn,
@@ -34,6 +35,9 @@ from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.text import on_one_line, shortened
+
+FULL_DISK_BYTES = 16 << 20
+"""With less free space than a default WAL segment, a full disk explains a failed start."""
 
 ERROR_CHARACTERS = 120
 """The most characters of another program's error that a step quotes."""
@@ -182,11 +186,25 @@ def _rejoined(plan: StepPlan, node: NodeName, obstacle: str) -> StepPlan | None:
     job = machine.jobs.get(node)
     has_failed = (restart and restart.phase is RestartPhase.GAVE_UP) or (job and job.failures)
     if has_failed and facts is not None:
-        error = quoted_error(facts.last_error)
-        summary = f"Unless {plan.primary} can come back, fix the error in the log of {node}{error}."
-        plan = plan.then(f"{node} does not start", NextStep(Action.REPAIR_SERVER, summary, node))
+        plan = start_repaired(plan, node, facts)
     summary = f"Start {node} as a standby, so that it can take over."
     return as_standby(plan.run(obstacle, summary, command), node)
+
+
+def is_disk_full(facts: HostFacts) -> bool:
+    return facts.free_bytes is not None and facts.free_bytes < FULL_DISK_BYTES
+
+
+def start_repaired(plan: StepPlan, node: NodeName, facts: HostFacts) -> StepPlan:
+    """Add the step that removes the cause for which the node's server does not start."""
+    obstacle = f"{node} does not start"
+    summary = f"Fix the error in the log of {node}{quoted_error(facts.last_error)}."
+    if is_disk_full(facts):
+        obstacle = f"the disk of {node} is full"
+        summary = f"Enlarge the disk of {node} or free space there, but delete nothing in pg_wal."
+    elif node == plan.primary:
+        summary = f"{summary[:-1]}, or restore its data."
+    return plan.then(obstacle, NextStep(Action.REPAIR_SERVER, summary, node))
 
 
 def _starts_by_itself(plan: StepPlan, node: NodeName) -> bool:

@@ -150,7 +150,8 @@ def _has_lasted(plan: StepPlan) -> bool:
     if machine.diagnosis is None:
         return False  # The primary has just been recognized, and the next poll assesses it.
     report, memory = machine.primary_report, machine.memory
-    if report.heard or machine.diagnosis in (Diagnosis.BLIND, Diagnosis.PARTITIONED):
+    is_running = report.heard or report.fresh.outcome is Outcome.FAILING
+    if is_running or machine.diagnosis in (Diagnosis.BLIND, Diagnosis.PARTITIONED):
         worked_at = memory.primary_lsn_at
         return bool(report.server) or plan.now.monotonic - (worked_at or 0) >= policy.threshold_s
     return past_threshold(memory, policy, plan.now.monotonic)
@@ -318,18 +319,20 @@ def _bring_back(plan: StepPlan, *, has_promoted: bool) -> StepPlan:
     down = [node for node in nodes if not survives(machine, node) and node not in emptied]
     others = " or ".join(node for node in down if node != primary)
     or_another = others and f", or else that of {others}"
+    obstacle = "no standby can take over"
     if primary in emptied or is_displaced(machine):
         summary = f"Bring back the disk with the data of {primary}, or restore a backup there."
     elif down != nodes or any(r.answers or r.host.look.ok for r in machine.view.nodes.values()):
         summary = f"Bring back the host of {primary}{or_another}."
     else:
-        summary = f"Check failoverd's network, and bring back the host of {primary}{or_another}."
+        obstacle = "failoverd reaches no database host"
+        summary = f"Repair failoverd's network, or bring back the host of {primary}{or_another}."
     step = NextStep(Action.BRING_BACK, summary, primary)
     if has_promoted:  # Until that is settled, the primary would only be fenced again.
         return plan.then("", step)
     repairs = [repair_ssh(plan, node).steps[-1] for node in nodes if may_be_erased(machine, node)]
     steps = (*repairs, step, *_resuming(plan))
-    return replace(plan, obstacle="no standby can take over", steps=steps)
+    return replace(plan, obstacle=obstacle, steps=steps)
 
 
 def _resuming(plan: StepPlan) -> list[NextStep]:

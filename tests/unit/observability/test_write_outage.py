@@ -218,3 +218,12 @@ def test_switchover_excuses_an_outage_unless_it_is_blocked():
         incident = replace(daemon.machine.incident, trigger=events.Trigger.SWITCHOVER)
         daemon.machine = replace(daemon.machine, incident=incident)
         assert daemon.status()["write_outage"]["excused_by"] == excuse
+
+
+def test_wal_of_old_sessions_is_no_evidence_while_every_new_session_fails():
+    cluster = pair()
+    for second in range(1, 18):
+        cluster.sees(says(Outcome.FAILING), streaming(-1000 * second, age=-0.5))
+    assert pages(cluster)
+    assert "for new sessions" in cluster.status()["headline"][0]
+    assert cluster.status()["nodes"]["pg2"]["upstream_is_up"]

@@ -30,7 +30,19 @@ from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Suspect, Watching
-from tests.support.builders import FAILED, HERE, PAIR, PG1, PG2, WORDS, gone, healthy, hung, look
+from tests.support.builders import (
+    FAILED,
+    HERE,
+    PAIR,
+    PG1,
+    PG2,
+    WORDS,
+    gone,
+    healthy,
+    hung,
+    look,
+    says,
+)
 from tests.support.failover_stages import NOTHING
 from tests.support.lease import leased_cluster, witness
 from tests.support.unattended import (
@@ -406,3 +418,13 @@ def test_crashed_primary_is_restarted_if_its_standby_lacks_wal_that_is_gone(is_s
         job = NodeJob(Job.DIVERGED, cluster.machine.epoch, is_stranded=True)
         cluster.machine = cluster.machine.with_job(PG2, job)
     assert restarted_nodes(crash(cluster)) == ([(PG1, True)] if is_stranded else [])
+
+
+def test_restart_ends_although_the_server_rejects_our_login():
+    def rejecting(name, at):
+        report = on_host(says(Outcome.MISCONFIGURED))(name, at)
+        return replace(report, fresh=replace(report.fresh, code="28P01"))
+
+    cluster = crash(healthy_cluster(replace(PAIR, on_crash=OnCrash.RESTART)))
+    cluster.answered(Restart, Restarted(WORDS)).sees(rejecting, standby(), after=6)
+    assert PG1 not in cluster.machine.restarts or not cluster.machine.restarts[PG1].is_under_way

@@ -19,7 +19,7 @@ from failoverd.core.state.effects import Confirm, Fence, Promote, Rejoin, Restar
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.rebuild import RebuildRequest
-from failoverd.core.state.results import REPLAYING, Rejoining
+from failoverd.core.state.results import NOT_STARTED, REPLAYING, Rejoining
 from failoverd.core.state.states import Electing, Fencing, Reverting, Starting
 from tests.support.builders import (
     FAILED,
@@ -44,7 +44,7 @@ from tests.support.builders import (
 )
 from tests.support.failover_stages import NEW_PRIMARY, confirming, promoting, three_promoting
 from tests.support.strict_pair import StrictPair
-from tests.support.unattended import healthy_cluster, on_host
+from tests.support.unattended import down_primary, down_standby, healthy_cluster, on_host
 from tests.support.unblocking import Cluster
 from tests.support.ways_out import (
     ALONE,
@@ -169,6 +169,33 @@ def test_steps_stay_the_same_while_a_refused_restart_is_retried():
     assert "being restarted" not in str(Cluster(daemon, None, None).status["verdict"])
 
 
+def test_full_disk_of_the_primary_is_freed_if_the_standby_does_not_start_either():
+    nodes = down_primary(free_bytes=4096), down_standby(free_bytes=0)
+    daemon = healthy_cluster(PAIR)
+    for _ in range(12):
+        for _ in daemon.sees(*nodes, after=3).asked(Restart):
+            daemon.answered(Restart, replace(FAILED, reason=NOT_STARTED))
+    way = way_out_of(daemon)
+    assert way.obstacle == "the disk of pg1 is full"
+    assert lines_of(way) == ["repair_server pg1", "failoverd unfence pg1"]
+
+
+def failing_without_data(name, at):
+    return replace(says(Outcome.FAILING)(name, at), host=without_data(name, at).host)
+
+
+@pytest.mark.parametrize(
+    ("primary", "lines"),
+    [
+        (says(Outcome.FAILING), ["failoverd failover"]),
+        (failing_without_data, ["keep_off pg1", CONFIRM_PG1]),
+    ],
+)
+def test_primary_that_fails_every_new_session_is_replaced_although_it_streams(primary, lines):
+    daemon = lasting(watching(), primary, streaming(age=-0.5))
+    assert lines_of(way_out_of(daemon)) == lines
+
+
 def test_lost_host_must_be_off_before_the_confirmation():
     daemon = lasting(watching(), gone(), ALONE)
     way = way_out_of(daemon)
@@ -277,7 +304,10 @@ def test_commits_are_released_if_the_new_primary_would_have_no_receiver():
 
 def test_host_must_come_back_if_no_node_survives():
     way = way_out_of(lasting(watching(), gone(), gone()))
-    assert (way.obstacle, lines_of(way)) == ("no standby can take over", ["bring_back pg1"])
+    assert (way.obstacle, lines_of(way)) == (
+        "failoverd reaches no database host",
+        ["bring_back pg1"],
+    )
 
 
 def test_node_that_a_rebuild_was_erasing_is_not_expected_to_start():
