@@ -255,6 +255,10 @@ def _track_request(
     restart: ServerRestart, machine: Machine, node: NodeName, now: Now, policy: Policy
 ) -> ServerRestart:
     """Withdraw a restart request that has not been sent yet, if it is unsafe, unwanted or late."""
+    report = machine.view.report(node)
+    if node == machine.memory.primary and report.serves and report.began_at > restart.since:
+        # A probe has overtaken the result. The start must still prove stable, or count as failed.
+        return replace(restart, phase=RestartPhase.STARTED, request=None, since=now.monotonic)
     armed = machine.dead_man is not None and machine.dead_man.node == node
     is_held_back = armed or not _state_allows(machine, node)
     if restart.request is not None and not is_held_back:

@@ -17,6 +17,7 @@ from failoverd.core.diagnosis.stranded import has_unknown_upstream, is_stalled
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, ServerFacts
 from failoverd.core.failover.preconditions import FailoverPreview
 from failoverd.core.policy import Choice, Policy, RejoinChoice
+from failoverd.core.reconcile.crash_restarts import is_restarting_primary
 from failoverd.core.reconcile.nodes import LEFT_OUT, is_held_back, rejoins_by_itself
 from failoverd.core.state import events
 from failoverd.core.state.jobs import Job
@@ -38,6 +39,8 @@ def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> s
     manual_reason = _why_not_automatic(condition, machine, policy)
     if manual_reason:
         return f"There will be no automatic failover, because {manual_reason}."
+    if is_restarting_primary(machine, policy):
+        return "No failover begins while it is being restarted."
     if preview.obstacles:
         return f"A failover is not possible now: {preview.obstacles[0]}."
     since = machine.memory.shutting_down_since

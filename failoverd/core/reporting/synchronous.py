@@ -8,6 +8,7 @@ from failoverd.core.facts.keeper import KEEPER, KeeperReport, KeeperState, is_ke
 from failoverd.core.facts.keeper_text import keeper_state_text
 from failoverd.core.facts.sync_guarantee import clear_setting_command, parse_setting
 from failoverd.core.failover.kept_wal import keeper_name, observed_keeper
+from failoverd.core.failover.presumed_primary import with_presumed_primary
 from failoverd.core.failover.salvage import ATTEMPTS
 from failoverd.core.failover.sync_setting import is_strict, strict_receivers
 from failoverd.core.policy import Mode, Policy
@@ -29,6 +30,7 @@ def keeper_report(machine: Machine, policy: Policy) -> KeeperReport | None:
 
 def exclusive_bytes(machine: Machine, policy: Policy) -> int:
     """Return how much of the keeper's WAL no standby is known to have."""
+    machine = with_presumed_primary(machine, policy)
     wal = observed_keeper(machine)
     if wal is None:
         return 0

@@ -595,7 +595,7 @@ def test_report_stops_promising_a_measurement_once_the_wal_is_gone(succeeded):
     assert "This report is updated once" in report.markdown("main", 1, succeeded)
     at, last = succeeded[-1]
     gone = replace(last, answer=ANSWERS[EffectFailed], of_incident=1)
-    assert "remains an estimate" in report.markdown("main", 1, [*succeeded, (at, gone)])
+    assert "remains unknown" in report.markdown("main", 1, [*succeeded, (at, gone)])
 
 
 def test_counted_commits_replace_the_bytes_in_the_summary_of_a_failover(succeeded):

@@ -428,3 +428,11 @@ def test_restart_ends_although_the_server_rejects_our_login():
     cluster = crash(healthy_cluster(replace(PAIR, on_crash=OnCrash.RESTART)))
     cluster.answered(Restart, Restarted(WORDS)).sees(rejecting, standby(), after=6)
     assert PG1 not in cluster.machine.restarts or not cluster.machine.restarts[PG1].is_under_way
+
+
+def test_crash_loop_is_ended_although_a_probe_sees_each_start_before_its_result():
+    cluster = in_cooldown(PAIR)
+    for _ in range(3):
+        assert restarted_nodes(crash(crash(crash(cluster)))) == [(PG1, True)]
+        cluster.sees(primary(), standby())
+    assert isinstance(crash(crash(cluster)).state, Fencing)
