@@ -64,7 +64,7 @@ from failoverd.setup.plan import (
 from failoverd.setup.plan_text import NO_INTERRUPTION, hosts_of
 from failoverd.setup.record import Record, Unfinished, read_file
 from failoverd.setup.record_scope import scope_of
-from failoverd.setup.reinstall import reinstall_safeguards
+from failoverd.setup.reinstall import reinstall_safeguards, update_survivors
 from failoverd.setup.replacement import (
     Replacement,
     other_monitors,
@@ -200,6 +200,8 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: AddHost, daemon:
     )
     if existing and is_upgrading(daemon, record, *existing):
         return _finish_upgrade(wanted, confirm, daemon)
+    if existing and _updated_survivors(wanted, confirm, daemon):
+        return 0
     managers: list[str] = []
     checks: Mapping[str, balancer_text.Check] = {}
     asks_for_keeper_later, has_balancer_option = False, wanted.has_balancer
@@ -256,8 +258,15 @@ def set_up(wanted: Wanted, confirm: Callable[[str], None], add: AddHost, daemon:
             add,
             daemon,
         )
-    status = _run_check(record.local, wanted, managers)
-    if not (to_add or _has_service(record.local) or daemon.status()):
+    return _check_result(wanted, record.local, managers, daemon, has_added=bool(to_add))
+
+
+def _check_result(
+    wanted: Wanted, local: Shell, managers: Sequence[str], daemon: DaemonLink, *, has_added: bool
+) -> int:
+    """Return the exit status of `failoverd check`, and say how to start a daemon if none runs."""
+    status = _run_check(local, wanted, managers)
+    if not (has_added or _has_service(local) or daemon.status()):
         click.echo(f"Start it: failoverd -c {shlex.quote(str(wanted.file))} run")
     return status
 
@@ -306,6 +315,24 @@ def _finish_upgrade(wanted: Wanted, confirm: Callable[[str], None], daemon: Daem
     file, verbose = wanted.file, wanted.verbose
     with open_session(file, wanted.cluster, daemon, confirm, verbose=verbose) as session:
         return finish_upgrade(session)
+
+
+def _updated_survivors(wanted: Wanted, confirm: Callable[[str], None], daemon: DaemonLink) -> bool:
+    """During an outage, update only the scripts on the hosts that answer. Return whether any were.
+
+    Everything else needs a primary, and a survivor may need the current scripts to become one.
+    """
+    if wanted.hosts or wanted.before or wanted.to_print or wanted.start_gate is not None:
+        return False
+    if not ((status := daemon.status()) and status.get("write_outage")):
+        return False
+    file, verbose = wanted.file, wanted.verbose
+    with open_session(file, wanted.cluster, daemon, confirm, verbose=verbose) as session:
+        done = update_survivors(session)
+    if done:
+        wanted.say(f"\nChanged {hosts_of(done)}.")
+        wanted.say("Everything else was skipped, because there is no primary.")
+    return bool(done)
 
 
 def _set_up_servers(

@@ -1,7 +1,7 @@
 """Reinstalls missing safeguards while a server is stopped, so that setup cannot inspect it.
 
 Such a server may be unable to start until then: it needs the start gate's script, and failoverd
-needs its SSH key and sudo rule.
+needs its SSH key and sudo rule. Without any primary, the same steps update the survivors' scripts.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from failoverd.setup.findings import Found, Member, Server
 from failoverd.setup.plan import login_steps, start_gates, sudo_steps, with_found
 from failoverd.setup.record import Record
 from failoverd.setup.run_steps import what_is_left
+from failoverd.setup.session import Session, member_on
 from failoverd.setup.step_kinds import Kind
 from failoverd.setup.steps import Step
 
@@ -31,6 +32,18 @@ def reinstall_safeguards(
     pending = what_is_left(steps, shells)
     plan.propose(pending, shells, effect=[_EFFECT])
     return list(plan.carry_out(pending, shells)) if pending else []
+
+
+def update_survivors(session: Session) -> Sequence[Step]:
+    """Reinstall on every host that answers, unless a primary runs. Return the steps that ran."""
+    cluster = session.configuration.cluster
+    targets = {node: session.target_of(node) for node in cluster.nodes}
+    inspected = session.inspect(list(targets.values()))
+    hosts = {n: host for n, t in targets.items() if isinstance(host := inspected[t], Found)}
+    servers = (member_on(host, node, cluster, "") for node, host in hosts.items())
+    if any(isinstance(member, Member) and member.is_primary for member in servers):
+        return []
+    return reinstall_safeguards(cluster, hosts, session.record, session.plan)
 
 
 def _steps(cluster: Cluster, node: str, host: Found, record: Record) -> list[Step]:

@@ -22,6 +22,7 @@ from failoverd.core.facts.cluster import (
     Outcome,
     ServerFacts,
     SystemIdentifier,
+    Timeline,
 )
 from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.failover.election import (
@@ -99,7 +100,7 @@ def made_fit(plan: StepPlan, node: NodeName) -> StepPlan | None:
         reached = HostReport(Look(Outcome.OK, report.began_at, report.began_at))
         tried = plan.machine.primary_report.fresh  # From there, the primary is just as silent.
         plan = repair_ssh(plan, node).expecting(replace(report, host=reached, reach_primary=tried))
-    running = _running(_released(plan, node), node)
+    running = _running(_updated(_released(plan, node), node), node)
     return running and _promotable(running, node)
 
 
@@ -116,6 +117,20 @@ def _released(plan: StepPlan, node: NodeName) -> StepPlan:
         plan = plan.then(f"{node} has priority: never", step)
         plan = replace(plan, policy=replace(plan.policy, nodes=nodes))
     return plan
+
+
+def _updated(plan: StepPlan, node: NodeName) -> StepPlan:
+    """Add `setup` if the node is on an earlier timeline, from which its host cannot promote it."""
+    report, memory = plan.machine.view.report(node), plan.machine.memory
+    facts = report.host.facts
+    if facts is None or facts.wal_timeline is not None:
+        return plan
+    if own_timeline(report, memory) >= memory.timeline:
+        return plan
+    step = NextStep(Action.COMMAND, f"Update the scripts on {node}.", node, "failoverd setup")
+    host = replace(report.host, facts=replace(facts, wal_timeline=Timeline(0)))
+    obstacle = f"the host program of {node} is too old"
+    return plan.then(obstacle, step).expecting(replace(report, host=host))
 
 
 def _running(plan: StepPlan, node: NodeName) -> StepPlan | None:

@@ -6,9 +6,13 @@ import shutil
 
 import pytest
 
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.powered import DebianServer
 from tests.lab.ways_out.clusters import Layout, boot_cluster
 from tests.lab.ways_out.pairs import Outcome, Pair
 from tests.lab.ways_out.world import World
+from tests.support.releases import BEFORE_SMART_SHUTDOWN, package_before
+from tests.systemd.machine import COMMAND
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(500)]
 
@@ -42,4 +46,25 @@ def test_survivor_takes_over_with_the_keepers_wal(lab, images, situation):
 def test_old_primary_serves_again_if_its_successor_is_lost_after_a_switchover(lab, images):
     site = recover(lab, images, "just_switched_over", has_keeper=False)
 
+    assert site.primary.name == "pg1"
+
+
+def test_host_program_of_an_earlier_release_is_updated_during_the_outage(lab):
+    site = FailoverdSite(lab, 1, DebianServer)
+    site.create_cluster()
+    shutil.copytree(package_before(BEFORE_SMART_SHUTDOWN), site.monitor.path("/opt/earlier"))
+    site.monitor.path("/opt/earlier").chmod(0o755)
+    command = site.monitor.path("/usr/local/bin/failoverd")
+    command.write_text(COMMAND.replace("=/opt/failoverd:", "=/opt/earlier:"))
+    site.run_setup()
+    command.write_text(COMMAND)
+    site.monitor.systemctl("restart", "failoverd")
+    site.start_clients()
+    site.wait_until_protected()
+    world = World(site)
+
+    result = Pair("just_switched_over", "power_cut", Layout(has_keeper=False)).play(world)
+
+    assert not result.failures, world.transcript()
+    assert result.steps[:1] == ["failoverd setup"], world.transcript()
     assert site.primary.name == "pg1"

@@ -7,6 +7,7 @@ import pytest
 from failoverd.core.facts.cluster import (
     ControlState,
     GateState,
+    Guard,
     HostReport,
     Outcome,
     WallTime,
@@ -42,7 +43,13 @@ from tests.support.builders import (
     streaming,
     watching,
 )
-from tests.support.failover_stages import NEW_PRIMARY, confirming, promoting, three_promoting
+from tests.support.failover_stages import (
+    NEW_PRIMARY,
+    confirming,
+    failed_over,
+    promoting,
+    three_promoting,
+)
 from tests.support.strict_pair import StrictPair
 from tests.support.unattended import down_primary, down_standby, healthy_cluster, on_host
 from tests.support.unblocking import Cluster
@@ -268,6 +275,13 @@ def test_smart_shutdown_of_the_only_standby_is_ended_before_it_is_started_again(
     way = way_out_of(lasting(watching(), gone(), held_open))
     assert (way.obstacle, way.steps[0].run_on) == ("pg2 is shutting down", PG2)
     assert lines_of(way) == ["kill -INT 10", "failoverd rejoin pg2", "keep_off pg1", CONFIRM_PG1]
+
+
+@pytest.mark.parametrize(("wal_timeline", "update"), [(None, ["failoverd setup"]), (0, [])])
+def test_older_host_program_is_updated_before_an_old_primary_takes_over(wal_timeline, update):
+    fenced = on_host(dead(guard=Guard.OURS), wal_timeline=wal_timeline)
+    way = way_out_of(lasting(failed_over().sees(fenced, NEW_PRIMARY), fenced, gone()))
+    assert lines_of(way)[:-1] == [*update, "failoverd rejoin pg1", "keep_off pg2"]
 
 
 def test_standby_that_does_not_finish_starting_is_repaired_instead_of_given_up():
