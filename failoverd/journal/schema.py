@@ -49,10 +49,10 @@ OLDEST_SQLITE = (3, 26)
 Every statement must work on it. For example, an upsert must name its key columns.
 """
 
-SCHEMA_VERSION = 7
+SCHEMA_VERSION = 8
 """The version of the journal's format.
 
-Versions 4 to 7 have the same tables as version 3. The number was raised because their records may
+Versions 4 to 8 have the same tables as version 3. The number was raised because their records may
 hold data that earlier releases cannot read.
 """
 

@@ -24,7 +24,7 @@ BEFORE_LEASE = "c6c250d950635a71e288970909f04aa2d5689eba"
 BEFORE_SCHEMA_7 = "440f49884ea6656a03e65bdd873b5fe12bd6e7f5"
 """The last commit that wrote journals of schema 6 with only the fields of that schema."""
 BEFORE_SMART_SHUTDOWN = "7f514b5f028b6c564f44ab20a518a9034a764296"
-"""A commit whose watcher keeps its session during a smart shutdown."""
+"""The last commit with journals of schema 7, whose watcher holds a smart shutdown open."""
 
 
 def package_before(commit: str = BEFORE) -> Path:
