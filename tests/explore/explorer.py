@@ -7,7 +7,7 @@ remaining fault budget. States that differ only in absolute time or in retry cou
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from failoverd.core.policy import Policy
@@ -50,9 +50,12 @@ def explore(
     check_state(start)
     seen = {key(start)}
     queue = deque([(start, 0)])
-    came_from: dict[int, tuple[int, str]] = {}
+    came_from = [
+        (0, "")
+    ]  # The predecessor and the event of each state, in the order of the visits.
     while queue:
         node, depth = queue.popleft()
+        number = found.states
         found.states += 1
         found.depth = max(found.depth, depth)
         if found.states % sample_every == 1:
@@ -70,13 +73,11 @@ def explore(
                 if is_new:
                     check_state(after)
             except AssertionError as error:
-                raise Broken(f"{error}\n{story(came_from, id(node), what)}\n{after}") from error
+                raise Broken(f"{error}\n{story(came_from, number, what)}\n{after}") from error
             if is_new:
                 seen.add(same)
-                came_from[id(after)] = (id(node), what)
-                _KEPT.append(after)
+                came_from.append((number, what))
                 queue.append((after, depth + 1))
-    _KEPT.clear()
     return found
 
 
@@ -94,13 +95,9 @@ def explore_scenario(scenario: Scenario, check_state: Callable[[Node], None]) ->
     )
 
 
-_KEPT: list[Node] = []
-"""Keeps visited states alive, so that their `id()` values stay unique."""
-
-
-def story(came_from: Mapping[int, tuple[int, str]], at: int, last: str) -> str:
+def story(came_from: Sequence[tuple[int, str]], at: int, last: str) -> str:
     steps = [last]
-    while at in came_from:
+    while at:
         at, what = came_from[at]
         steps.append(what)
     return " -> ".join(reversed(steps))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -28,11 +29,13 @@ from failoverd.core.state.events import (
     Trigger,
 )
 from failoverd.core.state.hold import HoldPurpose
+from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import EffectFailed, Salvaged
 from failoverd.core.state.states import Blocked, Reverting, Settling, State
 from tests.explore import keeper, leases
 from tests.explore.effects import performed
 from tests.explore.fences import half_fenced
+from tests.explore.memo import Memo
 from tests.explore.node import (
     FIRST,
     LONG,
@@ -47,6 +50,8 @@ from tests.explore.node import (
 )
 from tests.explore.restarts import boots, without_power
 from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, HUNG, UP, Server
+
+_in_order = functools.lru_cache(maxsize=4096)(repr)
 
 PATIENCE_S = 2.0
 """Every effect is answered within this time, if only with a failure."""
@@ -266,6 +271,8 @@ def replication(node: Node) -> Iterator[tuple[str, Node]]:
 
 
 def orders(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
+    if not node.budget.orders:
+        return
     primary = node.machine.memory.primary
     by = "operator"
     possible = {
@@ -299,6 +306,9 @@ def orders(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
         yield word, happens(spent, possible[word], policy)
 
 
+_RESTORED: Memo[Machine] = Memo()
+
+
 def kills(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
     """Kill the daemon, before or after one of its pending effects takes place."""
     budget = replace(node.budget, kills=node.budget.kills - 1)
@@ -306,8 +316,8 @@ def kills(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
     for _, effect, _ in node.under_way:
         armed = node.machine.dead_man
         worlds.add(performed(node.world, effect, Instant(node.now), armed, node.owner)[0])
-    for world in sorted(worlds, key=repr):
-        machine = restore_machine(node.machine, Instant(node.now))
+    machine = _RESTORED.call((id(node.machine), node.now), restore_machine, node.machine, node.now)
+    for world in sorted(worlds, key=_in_order):
         killed = replace(
             node, machine=machine, world=world, under_way=(), answered=(), budget=budget, round=0
         )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Hashable
 from dataclasses import dataclass, replace
 
 from failoverd.core.facts.cluster import (
@@ -30,9 +32,10 @@ from failoverd.core.state.events import DeadlinePassed, Event, Observed, Replied
 from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, Watching
-from failoverd.core.step import step
+from failoverd.core.step import Step, step
 from tests.explore.effects import performed
 from tests.explore.keeper import keeper_report, obeyed, with_acknowledgments
+from tests.explore.memo import Memo
 from tests.explore.probes import view_of
 from tests.explore.world import Keeper, World, beginning
 
@@ -150,18 +153,25 @@ def looked(node: Node, later: float, policy: Policy) -> tuple[str, Node]:
 
 
 def wakes_at(node: Node, policy: Policy) -> float | None:
-    return step(node.machine, DeadlinePassed(), node.clock, policy).wake_at
+    return _decided(node.machine, DeadlinePassed(), node.now, policy).wake_at
 
 
 def stale(node: Node, policy: Policy) -> Node:
     """Probe the standbys while the probe of the primary is still in progress."""
     seen = replace(node, now=node.now + 0.1)
-    fresh = view_of(seen.world, Instant(seen.now), seen.machine.memory.primary, seen.round)
     primary = seen.machine.memory.primary
-    nodes = dict(fresh.nodes)
+    mixed = _mixed_view(seen.world, seen.now, seen.seen, seen.seen_at, primary, seen.round)
+    return happens(seen, _observed(seen, mixed), policy)
+
+
+@functools.lru_cache(maxsize=4096)
+def _mixed_view(
+    world: World, now: float, seen: World, seen_at: float, primary: NodeName | None, round_: int
+) -> ClusterView:
+    nodes = dict(view_of(world, Instant(now), primary, round_).nodes)
     if primary is not None:
-        nodes[primary] = view(seen).nodes[primary]
-    return happens(seen, _observed(seen, ClusterView(nodes)), policy)
+        nodes[primary] = view_of(seen, Instant(seen_at), primary, round_).nodes[primary]
+    return ClusterView(nodes)
 
 
 def _observed(node: Node, cluster: ClusterView) -> Observed:
@@ -179,27 +189,34 @@ def ways(node: Node) -> dict[TargetName, TargetReport]:
     return {name: TargetReport(name, look, nodes) for name in node.machine.targets}
 
 
+_STEPS: Memo[Step] = Memo()
+
+
+def _decided(machine: Machine, event: Event, now: float, policy: Policy) -> Step:
+    """Return the result of `step`, which is pure and therefore computed only once."""
+    content: Hashable = event
+    if isinstance(event, Observed):
+        content = id(event.view), event.keeper, *event.targets.values()
+    clock = Now(Instant(now), WallTime(now))
+    return _STEPS.call((id(machine), content, now, id(policy)), step, machine, event, clock, policy)
+
+
 def happens(node: Node, event: Event, policy: Policy) -> Node:
     """Step the machine, drop the answers that it no longer needs, and start new effects.
 
     An effect that is already queued on a standby's settings is not started twice.
     """
-    decided = step(node.machine, event, node.clock, policy)
+    decided = _decided(node.machine, event, node.now, policy)
     while counts := [e for e in decided.effects if isinstance(e, MeasureDivergence)]:
         # This only reads and commutes with every other event, so it is answered at once.
         _, result = performed(node.world, counts[0], Instant(node.now))
         counted = Replied(decided.machine.visit, counts[0], result)
-        decided = step(decided.machine, counted, node.clock, policy)
+        decided = _decided(decided.machine, counted, node.now, policy)
     visit = decided.machine.visit
-    wanted = {(visit, e) for e in decided.effects}
-    answered = tuple(key for key in node.answered if key in wanted)
-    asked = {*((v, e) for v, e, _ in node.under_way), *answered}
-    going_on = {e for _, e, _ in node.under_way if effect_queue(e) is not None}
-    new = tuple(
-        (visit, e, node.now)
-        for e in decided.effects
-        if (visit, e) not in asked and e not in going_on
-    )
+    answered = tuple([(v, e) for v, e in node.answered if v == visit and e in decided.effects])
+    started = [e for v, e, _ in node.under_way if v == visit or effect_queue(e) is not None]
+    started += [e for _, e in answered]
+    new = [(visit, e, node.now) for e in decided.effects if e not in started]
     if node.world.keeper is not None and not keeps_last_order(decided.machine):
         world = with_acknowledgments(obeyed(node.world, keeper_order(decided.machine)))
         node = replace(node, world=world)

@@ -16,7 +16,9 @@ from failoverd.core.facts.keeper import KeptWal
 from failoverd.core.facts.sync_guarantee import SyncChange, SyncGuarantee
 from failoverd.core.state.effects import Effect
 from failoverd.core.state.jobs import NodeJob, TargetJob
+from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import Gate, PendingPowerOff, PrimaryRecord, ServerRestart
+from tests.explore.memo import Memo
 from tests.explore.node import LONG, Node, node_of
 
 SKIPPED = frozenset(
@@ -35,16 +37,28 @@ ENOUGH = 3
 Shape = Callable[[Any, float, int | None], Hashable]
 
 
+_MACHINE_KEYS: Memo[int] = Memo()
+
+
 def key(node: Node) -> int:
-    return hash((daemon_key(node), node.world, node.seen, node.budget, node.changed_by_hand))
+    machine, now = node.machine, node.now
+    daemon = _MACHINE_KEYS.call((id(machine), now), _machine_key, machine, now), _pending_key(node)
+    return hash((daemon, node.world, node.seen, node.budget, node.changed_by_hand))
+
+
+def _machine_key(machine: Machine, now: float) -> int:
+    return hash(shape(machine, now))
 
 
 def daemon_key(node: Node, digits: int | None = None) -> Hashable:
     """Return a key for the daemon's machine and pending effects, with times cut to `digits`."""
+    return shape(node.machine, node.now, digits), _pending_key(node, digits)
+
+
+def _pending_key(node: Node, digits: int | None = None) -> Hashable:
     m, now = node.machine, node.now
     visit = m.visit
     return (
-        shape(m, now, digits),
         min(LONG, round(now - node.seen_at, digits)),
         tuple(
             sorted(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import gc
 import typing
 
 import pytest
@@ -22,13 +23,19 @@ from tests.explore.explorer import Findings, explore_scenario
 from tests.explore.rules import healed, in_order, settles
 from tests.explore.scenarios import SCENARIOS
 from tests.explore.ways_out import WaysOut
+from tests.sim.unfrozen_dataclasses import unfreeze_dataclasses
 
 
 @functools.cache
 def findings(name: str) -> Findings:
     scenario = SCENARIOS[name]
     ways_out = WaysOut(scenario.policy)
-    found = explore_scenario(scenario, ways_out.check)
+    unfreeze_dataclasses()
+    gc.disable()  # The states have no cycles, so a collection would scan them in vain.
+    try:
+        found = explore_scenario(scenario, ways_out.check)
+    finally:
+        gc.enable()
     print(f"\n{name}: {found.states} states, {found.steps} steps, {found.depth} deep")  # noqa: T201
     print(f"ways out: {ways_out.line}")  # noqa: T201
     for node in found.sample:

@@ -64,9 +64,10 @@ class Run:
     def positions(self) -> Iterator[int]:
         """Run until there is nothing left to do. Yield a key wherever another run may join."""
         for _ in range(MOST_PROBES):
-            self._answer_effects()
-            node = self.node
-            yield hash((key(node), node.vouched, self.steps, self.offered_probes, self.has_acted))
+            for _ in self._replies():
+                yield self._position(is_answering=True)
+            self._move_hosts()
+            yield self._position(is_answering=False)
             if serves(self.node):
                 return
             self._read_status()
@@ -84,6 +85,10 @@ class Run:
     @property
     def outcome(self) -> str:
         return BY_STEPS if self.has_acted else UNATTENDED if serves(self.node) else HOST_NAMED
+
+    def _position(self, *, is_answering: bool) -> int:
+        node, operator = self.node, (self.steps, self.offered_probes, self.has_acted)
+        return hash((key(node), node.vouched, operator, is_answering))
 
     def _read_status(self) -> None:
         before, self.offered = self.steps, self.planner(self.node, self.policy)
@@ -107,7 +112,9 @@ class Run:
             for probes in range(MOST_PROBES):
                 if probes >= PROBES_BETWEEN_STEPS and not _is_still_running(step, self.node):
                     break
-                self._answer_effects()
+                for _ in self._replies():
+                    pass
+                self._move_hosts()
                 self._advance(*looked(self.node, self.node.now + 1.0, self.policy))
         self.offered, self.offered_probes, self.has_acted = WayOut(), 0, True
 
@@ -118,12 +125,16 @@ class Run:
     def _probe(self) -> None:
         self._advance(*tick(self.node, self.policy))
 
-    def _answer_effects(self) -> None:
-        """Answer the pending effects, then let the hosts do what they would do in any case."""
+    def _replies(self) -> Iterator[None]:
+        """Answer the pending effects, and yield before each answer."""
         for _ in range(MOST_REPLIES):
             if not self.node.under_way:
                 break
+            yield
             self._advance(*next(replies(self.node, self.policy)))
+
+    def _move_hosts(self) -> None:
+        """Let the hosts do what they would do in any case."""
         if move := next(_host_moves(self.node), None):
             self._advance(*move)
 
