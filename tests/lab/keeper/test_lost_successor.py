@@ -64,7 +64,8 @@ def test_old_primary_beyond_the_fork_takes_over_only_on_command_and_overwrites_n
 
     site.power_on(pg2)
     site.wait(lambda: "failoverd rejoin pg2" in site.monitor.failoverd_output("status"), "advice")
-    site.assert_holds(lambda: pg2.postmaster is None, 10, "pg2 keeps its data")
+    with pytest.raises(AssertionError, match="not within"):
+        site.wait(lambda: pg2.postmaster, "pg2 rejoins without a command", 10)
     site.wait(lambda: accepts(site, "rejoin", "pg2", *AT_ONCE), "pg2 rejoins")
     site.wait_until_protected()
     assert pg2.sql("select count(*) from only_on_pg1") == "0"
