@@ -29,6 +29,9 @@ REPLAY_IDLE_S = 2.0
 REPLAY_STALL_S = 30.0
 """The same period for a busy replay on an earlier timeline, where more WAL may be a divergence."""
 
+STUCK_REPLAY_S = 10.0
+"""How long a busy replay must stand still before its restore_command is suspected."""
+
 
 @dataclass(frozen=True, slots=True)
 class StartObstacle:
@@ -53,6 +56,15 @@ def is_replaying_own_wal(server: ServerFacts, report: NodeReport, memory: Memory
     may_pass_fork = server.is_replaying and own_timeline(report, memory) < memory.timeline
     patience_s = REPLAY_STALL_S if may_pass_fork else REPLAY_IDLE_S
     return replay is None or server.seen_at - replay.since < patience_s
+
+
+def is_replay_stuck(report: NodeReport, memory: Memory) -> bool:
+    """Return whether a standby neither replays WAL nor tries to stream."""
+    server, replay = report.server, memory.replay_stands.get(report.name)
+    if server is None or replay is None or server.replay_paused or server.apply_delay_ms:
+        return False
+    is_waiting = server.is_replaying and server.receiver is None
+    return is_waiting and server.seen_at - replay.since >= STUCK_REPLAY_S
 
 
 def start_obstacle(report: NodeReport, installation: Installation | None) -> StartObstacle | None:

@@ -12,7 +12,7 @@ from failoverd.core.commands.operator_commands import (
 )
 from failoverd.core.commands.rebuild import missing_data_text
 from failoverd.core.diagnosis.diagnosis import FINE, ROW_OF, Diagnosis, FailsOver
-from failoverd.core.diagnosis.starting_standby import start_obstacle
+from failoverd.core.diagnosis.starting_standby import is_replay_stuck, start_obstacle
 from failoverd.core.diagnosis.stranded import has_unknown_upstream, is_stalled
 from failoverd.core.facts.cluster import FROZEN_SLOT, NodeName, ServerFacts
 from failoverd.core.failover.preconditions import FailoverPreview
@@ -140,23 +140,12 @@ def _why_not_streaming(machine: Machine, node: NodeName, policy: Policy) -> Iter
     elif server is not None and server.in_recovery and job is None and _lacks_upstream(server):
         yield f"The primary_conninfo of {node} names no host."
         command = f"To make it follow the primary: {rejoin}"
-    elif job is None and _is_replay_stuck(machine, node):
+    elif job is None and is_replay_stuck(report, machine.memory):
         yield f"{node} neither replays WAL nor tries to stream. Its restore_command may be hanging."
         command = f"If so, repair the archive, or restart the standby without it: {rejoin}"
     is_accepted = not command_refusal(machine, events.OperatorRejoins("", node), policy)
     if command and is_accepted and machine.writers:  # Each command needs a primary to follow.
         yield command
-
-
-STUCK_REPLAY_S = 10.0
-
-
-def _is_replay_stuck(machine: Machine, node: NodeName) -> bool:
-    server, replay = machine.view.server(node), machine.memory.replay_stands.get(node)
-    if server is None or replay is None or server.replay_paused or server.apply_delay_ms:
-        return False
-    is_waiting = server.is_replaying and server.receiver is None
-    return is_waiting and server.seen_at - replay.since >= STUCK_REPLAY_S
 
 
 def _lacks_upstream(server: ServerFacts) -> bool:

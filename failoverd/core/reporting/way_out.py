@@ -23,7 +23,8 @@ from failoverd.core.diagnosis.diagnosis import (
     is_heard_by_others,
     past_threshold,
 )
-from failoverd.core.facts.cluster import Now, Outcome, WallTime
+from failoverd.core.diagnosis.starting_standby import STUCK_REPLAY_S, is_replay_stuck
+from failoverd.core.facts.cluster import NodeName, Now, Outcome, WallTime
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
 from failoverd.core.failover.preconditions import trial_election
 from failoverd.core.failover.presumed_primary import unconfirmed_rivals, with_presumed_primary
@@ -62,8 +63,8 @@ from failoverd.core.reporting.waiting_commit_steps import release_commits, with_
 from failoverd.core.state import events
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.states import Blocked, BlockReason, Suspect
-from failoverd.text import as_sentence
+from failoverd.core.state.states import Blocked, BlockReason, Promoting, Suspect
+from failoverd.text import as_sentence, span
 
 
 def way_out(machine: Machine, now: Now, policy: Policy, *, commits_hang: bool = False) -> WayOut:
@@ -78,6 +79,8 @@ def way_out(machine: Machine, now: Now, policy: Policy, *, commits_hang: bool = 
         return _while_serving(plan, commits_hang=True).way_out
     if own := _repair_own_host(plan):
         return own.way_out
+    if isinstance(state, Promoting):
+        return _during_promotion(plan, state.candidate).way_out
     is_working = (machine.in_procedure or machine.is_redirecting) and not is_blocked
     if is_working or is_primary_down_on_purpose(machine) or not _has_lasted(plan):
         return WayOut()
@@ -171,6 +174,20 @@ def _while_serving(plan: StepPlan, *, commits_hang: bool) -> StepPlan:
         why = why_commits_wait(machine, plan.policy) or "too few synchronous standbys answer"
         return release_commits(without_silent_successors(plan), why, primary)
     return repair_running_primary(plan) if machine.diagnosis is Diagnosis.READ_ONLY else plan
+
+
+def _during_promotion(plan: StepPlan, node: NodeName) -> StepPlan:
+    """Name the archive if the promotion waits for it, because it may hold missing commits."""
+    machine = plan.machine
+    has_lasted = plan.now.monotonic - machine.entered_at >= STUCK_REPLAY_S
+    if not (has_lasted and is_replay_stuck(machine.view.report(node), machine.memory)):
+        return plan
+    summary = (
+        f"Repair the archive of {node}, or wait until failoverd gives up on it"
+        f" (limits.salvage is {span(plan.policy.limits.salvage_s)})."
+    )
+    step = NextStep(Action.REPAIR_SERVER, summary, node)
+    return plan.then(f"the restore_command of {node} may be hanging", step)
 
 
 def _repair_own_host(plan: StepPlan) -> StepPlan | None:
@@ -321,7 +338,8 @@ def _bring_back(plan: StepPlan, *, has_promoted: bool) -> StepPlan:
     or_another = others and f", or else that of {others}"
     obstacle = "no standby can take over"
     if primary in emptied or is_displaced(machine):
-        summary = f"Bring back the disk with the data of {primary}, or restore a backup there."
+        otherwise = f"else the host of {others}" if others else "restore a backup there"
+        summary = f"Bring back the disk with the data of {primary}, or {otherwise}."
     elif down != nodes or any(r.answers or r.host.look.ok for r in machine.view.nodes.values()):
         summary = f"Bring back the host of {primary}{or_another}."
     else:

@@ -84,6 +84,15 @@ def test_single_bad_probe_needs_no_step():
     assert way_out_of(watching(MANUAL).sees(gone(), ALONE)) == WayOut()
 
 
+def test_promotion_that_waits_for_the_archive_says_so():
+    daemon, stuck = promoting(), cut_off(is_replaying=True)
+    assert way_out_of(daemon.sees(dead(), stuck).sees(dead(), stuck, after=5)) == WayOut()
+    status = Cluster(daemon.sees(dead(), stuck, after=12), None, None).status
+    assert "the restore_command of pg2 may be hanging." in status["headline"][0]
+    assert lines_of(way_out_of(daemon)) == ["repair_server pg2"]
+    assert way_out_of(daemon.sees(dead(), cut_off())) == WayOut()
+
+
 def test_failover_in_progress_needs_no_step():
     assert way_out_of(crashed()) == WayOut()
 
@@ -337,7 +346,8 @@ def test_node_that_a_rebuild_was_erasing_is_not_expected_to_start():
 def test_deleted_data_directory_is_named_although_no_other_node_answers():
     status = Cluster(lasting(watching(), without_data, gone()), None, None).status
     assert "pg1 has no data directory; no standby can take over." in status["headline"][0]
-    assert status["next_steps"][0]["summary"].startswith("Bring back the disk with the data of pg1")
+    summary = "Bring back the disk with the data of pg1, or else the host of pg2."
+    assert status["next_steps"][0]["summary"] == summary
 
 
 # Keeping the primary.
