@@ -431,7 +431,7 @@ def test_restart_ends_although_the_server_rejects_our_login():
 
 
 def test_crash_loop_is_ended_although_a_probe_sees_each_start_before_its_result():
-    cluster = in_cooldown(PAIR)
+    cluster = in_cooldown(replace(PAIR, cooldown_mode=CooldownMode.PREFER_RESTART))
     for _ in range(3):
         assert restarted_nodes(crash(crash(crash(cluster)))) == [(PG1, True)]
         cluster.sees(primary(), standby())
