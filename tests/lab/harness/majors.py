@@ -14,7 +14,7 @@ from pathlib import Path
 
 from failoverd.demo.binaries import alone_in, cache_directory, fetch
 from tests.lab.harness.machine import run
-from tests.lab.harness.server import DatabaseHost
+from tests.lab.harness.server import APPLICATION_ROLE, DatabaseHost
 
 RELEASES = {13: "bullseye", 17: "trixie", 18: "forky", 19: "sid"}
 OF_THE_LAB = 15
@@ -75,6 +75,14 @@ def make_tree(tree: Path, release: str, package: str, later: str | None) -> None
 
 def programs_of_conda(major: int) -> Path:
     return from_conda(f"postgresql-{major}", f"postgresql {major}.*", f"PostgreSQL {major}")
+
+
+def prepare_for_pg_upgrade(primary: DatabaseHost) -> None:
+    """Recreate the lab's table. pg_upgrade cannot keep its system OID from single-user mode."""
+    primary.sql(
+        "drop table ledger; create table ledger (id bigint primary key);"
+        f" alter table ledger owner to {APPLICATION_ROLE}"
+    )
 
 
 def from_conda(name: str, wanted: str, title: str = "") -> Path:

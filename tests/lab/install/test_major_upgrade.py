@@ -12,7 +12,7 @@ import pytest
 from tests.lab.harness import interrupted_command
 from tests.lab.harness.booted_cluster import CLIENT_SETTINGS, FailoverdSite
 from tests.lab.harness.debian import wait_until_up
-from tests.lab.harness.majors import programs_of_conda
+from tests.lab.harness.majors import prepare_for_pg_upgrade, programs_of_conda
 from tests.lab.harness.monitor import CONFIG
 from tests.lab.harness.power_cuts import PowerCuts, add_users_own_lines
 from tests.lab.harness.powered import PGDG_UNIT, DebianServer, PgdgServer
@@ -43,12 +43,8 @@ HEALTH_CHECK = r"exec 3<>/dev/tcp/$0/8008; printf 'GET /%s HTTP/1.0\r\n\r\n' $1 
 
 
 def create_cluster(site: FailoverdSite) -> None:
-    """The lab's table has a system OID from single-user mode, which pg_upgrade cannot keep."""
     site.create_cluster()
-    site.servers[0].sql(
-        "drop table ledger; create table ledger (id bigint primary key);"
-        f" alter table ledger owner to {APPLICATION_ROLE}"
-    )
+    prepare_for_pg_upgrade(site.servers[0])
 
 
 def build(lab, kind=DebianServer, **options) -> FailoverdSite:

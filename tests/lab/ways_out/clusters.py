@@ -15,9 +15,12 @@ from pathlib import Path
 
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.lab import Lab
+from tests.lab.harness.majors import prepare_for_pg_upgrade, programs_of_conda
 from tests.lab.harness.powered import DebianServer, PoweredServer
 
 DOMAIN = "db.test"
+NEXT_MAJOR = 17
+"""The version to which an operator finishes an upgrade."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +47,8 @@ def boot_cluster(lab: Lab, layout: Layout, images: Path) -> FailoverdSite:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not directory.exists():
             _create_images(layout, directory)
-    site = FailoverdSite(lab, layout.standbys, DebianServer)
+    kind = type("DebianServer", (DebianServer,), {"read_only": (programs_of_conda(NEXT_MAJOR),)})
+    site = FailoverdSite(lab, layout.standbys, kind)
     site.power_off(*site.hosts)
     for host in site.hosts:
         host.restore_disks(directory / host.name)
@@ -80,6 +84,7 @@ def _create_images(layout: Layout, directory: Path) -> None:
 
 def _install(site: FailoverdSite, layout: Layout) -> None:
     site.create_cluster()
+    prepare_for_pg_upgrade(site.servers[0])
     site.prepare_login()
     publish_names(site, site.servers)
     for host in site.hosts:

@@ -168,7 +168,7 @@ class Operator:
     def _repair(self, action: Action, node: str | None) -> None:
         world = self._world
         repairs = [r for r in world.repairs if r.node == node and action in r.actions]
-        for repair in repairs:
+        for repair in reversed(repairs):  # A later fault may be in the way of an earlier repair.
             world.repairs.remove(repair)
             repair.undo()
         world.note("The fault is repaired." if repairs else "There is no such fault to repair.")

@@ -8,10 +8,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from failoverd.core.reporting.next_steps import Action
+from tests.lab.harness.majors import programs_of_conda
 from tests.lab.harness.monitor import STATE_DIR
 from tests.lab.harness.powered import PoweredServer
 from tests.lab.harness.safeguards import SSH_PORT
-from tests.lab.ways_out.clusters import DOMAIN
+from tests.lab.ways_out.clusters import DOMAIN, NEXT_MAJOR
 from tests.lab.ways_out.world import Repair, World
 
 WRITE_WAL = """
@@ -20,6 +21,10 @@ from generate_series(1, {megabytes})
 """
 HAS_FLUSHED = (
     "select flush_lsn > '{}'::pg_lsn + 2000000 from pg_stat_replication where client_addr = '{}'"
+)
+UPGRADE = (
+    "PGOPTIONS='-c synchronous_commit=local'"
+    f" pg_upgradecluster --method=link -v {NEXT_MAJOR} 15 main"
 )
 ANY_REPAIR = (Action.REPAIR_ACCESS, Action.REPAIR_SERVER)
 
@@ -140,16 +145,32 @@ def relaxed(world: World) -> None:
 # Holds and planned procedures
 
 
+def _hold(world: World, option: str, finish: Callable[[], object]) -> None:
+    """Announce work on the primary. An operator can carry it out with `finish`."""
+    primary = world.site.primary
+    world.failoverd("maintenance", "on", primary.name, option, "--yes")
+    world.is_announced = True
+    world.repairs.append(Repair(primary.name, (Action.REPAIR_SERVER,), finish))
+
+
 @situation()
 def held_for_restore(world: World) -> None:
-    world.failoverd("maintenance", "on", world.site.primary.name, "--restore", "--yes")
-    world.is_announced = True
+    """The restore is to the latest point, so finishing it takes only a start."""
+    primary = world.site.primary
+    _hold(world, "--restore", lambda: primary.systemctl("restart", primary.service))
 
 
 @situation()
 def held_for_upgrade(world: World) -> None:
-    world.failoverd("maintenance", "on", world.site.primary.name, "--upgrade", "--yes")
-    world.is_announced = True
+    primary = world.site.primary
+
+    def upgrade() -> None:
+        for server in world.site.servers:
+            programs = programs_of_conda(NEXT_MAJOR)
+            server.run(["ln", "-s", programs, f"/usr/lib/postgresql/{NEXT_MAJOR}"])
+        primary.run(["sh", "-c", UPGRADE], timeout_s=200)
+
+    _hold(world, "--upgrade", upgrade)
 
 
 @situation()
@@ -306,6 +327,7 @@ def promoted_by_hand(world: World) -> None:
     world.failoverd("pause")
     old.systemctl("stop", old.service)
     new.sql("select pg_promote()")
+    _wait_for_node(world, new, "role", "primary")
     world.failoverd("adopt", new.name, "--yes", "--no-wait")
     site.monitor.failoverd("resume", check=False)
     _wait_for_successor(world, old)
