@@ -48,6 +48,7 @@ from failoverd.observability.documents import (
     HoldStatus,
     IncidentSummary,
     LogicalSlotStatus,
+    Outlook,
     Readiness,
     RestoreStatus,
     ScheduledSwitchover,
@@ -167,15 +168,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "paused_by": machine.paused_by,
         "resume_warning": resume_warning(machine, policy),
         "paused_until": machine.paused_until,
-        "pending": {
-            "pause": list(pending_pause(machine, policy)),
-            "resume": list(pending_resume(machine, now, policy)),
-            "relax": list(pending_relax(machine, policy)),
-            "hold": [*pending_pause(machine, policy), *pending_hold(machine, policy)]
-            if machine.is_held
-            else [],
-            "adopt": list(pending_adopt(machine, policy)),
-        },
+        "pending": _pending(machine, now, policy),
         "hold": _hold(machine),
         "restore": _restore(machine, policy),
         "cooldown_remaining_s": round(cooldown_remaining_s(machine, now, policy), 1),
@@ -193,14 +186,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         "plan_ended": machine.plan_ended,
         "rolling_restart": rolling_restart_status(machine, policy),
         "switchover_obstacles": list(obstacles(machine, None, policy)),
-        "outlook": {
-            "would": preview.would,
-            "why": preview.why,
-            "obstacles": preview.obstacles,
-            "rules": list(map(str, preview.rules)),
-            "candidate": preview.candidate,
-            "expected": expectation(machine, preview, policy),
-        },
+        "outlook": _outlook(machine, preview, policy, has_steps=bool(verdict.way_out.steps)),
         "coverage": _coverage(machine, now, policy, preview),
         "dead_man": _dead_man(machine, now, policy),
         "synchronous": synchronous_status(machine, policy, ongoing),
@@ -221,6 +207,30 @@ def status_document(  # noqa: PLR0913 - all but four are optional
     lines = headline(document, now.wall, is_balanced=is_balanced(machine))
     document["headline"], document["details"] = lines
     return document
+
+
+def _pending(machine: Machine, now: Now, policy: Policy) -> dict[str, list[str]]:
+    pause = list(pending_pause(machine, policy))
+    return {
+        "pause": pause,
+        "resume": list(pending_resume(machine, now, policy)),
+        "relax": list(pending_relax(machine, policy)),
+        "hold": [*pause, *pending_hold(machine, policy)] if machine.is_held else [],
+        "adopt": list(pending_adopt(machine, policy)),
+    }
+
+
+def _outlook(
+    machine: Machine, preview: FailoverPreview, policy: Policy, *, has_steps: bool
+) -> Outlook:
+    return {
+        "would": preview.would,
+        "why": preview.why,
+        "obstacles": preview.obstacles,
+        "rules": list(map(str, preview.rules)),
+        "candidate": preview.candidate,
+        "expected": expectation(machine, preview, policy, has_steps=has_steps),
+    }
 
 
 def _write_outage(outage: WriteOutage) -> WriteOutageStatus:

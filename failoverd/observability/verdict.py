@@ -648,10 +648,13 @@ def _safeguard_problems(machine: Machine, policy: Policy) -> list[Problem]:
                 (node, missing_text(part, node)) for part in Safeguard if part in gate.missing
             ]
     fix = f"To reinstall what is missing: {reinstall_command(machine)}"
-    return [
-        Problem(Kind.SAFEGUARD, Level.DEGRADED, sentence, node, "" if index else fix, True)
-        for index, (node, sentence) in enumerate(found)
-    ]
+    problems = [Problem(Kind.SAFEGUARD, Level.DEGRADED, s, node, "", True) for node, s in found]
+    if problems:
+        # In an outage, the repair of a broken login is one of the steps, which replace a hint.
+        is_reached = machine.view.report(found[0][0]).host.look.ok
+        first = replace(problems[0], detail=fix) if is_reached else replace(problems[0], hint=fix)
+        problems[0] = first
+    return problems
 
 
 def _coverage_problems(

@@ -422,6 +422,9 @@ def how_it_stopped(primary: NodeReport, diagnosis: Diagnosis | None) -> str:
     """Describe a primary whose diagnosis alone would mislead, or return ""."""
     if primary.lacks_data_directory and diagnosis in (Diagnosis.UNREACHABLE, Diagnosis.UNCLEAR):
         return f"{primary.name} has no data directory"
+    is_silent = {primary.fresh.outcome, primary.host.look.outcome} <= SILENT and not primary.heard
+    if diagnosis is Diagnosis.UNCLEAR and is_silent:
+        return f"{primary.name} and its host do not respond"
     if is_between_starts(primary, diagnosis):
         return f"{primary.name} is starting or stopping"
     facts = primary.host.facts

@@ -26,7 +26,9 @@ from failoverd.core.state.states import Suspect
 from failoverd.text import as_sentence, capital, shell_word, span
 
 
-def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> str:
+def expectation(
+    machine: Machine, preview: FailoverPreview, policy: Policy, *, has_steps: bool = False
+) -> str:
     """Describe whether and when an unhealthy primary will be replaced.
 
     Return "" if the primary is healthy or a failover is in progress.
@@ -35,7 +37,9 @@ def expectation(machine: Machine, preview: FailoverPreview, policy: Policy) -> s
     if condition is None:
         return ""
     if condition is FailsOver.NEVER:
-        return "This alone does not trigger a failover."
+        # A step can make the diagnosis clear, and so set off a failover.
+        is_moot = has_steps and machine.diagnosis is Diagnosis.UNCLEAR
+        return "" if is_moot else "This alone does not trigger a failover."
     manual_reason = _why_not_automatic(condition, machine, policy)
     if manual_reason:
         return f"There will be no automatic failover, because {manual_reason}."

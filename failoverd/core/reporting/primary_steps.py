@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis
-from failoverd.core.facts.cluster import GateState, Look, Outcome
+from failoverd.core.facts.cluster import GateState, HostFacts, Look, Outcome
 from failoverd.core.failover.crash_restart_safety import (
     down_cause,
     down_facts,
@@ -110,8 +110,7 @@ def primary_restarted(plan: StepPlan) -> StepPlan:
     takeover = best_takeover(plan) if has_failed else plain_takeover(plan)
     if takeover is not None and is_hopeless and takeover.obstacle:
         takeover = replace(takeover, obstacle=f"{primary} does not start, and {takeover.obstacle}")
-        if is_disk_full(facts) and any(s.action is Action.REPAIR_SERVER for s in takeover.steps):
-            takeover = None  # The repair of the primary is as simple, and loses nothing.
+        takeover = None if _is_as_easy_to_repair(facts, takeover) else takeover
     if takeover is not None:
         return takeover
     if not has_failed:
@@ -121,6 +120,16 @@ def primary_restarted(plan: StepPlan) -> StepPlan:
         plan = start_repaired(plan, primary, facts)
     risk = f"This loses any commits that are missing from the disk of {primary}."
     return _started_again(plan, risk)
+
+
+def _is_as_easy_to_repair(primary: HostFacts, takeover: StepPlan) -> bool:
+    """Return whether a standby needs a repair too, so that the primary's is the better one."""
+    repaired = (s.node for s in takeover.steps if s.node and s.action is Action.REPAIR_SERVER)
+    standbys = filter(None, (takeover.machine.view.report(node).host.facts for node in repaired))
+    return any(
+        is_disk_full(primary) or (primary.last_error and primary.last_error == standby.last_error)
+        for standby in standbys
+    )
 
 
 def _started_again(plan: StepPlan, risk: str = "") -> StepPlan:

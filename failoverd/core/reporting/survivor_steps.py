@@ -12,6 +12,7 @@ from failoverd.core.diagnosis.starting_standby import (
     start_obstacle,
 )
 from failoverd.core.facts.cluster import (
+    SILENT,
     ControlState,
     HostFacts,
     HostReport,
@@ -151,8 +152,10 @@ def _running(plan: StepPlan, node: NodeName) -> StepPlan | None:
     elif report.server is None and report.fresh.outcome is not Outcome.SHUTTING_DOWN:
         if not (report.heard or (facts and facts.processes)):
             return _rejoined(plan, node, f"{node} is stopped")
-        is_new = report.fresh.outcome is Outcome.REFUSED and plan.may_wait
-        plan = plan.waiting(f"{node} is starting") if is_new else repair_login(plan, node)
+        if report.fresh.outcome in SILENT and plan.may_wait:  # It may be starting, or lost too.
+            plan = plan.waiting(f"{node} does not respond")
+        else:
+            plan = repair_login(plan, node)
     given_up = () if machine.incident is None else machine.incident.given_up
     if report.is_shutting_down:
         return _rejoined(_stopped_at_once(plan, node), node, f"{node} is shutting down")

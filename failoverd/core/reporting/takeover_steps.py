@@ -170,7 +170,8 @@ def _automatic(plan: StepPlan) -> Takeover | None:
         return None
     if _is_agent_skipped(plan, incident):
         return None
-    return plan.with_risk(_risk(plan, election)), election
+    risk = _risk(plan, election)
+    return plan.with_risk(risk and f"{election.candidate} then takes over. {risk}"), election
 
 
 def _has_been_tried(plan: StepPlan) -> bool:
@@ -258,8 +259,16 @@ def _by_confirmation(plan: StepPlan) -> Takeover | None:
         command = replace(command, accept_loss_bytes=size_to_accept(election.loss))
         if election.candidate is not None and plan.accepts(command):
             risk = _risk(plan, election, overrules=overrules)
-            return plan.run("", f"Promote {election.candidate}.", command, risk), election
+            summary = f"Promote {election.candidate}."
+            if overrules and (missing := _missing_standbys(plan)):
+                summary = f"Unless {missing} can come back, promote {election.candidate}."
+            return plan.run("", summary, command, risk), election
     return None
+
+
+def _missing_standbys(plan: StepPlan) -> str:
+    others = sorted(plan.policy.nodes.keys() - {plan.primary})
+    return " or ".join(node for node in others if not survives(plan.machine, node))
 
 
 def _risk(plan: StepPlan, election: Election, *, overrules: bool = False) -> str:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import GateState, NodeName
+from failoverd.core.facts.dead_man import Phase
 from failoverd.core.policy import Mode, Policy
 from tests.sim.invariants.invariants import Invariants
 from tests.sim.invariants.liveness import BOUND_S
@@ -162,6 +163,14 @@ class Oracle:
             yield f"no fence of {primary.name} can be proved"
         if primary.lost or primary.wal_unreadable or not primary.up:
             yield from self._why_loss_is_unbounded(primary)
+            if d.machine.memory.primary_lsn is None:
+                yield f"{primary.name} was lost before any probe had read its position and settings"
+
+    def awaits_confirmation(self, d: Daemon) -> bool:
+        """Return whether a resumed failover cannot fence its lost old primary again (rule 1d)."""
+        old = d.machine.memory.primary
+        host = self.world.hosts[old] if old and d.machine.promotion_requested else None
+        return host is not None and host.lost and not self._can_be_fenced(d, host)
 
     def _may_take_over(self, d: Daemon, host: Host, primary: Server) -> bool:
         policy, server = self.policy, host.server
@@ -189,6 +198,9 @@ class Oracle:
         lease = host.lease
         if lease is None or host.watcher is None or lease.name in self._withdrawn_leases:
             return False
+        armings = (d.machine.dead_man for d in self.daemons if d.alive)
+        if any(arming is not None and arming.phase is Phase.ASKED for arming in armings):
+            return False  # The host was lost with its answer, so nobody can tell that it is armed.
         if lease.mode == "bare" and self._lives_at_arming.get(lease.name) != self._lives():
             return False  # It does not survive a reboot, which a new daemon cannot rule out.
         witnesses = (self.world.hosts[name] for name in lease.witnesses)

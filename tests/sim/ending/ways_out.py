@@ -100,6 +100,11 @@ class WaysOut:
                 return
             self._take_the_way_out()
             self._wait_for(lambda: self.liveness.settled)
+        elif (d := leader(self.liveness.daemons)) and self.oracle.awaits_confirmation(d):
+            # The promoted node serves, but the failover has not ended.
+            self._status = self.operator.read()
+            self._carry_out(self._steps)
+            self._wait_for(lambda: self.liveness.settled)
         self._check_settled(is_strict=False)
 
     def _stop_extra_daemons(self) -> None:

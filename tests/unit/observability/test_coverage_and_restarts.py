@@ -117,12 +117,12 @@ def test_refused_restart_gives_the_reason():
     assert "pg2 is not restarted: failover.restart is false" in cluster.reads()["status"]
 
 
-def test_withdrawn_restart_is_not_shown_for_running_server():
+def test_start_that_a_probe_sees_first_is_not_shown_as_refused():
     cluster = reported(replace(PAIR, on_crash=OnCrash.RESTART))
     for _ in range(2):
         cluster.sees(down_primary(), detached_standby(), after=0.25)
     cluster.sees(primary(), standby()).sees(primary(), standby())
-    assert cluster.machine.restarts["pg1"].phase == "refused"
+    assert cluster.machine.restarts["pg1"].phase == "started"
     assert "is not restarted" not in cluster.reads()["status"]
 
 

@@ -179,7 +179,7 @@ def test_steps_stay_the_same_while_a_refused_restart_is_retried():
     daemon = lasting(healthy_cluster(PAIR), *nodes)
     refused = way_out_of(daemon.answered(Restart, replace(FAILED, reason="unsafe")))
     assert refused.obstacle == "pg1 does not start, and pg2 is stopped"
-    assert refused.steps[-1].risk.startswith("This loses any commits that only pg1 has")
+    assert refused.steps[-1].risk == f"pg2 then takes over. {ONLY_PG1}"
     assert daemon.sees(*nodes, after=6).asked(Restart)
     assert lines_of(way_out_of(daemon)) == lines_of(refused)
     assert "being restarted" not in str(Cluster(daemon, None, None).status["verdict"])
@@ -555,3 +555,19 @@ def test_failed_unfence_is_followed_by_a_repair_instead_of_the_same_command():
 
 def test_unfence_that_is_still_replaying_has_not_failed():
     assert not unfenced_in_vain(replace(FAILED, reason=REPLAYING)).machine.restarts
+
+
+def test_standby_that_has_just_fallen_silent_is_not_blamed_on_our_login():
+    daemon = lasting(watching(), gone(), ALONE)
+    daemon.machine = replace(daemon.machine, entered_at=daemon.now.monotonic)
+    daemon.machine = replace(
+        daemon.machine, memory=replace(daemon.machine.memory, last_alive_at=daemon.now.monotonic)
+    )
+    way = way_out_of(daemon.sees(gone(), hung()))
+    assert (way.obstacle, way.steps) == ("pg2 does not respond", ())
+
+
+def test_silent_primary_is_not_called_unclear_while_no_standby_can_check():
+    status = Cluster(lasting(watching(), gone(), STOPPED_STANDBY), None, None).status
+    assert "pg1 and its host do not respond; pg2 is stopped." in status["headline"][0]
+    assert not status["headline"][1]
