@@ -348,6 +348,14 @@ def _unconfirmed_primary(machine: Machine) -> NodeName | None:
             return None
 
 
+def _blocks(machine: Machine, node: NodeName) -> bool:
+    """Return whether a failover that has promoted nothing is blocked beside this writable node."""
+    is_idle = isinstance(machine.state, Blocked) and not (
+        machine.promotion_requested or machine.hold
+    )
+    return is_idle and machine.in_procedure and node in machine.other_writers
+
+
 def _is_stopped_successor(machine: Machine, node: NodeName) -> bool:
     successor = machine.stopped_successor
     return successor is not None and successor[1] == node
@@ -366,7 +374,11 @@ def _refuse_adopt(machine: Machine, command: events.OperatorAdopts, policy: Poli
     node = command.node
     if refusal := _refuse_on_node(machine, node, policy):
         return refusal
-    if machine.in_procedure and node != _unconfirmed_primary(machine):
+    if (
+        machine.in_procedure
+        and node != _unconfirmed_primary(machine)
+        and not _blocks(machine, node)
+    ):
         return _IN_PROGRESS
     if restore.is_choice_of_history(machine, node):
         refusal = None if node == machine.memory.primary else _refuse_action(machine, policy)
@@ -868,6 +880,9 @@ def _adopt(machine: Machine, command: events.OperatorAdopts, now: Now, policy: P
     node = command.node
     if node == _unconfirmed_primary(machine):
         return machine, _adopt_promoted(machine, command.by, node, now, policy)
+    if _blocks(machine, node):
+        # The old primary must stay down, although its failover ends without a promotion.
+        machine, _ = _fence(machine, events.OperatorFences(command.by, machine.primary_report.name))
     if restore.is_choice_of_history(machine, node):
         machine = restore.adopt_history(machine, node, now, policy)
         return replace(machine, paused_by=None, paused_until=None), Watching()

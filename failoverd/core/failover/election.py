@@ -377,6 +377,8 @@ class ElectionTerms:
     slots_copied_to: NodeName | None = None
     divergences: Mapping[NodeName, Divergence] = field(default_factory=dict[NodeName, Divergence])
     """The WAL that former primaries were found to have written on their own."""
+    is_primary_gone: bool = False
+    """Whether no standby can receive more WAL, even before it is frozen."""
 
 
 def elect(view: ClusterView, memory: Memory, policy: Policy, terms: ElectionTerms) -> Election:
@@ -611,9 +613,8 @@ def _judge_loss(
     if loss.nothing:
         return loss, reason
     # Any missing WAL, whether measured or estimated, may contain guaranteed commits.
-    refusals = [
-        guarantee.refusal(position, is_final=terms.frozen is not None) for guarantee in guarantees
-    ]
+    is_final = terms.frozen is not None or terms.is_primary_gone
+    refusals = [guarantee.refusal(position, is_final=is_final) for guarantee in guarantees]
     shrunken = [
         f"lacks {size(flushed - position)} of WAL up to {flushed}, which {node} once had, as after"
         " a restore from an image"

@@ -372,7 +372,8 @@ def _trial_terms(
     kept_out = {node: why for node in policy.nodes if machine.must_rejoin(node)}
     terms = election_terms(incident, policy, proof, None)
     terms = replace(terms, remote_sources=_useful_sources(machine, policy))
-    terms = replace(terms, divergences=machine.measured_divergences)
+    is_gone = proof is not None or machine.diagnosis is Diagnosis.UNREACHABLE
+    terms = replace(terms, divergences=machine.measured_divergences, is_primary_gone=is_gone)
     if _are_all_stranded(machine, policy, only_local=not terms.may_leave_site):
         terms = replace(terms, curable=False)
     return replace(terms, kept_out=kept_out, keeper=observed_keeper(machine), from_keeper=True)
