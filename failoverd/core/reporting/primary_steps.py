@@ -75,8 +75,9 @@ def _killed_and_started(plan: StepPlan) -> StepPlan:
     """Return the steps that end a hang by crash recovery, which keeps every commit."""
     primary, report = plan.primary, plan.machine.primary_report
     installation, command = plan.machine.memory.installations.get(primary), ""
-    if installation and installation.service:
-        unit = shell_word(installation.service)
+    if installation and (installation.service or installation.debian_cluster):
+        instance = installation.debian_cluster.replace("/", "-", 1)
+        unit = shell_word(installation.service or f"postgresql@{instance}")
         command = f"systemctl kill --signal=KILL {unit}; systemctl restart --no-block {unit}"
     summary = f"Kill every process of the hung server on {primary}, and start it again."
     obstacle = "no standby can take over without a loss"

@@ -9,6 +9,7 @@ from failoverd.core.facts.cluster import (
     GateState,
     Guard,
     HostReport,
+    Installation,
     Outcome,
     WallTime,
 )
@@ -368,6 +369,17 @@ def with_forked_standby():
 
 def test_hung_primary_without_a_gate_is_only_restarted():
     assert lines_of(way_out_of(lasting(watching(), hung(), gone()))) == ["repair_server pg1"]
+
+
+def test_hung_primary_on_debian_is_killed_through_its_own_unit():
+    daemon = watching()
+    installations = {PG1: Installation("/data", "/bin", 5432, "", debian_cluster="15/main")}
+    memory = replace(daemon.machine.memory, installations=installations)
+    daemon.machine = replace(daemon.machine, memory=memory)
+    assert lines_of(way_out_of(lasting(daemon, hung(), gone()))) == [
+        "systemctl kill --signal=KILL postgresql@15-main;"
+        " systemctl restart --no-block postgresql@15-main"
+    ]
 
 
 def test_hung_primary_is_let_through_its_gate_after_the_operator_rules_out_a_promotion():
