@@ -43,7 +43,9 @@ async def stand_by(effect: Rejoin, context: EffectContext) -> Rejoining:
     if status.field("phase") != "none":
         # A leftover record could make the rejoin after a promotion skip its rewind.
         attempt.done(await attempt.act_now("rejoin_finish", context.limits.freeze_s))
-    sentence = f"{node} runs as a standby on its own data, because {effect.primary} is down"
+    sentence = (
+        f"{node} runs as a standby on its own data, because {effect.primary} does not respond"
+    )
     return Rejoining(False, attempt.evidence(sentence), stands_by=True)
 
 

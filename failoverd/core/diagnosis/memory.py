@@ -101,7 +101,9 @@ def update_calibrations(
     server, before = report.server, calibrations.get(report.name)
     if server is None:
         return calibrations
-    calibration = before if _is_unchanged(before, report) else _calibration(report) or before
+    calibration = (
+        before if _is_unchanged(before, report) else _calibration(report, before) or before
+    )
     if calibration is None or not same_start(
         server.postmaster_started, calibration.postmaster_started
     ):
@@ -122,14 +124,16 @@ def _is_unchanged(known: Calibration | None, report: NodeReport) -> bool:
 _CALIBRATED = attrgetter(*(part.name for part in fields(Calibration)))
 
 
-def _calibration(report: NodeReport) -> Calibration | None:
+def _calibration(report: NodeReport, before: Calibration | None) -> Calibration | None:
     server, facts = report.server, report.host.facts
     if server is None or facts is None:
         return None
     pids = dict(facts.processes)
+    # After a restart, the probe of the host may predate our session. The postmaster is then enough.
+    is_restart = before is not None and before.is_of(facts) and before.boot_id == facts.boot_id
     if (
         server.system_identifier != facts.system_identifier
-        or server.backend_pid not in pids
+        or not (server.backend_pid in pids or is_restart)
         or facts.postmaster_pid is None
         or facts.postmaster_pid not in pids
         or not facts.listener

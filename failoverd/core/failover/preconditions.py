@@ -614,6 +614,8 @@ def _why_not_fenceable(machine: Machine, primary: NodeName, policy: Policy) -> t
         return ()
     if primary not in machine.memory.calibrations:
         why = "failoverd has not yet found the server's PostgreSQL processes on its host"
+    elif machine.view.report(primary).lacks_data_directory:
+        why = "its host has no data directory"
     elif machine.view.report(primary).host.look.outcome not in (Outcome.OK, Outcome.NOT_TRIED):
         why = "its host is unreachable"
     else:

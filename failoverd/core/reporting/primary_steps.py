@@ -5,13 +5,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import ROW_OF, Diagnosis
+from failoverd.core.diagnosis.memory import calibrated_host
 from failoverd.core.facts.cluster import GateState, HostFacts, Look, Outcome
 from failoverd.core.failover.crash_restart_safety import (
+    DownCause,
     down_cause,
     down_facts,
     unseen_nodes,
     why_not_restart,
 )
+from failoverd.core.policy import OnCrash
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import RELOAD, StepPlan
 from failoverd.core.reporting.survivor_steps import (
@@ -106,7 +109,7 @@ def primary_restarted(plan: StepPlan) -> StepPlan:
     if facts.processes and not report.held_by_our_guard:
         return repair_running_primary(plan)
     has_failed = machine.in_procedure or is_hopeless
-    if not has_failed and not why_not_restart(machine, primary, plan.policy):
+    if not (has_failed or why_not_restart(machine, primary, plan.policy) or _is_unproven(plan)):
         return with_receivers(plan, primary) if plan.steps else plan
     takeover = best_takeover(plan) if has_failed else plain_takeover(plan)
     if takeover is not None and is_hopeless and takeover.obstacle:
@@ -121,6 +124,15 @@ def primary_restarted(plan: StepPlan) -> StepPlan:
         plan = start_repaired(plan, primary, facts)
     risk = f"This loses any commits that are missing from the disk of {primary}."
     return _started_again(plan, risk)
+
+
+def _is_unproven(plan: StepPlan) -> bool:
+    """Return whether the primary seems to have crashed, but rule 3 allows no automatic step."""
+    machine, facts = plan.machine, down_facts(plan.machine, plan.primary)
+    if facts is None or calibrated_host(machine.memory, machine.primary_report) is not None:
+        return False
+    is_crash = down_cause(machine, plan.primary, facts) is DownCause.CRASHED
+    return is_crash and plan.policy.on_crash is not OnCrash.RESTART
 
 
 def _is_as_easy_to_repair(primary: HostFacts, takeover: StepPlan) -> bool:
@@ -147,6 +159,8 @@ def _started_again(plan: StepPlan, risk: str = "") -> StepPlan:
     facts = down_facts(machine, primary)
     if facts is not None and down_cause(machine, primary, facts) is None:
         obstacle = "failoverd does not undo a deliberate stop"
+    elif _is_unproven(plan):
+        obstacle = f"failoverd has not seen the last run of {primary} on its host"
     else:
         obstacle = why_not_restart(machine, primary, plan.policy) or f"{primary} is not restarted"
     command = events.OperatorUnfences("", primary)

@@ -13,7 +13,7 @@ from failoverd.core.commands.operator_commands import (
 from failoverd.core.commands.restore import going_back
 from failoverd.core.commands.suggested_loss import stays_within_limit
 from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
-from failoverd.core.facts.cluster import NodeName, Outcome
+from failoverd.core.facts.cluster import Lsn, NodeName, Outcome
 from failoverd.core.facts.loss_statement import stated_bytes
 from failoverd.core.failover.displaced import is_displaced
 from failoverd.core.failover.election import Election
@@ -260,15 +260,27 @@ def _by_confirmation(plan: StepPlan) -> Takeover | None:
         if election.candidate is not None and plan.accepts(command):
             risk = _risk(plan, election, overrules=overrules)
             summary = f"Promote {election.candidate}."
-            if overrules and (missing := _missing_standbys(plan)):
+            if risk and (missing := _missing_standbys(plan, election, overrules=overrules)):
                 summary = f"Unless {missing} can come back, promote {election.candidate}."
             return plan.run("", summary, command, risk), election
     return None
 
 
-def _missing_standbys(plan: StepPlan) -> str:
-    others = sorted(plan.policy.nodes.keys() - {plan.primary})
-    return " or ".join(node for node in others if not survives(plan.machine, node))
+def _missing_standbys(plan: StepPlan, election: Election, *, overrules: bool) -> str:
+    """Name the lost standbys that may have commits which the candidate lacks."""
+    machine, position = plan.machine, election.position or Lsn(0)
+    lost = (node for node in sorted(plan.policy.nodes) if not survives(machine, node))
+    return " or ".join(
+        node
+        for node in lost
+        if node != plan.primary and not machine.kept_out(node)
+        if overrules or _last_received(machine, node) > position
+    )
+
+
+def _last_received(machine: Machine, node: NodeName) -> Lsn:
+    server = machine.view.report(node).last_server
+    return (server and server.received_lsn) or Lsn(0)
 
 
 def _risk(plan: StepPlan, election: Election, *, overrules: bool = False) -> str:

@@ -21,6 +21,9 @@ from failoverd.core.state.states import Blocked, Settling, Starting, State, Susp
 
 _RESET = MarkedFields(lambda marks: marks.get("on_restart") in (CLEAR, NOW))
 
+_PROBE_S = 2.0
+"""The default polling interval plus the default timeout of a probe."""
+
 
 def restore_machine(machine: Machine, now: Instant, ago_s: float | None = 0.0) -> Machine:
     """Restore the cluster state that was journaled `ago_s` seconds ago.
@@ -141,6 +144,8 @@ def _unseen_since(machine: Machine, now: Instant, ago_s: float | None) -> Instan
     # The state may have been journaled long after it was entered, while probes kept failing.
     doubt = machine.memory.doubt
     journaled_at = max(seen_at, machine.entered_at, seen_at if doubt is None else doubt.began_at)
+    if not by_boot:  # The write may have followed those times, while a probe was still waiting.
+        journaled_at = Instant(journaled_at + _PROBE_S)
     by_wall = [] if ago_s is None else [Instant(now - ago_s - (journaled_at - seen_at))]
     return min([*by_boot, *by_wall], default=None)
 

@@ -38,7 +38,7 @@ MEMORY = of(
     ),
     (
         "calibrated-by-anything",
-        "        or server.backend_pid not in pids\n",
+        "        or not (server.backend_pid in pids or is_restart)\n",
         "",
         "A host's look is calibrated although it does not see our own session's process.",
     ),

@@ -232,3 +232,11 @@ def test_only_writer_must_match_cluster_and_not_be_on_older_timeline():
     assert Machine(view=view(healthy(), healthy()), memory=memory).writers == [PG1, PG2]
     assert Machine(view=view(dead(), streaming(), healthy()), memory=memory).writers == [PG3]
     assert Machine(view=view(dead(), streaming(), healthy()), memory=memory).only_writer == PG3
+
+
+def test_restarted_server_stays_calibrated_if_the_host_was_probed_while_it_started():
+    known = watching().machine.memory.calibrations
+    started = {"postmaster_started": "1700000900"}
+    report = with_host_facts(healthy(**started), processes=((10, "S"),), **started)
+    assert update_calibrations(known, report)[PG1].postmaster_started == "1700000900"
+    assert not update_calibrations({}, report)

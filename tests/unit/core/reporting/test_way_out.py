@@ -23,6 +23,7 @@ from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.rebuild import RebuildRequest
 from failoverd.core.state.results import NOT_STARTED, REPLAYING, Rejoining
 from failoverd.core.state.states import Electing, Fencing, Reverting, Starting
+from tests.support import unattended
 from tests.support.builders import (
     FAILED,
     PAIR,
@@ -583,3 +584,20 @@ def test_silent_primary_is_not_called_unclear_while_no_standby_can_check():
     status = Cluster(lasting(watching(), gone(), STOPPED_STANDBY), None, None).status
     assert "pg1 and its host do not respond; pg2 is stopped." in status["headline"][0]
     assert not status["headline"][1]
+
+
+def test_crash_before_the_host_was_probed_again_has_steps():
+    daemon = healthy_cluster(PAIR)
+    daemon.machine = replace(daemon.machine, memory=replace(daemon.machine.memory, calibrations={}))
+    way = way_out_of(lasting(daemon, down_primary(), cut_off()))
+    assert not daemon.asked(Restart)
+    assert lines_of(way) == ["failoverd unfence pg1"]
+    assert carry_out(daemon, way).asked(Unfence)
+
+
+def test_lost_standby_that_had_more_wal_is_named():
+    daemon = unattended.Cluster(TRIO)
+    for _ in range(3):
+        daemon.sees(healthy(), streaming(), streaming(5000))
+    way = way_out_of(lasting(daemon, gone(), gone(), cut_off(5000, reach=Outcome.TIMED_OUT)))
+    assert way.steps[-1].summary == "Unless pg2 can come back, promote pg3."

@@ -158,7 +158,8 @@ def test_time_since_the_primary_was_seen_survives_a_reboot_during_a_doubt():
     unseen_s = daemon.machine.memory.doubt.began_at - seen_at
     assert daemon.machine.entered_at - seen_at < unseen_s
     restored = restore_machine(daemon.machine, Instant(0.0), ago_s=30.0)
-    assert restored.memory.primary_lsn_at == pytest.approx(-30.0 - unseen_s)
+    # The journal may have been written up to one probe after the last one began.
+    assert restored.memory.primary_lsn_at == pytest.approx(-30.0 - unseen_s - 2.0)
 
 
 @SET
