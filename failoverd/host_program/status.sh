@@ -147,13 +147,20 @@ say_if_half_overwritten() {
 	case $(stat -c %a "$DATA" 2>/dev/null) in *[1357]) say half_overwritten yes ;; esac
 }
 
+# Report a stopped standby's restore_command. This is only for advice, so the usual files suffice.
+say_if_archive() {
+	[ -e "$DATA/standby.signal" ] || return 0
+	! grep -q -s -E "^[[:space:]]*restore_command[[:space:]=]+'[^']" "$DATA/postgresql.auto.conf" "$DATA/postgresql.conf" \
+		"/etc/postgresql/$FD_debian_cluster/postgresql.conf" || say has_archive yes
+}
+
 verb_status() {
 	find_data_dir
 	scan
 	keep_logged_in
 	facts
 	say_own_timeline
-	[ -n "$PROCESSES" ] || say_if_half_overwritten
+	[ -n "$PROCESSES" ] || { say_if_half_overwritten; say_if_archive; }
 	say_dead_man
 	[ -z "$FD_free_space$FD_safeguards" ] || say_free_space
 	if [ -n "$FD_safeguards" ]; then

@@ -524,6 +524,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             oldest_wal=Lsn.parse(oldest_wal) if oldest_wal else None,
             missing_safeguards=_missing_safeguards(answer),
             is_half_overwritten=answer.field("half_overwritten") == "yes",
+            has_archive=answer.field("has_archive") == "yes",
             is_restoring=answer.field("restoring") == "yes",
             is_responder_open={"open": True, "closed": False}.get(answer.field("responder")),
         )

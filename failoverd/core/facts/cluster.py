@@ -462,6 +462,8 @@ class HostFacts:
     """The history of `wal_timeline`. It is empty if there is no such file."""
     is_half_overwritten: bool = stored(False, added=True)
     """Whether a rewind or a copy has begun to replace the data, and has not finished."""
+    has_archive: bool = stored(False, added=True)
+    """Whether the server is a stopped standby that is known to have a restore_command."""
 
     @property
     def log_quote(self) -> str:

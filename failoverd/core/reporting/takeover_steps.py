@@ -13,7 +13,8 @@ from failoverd.core.commands.operator_commands import (
 from failoverd.core.commands.restore import going_back
 from failoverd.core.commands.suggested_loss import stays_within_limit
 from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
-from failoverd.core.facts.cluster import Lsn, NodeName, Outcome
+from failoverd.core.diagnosis.starting_standby import is_replay_stuck
+from failoverd.core.facts.cluster import Lsn, NodeName, Outcome, WalLoss
 from failoverd.core.facts.loss_statement import stated_bytes
 from failoverd.core.failover.displaced import is_displaced
 from failoverd.core.failover.election import Election
@@ -23,7 +24,7 @@ from failoverd.core.failover.power_off import why_not_power_off
 from failoverd.core.failover.preconditions import new_incident, start_failover, trial_election
 from failoverd.core.failover.resuming import is_failover_configured
 from failoverd.core.policy import Mode, Policy
-from failoverd.core.reporting.next_steps import Action
+from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import StepPlan
 from failoverd.core.reporting.survivor_steps import does_not_restart, made_fit, survives
 from failoverd.core.reporting.waiting_commit_steps import with_receivers
@@ -90,8 +91,24 @@ def _with_receivers(takeover: Takeover) -> StepPlan:
     plan, election = takeover
     if not (plan.steps and election.candidate):
         return plan
+    plan = _with_archive(plan, election.candidate, election.loss)
     has_departed = election.loss is not None and bool(election.loss.departure)
     return with_receivers(plan, election.candidate, can_be_followed=not has_departed)
+
+
+def _with_archive(plan: StepPlan, node: NodeName, loss: WalLoss | None) -> StepPlan:
+    """Before the step that risks commits, add one for an archive that is not seen to answer.
+
+    The archive may hold those commits, so the promotion would wait for it.
+    """
+    report = plan.machine.view.report(node)
+    is_untried = report.host.facts is not None and report.host.facts.has_archive
+    is_lossless = loss is not None and loss.nothing and not loss.unverified
+    if is_lossless or not (is_untried or is_replay_stuck(report, plan.machine.memory)):
+        return plan
+    summary = f"Make sure that the restore_command of {node} works. It may fetch missing commits."
+    *earlier, last = plan.steps
+    return replace(plan, steps=(*earlier, NextStep(Action.REPAIR_SERVER, summary, node), last))
 
 
 def _cost(takeover: Takeover) -> tuple[int, ...]:

@@ -58,6 +58,7 @@ async def test_node_with_a_hanging_archive_starts_without_it_until_it_is_frozen(
     context = await crash_and_fence(server)
     if not is_guarded:
         (server.data_dir / "failoverd.guard").unlink()
+    assert (await host_client(server).facts()).has_archive
 
     assert isinstance(await perform(STAND_BY, context), Rejoining)
     servers.wait_until(lambda: servers.in_recovery(server), "it runs as a standby")
@@ -72,7 +73,8 @@ async def test_node_whose_rewind_was_cut_short_keeps_waiting_for_a_primary(serve
     work = server.directory / "data.failoverd"
     work.mkdir()
     (work / "state").write_text("phase=failed\nmethod=rewind\n")
-    assert not (await host_client(server).facts()).is_half_overwritten
+    facts = await host_client(server).facts()
+    assert not (facts.is_half_overwritten or facts.has_archive)
     server.data_dir.chmod(0o701)
 
     result = await perform(STAND_BY, context)

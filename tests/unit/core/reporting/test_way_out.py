@@ -222,6 +222,19 @@ def test_lost_host_must_be_off_before_the_confirmation():
     assert isinstance(carry_out(daemon, way).state, Electing)
 
 
+@pytest.mark.parametrize(
+    "standby",
+    [
+        on_host(STOPPED_STANDBY, has_archive=True),
+        cut_off(reach=Outcome.TIMED_OUT, is_replaying=True),
+    ],
+    ids=["stopped", "stuck"],
+)
+def test_doubtful_archive_is_repaired_before_the_step_that_loses_commits(standby):
+    way = way_out_of(lasting(watching(), gone(), standby))
+    assert lines_of(way)[-3:] == ["keep_off pg1", "repair_server pg2", CONFIRM_PG1]
+
+
 def test_stopped_standby_is_started_before_the_confirmation():
     daemon = lasting(watching(), gone(), STOPPED_STANDBY)
     way = way_out_of(daemon)
