@@ -469,13 +469,16 @@ def while_fence_is_pending(
         return Reverting(fencing.primary, False, None, f"the host of {fencing.primary} is back")
     # Skip the backoff once the host responds again, because it can now be fenced directly.
     due = due or (state.diagnosis is Diagnosis.UNREACHABLE and diagnosis in SEEN_DEAD)
-    if {diagnosis, fencing.incident.diagnosis} <= SEEN_DEAD:
-        # The mode may date from while the host was away. Its boot may be starting the server now.
-        fencing = replace(fencing, mode=StopMode.DEAD_ONLY)
     # A witness that has come back must be detached too, or the dead-man switch proves nothing.
     standbys = tuple(sorted({*fencing.standbys, *machine.standbys(policy)}))
     incident = _with_last_resort(fencing.incident, state, machine, policy)
     fencing = replace(fencing, standbys=standbys, incident=incident)
+    if diagnosis in SEEN_DEAD and (
+        incident.diagnosis in SEEN_DEAD or not trial_election(incident, machine, policy).candidate
+    ):
+        # The mode may date from while the host was away. Its boot may be starting the server now,
+        # which must not be stopped if no standby could take over (rule 4b).
+        fencing = replace(fencing, mode=StopMode.DEAD_ONLY)
     return fencing if due and may_fence_again(fencing.incident, machine, policy) else state
 
 

@@ -81,6 +81,17 @@ def test_fence_is_not_retried_without_candidate():
     assert isinstance(daemon.state, Fencing)
 
 
+@pytest.mark.parametrize(
+    ("standby", "mode"), [(gone(), StopMode.DEAD_ONLY), (cut_off(), StopMode.IMMEDIATE)]
+)
+def test_retried_fence_stops_a_starting_primary_only_if_a_standby_could_take_over(standby, mode):
+    daemon = watching()
+    while not isinstance(daemon.state, Fencing):
+        daemon.sees(hung(), QUIET)
+    daemon.answered(Fence, FAILED).sees(dead(), standby, after=5)
+    assert [fence.mode for fence in daemon.asked(Fence)] == [mode]
+
+
 def full(name, at):
     return replace(healthy()(name, at), write=look(Outcome.FAILING, at))
 
