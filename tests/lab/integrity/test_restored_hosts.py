@@ -87,6 +87,7 @@ def test_standby_that_was_restored_while_the_daemon_was_stopped_proves_nothing(l
     site = FailoverdSite.build(lab, keeper=True)
     old, (standby,) = site.primary, site.standbys
     site.monitor.systemctl("stop", "failoverd")
+    lock_out(old, MONITOR_ADDRESS)  # The keeper would save the commits without the daemon.
     commit(site, 10)
     standby.save_disks(tmp_path / "image")
     commit(site)
