@@ -190,7 +190,8 @@ restart_without_archive() {
 	scan
 	[ -z "$OTHER_MANAGER" ] || finish "$EXIT_OTHER_MANAGER" other_manager "$OTHER_MANAGER also manages this server"
 	read_guard
-	check_standby_restart
+	# A fenced node that was started to take over still runs under its guard.
+	if [ "$GUARD" = ours ] && is_frozen; then check_stays_standby; else check_standby_restart; fi
 	if accepts_connections; then check_would_come_back; else check_not_held_down; fi
 	[ "$FD_verb" = bypass_truncated ] || is_restoring || return 0
 	# A clean shutdown would remove WAL that the old primary may not have archived.

@@ -16,6 +16,10 @@ read_any_newer_timeline() {
 
 check_standby_restart() {
 	[ "$GUARD" = foreign ] || refuse_restart "the server is not configured as a standby: $DATA has no standby.signal, or only one that failoverd created to fence it"
+	check_stays_standby
+}
+
+check_stays_standby() {
 	if may_be_set recovery_target; then
 		for setting in recovery_target recovery_target_lsn recovery_target_name recovery_target_time recovery_target_xid; do
 			[ -z "$(configured "$setting")" ] || refuse_restart "$setting is set, so the standby could promote itself"

@@ -147,9 +147,10 @@ say_if_half_overwritten() {
 	case $(stat -c %a "$DATA" 2>/dev/null) in *[1357]) say half_overwritten yes ;; esac
 }
 
-# Report a stopped standby's restore_command. This is only for advice, so the usual files suffice.
+# Report a stopped server's restore_command. This is only for advice, so the usual files suffice, and
+# the probe of a crashed primary does not wait for it.
 say_if_archive() {
-	[ -e "$DATA/standby.signal" ] || return 0
+	[ -e "$DATA/standby.signal" ] || [ "$CONTROL_STATE" = 'shut down' ] || return 0
 	! grep -q -s -E "^[[:space:]]*restore_command[[:space:]=]+'[^']" "$DATA/postgresql.auto.conf" "$DATA/postgresql.conf" \
 		"/etc/postgresql/$FD_debian_cluster/postgresql.conf" || say has_archive yes
 }

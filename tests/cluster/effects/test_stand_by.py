@@ -6,6 +6,8 @@ from failoverd.core.facts.cluster import Epoch, NodeName
 from failoverd.core.state.effects import Rejoin
 from failoverd.core.state.results import REJOIN_FAILED, EffectFailed, Rejoining
 from failoverd.demo import postgres
+from failoverd.effects.archive_bypass import bypass_archive
+from failoverd.effects.context import Attempt
 from failoverd.effects.perform import perform
 from tests.cluster.harness import servers
 from tests.cluster.harness.effect_context import effect_context
@@ -66,6 +68,20 @@ async def test_node_with_a_hanging_archive_starts_without_it_until_it_is_frozen(
 
     assert (await host_client(server).act("freeze")).done
     assert "restore_command = 'sleep 600'" in settings.read_text()
+
+
+async def test_node_under_its_guard_is_restarted_to_end_a_hanging_restore_command(server):
+    context = await crash_and_fence(server)
+    await perform(STAND_BY, context)
+    servers.wait_until(lambda: servers.in_recovery(server), "it runs as a standby")
+    postgres.sql(server, "alter system set restore_command = 'sleep 600';")
+    assert (await host_client(server).act("freeze")).done
+    is_waiting = "select wait_event from pg_stat_activity where backend_type = 'startup';"
+    servers.wait_until(lambda: postgres.sql(server, is_waiting) in ("", "RestoreCommand"), "a call")
+
+    answer = await bypass_archive(Attempt(context, STAND_BY.node, "failed", STAND_BY.epoch))
+    assert (answer.field("verdict"), answer.field("restarted")) == ("bypassed", "yes")
+    servers.wait_until(lambda: servers.in_recovery(server), "it runs as a standby again")
 
 
 async def test_node_whose_rewind_was_cut_short_keeps_waiting_for_a_primary(server):
