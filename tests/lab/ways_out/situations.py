@@ -169,6 +169,7 @@ def held_for_upgrade(world: World) -> None:
             programs = programs_of_conda(NEXT_MAJOR)
             server.run(["ln", "-s", programs, f"/usr/lib/postgresql/{NEXT_MAJOR}"])
         primary.run(["sh", "-c", UPGRADE], timeout_s=200)
+        primary.systemctl("start", f"postgresql@{NEXT_MAJOR}-main")  # If the old one was stopped.
 
     _hold(world, "--upgrade", upgrade)
 
