@@ -860,7 +860,9 @@ def _fence(machine: Machine, command: events.OperatorFences, *_: object) -> Appl
         return machine, replace(fencing, retires=node)  # The failover itself stops the node.
     # The fence that ends a split brain belongs to its incident, like an automatic one.
     may_write = node in machine.writers or not machine.view.report(node).round
-    ends_split_brain = may_write and 0 < machine.split_brain == machine.epoch
+    # A host may have refused that epoch, so a repeated command takes a new one.
+    is_repeated = node in machine.jobs and machine.jobs[node].job is Job.OWED_FENCE
+    ends_split_brain = may_write and 0 < machine.split_brain == machine.epoch and not is_repeated
     epoch = machine.epoch if ends_split_brain else machine.next_epoch
     job = NodeJob(Job.OWED_FENCE, epoch)
     return replace(machine.with_job(node, job), epoch=epoch), machine.state
@@ -868,12 +870,20 @@ def _fence(machine: Machine, command: events.OperatorFences, *_: object) -> Appl
 
 def _unfence(machine: Machine, command: events.OperatorUnfences, *_: object) -> Applied:
     why = f"{command.by} asked to unfence {command.node} and restart it as the primary"
-    return _with_own_epoch(machine), Reverting(command.node, True, None, why)
+    return _past_refused_epoch(_with_own_epoch(machine)), Reverting(command.node, True, None, why)
 
 
 def _with_own_epoch(machine: Machine) -> Machine:
     """Take an epoch that no host has seen from another daemon, unless a failover has one."""
     return machine if machine.incident else replace(machine, epoch=machine.next_epoch)
+
+
+def _past_refused_epoch(machine: Machine) -> Machine:
+    """Give the blocked failover a new epoch if the primary's host has refused its own."""
+    fencing, epoch = _pending_fence(machine), machine.next_epoch
+    if machine.incident is None or fencing is None or not fencing.refused_by_epoch:
+        return machine
+    return replace(machine, epoch=epoch, incident=replace(machine.incident, epoch=epoch))
 
 
 def _adopt(machine: Machine, command: events.OperatorAdopts, now: Now, policy: Policy) -> Applied:

@@ -153,14 +153,32 @@ def without_pending_promotion(plan: StepPlan) -> Settled:
             summary = f"Add {node} to the configuration again, and reload."
             step = NextStep(Action.CONFIGURE, summary, node, "failoverd reload")
             return plan.then(f"{node} was asked to promote, but is not configured", step), True
+        risk = f"This loses any commits that {node} acknowledged after its promotion."
+        if _fails_to_start(plan, node):
+            off = f"Unless the error in the log of {node} can be fixed, keep {node} off."
+            plan = confirm_off(plan, f"{node} was promoted, but does not start", node, risk)
+            *earlier, keep_off, confirmation = plan.steps
+            plan = replace(plan, steps=(*earlier, replace(keep_off, summary=off), confirmation))
+            continue
         if survives(machine, node):
             return _promotion_completed(plan, node), True
-        risk = f"This loses any commits that {node} acknowledged after its promotion."
         if takeover := site_takeover(plan, node):
             return takeover.with_risk(risk), True
         obstacle = f"{node} was asked to promote, and must come back or be given up"
         plan = confirm_off(plan, obstacle, node, risk)
     return plan, False
+
+
+def _fails_to_start(plan: StepPlan, node: NodeName) -> bool:
+    """Return whether a promoted node is down with a fatal error, and no restart will follow."""
+    machine, facts = plan.machine, down_facts(plan.machine, node)
+    if facts is None or not (
+        isinstance(machine.state, Blocked) and has_primary_role(machine, node)
+    ):
+        return False
+    restart = machine.restarts.get(node)
+    is_tried = restart is not None and restart.is_under_way
+    return bool(facts.last_error and why_not_restart(machine, node, plan.policy)) and not is_tried
 
 
 def _promotion_completed(plan: StepPlan, node: NodeName) -> StepPlan:

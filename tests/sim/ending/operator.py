@@ -18,6 +18,7 @@ from tests.sim.model.postgres import Host
 from tests.sim.model.world import World
 
 REJOIN_S = 60.0
+START_S = 10.0
 
 
 def describe(step: NextStepStatus) -> str:
@@ -72,7 +73,7 @@ class Operator:
                 h for h in hosts.values() if h.name in step["summary"] and not (h.lost or h.up)
             )
             host = next(named, host)
-        if host.lost:
+        if host.lost and not (host.up and action is Action.START_SERVER):
             return f"{host.name} is lost for good"
         by_action: dict[Action, Callable[[Host], str | None]] = {
             Action.START_SERVER: lambda host: self.world.start_service(host, by=BY),
@@ -137,6 +138,9 @@ class Operator:
             world.die(server)
             world.start_service(host, by=BY)
             return None
+        until = world.now + START_S  # The previous command returns once its server has started.
+        while server.postmaster and not server.lets_in(world.now) and world.now < until:
+            world.kernel.run_until(world.now + 0.5)
         if not server.lets_in(world.now):
             return f"{host.name} accepts no session"
         if "synchronous_standby_names" in command:

@@ -89,6 +89,10 @@ class Oracle:
         """Return whether a step can fail for a reason that shows only when it is tried."""
         has_agents = self.policy.fences_without_host
         views = [d.machine.view for d in self.daemons if d.alive]
+        if self.invariants.independent and any(
+            d.alive and d.machine.several_write for d in self.daemons
+        ):
+            return True  # A host may hold the same epoch from the other daemon.
         stopped = (host.server for host in self.survivors() if not host.server.postmaster)
         if any(s.sync and not all(v.report(s.name).last_server for v in views) for s in stopped):
             return True  # No daemon has read its synchronous_standby_names.

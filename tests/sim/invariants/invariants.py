@@ -314,7 +314,8 @@ class Invariants:
         fencing = isinstance(d.machine.state, Fencing) and d.machine.state.mode
         if fencing is not StopMode.DEAD_ONLY and fencing and not d.machine.promotion_requested:
             armed = (d.name, act.epoch) in self.armed_at_freeze
-            reached = self.world.both_ways(d.name, primary.name)
+            can_log_in = not self.world.hosts[primary.name].ssh_broken
+            reached = can_log_in and self.world.both_ways(d.name, primary.name)
             if armed and (not reached or d.machine.state.attempt):  # type: ignore[union-attr]
                 return  # freezing the standbys is part of a dead-man fence
             told = [a for a in self.world.acknowledged[-4:] if a.node == primary.name]

@@ -22,13 +22,17 @@ class RedirectChecks:
     closed_since: dict[tuple[str, str], float] = field(default_factory=dict[tuple[str, str], float])
 
     def redirected(self, target: Target, d: Daemon, promoted: NodeName | None) -> None:
-        """Check that applications are only sent to the most recently promoted node."""
+        """Check that applications are only sent to the most recently promoted node.
+
+        If an operator has given that node up, the former primary is the primary again.
+        """
         name = target.leads_to
         assert name is not None
         server = self.world.server(name)
         if server.recovery and not server.standby_signal:
             self.fail(f"{d.name} sends applications to {name}, which is no primary")
-        if promoted not in (None, name):
+        is_given_up = promoted is not None and self.world.server(promoted).powered_off
+        if promoted not in (None, name) and not (is_given_up and name == d.machine.memory.primary):
             self.fail(f"{d.name} sends applications to {name}, and {promoted} was promoted")
 
     def sample(self, d: Daemon) -> None:

@@ -99,6 +99,7 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         wal_timeline=Timeline(server.timeline if server.recovery else 0),
         wal_history=tuple((Timeline(t), lsn(end)) for t, end in server.history if server.recovery),
         missing_safeguards=host.missing_safeguards,
+        last_error=host.last_error,
     )
 
 

@@ -236,6 +236,7 @@ class Host:
     locked: object | None = None
     """The request that holds the data directory's lock."""
     ssh_broken: bool = False
+    last_error: str = ""
     answers_lost: int = 0
     slow_acts: float = 0.0
     agent: str = ""

@@ -137,8 +137,9 @@ class World:
             return False
         if host.starts_fail or server.placeholders:
             self.log(name, f"is started by {by}, and fails")
+            host.last_error = f"FATAL: {name} cannot start"
             return False
-        host.start_requested, host.stopped_on_purpose_at = False, None
+        host.start_requested, host.stopped_on_purpose_at, host.last_error = False, None, ""
         server.life += 1
         server.postmaster, server.stopped, server.postmaster_stopped = True, False, False
         server.is_held_by_watcher = False
