@@ -147,8 +147,8 @@ say_if_half_overwritten() {
 	case $(stat -c %a "$DATA" 2>/dev/null) in *[1357]) say half_overwritten yes ;; esac
 }
 
-# Report a stopped server's restore_command. This is only for advice, so the usual files suffice, and
-# the probe of a crashed primary does not wait for it.
+# Report that a server which could take over has a restore_command. This is only for advice, so the
+# usual files suffice, and the probe of a running or crashed primary does not wait for it.
 say_if_archive() {
 	[ -e "$DATA/standby.signal" ] || [ "$CONTROL_STATE" = 'shut down' ] || return 0
 	! grep -q -s -E "^[[:space:]]*restore_command[[:space:]=]+'[^']" "$DATA/postgresql.auto.conf" "$DATA/postgresql.conf" \
@@ -161,7 +161,8 @@ verb_status() {
 	keep_logged_in
 	facts
 	say_own_timeline
-	[ -n "$PROCESSES" ] || { say_if_half_overwritten; say_if_archive; }
+	[ -n "$PROCESSES" ] || say_if_half_overwritten
+	say_if_archive
 	say_dead_man
 	[ -z "$FD_free_space$FD_safeguards" ] || say_free_space
 	if [ -n "$FD_safeguards" ]; then

@@ -463,7 +463,7 @@ class HostFacts:
     is_half_overwritten: bool = stored(False, added=True)
     """Whether a rewind or a copy has begun to replace the data, and has not finished."""
     has_archive: bool = stored(False, added=True)
-    """Whether the server is stopped, and is known to have a restore_command."""
+    """Whether the server is a standby or was shut down, and is seen to have a restore_command."""
 
     @property
     def log_quote(self) -> str:

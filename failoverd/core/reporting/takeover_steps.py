@@ -13,7 +13,6 @@ from failoverd.core.commands.operator_commands import (
 from failoverd.core.commands.restore import going_back
 from failoverd.core.commands.suggested_loss import stays_within_limit
 from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
-from failoverd.core.diagnosis.starting_standby import is_replay_stuck
 from failoverd.core.facts.cluster import Lsn, NodeName, Outcome, WalLoss
 from failoverd.core.facts.loss_statement import stated_bytes
 from failoverd.core.failover.displaced import is_displaced
@@ -97,14 +96,14 @@ def _with_receivers(takeover: Takeover) -> StepPlan:
 
 
 def _with_archive(plan: StepPlan, node: NodeName, loss: WalLoss | None) -> StepPlan:
-    """Before the step that risks commits, add one for an archive that is not seen to answer.
+    """Before the step that gives up a lost primary's commits, add one for an archive.
 
-    The archive may hold those commits, so the promotion would wait for it.
+    It may hold those commits. If it hangs, which may show only once the standby is frozen, the
+    promotion waits for longer than an operator's confirmation is valid.
     """
-    report = plan.machine.view.report(node)
-    is_untried = report.host.facts is not None and report.host.facts.has_archive
+    facts = plan.machine.view.report(node).host.facts
     is_lossless = loss is not None and loss.nothing and not loss.unverified
-    if is_lossless or not (is_untried or is_replay_stuck(report, plan.machine.memory)):
+    if is_lossless or survives(plan.machine, plan.primary) or not (facts and facts.has_archive):
         return plan
     summary = f"Make sure that the restore_command of {node} works. It may fetch missing commits."
     *earlier, last = plan.steps

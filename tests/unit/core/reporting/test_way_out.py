@@ -222,17 +222,15 @@ def test_lost_host_must_be_off_before_the_confirmation():
     assert isinstance(carry_out(daemon, way).state, Electing)
 
 
-@pytest.mark.parametrize(
-    "standby",
-    [
-        on_host(STOPPED_STANDBY, has_archive=True),
-        cut_off(reach=Outcome.TIMED_OUT, is_replaying=True),
-    ],
-    ids=["stopped", "stuck"],
-)
-def test_doubtful_archive_is_repaired_before_the_step_that_loses_commits(standby):
-    way = way_out_of(lasting(watching(), gone(), standby))
+@pytest.mark.parametrize("standby", [STOPPED_STANDBY, ALONE], ids=["stopped", "running"])
+def test_archive_is_checked_before_the_step_that_loses_commits(standby):
+    way = way_out_of(lasting(watching(), gone(), on_host(standby, has_archive=True)))
     assert lines_of(way)[-3:] == ["keep_off pg1", "repair_server pg2", CONFIRM_PG1]
+
+
+def test_archive_needs_no_step_if_the_primarys_disk_can_be_read():
+    daemon = lasting(watching(MANUAL), dead(), on_host(cut_off(), has_archive=True))
+    assert lines_of(way_out_of(daemon)) == ["failoverd failover"]
 
 
 def test_stopped_standby_is_started_before_the_confirmation():
