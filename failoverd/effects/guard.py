@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import FROZEN_SLOT, Guard, HostFacts, Outcome
+from failoverd.core.facts.cluster import FROZEN_SLOT, SILENT, Guard, HostFacts
 from failoverd.core.failover.election import SUSPENDED
 from failoverd.core.failover.failed_promotion import start_advice
 from failoverd.core.state.effects import KeepDown, Quarantine, Retire, StopMode, Unfence, Unguard
@@ -108,6 +108,9 @@ async def retire(effect: Retire, context: EffectContext) -> Retired:
 
 
 RETRY_S = 0.1
+LOST_AFTER_S = 10.0
+"""How long a server that was just started and its host may both be silent."""
+
 START_GRACE_S = 5.0
 """Time added to the start timeout, so that the host can abort a slow start and report it."""
 
@@ -192,26 +195,33 @@ async def _wait_until_writable(attempt: Attempt, *, was_started: bool) -> Unfenc
     """Wait until the server has left recovery, for at most the promotion timeout.
 
     If the server does not respond, its host is probed, and the wait ends early if no postmaster is
-    running. A timeout is reported as REPLAYING if the server's crash recovery has made progress.
+    running or the host is lost. A timeout is reported as REPLAYING if the server's crash recovery
+    has made progress.
     """
     context, node, runs = attempt.context, attempt.node, attempt.runs
     deadline = context.monotonic() + context.limits.promote_s
-    first_segment = ""
+    first_segment, heard_at = "", context.monotonic()
     while True:
         role = await attempt.select(ROLE)
         if role.ok and not role.row["in_recovery"]:
             runs.add_sql(node.name, ROLE, role.look, "in_recovery=False")
             verb = "was restarted" if was_started else "is running"
             return Unfenced(runs.evidence(f"{node.name} {verb} as the primary"))
-        if role.look.outcome in (Outcome.REFUSED, Outcome.TIMED_OUT):
+        if role.look.outcome in SILENT:
             probe_log = CommandLog()
             _, facts = await replace(attempt, runs=probe_log).status()
-            problem = "" if facts is None else _why_it_cannot_start(node, facts)
+            if facts is not None:
+                problem, heard_at = _why_it_cannot_start(node, facts), context.monotonic()
+            else:
+                is_lost = context.monotonic() - heard_at >= LOST_AFTER_S
+                problem = f"{node.name} and its host have stopped responding" if is_lost else ""
             if problem:
                 runs.done.extend(probe_log.done)
                 raise attempt.not_done(problem, "not_started")
-        elif not role.ok and not first_segment:
-            first_segment = await _segment_in_recovery(attempt)
+        else:
+            heard_at = context.monotonic()
+            if not role.ok and not first_segment:
+                first_segment = await _segment_in_recovery(attempt)
         if context.monotonic() >= deadline:
             runs.add_sql(node.name, ROLE, role.look, f"in_recovery={role.row.get('in_recovery')}")
             if first_segment and (segment := await _segment_in_recovery(attempt)) > first_segment:

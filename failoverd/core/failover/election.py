@@ -54,7 +54,12 @@ from failoverd.core.facts.cluster import (
 from failoverd.core.facts.divergence import Divergence
 from failoverd.core.facts.keeper import KEEPER, KeptWal, is_keeper
 from failoverd.core.facts.logical_slots import logical, obstacle_to
-from failoverd.core.facts.loss_statement import NOT_KNOWN, as_unverified, unproven_loss_text
+from failoverd.core.facts.loss_statement import (
+    NOT_KNOWN,
+    as_unverified,
+    unknown_loss_text,
+    unproven_loss_text,
+)
 from failoverd.core.facts.sync_guarantee import SyncGuarantee, parse_setting
 from failoverd.core.failover.loss_estimate import size_to_accept, unobserved_writing_s, wal_loss
 from failoverd.core.policy import Policy
@@ -529,12 +534,14 @@ def _judge_departure(
     name: NodeName, departure: Departure, memory: Memory, terms: ElectionTerms
 ) -> tuple[WalLoss, str | None]:
     """Return the loss from promoting a standby that has departed, and why that is unacceptable."""
-    lost_bytes, amount = 0, NOT_KNOWN
+    lost_bytes, least_bytes, amount = 0, None, NOT_KNOWN
     if departure.shared is not None:
         counted = wal_loss(departure.shared, memory, terms.proof, terms)
-        lost_bytes, amount = counted.lost_bytes, unproven_loss_text(counted.lost_bytes)
+        lost_bytes, least_bytes = counted.lost_bytes, counted.least_bytes
+        is_known = least_bytes is None
+        amount = unproven_loss_text(lost_bytes) if is_known else unknown_loss_text(least_bytes or 0)
     sentence = f"{amount}: {name} {departure.why}, so the old primary's history is given up"
-    loss = WalLoss(lost_bytes, False, sentence, departure=departure.why)
+    loss = WalLoss(lost_bytes, False, sentence, least_bytes=least_bytes, departure=departure.why)
     # The keeper may hold acknowledged commits before the new primary's guarantee is in force.
     if _guarantees_to_honor(memory) or terms.keeper is not None:
         if not terms.synchronous_overruled:

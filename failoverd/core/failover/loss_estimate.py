@@ -110,7 +110,8 @@ def _estimate(lag_bytes: int, unseen_s: float, memory: Memory, proof: FenceProof
     to_accept = least + int(usual_rate * _accepted_writing_s(memory))
     loss = WalLoss(lost, False, f"{unproven_loss_text(lost)}{detail}", bytes_to_accept=to_accept)
     usual = max(0, lag_bytes + int((usual_rate + watcher_rate) * unseen_s))
-    if max(lost, usual) <= MAX_ESTIMATE_RATIO * min(lost, usual):
+    has_rate = bool(memory.recent_wal_rates or memory.peak_wal_rate) or unseen_s < 1
+    if has_rate and max(lost, usual) <= MAX_ESTIMATE_RATIO * min(lost, usual):
         return loss
     known = f", and the standby lacks at least {size(least)} of WAL" if least else ""
     return replace(loss, sentence=f"{NOT_KNOWN}{detail}{known}", least_bytes=least)

@@ -171,10 +171,13 @@ class Oracle:
                 yield f"{primary.name} was lost before any probe had read its position and settings"
 
     def awaits_confirmation(self, d: Daemon) -> bool:
-        """Return whether a resumed failover cannot fence its lost old primary again (rule 1d)."""
+        """Return whether a resumed failover cannot fence its lost old primary again (rule 1d).
+
+        The dead-man switch cannot, because a promoted witness is no longer frozen (rule 21g).
+        """
         old = d.machine.memory.primary
         host = self.world.hosts[old] if old and d.machine.promotion_requested else None
-        return host is not None and host.lost and not self._can_be_fenced(d, host)
+        return host is not None and host.lost and not self._has_agent(d, host)
 
     def _may_take_over(self, d: Daemon, host: Host, primary: Server) -> bool:
         policy, server = self.policy, host.server
@@ -193,10 +196,13 @@ class Oracle:
 
     def _can_be_fenced(self, d: Daemon, host: Host) -> bool:
         """Return whether a fence agent or the dead-man switch can prove that the host is off."""
+        return self._has_agent(d, host) or self._has_switch(host)
+
+    def _has_agent(self, d: Daemon, host: Host) -> bool:
         # A request to open the gate that got no answer may have been carried out.
         asked = d.machine.gates.get(host.name)
         is_open = host.gate is GateState.OPEN or (asked is not None and not asked.confirmed)
-        return (host.agent in WORKING_AGENTS and not is_open) or self._has_switch(host)
+        return host.agent in WORKING_AGENTS and not is_open
 
     def _has_switch(self, host: Host) -> bool:
         lease = host.lease

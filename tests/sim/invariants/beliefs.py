@@ -98,6 +98,7 @@ class Beliefs:
     unheard_at: dict[tuple[str, NodeName], float] = field(
         default_factory=dict[tuple[str, NodeName], float]
     )
+    missed_failover: bool = False
     proved: set[tuple[str, int]] = field(default_factory=set[tuple[str, int]])
     """The epochs in which each daemon obtained a fence proof."""
     attached_at: dict[tuple[str, NodeName], float] = field(
@@ -238,9 +239,13 @@ class Beliefs:
                 server.timeline,
                 *dict(server.history),
             )
+        # A promotion by hand after a failover that the daemon has missed looks like a restore.
+        if memory.primary and 0 < before.memory.timeline < memory.timeline - 1:
+            self.missed_failover |= self.world.server(memory.primary).promoted_by == "operator"
         is_forked = memory.forked and not self.world.may_have_forked
         is_reported = memory.restore or is_forked or rewound_bytes(before.memory, memory)
-        if is_reported and not (self.world.restored_in_life or self.world.hands):
+        is_changed = self.world.restored_in_life or self.world.hands or self.missed_failover
+        if is_reported and not is_changed:
             self.fail(f"{d.name} reports a restore that did not happen")
 
     def _promise_changes(self, d: Daemon, before: Machine, after: Machine) -> None:
