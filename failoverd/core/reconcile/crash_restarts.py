@@ -109,7 +109,8 @@ def record_failed_unfence(machine: Machine, reply: Replied, node: NodeName, now:
         return machine
     if not isinstance(result, results.EffectFailed) or result.reason == results.REPLAYING:
         return machine
-    if not machine.primary_report.host.look.ok or (restart is not None and restart.has_failed):
+    is_known = restart is not None and restart.has_failed and not restart.is_barred
+    if is_known or not machine.primary_report.host.look.ok:
         return machine
     restart = restart or ServerRestart(RestartPhase.REFUSED, True, "", since=now.monotonic)
     restart = _after_refused_start(restart, result.evidence.sentence, now)
@@ -242,7 +243,8 @@ def _track_restart(
     # A failover waits for the primary's next attempt. A standby's host is not probed in each round.
     is_awaited = restart.phase is RestartPhase.FAILED and restart.as_primary
     if is_awaited and (why := why_not_restart(machine, node, policy)):
-        return replace(restart, phase=RestartPhase.REFUSED, why=f"{restart.why}; {why}")
+        why = f"{restart.why}; {why}"
+        return replace(restart, phase=RestartPhase.REFUSED, why=why, is_barred=True)
     return restart
 
 
@@ -316,4 +318,5 @@ def _after_refused_start(restart: ServerRestart, why: str, now: Now) -> ServerRe
         why=why,
         failed_starts=restart.failed_starts[:-1],
         retry_at=in_seconds(now, REFUSED_RETRY_S),
+        is_barred=False,
     )

@@ -68,12 +68,14 @@ class ServerRestart:
     """
     follows_refusal: bool = stored(False, added=True)
     """Whether the previous attempt was refused."""
+    is_barred: bool = stored(False, added=True)
+    """Whether it is refused because no attempt is allowed now, not by the result of one."""
 
     @property
     def is_refused(self) -> bool:
-        """Return whether the restart was refused. A retry changes that only by its result."""
+        """Return whether an attempt was refused. A retry changes that only by its result."""
         is_retry = self.phase is RestartPhase.REQUESTED and self.follows_refusal
-        return is_retry or self.phase is RestartPhase.REFUSED
+        return is_retry or (self.phase is RestartPhase.REFUSED and not self.is_barred)
 
     @property
     def has_failed(self) -> bool:

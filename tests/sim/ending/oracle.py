@@ -163,10 +163,12 @@ class Oracle:
             yield "a lost node was asked to promote"
         if _has_unexplained_guard(primary):
             yield f"the host program of {primary.name} cannot say who wrote its standby.signal"
+        if primary.up and primary.name not in d.machine.memory.calibrations:
+            yield f"no probe of its host has seen the last run of {primary.name} (rule 3)"
         if not primary.up and not self._can_be_fenced(d, primary):
             yield f"no fence of {primary.name} can be proved"
         if primary.lost or primary.wal_unreadable or not primary.up:
-            yield from self._why_loss_is_unbounded(primary)
+            yield from self._why_loss_is_unbounded(d, primary)
             if d.machine.memory.primary_lsn is None:
                 yield f"{primary.name} was lost before any probe had read its position and settings"
 
@@ -216,10 +218,11 @@ class Oracle:
         witnesses = (self.world.hosts[name] for name in lease.witnesses)
         return all(witness.up and witness.server.postmaster for witness in witnesses)
 
-    def _why_loss_is_unbounded(self, primary: Host) -> Iterator[str]:
+    def _why_loss_is_unbounded(self, d: Daemon, primary: Host) -> Iterator[str]:
         """Yield why a promotion without the primary's WAL may break a guarantee."""
-        sync = primary.server.sync
-        if sync is None and self.policy.max_unseen_writes_s and not self._has_switch(primary):
+        sync, promise = primary.server.sync, d.machine.memory.promise
+        is_guaranteed = sync is not None and promise is not None and promise.kept is not None
+        if not is_guaranteed and self.policy.max_unseen_writes_s and not self._has_switch(primary):
             yield "no dead-man switch keeps the unseen writes within max_unseen_writes"
         if sync is not None and self._may_be_only_copy(sync.names):
             yield "a lost receiver may have had the only copy of a synchronous commit"

@@ -110,8 +110,14 @@ class WaysOut:
     def _stop_extra_daemons(self) -> None:
         """Stop all but one of the daemons that act without etcd, as the manual requires."""
         if self.oracle.invariants.independent:
-            self.world.log(BY, "stops the second daemon for good")
-            self.liveness.retire(self.liveness.daemons[1])
+            first, second = self.liveness.daemons[:2]
+            status = self.operator.read()
+            steps = [] if status is None else status["next_steps"]
+            # A daemon that another has overtaken asks for a repair of its own host.
+            is_overtaken = any(s["action"] == Action.REPAIR_ACCESS and not s["node"] for s in steps)
+            extra = first if is_overtaken else second
+            self.world.log(BY, f"stops {extra.name} for good")
+            self.liveness.retire(extra)
             self._await_new_steps()
 
     def _check_names_lost_host(self) -> None:
