@@ -292,7 +292,8 @@ def _record_node_job(machine: Machine, reply: Replied, effect: Effect, now: Now)
     remaining = None if job is None else _job_after(reply, job, now)
     if remaining is job:
         return machine
-    if isinstance(reply.result, results.Repointed):
+    # If a failover has begun meanwhile, its freeze comes next, and needs the saved settings.
+    if isinstance(reply.result, results.Repointed) and reply.visit >= machine.freezes_from:
         machine = _mark_attached(machine, node, now)
     return machine.without_job(node) if remaining is None else machine.with_job(node, remaining)
 

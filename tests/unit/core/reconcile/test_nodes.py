@@ -303,6 +303,18 @@ def test_late_thaw_reply_after_later_freeze_keeps_saved_settings():
     assert daemon.machine.saved == {PG2: OWN}
 
 
+def test_repoint_that_ends_during_the_next_failover_keeps_saved_settings():
+    daemon = with_job(Job.REPOINTING, PG2)
+    daemon.machine = replace(daemon.machine, saved={PG2: OWN})
+    daemon.sees(healthy(), cut_off())
+    reply = Replied(daemon.machine.visit, daemon.asked(Repoint)[0], Repointed(WORDS))
+    daemon.sees(dead(), cut_off()).sees(dead(), cut_off(), after=0.21)
+    (freeze,) = daemon.asked(Freeze)  # It waits in the standby's queue, behind the repointing.
+    daemon.happens(reply)
+    assert daemon.machine.saved == {PG2: OWN}
+    assert (daemon.asked(Freeze), daemon.asked(ReadSettings)) == ([freeze], [])
+
+
 def test_failed_thaw_is_retried_after_ten_seconds_as_new_attempt():
     daemon = failed_over()
     first = daemon.asks[0]
