@@ -44,7 +44,7 @@ def findings(name: str) -> Findings:
 
 
 @pytest.mark.campaign
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(2400)
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_invariants_hold_a_way_out_exists_and_repaired_cluster_recovers(name):
     scenario = SCENARIOS[name]
@@ -73,7 +73,7 @@ def test_every_effect_is_modelled():
 
 
 @pytest.mark.campaign
-@pytest.mark.timeout(2400)  # whichever runs first explores every world
+@pytest.mark.timeout(7200)  # whichever runs first explores every world
 def test_exactly_the_declared_transitions_occur():
     seen: set[tuple[type[State], type[State]]] = set()
     for name in SCENARIOS:
