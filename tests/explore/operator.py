@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
+from failoverd.cli.operator_commands import ATTEMPTS
 from failoverd.core.commands.operator_commands import command_refusal
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reporting.next_steps import Action, NextStep
+from failoverd.core.state import events
+from failoverd.core.state.states import name_of
 from tests.explore.node import Node, happens
 from tests.explore.restarts import without_power
 from tests.explore.world import DEAD, HUNG, UP, Server, World
@@ -26,6 +29,19 @@ def survivors(world: World) -> list[NodeName]:
 
 def describe(step: NextStep) -> str:
     return step.command if step.action is Action.COMMAND else f"{step.action} {step.node or ''}"
+
+
+_PATIENT = (
+    events.OperatorVouches, events.OperatorFences, events.OperatorUnfences, events.OperatorAdopts,
+)  # fmt: skip
+"""The commands that the CLI sends again until the daemon's own failover attempt has ended."""
+
+
+def waits_for_attempt(node: Node, policy: Policy, step: NextStep) -> bool:
+    """Return whether the CLI would wait now, instead of reporting a refusal of the step."""
+    if not isinstance(step.event, _PATIENT) or name_of(type(node.machine.state)) not in ATTEMPTS:
+        return False
+    return command_refusal(node.machine, step.event, policy) is not None
 
 
 def take_step(node: Node, policy: Policy, step: NextStep) -> tuple[Node, Policy]:

@@ -24,7 +24,7 @@ from failoverd.observability.ongoing_problems import Ongoing
 from tests.explore import keeper
 from tests.explore.moves import expiries, replies, watchers
 from tests.explore.node import Budget, Node, looked, tick
-from tests.explore.operator import describe, is_lost, survivors, take_step
+from tests.explore.operator import describe, is_lost, survivors, take_step, waits_for_attempt
 from tests.explore.restarts import without_power
 from tests.explore.rules import Broken, check_site, invariants
 from tests.explore.state_keys import key
@@ -112,13 +112,20 @@ class Run:
             for probes in range(MOST_PROBES):
                 if probes >= PROBES_BETWEEN_STEPS and not _is_still_running(step, self.node):
                     break
-                for _ in self._replies():
-                    pass
-                self._move_hosts()
-                self._advance(*looked(self.node, self.node.now + 1.0, self.policy))
+                self._wait_a_second()
         self.offered, self.offered_probes, self.has_acted = WayOut(), 0, True
 
+    def _wait_a_second(self) -> None:
+        for _ in self._replies():
+            pass
+        self._move_hosts()
+        self._advance(*looked(self.node, self.node.now + 1.0, self.policy))
+
     def _take(self, step: NextStep) -> None:
+        for _ in range(MOST_PROBES):
+            if not waits_for_attempt(self.node, self.policy, step):
+                break
+            self._wait_a_second()
         after, self.policy = take_step(self.node, self.policy, step)
         self._advance(f"the operator: {describe(step)}", after)
 
