@@ -23,7 +23,8 @@ select pg_is_in_recovery() as in_recovery,
        case when pg_is_in_recovery() then 0
             else ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int
        end as timeline,
-       case when pg_is_in_recovery() then null else pg_current_wal_lsn() end::text as written_lsn
+       case when pg_is_in_recovery() then null else pg_current_wal_lsn() end::text as written_lsn,
+       pg_last_wal_replay_lsn()::text as replayed_lsn
 """
 
 LOCAL_WRITE = """
@@ -98,6 +99,7 @@ async def _check_primary(effect: Confirm, attempt: Attempt, session: SqlSession)
         ),
         switch_point=_switch_point(effect, history, context.memory),
         history=history,
+        replayed_lsn=Lsn.parse(replayed) if (replayed := role.row.get("replayed_lsn")) else None,
     )
 
 

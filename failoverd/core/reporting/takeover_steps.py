@@ -15,6 +15,7 @@ from failoverd.core.commands.suggested_loss import stays_within_limit
 from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
 from failoverd.core.facts.cluster import Lsn, NodeName, Outcome, WalLoss
 from failoverd.core.facts.loss_statement import stated_bytes
+from failoverd.core.failover.crash_restart_safety import down_facts
 from failoverd.core.failover.displaced import is_displaced
 from failoverd.core.failover.election import Election
 from failoverd.core.failover.kept_wal import observed_keeper
@@ -64,7 +65,21 @@ def best_takeover(plan: StepPlan) -> StepPlan | None:
         everything = made_fit(everything, node) or everything
     takeovers = [as_it_is, *map(_finished, [*prepared, everything])]
     best = min(filter(None, takeovers), key=_cost, default=None)
+    if best is not None and as_it_is is not None:
+        down = {node for node in plan.policy.nodes if down_facts(plan.machine, node)}
+        best = _with_fallback(best[0], down - {plan.primary}), best[1]
     return best and _with_receivers(best)
+
+
+def _with_fallback(plan: StepPlan, down: set[NodeName]) -> StepPlan:
+    """Say how to do without a standby that may be beyond repair, since another can take over."""
+    steps = (
+        replace(step, summary=f"{step.summary[:-1]}, or else shut that host down.")
+        if step.action is Action.REPAIR_SERVER and step.node in down
+        else step
+        for step in plan.steps
+    )
+    return replace(plan, steps=tuple(steps))
 
 
 def site_takeover(plan: StepPlan, node: NodeName) -> StepPlan | None:

@@ -48,6 +48,7 @@ from failoverd.core.facts.cluster import (
     Slot,
     TargetName,
     Timeline,
+    TimelineHistory,
     WalEnd,
     WalLoss,
     WallTime,
@@ -785,7 +786,7 @@ def _after_promotion(
     old, primary = machine.memory.primary, state.primary
     trigger = "" if machine.incident is None else machine.incident.trigger
     jobs = {n: j for n, j in machine.jobs.items() if n != primary}
-    history, nodes = state.confirmed.history, machine.view.nodes
+    history, nodes = state.confirmed.history or _implied_history(machine, state), machine.view.nodes
     forked = forks_after_promotion(machine.memory, primary, history, machine.frozen, nodes)
     for standby in machine.saved:
         if standby != primary and not machine.kept_out(standby):
@@ -836,6 +837,25 @@ def _after_promotion(
         # A planned switchover loses no data, so it does not start the cooldown.
         last_confirmed=machine.last_confirmed if trigger == "switchover" else now.wall,
         failovers=(*recent, now.wall) if trigger == "automatic" else recent,
+    )
+
+
+def _implied_history(machine: Machine, state: Settling) -> TimelineHistory | None:
+    """Work out the history of a plain promotion whose history file could not be read.
+
+    If that host is lost, only the history lets a standby use the keeper's WAL of the new timeline.
+    """
+    memory, confirmed, frozen = machine.memory, state.confirmed, machine.frozen.get(state.primary)
+    fork, position = confirmed.replayed_lsn, machine.requested_position
+    parents = () if memory.timeline == 1 else memory.history
+    if frozen is None or parents is None or fork is None or position is None or fork > position:
+        return None
+    timeline = frozen.timeline or memory.standby_timelines.get(state.primary, Timeline(1))
+    is_plain = timeline == memory.timeline == confirmed.timeline - 1
+    return (
+        (*parents, (memory.timeline, fork))
+        if is_plain and state.primary not in memory.forked
+        else None
     )
 
 

@@ -153,6 +153,8 @@ class Confirmed:
     """Where the new timeline forked from the old one, or None if the history file was not read."""
     history: TimelineHistory | None = stored(None, added=True)
     """The new timeline's history, or None if that file was not read."""
+    replayed_lsn: Lsn | None = stored(None, added=True)
+    """Where the server's last recovery ended. That is the fork, unless it has crashed since."""
 
 
 class Redirected(Answer): ...

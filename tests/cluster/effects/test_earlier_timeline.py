@@ -225,3 +225,14 @@ async def test_promotion_before_a_known_fork_names_that_timeline_as_its_parent(c
     postgres.kill(s.standby)
     servers.start(s.standby)
     assert rows(s.standby) == wanted
+
+
+@pytest.mark.parametrize("cluster", TWO_MAJORS, indirect=True)
+@pytest.mark.parametrize("last_statement", ["select 1;", "select pg_switch_wal();", "checkpoint;"])
+async def test_replay_position_of_a_promoted_server_is_its_fork(cluster, last_statement):
+    postgres.sql(cluster.pg1, last_statement)
+    catch_up(cluster["pg2"], cluster.pg1)
+    promote(cluster["pg2"])
+    write(cluster["pg2"])
+    replayed = Lsn.parse(postgres.sql(cluster["pg2"], "select pg_last_wal_replay_lsn();").strip())
+    assert await history_of(cluster["pg2"], 2) == ((1, replayed),)

@@ -73,6 +73,8 @@ class Operator:
                 h for h in hosts.values() if h.name in step["summary"] and not (h.lost or h.up)
             )
             host = next(named, host)
+        if host.lost and action is Action.REPAIR_SERVER and "shut that host" in step["summary"]:
+            self.world.power_off(host)
         if host.lost and not (host.up and action is Action.START_SERVER):
             return f"{host.name} is lost for good"
         by_action: dict[Action, Callable[[Host], str | None]] = {

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import GateState, NodeName
 from failoverd.core.facts.dead_man import Phase
+from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.policy import Mode, Policy
 from tests.sim.invariants.invariants import Invariants
 from tests.sim.invariants.liveness import BOUND_S
@@ -224,7 +225,7 @@ class Oracle:
         is_guaranteed = sync is not None and promise is not None and promise.kept is not None
         if not is_guaranteed and self.policy.max_unseen_writes_s and not self._has_switch(primary):
             yield "no dead-man switch keeps the unseen writes within max_unseen_writes"
-        if sync is not None and self._may_be_only_copy(sync.names):
+        if sync is not None and self._may_be_only_copy((*sync.names, *self._former_receivers(d))):
             yield "a lost receiver may have had the only copy of a synchronous commit"
         if sync is not None and self.commits_at_stake() - self._surviving_wal(primary):
             yield "no survivor has every synchronous commit"
@@ -232,6 +233,13 @@ class Oracle:
             yield "the keeper has lost WAL, and nothing shows which commits were in it"
         if self.policy.max_data_loss_bytes < SMALL_LIMIT_BYTES:
             yield "the loss may exceed max_data_loss"
+
+    def _former_receivers(self, d: Daemon) -> Iterator[NodeName]:
+        """Yield the nodes of a setting whose replacement no probe has confirmed (rule 5d)."""
+        promise = d.machine.memory.promise
+        for guarantee in () if promise is None else promise.history:
+            required = parse_setting(guarantee.standby_names)
+            yield from (name for name in self.world.hosts if required and required.covers(name))
 
     def _surviving_wal(self, primary: Host) -> set[int]:
         directory = self.world.keeper and self.world.keeper.directory

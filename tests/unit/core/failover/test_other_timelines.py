@@ -16,6 +16,7 @@ from failoverd.core.facts.sync_guarantee import SyncGuarantee
 from failoverd.core.failover.election import ElectionTerms, elect
 from failoverd.core.policy import NodePolicy
 from failoverd.core.state import effects, results
+from failoverd.core.state.effects import Confirm
 from failoverd.core.state.events import OperatorFailover, Trigger
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.states import Blocked, Settling
@@ -40,6 +41,7 @@ from tests.support.builders import (
     view,
     watching,
 )
+from tests.support.failover_stages import CONFIRMED, confirming
 
 MB = 1 << 20
 FORK = HERE - 5000
@@ -261,3 +263,13 @@ def test_last_resort_gets_no_wal_and_leaves_the_old_primary_to_an_operator(forke
     machine = confirm(daemon, ((Timeline(1), Lsn(HERE + MB)),))
     assert machine.memory.forked.keys() == {PG1}
     assert machine.jobs[PG1].job is Job.QUARANTINED
+
+
+@pytest.mark.parametrize(
+    ("replayed", "timeline", "history"),
+    [(HERE, 2, ((1, Lsn(HERE)),)), (HERE + 50, 2, None), (HERE, 3, None)],
+    ids=["plain promotion", "crash recovery since", "skipped timeline"],
+)
+def test_unread_history_is_known_only_after_a_plain_promotion(replayed, timeline, history):
+    confirmed = replace(CONFIRMED, timeline=timeline, replayed_lsn=Lsn(replayed))
+    assert confirming().answered(Confirm, confirmed).machine.memory.history == history
