@@ -32,6 +32,7 @@ class Oracle:
     _withdrawn_leases: set[str] = field(default_factory=set[str])
     """The leases that a daemon has asked to disarm. Nobody can tell whether that has arrived."""
     _lives_at_arming: dict[str, list[object]] = field(default_factory=dict[str, list[object]])
+    _boots_at_arming: dict[str, int] = field(default_factory=dict[str, int])
 
     def __post_init__(self) -> None:
         self.world.checks.append(self._notice)
@@ -43,6 +44,7 @@ class Oracle:
         for host in self.world.hosts.values():
             if host.lease and host.lease.name not in self._lives_at_arming:
                 self._lives_at_arming[host.lease.name] = self._lives()
+                self._boots_at_arming[host.lease.name] = host.boot
 
     def _lives(self) -> list[object]:
         return [d.life for d in self.daemons if d.alive]
@@ -211,6 +213,8 @@ class Oracle:
         lease = host.lease
         if lease is None or host.watcher is None or lease.name in self._withdrawn_leases:
             return False
+        if self._boots_at_arming.get(lease.name, host.boot) != host.boot:
+            return False  # A daemon that has seen the reboot no longer relies on the switch.
         armings = (d.machine.dead_man for d in self.daemons if d.alive)
         if any(arming is not None and arming.phase is Phase.ASKED for arming in armings):
             return False  # The host was lost with its answer, so nobody can tell that it is armed.

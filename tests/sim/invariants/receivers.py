@@ -12,7 +12,7 @@ from failoverd.daemon.journaled_machine import StepDone
 from tests.sim.model.connections import connect_outcome
 from tests.sim.model.daemon import Daemon
 from tests.sim.model.keeper import Keeper
-from tests.sim.model.postgres import Server
+from tests.sim.model.postgres import Server, Stream
 from tests.sim.model.world import Acknowledged, World
 
 RECONNECT_S = 6.5
@@ -100,12 +100,19 @@ class ReceiverChecks:
         if is_promised and memory.primary == server.name:
             self.fail(f"{server.name} commits asynchronously, and the journal does not say so")
 
+    def _has_ended(self, stream: Stream) -> bool:
+        """Return whether the upstream is known to be stopped, unlike one whose host is lost."""
+        host = self.world.hosts[stream.upstream]
+        return host.up and not host.server.processes
+
     def asked(self, server: Server, d: Daemon) -> None:
         """Check a standby at the moment when it is asked to promote."""
         keeper, incident, state = self.world.keeper, d.machine.incident, d.machine.state
         if self._is_excused:
             return
-        if keeper is not None and keeper.stream is not None and keeper.is_responsive:
+        stream = keeper.stream if keeper is not None and keeper.is_responsive else None
+        # A keeper that hung during the failover has yet to notice that its server has ended.
+        if stream is not None and not self._has_ended(stream):
             self.fail(f"{server.name} is asked to promote, and the keeper is not detached")
         if self.is_strict and server.sync is None:
             self.fail(f"{server.name} is asked to promote, and its commits would not wait")
