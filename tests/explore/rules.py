@@ -94,6 +94,10 @@ def _check_commits(before: Node, after: Node) -> None:
             )
             has_standby = any(other.position >= server.acknowledged for other in others)
             is_kept = keeper.start < server.acknowledged <= keeper.end
+            # Until a standby has caught up after a failover, an emptied keeper starts at the
+            # primary's current position, since nothing could use the earlier WAL (rule 27a).
+            is_alone = all(other.timeline < server.timeline for other in others)
+            is_kept = is_kept or (is_alone and server.acknowledged == keeper.start)
             assert has_standby or is_kept, f"{name} acknowledges a commit that no receiver has"
         elif server.acknowledged > was.acknowledged and name == primary:
             assert not is_promised, f"{name} commits asynchronously, which is not journaled"
