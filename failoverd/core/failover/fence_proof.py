@@ -416,12 +416,12 @@ def go_back(proof: FenceProof, then: BlockReason, why: str, machine: Machine) ->
     was stopped deliberately only loses its guard (rule 20h).
     """
     replaced, lacks = bool(machine.on_later_timeline), proof.lacks_wal
-    if not (replaced or lacks) and _was_stopped_deliberately(proof.node, machine):
+    if not (replaced or lacks) and was_stopped_deliberately(proof.node, machine):
         return Reverting(proof.node, False, then, why)
     return Reverting(proof.node, True, then, why, has_successor=replaced, lacks_wal=lacks)
 
 
-def _was_stopped_deliberately(node: NodeName, machine: Machine) -> bool:
+def was_stopped_deliberately(node: NodeName, machine: Machine) -> bool:
     """Return whether someone else's shutdown of the primary set off this automatic failover."""
     incident, facts = machine.incident, machine.view.report(node).host.facts
     if incident is None or facts is None or incident.trigger is not Trigger.AUTOMATIC:

@@ -58,7 +58,7 @@ def repair_running_primary(plan: StepPlan) -> StepPlan:
         plan = plan.then(
             "no standby can take over", NextStep(Action.REPAIR_SERVER, summary, primary)
         )
-        return _started_again(plan)
+        return started_again(plan)
     error = quoted_error(report.write.detail if report.serves else report.fresh.detail)
     problem = ROW_OF[diagnosis or Diagnosis.UNCLEAR].summary
     summary = f"Repair or restart the server on {primary}, which {problem}{error}."
@@ -119,11 +119,11 @@ def primary_restarted(plan: StepPlan) -> StepPlan:
         return takeover
     if not has_failed:
         later = best_takeover(plan)  # A standby that is being started may yet take over.
-        return later if later and later.waits and not later.steps else _started_again(plan)
+        return later if later and later.waits and not later.steps else started_again(plan)
     if facts.last_error or (restart is not None and restart.has_failed):
         plan = start_repaired(plan, primary, facts)
     risk = f"This loses any commits that are missing from the disk of {primary}."
-    return _started_again(plan, risk)
+    return started_again(plan, risk)
 
 
 def _is_unproven(plan: StepPlan) -> bool:
@@ -145,7 +145,7 @@ def _is_as_easy_to_repair(primary: HostFacts, takeover: StepPlan) -> bool:
     )
 
 
-def _started_again(plan: StepPlan, risk: str = "") -> StepPlan:
+def started_again(plan: StepPlan, risk: str = "") -> StepPlan:
     """Add `unfence`, after what the operator must verify because failoverd cannot."""
     machine, primary = plan.machine, plan.primary
     unseen = unseen_nodes(machine, plan.policy)

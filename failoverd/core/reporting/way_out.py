@@ -26,6 +26,7 @@ from failoverd.core.diagnosis.diagnosis import (
 from failoverd.core.diagnosis.starting_standby import STUCK_REPLAY_S, is_replay_stuck
 from failoverd.core.facts.cluster import NodeName, Now, Outcome, WallTime
 from failoverd.core.failover.displaced import is_displaced, why_real_primary_may_run
+from failoverd.core.failover.fence_proof import was_stopped_deliberately
 from failoverd.core.failover.preconditions import trial_election
 from failoverd.core.failover.presumed_primary import unconfirmed_rivals, with_presumed_primary
 from failoverd.core.failover.resuming import resume_warning
@@ -34,7 +35,11 @@ from failoverd.core.reconcile.rolling_restart import is_primary_down_on_purpose
 from failoverd.core.reporting.all_in_recovery import promote_by_hand
 from failoverd.core.reporting.next_steps import Action, NextStep, WayOut
 from failoverd.core.reporting.outage import may_hang_unseen
-from failoverd.core.reporting.primary_steps import primary_restarted, repair_running_primary
+from failoverd.core.reporting.primary_steps import (
+    primary_restarted,
+    repair_running_primary,
+    started_again,
+)
 from failoverd.core.reporting.rival_steps import (
     end_split_brain,
     without_foreign_freezes,
@@ -248,11 +253,14 @@ def _while_down(plan: StepPlan) -> StepPlan:
 def _after_giving_up(plan: StepPlan) -> StepPlan:
     """Finish the plan for a failover that continues by itself once its promotion is given up.
 
-    It promotes another standby, or else restarts the old primary, unless that one is held.
+    It promotes another standby, or else restarts the old primary, unless that one is held or was
+    stopped deliberately.
     """
     candidate = trial_election(plan.machine.incident, plan.machine, plan.policy).candidate
     if candidate is None and plan.machine.is_held:
         return _during_hold(plan)
+    if candidate is None and was_stopped_deliberately(plan.primary, plan.machine):
+        return started_again(plan)
     return with_receivers(plan, candidate or plan.primary)
 
 

@@ -3,14 +3,17 @@
 import pytest
 
 from failoverd.core.commands.operator_commands import command_refusal
-from failoverd.core.facts.cluster import Outcome
+from failoverd.core.facts.cluster import ControlState, Outcome
 from failoverd.core.state import events
-from failoverd.core.state.effects import Fence
+from failoverd.core.state.effects import Fence, Promote, Salvage
 from tests.support.builders import (
     FAILED,
+    HERE,
     PG1,
+    PG2,
     TRIO,
     crashed,
+    cut_off,
     dead,
     gone,
     healthy,
@@ -18,6 +21,7 @@ from tests.support.builders import (
     streaming,
     watching,
 )
+from tests.support.failover_stages import NOTHING
 from tests.support.ways_out import ALONE, carry_out, lasting, lines_of, way_out_of
 
 
@@ -48,3 +52,17 @@ def test_retried_fence_takes_no_confirmation_once_such_a_node_is_seen():
     daemon.sees(gone(), ALONE, dead(timeline=2), after=0.2)
     confirmation = events.OperatorVouches("ann", PG1, "it is off", 1 << 40)
     assert "pg3 became the primary" in (command_refusal(daemon.machine, confirmation, TRIO) or "")
+
+
+def test_deliberately_stopped_primary_is_started_once_the_only_candidate_is_given_up():
+    stopped, daemon = dead(ControlState.SHUT_DOWN), watching()
+    while not daemon.asked(Fence):
+        daemon.sees(stopped, cut_off())
+    daemon.fenced().froze({PG2: HERE}).answered(Salvage, NOTHING).answered(Promote, FAILED)
+    way = way_out_of(daemon.sees(stopped, gone(), after=0.5))
+    assert lines_of(way) == [
+        "keep_off pg2",
+        "failoverd confirm-fenced pg2 --reason 'checked by hand'",
+        "failoverd unfence pg1",
+    ]
+    carry_out(daemon, way)
