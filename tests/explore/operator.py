@@ -39,9 +39,24 @@ _PATIENT = (
 
 def waits_for_attempt(node: Node, policy: Policy, step: NextStep) -> bool:
     """Return whether the CLI would wait now, instead of reporting a refusal of the step."""
-    if not isinstance(step.event, _PATIENT) or name_of(type(node.machine.state)) not in ATTEMPTS:
+    command = step.event
+    if name_of(type(node.machine.state)) not in ATTEMPTS:
         return False
-    return command_refusal(node.machine, step.event, policy) is not None
+    if isinstance(command, events.OperatorFailover):
+        return command.accept_loss_bytes is not None or bool(command.overrule_synchronous)
+    is_patient = isinstance(command, _PATIENT)
+    return is_patient and command_refusal(node.machine, command, policy) is not None
+
+
+def _is_done_already(node: Node, command: events.Command) -> bool:
+    """Return whether failoverd has promoted the node by itself, since no loss had to be accepted.
+
+    The steps assume the worst of a stopped node. Its start can show that it has not diverged.
+    """
+    machine = node.machine
+    if not isinstance(command, events.OperatorFailover) or command.accept_loss_bytes is None:
+        return False
+    return command.to == machine.memory.primary and machine.writers == [command.to]
 
 
 def take_step(node: Node, policy: Policy, step: NextStep) -> tuple[Node, Policy]:
@@ -49,6 +64,8 @@ def take_step(node: Node, policy: Policy, step: NextStep) -> tuple[Node, Policy]
     if step.action is Action.COMMAND:
         assert step.event is not None, f"`{step.command}` has no event"
         command = replace(step.event, by="operator")
+        if _is_done_already(node, command):
+            return node, policy
         refusal = command_refusal(node.machine, command, policy)
         assert refusal is None, f"`{step.command}` is refused: {refusal}"
         if getattr(command, "overrule_synchronous", False):
