@@ -117,11 +117,6 @@ def _record_failover_result(machine: Machine, reply: Replied, now: Now) -> Machi
         case effects.Freeze(node=node), results.FrozenAt(frozen):
             frozen = replace(frozen, at=now.monotonic)
             return replace(machine, frozen={**machine.frozen, node: frozen})
-        case effects.Freeze(node=node), results.EffectFailed(reason=results.STALE_EPOCH) if (
-            node not in machine.frozen and not machine.promotion_requested
-        ):
-            # Any freeze on that node is another daemon's, which may be about to promote it.
-            return replace(machine, saved={n: s for n, s in machine.saved.items() if n != node})
         case effects.FreezeKeeper(), results.KeeperFrozen(wal):
             return replace(machine, keeper_frozen=wal)
         case effects.Salvage(candidate=node), results.NotSalvaged(damaged_at=Lsn() as end) if (

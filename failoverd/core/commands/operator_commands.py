@@ -870,20 +870,12 @@ def _fence(machine: Machine, command: events.OperatorFences, *_: object) -> Appl
 
 def _unfence(machine: Machine, command: events.OperatorUnfences, *_: object) -> Applied:
     why = f"{command.by} asked to unfence {command.node} and restart it as the primary"
-    return _past_refused_epoch(_with_own_epoch(machine)), Reverting(command.node, True, None, why)
+    return _with_own_epoch(machine), Reverting(command.node, True, None, why)
 
 
 def _with_own_epoch(machine: Machine) -> Machine:
     """Take an epoch that no host has seen from another daemon, unless a failover has one."""
     return machine if machine.incident else replace(machine, epoch=machine.next_epoch)
-
-
-def _past_refused_epoch(machine: Machine) -> Machine:
-    """Give the blocked failover a new epoch if the primary's host has refused its own."""
-    fencing, epoch = _pending_fence(machine), machine.next_epoch
-    if machine.incident is None or fencing is None or not fencing.refused_by_epoch:
-        return machine
-    return replace(machine, epoch=epoch, incident=replace(machine.incident, epoch=epoch))
 
 
 def _adopt(machine: Machine, command: events.OperatorAdopts, now: Now, policy: Policy) -> Applied:

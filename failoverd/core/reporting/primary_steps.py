@@ -147,6 +147,8 @@ def _is_as_easy_to_repair(primary: HostFacts, takeover: StepPlan) -> bool:
 
 def started_again(plan: StepPlan, risk: str = "") -> StepPlan:
     """Add `unfence`, after what the operator must verify because failoverd cannot."""
+    if plan.is_epoch_refused:
+        return StepPlan(plan.machine, plan.now, plan.policy).overtaken()
     machine, primary = plan.machine, plan.primary
     unseen = unseen_nodes(machine, plan.policy)
     if unseen:

@@ -19,7 +19,7 @@ from failoverd.core.reporting.survivor_steps import repair_login, repair_ssh, su
 from failoverd.core.reporting.takeover_steps import can_fence, confirm_off, site_takeover
 from failoverd.core.state import events
 from failoverd.core.state.jobs import RECORDED, Job, NodeJob
-from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing
+from failoverd.core.state.states import Blocked, BlockReason, Confirming
 
 Settled = tuple[StepPlan, bool]
 """A plan, and whether it is complete because the other node ends up as the primary."""
@@ -187,11 +187,9 @@ def _promotion_completed(plan: StepPlan, node: NodeName) -> StepPlan:
     report, replay = machine.view.report(node), machine.memory.replay_stands.get(node)
     if not isinstance(state, Blocked):
         return plan
-    is_refused = isinstance(state.returns_to, Fencing) and state.returns_to.refused_by_epoch
-    if is_refused or (report.host.facts is not None and report.host.facts.epoch > machine.epoch):
-        summary = "Use that daemon. If it is gone, restart this one without its journal."
-        step = NextStep(Action.REPAIR_ACCESS, summary)
-        return plan.then("another failoverd has taken over", step)
+    facts = report.host.facts
+    if plan.is_epoch_refused or (facts is not None and facts.epoch > machine.epoch):
+        return plan.overtaken()
     is_current = report.began_at >= state.since  # An earlier probe may predate the promotion.
     if report.is_standby and is_current and isinstance(state.returns_to, Confirming):
         obstacle, line = f"{node} is in recovery again", plan.sql(node, "select pg_promote()")

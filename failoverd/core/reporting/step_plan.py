@@ -15,6 +15,7 @@ from failoverd.core.policy import Policy
 from failoverd.core.reporting.next_steps import Action, NextStep, WayOut
 from failoverd.core.state import events
 from failoverd.core.state.machine import Machine, enter_state
+from failoverd.core.state.states import Blocked, Fencing
 from failoverd.text import shell_word
 
 PATIENCE_S = 30.0
@@ -117,6 +118,19 @@ class StepPlan:
             command = f"pg_ctlcluster {installation.debian_cluster.replace('/', ' ', 1)} start"
         summary = f"Start PostgreSQL on {node}."
         return self.on_host(obstacle, Action.START_SERVER, summary, node, command)
+
+    @property
+    def is_epoch_refused(self) -> bool:
+        """Return whether the primary's host has refused the blocked failover's epoch."""
+        state = self.machine.state
+        retry = state.returns_to if isinstance(state, Blocked) else None
+        return isinstance(retry, Fencing) and retry.refused_by_epoch
+
+    def overtaken(self) -> StepPlan:
+        """Add the only step for a daemon that must not override another's failover."""
+        summary = "Use that daemon. If it is gone, restart this one without its journal."
+        step = NextStep(Action.REPAIR_ACCESS, summary)
+        return self.then("another failoverd has taken over", step)
 
     def keep_off(self, obstacle: str, node: NodeName, subject: str = "") -> StepPlan:
         """Add the step that only an operator can verify: a server is off."""

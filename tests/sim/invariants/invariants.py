@@ -28,7 +28,7 @@ from failoverd.core.state.effects import (
 )
 from failoverd.core.state.events import Observed, OperatorAcknowledges, OperatorFailover
 from failoverd.core.state.machine import Machine
-from failoverd.core.state.states import Confirming, Fencing, Paused, Settling, name_of
+from failoverd.core.state.states import Confirming, Fencing, Paused, Reverting, Settling, name_of
 from failoverd.core.wanted_effects import wanted_effects
 from failoverd.daemon.journaled_machine import EffectsToStart, StepDone
 from failoverd.journal.codec import loads
@@ -336,9 +336,17 @@ class Invariants:
         pending = [
             s.name for s in self.world.servers() if s.promote_at is not None and s.postmaster
         ]
+        if pending and self.independent and any(map(self._is_undoing_by_itself, self.daemons)):
+            server.by_hand = True  # Its host has heard from only that daemon (docs/guarantees.md).
+            return
         if pending and not self.world.hands:
             self.fail(f"{server.name} is started read-write, and {pending} is being promoted")
         self.promoted = server.name
+
+    def _is_undoing_by_itself(self, d: Daemon) -> bool:
+        """Return whether the daemon has a fence agent, and reverts without having frozen a node."""
+        is_reverting = d.alive and isinstance(d.machine.state, Reverting)
+        return is_reverting and d.policy.fences_without_host and not d.machine.frozen
 
     # Checks on the daemon's steps.
 
