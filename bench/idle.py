@@ -11,6 +11,8 @@ Every process counts, including systemd, sshd and PostgreSQL. The figures are sh
 The table's last column is the CPU time of `failoverd check`, without the command's own process.
 That is an upper bound for the comparison and the rehearsals that the daemon runs hourly. A
 breakdown by host and process follows the table.
+
+Fails on a regression from the figure in bench/bounds.py, if its baseline was measured too.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from bench import patroni
+from bench import bounds, patroni
 from bench.page import medians, write
 from bench.patroni_site import PatroniSite
 from bench.unattended import FAILOVERD, PATRONI
@@ -223,6 +225,12 @@ def breakdown(measurement: Measurement) -> str:
     return _table(("host", "process", "itself", "its exited children"), rows)
 
 
+def regressions(percents: Mapping[str, float]) -> list[str]:
+    if not percents.keys() >= {FAILOVERD, FASTEST_PATRONI}:
+        return []
+    return bounds.IDLE_CPU.regressions(percents[FAILOVERD], percents[FASTEST_PATRONI])
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -249,6 +257,7 @@ def main() -> None:
             f"{table}\n\nTrials: {options.trials} consecutive periods of {options.seconds:g} s.",
             "idle",
         )
+    bounds.exit_on(regressions({setup: 100 * m.total for setup, m in measurements.items()}))
 
 
 if __name__ == "__main__":

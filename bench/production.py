@@ -10,7 +10,8 @@ A lost host is powered on after that commit.
 The part `footprint` compares the daemon with one that watches an empty database at the same time.
 
 Every result is saved at once, so the same command resumes an interrupted run, unless the source
-code has changed. The exit status is 1 if a target is missed. Needs root and 12 GB of memory.
+code has changed. The exit status is 1 for a broken promise, or at full scale for a regression from
+the figures in bench/bounds.py. Needs root and 12 GB of memory.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from bench import patroni
+from bench import bounds, patroni
 from bench.idle import SETTLED_S, process_cpu_s
 from bench.page import write
 from bench.patroni_site import RECEIVED_TIMELINE, PatroniSite
@@ -44,9 +45,7 @@ from tests.lab.unattended.scenarios import measure
 from tests.support.waiting import wait_until
 
 CRASH, LOST_HOST, SWITCHOVER = "crash", "lost host", "switchover"
-OUTAGE_TARGETS = {CRASH: 0.5, LOST_HOST: 0.5, SWITCHOVER: 1.0}
-"""The highest acceptable ratio to Patroni's outage, for each fault."""
-REJOIN_TARGET, FOOTPRINT_TARGET = 1.0, 1.2
+FAULTS = (CRASH, LOST_HOST, SWITCHOVER)
 FOOTPRINT, LARGE, EMPTY = "footprint", "large", "empty"
 PARTS = (FAILOVERD, PATRONI, FOOTPRINT)
 FOOTPRINT_PERIOD_S = 30
@@ -80,7 +79,7 @@ class Results:
         return statistics.mean(trial[figure] for trial in self.trials(FOOTPRINT, case))
 
     def complete_trials(self) -> int:
-        cases = [(tool, fault) for tool in (FAILOVERD, PATRONI) for fault in OUTAGE_TARGETS]
+        cases = [(tool, fault) for tool in (FAILOVERD, PATRONI) for fault in FAULTS]
         cases += [(FOOTPRINT, LARGE), (FOOTPRINT, EMPTY)]
         return min(len(self.trials(*case)) for case in cases)
 
@@ -169,7 +168,7 @@ def measure_faults(tool: str, scale: Scale, trials: int, results: Results) -> No
     pending = [
         fault
         for trial in range(trials)
-        for fault in OUTAGE_TARGETS
+        for fault in FAULTS
         if trial >= len(results.trials(tool, fault))
     ]
     if not pending:
@@ -219,7 +218,7 @@ def measure_footprint(scale: Scale, trials: int, results: Results) -> None:
 
 def page_text(results: Results) -> str:
     lines = ["| fault | outage (Patroni) | rejoin (Patroni) |", "|---|---|---|"]
-    for fault in OUTAGE_TARGETS:
+    for fault in FAULTS:
         cells = [
             f"{results.median(tool, fault, figure):.1f}"
             for figure in ("outage_s", "rejoin_s")
@@ -234,20 +233,17 @@ def page_text(results: Results) -> str:
     return "\n".join([*lines, "", f"Trials: {results.complete_trials()}. {footprint}"])
 
 
-def missed_targets(results: Results) -> Iterator[str]:
-    for fault, outage_target in OUTAGE_TARGETS.items():
-        for figure, target in (("outage_s", outage_target), ("rejoin_s", REJOIN_TARGET)):
-            ours, theirs = (results.median(tool, fault, figure) for tool in (FAILOVERD, PATRONI))
-            if ours > target * theirs:
-                yield f"{fault}: {figure} is {ours / theirs:.2f} of Patroni's, above {target}"
-    for figure in ("mb", "cpu"):
-        ratio = results.footprint(LARGE, figure) / results.footprint(EMPTY, figure)
-        if ratio > FOOTPRINT_TARGET:
-            yield f"{figure} is {ratio:.2f} of that for an empty database"
+def regressions(results: Results) -> Iterator[str]:
+    for figure, by_fault in (("outage_s", bounds.LARGE_OUTAGE), ("rejoin_s", bounds.LARGE_REJOIN)):
+        for fault, bound in by_fault.items():
+            medians_s = (results.median(tool, fault, figure) for tool in (FAILOVERD, PATRONI))
+            yield from bound.regressions(*medians_s)
+    for figure, bound in bounds.LARGE_FOOTPRINT.items():
+        yield from bound.regressions(*(results.footprint(case, figure) for case in (LARGE, EMPTY)))
 
 
 def broken_promises(results: Results) -> Iterator[str]:
-    for fault in OUTAGE_TARGETS:
+    for fault in FAULTS:
         for trial in results.trials(FAILOVERD, fault):
             if trial["stale"]:
                 yield f"{fault}: two primaries"
@@ -278,12 +274,12 @@ def main() -> int:
             measure_faults(part, scale, options.trials, results)
     problems = list(broken_promises(results))
     if results.complete_trials():
-        problems += missed_targets(results)
+        problems += regressions(results) if options.scale == "full" else []
         print(text := page_text(results))
         if options.write:
             write(options.write, text, "production")
     for problem in problems:
-        print(f"Missed: {problem}")
+        print(f"Failed: {problem}")
     return int(bool(problems))
 
 

@@ -3,7 +3,7 @@
 One pair, as `setup` installs it, has four clients at once. The direct one keeps a session on each
 node, so it shows the shortest possible outage. The others go through HAProxy with the configuration
 that `setup` prints, through PgBouncer and through a virtual IP. They give up on a silent connection
-after 2 s.
+after 2 s. Fails on a regression from the virtual IP's figures in bench/bounds.py.
 
     python -m bench.routes [--trials 5] [--write docs/performance.md]
 """
@@ -17,9 +17,10 @@ import random
 import statistics
 import tempfile
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
+from bench import bounds
 from bench.page import medians, write
 from tests.lab.harness import pooler
 from tests.lab.harness.booted_cluster import FailoverdSite
@@ -38,6 +39,8 @@ FAULTS: Mapping[str, Callable[[FailoverdSite], object]] = {
     "crash": lambda site: site.kill_postmasters(site.primary),
     "lost host": lambda site: site.power_off(site.primary),
 }
+Outages = Mapping[str, Mapping[str, Sequence[float]]]
+"""The outage in each trial, by fault and route."""
 
 
 class Server(DebianServer):
@@ -95,20 +98,34 @@ def trial(site: FailoverdSite, clients: Mapping[str, Ledger], fault: str) -> lis
     return outages
 
 
-def measure(lab: Lab, trials: int) -> list[str]:
-    """Return the table of median and longest outages."""
+def measure(lab: Lab, trials: int) -> Outages:
     site = FailoverdSite.build(lab, kind=Server, setup_options=BALANCER)
     clients = {"direct": site.application}
     for route, address in add_routes(site).items():
         # The direct clients check for two primaries. A pooled session does not know its timeline.
         clients[route] = lab.keep(Ledger(lab.app, {"proxy": address}, **CLIENT))
     site.wait_until_protected()
-    lines = [f"| fault | trials | {' | '.join(clients)} |", "|---" * (2 + len(clients)) + "|"]
+    outages = {}
     for fault in FAULTS:
         by_route = zip(*(trial(site, clients, fault) for _ in range(trials)), strict=True)
-        cells = (f"{statistics.median(outages):.2f} / {max(outages):.2f}" for outages in by_route)
+        outages[fault] = dict(zip(clients, by_route, strict=True))
+    return outages
+
+
+def table(outages: Outages, trials: int) -> list[str]:
+    """Return the table of median and longest outages."""
+    routes = next(iter(outages.values()))
+    lines = [f"| fault | trials | {' | '.join(routes)} |", "|---" * (2 + len(routes)) + "|"]
+    for fault, by_route in outages.items():
+        cells = (f"{statistics.median(s):.2f} / {max(s):.2f}" for s in by_route.values())
         lines.append(f"| {fault} | {trials} | {' | '.join(cells)} |")
     return lines
+
+
+def regressions(outages: Outages) -> Iterator[str]:
+    for fault, bound in bounds.VIRTUAL_IP.items():
+        medians_s = (statistics.median(outages[fault][route]) for route in ("virtual IP", "direct"))
+        yield from bound.regressions(*medians_s)
 
 
 def main() -> None:
@@ -121,11 +138,13 @@ def main() -> None:
         tempfile.TemporaryDirectory(prefix="failoverd-bench-") as directory,
         Lab.start(options.directory or Path(directory)) as lab,
     ):
-        lines = measure(lab, options.trials)
+        outages = measure(lab, options.trials)
+    lines = table(outages, options.trials)
     print(*lines, sep="\n")
     if options.write is not None:
         columns = dict(enumerate(lines[0].strip("| ").split(" | ")))
         write(options.write, medians(lines, columns), "routes")
+    bounds.exit_on(regressions(outages))
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
 python -m bench.sites [--trials 7] [--write docs/performance.md]
 
-Fails if the outage is more than 1.5 times as long with a standby that is 40 ms away.
+The remote standby is 40 ms away. Fails on a regression from the figure in bench/bounds.py.
 """
 
 from __future__ import annotations
@@ -10,17 +10,16 @@ from __future__ import annotations
 import argparse
 import random
 import statistics
-import sys
 import tempfile
 import time
 from pathlib import Path
 
+from bench import bounds
 from bench.page import write
 from tests.lab.harness.booted_cluster import FailoverdSite
 from tests.lab.harness.lab import Lab
 from tests.lab.harness.sites import EAST, WEST, in_sites
 
-LIMIT = 1.5
 SETTLED_S = 10
 """The time for the readiness probes that follow the previous trial, which would share the cores."""
 HEAD = "| cluster | trials | outage |\n|---|---|---|"
@@ -62,7 +61,7 @@ def main() -> None:
             f"| {name} | {trials} | {s:.2f} |" for name, s in zip(LAYOUTS, medians, strict=True)
         )
         write(options.write, "\n".join([HEAD, *rows]), "sites")
-    sys.exit(int(medians[1] > LIMIT * medians[0]))
+    bounds.exit_on(bounds.REMOTE_STANDBY.regressions(medians[1], baseline=medians[0]))
 
 
 if __name__ == "__main__":

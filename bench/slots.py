@@ -2,22 +2,24 @@
 
 python -m bench.slots [--trials 5] [--majors 13 16 18] [--write docs/performance.md]
 
-Fails if one slot whose consumer keeps up adds more than 2 s. The baseline is the first version.
+Fails on a regression from the figures in bench/bounds.py. The baseline is the first version.
 """
 
 from __future__ import annotations
 
 import argparse
 import statistics
-import sys
 import tempfile
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from bench import bounds
 from bench.page import write
 from tests.lab.harness.consumers import feeding
 from tests.lab.harness.lab import Lab
 
-LIMIT_S = 2.0
+SYNCHRONIZES_SLOTS = 17
+"""The first version whose standbys keep a copy of a slot by themselves."""
 HEAD = "| PostgreSQL | slots | trials | outage |\n|---|---|---|---|"
 
 
@@ -31,7 +33,7 @@ def trial(major: int, slots: int) -> float:
         f.reader.sql("drop subscription warehouse")
         if slots:
             f.w.wait(lambda: len(f.w.status()["logical_slots"]) == 1, 30, "one slot is left")
-            f.wait_until_slots_survive("host_loss" if major >= 17 else "crash")
+            f.wait_until_slots_survive("host_loss" if major >= SYNCHRONIZES_SLOTS else "crash")
         else:
             f.switch("pg_recvlogical", on=False)
             f.w.pg1.wait_for_sql(
@@ -48,6 +50,12 @@ def trial(major: int, slots: int) -> float:
         return account.outage_ms / 1000
 
 
+def regressions(outages_s: Mapping[int, float], without_slot_s: float) -> Iterator[str]:
+    for major, outage_s in outages_s.items():
+        bound = bounds.SYNCHRONIZED_SLOT if major >= SYNCHRONIZES_SLOTS else bounds.COPIED_SLOT
+        yield from bound.regressions(outage_s, without_slot_s)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--trials", type=int, default=5)
@@ -61,8 +69,7 @@ def main() -> None:
         print(lines[-1], flush=True)
     if options.write is not None:
         write(options.write, "\n".join(lines), "slots")
-    if (added_s := max(medians) - medians[0]) > LIMIT_S:
-        sys.exit(f"A slot adds {added_s:.2f} s, more than {LIMIT_S:g} s.")
+    bounds.exit_on(regressions(dict(zip(options.majors, medians[1:], strict=True)), medians[0]))
 
 
 if __name__ == "__main__":
