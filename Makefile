@@ -125,7 +125,7 @@ harsh-storms: .venv/ready ## storms with starved hosts, frozen disks, image rest
 
 bench-storms-mix: .venv/ready ## the same for failoverd alone, on 100 other seeds, also with three nodes and synchronous replication (root)
 	$(BIN)/python -m bench.storms --mix --without-patroni --seeds $(or $(SEEDS),100) --first $(or $(FIRST),101) \
-	  --labs $(or $(LABS),4)
+	  --labs $(or $(LABS),3)
 
 ##@ Other features
 .PHONY: keeper keeper-storms slots sites redirect detection page
@@ -211,7 +211,7 @@ soak-once: .venv/ready ## run each soak action once (about three minutes)
 PAGE ?= docs/performance.md
 BENCHMARKS := failover routes sites slots switchover restart salvage keeper add health idle scale production storms unattended
 
-bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about 130 minutes on a quiet machine)
+bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about three hours on a quiet machine)
 	$(MAKE) --keep-going --jobs 1 $(BENCHMARKS:%=bench-%)
 
 bench-failover: .venv/ready ## measure the write outage per fault, against Patroni; updates docs/performance.md (root)
@@ -223,8 +223,8 @@ bench-unattended: .venv/ready ## measure the 13 unattended scenarios, against Pa
 bench-sites: .venv/ready ## measure what a remote standby adds to a local failover; updates docs/performance.md (root)
 	$(BIN)/python -m bench.sites --trials $(or $(TRIALS),7) --write $(PAGE)
 
-bench-storms: .venv/ready ## seconds without a write under overlapping faults, against Patroni; resumable; updates docs/performance.md (root; SEEDS=20, FIRST="1 501", LABS=4)
-	$(BIN)/python -m bench.storms --seeds $(or $(SEEDS),20) --first $(or $(FIRST),1 501) --labs $(or $(LABS),4) \
+bench-storms: .venv/ready ## seconds without a write under overlapping faults, against Patroni; resumable; updates docs/performance.md (root; LABS=3)
+	$(BIN)/python -m bench.storms --seeds 80 --first 1001 --labs $(or $(LABS),3) \
 	  --write $(PAGE) $(if $(DIRECTORY),--directory $(DIRECTORY))
 
 bench-production: .venv/ready ## outages and rejoins of a large, busy cluster, against Patroni; resumable; updates docs/performance.md (root; 12 GB of memory)

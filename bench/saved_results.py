@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterable
 from pathlib import Path
 
 from tests.lab.harness.python_tree import CHECKOUT
 
 
-def results_directory(benchmark: str) -> Path:
-    """Return a directory that depends on the source code, so that a change is measured afresh."""
+def results_directory(benchmark: str, sources: Iterable[str] = ("failoverd/**/*",)) -> Path:
+    """Return a directory that depends on these sources, so that a change is measured afresh."""
     digest = hashlib.sha256()
-    for file in sorted((CHECKOUT / "failoverd").rglob("*")):
+    for file in sorted(file for pattern in sources for file in CHECKOUT.glob(pattern)):
         if file.suffix in (".py", ".sh"):
             digest.update(file.read_bytes())
     return CHECKOUT / ".cache" / benchmark / digest.hexdigest()[:12]

@@ -1,6 +1,6 @@
 """Measures the seconds without a write in storms of overlapping faults, for failoverd and Patroni.
 
-    python -m bench.storms [--seeds 20] [--first 1 501] [--labs 4] [--write FILE]
+    python -m bench.storms --seeds 80 --first 1001 [--labs 3] [--write FILE]
     python -m bench.storms --seeds 100 --first 101 --mix --without-patroni
     python -m bench.storms --seeds 50 --keeper
     python -m bench.storms --sites
@@ -12,13 +12,14 @@ names in failoverd's reports are compared with the clients' records.
 
 Each storm leaves its logs, a merged timeline.txt and result.json in a directory of its own. A storm
 that has a result is not played again, so the same command resumes an interrupted run. The default
-directory is named after failoverd's source code, so a change to the code starts afresh.
+directory is named after failoverd's source code, so a change to the code starts afresh. Patroni's
+is named after the benchmark's code instead, so its storms are not played again after such a change.
 
 bench/storm_causes.py attributes each second without a write to a cause. That is computed from the
 storm's facts.json whenever the command runs, also for the storms of an earlier run.
 
-Each series of seeds is summed up separately. failoverd was tuned on seeds 1 to 40, so keep those
-from 501 for measurements.
+Seeds 1001 to 1080 give the published figure. Tune failoverd only on seeds below 1000. The reserved
+ones are spent once the details of their storms have guided a change.
 
 No setting is shortened. A cluster is reused for another storm if all its nodes stream again.
 `failoverd ack` is run between two storms, so that none inherits a cooldown or a used-up
@@ -57,8 +58,9 @@ from bench.patroni_site import PatroniSite
 from bench.saved_results import results_directory
 from bench.storm_causes import Cause, attribute, table
 from bench.storm_facts import Facts
+from bench.storm_ratio import ratio_of_totals
 from bench.storm_trial import Outcome, Trial
-from bench.unattended import FAILOVERD, PATRONI, POLL_PERIOD_S
+from bench.unattended import FAILOVERD, PATRONI
 from tests.lab.harness import sites
 from tests.lab.harness.booted_cluster import FailoverdSite, Site
 from tests.lab.harness.disk import NoLoopDevicesError, require_loop_devices
@@ -71,6 +73,14 @@ from tests.lab.unattended.storms import STORM_S, harsh_schedule, keeper_schedule
 MIX = ((1, False), (2, False), (1, True), (2, True))
 """The number of standbys and whether replication is synchronous, indexed by the seed modulo 4."""
 SLOW_RECOVERY_S = 60
+SETTLED_S = 2
+"""The shortest time between the cluster's being ready and a storm's first fault."""
+MEASURED_SEEDS = range(1001, 1081)
+PATRONI_SOURCES = (
+    "bench/patroni*.py",
+    "bench/storm_trial.py",
+    "tests/lab/unattended/storms.py",
+)
 LOOKAHEAD = 8
 """How far a lab looks ahead for a storm that fits its cluster. Both tools thus advance together."""
 
@@ -149,11 +159,13 @@ class Storm:
 
     def play(self, site: Site) -> Outcome:
         self.directory.mkdir(parents=True, exist_ok=True)
-        time.sleep(2 + random.uniform(0, POLL_PERIOD_S[self.cluster.tool]))
         kind, draw = (HarshTrial, harsh_schedule) if self.cluster.is_harsh else (Trial, schedule)
         if self.cluster.judges_waits:
             kind, draw = KeeperTrial, keeper_schedule
-        trial, outcome = kind(site, draw(self.seed, self.cluster.standbys)), None
+        faults = draw(self.seed, self.cluster.standbys)
+        # The faults' random times already spread them over Patroni's polling period of 10 s.
+        time.sleep(max(0, SETTLED_S - faults[0].start_s) + random.random())
+        trial, outcome = kind(site, faults), None
         try:
             outcome = trial.run()
         finally:
@@ -264,45 +276,69 @@ def run_storms(storms: Sequence[Storm], labs: int) -> None:
             future.result()
 
 
-PAGE_COLUMNS = {
-    0: "tool", 7: "seeds", 2: "seconds down", 4: "recovered", 5: "two primaries",
-    6: "lost commits",
-}  # fmt: skip
+PAGE_COLUMNS = {0: "tool", 2: "seconds down", 4: "recovered", 5: "two primaries", 6: "lost commits"}
+
+
+def completed_by_all(
+    outcomes: Mapping[Storm, Outcome], tools: Sequence[str]
+) -> dict[str, dict[int, Outcome]]:
+    """Return each tool's outcomes for the seeds that all have completed, so that sums compare."""
+    plays = Counter(storm.seed for storm in outcomes)
+    return {
+        tool: {
+            storm.seed: outcome
+            for storm, outcome in outcomes.items()
+            if storm.cluster.tool == tool and plays[storm.seed] == len(tools)
+        }
+        for tool in tools
+    }
+
+
+def ratio_text(outcomes: Mapping[Storm, Outcome]) -> str:
+    ours, theirs = completed_by_all(outcomes, (FAILOVERD, PATRONI)).values()
+    ratio = ratio_of_totals([
+        (len(ours[seed].seconds_without_write), len(theirs[seed].seconds_without_write))
+        for seed in ours
+    ])  # fmt: skip
+    return (
+        f"failoverd's seconds without a write are **{ratio.value:.2f}** of Patroni's, with a 95 %"
+        f" interval of {ratio.low:.2f} to {ratio.high:.2f}."
+    )
+
+
+def page_text(outcomes: Mapping[Storm, Outcome], labs: int) -> str:
+    seeds = sorted({storm.seed for storm in outcomes})
+    totals = medians([summary(outcomes, (FAILOVERD, PATRONI), labs)], PAGE_COLUMNS)
+    method = f"Trials: {len(seeds)} storms, seeds {seeds[0]} to {seeds[-1]}. Parallel labs: {labs}."
+    return f"{ratio_text(outcomes)}\n\n{totals}\n\n{method}"
 
 
 def summary(outcomes: Mapping[Storm, Outcome], tools: Sequence[str], labs: int) -> str:
-    """Return a table of the seeds that every tool has completed, so that the sums compare."""
-    by_tool = {
-        tool: {storm.seed: o for storm, o in outcomes.items() if storm.cluster.tool == tool}
-        for tool in tools
-    }
-    seeds = set.intersection(*map(set, by_tool.values()))
-    if not seeds:
+    """Return a table of the seeds that every tool has completed."""
+    by_tool = completed_by_all(outcomes, tools)
+    if not by_tool[tools[0]]:
         return "No seed was completed."
     lines = [
         "| tool | storms | seconds without a write | seconds with a write | all nodes streamed"
-        " again | two primaries | lost commits | seeds |",
-        "|---|---|---|---|---|---|---|---|",
+        " again | two primaries | lost commits |",
+        "|---|---|---|---|---|---|---|",
     ]
-    down_s = {}
     for tool in tools:
-        results = [by_tool[tool][seed] for seed in seeds]
-        down_s[tool] = sum(len(outcome.seconds_without_write) for outcome in results)
+        results = by_tool[tool].values()
+        down_s = sum(len(outcome.seconds_without_write) for outcome in results)
         cells = (
             tool,
             len(results),
-            down_s[tool],
-            f"{100 - 100 * down_s[tool] / (STORM_S * len(results)):.0f} %",
+            down_s,
+            f"{100 - 100 * down_s / (STORM_S * len(results)):.0f} %",
             sum(outcome.streaming_after_s is not None for outcome in results),
             sum(outcome.stale > 0 for outcome in results),
             sum(outcome.lost or 0 for outcome in results),
-            f"{min(seeds)}-{max(seeds)}",
         )
         lines.append(f"| {' | '.join(map(str, cells))} |")
     lines.append("")
-    if down_s.get(PATRONI):
-        ratio = down_s[FAILOVERD] / down_s[PATRONI]
-        lines.append(f"failoverd's seconds without a write are {ratio:.2f} of Patroni's.")
+    if len(tools) > 1:
+        lines.append(ratio_text(outcomes))
     layouts = ", ".join(sorted({storm.cluster.layout for storm in outcomes}))
     lines.append(f"Clusters: {layouts}. Labs running at once: {labs}, on {os.cpu_count()} cores.")
     return "\n".join(lines)
@@ -366,16 +402,19 @@ def keeper_summary(outcomes: Mapping[Storm, Outcome]) -> str:
     return "\n".join([*lines, *(f"FAILED: {storm.directory}" for storm in failed)])
 
 
-def parse_options() -> argparse.Namespace:
+def option_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--seeds", type=int, default=20, help="how many seeds a series has")
+    parser.add_argument("--seeds", type=int, default=20, help="how many seeds to play")
+    parser.add_argument("--first", type=int, default=1, help="the first seed")
     parser.add_argument(
-        "--first", type=int, nargs="+", default=[1], help="the first seed of each series"
+        "--only", type=int, nargs="+", metavar="SEED", help="play these seeds instead"
     )
-    parser.add_argument("--labs", type=int, default=4, help="how many storms run at once")
-    parser.add_argument("--without-patroni", action="store_true")
+    parser.add_argument("--labs", type=int, default=3, help="how many storms run at once")
+    tools = parser.add_mutually_exclusive_group()
+    tools.add_argument("--without-patroni", action="store_true")
+    tools.add_argument("--without-failoverd", action="store_true")
     parser.add_argument("--standbys", type=int, choices=(1, 2), default=1)
     parser.add_argument("--synchronous", action="store_true", help="use `synchronous: managed`")
     parser.add_argument("--mix", action="store_true", help="vary those two options by seed")
@@ -393,6 +432,11 @@ def parse_options() -> argparse.Namespace:
     )
     parser.add_argument("--directory", type=Path, help="where to keep results and logs")
     parser.add_argument("--write", type=Path, help="the page whose section on storms to update")
+    return parser
+
+
+def parse_options() -> argparse.Namespace:
+    parser = option_parser()
     options = parser.parse_args()
     if min(options.seeds, options.labs) < 1:
         parser.error("--seeds and --labs must be at least 1")
@@ -408,6 +452,15 @@ def parse_options() -> argparse.Namespace:
         parser.error("--keeper, --mix, --harsh, --waits and --write cannot be combined")
     options.without_patroni |= options.keeper or options.harsh or options.waits
     options.synchronous |= options.keeper
+    options.seeds = sorted(set(options.only or range(options.first, options.first + options.seeds)))
+    absent = {FAILOVERD: options.without_failoverd, PATRONI: options.without_patroni}
+    options.tools = [tool for tool, is_absent in absent.items() if not is_absent]
+    if not options.tools:
+        parser.error("Patroni does not play these storms")
+    is_usual_pair = options.standbys == 1 and not options.synchronous
+    is_measurement = options.seeds == list(MEASURED_SEEDS) and is_usual_pair
+    if options.write and (any(absent.values()) or not is_measurement):
+        parser.error("the page compares both tools on asynchronous pairs, with the reserved seeds")
     if not options.without_patroni and not patroni.is_installed():
         parser.error("Patroni could not be installed. Pass --without-patroni to go on without it.")
     return options
@@ -415,24 +468,27 @@ def parse_options() -> argparse.Namespace:
 
 def main() -> int:
     options = parse_options()
-    tools = [FAILOVERD] if options.without_patroni else [FAILOVERD, PATRONI]
-    directory = (options.directory or results_directory("storms")).resolve()
+    tools = options.tools
+    directories = {
+        FAILOVERD: (options.directory or results_directory("storms")).resolve(),
+        PATRONI: (options.directory or results_directory("storms", PATRONI_SOURCES)).resolve(),
+    }
     layouts = MIX if options.mix else [(options.standbys, options.synchronous)]
     layouts = [(1, True), (3, True)] if options.sites else layouts
     cluster_of = harsh_cluster if options.harsh else keeper_cluster if options.waits else None
-    series = [range(first, first + options.seeds) for first in options.first]
     storms = [
         Storm(
             seed,
             cluster_of(seed)
             if cluster_of
             else Cluster(tool, *layouts[seed % len(layouts)], options.keeper, options.sites),
-            directory,
+            directories[tool],
         )
-        for seed in sorted(set().union(*series))
+        for seed in options.seeds
         for tool in tools
     ]
-    print(f"Results and logs: {directory}", flush=True)
+    for tool in tools:
+        print(f"Results and logs of {tool}: {directories[tool]}", flush=True)
     for storm in storms:
         if outcome := storm.saved_outcome():
             print(f"{storm.describe(outcome)} (earlier run)", flush=True)
@@ -442,17 +498,15 @@ def main() -> int:
         run_storms([storm for storm in storms if not storm.saved_outcome()], options.labs)
     outcomes = {storm: outcome for storm in storms if (outcome := storm.saved_outcome())}
     summarize = harsh_summary if options.harsh else keeper_summary if options.waits else None
-    page_lines: list[str] = []
-    for seeds in series:
-        played = {storm: outcome for storm, outcome in outcomes.items() if storm.seed in seeds}
-        text = summarize(played) if summarize else summary(played, tools, options.labs)
-        print(text if summarize else f"\n{text}\n\n{causes_summary(played, tools)}")
-        page_lines += text.splitlines()[2 if page_lines else 0 :]  # The page has one header.
+    if summarize:
+        print(summarize(outcomes))
+    else:
+        print(f"\n{summary(outcomes, tools, options.labs)}\n\n{causes_summary(outcomes, tools)}")
     if missing := len(storms) - len(outcomes):
         print(f"Storms without a result: {missing}. Repeat the command to play them.")
         return 1
     if options.write is not None:
-        write(options.write, medians(page_lines, PAGE_COLUMNS), "storms")
+        write(options.write, page_text(outcomes, options.labs), "storms")
     ours = [storm for storm in storms if storm.cluster.tool == FAILOVERD]
     failed = [storm for storm in ours if storm.has_failed(outcomes[storm])]
     for storm in () if summarize else failed:
