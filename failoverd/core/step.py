@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from failoverd.core.commands.operator_commands import apply_command
 from failoverd.core.effect_results import is_awaited, record_answer, resume_due, wake_at
 from failoverd.core.facts.cluster import Instant, Now
+from failoverd.core.failover.host_shutdown import update_shutdown_maintenance
 from failoverd.core.failover.power_off import settle_power_off
 from failoverd.core.failover.presumed_primary import revise_presumption
 from failoverd.core.failover.redirection import update_targets
@@ -73,6 +74,7 @@ def update_duties(machine: Machine, event: events.Event, now: Now, policy: Polic
     machine = resume_due(machine, now)
     if isinstance(event, events.Observed):
         machine = update_given_up_wal(update_targets(machine))
+        machine = update_shutdown_maintenance(machine, now, policy)
         if not machine.in_procedure:
             machine = forget_removed_nodes(machine, policy)
             machine = update_split_brain(machine, policy)

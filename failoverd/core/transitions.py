@@ -46,6 +46,7 @@ from failoverd.core.failover.fence_proof import (
     while_fence_is_pending,
     with_next_epoch,
 )
+from failoverd.core.failover.host_shutdown import shutdown_switchover
 from failoverd.core.failover.kept_wal import checked_against_keeper
 from failoverd.core.failover.preconditions import (
     LONGEST_RETRY_S,
@@ -176,7 +177,8 @@ def watching(
         case Diagnosis.DEMOTED:
             return block(BlockReason.DEMOTED, describe(report.name, diagnosis), now)
         case _ if diagnosis in FINE:
-            return due_switchover(machine, now, policy) or state
+            switchover = shutdown_switchover(machine, now, policy)
+            return switchover or due_switchover(machine, now, policy) or state
         case _:
             return Suspect(diagnosis, now.monotonic, report.began_at)
 
@@ -278,8 +280,7 @@ def _after_failed_fence(
     # Allow salvage again: by the time the node can be fenced, its disk may be readable too.
     state = replace(state, incident=replace(state.incident, not_salvaged=()))
     retry = replace(state, attempt=state.attempt + 1, refused_by_epoch=stale_epoch)
-    by_operator = state.incident.trigger is not Trigger.AUTOMATIC
-    if stale_epoch and by_operator and not machine.promotion_requested:
+    if stale_epoch and not (state.incident.is_automatic or machine.promotion_requested):
         # A failover ordered by an operator retries with a higher epoch. An automatic one
         # must not, because another daemon may have taken over in the meantime.
         retry = replace(retry, incident=replace(state.incident, epoch=machine.next_epoch))

@@ -225,9 +225,11 @@ def _may_be_down(machine: Machine, name: NodeName) -> bool:
     """Return whether a server has unexpectedly stopped responding, so its host needs a probe.
 
     No response is expected from a node in maintenance, or from a fenced server whose host is
-    reachable.
+    reachable. A host that was shut down is probed to notice its return.
     """
-    report = machine.view.report(name)
+    report, window = machine.view.report(name), machine.memory.maintenance.get(name)
+    if window is not None and window.is_host_shutdown:
+        return True
     is_fenced = machine.kept_out(name) and report.host.look.ok
     return not (report.heard or is_fenced or name in machine.memory.maintenance)
 

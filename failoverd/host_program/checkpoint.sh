@@ -1,6 +1,6 @@
 # Run a checkpoint and wait for the archiver while applications can still write, so that the clean
 # shutdown that follows is short. Stop waiting if the archiver makes no progress for 15 s; the new
-# primary archives the rest.
+# primary archives the rest. A host that is shutting down has time only for the checkpoint.
 verb_checkpoint_now() {
 	is_number "$FD_seconds" || cannot "the argument seconds is not a number"
 	may_act
@@ -9,6 +9,11 @@ verb_checkpoint_now() {
 	until=$((NOW + FD_seconds * 100))
 	output=$(echo checkpoint | sql "$FD_seconds") ||
 		not_done not_done "the checkpoint did not complete within $FD_seconds s: $(complaint "$output")"
+	read_gate
+	if is_host_shutting_down; then
+		say unarchived "$(count_unarchived)" shutting_down yes
+		finish 0 made ""
+	fi
 	least=$(count_unarchived) left=$least
 	read_now
 	patience=$((NOW + 1500))

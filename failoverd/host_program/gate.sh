@@ -32,6 +32,18 @@ read_start_requested() {
 	if is_in_scan "${PID_FILE_PID:-0}"; then rm -f "$GATE/request"; else START_REQUESTED=yes; fi
 }
 
+# Succeed if this host has announced its shutdown (host_shutdown.sh). The note outlives a cancelled
+# shutdown and a soft reboot, so systemd is asked. It stops answering late in a shutdown.
+is_host_shutting_down() {
+	has_note "$GATE/shutdown" && announcement=$(read_note "$GATE/shutdown") || return 1
+	if [ "${announcement%,*}" = "$BOOT_ID" ]; then
+		! grep -q -s -a failoverd-start-gate "/proc/${announcement#*,}/cmdline" || return 0
+		case $(timeout -k 1 1 systemctl is-system-running 2>/dev/null </dev/null 9<&-) in stopping | unknown | '') return 0 ;; esac
+	fi
+	rm -f "$GATE/shutdown"
+	return 1
+}
+
 grant_permit() {
 	[ "$GATE_STATE" = closed ] || return 0
 	read_now
@@ -86,6 +98,15 @@ is_watcher_supervised() {
 	watcher_runs && [ "$WATCHER_UNIT" = yes ] && (name_real_unit && name_watcher_unit && watcher_unit_restarts)
 }
 
+# Succeed if the unit that announces a shutdown of the host is installed. Call is_watcher_supervised first.
+announces_shutdown() {
+	(
+		name_real_unit
+		name_watcher_unit
+		[ -s "/etc/systemd/system/failoverd-shutdown-${WATCHER_NAME#failoverd-watcher-}" ]
+	)
+}
+
 # Report whether the gate is installed and on the start path. Changes nothing.
 verb_gate_status() {
 	begin_step gate
@@ -98,6 +119,7 @@ verb_gate_status() {
 		is_watcher_supervised || WATCHER_UNIT=no
 		say start_gate "$GATE_STATE" attached yes current "$(! gate_knows_lease || echo yes)" \
 			lacks_watcher "$([ -z "$UNIT" ] || [ -n "$FD_start_command" ] || [ "$WATCHER_UNIT" = yes ] || echo yes)"
+		[ -z "$UNIT" ] || [ -n "$FD_start_command" ] || announces_shutdown || say lacks_shutdown_unit yes
 		finish 0 seen ""
 	fi
 	say start_gate "$GATE_STATE" attached no unit "${UNIT-}"

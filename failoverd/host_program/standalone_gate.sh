@@ -4,20 +4,22 @@
 # Run it before PostgreSQL starts, and start the server only if it exits with status 0. While
 # failoverd has closed the gate, a server may start as a primary only with a single-use permit. That
 # comes from failoverd, or from the watcher once every other node has answered as a standby. Standbys
-# and restores always pass. With --watch, this script is the watcher. See docs/dead-man.md.
+# and restores always pass. With --watch, this script is the watcher, and with --shutdown it
+# announces the host's shutdown. See docs/dead-man.md.
 #
 # failoverd keeps the gate's state in STATE_DIR/gate/SYSTEM_IDENTIFIER/DATA_DIR. All of it can be
-# written on a full disk. The last three files are notes (write_note):
+# written on a full disk. The last four files are notes (write_note):
 #   closed    an empty file that exists while the gate is closed
 #   open.BOOT_ID  an empty file that opens a closed gate until the host reboots
 #   permit    BOOT_ID,EXPIRY, in centiseconds since boot
 #   request   BOOT_ID,PID of a start that is waiting for a permit, or that has given up waiting
 #   passed    BOOT_ID,TIME,CALLER of the last start that passed
+#   shutdown  BOOT_ID,PID of the announcement that the host is shutting down
 set -uf
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 umask 077
 
-USAGE='usage: failoverd-start-gate [--state-dir DIR] [--unit UNIT] [--register | --override | --release | --watch] DATA_DIR'
+USAGE='usage: failoverd-start-gate [--state-dir DIR] [--unit UNIT] [--register | --override | --release | --watch | --shutdown] DATA_DIR'
 WAIT_CS=2000
 NOTICE_CS=300
 OVERRIDE_CS=6000
@@ -216,7 +218,7 @@ parse_arguments() {
 		case $1 in
 		--state-dir) STATE_DIR=$2 && shift ;;
 		--unit) UNIT=$2 && shift ;;
-		--register | --override | --release | --watch | --disarm | --forget) ACTION=${1#--} ;;
+		--register | --override | --release | --watch | --disarm | --forget | --shutdown) ACTION=${1#--} ;;
 		*) break ;;
 		esac
 		shift
@@ -231,6 +233,8 @@ parse_arguments() {
 parse_arguments "$@"
 OWNER=$(stat -c %U "$DATA")
 cd / || exit 1
+# The unit that runs this may also be stopped by itself.
+[ "$ACTION" != shutdown ] || [ -n "${FAILOVERD_GATE_CHILD-}" ] || [ "$(systemctl is-system-running)" = stopping ] || exit 0
 if [ "$(id -u)" = 0 ] && [ "$OWNER" != root ]; then
 	set -- ${STATE_DIR:+--state-dir "$STATE_DIR"} ${UNIT:+--unit "$UNIT"}
 	[ "$ACTION" = pass ] || set -- "$@" "--$ACTION"
@@ -258,7 +262,7 @@ run_gate() {
 		register 2>/dev/null || :
 		is_state_known || hold "cannot use $GATE."
 		may_start || wait_for_permit
-		rm -f "$GATE/request"
+		rm -f "$GATE/request" "$GATE/shutdown"
 		remove_misleading_pid_file 2>/dev/null
 		write_note "$SPARE_FILES" "$GATE/passed" "$BOOT_ID,$NOW,${UNIT:+unit}" || :
 		if is_recovering; then note_recovery; else tell_watcher passed; fi
@@ -269,7 +273,7 @@ run_gate() {
 
 case $ACTION in
 watch) OVERRIDE_COMMAND=$(override_command) ;;
-disarm | forget) FD_mode=$ACTION ;;
+disarm | forget | shutdown) FD_mode=$ACTION ;;
 *)
 	run_gate
 	exit

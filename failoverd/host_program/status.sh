@@ -23,6 +23,7 @@ facts() {
 		start_gate "$GATE_STATE" start_requested "$START_REQUESTED" unit_crashed "$UNIT_CRASHED" \
 		recorded_timeline "$RECORDED_TIMELINE"
 	[ ! -e "$DATA/recovery.signal" ] || say restoring yes
+	! is_host_shutting_down || say shutting_down yes
 	if [ -e "$LEASE/responder/standby" ]; then say responder closed; elif [ -d "$LEASE/responder" ]; then say responder open; fi
 	say_processes
 }

@@ -14,7 +14,7 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        (select count(*) from pg_stat_get_backend_idset() as id
          where pg_get_userbyid(nullif(pg_stat_get_backend_userid(id), 0)) <> session_user)
          as other_sessions,
-       clients.application_sessions, clients.has_watcher,
+       clients.application_sessions, clients.has_watcher, clients.is_host_shutting_down,
        case when current_setting('server_version_num')::int >= 150000 then
        (select sum(pg_stat_get_db_xact_rollback(oid))::int8 from pg_database) end as rollbacks,
        case when r.in_recovery
@@ -104,7 +104,10 @@ select (select system_identifier::text from pg_control_system()) as system_ident
        (select count(*) filter (where not starts_with(application_name, 'failoverd'))::int
                  as application_sessions,
                bool_or(starts_with(application_name, 'failoverd_wa')
-                       or application_name = 'failoverd_dead_man') as has_watcher
+                       or application_name = 'failoverd_dead_man') as has_watcher,
+               bool_or(case when application_name = 'failoverd_shutdown'
+                            then pg_has_role(usesysid, 10::oid, 'usage') end)
+                 as is_host_shutting_down
           from pg_stat_get_activity(null)
          where datid is not null
            and coalesce(backend_type, 'client backend') = 'client backend') clients,
@@ -124,5 +127,6 @@ hide the same data from a role as the views do, but skip the joins for role and 
 Waiting commits are counted only if synchronous standbys are configured, or after a reload: an empty
 setting releases them only once the checkpointer has read it.
 
-The watcher of the oldest host programs calls its session failoverd_dead_man.
+The watcher of the oldest host programs calls its session failoverd_dead_man. Any client can choose
+its application_name, so only a superuser can announce the host's shutdown.
 """

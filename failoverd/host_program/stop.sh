@@ -9,12 +9,13 @@ is_empty() {
 }
 
 # Do a fast shutdown. Ask the service manager first, then signal the postmaster, because it may have
-# been started outside its unit.
+# been started outside its unit. During the host's shutdown, systemd would wait for our announcement.
 stop_fast() {
 	read_now
 	fast_until=$((NOW + FD_fast_seconds * 100))
 	[ -z "$FD_consumers" ] || { exec 9<&- && limit_consumers; } &
-	service_stops || :
+	read_gate
+	is_host_shutting_down || service_stops || :
 	scan
 	! find_postmaster || kill -INT "$POSTMASTER" 2>/dev/null
 	read_now

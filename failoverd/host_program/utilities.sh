@@ -86,6 +86,13 @@ sync_unit_links() {
 	)
 }
 
+# remove_shutdown_unit NAME: uninstall the unit that announces the host's shutdown, if it exists.
+remove_shutdown_unit() {
+	! systemctl is-active --quiet "$1" || systemctl stop "$1"
+	remove_files "/etc/systemd/system/$1" "/etc/systemd/system/session-.scope.d/$1.conf"
+	rmdir /etc/systemd/system/session-.scope.d 2>/dev/null || :
+}
+
 # write_as PREFIX FUNCTION ARGUMENT...: run one of these functions as the user that PREFIX switches
 # to. Root must not write where another user could have put a symbolic link.
 # shellcheck disable=SC2030 # only for that function

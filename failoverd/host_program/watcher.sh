@@ -18,7 +18,7 @@ OVERSLEPT_GRACE=180 # less than the 2 s that the daemon adds to every grant
 WITHDRAW_EVERY=300
 CHECK_EVERY=2000 # how often the start gate and the watcher's unit are verified
 
-# FD_mode is empty to watch. The start gate uses the modes `disarm` and `forget`.
+# FD_mode is empty to watch. The start gate uses the modes `disarm`, `forget` and `shutdown`.
 verb_dead_man_watch() {
 	read_boot
 	DATA=$FD_data_dir OWNER=$(stat -c %u "$FD_data_dir")
@@ -26,6 +26,7 @@ verb_dead_man_watch() {
 	case $FD_mode in
 	disarm) disarm_by_hand ;;
 	forget) forget_lease ;;
+	shutdown) announce_shutdown ;;
 	*) run_main_loop ;;
 	esac
 	exit

@@ -101,6 +101,7 @@ def server_facts(row: Mapping[str, Any], seen_at: Instant) -> ServerFacts:
         archives=bool(row.get("archives")),
         application_sessions=row.get("application_sessions") or 0,
         has_watcher=bool(row.get("has_watcher")),
+        is_host_shutting_down=bool(row.get("is_host_shutting_down")),
         read_only=row["read_only"] and not row["in_recovery"],
         read_only_databases=tuple(row.get("read_only_databases") or ()),
         receiver=_receiver(receiver) if readable else None,

@@ -1,8 +1,8 @@
 """Builds the setup step that installs the start gate on a database host.
 
 The start gate is a script that runs before PostgreSQL starts, and keeps it from starting as a
-primary without permission. The same script is the watcher, which gets a unit of its own. See
-docs/dead-man.md.
+primary without permission. The same script is the watcher, and announces a shutdown of the host.
+Each of those gets a unit of its own. See docs/dead-man.md.
 """
 
 from __future__ import annotations
@@ -54,6 +54,27 @@ TimeoutStopSec=40
 
 [Install]
 WantedBy=multi-user.target"""
+
+SHUTDOWN_UNIT = """\
+[Unit]
+Description=failoverd's switchover before the host of {unit} shuts down
+RequiresMountsFor={mounts}
+# Units stop in reverse order, so these keep running until ExecStop has ended.
+After={unit}.service ssh.service sshd.service ssh.socket sshd.socket systemd-user-sessions.service
+After=network-online.target failoverd.service failoverd-keeper.service
+After=pgbouncer.service haproxy.service
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+Environment={environment}
+ExecStart=/bin/true
+ExecStop=-{command}
+SyslogIdentifier=failoverd-watcher
+TimeoutStopSec=90"""
+
+SESSION_DROP_INS = f"{UNITS}/session-.scope.d"
+"""Applies to every login session, such as the daemon's. A shutdown would end those first."""
 
 COST = (
     "With the start gate, a starting primary waits until failoverd or every other node confirms\n"
@@ -127,6 +148,10 @@ class StartGate:
         return f"failoverd-watcher-{self.unit.replace('@', '-')}.service"
 
     @property
+    def shutdown_unit(self) -> str:
+        return f"failoverd-shutdown-{self.unit.replace('@', '-')}.service"
+
+    @property
     def drop_in_text(self) -> str:
         """Return the drop-in. The prefix + runs the gate outside the unit's sandbox.
 
@@ -139,7 +164,8 @@ class StartGate:
         command = f'"+{command[1:]}' if command.startswith('"') else f"+{command}"
         return (
             f"[Unit]\nRequiresMountsFor={_unit_word(self.state_dir)}\n"
-            f"Wants={self.watcher_unit}\nAfter={self.watcher_unit}\n\n"
+            f"Wants={self.watcher_unit}\nAfter={self.watcher_unit}\n"
+            f"Wants={self.shutdown_unit}\n\n"
             f"[Service]\nOOMPolicy=continue\nExecStartPre={command}"
         )
 
@@ -155,6 +181,21 @@ class StartGate:
             command=" ".join(map(_command_word, words)),
         )
 
+    @property
+    def shutdown_text(self) -> str:
+        server = self.member.server
+        words = [self.path, "--state-dir", self.state_dir, "--shutdown", server.data_dir]
+        return SHUTDOWN_UNIT.format(
+            unit=self.unit,
+            mounts=f"{_unit_word(self.state_dir)} {_unit_word(server.data_dir)}",
+            environment=_unit_word(f"FAILOVERD_SUPERUSER={server.superuser or 'postgres'}"),
+            command=" ".join(map(_command_word, words)),
+        )
+
+    @property
+    def session_text(self) -> str:
+        return f"[Unit]\nBefore={self.shutdown_unit}"
+
     def step(self) -> Step:
         server, script = self.member.server, start_gate()
         arguments = {
@@ -163,6 +204,7 @@ class StartGate:
             "unit": self.unit, "drop_in": self.drop_in if self.unit else "",
             "drop_in_text": self.drop_in_text,
             "watcher": self.watcher_unit if self.unit else "", "watcher_text": self.watcher_text,
+            "shutdown_text": self.shutdown_text, "session_text": self.session_text,
         }  # fmt: skip
         to_paste = [
             f"# First, on failoverd's host: failoverd start-gate > {SCRIPT_NAME}",
@@ -175,16 +217,23 @@ class StartGate:
             to_paste += [
                 _install_text(self.drop_in_text, self.drop_in),
                 _install_text(self.watcher_text, f"{UNITS}/{self.watcher_unit}"),
+                _install_text(self.shutdown_text, f"{UNITS}/{self.shutdown_unit}"),
+                _install_text(self.session_text, f"{SESSION_DROP_INS}/{self.shutdown_unit}.conf"),
                 f"{{ [ ! -e {older} ] || : >{older}; }} && systemctl daemon-reload &&",
+                f"systemctl start --no-block {self.shutdown_unit} &&",
                 f"systemctl enable {self.watcher_unit} && systemctl restart {self.watcher_unit}",
             ]
         to_paste[-1] += " && sync"
         caller = f"a drop-in for {self.unit}" if self.unit else "a line in your start script"
+        units = (
+            f"the unit {self.watcher_unit}, which runs its watcher\n"
+            f"the unit {self.shutdown_unit}, which announces a shutdown of the host"
+        )
         return Step(
             self.member.name, f"{self.path}: the start gate, run by {caller}", Kind.START_GATE,
             arguments, needs_root=bool(self.unit), instead="\n".join(to_paste),
             summary="the start gate" + " and its watcher" * bool(self.unit),
-            details=f"the unit {self.watcher_unit}, which runs its watcher" * bool(self.unit),
+            details=units * bool(self.unit),
         )  # fmt: skip
 
 

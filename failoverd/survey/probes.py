@@ -102,7 +102,8 @@ def gate_status(answer: HostAnswer) -> GateStatus | None:
     is_attached = answer.field("attached") == "yes"
     is_current, lacks_watcher = (answer.field(key) == "yes" for key in ("current", "lacks_watcher"))
     state, problem = answer.field("start_gate"), answer.field("reason")
-    return GateStatus(state, is_attached, problem, is_current, lacks_watcher)
+    lacks_shutdown_unit = answer.field("lacks_shutdown_unit") == "yes"
+    return GateStatus(state, is_attached, problem, is_current, lacks_watcher, lacks_shutdown_unit)
 
 
 def host_readiness(

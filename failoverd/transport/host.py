@@ -526,6 +526,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             is_half_overwritten=answer.field("half_overwritten") == "yes",
             has_archive=answer.field("has_archive") == "yes",
             is_restoring=answer.field("restoring") == "yes",
+            is_host_shutting_down=answer.field("shutting_down") == "yes",
             is_responder_open={"open": True, "closed": False}.get(answer.field("responder")),
         )
     except (ValueError, LookupError):

@@ -36,7 +36,7 @@ def why_not_to_hold(machine: Machine, command: events.OperatorHolds, policy: Pol
         return f"{they(others, 'accepts', 'accept')} writes. For the next step: failoverd status"
     if machine.rolling_restart is not None and machine.rolling_restart.is_active:
         return "a rolling restart is in progress. To stop it: failoverd restart --cancel"
-    for other in sorted(policy.nodes.keys() - {node, *memory.maintenance}):
+    for other in sorted(policy.nodes.keys() - {node, *memory.announced_maintenance}):
         server = machine.view.server(other)
         streams = server is not None and server.streams
         if command.purpose is HoldPurpose.UPGRADE and not streams:

@@ -462,6 +462,11 @@ class Memory:
         """Return whether the node may have commits that the primary has lost in a restore."""
         return node in self.forked or (self.restore is not None and node in self.restore.unchecked)
 
+    @property
+    def announced_maintenance(self) -> list[NodeName]:
+        """Return the nodes that an operator's command has put into maintenance."""
+        return [node for node, window in self.maintenance.items() if not window.is_host_shutdown]
+
     def name_on_primary(self, node: NodeName) -> str:
         """Return the application_name under which a standby appears on the primary."""
         return self.application_names.get(node, node)

@@ -27,6 +27,17 @@ class Maintenance:
     by: str
     until: WallTime = stored(shifts=True)
     reason: str = ""
+    is_host_shutdown: bool = stored(False, added=True)
+    """Whether the host has announced its shutdown. The window then ends when the host is back."""
+
+
+SHUTDOWN_MAINTENANCE_S = 600.0
+"""How long a host that was shut down may stay away before it raises alerts."""
+
+
+def shutdown_maintenance(now: Now) -> Maintenance:
+    until = WallTime(now.wall + SHUTDOWN_MAINTENANCE_S)
+    return Maintenance("failoverd", until, "its host was shut down", is_host_shutdown=True)
 
 
 @dataclass(frozen=True, order=True, slots=True)
@@ -343,6 +354,8 @@ class ServerFacts:
     """The number of client sessions that are not failoverd's."""
     has_watcher: bool = stored(False, added=True)
     """Whether the host's watcher has a session."""
+    is_host_shutting_down: bool = stored(False, added=True)
+    """Whether the host is announcing its shutdown in a session (rule 34)."""
 
     @property
     def is_unused(self) -> bool:
@@ -451,6 +464,7 @@ class HostFacts:
     """The safeguards that are not in place, or None if this probe did not verify them."""
     is_restoring: bool = stored(False, added=True)
     """Whether the data directory has `recovery.signal`, as after the restore of a backup."""
+    is_host_shutting_down: bool = stored(False, added=True)
     is_responder_open: bool | None = stored(None, added=True)
     """Whether the responder lets a primary pass its check, or None without a responder."""
     wal_timeline: Timeline | None = stored(None, added=True)

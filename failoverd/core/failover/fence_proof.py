@@ -288,7 +288,7 @@ def with_next_epoch(state: Electing, machine: Machine, policy: Policy) -> Fencin
     """
     incident, proof, epoch = machine.incident, state.proof, machine.next_epoch
     is_vouched = proof.kind is ProofKind.VOUCHED
-    if incident is None or (incident.trigger is Trigger.AUTOMATIC and not is_vouched):
+    if incident is None or (incident.is_automatic and not is_vouched):
         return None
     again = fence_again(proof.node, machine, policy, "another failoverd has used the same epoch")
     confirmed = replace(proof, epoch=epoch) if is_vouched else None

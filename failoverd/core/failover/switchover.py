@@ -14,7 +14,7 @@ from failoverd.core.diagnosis.memory import backlog_bytes, streams_directly
 from failoverd.core.facts.cluster import NodeName, Now, Outcome, WallTime
 from failoverd.core.failover.election import Election, ElectionTerms, elect, remote_sources
 from failoverd.core.failover.logical_slots import why_slots_forbid
-from failoverd.core.failover.preconditions import incident_by_order, start_failover
+from failoverd.core.failover.preconditions import incident_by_order, start_failover, trial_election
 from failoverd.core.failover.redirection import (
     PAUSE_AGAIN_S,
     PAUSE_ATTEMPTS,
@@ -266,6 +266,8 @@ def after_preparation(
     match event:
         case Replied(effect=Checkpoint(), result=Checkpointed()):
             state = replace(state, preparation=states.Preparation.PAUSE)
+        case Replied(effect=Checkpoint()) if state.incident.is_host_shutdown:
+            state = replace(state, preparation=states.Preparation.PAUSE)
         case Replied(effect=Checkpoint(), result=EffectFailed() as failed):
             return _abort(state, f"the checkpoint failed: {failed.evidence.sentence}")
         case Replied(effect=CloseTarget(target=target) as effect, result=result):
@@ -277,13 +279,19 @@ def after_preparation(
         case Observed():
             if diagnosis not in FINE:
                 return _abort(state, describe(state.primary, diagnosis))
-            to, lose_slots = state.incident.wanted, state.incident.lose_slots
-            reasons = _candidate_obstacles(machine, to, policy, lose_slots=lose_slots)
-            if reasons:
+            if reasons := _new_obstacles(state.incident, machine, policy):
                 return _abort(state, "; ".join(reasons))
         case _:
             return state
     return _finish_pausing(state, machine) if diagnosis in FINE else state
+
+
+def _new_obstacles(incident: states.Incident, machine: Machine, policy: Policy) -> tuple[str, ...]:
+    if not incident.is_host_shutdown:
+        to, lose_slots = incident.wanted, incident.lose_slots
+        return _candidate_obstacles(machine, to, policy, lose_slots=lose_slots)
+    election = trial_election(incident, machine, policy)
+    return () if election.candidate else (election.sentence,)
 
 
 def _responded_recently(machine: Machine, policy: Policy) -> bool:
@@ -294,9 +302,10 @@ def _responded_recently(machine: Machine, policy: Policy) -> bool:
 def must_go_back(state: states.Fencing, failed: EffectFailed, machine: Machine) -> bool:
     """Return whether to undo a switchover because the primary's stop could not be verified.
 
-    A lost host cannot be restarted, and each attempt would lock out the operator's commands.
+    A lost host cannot be restarted, and each attempt would lock out the operator's commands. One
+    that was shut down is not restarted anyway, and an ordinary failover follows.
     """
-    is_lost = machine.diagnosis is Diagnosis.UNREACHABLE
+    is_lost = machine.diagnosis is Diagnosis.UNREACHABLE and not state.incident.is_host_shutdown
     planned = state.incident.trigger is Trigger.SWITCHOVER and not is_lost
     return planned and not machine.promotion_requested and failed.reason != STALE_EPOCH
 
@@ -317,7 +326,7 @@ def _end_failed_drill(before: Machine, after: Machine, now: Now) -> Machine:
     plan, over = after.scheduled, before.incident is not None and after.incident is None
     if plan is None or plan.home is None:
         return after
-    if after.incident is not None and after.incident.trigger is not Trigger.SWITCHOVER:
+    if after.incident is not None and not after.incident.is_requested_switchover:
         return replace(after, scheduled=None, plan_ended="The drill ended because of a failover.")
     is_undone = over and not isinstance(before.state, states.Settling)
     if not is_undone or _is_postponed(after, now) or before.memory.primary != after.memory.primary:
@@ -338,7 +347,7 @@ def _settle_schedule(before: Machine, after: Machine, now: Now) -> Machine:
     It is also kept if a restart of the daemon undoes the preparation.
     """
     plan, state, incident = after.scheduled, after.state, before.incident
-    if plan is None or incident is None or incident.trigger is not Trigger.SWITCHOVER:
+    if plan is None or incident is None or not incident.is_requested_switchover:
         return after
     is_resumed = isinstance(before.state, states.Starting) and state != before.state
     has_ended = is_preparing(before.state) and not is_preparing(state)

@@ -41,6 +41,12 @@ def start_gate(survey: Survey, node: NodeName, host: HostReadiness) -> Check | N
             f"{problem}, so as the primary this node may be unable to start without failoverd",
             here(INSTALL_GATE, "this restarts no server"),
         )
+    if gate.is_attached and gate.lacks_shutdown_unit:
+        return warns(
+            "the unit that announces a shutdown is missing, so a reboot of this host counts as a"
+            " failure",
+            here(INSTALL_GATE, "this restarts no server"),
+        )
     if gate.is_attached:
         return passes("the unit or script that starts PostgreSQL runs the start gate")
     install = here(

@@ -166,6 +166,8 @@ class GateStatus:
     """Whether the gate and the host program can start the primary without the daemon."""
     lacks_watcher: bool = False
     """Whether systemd starts the server, but does not run the watcher's unit."""
+    lacks_shutdown_unit: bool = False
+    """Whether systemd starts the server, but would not announce a shutdown of the host."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -507,7 +507,8 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
     match machine.state:
         case Paused(by=by):
             return f"failoverd is paused by {by}"
-        case Fencing(mode=StopMode.FAST):
+        case Fencing(mode=StopMode.FAST, incident=incident) if not incident.is_host_shutdown:
+            # A host that is shutting down may vanish first, which leaves only the switch as proof.
             return f"{primary} is being shut down deliberately"
         case Reverting(restart=restarts) if restarts or not (
             machine.dead_man and machine.dead_man.lease

@@ -187,7 +187,7 @@ def _open_routes(machine: Machine, hold: PrimaryHold, policy: Policy) -> Iterato
 
 def _lagging_standbys(machine: Machine, hold: PrimaryHold, policy: Policy) -> Iterator[str]:
     if hold.purpose is HoldPurpose.UPGRADE:
-        awaited = sorted(policy.nodes.keys() - {hold.node, *machine.memory.maintenance})
+        awaited = sorted(policy.nodes.keys() - {hold.node, *machine.memory.announced_maintenance})
     elif machine.primary_report.began_at > hold.since + CATCH_UP_S or not machine.writers:
         return
     else:

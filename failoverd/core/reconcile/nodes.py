@@ -467,11 +467,16 @@ def rejoins_by_itself(machine: Machine, node: NodeName, policy: Policy) -> bool:
         or is_held_back(job)
     )
     return (
-        policy.rejoin is RejoinChoice.AUTO
+        (policy.rejoin is RejoinChoice.AUTO or _rejoins_at_boot(job, machine))
         and policy.can_rejoin
         and (policy.rebuilds_automatically or not job.is_stranded)
         and not (may_hold_only_copy or report.lacks_data_directory)
     )
+
+
+def _rejoins_at_boot(job: NodeJob, machine: Machine) -> bool:
+    """Return whether the node handed over at its shutdown, and no failover has followed."""
+    return job.was_shut_down and job.epoch == machine.epoch
 
 
 def rejoin_effects(machine: Machine, policy: Policy) -> Iterator[effects.Rejoin]:
@@ -554,8 +559,9 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
             message = f"{node} was started as a primary while it was rejoining"
             fenced = NodeJob(Job.QUARANTINED, job.epoch, detail=message)
             machine = machine.with_job(node, after_failed_rejoin(fenced, job.failures + 1))
-        elif writes and job.timeline and machine.kept_out(node):
-            machine = machine.with_job(node, replace(job, timeline=Timeline(0)))
+        elif writes and (job.timeline or job.was_shut_down) and machine.kept_out(node):
+            job_after_writes = replace(job, timeline=Timeline(0), was_shut_down=False)
+            machine = machine.with_job(node, job_after_writes)
     if not machine.jobs or not is_calm(machine):
         return machine
     for node, job in machine.jobs.items():
@@ -568,7 +574,7 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
             continue  # Its archive may have become available again.
         at = in_seconds(now, _delay_s(job.failures, policy))
         is_due = job.rejoin_at is not None and job.rejoin_at <= now.monotonic
-        if is_due or _may_skip_delay(machine, node, policy):
+        if is_due or _rejoins_at_boot(job, machine) or _may_skip_delay(machine, node, policy):
             is_old_primary = job.job is not Job.DIVERGED
             next_job = NodeJob(
                 Job.REJOINING, machine.epoch, failures=job.failures, compares_data=is_old_primary,

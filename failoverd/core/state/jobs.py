@@ -216,6 +216,8 @@ class NodeJob:
 
     The command was given while there was no primary, and does not allow a rewind or a copy.
     """
+    was_shut_down: bool = stored(False, added=True)
+    """Whether this old primary's host was shut down, so that it rejoins when the host is back."""
 
     @property
     def is_carried_out(self) -> bool:

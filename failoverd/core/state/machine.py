@@ -52,6 +52,7 @@ from failoverd.core.facts.cluster import (
     WalEnd,
     WalLoss,
     WallTime,
+    shutdown_maintenance,
     slot_name,
 )
 from failoverd.core.facts.dead_man import Arming
@@ -506,12 +507,12 @@ class Machine:
     def _promotes_with_all_wal(self) -> bool:
         # With synchronous replication, `loss.nothing` alone covers only acknowledged commits.
         state = self._promotion
-        return (
-            state is not None
-            and state.loss.nothing
-            and not state.loss.unverified
-            and state.end is not None
-        ) or (self.incident is not None and self.incident.trigger is Trigger.SWITCHOVER)
+        if state is None:
+            return self.incident is not None and self.incident.trigger is Trigger.SWITCHOVER
+        is_planned = self.incident is not None and self.incident.trigger is Trigger.SWITCHOVER
+        if is_planned and state.proof.kind is ProofKind.STOPPED:
+            return True
+        return state.loss.nothing and not state.loss.unverified and state.end is not None
 
     def has_other_copy_failed(self, node: NodeName) -> bool:
         """Return whether another standby could not be frozen again after a copy of the slots."""
@@ -692,12 +693,20 @@ def enter_state(before: Machine, state: State, now: Now) -> Machine:
     if isinstance(state, Reverting) and before.is_held:
         # The data directory is the operator's, and may be half restored.
         state = replace(state, restart=False, lacks_wal=False)
+    if isinstance(state, Reverting) and _is_left_to_its_boot(before, state):
+        state = replace(state, restart=False)
     after = replace(after, state=state)
     is_retry = getattr(state, "attempt", 0) != getattr(before.state, "attempt", 0)
     if type(state) is type(before.state) and not is_retry and not isinstance(state, Starting):
         return after
     after = replace(after, visit=before.visit + 1, entered_at=now.monotonic)
     return _record_entry(after, before.state, state, now)
+
+
+def _is_left_to_its_boot(machine: Machine, state: Reverting) -> bool:
+    """Return whether the old primary's host is shutting down, and so would refuse to start it."""
+    is_shutdown = machine.incident is not None and machine.incident.is_host_shutdown
+    return is_shutdown and not (state.stays_down or isinstance(machine.state, Reverting))
 
 
 def _record_entry(machine: Machine, previous: State, state: State, now: Now) -> Machine:
@@ -785,6 +794,8 @@ def _after_promotion(
     """
     old, primary = machine.memory.primary, state.primary
     trigger = "" if machine.incident is None else machine.incident.trigger
+    is_shutdown = machine.incident is not None and machine.incident.is_host_shutdown
+    maintenance = machine.memory.maintenance
     jobs = {n: j for n, j in machine.jobs.items() if n != primary}
     history, nodes = state.confirmed.history or _implied_history(machine, state), machine.view.nodes
     forked = forks_after_promotion(machine.memory, primary, history, machine.frozen, nodes)
@@ -798,7 +809,10 @@ def _after_promotion(
         jobs[old] = NodeJob(old_job, machine.epoch)
         if confirming is not None and _kept_guarantee(machine, confirming.loss):
             jobs[old] = replace(jobs[old], timeline=machine.memory.timeline)
-        if trigger == "switchover" and old_job is Job.QUARANTINED:
+        if is_shutdown and old_job is Job.QUARANTINED:
+            jobs[old] = replace(jobs[old], told=True, was_shut_down=True)
+            maintenance = {**maintenance, old: shutdown_maintenance(now)}
+        elif trigger == "switchover" and old_job is Job.QUARANTINED:
             # If only the old primary can acknowledge commits, a comparison prolongs the outage.
             is_alone = machine.keeper_seen is None and len(machine.saved.keys() - {old}) < 2
             is_awaited = state.confirmed.sync_blocked and is_alone
@@ -811,6 +825,7 @@ def _after_promotion(
         primary=primary,
         primary_since=now.monotonic,
         timeline=state.confirmed.timeline,
+        maintenance=maintenance,
         forked=forked,
         history=history,
         restore=None,

@@ -82,11 +82,21 @@ class Incident:
     """Whether an operator has confirmed the fence of a primary that has a site."""
     force: bool = stored(False, added=True)
     """Whether the primary is stopped even if a proxy cannot pause all of its clients."""
+    is_host_shutdown: bool = stored(False, added=True)
+    """Whether this is a switchover that the shutdown of the primary's host began (rule 34)."""
+
+    @property
+    def is_automatic(self) -> bool:
+        return self.trigger is Trigger.AUTOMATIC or self.is_host_shutdown
+
+    @property
+    def is_requested_switchover(self) -> bool:
+        return self.trigger is Trigger.SWITCHOVER and not self.is_host_shutdown
 
     @property
     def is_commanded(self) -> bool:
         """Whether an operator has asked for this failover, which may then leave the site."""
-        return self.trigger is not Trigger.AUTOMATIC or self.is_site_confirmed
+        return not self.is_automatic or self.is_site_confirmed
 
     def with_candidate(self, node: NodeName) -> Incident:
         """Make a standby eligible again that was stopped after its promotion had failed."""

@@ -16,6 +16,7 @@ remove_gate() {
 	[ ! -e "/etc/systemd/system/$watcher" ] || systemctl disable --quiet --no-reload "$watcher"
 	sync_unit_links
 	! systemctl is-active --quiet "$watcher" || systemctl stop "$watcher"
+	remove_shutdown_unit "failoverd-shutdown-${watcher#failoverd-watcher-}"
 	remove_files "/etc/systemd/system/$watcher" "$drop_in" "${drop_in%/*}/failoverd-start-gate.conf"
 	rmdir "${drop_in%/*}" 2>/dev/null || :
 }

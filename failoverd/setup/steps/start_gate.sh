@@ -1,8 +1,12 @@
 # Installs the gate's script, creates its directory and, if there is a unit, adds the drop-in and the
-# watcher's unit. A missing script blocks every start, so the script is installed first and removed
-# last. An earlier release named the drop-in without the prefix zz-, and had no watcher.
+# units for the watcher and the host's shutdown. A missing script blocks every start, so the script is
+# installed first and removed last. An earlier release named the drop-in without the prefix zz-, and
+# had neither unit.
 older_drop_in=${drop_in:+${drop_in%/*}/failoverd-start-gate.conf}
 watcher_file=${watcher:+/etc/systemd/system/$watcher}
+shutdown_unit=${watcher:+failoverd-shutdown-${watcher#failoverd-watcher-}}
+shutdown_file=/etc/systemd/system/$shutdown_unit
+session_drop_in=/etc/systemd/system/session-.scope.d/$shutdown_unit.conf
 
 gate() { as_owner "$path" ${state_dir:+--state-dir "$state_dir"} "$@" "$data_dir"; }
 
@@ -25,7 +29,8 @@ is_done() {
 	[ -n "$unit" ] || return 0
 	[ "$(cat "$drop_in" 2>/dev/null)" = "$(wanted_drop_in)" ] && [ ! -s "$older_drop_in" ] && is_loaded &&
 		[ "$(cat "$watcher_file" 2>/dev/null)" = "$watcher_text" ] && systemctl is-active --quiet "$watcher" &&
-		[ "$(systemctl is-enabled "$watcher" 2>/dev/null)" = enabled ]
+		[ "$(systemctl is-enabled "$watcher" 2>/dev/null)" = enabled ] &&
+		[ "$(cat "$shutdown_file" 2>/dev/null)" = "$shutdown_text" ] && [ "$(cat "$session_drop_in" 2>/dev/null)" = "$session_text" ]
 }
 
 # install_file PATH MODE: write standard input to the file, atomically and durably.
@@ -46,6 +51,8 @@ act() {
 	systemctl unmask --quiet "$watcher" 2>/dev/null || :
 	systemctl unmask --quiet --runtime "$watcher" 2>/dev/null || :
 	printf '%s\n' "$watcher_text" | install_file "$watcher_file" 644
+	printf '%s\n' "$shutdown_text" | install_file "$shutdown_file" 644
+	printf '%s\n' "$session_text" | install_file "$session_drop_in" 644
 	wanted_drop_in | install_file "$drop_in" 644
 	[ ! -e "$older_drop_in" ] || replace_file "$older_drop_in" 644 </dev/null # an older responder checks that it exists
 	systemctl daemon-reload
@@ -53,6 +60,7 @@ act() {
 	systemctl enable --quiet "$watcher"
 	sync_unit_links
 	systemctl restart "$watcher"
+	systemctl start --no-block "$shutdown_unit" # It would wait for a start that the gate holds.
 }
 
 keep() {
@@ -62,7 +70,7 @@ keep() {
 
 # Succeed if the file has only the kinds of lines that setup writes into the gate's drop-in.
 is_plain_drop_in() {
-	! grep -qvE '^(\[(Unit|Service)\]|RequiresMountsFor=.*|OOMPolicy=continue|(Wants|After)=failoverd-watcher-.*|ExecStartPre="?[+]?/.*/failoverd-start-gate"? .*|)$' "$1"
+	! grep -qvE '^(\[(Unit|Service)\]|RequiresMountsFor=.*|OOMPolicy=continue|(Wants|After)=failoverd-(watcher|shutdown)-.*|ExecStartPre="?[+]?/.*/failoverd-start-gate"? .*|)$' "$1"
 }
 
 # Disarm the dead-man switch, open the gate and remove their state. The script of an earlier release
@@ -94,6 +102,7 @@ take_back() {
 	directory=$(gate_directory) || directory=
 	last_start=$(read_note "$directory/passed") || last_start=
 	release_server
+	[ -z "$shutdown_unit" ] || remove_shutdown_unit "$shutdown_unit"
 	for file in "$drop_in" "$older_drop_in"; do
 		[ -e "$file" ] || continue
 		is_plain_drop_in "$file" || keep "$file has changed since setup created it, so it was kept. The start gate script was kept too, because that file may run it"

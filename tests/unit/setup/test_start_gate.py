@@ -33,7 +33,8 @@ def test_unit_gets_a_drop_in_and_only_a_start_script_needs_an_added_line():
     assert gate.drop_in_text == (
         "[Unit]\nRequiresMountsFor=/var/lib/pgsql/.failoverd\n"
         "Wants=failoverd-watcher-postgresql-15.service\n"
-        "After=failoverd-watcher-postgresql-15.service\n\n"
+        "After=failoverd-watcher-postgresql-15.service\n"
+        "Wants=failoverd-shutdown-postgresql-15.service\n\n"
         "[Service]\nOOMPolicy=continue\n"
         "ExecStartPre=+/opt/failoverd/failoverd-start-gate --unit %n /data"
     )

@@ -1,0 +1,69 @@
+"""Treat the orderly shutdown of a host as planned work (rule 34).
+
+The host announces its shutdown in an SQL session, and delays it for a few seconds
+(host_program/host_shutdown.sh). That is only a trigger: the primary is then replaced by an ordinary
+switchover, whose fence is the proof. A host that is not the primary's is in maintenance until it is
+back.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from failoverd.core.facts.cluster import Maintenance, NodeName, Now, shutdown_maintenance
+from failoverd.core.failover.preconditions import new_incident, start_failover
+from failoverd.core.policy import Choice, Mode, Policy
+from failoverd.core.state.events import Trigger
+from failoverd.core.state.machine import Machine, mode_of
+from failoverd.core.state.states import Fencing, Preparation
+
+
+def shutdown_switchover(machine: Machine, now: Now, policy: Policy) -> Fencing | None:
+    """Start a switchover if the host of the healthy primary is shutting down.
+
+    The alternative is a failover a few seconds later, so the limits of a requested switchover do
+    not apply.
+    """
+    report = machine.primary_report
+    if report.server is None or not report.server.is_host_shutting_down or machine.hold:
+        return None
+    is_allowed = mode_of(machine, policy) is Mode.AUTOMATIC and machine.paused_by is None
+    if not is_allowed or policy.on_clean_stop is not Choice.FAILOVER or not machine.diagnosis:
+        return None
+    if not report.host.look.ok or report.name not in machine.memory.calibrations:
+        return None
+    incident = new_incident(machine, Trigger.SWITCHOVER, machine.diagnosis)
+    incident = replace(incident, is_host_shutdown=True, lose_slots=True, force=True)
+    state = start_failover(incident, machine, now, policy)
+    if not isinstance(state, Fencing):
+        return None
+    return replace(state, preparation=Preparation.CHECKPOINT)
+
+
+def update_shutdown_maintenance(machine: Machine, now: Now, policy: Policy) -> Machine:
+    """Keep a standby in maintenance from the announcement of its host's shutdown until it is back.
+
+    A maintenance window that was opened for another reason is left alone.
+    """
+    windows = machine.memory.maintenance
+    wanted: dict[NodeName, Maintenance] = {
+        node: window
+        for node, window in windows.items()
+        if not (window.is_host_shutdown and _is_host_back(machine, node))
+    }
+    for node in policy.nodes:
+        server = machine.view.server(node)
+        if server is not None and server.is_host_shutting_down and node != machine.memory.primary:
+            wanted.setdefault(node, shutdown_maintenance(now))
+    if wanted == windows:
+        return machine
+    return replace(machine, memory=replace(machine.memory, maintenance=wanted))
+
+
+def _is_host_back(machine: Machine, node: NodeName) -> bool:
+    """Return whether the host has booted again, or its shutdown was cancelled."""
+    report = machine.view.report(node)
+    server, facts = report.server, report.current_host_facts
+    if server is not None and server.is_host_shutting_down:
+        return False
+    return facts is not None and not facts.is_host_shutting_down

@@ -1,0 +1,66 @@
+# Announce that this host is shutting down, and delay the shutdown so that the daemon can switch over
+# (rule 34). systemd runs this before it stops PostgreSQL, sshd and the login sessions.
+#
+# The announcement proves nothing, and nothing here stops or guards the server. The daemon does that
+# with its ordinary verbs.
+
+# How long to wait, in centiseconds. Time in which PostgreSQL does what its own shutdown would have
+# to do is not counted. The daemon needs the host for a moment after the server has stopped.
+STANDBY_WAIT=150 GUARD_WAIT=350 SWITCHOVER_WAIT=430
+
+# The daemon reads the session's name in its next poll, which the loss of its own session triggers.
+ANNOUNCE="set application_name = 'failoverd_shutdown';
+select count(pg_terminate_backend(pid)) from pg_stat_activity where application_name = 'failoverd' and state = 'idle';"
+
+# The query returns no row unless a daemon is connected, and the server is a standby or has one.
+FIND_CHECKPOINTER="select pid, pg_is_in_recovery() from pg_stat_activity where backend_type = 'checkpointer'
+and exists (select from pg_stat_activity where application_name = 'failoverd')
+and (pg_is_in_recovery() or exists (select from pg_stat_replication));"
+
+announce_shutdown() {
+	read_now
+	WAITED=0 COUNTED=$NOW
+	find_running_server || return 0
+	read_gate
+	write_state_note "$GATE/shutdown" "$BOOT_ID,$$" || return 0
+	server=$(printf '%s\n' "$FIND_CHECKPOINTER" | sql 2) || return 0
+	case $server:$GATE_STATE in *'|t:'*) is_standby=yes ;; *'|f:closed') is_standby=no ;; *) return 0 ;; esac
+	CHECKPOINTER=${server%|*}
+	{
+		printf '%s\n' "$SET_SESSION" "$ANNOUNCE"
+		while [ -e "/proc/$$" ]; do sleep 0.2; done
+	} | run_psql exec 2 >/dev/null 2>&1 &
+	while must_delay_shutdown; do sleep 0.05; done
+}
+
+# A standby has no record, so take the server's settings from the files that its postmaster wrote.
+find_running_server() {
+	{
+		{ read -r _ && read -r _ && read -r _ && read -r FD_port && read -r FD_socket_dir; } <"$DATA/postmaster.pid" &&
+			read -r postmaster_command <"$DATA/postmaster.opts"
+	} 2>/dev/null || return 1
+	postmaster_command=${postmaster_command%% \"*}
+	FD_bin_dir=${postmaster_command%/*} FD_superuser=${FAILOVERD_SUPERUSER:-postgres}
+	SYSTEM_IDENTIFIER=$(od -A n -N 8 -t u8 "$DATA/global/pg_control" | tr -d ' ')
+}
+
+must_delay_shutdown() {
+	read_now
+	{ [ "$is_standby" = no ] && is_finishing_work; } || WAITED=$((WAITED + NOW - COUNTED))
+	COUNTED=$NOW
+	if [ "$is_standby" = yes ]; then
+		[ "$WAITED" -lt "$STANDBY_WAIT" ]
+	elif [ -e "$DATA/standby.signal" ]; then
+		[ "$WAITED" -lt "$SWITCHOVER_WAIT" ]
+	else
+		[ "$WAITED" -lt "$GUARD_WAIT" ]
+	fi
+}
+
+# Succeed if the checkpointer is writing, or the daemon's fence is shutting the server down.
+is_finishing_work() {
+	if read_stat "/proc/$CHECKPOINTER"; then case $STATE in R | D) return 0 ;; esac; fi
+	[ -e "$DATA/standby.signal" ] || return 1
+	read_pid_file
+	[ "$PID_FILE_STATUS" = stopping ] && read_stat "/proc/$PID_FILE_PID"
+}

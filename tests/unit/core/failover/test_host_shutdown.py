@@ -1,0 +1,169 @@
+"""The announced shutdown of a host is planned work (rule 34)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from failoverd.core.facts.cluster import SHUTDOWN_MAINTENANCE_S, ControlState, Timeline, WallTime
+from failoverd.core.policy import Choice, Mode, RejoinChoice
+from failoverd.core.state.effects import (
+    Checkpoint,
+    Confirm,
+    DisarmDeadMan,
+    Fence,
+    KeepDown,
+    Promote,
+    Redirect,
+    Rejoin,
+    Salvage,
+    StopMode,
+    Unfence,
+    Unguard,
+)
+from failoverd.core.state.events import OperatorMaintains, OperatorPause, Trigger
+from failoverd.core.state.results import Checkpointed, Confirmed, NotConfigured, Promoted
+from failoverd.core.state.states import Fencing, Reverting, Watching
+from tests.support import dead_man
+from tests.support.builders import (
+    FAILED,
+    HERE,
+    PAIR,
+    PG1,
+    PG2,
+    WORDS,
+    dead,
+    gone,
+    healthy,
+    streaming,
+    watching,
+)
+
+READY = replace(PAIR, can_rejoin=True, rejoin_delay_s=60.0)
+LEAVING = healthy(is_host_shutting_down=True)
+LEAVING_STANDBY = streaming(is_host_shutting_down=True)
+CONFIRMED = Confirmed(Timeline(2), None, False, (), "", WORDS)
+SUCCESSOR = healthy(timeline=2)
+
+
+def stopped(*, is_host_shutting_down):
+    def node(name, at):
+        report = dead(ControlState.SHUT_DOWN)(name, at)
+        facts = replace(report.host.facts, is_host_shutting_down=is_host_shutting_down)
+        return replace(report, host=replace(report.host, facts=facts))
+
+    return node
+
+
+def fencing(daemon):
+    return daemon.sees(LEAVING, streaming()).answered(Checkpoint, Checkpointed(WORDS))
+
+
+def switched_over(policy=READY):
+    daemon = fencing(watching(policy))
+    daemon.fenced(control=ControlState.SHUT_DOWN, checkpoint=HERE - 100).froze({PG2: HERE})
+    daemon.answered(Salvage, FAILED)  # The shutdown checkpoint proves that nothing is missing.
+    daemon.answered(Promote, Promoted(WORDS)).answered(Confirm, CONFIRMED)
+    return daemon.answered(Redirect, NotConfigured(WORDS))
+
+
+def test_announcement_starts_a_switchover_that_needs_the_ordinary_fence():
+    daemon = fencing(watching(READY))
+    assert daemon.state.incident.trigger is Trigger.SWITCHOVER
+    assert daemon.asked(Fence)[0].mode is StopMode.FAST
+    daemon.sees(LEAVING, streaming()).wakes(20)
+    assert isinstance(daemon.state, Fencing)
+    assert not daemon.asked(Promote)
+
+
+def test_switchover_at_a_shutdown_starts_no_cooldown_and_is_not_counted():
+    machine = switched_over().machine
+    assert machine.memory.primary == PG2
+    assert (machine.last_confirmed, machine.failovers) == (None, ())
+
+
+def test_cooldown_lag_and_failed_checkpoint_do_not_prevent_the_switchover():
+    daemon = watching(READY)
+    daemon.machine = replace(daemon.machine, last_confirmed=daemon.now.wall)
+    ahead = healthy(HERE + 2 * READY.switchover_max_lag_bytes, is_host_shutting_down=True)
+    daemon.sees(ahead, streaming()).sees(ahead, streaming()).answered(Checkpoint, FAILED)
+    assert daemon.asked(Fence)
+
+
+@pytest.mark.parametrize(
+    "settings", [{"mode": Mode.MANUAL}, {"mode": Mode.OBSERVE}, {"on_clean_stop": Choice.WAIT}]
+)
+def test_settings_that_forbid_a_failover_forbid_the_switchover(settings):
+    daemon = watching(replace(READY, **settings)).sees(LEAVING, streaming())
+    assert isinstance(daemon.state, Watching)
+
+
+def test_pause_forbids_the_switchover():
+    daemon = watching(READY).told(OperatorPause("ann")).sees(LEAVING, streaming())
+    assert daemon.machine.incident is None
+
+
+@pytest.mark.parametrize("standby", [gone(), LEAVING_STANDBY])
+def test_primary_is_left_alone_without_a_standby_that_stays(standby):
+    assert isinstance(watching(READY).sees(LEAVING, standby).state, Watching)
+
+
+def test_switchover_does_not_count_as_an_operators_choice_of_site_or_epoch():
+    incident = fencing(watching(READY)).state.incident
+    assert incident.is_automatic
+    assert not incident.is_commanded
+
+
+def test_dead_man_switch_stays_armed_even_if_the_fence_fails():
+    daemon = dead_man.armed(replace(dead_man.BOTH, can_rejoin=True))
+    daemon.sees(dead_man.well(is_host_shutting_down=True), streaming())
+    daemon.machine = replace(daemon.machine, dead_man=replace(daemon.machine.dead_man, lease=True))
+    daemon.answered(Checkpoint, Checkpointed(WORDS))
+    assert not daemon.asked(DisarmDeadMan)
+    daemon.answered(Fence, FAILED)
+    assert isinstance(daemon.state, Reverting)
+    assert daemon.machine.dead_man.can_prove
+
+
+def test_failed_switchover_removes_the_guard_and_leaves_the_start_to_the_boot():
+    daemon = fencing(watching(READY)).answered(Fence, FAILED)
+    assert daemon.asked(Unguard)
+    assert not daemon.asked(Unfence)
+
+
+@pytest.mark.parametrize("rejoin", list(RejoinChoice))
+def test_old_primary_rejoins_as_soon_as_its_host_is_back(rejoin):
+    daemon = switched_over(replace(READY, rejoin=rejoin))
+    for old_primary in (stopped(is_host_shutting_down=True), gone()):
+        daemon.sees(old_primary, SUCCESSOR)
+        assert PG1 in daemon.machine.memory.maintenance
+        assert not daemon.asked(Rejoin) + daemon.asked(KeepDown)
+    daemon.sees(stopped(is_host_shutting_down=False), SUCCESSOR)
+    assert not daemon.machine.memory.maintenance
+    assert daemon.asked(Rejoin)
+
+
+def test_old_primary_waits_for_the_usual_delay_after_a_later_failover():
+    daemon = switched_over()
+    daemon.machine = replace(daemon.machine, epoch=daemon.machine.next_epoch)
+    assert not daemon.sees(stopped(is_host_shutting_down=False), SUCCESSOR).asked(Rejoin)
+
+
+def test_maintenance_of_a_host_that_stays_away_expires():
+    daemon = switched_over().sees(gone(), SUCCESSOR, after=SHUTDOWN_MAINTENANCE_S + 1)
+    assert not daemon.machine.memory.maintenance
+
+
+def test_standby_is_in_maintenance_until_its_host_is_back():
+    daemon = watching(READY)
+    for standby in (LEAVING_STANDBY, stopped(is_host_shutting_down=True), gone()):
+        assert PG2 in daemon.sees(healthy(), standby).machine.memory.maintenance
+    assert not daemon.sees(healthy(), streaming()).machine.memory.maintenance
+
+
+def test_operators_maintenance_outlasts_a_reboot():
+    daemon = watching(READY)
+    daemon.told(OperatorMaintains("ann", PG2, WallTime(daemon.now.wall + 3600)))
+    daemon.sees(healthy(), LEAVING_STANDBY).sees(healthy(), gone()).sees(healthy(), streaming())
+    assert daemon.machine.memory.maintenance[PG2].by == "ann"
