@@ -14,7 +14,7 @@ SETTINGS = "summarize_wal = on\nallow_alter_system = off\ntransaction_timeout = 
 
 
 class SocketActivatedServer(Debian13Server):
-    wants = Debian13Server.wants.replace("lab-sshd.service", "ssh.socket")
+    wants = Debian13Server.wants.replace("ssh.service", "ssh.socket")
 
     def run_sshd(self) -> None:
         (self.ssh / "sshd_config").write_text(SSHD.replace("RootLogin no", "RootLogin yes"))

@@ -41,6 +41,7 @@ from tests.lab.harness.powered import (
     PoweredHost,
     PoweredMonitor,
     PoweredServer,
+    Shutdown,
     cut_power,
 )
 from tests.lab.harness.server import APPLICATION_ROLE, MONITOR_ROLE, REPLICATION_ROLE
@@ -166,11 +167,32 @@ class Site:
                 host.power_on(self.lab.network)
                 self._record_power()
 
-    def shut_down(self, host: PoweredHost) -> None:
+    def shut_down(self, host: PoweredHost, way: Shutdown = Shutdown.POWEROFF) -> None:
         """Shut the host down in an orderly way, which is the first half of a reboot."""
-        host.run(["systemctl", "poweroff"], check=False)
-        self.wait(lambda: host.has_halted, f"{host.name} has shut down")
-        self.power_off(host)
+        self.begin_shutdown(host, way)
+        self.finish_shutdown(host)
+
+    def begin_shutdown(self, host: PoweredHost, way: Shutdown = Shutdown.POWEROFF) -> None:
+        host.run_shutdown_command(way.value)
+
+    def finish_shutdown(self, *hosts: PoweredHost) -> None:
+        """Cut each host's power as soon as it has halted, even if it was told to reboot."""
+
+        def are_off() -> bool:
+            if halted := [host for host in hosts if host.is_on and host.has_halted]:
+                self.power_off(*halted)
+            return not any(host.is_on for host in hosts)
+
+        self.wait(are_off, f"{', '.join(host.name for host in hosts)} has shut down")
+
+    def reboot(self, host: PoweredHost, way: Shutdown = Shutdown.REBOOT) -> None:
+        """Shut the host down and begin its next boot at once."""
+        self.begin_shutdown(host, way)
+        if way is Shutdown.SOFT:
+            host.finish_soft_reboot()
+        else:
+            self.finish_shutdown(host)
+            self.power_on(host)
 
     def _record_power(self) -> None:
         is_usable = self.monitor.is_on and any(server.is_on for server in self.servers)

@@ -7,16 +7,22 @@ Each boot has a new boot id, clocks that start near zero, a new network stack an
 A host has a system disk and a data disk, because on a single one every commit would also sync other
 files' metadata. Both lose what was not synced. Only /var/log is on neither: the harness reads its
 evidence there, so it survives a power cut and the restore of an image.
+
+A host runs D-Bus and systemd-logind, so an SSH connection is in a session scope, which a shutdown
+ends, and PAM refuses logins other than root's once a shutdown is scheduled.
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
+import signal
 import subprocess
 import time
 import uuid
 from collections.abc import Mapping
+from enum import Enum
 from pathlib import Path
 from typing import ClassVar, Self
 
@@ -57,6 +63,33 @@ TimeoutStopSec=1h
 [Install]
 WantedBy=multi-user.target
 """
+# Debian 12's systemd has no soft reboot. This target stops the same units as soft-reboot.target.
+STOPPED_TARGET = """\
+[Unit]
+DefaultDependencies=no
+Requires=shutdown.target
+After=shutdown.target
+Conflicts=basic.target
+"""
+# These commands would shut down the machine that runs the lab, so each first checks where it is.
+ONLY_IN_HOST = (
+    'test "$(cat /run/systemd/container) $(uname -n)" = "systemd-nspawn $0" || exit 99; exec "$@"'
+)
+
+
+class Shutdown(Enum):
+    """The ways to shut a host down in order, with their commands."""
+
+    POWEROFF = "systemctl poweroff"
+    REBOOT = "reboot"
+    SCHEDULED_NOW = "shutdown -r 0"
+    """The command of Ansible's reboot module. It creates /run/nologin first."""
+    SCHEDULED = "shutdown -h +1"
+    """Logins are refused for a minute before the shutdown begins."""
+    POWER_BUTTON = "kill -s RTMIN+4 1"
+    """A container has no button. Like logind's handler, the signal starts poweroff.target."""
+    SOFT = "systemctl start --no-block --job-mode=replace-irreversibly lab-stopped.target"
+    """The first half of a soft reboot. `finish_soft_reboot` is the second."""
 
 
 class PoweredHost(BootedHost):
@@ -117,6 +150,7 @@ class PoweredHost(BootedHost):
         for masked in ("getty.target", "timers.target", "systemd-binfmt.service"):
             (units / masked).symlink_to("/dev/null")
         (units / "lab.target").write_text(TARGET.format(wants=f"multi-user.target {self.wants}"))
+        (units / "lab-stopped.target").write_text(STOPPED_TARGET)
         self.path("/etc/machine-id").write_text(f"{uuid.uuid4().hex}\n")
         self.path("/etc/hostname").write_text(f"{self.name}\n")
         with self.path("/etc/hosts").open("a") as hosts:
@@ -155,6 +189,29 @@ class PoweredHost(BootedHost):
     @property
     def has_halted(self) -> bool:
         return self._init.poll() is not None
+
+    def run_shutdown_command(self, command: str) -> None:
+        """Run a command that shuts the host down, or that cancels a shutdown."""
+        assert self.is_on, f"{self.name} is off"
+        result = self.run(["sh", "-c", ONLY_IN_HOST, self.name, *command.split()], check=False)
+        # A quick shutdown may kill the command before it exits.
+        is_killed = result.returncode < 0 or result.returncode > 128
+        assert result.returncode == 0 or is_killed, f"{command}: {result}"
+
+    def finish_soft_reboot(self) -> None:
+        """Wait until the units have stopped, kill what is left, and start the units again.
+
+        The host keeps its boot id, its clocks, its network stack, /run and /dev/shm.
+        """
+        wait_until(
+            lambda: self._systemctl("is-active", "lab-stopped.target").returncode == 0,
+            120,
+            f"the units of {self.name} have stopped",
+        )
+        for process in self.processes():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(process.outer_pid, signal.SIGKILL)
+        self.systemctl("start", "--no-block", "lab.target")
 
     def power_off(self, network: Network) -> None:
         """Cut the power."""
@@ -254,7 +311,7 @@ class PoweredServer(PoweredHost, FreshHost, SystemdHost):
     def wait_for_systemd(self) -> None:
         """Wait until systemctl works after `power_on`."""
         wait_until(
-            lambda: self._systemctl("is-active", "lab-sshd").returncode == 0,
+            lambda: self._systemctl("is-active", "ssh").returncode == 0,
             60,
             f"sshd runs on {self.name}",
         )

@@ -12,11 +12,13 @@ from tests.lab.harness.server import DATA_DIR, START_LOG, DatabaseHost
 from tests.support.waiting import wait_until
 
 UNIT = "postgresql-lab"
-SSHD = """\
-[Service]
-RuntimeDirectory=sshd
-ExecStart=/usr/sbin/sshd -D -E /var/log/sshd.log
-"""
+# The hosts run Debian's own ssh.service, whose name and KillMode matter in a shutdown.
+SSHD_FILES = {
+    "etc/default/ssh": "SSHD_OPTS='-E /var/log/sshd.log'\n",
+    "etc/systemd/system/ssh.service.d/lab.conf": (
+        "[Unit]\nConditionPathExists=/etc/ssh/sshd_config\nStartLimitIntervalSec=0\n"
+    ),
+}
 # A common setup: the server is restarted however it exits.
 POSTGRES = f"""\
 [Unit]
@@ -46,7 +48,7 @@ class SystemdHost(BootedHost, DatabaseHost):
     """A host that starts its server through a systemd unit, and enables the unit when it does."""
 
     service = UNIT
-    wants = "lab-sshd.service systemd-user-sessions.service"
+    wants = "ssh.service systemd-user-sessions.service"
     units: ClassVar[Mapping[str, str]] = {f"lib/systemd/system/{UNIT}.service": POSTGRES}
     """The unit files, keyed by path.
 
@@ -56,8 +58,8 @@ class SystemdHost(BootedHost, DatabaseHost):
     """The systemctl commands that `postgres` may run on the unit through sudo."""
 
     def _install(self) -> None:
-        ours = {"etc/systemd/system/lab-sshd.service": SSHD}
-        for place, text in {**ours, **self.units}.items():
+        for place, text in {**SSHD_FILES, **self.units}.items():
+            (self._root / place).parent.mkdir(exist_ok=True)
             (self._root / place).write_text(text)
         shipped = (CHECKOUT / "deploy/sudoers").read_text().replace("postgresql-17", self.service)
         lines = [
@@ -70,7 +72,7 @@ class SystemdHost(BootedHost, DatabaseHost):
         sudoers.chmod(0o440)
 
     def run_sshd(self) -> None:
-        self.systemctl("restart", "lab-sshd")
+        self.systemctl("restart", "ssh")
 
     def start(self) -> None:
         self.systemctl("enable", "--quiet", self.service)

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.lab.harness.booted_cluster import Site
 from tests.lab.harness.machine import run
-from tests.lab.harness.powered import DebianServer, cut_power
+from tests.lab.harness.powered import DebianServer, Shutdown, cut_power
 from tests.lab.harness.python_tree import CHECKOUT
 from tests.lab.harness.server import HOME
 from tests.support.waiting import wait_until
@@ -86,6 +87,37 @@ def test_orderly_shutdown_loses_nothing(lab):
     with host.path("/etc/hostname").open():  # This keeps the old file system alive.
         host.power_off(lab.network)
     assert host.path("/etc/file").read_text() == "kept\n"
+
+
+@pytest.mark.campaign
+def test_scheduled_shutdown_refuses_logins_and_every_shutdown_ends_sessions(lab):
+    site = Site(lab, 0, DebianServer)
+    site.start_sshds()
+    (host,) = site.servers
+    host.let_in("postgres", site.monitor.public_key)
+    site.sync()
+    options = ["-i/etc/failoverd/id_ed25519", "-oUserKnownHostsFile=/etc/failoverd/known_hosts"]
+    ssh = ["ssh", *options, f"postgres@{host.address}"]
+
+    def can_log_in():
+        return site.monitor.run([*ssh, "true"], check=False).returncode == 0
+
+    site.begin_shutdown(host, Shutdown.SCHEDULED)
+    site.wait(lambda: not can_log_in(), "logins are refused", 10)
+    host.run_shutdown_command("shutdown -c")
+    for way in Shutdown:
+        if way is Shutdown.SCHEDULED:
+            continue
+        site.wait(can_log_in, "logins work", 30)
+        site.wait(lambda: host.show("ActiveState", "lab.target") == "active", "it has booted")
+        boot_id = contents(host, "/proc/sys/kernel/random/boot_id")
+        with site.monitor.spawn([*ssh, "grep ^0: /proc/self/cgroup; sleep 600"]) as session:
+            assert "/session-" in session.stdout.readline()
+            site.reboot(host, way)
+            assert session.wait(10) == 255
+        is_same_boot = contents(host, "/proc/sys/kernel/random/boot_id") == boot_id
+        assert is_same_boot == (way is Shutdown.SOFT)
+    site.wait(can_log_in, "logins work", 30)
 
 
 @pytest.mark.campaign

@@ -57,7 +57,7 @@ def test_partition_after_the_watcher_was_killed_without_ssh_leaves_one_primary(l
     primary = site.primary
     with primary_unharmed(site, then_s=20):
         # An operator locks the host by stopping sshd and ending all login sessions.
-        primary.systemctl("stop", "lab-sshd")
+        primary.systemctl("stop", "ssh")
         kill_watcher(primary)
         primary.run(["loginctl", "kill-user", "--signal=KILL", "postgres"], check=False)
     site.isolate(primary)
