@@ -10,11 +10,11 @@ STANDBY_WAIT=150 GUARD_WAIT=350 SWITCHOVER_WAIT=430
 
 # The daemon reads the session's name in its next poll, which the loss of its own session triggers.
 ANNOUNCE="set application_name = 'failoverd_shutdown';
-select count(pg_terminate_backend(pid)) from pg_stat_activity where application_name = 'failoverd' and state = 'idle';"
+select count(pg_terminate_backend(pid)) from pg_stat_activity where application_name like 'failoverd/%' and state = 'idle';"
 
 # The query returns no row unless a daemon is connected, and the server is a standby or has one.
 FIND_CHECKPOINTER="select pid, pg_is_in_recovery() from pg_stat_activity where backend_type = 'checkpointer'
-and exists (select from pg_stat_activity where application_name = 'failoverd')
+and exists (select from pg_stat_activity where application_name like 'failoverd/%')
 and (pg_is_in_recovery() or exists (select from pg_stat_replication));"
 
 announce_shutdown() {
