@@ -64,11 +64,11 @@ def capital(text: str) -> str:
 
 
 def as_sentence(text: str) -> str:
-    """Append a period, unless the text already has one or ends with a command to paste."""
-    return text if not text or text.endswith(".") or _ENDS_WITH_COMMAND.search(text) else f"{text}."
+    """Append a period, unless the text is empty or already ends a sentence.
 
-
-_ENDS_WITH_COMMAND = re.compile(r"(^|: )(failoverd|psql|systemctl) [^;]*$")
+    Do not use it on advice, or on any other text that may end with a command to paste.
+    """
+    return text if not text or text.endswith((".", "?")) else f"{text}."
 
 
 def visible(text: str) -> str:

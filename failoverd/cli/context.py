@@ -16,7 +16,7 @@ import click
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask, config_path, socket_path
 from failoverd.observability.documents import Status
 from failoverd.observability.step_lines import to_do_lines
-from failoverd.text import as_sentence, listed
+from failoverd.text import listed
 
 if TYPE_CHECKING:
     from failoverd.config.models import Configuration
@@ -196,10 +196,10 @@ class Context:
             details = (
                 node["job_detail"] for node in status["nodes"].values() if node["job_detail"]
             )
-            progress = [status["sentence"], *map(as_sentence, details), *drill_notes(status)]
+            progress = [status["sentence"], *details, *drill_notes(status)]
             to_do = "\n".join(to_do_lines(status)) if status["blocked"] else ""
             if changes := [sentence for sentence in progress if sentence not in printed]:
-                click.echo(" ".join(changes))
+                click.echo("\n".join(changes))  # Each may end with a command.
             if to_do and to_do not in printed:
                 click.echo(to_do)
             printed = [*progress, to_do]
@@ -240,7 +240,7 @@ def drill_notes(status: Status) -> list[str]:
     """Return a sentence that says what a drill is waiting for, if it is waiting."""
     plan = status.get("scheduled")
     why = "; ".join(plan.get("obstacles", ())) if plan else ""
-    return [f"The drill is waiting to switch back, because {as_sentence(why)}"] if why else []
+    return [f"The drill is waiting to switch back, because {why}"] if why else []
 
 
 def fail(text: str, status: int = EXIT_REFUSED) -> NoReturn:

@@ -103,7 +103,7 @@ class _Display:
         progress, detail = node.get("progress"), node["job_detail"]
         if progress is None:
             if detail:
-                self._name_phase(as_sentence(detail))
+                self._name_phase(detail)
             return
         self._name_phase(
             as_sentence(progress.get("activity") or _without_amounts(detail, progress))

@@ -19,7 +19,6 @@ from failoverd.cli.context import EXIT_TIMED_OUT, EXIT_UNREACHABLE, EXIT_USAGE, 
 from failoverd.cli.following import yes_option
 from failoverd.cli.rebuild import copy_options, follow_rebuild, start_rebuild
 from failoverd.observability.documents import Status
-from failoverd.text import as_sentence
 
 if TYPE_CHECKING:
     from failoverd.setup.session import Session
@@ -98,12 +97,12 @@ class Link:
             if waited_s > WAIT_S:
                 code = EXIT_UNREACHABLE if status is None else EXIT_TIMED_OUT
                 fail(
-                    f"Gave up waiting: {awaited}. For the cause, see: failoverd check\n{AGAIN}",
+                    f"Gave up waiting: {awaited}\nFor the cause, see: failoverd check\n{AGAIN}",
                     code,
                 )
             if waited_s > (NOTICE_S if self.verbose else QUIET_S) and awaited != printed:
                 printed = awaited
-                click.echo(as_sentence(f"Waiting, because {awaited}"))
+                click.echo(f"Waiting, because {awaited}")
             time.sleep(POLL_S)
 
     def start_copy(self, node: str, source: str | None = None) -> None:

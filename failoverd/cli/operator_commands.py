@@ -616,7 +616,7 @@ def _rehearse(obj: Context, request: dict[str, Any]) -> Mapping[str, Any]:
 def _print_warnings(plan: Mapping[str, Any]) -> bool:
     warnings = plan.get("warnings", ())  # An older daemon reports none.
     for warning in warnings:
-        click.echo(f"Warning: {as_sentence(warning)}")
+        click.echo(f"Warning: {warning}")
     return bool(warnings)
 
 

@@ -11,6 +11,7 @@ from failoverd.cli.context import Context, fail
 from failoverd.cli.copy_progress import follow_copy
 from failoverd.cli.following import follows, yes_option
 from failoverd.cli.verification import print_verdict
+from failoverd.observability.documents import RebuildStatus
 from failoverd.text import as_sentence, shell_word, visible
 
 
@@ -66,8 +67,13 @@ def follow_rebuild(obj: Context, node: str, *, verbose: bool = True) -> str:
     if result is None:
         fail(f"The rebuild of {node} has ended without a result. See: failoverd status")
     if not result["succeeded"]:
-        fail(visible(as_sentence(result["sentence"])))
-    return visible(as_sentence(result["sentence"]))
+        fail(_result_text(result))
+    return _result_text(result)
+
+
+def _result_text(result: RebuildStatus) -> str:
+    """Describe how a rebuild ended. A failure gets no period, because it may end with a command."""
+    return visible(as_sentence(result["sentence"]) if result["succeeded"] else result["sentence"])
 
 
 @click.command()
@@ -95,7 +101,7 @@ def rebuild(
     if cancel:
         obj.act("rebuild", {"node": node, "cancel": True}, f"Cancelling the rebuild of {node}.")
         result = follow_copy(obj, node, is_rebuild=True)["nodes"][node]["last_rebuild"]
-        click.echo(visible(as_sentence(result["sentence"])) if result else "The rebuild has ended.")
+        click.echo(_result_text(result) if result else "The rebuild has ended.")
         return
     status, primary = obj.with_primary()
     # For an invalid node, skip the question and let the daemon refuse the command.

@@ -121,7 +121,7 @@ def adopt_restored(obj: Context, status: Status, node: str) -> None:
     for name in copied:
         after = follow_copy(obj, name)
     if left := after["restore"]["other_history"]:
-        why = " ".join(filter(None, (after["nodes"][name]["job_detail"] for name in left)))
+        why = "\n".join(filter(None, (after["nodes"][name]["job_detail"] for name in left)))
         why = why or "Check that the configuration has a replication role."
         again = f"To try again: failoverd adopt {shell_word(node)}"
         fail(f"{node} is the primary, but {listed(left)} could not be copied. {why}\n{again}")

@@ -30,7 +30,7 @@ from failoverd.cli.following import follows, yes_option
 from failoverd.cli.operator_commands import warn_of_unreplicated_data
 from failoverd.cli.verification import print_verdict
 from failoverd.observability.documents import RestartPlan, RollingRestartStatus, Status
-from failoverd.text import as_sentence, listed, shell_word, span
+from failoverd.text import listed, shell_word, span
 
 if TYPE_CHECKING:
     from failoverd.cli.rolling_restart_program import Program
@@ -344,7 +344,7 @@ def _wait_for_the_end(obj: Context, program: Program | None) -> tuple[Status, Ro
             click.echo(printed_step)
         if rolling["detail"] not in ("", printed_detail):
             printed_detail = rolling["detail"]
-            click.echo(f"  {as_sentence(printed_detail)}")
+            click.echo(f"  {printed_detail}")
         if program is not None:
             program.take_turn(rolling)
         if time.monotonic() >= deadline:  # noqa: TID251

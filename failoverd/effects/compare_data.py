@@ -34,7 +34,7 @@ MOST_ATTEMPTS = 10
 """How often a comparison is repeated if a host does not answer. It may be too slow every time."""
 
 ROUND_TRIP_S, SHARED_FOR_S, STEP_LIMIT_S = 3.0, 5.0, 30.0
-OUTDATED_PROGRAM = "the host program is too old: run failoverd setup"
+OUTDATED_PROGRAM = "the host program is too old, and `failoverd setup` updates it"
 
 _FILE = re.compile(r"([0-9]{1,10}(?:\.[0-9]{1,10})?):([0-9]{1,12})")
 _PAGE = re.compile(r"(\S+) +([0-9]{1,10}) +([0-9]{1,10}) *")

@@ -128,8 +128,8 @@ async def _rejoin_status(attempt: Attempt, effect: Rejoin) -> HostAnswer:
         if effect.attempt == 0 and not status.done:
             raise _failed(attempt, effect, failure_text(status), REBUILD_REFUSED)
         if status.done and "request" not in status.fields:
-            why = "the host program is too old. To update it: failoverd setup"
-            raise _failed(attempt, effect, why, REBUILD_REFUSED)
+            why, advice = "the host program is too old", "Update it: failoverd setup"
+            raise _failed(attempt, effect, why, REBUILD_REFUSED, advice)
     return attempt.done(status, "no_answer")
 
 
@@ -184,11 +184,13 @@ def _last_record(attempt: Attempt, status: HostAnswer) -> str:
     return status.field("shutdown")
 
 
-def _failed(attempt: Attempt, effect: Rejoin, why: str, reason: str = "") -> NotDone:
+def _failed(
+    attempt: Attempt, effect: Rejoin, why: str, reason: str = "", advice: str = ""
+) -> NotDone:
     if effect.rebuild is None:
         stopped = "" if reason == REBUILD_REFUSED else " and remains stopped"
-        return attempt.not_done(f"{effect.node} could not rejoin{stopped}: {why}", reason)
-    return attempt.not_done(f"{effect.node} was not rebuilt: {why}", reason)
+        return attempt.not_done(f"{effect.node} could not rejoin{stopped}: {why}", reason, advice)
+    return attempt.not_done(f"{effect.node} was not rebuilt: {why}", reason, advice)
 
 
 def _host_failure(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> NotDone:
@@ -196,18 +198,17 @@ def _host_failure(attempt: Attempt, effect: Rejoin, status: HostAnswer) -> NotDo
     why, rebuild = status.field("failure"), f"failoverd rebuild {shell_word(effect.node)}"
     if note := status.field("note"):
         why += f" ({note})"
-    if status.field("cause") == "no_room":
-        why += f". To delete its old data first: {rebuild} --in-place"
-    if status.field("cause") == "unusable":
-        why += f"{'' if why.endswith(('.', '?')) else '.'} If its data is lost: {rebuild}"
+    advice = {
+        "no_room": f"Delete its old data before the copy: {rebuild} --in-place",
+        "unusable": f"If its data is lost: {rebuild}",
+    }.get(status.field("cause"), "")
     damaged = None
     if path := status.field("damaged"):
         damaged = DamagedFile(NodeName(status.field("copied_from") or effect.primary), path)
-        why = (
-            f"{damaged.node} has a damaged page in the file {path}. Repair it (docs/rebuild.md), or"
-            f" copy another node: {rebuild} --from NODE"
-        )
-    failed = _failed(attempt, effect, why, REBUILD_REFUSED if status.field("untouched") else "")
+        why = f"{damaged.node} has a damaged page in the file {path}"
+        advice = f"Repair it (docs/rebuild.md), or copy another node: {rebuild} --from NODE"
+    reason = REBUILD_REFUSED if status.field("untouched") else ""
+    failed = _failed(attempt, effect, why, reason, advice)
     assert isinstance(failed.result, EffectFailed)
     return NotDone(replace(failed.result, damaged=damaged))
 
@@ -288,9 +289,9 @@ async def _start_on_host(
     )
     if request is None and started.exit_status == HostExit.NO_DATA_DIR:
         advice = (
-            f"To fill the data directory with a new copy: failoverd rebuild {shell_word(node.name)}"
+            f"Fill the data directory with a new copy: failoverd rebuild {shell_word(node.name)}"
         )
-        raise _failed(attempt, effect, f"{failure_text(started)}. {advice}")
+        raise _failed(attempt, effect, failure_text(started), advice=advice)
     refusals = {HostExit.ALIVE} if request is None else REFUSALS
     if started.outcome is Outcome.OK and started.exit_status in refusals:
         raise _failed(attempt, effect, failure_text(started), REBUILD_REFUSED)
@@ -410,8 +411,9 @@ async def _require_login(attempt: Attempt) -> None:
     if look.outcome in (Outcome.REFUSED, Outcome.MISCONFIGURED):
         raise attempt.not_done(
             f"{attempt.name} was started as a standby, but failoverd cannot connect to it"
-            f" ({look.detail or look.outcome.words}). Check its listen_addresses and pg_hba.conf,"
-            f" then: failoverd rejoin {shell_word(attempt.name)}"
+            f" ({look.detail or look.outcome.words})",
+            advice="Check its listen_addresses and pg_hba.conf, then:"
+            f" failoverd rejoin {shell_word(attempt.name)}",
         )
 
 

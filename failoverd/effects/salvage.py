@@ -417,7 +417,7 @@ class _WalCopy:
             missing = f"{size(total)} of WAL" if total else "WAL"
             return (
                 f"{reached} before any of the {missing} on {source} had reached {candidate}. To"
-                f" give it more time, raise limits.salvage{throttled}, then: failoverd reload"
+                f" give it more time, raise limits.salvage{throttled}, and reload the configuration"
             )
         needed_s = limits.salvage_s * total / copied
         return (

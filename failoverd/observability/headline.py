@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime
 
-from failoverd.core.facts.cluster import NO_CANDIDATE_TEXT, WallTime
+from failoverd.core.facts.cluster import WallTime
 from failoverd.core.facts.keeper import KeeperState
 from failoverd.core.facts.loss_statement import unproven_loss_text
 from failoverd.core.facts.sync_guarantee import clear_setting_command
@@ -140,7 +140,7 @@ def node_notes(status: Status) -> Iterator[str]:
         yield f"To resume the rolling restart: {rolling['command']}"
         yield "To abandon it: failoverd restart --cancel"
     elif rolling is not None and rolling["detail"]:
-        yield f"The rolling restart is waiting, because {as_sentence(rolling['detail'])}"
+        yield f"The rolling restart is waiting, because {rolling['detail']}"
 
 
 _RESTART_NOTES = {
@@ -456,8 +456,7 @@ def _response(coverage: FaultCoverage) -> str:
         case _ if coverage["node"]:
             return f"writes might not resume on {coverage['node']}: {coverage['why']}"
         case _:
-            why = coverage["why"].removeprefix(f"{NO_CANDIDATE_TEXT}: ")
-            return f"no standby would take over: {why}"
+            return f"no standby would take over: {coverage['why']}"
 
 
 def read_routing_notes(status: Status) -> list[str]:

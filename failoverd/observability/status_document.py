@@ -278,7 +278,7 @@ def _coverage(
         fault: {
             "action": str(response.action),
             "node": response.node,
-            "why": response.why,
+            "why": response.lacking or response.why,
             "configured": is_configured(policy)[fault],
         }
         for fault, response in coverage(machine, now, policy, preview).by_fault.items()

@@ -561,8 +561,7 @@ def _standby_problems(
         elif problem := _fork_problem(machine, node):
             yield problem
         elif node in machine.jobs and is_held_back(machine.jobs[node]):
-            sentence = f"{node} will not rejoin by itself."
-            detail = as_sentence(machine.jobs[node].detail)
+            sentence, detail = f"{node} will not rejoin by itself.", machine.jobs[node].detail
             yield Problem(Kind.NODE, Level.DEGRADED, sentence, node, detail, needs_operator=True)
         elif sentence := _why_node_does_not_work(machine, node, now, policy):
             yield Problem(Kind.NODE, Level.DEGRADED, sentence, node)

@@ -41,6 +41,8 @@ class Response:
     """
     why: str = ""
     """Why failoverd would not fail over, or "" if it would."""
+    lacking: str = ""
+    """What each standby lacks, if `why` is that none can take over."""
 
     @property
     def is_covered(self) -> bool:
@@ -148,7 +150,7 @@ def _despite_acknowledgement(machine: Machine, now: Now, policy: Policy) -> Resp
 def _on_host_loss(machine: Machine, now: Now, policy: Policy) -> Response:
     election = trial_election(None, machine, policy, disk_is_lost=True)
     if election.candidate is None:
-        return Response(Action.WAIT, why=election.sentence)
+        return Response(Action.WAIT, why=election.sentence, lacking=election.what_is_lacking)
     obstacles: list[str] = []
     if policy.dead_man is not None:
         obstacles.append(why_no_proof(machine, now, policy))

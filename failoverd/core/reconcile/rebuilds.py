@@ -35,9 +35,8 @@ def record_rejoin(
         or not (effect.without_primary or _is_same_request(job, effect))
     ):
         return machine
-    polled = replace(
-        job, attempt=job.attempt + 1, detail=result.evidence.sentence, progress=None, told=False
-    )
+    detail = result.text if isinstance(result, results.EffectFailed) else result.evidence.sentence
+    polled = replace(job, attempt=job.attempt + 1, detail=detail, progress=None, told=False)
     lacks_data = machine.view.report(node).lacks_data_directory
     match result:
         case results.Rejoining(stands_by=True):

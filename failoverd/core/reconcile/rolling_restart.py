@@ -56,7 +56,7 @@ from failoverd.core.state.rolling_restart import (
     RollingStep,
 )
 from failoverd.core.state.states import Blocked, Paused, Starting, Watching
-from failoverd.text import listed, size, span
+from failoverd.text import as_sentence, listed, size, span
 
 MAINTENANCE_REASON = "failoverd restart is restarting this node"
 RETRY_S = 1.0
@@ -178,7 +178,7 @@ def _after_reply(
                 return _enter_step(machine, plan, RollingStep.VERIFYING, now, policy)
             why = f"{plan.node} could not be restarted: {result.evidence.sentence}"
             if result.reason == results.NOT_STARTED:
-                return _stop_rolling_restart(machine, plan, why, now)
+                return _stop_rolling_restart(machine, plan, as_sentence(why), now)
             retry_at = in_seconds(now, RETRY_S)
             retry = replace(plan, attempt=plan.attempt + 1, retry_at=retry_at, failure=why)
             return replace(machine, rolling_restart=retry)
@@ -190,7 +190,7 @@ def _after_failed_pause(machine: Machine, plan: RollingRestart, why: str, now: N
     """Go back one step, which resumes the clients, and pause them again later."""
     plan = replace(plan, failed_pauses=plan.failed_pauses + 1, failure=why)
     if plan.failed_pauses >= PAUSE_ATTEMPTS:
-        return _stop_rolling_restart(machine, plan, why, now)
+        return _stop_rolling_restart(machine, plan, as_sentence(why), now)
     plan = replace(plan, step=RollingStep.DRAINING, retry_at=in_seconds(now, PAUSE_AGAIN_S))
     return replace(machine, rolling_restart=plan)
 
@@ -220,12 +220,13 @@ def _after_poll(machine: Machine, plan: RollingRestart, now: Now, policy: Policy
     if plan.awaits_client:
         why = (
             "the `failoverd restart` command stopped reporting to the daemon for"
-            f" {span(PROGRAM_LEASE_S)}"
+            f" {span(PROGRAM_LEASE_S)}."
         )
     elif _is_reboot_under_way(machine, plan):
-        why = f"its host was not back from a reboot within {span(plan.request.reboot_timeout_s)}"
+        why = f"its host was not back from a reboot within {span(plan.request.reboot_timeout_s)}."
     else:
-        why = plan.failure or f"the step timed out while {waiting_for}"
+        # What it waited for may end with a command.
+        why = as_sentence(plan.failure) or f"the step timed out while {waiting_for}"
     return _stop_rolling_restart(machine, plan, why, now)
 
 
@@ -241,17 +242,17 @@ def _is_reboot_under_way(machine: Machine, plan: RollingRestart) -> bool:
 
 
 def _why_stop(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
-    """Return why the rolling restart must stop now, or "" if it may continue."""
+    """Return why the rolling restart must stop now, ready to print, or "" if it may continue."""
     node = plan.node
     if node not in policy.nodes:
-        return f"{node} was removed from the configuration"
+        return f"{node} was removed from the configuration."
     if plan.step in CLIENT_STEPS and plan.failure:
-        return plan.failure
+        return as_sentence(plan.failure)
     is_drained = plan.is_at(RestartMethod.STANDBY, RollingStep.DRAINING, RollingStep.PROGRAM)
     if (
         is_drained or plan.step is RollingStep.REBOOTING
     ) and node not in machine.memory.maintenance:
-        return f"the maintenance of {node} has ended"
+        return f"the maintenance of {node} has ended."
     # The server may stop at any moment while the --run command or a restart is running on its host.
     # The standby must therefore stay in maintenance until that has ended.
     program_runs = plan.step is RollingStep.PROGRAM and not plan.program_succeeded
@@ -263,8 +264,8 @@ def _why_stop(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
     if _is_reboot_under_way(machine, plan) and not is_abandoned:
         return ""
     if plan.cancelled_by:
-        return f"{plan.cancelled_by} cancelled it"
-    return _cluster_problem(machine, plan, policy) or _node_problem(machine, plan)
+        return f"{plan.cancelled_by} cancelled it."
+    return as_sentence(_cluster_problem(machine, plan, policy)) or _node_problem(machine, plan)
 
 
 def _cluster_problem(machine: Machine, plan: RollingRestart, policy: Policy) -> str:
@@ -292,16 +293,18 @@ def _node_problem(machine: Machine, plan: RollingRestart) -> str:
         has_ended = machine.scheduled is None and machine.incident is None
         failed = has_ended and machine.memory.primary == node
         why = f"the switchover from {node} did not take place. {machine.plan_ended}"
-        return why.rstrip(". ") if failed else ""
+        return as_sentence(why.rstrip()) if failed else ""
     if plan.step is not RollingStep.VERIFYING:
         return ""
     if job is not None:
         failed = job.job in LEFT_OUT
-        return (job.detail or f"{node} has not rejoined as a standby") if failed else ""
+        return (job.detail or f"{node} has not rejoined as a standby.") if failed else ""
     if plan.request.reboot:
         return ""  # The host answers before its server has been started.
     facts = down_facts(machine, node) if _is_probed(machine, plan, node) else None
-    return "" if facts is None else f"{node} stopped again after its restart{facts.log_quote}"
+    if facts is None:
+        return ""
+    return as_sentence(f"{node} stopped again after its restart{facts.log_quote}")
 
 
 def _is_probed(machine: Machine, plan: RollingRestart, node: NodeName) -> bool:
@@ -549,6 +552,7 @@ def _successor(machine: Machine, plan: RollingRestart, policy: Policy) -> NodeNa
 
 
 def _stop_rolling_restart(machine: Machine, plan: RollingRestart, why: str, now: Now) -> Machine:
+    """Stop the rolling restart. `why` is printed as written, because it may end with a command."""
     if plan.step is RollingStep.SWITCHING:
         machine = replace(machine, scheduled=None)
     until = WallTime(now.wall + RESUMABLE_S)

@@ -410,7 +410,7 @@ def entry_parts(
     own_kind = EntryKind.REPLY if is_reply else EntryKind.COMMAND
     parts = [EntryPart(own_kind, event_message(_as_judged(event, before), before))]
     if moved:
-        advice = as_sentence(advice_for_block(after, way_out_of_block(after, policy)))
+        advice = advice_for_block(after, way_out_of_block(after, policy))
         message = state_change_message(before, after, election)
         message = replace(message, hint=advice or message.hint)
         parts = [] if _is_failure_already_described(event, after) else parts
@@ -539,7 +539,7 @@ def new_threats(before: Machine, after: Machine) -> list[Message]:
         Message(
             f"{node} {why}.",
             "It will not be promoted automatically.",
-            " ".join(map(as_sentence, ["choose a history", *fork_choices(after, node)])),
+            " ".join(["choose a history.", *fork_choices(after, node)]),
         )
         for node, why in sorted(after.memory.forked.items())
         if node not in before.memory.forked and node not in after.promotion_requested

@@ -19,7 +19,7 @@ class Message:
     detail: str = ""
     """Further sentences, which a short form leaves out."""
     hint: str = ""
-    """What the operator should do. It comes last, because it may end with a command."""
+    """What the operator should do. It may end with a command, so it comes last, as written."""
     cause: str = ""
     """An error of another program, which is quoted in parentheses at the end of the summary."""
 

@@ -18,7 +18,7 @@ from failoverd.core.state.rolling_restart import (
     RollingRestart,
     RollingStep,
 )
-from failoverd.text import as_sentence, listed, shell_word
+from failoverd.text import listed, shell_word
 
 _STEP_TEXTS = {
     RollingStep.WAITING: "Next is {node}",
@@ -47,8 +47,7 @@ def step_message(plan: RollingRestart) -> Message:
         restarted = f"{verb} {listed(plan.done)}" if plan.done else "No node needed a restart"
         return Message("The rolling restart is complete.", f"{restarted}.")
     if plan.step is RollingStep.STOPPED:
-        why = as_sentence(plan.failure)
-        return Message(f"The rolling restart stopped at {plan.node}, because {why}")
+        return Message(f"The rolling restart stopped at {plan.node}, because {plan.failure}")
     position = f"{len(plan.done) + 1} of {len(plan.done) + len(plan.remaining)}"
     step = _STEP_TEXTS[plan.step].format(node=plan.node)
     return Message(f"Rolling restart, node {position}: {step}.")

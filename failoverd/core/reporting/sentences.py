@@ -66,11 +66,12 @@ def event_message(event: events.Event, before: Machine | None = None) -> Message
 
 
 def _failure_message(effect: effects.Effect, failure: results.EffectFailed) -> Message:
-    summary = as_sentence(failure.evidence.sentence)
-    if failure.reason not in (results.REJOIN_FAILED, results.REBUILD_REFUSED, results.ONLY_COPY):
-        wanted = traits_of(effect).description.format(node=effects.node_of(effect))
-        summary = f"Could not {wanted}: {summary}"
-    return Message(summary, hint=as_sentence(failure.advice))
+    why = failure.evidence.sentence
+    if failure.reason in (results.REJOIN_FAILED, results.REBUILD_REFUSED, results.ONLY_COPY):
+        # Without advice of ours, this may end with the host program's, which can be a command.
+        return Message(as_sentence(why) if failure.advice else why, hint=failure.advice)
+    wanted = traits_of(effect).description.format(node=effects.node_of(effect))
+    return Message(f"Could not {wanted}: {as_sentence(why)}", hint=failure.advice)
 
 
 def _event_summary(event: events.Event) -> str:

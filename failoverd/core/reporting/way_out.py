@@ -135,7 +135,7 @@ def advice_for_block(machine: Machine, way: WayOut) -> str:
         return block.advice
     if not (block.advice and has_fence_failed(block)):
         return way.advice
-    by_hand = as_sentence(block.advice)  # It has the commands that fence the primary.
+    by_hand = as_sentence(block.advice)  # Its commands to fence are in parentheses.
     steps = (
         replace(step, summary=by_hand)
         if (step.action, step.node) == (Action.KEEP_OFF, primary)

@@ -24,6 +24,7 @@ from failoverd.core.facts.logical_slots import SlotFate
 from failoverd.core.facts.storage import stored
 from failoverd.core.facts.unreplicated import Inventory
 from failoverd.core.state.rebuild import CopyProgress, DamagedFile
+from failoverd.text import as_sentence
 
 
 @dataclass(frozen=True, slots=True)
@@ -309,9 +310,15 @@ class EffectFailed:
     reason: str
     evidence: Evidence
     advice: str = ""
-    """A command or instruction with which an operator can fix the failure."""
+    """What an operator can do. A command belongs here, and not in the evidence's sentence."""
     damaged: DamagedFile | None = stored(None, added=True)
     """The damaged file on the server being copied, if that is why a copy failed."""
+
+    @property
+    def text(self) -> str:
+        """The sentence and the advice together, for a stored field that has room for only one."""
+        sentence = self.evidence.sentence
+        return f"{as_sentence(sentence)} {self.advice}" if self.advice else sentence
 
 
 Result = (

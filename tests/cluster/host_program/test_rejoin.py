@@ -943,7 +943,7 @@ async def test_failed_crash_recovery_names_the_command_that_works(pair):
     rejoin = Rejoin(NodeName("pg1"), NodeName("pg2"), Epoch(7), begun=True)
     attempt = Attempt(effect_context(pair.new, pair.old), rejoin.node, "")
     failure = _host_failure(attempt, rejoin, await pair.wait_until_finished()).result
-    assert failure.evidence.sentence.endswith("failoverd rebuild pg1"), failure
+    assert failure.advice.endswith("failoverd rebuild pg1"), failure
 
 
 def kept_directories(server):

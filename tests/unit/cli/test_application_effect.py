@@ -77,7 +77,7 @@ def test_progress_repeats_no_sentence(monkeypatch, capsys):
 
     monkeypatch.setattr(context, "ask", lambda *_: (200, status))
     obj.follow(is_over, 10)
-    assert capsys.readouterr().out.splitlines() == [status["sentence"], "pg2 is rejoining."]
+    assert capsys.readouterr().out.splitlines() == [status["sentence"], "pg2 is rejoining"]
 
 
 def test_verdict_comes_from_a_probe_after_the_command(pair, monkeypatch, capsys):

@@ -9,7 +9,7 @@ from failoverd.text import progress_suffix
 
 
 @pytest.mark.parametrize(
-    ("verbose", "expected"), [(True, "first. quick. slow. last."), (False, "first. slow.")]
+    ("verbose", "expected"), [(True, "first quick slow last"), (False, "first slow")]
 )
 def test_quick_phases_are_named_only_if_verbose(verbose, expected, monkeypatch, capsys):
     display = copy_progress._Display(verbose=verbose)

@@ -231,7 +231,7 @@ def test_cancelling_waits_for_the_call_in_progress():
     daemon = restarting_standby().told(OperatorCancelsRestart("bob")).sees(PRIMARY, STANDBY)
     assert PG2 in daemon.machine.memory.maintenance
     daemon.answered(StopAndStart, Restarted(WORDS)).sees(PRIMARY, STANDBY)
-    assert daemon.machine.rolling_restart.failure == "bob cancelled it"
+    assert daemon.machine.rolling_restart.failure == "bob cancelled it."
 
 
 def test_standby_may_catch_up_slowly_but_must_not_stall():
