@@ -132,6 +132,12 @@ class Wanted:
         return self.applications == "balancer" or self.health_port is not None
 
     @property
+    def asks_for_change(self) -> bool:
+        """Return whether hosts or options were given that need a running primary."""
+        options = self.applications, self.health_port, self.keeper, self.auto_recovery
+        return any((*options, self.hosts, self.before))
+
+    @property
     def asks(self) -> bool:
         return not self.yes and sys.stdin.isatty()
 
@@ -306,8 +312,7 @@ def _print_haproxy(
 def _finish_upgrade(wanted: Wanted, confirm: Callable[[str], None], daemon: DaemonLink) -> int:
     if wanted.to_print:
         raise SetupError("the commands that finish a major upgrade cannot be printed")
-    changes = wanted.applications, wanted.health_port, wanted.keeper, wanted.auto_recovery
-    if any(changes) or wanted.hosts or wanted.before or wanted.start_gate is False:
+    if wanted.asks_for_change or wanted.start_gate is False:
         raise SetupError(
             "a major upgrade is in progress, so nothing was changed.\n"
             "First finish it, without hosts or options: failoverd setup"
@@ -322,7 +327,7 @@ def _updated_survivors(wanted: Wanted, confirm: Callable[[str], None], daemon: D
 
     Everything else needs a primary, and a survivor may need the current scripts to become one.
     """
-    if wanted.hosts or wanted.before or wanted.to_print or wanted.start_gate is not None:
+    if wanted.asks_for_change or wanted.to_print or wanted.start_gate is not None:
         return False
     if not ((status := daemon.status()) and status.get("write_outage")):
         return False
@@ -331,7 +336,7 @@ def _updated_survivors(wanted: Wanted, confirm: Callable[[str], None], daemon: D
         done = update_survivors(session)
     if done:
         wanted.say(f"\nChanged {hosts_of(done)}.")
-        wanted.say("Everything else was skipped, because there is no primary.")
+        wanted.say("Everything else was skipped, because no primary responds.")
     return bool(done)
 
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import getpass
+from types import SimpleNamespace
 
 import pytest
 
 from failoverd.config.models import Cluster
-from failoverd.setup import steps
+from failoverd.setup import command, steps
 from failoverd.setup.findings import Found, Member, Server
 from failoverd.setup.hosts import Shell
 from failoverd.setup.plan import start_gates
@@ -27,3 +28,18 @@ def test_only_recorded_steps_for_an_existing_data_directory_are_planned(tmp_path
     titles = {step.title for step in _steps(CLUSTER, "pg1", host, record)}
     assert (gate.step().title in titles) == (not directory)
     assert steps.sudo_rules(member, "pg").title not in titles
+
+
+@pytest.mark.parametrize(
+    "option",
+    [{}, {"keeper": True}, {"auto_recovery": True}, {"health_port": 8008}, {"hosts": ("db3",)}],
+    ids=str,
+)
+def test_update_during_an_outage_does_not_stand_in_for_an_option(tmp_path, monkeypatch, option):
+    file = tmp_path / "config.yaml"
+    file.write_text("clusters:\n  main:\n    nodes:\n      pg1: {host: 192.0.2.1}\n")
+    daemon = SimpleNamespace(status=lambda: {"write_outage": {"lasted_s": 20}}, select=str)
+    monkeypatch.setattr(command, "update_survivors", lambda _: [SimpleNamespace(host="pg1")])
+    monkeypatch.setattr(command, "hosts_of", str)
+    wanted = command.Wanted(**{"hosts": (), "file": file, **option})
+    assert command._updated_survivors(wanted, print, daemon) == (not option)
