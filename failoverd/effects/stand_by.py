@@ -30,7 +30,7 @@ async def stand_by(effect: Rejoin, context: EffectContext) -> Rejoining:
         # A copy may still be receiving data, so only an operator's new request ends it.
         if not effect.begun and status.field("phase") in _READS_PRIMARY:
             await attempt.act_now("rejoin_cancel", STATUS_LIMIT_S)
-        sentence = f"{node} is still rejoining, although {effect.primary} is down"
+        sentence = f"{node} is still rejoining, although {effect.primary} does not respond"
         return Rejoining(effect.begun, attempt.evidence(sentence))
     if not await _runs_as_standby(attempt):
         facts = await attempt.look()

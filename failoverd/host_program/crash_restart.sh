@@ -64,7 +64,7 @@ check_not_held_down() {
 # The method `follow` says that the primary accepts writes on FD_timeline, so no later one is wanted.
 #
 # Without a primary, the standby may have to take over, which it cannot while its start waits for the
-# archive. Its own WAL makes it consistent, unless it is a backup. A freeze gives the archive back.
+# archive. Its own WAL makes it consistent, unless it is a backup. A freeze ends the bypass.
 avoid_faulty_archive() {
 	{ is_number "$FD_timeline" && ! is_frozen && may_be_set restore_command; } || return 0
 	{ RESTORE_COMMAND=$(configured restore_command) && [ -n "$RESTORE_COMMAND" ]; } || return 0

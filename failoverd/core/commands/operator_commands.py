@@ -349,11 +349,11 @@ def _unconfirmed_primary(machine: Machine) -> NodeName | None:
 
 
 def _blocks(machine: Machine, node: NodeName) -> bool:
-    """Return whether a failover that has promoted nothing is blocked beside this writable node."""
-    is_idle = isinstance(machine.state, Blocked) and not (
+    """Return whether this node accepts writes while a failover is blocked before any promotion."""
+    is_blocked = isinstance(machine.state, Blocked) and not (
         machine.promotion_requested or machine.hold
     )
-    return is_idle and machine.in_procedure and node in machine.other_writers
+    return is_blocked and machine.in_procedure and node in machine.other_writers
 
 
 def _is_stopped_successor(machine: Machine, node: NodeName) -> bool:
@@ -555,7 +555,7 @@ def _refuse_failover(
     if policy.mode is Mode.OBSERVE:
         return _OBSERVE_MODE
     diagnosis = diagnose(machine.view, machine.memory, policy)
-    # A server that answers us with a fatal error is not merely out of our sight (rule 4).
+    # A server that returns a fatal error is reachable, so rule 4 does not protect it.
     is_failing = machine.primary_report.fresh.outcome is Outcome.FAILING
     is_unclear = diagnosis is Diagnosis.UNCLEAR and (
         is_failing or not _is_heard_by_others(machine, policy)

@@ -144,7 +144,7 @@ def _unseen_since(machine: Machine, now: Instant, ago_s: float | None) -> Instan
     # The state may have been journaled long after it was entered, while probes kept failing.
     doubt = machine.memory.doubt
     journaled_at = max(seen_at, machine.entered_at, seen_at if doubt is None else doubt.began_at)
-    if not by_boot:  # The write may have followed those times, while a probe was still waiting.
+    if not by_boot:  # The journal may have been written up to one probe after those times.
         journaled_at = Instant(journaled_at + _PROBE_S)
     by_wall = [] if ago_s is None else [Instant(now - ago_s - (journaled_at - seen_at))]
     return min([*by_boot, *by_wall], default=None)
