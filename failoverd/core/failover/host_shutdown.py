@@ -15,7 +15,7 @@ from failoverd.core.failover.preconditions import new_incident, start_failover
 from failoverd.core.policy import Choice, Mode, Policy
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.machine import Machine, mode_of
-from failoverd.core.state.states import Fencing, Preparation
+from failoverd.core.state.states import Fencing, Preparation, Salvaging
 
 
 def shutdown_switchover(machine: Machine, now: Now, policy: Policy) -> Fencing | None:
@@ -51,13 +51,19 @@ def update_shutdown_maintenance(machine: Machine, now: Now, policy: Policy) -> M
         for node, window in windows.items()
         if not (window.is_host_shutdown and _is_host_back(machine, node))
     }
-    for node in policy.nodes:
+    for node in sorted(policy.nodes.keys() - _primaries(machine)):
         server = machine.view.server(node)
-        if server is not None and server.is_host_shutting_down and node != machine.memory.primary:
+        if server is not None and server.is_host_shutting_down:
             wanted.setdefault(node, shutdown_maintenance(now))
     if wanted == windows:
         return machine
     return replace(machine, memory=replace(machine.memory, maintenance=wanted))
+
+
+def _primaries(machine: Machine) -> set[NodeName | None]:
+    """Return the primary and its elected successor, which maintenance would keep from a restart."""
+    elected = machine.state.candidate if isinstance(machine.state, Salvaging) else None
+    return {machine.memory.primary, elected, *machine.promotion_requested}
 
 
 def _is_host_back(machine: Machine, node: NodeName) -> bool:

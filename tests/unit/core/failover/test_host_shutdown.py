@@ -167,3 +167,12 @@ def test_operators_maintenance_outlasts_a_reboot():
     daemon.told(OperatorMaintains("ann", PG2, WallTime(daemon.now.wall + 3600)))
     daemon.sees(healthy(), LEAVING_STANDBY).sees(healthy(), gone()).sees(healthy(), streaming())
     assert daemon.machine.memory.maintenance[PG2].by == "ann"
+
+
+def test_elected_standby_that_announces_a_shutdown_is_promoted_outside_maintenance():
+    daemon = fencing(watching(READY))
+    daemon.fenced(control=ControlState.SHUT_DOWN, checkpoint=HERE - 100).froze({PG2: HERE})
+    down = stopped(is_host_shutting_down=True)
+    daemon.sees(down, LEAVING_STANDBY).answered(Salvage, FAILED).sees(down, LEAVING_STANDBY)
+    assert daemon.machine.promotion_requested == {PG2}
+    assert not daemon.machine.memory.maintenance
