@@ -48,7 +48,7 @@ def fenced(world: World, effect: Fence, now: Instant) -> tuple[World, Result]:
         clean = effect.mode is StopMode.FAST and server.process == UP
         stopped = server.process if server.process in (DEAD, CLEAN) else CLEAN if clean else DEAD
         if clean:
-            world = _everything_sent(world, effect.node)
+            world = everything_sent(world, effect.node)
         server = replace(server, process=stopped, guard=effect.epoch)
         world = world.having(effect.node, server)
     else:
@@ -147,7 +147,7 @@ def disarmed(world: World, effect: DisarmDeadMan) -> tuple[World, Result]:
     return world.having(effect.node, server.released()), DeadManDisarmed(EVIDENCE)
 
 
-def _everything_sent(world: World, name: NodeName) -> World:
+def everything_sent(world: World, name: NodeName) -> World:
     """Send the shutdown checkpoint of a clean stop to every streaming standby."""
     beyond = world[name].position + 1
     for standby in world.names:

@@ -13,7 +13,7 @@ from failoverd.core.facts.cluster import Instant, NodeName
 from failoverd.core.facts.dead_man import HostClockReading, ServerRun
 from failoverd.core.state.effects import ArmDeadMan, WriteRecord
 from failoverd.core.state.results import DeadManArmed, RecordWritten, Result
-from tests.explore.world import DEAD, EVIDENCE, FAILED, LEASE_NAME, UP, World
+from tests.explore.world import CLEAN, DEAD, EVIDENCE, FAILED, LEASE_NAME, UP, World
 
 
 def write_record(world: World, effect: WriteRecord) -> tuple[World, Result]:
@@ -86,7 +86,8 @@ def releases(world: World, name: NodeName) -> Iterator[tuple[str, World]]:
 def permitted_by_peers(world: World, name: NodeName) -> World | None:
     """Let a killed or held primary pass its gate. Return None unless all its peers vouch."""
     server = world[name]
-    is_wanted = server.process == DEAD and (server.fired or server.start_requested)
+    is_wanted = server.process in (DEAD, CLEAN) and (server.fired or server.start_requested)
+    is_wanted = is_wanted and not server.is_shutting_down
     if not is_wanted or server.guard or server.recovery or server.starting:
         return None
     if not all(vouches(world, peer, name) for peer in world.names if peer != name):
@@ -98,7 +99,7 @@ def permitted_by_peers(world: World, name: NodeName) -> World | None:
 def postmaster_started(world: World, name: NodeName) -> World:
     """Finish a start that has passed the gate. Under an expired lease it is killed at once."""
     server = replace(world[name], starting=False)
-    if server.process == DEAD:
+    if server.process in (DEAD, CLEAN):
         server = replace(server, process=UP, recovery=bool(server.guard) or server.recovery)
     world = world.having(name, server)
     return expire(world, name) if server.expired else world

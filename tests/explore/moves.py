@@ -32,7 +32,7 @@ from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import EffectFailed, Salvaged
 from failoverd.core.state.states import Blocked, Reverting, Settling, State
-from tests.explore import keeper, leases
+from tests.explore import keeper, leases, shutdowns
 from tests.explore.effects import performed
 from tests.explore.fences import half_fenced
 from tests.explore.memo import Memo
@@ -73,6 +73,7 @@ def moves(node: Node, policy: Policy) -> Iterator[tuple[str, Node]]:
     yield from replies(node, policy)
     yield from faults(node)
     yield from power(node)
+    yield from host_shutdowns(node)
     yield from expiries(node)
     yield from watchers(node)
     yield from lease_faults(node)
@@ -189,6 +190,23 @@ def power(node: Node) -> Iterator[tuple[str, Node]]:
             budget = replace(node.budget, power_cuts=node.budget.power_cuts - 1)
             world = without_power(node.world, name)
             yield f"{name} loses power", replace(node, world=world, budget=budget)
+
+
+def host_shutdowns(node: Node) -> Iterator[tuple[str, Node]]:
+    """Begin, continue or cancel the orderly shutdown of a host."""
+    world, budget = node.world, node.budget
+    for name in world.names if budget.shutdowns else ():
+        if world[name].process == UP and not world[name].is_shutting_down:
+            spent, after = (
+                replace(budget, shutdowns=budget.shutdowns - 1),
+                shutdowns.announced(world, name),
+            )
+            yield f"{name} announces its shutdown", replace(node, world=after, budget=spent)
+    for what, after in shutdowns.next_steps(world):
+        yield what, replace(node, world=after)
+    for what, after in shutdowns.cancellations(world) if budget.cancellations else ():
+        spent = replace(budget, cancellations=budget.cancellations - 1)
+        yield what, replace(node, world=after, budget=spent)
 
 
 def expiries(node: Node) -> Iterator[tuple[str, Node]]:

@@ -79,6 +79,10 @@ class Budget:
     commits: int = 0
     lost_directories: int = 0
     """The keeper's directory is emptied."""
+    shutdowns: int = 0
+    """A host announces its shutdown, and goes on with it at any time."""
+    cancellations: int = 0
+    """A shutdown that was announced does not take place."""
     has_aftermath: bool = True
     """Whether to go on after a failover or after repeated failures, which multiplies the states."""
 

@@ -102,6 +102,7 @@ def server_facts(world: World, name: NodeName, now: Instant) -> ServerFacts:
         history=None if server.recovery else history_of(server),
         markers=frozenset({LEASE_NAME} if server.marker else ()),
         synchronous_standby_names=server.synchronous,
+        is_host_shutting_down=server.is_shutting_down,
         senders=senders(world, name)
         if world.keeper is not None
         else tuple(
@@ -144,6 +145,7 @@ def host_facts(server: Server, now: Instant) -> HostFacts:
         dead_man=FIRED if server.fired else "armed" if server.dead_man else "",
         start_gate=server.gate,
         start_requested=server.start_requested and not runs,
+        is_host_shutting_down=server.is_shutting_down,
         recorded_timeline=Timeline(server.record) if server.keeps_lease else None,
     )
 

@@ -26,7 +26,7 @@ def restart(world: World, effect: Restart) -> tuple[World, Result]:
     server = world[effect.node]
     if server.process in (UP, HUNG):
         return world, Restarted(EVIDENCE)
-    if server.guard or server.recovery == effect.as_primary:
+    if server.guard or server.recovery == effect.as_primary or server.is_shutting_down:
         return world, FAILED
     started = replace(server.released(), process=UP, start_requested=False, fired=False)
     return world.having(effect.node, started), Restarted(EVIDENCE)

@@ -22,6 +22,7 @@ from failoverd.core.state.states import (
     Settling,
     Watching,
 )
+from tests.explore import shutdowns
 from tests.explore.effect_rules import effect_violation
 from tests.explore.keeper import deliveries
 from tests.explore.moves import replies
@@ -54,6 +55,7 @@ def invariants(before: Node, after: Node) -> None:
         kept = isinstance(m.state, Blocked) and m.state.returns_to is not None
         assert kept or type(m.state).__name__ == "Starting", "an incident outlives its procedure"
     _check_not_killed(before, after)
+    _check_handover(before, after)
     if after.world.keeper is not None:
         _check_commits(before, after)
     for asked in after.under_way:
@@ -101,6 +103,20 @@ def _check_commits(before: Node, after: Node) -> None:
             assert has_standby or is_kept, f"{name} acknowledges a commit that no receiver has"
         elif server.acknowledged > was.acknowledged and name == primary:
             assert not is_promised, f"{name} commits asynchronously, which is not journaled"
+
+
+def _check_handover(before: Node, after: Node) -> None:
+    """Check that only an announcement begins a handover, which counts toward no limit (rule 34)."""
+    was, machine = before.machine, after.machine
+    incident = was.incident or machine.incident
+    if incident is None or not incident.is_host_shutdown:
+        return
+    if was.incident is None:
+        primary = machine.primary_report.name
+        assert after.seen[primary].is_shutting_down, f"{primary} has announced no shutdown"
+        assert was.paused_by is None, "a handover begins during a pause"
+    counted = was.last_confirmed, was.failovers
+    assert counted == (machine.last_confirmed, machine.failovers), "a handover counts as a failover"
 
 
 def _check_not_killed(before: Node, after: Node) -> None:
@@ -153,7 +169,7 @@ def asked_for(effect: Effect, node: Node) -> None:
 
 def healed(node: Node) -> Node:
     """Return the state with no faults left, and all hosts and ungated servers running again."""
-    world = node.world
+    world = shutdowns.finished(node.world)
     for name in world.names:
         server = world[name]
         back = server.recovery or bool(server.guard)
@@ -207,6 +223,9 @@ def in_order(node: Node) -> str | None:
             if name not in m.jobs[name].detail:
                 return f"{name} is down, and nobody is told why"
             continue
+        window = m.memory.maintenance.get(name)
+        if window is not None and window.is_host_shutdown:
+            return f"{name} is back from its shutdown, and still in maintenance"
         if world[name].frozen:
             return f"{name} is frozen, its job is {job}"
         if m.targets and world.leads_to != m.memory.primary:

@@ -73,6 +73,11 @@ def _kept(budget: Budget, *, strict: bool = True) -> Scenario:
     return Scenario(budget, agent=True, keeper=True, strict=strict, most_states=60_000)
 
 
+def _shutdown(budget: Budget) -> Scenario:
+    """Return a scenario of a cluster from `failoverd setup`, in which hosts shut down in order."""
+    return Scenario(budget, dead_man=True, gated=True, rejoin=True, most_states=60_000)
+
+
 SCENARIOS = {
     "a crash, a standby lost, an action that fails": Scenario(
         Budget(crashes=1, standbys_lost=1, failures=1), 2
@@ -234,6 +239,17 @@ SCENARIOS = {
         )
         for across in ("manual", "automatic")
     },
+    "shutdown: one host": _shutdown(Budget(shutdowns=1)),
+    "shutdown: cancelled": _shutdown(Budget(shutdowns=1, cancellations=1)),
+    "shutdown: both hosts": _shutdown(Budget(shutdowns=2, has_aftermath=False)),
+    "shutdown: the daemon killed": _shutdown(Budget(shutdowns=1, kills=1, has_aftermath=False)),
+    "shutdown: an action that fails": _shutdown(
+        Budget(shutdowns=1, failures=1, has_aftermath=False)
+    ),
+    "shutdown: the power goes": _shutdown(Budget(shutdowns=1, power_cuts=1, has_aftermath=False)),
+    "shutdown: a pause": _shutdown(
+        Budget(shutdowns=1, orders=ORDERS({"pause"}), has_aftermath=False)
+    ),
     "keeper: a crash, the daemon killed": _kept(Budget(commits=1, crashes=1, kills=1)),
     "keeper: a crash, the directory lost": _kept(Budget(commits=1, crashes=1, lost_directories=1)),
     "keeper: a crash, an action that fails": _kept(Budget(commits=1, crashes=1, failures=1)),

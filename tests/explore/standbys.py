@@ -100,6 +100,8 @@ def unguard(world: World, effect: Unguard) -> Done:
 
 def unfence(world: World, effect: Unfence) -> Done:
     server = world[effect.node]
+    if server.is_shutting_down and not server.writable:
+        return world.having(effect.node, replace(server, guard=0)), FAILED
     if server.keeps_lease and not server.writable:
         server = replace(server.released(), fired=False, start_requested=False)
     started = replace(server, guard=0, process=UP, recovery=False)
@@ -154,7 +156,7 @@ def rejoined(world: World, effect: Rejoin) -> Done:
         return _stand_by(world, effect)
     if server.process in (UP, HUNG) and not server.recovery:
         return world, EffectFailed(REJOIN_FAILED, EVIDENCE)
-    if not source.answers or source.recovery:
+    if not source.answers or source.recovery or server.is_shutting_down:
         return world, Rejoining(False, EVIDENCE)
     if server.keeps_lease:
         server = replace(server.released(), record=0, fired=False, starting=False)

@@ -129,7 +129,7 @@ def _sync_change(value: SyncChange, now: float, digits: int | None) -> Hashable:
 
 def _node_job(value: NodeJob, now: float, digits: int | None) -> Hashable:
     """Return a job's key without its attempt count and its retry time."""
-    return value.job, value.epoch, value.told, value.retry_at is not None
+    return value.job, value.epoch, value.told, value.was_shut_down, value.retry_at is not None
 
 
 def _gate(value: Gate, now: float, digits: int | None) -> Hashable:

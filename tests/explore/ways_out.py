@@ -1,6 +1,7 @@
 """Checks that a way out exists from a state, for an operator who does only what the status says.
 
-No further fault occurs, and hosts that are down stay lost. The daemon runs, and the operator takes
+No further fault occurs, and hosts that are down or shutting down stay lost.
+The daemon runs, and the operator takes
 the offered steps once they have stopped changing. One sequence of steps must bring back exactly one
 confirmed primary. If no server has survived, the steps must name a host to bring back instead.
 
@@ -21,7 +22,7 @@ from failoverd.core.state.events import OperatorRejoins
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.states import Blocked, Paused, Watching, name_of
 from failoverd.observability.ongoing_problems import Ongoing
-from tests.explore import keeper
+from tests.explore import keeper, shutdowns
 from tests.explore.moves import expiries, replies, watchers
 from tests.explore.node import Budget, Node, looked, tick
 from tests.explore.operator import describe, is_lost, survivors, take_step, waits_for_attempt
@@ -163,8 +164,9 @@ def _is_still_running(step: NextStep, node: Node) -> bool:
 
 def _host_moves(node: Node) -> Iterator[tuple[str, Node]]:
     deliveries = keeper.deliveries(node.world) if node.world.keeper is not None else ()
-    delivered = ((what, replace(node, world=world)) for what, world in deliveries)
-    return chain(watchers(node), expiries(node), delivered)
+    changes = chain(shutdowns.next_steps(node.world), deliveries)
+    changed = ((what, replace(node, world=world)) for what, world in changes)
+    return chain(watchers(node), expiries(node), changed)
 
 
 def serves(node: Node) -> bool:
@@ -176,6 +178,7 @@ def serves(node: Node) -> bool:
     return (
         [name for name in world.writable() if not is_lost(world[name])] == [primary]
         and world[primary].answers
+        and not any(server.is_shutting_down for server in world.servers)
         and keeper.acknowledges_until(world, primary) >= world[primary].position
         and (not machine.targets or world.leads_to == primary)
     )

@@ -83,6 +83,8 @@ class Server:
     """Each ancestor of its timeline, with the position at which that ancestor was left."""
     restored: bool = False
     """Whether an operator has restored it during a hold, which starts a new postmaster."""
+    is_shutting_down: bool = False
+    """Whether its host has announced a shutdown, during which systemd refuses every start."""
 
     @property
     def keeps_lease(self) -> bool:
@@ -104,6 +106,7 @@ class Server:
         return replace(
             self, process=DEAD, fired=False, start_requested=False, starting=False, unmarking="",
             dead_man=dead_man, expired=bool(dead_man), gate=gate, gate_closes_at_boot=False,
+            is_shutting_down=False,
         )  # fmt: skip
 
     def reachable(self) -> Server:
@@ -176,6 +179,8 @@ class World:
     def started_by_unit(self, name: NodeName) -> World:
         """Start a server that is down through its unit, which a closed gate holds back."""
         server = self[name]
+        if server.is_shutting_down:
+            return self
         recovery = server.recovery or bool(server.guard)
         if server.gate is GateState.CLOSED and not recovery:
             return self.having(name, replace(server, start_requested=True))

@@ -21,7 +21,7 @@ from time import perf_counter
 from tests.explore.explorer import explore
 from tests.explore.rules import invariants
 from tests.explore.scenarios import SCENARIOS
-from tests.sim.model.plan import KEEPER_SEEDS, RECOVERY_SEEDS, SITE_SEEDS, Plan
+from tests.sim.model.plan import KEEPER_SEEDS, RECOVERY_SEEDS, SHUTDOWN_SEEDS, SITE_SEEDS, Plan
 from tests.sim.scenarios.catalog import scenarios
 from tests.sim.simulation import Outcome, run_plan, runs_of
 from tests.sim.timeline import format_run, kind_of, shrink
@@ -151,9 +151,9 @@ def run(names: list[str], workers: int, worlds: list[str], seconds: float) -> Fi
 
 
 def seeds_of(number: int) -> tuple[int, ...]:
-    """Return one seed of each range. Only every fifth number has one with the keeper or sites."""
-    rare = () if number % 5 else (KEEPER_SEEDS + number // 5, SITE_SEEDS + number // 5)
-    return number, RECOVERY_SEEDS + number, *rare
+    """Return one seed of each range. Only every fifth number has one of the later ranges."""
+    rare = () if number % 5 else (KEEPER_SEEDS, SITE_SEEDS, SHUTDOWN_SEEDS)
+    return number, RECOVERY_SEEDS + number, *(first + number // 5 for first in rare)
 
 
 def main() -> int:

@@ -73,7 +73,8 @@ def size(scenario: Scenario) -> int:
               budget.standbys_lost, budget.lost_answers, budget.failures, budget.kills,
               budget.pauses, budget.hands, budget.power_cuts, len(budget.orders),
               budget.reconnections, budget.releases, budget.stalled_starts, budget.lost_freezes,
-              budget.restores, budget.commits, budget.lost_directories)  # fmt: skip
+              budget.restores, budget.commits, budget.lost_directories,
+              budget.shutdowns, budget.cancellations)  # fmt: skip
     return sum(counts) * scenario.standbys
 
 

@@ -203,10 +203,13 @@ class Simulation:
             has_settled = self._wait_until_settled(ending)
             # A scenario states what the daemon does by itself, before any operator acts.
             wanted, found = self.plan.failovers, self.invariants.failovers
+            handovers = self.invariants.handovers.count
             if not has_settled:
                 ending.finish()
             if wanted is not None and wanted != found:
                 self.invariants.fail(f"{found} failovers, and {wanted} must be")
+            if self.plan.handovers not in (None, handovers):
+                self.invariants.fail(f"{handovers} handovers, and {self.plan.handovers} must be")
             first = self.world.servers()[0]
             if self.plan.is_harmless and not (first.life == 1 and first.postmaster):
                 self.invariants.fail(f"{first.name} was stopped, although nothing was wrong")

@@ -25,7 +25,7 @@ def _reboot(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
     return lambda: s.world.power_on(host)
 
 
-def _boot_monitor(s: Stage, d: Daemon) -> None:
+def boot_monitor(s: Stage, d: Daemon) -> None:
     if not d.runs:
         d.clock_offset = 10.0 - s.world.now
         d.come_back()
@@ -38,7 +38,7 @@ def _monitor_loses_power(s: Stage, f: Fault, host: Host) -> Callable[[], None]:
 
     def boot() -> None:
         for d in s.daemons:
-            _boot_monitor(s, d)
+            boot_monitor(s, d)
 
     return boot
 
@@ -48,7 +48,7 @@ def _power_cut(s: Stage, f: Fault, host: Host) -> None:
     rng, world = random.Random(f.number), s.world
     for d in s.daemons:
         d.lose_host()
-        world.kernel.after(rng.uniform(0.1, 1.0) * f.lasts, _boot_monitor, s, d)
+        world.kernel.after(rng.uniform(0.1, 1.0) * f.lasts, boot_monitor, s, d)
     for other in world.hosts.values():
         world.power_off(other)
         world.kernel.after(rng.uniform(0.1, 1.0) * f.lasts, world.power_on, other)

@@ -22,6 +22,7 @@ from tests.sim.faults.links import LINKS
 from tests.sim.faults.operators import MANUAL_CHANGES, ORDERS, OTHERS, SCRIPTED_ONLY
 from tests.sim.faults.restores import BACKUP_RESTORES
 from tests.sim.faults.safeguards import SAFEGUARDS
+from tests.sim.faults.shutdowns import SCRIPTED_SHUTDOWNS, SHUTDOWNS
 from tests.sim.faults.sites import SITES
 from tests.sim.faults.surprises import SURPRISES
 from tests.sim.faults.targets import TARGETS
@@ -33,7 +34,8 @@ HANDLERS: dict[str, Injector] = {
     **SERVERS, **LINKS, **DAEMONS, **MANUAL_CHANGES, **OTHERS, **SCRIPTED_ONLY, **TARGETS,
     **LEASES, **FOLLOWERS, **SCRIPTED_STOPS,
     **STORAGE, **BOOTS, **SCRIPTED_BOOTS, **WATCHERS, **RESTORES, **KEEPERS, **LOST_WAL,
-    **SITES, **IMAGES, **BACKUP_RESTORES, **SAFEGUARDS, **SURPRISES,
+    **SITES, **IMAGES, **BACKUP_RESTORES, **SAFEGUARDS, **SURPRISES, **SHUTDOWNS,
+    **SCRIPTED_SHUTDOWNS,
 }  # fmt: skip
 TROUBLE_BEGINS, TROUBLE_ENDS = 4.0, 40.0
 DEADLY = (
@@ -207,6 +209,27 @@ def draw_site_faults(rng: random.Random, others: tuple[Fault, ...]) -> tuple[Fau
     return tuple(sorted((f for f in faults if f.at + f.lasts < 57.0), key=lambda f: f.at))
 
 
+BESIDE_SHUTDOWNS = ("power loss", "crash", "isolated", "cut from daemon", "one link", "ssh broken",
+                    "answers lost", "slow host actions", "daemon dies", "daemon dies at a write",
+                    "daemon stalls", "brief pause")  # fmt: skip
+
+
+def draw_shutdowns(rng: random.Random, others: tuple[Fault, ...]) -> tuple[Fault, ...]:
+    """Draw shutdowns in quick succession, faults in the middle of them, and a few of `others`."""
+    at, whom = rng.uniform(7.0, 11.0), "writer"
+    faults = [replace(f, at=f.at + 3.0) for f in others if rng.random() < 0.15]
+    for _ in range(rng.choice((1, 2, 2, 3))):
+        kind = rng.choice(("shutdown", "shutdown", *SHUTDOWNS))
+        faults.append(Fault(at, kind, whom, _duration(rng), rng.randrange(60)))
+        if rng.random() < 0.5:
+            kind, victim = rng.choice(BESIDE_SHUTDOWNS), rng.choice((whom, _whom(rng)))
+            when = at + rng.choice((-2.0, 0.2, 1.0, 4.0)) * rng.random()
+            faults.append(Fault(when, kind, victim, _duration(rng), rng.randrange(60)))
+        at += rng.choice((0.3, 2.0, 8.0, 14.0)) * rng.uniform(0.5, 1.2)
+        whom = rng.choice(("writer", _whom(rng)))
+    return tuple(sorted((f for f in faults if f.at + f.lasts < 54.0), key=lambda f: f.at))
+
+
 def over_at(faults: tuple[Fault, ...], latest: float = TROUBLE_ENDS) -> float:
     """Return when the fault period ends: a few seconds after the last fault does."""
     ends = [f.at + f.lasts for f in faults]
@@ -285,6 +308,7 @@ __all__ = [
     "draw_keeper_faults",
     "draw_lease_faults",
     "draw_outages",
+    "draw_shutdowns",
     "draw_site_faults",
     "draw_watcher_faults",
     "inject",

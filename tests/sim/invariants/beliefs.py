@@ -152,7 +152,7 @@ class Beliefs:
             key, answers = (d.name, name), outcomes[name] is ok or self.holds(d, name)
             if answers:
                 self.answered_at[key] = now
-            if host.runs and not host.ssh_broken and self.world.both_ways(d.name, name):
+            if host.runs and not host.refuses_ssh and self.world.both_ways(d.name, name):
                 self.host_at[key] = now
                 if answers:
                     self.lives_seen.add((d.name, name, host.boot))
@@ -340,7 +340,7 @@ class Beliefs:
         answers = now or any(self.answered_at.get((d.name, n), -9.0) > lately for n in others)
         silent_s = world.now - self.of[d.name].heard_at if d.name in self.of else 0.0
         hosts = [world.hosts[n] for n in others if world.both_ways(d.name, n)]
-        could = any(host.runs and not host.ssh_broken for host in hosts)
+        could = any(host.runs and not host.refuses_ssh for host in hosts)
         tried = could or any(self.host_at.get((d.name, n), -9.0) > lately - 2 for n in others)
         if not (answers or tried):
             self.fail(f"{d.name} says that {name} {said}, and no standby or its host answers")

@@ -110,7 +110,7 @@ class DeadManChecks:
             machine = d.machine
             if machine.incident is not None or machine.memory.primary != host.name:
                 continue
-            over_ssh = world.both_ways(d.name, host.name) and not host.ssh_broken
+            over_ssh = world.both_ways(d.name, host.name) and not host.refuses_ssh
             over_ssh = over_ssh and not host.answers_lost
             if over_ssh or connect_outcome(world, d.name, host.name) is Outcome.OK:
                 yield d.name
@@ -210,7 +210,7 @@ class DeadManChecks:
             if self.since:
                 self.since.pop(key, None)
             return False
-        reached = self.world.both_ways(d.name, host.name) and host.runs and not host.ssh_broken
+        reached = self.world.both_ways(d.name, host.name) and host.runs and not host.refuses_ssh
         stalled = d.life is not None and d.life.owner.stalled_until > self.world.now
         if not reached or stalled or host.slow_acts or self.world.slow:
             self.since.pop(key, None)

@@ -143,7 +143,7 @@ class Failovers:
         if (
             dead
             and another
-            and not (host.ssh_broken or host.agent or host.gate is GateState.CLOSED)
+            and not (host.refuses_ssh or host.agent or host.gate is GateState.CLOSED)
         ):
             self.fail(f"{d.name} begins by a look of another boot of {primary}")
 

@@ -40,6 +40,7 @@ from tests.sim.invariants.claims import ClaimChecks
 from tests.sim.invariants.dead_man import DeadManChecks
 from tests.sim.invariants.failovers import DaemonHistory, Failovers
 from tests.sim.invariants.followers import FollowerChecks
+from tests.sim.invariants.host_shutdowns import HandoverChecks
 from tests.sim.invariants.logical_slots import SlotChecks
 from tests.sim.invariants.losses import Losses
 from tests.sim.invariants.receivers import ReceiverChecks
@@ -87,6 +88,7 @@ class Invariants:
         self.recovery = RecoveryChecks(world, self.fail)
         self.receivers = ReceiverChecks(world, self.fail, daemons)
         self.slots = SlotChecks(world, self.fail)
+        self.handovers = HandoverChecks(world, self.fail)
         self.armed_at_freeze: set[tuple[str, int]] = set()
         """The epochs in which each daemon requested a freeze while it could rely on its switch."""
         self.failovers = 0
@@ -197,6 +199,9 @@ class Invariants:
             case "restarting", (Host() as host, Act() as act):
                 self.recovery.restarting(host, act, self.promoted)
                 self._started_again(host.server)
+            case "announced", Host() as host:
+                for d in self.daemons:
+                    d.session_died(host.name)
             case "rejoining", Host() as host:
                 self.recovery.starting(host)
             case "keeper released", Keeper() as keeper:
@@ -361,6 +366,7 @@ class Invariants:
         self.recovery.stepped(d, due)
         self.receivers.stepped(d, due)
         self.slots.stepped(due)
+        self.handovers.stepped(d, due)
         self.losses.rejoins_early(d, due, is_excused=self.receivers.was_changed_by_hand)
         if isinstance(due.event, Observed):
             self.followers.saw(d, after, self.visibility.silent_at)

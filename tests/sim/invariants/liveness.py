@@ -86,7 +86,15 @@ class Liveness:
             if ours and job is None and not self._kept_by_other(d, host):
                 return f"{host.name} is guarded, and {d.name} owes it nothing"
         idle = self._idle_standby(m, writers[0]) if self.unattended else None
-        return idle or unprotected(self.world, d)
+        return idle or self._left_in_maintenance(m) or unprotected(self.world, d)
+
+    def _left_in_maintenance(self, m: Machine) -> str | None:
+        """Describe a host that is back from its shutdown, and still counts as shut down."""
+        for name, window in m.memory.maintenance.items():
+            host = self.world.hosts[name]
+            if window.is_host_shutdown and host.up and host.shutdown is None:
+                return f"{name} is back from its shutdown, and still in maintenance"
+        return None
 
     def _idle_standby(self, m: Machine, primary: NodeName) -> str | None:
         """Describe a standby that does not stream, except one stopped after a failed promotion."""

@@ -160,7 +160,7 @@ class Losses:
         """Note which hosts could not take part in a salvage now."""
         world = self.world
         for name, host in world.hosts.items():
-            is_hindered = host.ssh_broken or host.answers_lost or host.slow_acts or world.slow
+            is_hindered = host.refuses_ssh or host.answers_lost or host.slow_acts or world.slow
             is_unusable = host.wal_unreadable or (host.disk_full and host.server.recovery)
             if is_hindered or is_unusable or not (host.runs and world.both_ways(d.name, name)):
                 self.unreadable_at[name] = world.now

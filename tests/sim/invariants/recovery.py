@@ -144,7 +144,7 @@ class RecoveryChecks:
             else:
                 is_paused = isinstance(state, Paused) and name == primary and not self.world.hands
                 is_wrong = is_paused and host.gate is GateState.CLOSED
-            reachable = host.runs and self.world.both_ways(d.name, name) and not host.ssh_broken
+            reachable = host.runs and self.world.both_ways(d.name, name) and not host.refuses_ssh
             hindered = host.disk_full or host.slow_acts or self.world.slow or d.journal_fails
             if not (is_wrong and reachable) or hindered:
                 self.wrong_gate_since.pop(name, None)

@@ -9,6 +9,7 @@ from failoverd.transport.ssh import KEEPALIVE_S, KEEPALIVES
 from tests.sim.model.host_program import perform
 from tests.sim.model.host_request import Act, Answer
 from tests.sim.model.kernel import Join, Steps
+from tests.sim.model.postgres import Host
 from tests.sim.model.world import World
 
 LONG_CALL_S = 90.0
@@ -30,15 +31,15 @@ def call(world: World, place: str, name: NodeName, act: Act, timeout_s: float) -
     if not world.passes(place, name) or not host.up:
         yield silence_s
         return CallResult(Outcome.TIMED_OUT)
-    if host.ssh_broken:
+    if host.refuses_ssh:
         yield 0.05
-        return CallResult(Outcome.MISCONFIGURED)
+        return CallResult(ssh_refusal(host))
     yield world.delay(place, name)
     if not host.runs:
         waited = yield from _until_it_runs(world, name, timeout_s)
         if waited is None:
             return CallResult(Outcome.TIMED_OUT)
-    running = world.kernel.spawn(perform(world, host.clone or host, act))
+    running = world.kernel.spawn(_until_logout(host, perform(world, host.clone or host, act)))
     yield Join(running, max(0.0, timeout_s - (world.now - began)))
     if not running.done:
         return CallResult(Outcome.TIMED_OUT)
@@ -56,6 +57,21 @@ def call(world: World, place: str, name: NodeName, act: Act, timeout_s: float) -
     if world.now - began > timeout_s:
         return CallResult(Outcome.TIMED_OUT)
     return CallResult(Outcome.OK, answer)
+
+
+def ssh_refusal(host: Host) -> Outcome:
+    return Outcome.MISCONFIGURED if host.ssh_broken else Outcome.REFUSED
+
+
+def _until_logout(host: Host, verb: Steps) -> Steps:
+    """Run a verb, and return its answer. Return None if a shutdown ends its session first."""
+    logouts = host.logouts
+    while host.logouts == logouts and not (host.shutdown and host.shutdown.is_ssh_stopped):
+        try:
+            yield next(verb)
+        except StopIteration as end:
+            return end.value
+    return None
 
 
 def _until_it_runs(world: World, name: NodeName, timeout_s: float) -> Steps:

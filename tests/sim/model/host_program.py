@@ -100,6 +100,7 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         wal_history=tuple((Timeline(t), lsn(end)) for t, end in server.history if server.recovery),
         missing_safeguards=host.missing_safeguards,
         last_error=host.last_error,
+        is_host_shutting_down=host.shutdown is not None and host.shutdown.has_note,
     )
 
 

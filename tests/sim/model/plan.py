@@ -26,6 +26,7 @@ from tests.sim.faults.catalog import (
     draw_keeper_faults,
     draw_lease_faults,
     draw_outages,
+    draw_shutdowns,
     draw_site_faults,
     draw_watcher_faults,
 )
@@ -94,6 +95,8 @@ class Plan:
     """The longest time that a commit may wait for a receiver."""
     logical_version: int = 0
     """The PostgreSQL version if the primary has a logical slot, or 0 if it has none."""
+    handovers: int | None = None
+    """How many of the failovers must be switchovers at a shutdown, or None if it is not certain."""
     losses: tuple[HostLoss, ...] = ()
 
 
@@ -124,6 +127,8 @@ KEEPER_SEEDS = 2_000_000
 """Seeds from this one on add the keeper, `synchronous: strict`, or both."""
 SITE_SEEDS = 3_000_000
 """Seeds from this one on put the nodes of a cluster from `failoverd setup` into sites."""
+SHUTDOWN_SEEDS = 4_000_000
+"""Seeds from this one on shut hosts of a cluster from `failoverd setup` down in order."""
 
 
 def setup_policy(names: tuple[NodeName, ...]) -> Policy:
@@ -144,6 +149,8 @@ def setup_policy(names: tuple[NodeName, ...]) -> Policy:
 
 def plan_of(seed: int) -> Plan:
     plan = _basic_plan(seed)
+    if seed >= SHUTDOWN_SEEDS:
+        return _with_shutdowns(plan, random.Random(seed * 43 + 29))
     if seed >= SITE_SEEDS:
         return _with_sites(plan, random.Random(seed * 41 + 23))
     if seed >= KEEPER_SEEDS:
@@ -177,6 +184,31 @@ def _with_sites(plan: Plan, rng: random.Random) -> Plan:
         plan.seed, draw_site_faults(rng, plan.faults), policy, None, ("",) * len(sites), 1,
         rebuilds=False, foreign=False, rate_s=0.25, gates=("attached",) * len(sites),
         trouble_ends=60.0,
+    )  # fmt: skip
+
+
+def _with_shutdowns(plan: Plan, rng: random.Random) -> Plan:
+    names = NAMES[: rng.choice((2, 2, 3))]
+    mode = rng.choice(("unmanaged", "unmanaged", "managed", "strict"))
+    policy = setup_policy(names)
+    if len(names) == 3 and rng.random() < 0.3:
+        sites = rng.choice((("east", "east", "west"), ("east", "west", "west")))
+        policy = site_policy(sites, "north", leaves_site=rng.random() < 0.5)
+    policy = replace(
+        policy,
+        mode=plan.policy.mode,
+        on_clean_stop=Choice.WAIT if rng.random() < 0.06 else Choice.FAILOVER,
+        synchronous_managed=mode != "unmanaged",
+        synchronous_strict=mode == "strict",
+        keeper=mode != "unmanaged" and rng.random() < 0.5,
+        targets=plan.policy.targets,
+    )
+    is_shared = bool(plan.lease_s) and not policy.keeper
+    return Plan(
+        plan.seed, draw_shutdowns(rng, plan.faults), policy, None,
+        (rng.choice(("", "", "", "honest")),) * len(names), plan.daemons if is_shared else 1,
+        rebuilds=False, foreign=False, rate_s=0.25, lease_s=plan.lease_s if is_shared else 0.0,
+        gates=("attached",) * len(names), starts_at_boot=rng.random() < 0.8, trouble_ends=60.0,
     )  # fmt: skip
 
 

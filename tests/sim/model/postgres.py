@@ -15,6 +15,7 @@ from failoverd.core.facts.safeguards import Safeguard
 if TYPE_CHECKING:
     from tests.sim.model.older_switch import OlderSwitch
     from tests.sim.model.rejoin_verbs import RejoinState
+    from tests.sim.model.shutdown import Shutdown
     from tests.sim.model.watcher import Watcher
 
 PORT = 5432
@@ -291,6 +292,14 @@ class Host:
     """When a power-off that its fence agent has reported as failed takes effect."""
     lost: bool = False
     """Whether the host stays off for the rest of the run."""
+    shutdown: Shutdown | None = None
+    """The shutdown in progress, during which systemd refuses every start."""
+    logouts: int = 0
+    """How often a shutdown has ended all SSH sessions."""
+
+    @property
+    def refuses_ssh(self) -> bool:
+        return self.ssh_broken or (self.shutdown is not None and self.shutdown.is_ssh_stopped)
 
     @property
     def is_protected(self) -> bool:

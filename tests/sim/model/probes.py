@@ -24,7 +24,7 @@ from failoverd.core.facts.cluster import (
     slot_name,
 )
 from failoverd.probe.node import HESITATION_S, Attention
-from tests.sim.model.connections import Session, connect_outcome, held_outcome, look
+from tests.sim.model.connections import Session, connect_outcome, held_outcome, look, ssh_refusal
 from tests.sim.model.host_program import facts
 from tests.sim.model.kernel import Steps
 from tests.sim.model.postgres import RECORD_BYTES, Server, lsn
@@ -140,6 +140,7 @@ def _server(world: World, name: NodeName, began: float, probe: ProbeState) -> Se
     timeline = server.timeline if receiver is not None or not server.recovery else 0
     position, watcher = len(server.wal), world.hosts[name].watcher
     shown = None if watcher is None else watcher.shown
+    shutdown = world.hosts[name].shutdown
     found = ServerFacts(
         seen_at=Instant(began),
         system_identifier=SystemIdentifier(server.system),
@@ -166,6 +167,7 @@ def _server(world: World, name: NodeName, began: float, probe: ProbeState) -> Se
         markers=server.marker_slots,
         application_sessions=int(server.has_applications),
         has_watcher=shown is not None and shown[2] == server.life,
+        is_host_shutting_down=shutdown is not None and shutdown.session_life == server.life,
         upstream_host="" if server.conninfo is None else world.address(server.conninfo),
         history=None
         if server.recovery
@@ -215,8 +217,8 @@ def look_at_host(daemon: Daemon, name: NodeName, *, local_socket: bool) -> HostR
     outcome = Outcome.OK
     if not world.both_ways(place, name) or not host.runs:
         outcome = Outcome.TIMED_OUT
-    elif host.ssh_broken:
-        outcome = Outcome.MISCONFIGURED
+    elif host.refuses_ssh:
+        outcome = ssh_refusal(host)
     found = look(outcome, began, began + (1.0 if outcome is Outcome.TIMED_OUT else 0.02))
     if outcome is not Outcome.OK:
         return HostReport(found)
@@ -233,7 +235,7 @@ def _reach(daemon: Daemon, name: NodeName, attention: Attention) -> Look:
         return NOT_TRIED
     world, began = daemon.world, daemon.monotonic()
     host = world.hosts[name]
-    if not world.both_ways(daemon.name, name) or not host.runs or host.ssh_broken:
+    if not world.both_ways(daemon.name, name) or not host.runs or host.refuses_ssh:
         return look(Outcome.NOT_TRIED, began, began + 1.0)
     outcome = connect_outcome(world, name, primary)
     if outcome not in (Outcome.OK, Outcome.REFUSED, Outcome.TIMED_OUT):

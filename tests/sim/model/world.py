@@ -135,6 +135,8 @@ class World:
         server = host.server
         if not host.runs or server.postmaster or server.orphan or host.disk_full:
             return False
+        if host.shutdown is not None:
+            return False
         if host.starts_fail or server.placeholders:
             self.log(name, f"is started by {by}, and fails")
             host.last_error = f"FATAL: {name} cannot start"
@@ -165,7 +167,7 @@ class World:
     def start_service(self, host: Host, *, by: str) -> None:
         """Start the server through its unit, which runs the start gate if that is attached."""
         is_pending = host.is_starting or host.start_waits_until > self.now
-        if not host.runs or host.server.processes or is_pending:
+        if not host.runs or host.server.processes or is_pending or host.shutdown is not None:
             return
         if not host.gate_attached:
             self.start(host.name, by=by)
@@ -291,7 +293,9 @@ class World:
         if not host.up:
             return
         host.up = host.start_requested = host.is_starting = False
-        host.older_switch = None
+        if host.shutdown is not None:
+            host.shutdown.process.alive = False
+        host.older_switch = host.shutdown = None
         if host.rejoin is not None:
             host.rejoin.process.alive = False
         if host.watcher is not None:

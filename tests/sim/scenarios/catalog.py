@@ -16,6 +16,7 @@ from tests.sim.model.postgres import SyncNames
 from tests.sim.scenarios.dead_man_and_targets import dead_man_and_target_scenarios
 from tests.sim.scenarios.effects import effect_scenarios
 from tests.sim.scenarios.followers import follower_scenarios
+from tests.sim.scenarios.host_shutdowns import shutdown_scenarios
 from tests.sim.scenarios.images import image_scenarios
 from tests.sim.scenarios.keeper import keeper_scenarios
 from tests.sim.scenarios.leases import lease_scenarios
@@ -71,6 +72,7 @@ def scenarios(every: int = 1) -> Iterator[tuple[str, Plan]]:
     """Yield all scenarios. Of those that differ only in timing, yield one in `every`."""
     yield from _plain()
     yield from effect_scenarios(plan)
+    yield from shutdown_scenarios(plan, every)
     yield from _who_takes_over()
     yield from _synchronous()
     yield from _limits()
