@@ -6,7 +6,7 @@ import asyncio
 
 from failoverd.core.facts.cluster import Guard, Lsn
 from failoverd.core.state.effects import Restart
-from failoverd.core.state.results import NOT_STARTED, Restarted
+from failoverd.core.state.results import NODE_UNSEEN, NOT_STARTED, Restarted
 from failoverd.effects.context import LAST_LOOK_S, Attempt, EffectContext, failure_text
 from failoverd.effects.guard import START_GRACE_S
 from failoverd.effects.own_primary import accepts_our_writes
@@ -72,7 +72,7 @@ async def _check_not_promoted(effect: Restart, other: Attempt) -> Lsn | None:
     if disk.done:
         _check_disk(effect, other, disk)
     elif not ours:
-        raise other.not_done(f"{name} may have been promoted: {failure_text(disk)}")
+        raise other.not_done(f"{name} may have been promoted: {failure_text(disk)}", NODE_UNSEEN)
     if name in effect.off_timeline:
         return None
     position = server.row["replayed"] if ours else disk.field("position")

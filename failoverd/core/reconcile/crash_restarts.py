@@ -97,6 +97,8 @@ def record_restart(machine: Machine, reply: Replied, effect: effects.Restart, no
             restart = replace(restart, phase=RestartPhase.STARTED, last_error=last_error)
         case results.EffectFailed(reason=results.NOT_STARTED, evidence=evidence):
             restart = _after_failed_start(restart, effect.node, evidence.sentence, now)
+        case results.EffectFailed(reason=results.NODE_UNSEEN, evidence=evidence):
+            restart = _after_barred_start(restart, evidence.sentence, now)
         case result:
             restart = _after_refused_start(restart, result.evidence.sentence, now)
     return _with_restart(machine, effect.node, restart)
@@ -217,7 +219,9 @@ def _request_restart(
     restart = ServerRestart(
         RestartPhase.REQUESTED, as_primary, why, number, (*recent, now.wall), now.monotonic
     )
-    restart = replace(restart, request=request, follows_refusal=old is not None and old.is_refused)
+    # If no probe has confirmed the bar that an attempt met, the next attempt may meet it too.
+    was_refused = old is not None and (old.is_refused or old.has_unconfirmed_bar)
+    restart = replace(restart, request=request, follows_refusal=was_refused)
     return _with_restart(machine, node, restart)
 
 
@@ -244,7 +248,9 @@ def _track_restart(
     is_awaited = restart.phase is RestartPhase.FAILED and restart.as_primary
     if is_awaited and (why := why_not_restart(machine, node, policy)):
         why = f"{restart.why}; {why}"
-        return replace(restart, phase=RestartPhase.REFUSED, why=why, is_barred=True)
+        return replace(restart, phase=RestartPhase.REFUSED, why=why, is_barred=True, retry_at=None)
+    if restart.has_unconfirmed_bar and why_not_restart(machine, node, policy):
+        return replace(restart, retry_at=None)
     return restart
 
 
@@ -259,7 +265,7 @@ def _track_request(
     """Withdraw a restart request that has not been sent yet, if it is unsafe, unwanted or late."""
     report = machine.view.report(node)
     if node == machine.memory.primary and report.serves and report.began_at > restart.since:
-        # A probe has overtaken the result. The start must still prove stable, or count as failed.
+        # The probe came before the start's result. A crash soon after still counts as a failure.
         return replace(restart, phase=RestartPhase.STARTED, request=None, since=now.monotonic)
     armed = machine.dead_man is not None and machine.dead_man.node == node
     is_held_back = armed or not _state_allows(machine, node)
@@ -273,7 +279,7 @@ def _track_request(
         return _after_refused_start(overdue, "its dead-man switch could not be disarmed", now)
     withdrawn = replace(restart, request=None, since=now.monotonic)
     return replace(
-        _after_refused_start(withdrawn, why or "the start was interrupted", now), retry_at=None
+        _after_barred_start(withdrawn, why or "the start was interrupted", now), retry_at=None
     )
 
 
@@ -320,3 +326,8 @@ def _after_refused_start(restart: ServerRestart, why: str, now: Now) -> ServerRe
         retry_at=in_seconds(now, REFUSED_RETRY_S),
         is_barred=False,
     )
+
+
+def _after_barred_start(restart: ServerRestart, why: str, now: Now) -> ServerRestart:
+    """Record that no start was tried, which says nothing new about the server or its disk."""
+    return replace(_after_refused_start(restart, why, now), is_barred=not restart.follows_refusal)

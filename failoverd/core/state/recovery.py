@@ -69,7 +69,12 @@ class ServerRestart:
     follows_refusal: bool = stored(False, added=True)
     """Whether the previous attempt was refused."""
     is_barred: bool = stored(False, added=True)
-    """Whether it is refused because no attempt is allowed now, not by the result of one."""
+    """Whether the refusal is for a reason other than the server itself, such as a lost standby."""
+
+    @property
+    def has_unconfirmed_bar(self) -> bool:
+        """Return whether an attempt could not check another node, and no probe has agreed yet."""
+        return self.is_barred and self.retry_at is not None
 
     @property
     def is_refused(self) -> bool:

@@ -263,6 +263,9 @@ class Restarted:
 NOT_STARTED = "not_started"
 """The failure reason when a start was attempted and the server did not come up."""
 
+NODE_UNSEEN = "node_unseen"
+"""Failure code: a primary was not started, because another node's role could not be checked."""
+
 TARGET_DOWN = "target_down"
 """Failure code: a proxy is not running, so it has no clients to pause."""
 

@@ -8,7 +8,7 @@ import pytest
 
 from failoverd.core.facts.cluster import Epoch, NodeName, Timeline
 from failoverd.core.state.effects import Restart
-from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
+from failoverd.core.state.results import NODE_UNSEEN, NOT_STARTED, EffectFailed, Restarted
 from failoverd.demo import postgres
 from failoverd.effects.perform import perform
 from tests.cluster.harness.effect_context import effect_context
@@ -79,7 +79,9 @@ async def test_primary_is_not_started_beside_a_silent_node_unless_that_is_allowe
     crash(primary)
     crash(standby)
     standby.data_dir.rename(standby.directory / "unmounted")
-    assert_refused(await perform(START_PRIMARY, context), primary, "may have been promoted")
+    result = await perform(START_PRIMARY, context)
+    assert_refused(result, primary, "may have been promoted")
+    assert result.reason == NODE_UNSEEN
     excused = replace(START_PRIMARY, unreachable=frozenset({PG2}))
     assert isinstance(await perform(excused, context), Restarted)
 
