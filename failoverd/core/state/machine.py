@@ -694,7 +694,8 @@ def enter_state(before: Machine, state: State, now: Now) -> Machine:
         # The data directory is the operator's, and may be half restored.
         state = replace(state, restart=False, lacks_wal=False)
     if isinstance(state, Reverting) and _is_left_to_its_boot(before, state):
-        state = replace(state, restart=False)
+        # A block would disarm the dead-man switch, which the failover that follows may need.
+        state = replace(state, restart=False, then=None)
     after = replace(after, state=state)
     is_retry = getattr(state, "attempt", 0) != getattr(before.state, "attempt", 0)
     if type(state) is type(before.state) and not is_retry and not isinstance(state, Starting):

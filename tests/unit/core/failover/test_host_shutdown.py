@@ -15,6 +15,7 @@ from failoverd.core.state.effects import (
     Fence,
     KeepDown,
     Promote,
+    ReadSettings,
     Redirect,
     Rejoin,
     Salvage,
@@ -130,6 +131,13 @@ def test_failed_switchover_removes_the_guard_and_leaves_the_start_to_the_boot():
     daemon = fencing(watching(READY)).answered(Fence, FAILED)
     assert daemon.asked(Unguard)
     assert not daemon.asked(Unfence)
+
+
+def test_switchover_without_a_detached_standby_does_not_block_the_failover_that_follows():
+    daemon = fencing(watching(READY)).fenced(control=ControlState.SHUT_DOWN, checkpoint=HERE - 100)
+    daemon.answered(ReadSettings, FAILED)
+    assert isinstance(daemon.state, Reverting)
+    assert daemon.state.then is None
 
 
 @pytest.mark.parametrize("rejoin", list(RejoinChoice))
