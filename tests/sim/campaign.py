@@ -151,9 +151,15 @@ def run(names: list[str], workers: int, worlds: list[str], seconds: float) -> Fi
 
 
 def seeds_of(number: int) -> tuple[int, ...]:
-    """Return one seed of each range. Only every fifth number has one of the later ranges."""
-    rare = () if number % 5 else (KEEPER_SEEDS, SITE_SEEDS, SHUTDOWN_SEEDS)
-    return number, RECOVERY_SEEDS + number, *(first + number // 5 for first in rare)
+    """Return one seed of each range. The later ranges have one for only some numbers."""
+    periods = (
+        (0, 1),
+        (RECOVERY_SEEDS, 1),
+        (KEEPER_SEEDS, 5),
+        (SITE_SEEDS, 5),
+        (SHUTDOWN_SEEDS, 25),
+    )
+    return tuple(first + number // period for first, period in periods if number % period == 0)
 
 
 def main() -> int:

@@ -11,6 +11,7 @@ from tests.sim.mutations.defects_in_dead_man_and_targets import DEAD_MAN, LEASES
 from tests.sim.mutations.defects_in_decisions import DECISION, ELECTION, PROOF
 from tests.sim.mutations.defects_in_diagnosis import DIAGNOSIS, EVIDENCE, MEMORY
 from tests.sim.mutations.defects_in_effects import EFFECTS
+from tests.sim.mutations.defects_in_host_shutdowns import HOST_SHUTDOWNS
 from tests.sim.mutations.defects_in_jobs import OTHERS
 from tests.sim.mutations.defects_in_primary_lease import PRIMARY_LEASE
 from tests.sim.mutations.defects_in_procedure import MACHINE, SITUATION, STEP
@@ -21,5 +22,5 @@ from tests.sim.mutations.defects_in_restores import RESTORES
 MUTATIONS: tuple[Mutation, ...] = (
     *DECISION, *PROOF, *ELECTION, *MEMORY, *DIAGNOSIS, *EVIDENCE, *STEP, *MACHINE, *SITUATION,
     *OTHERS, *DEAD_MAN, *TARGETS, *LEASES, *RECOVERY, *PRIMARY_LEASE, *RECEIVERS, *EFFECTS,
-    *RESTORES,
+    *RESTORES, *HOST_SHUTDOWNS,
 )  # fmt: skip

@@ -183,8 +183,8 @@ ELECTION = of(
     ),
     (
         "rate-ignored",
-        "int(rate * unseen_s)",
-        "0",
+        "_estimate(memory.primary_lsn - position, unseen_s,",
+        "_estimate(memory.primary_lsn - position, 0.0,",
         "What was written since the last look is not estimated.",
     ),
     (

@@ -72,6 +72,14 @@ def _single_hosts(plan: Planned) -> Scenarios:
     absent = Fault(AT - 2.0, "daemon dies", "writer", 20.0, 1)
     yield "no daemon runs", plan(absent, PRIMARY_REBOOTS, **NO_CHANGE)
     cut = Fault(AT - 0.2, "cut from daemon", "writer", 6.0)
+    lost = Fault(AT, "host lost", FIRST, step="Fence")
+    yield (
+        "the host is lost before its fence",
+        plan(PRIMARY_REBOOTS, lost, failovers=1, by=AT + 25.0),
+    )
+    no_ssh = Fault(AT, "ssh broken", STANDBY, 2.0, step="guard written")
+    away = replace(PRIMARY_REBOOTS, lasts=40.0)
+    yield "the standby is not detached", plan(away, no_ssh, failovers=1, by=AT + 20.0)
     yield "the daemon is cut off", plan(cut, PRIMARY_REBOOTS, handovers=0)
 
 
@@ -145,7 +153,8 @@ def _several_hosts(plan: Planned) -> Scenarios:
         yield f"all hosts, order {number}", plan(everything, policy=policy, seed=number)
     for after_s in (-1.0, -0.01, 0.01, 0.1, 0.3, 0.5, 1.0):
         standby = Fault(AT + after_s, "shutdown", STANDBY, 9.0)
-        yield f"the standby follows after {after_s} s", plan(PRIMARY_REBOOTS, standby)
+        outcome = NO_CHANGE if after_s < 0 else {}
+        yield f"the standby follows after {after_s} s", plan(PRIMARY_REBOOTS, standby, **outcome)
     for after_s, lasts in product((3.0, 7.2, 8.3, 9.0, 10.0), (6.0, 16.0)):
         second = Fault(AT + after_s, "shutdown", "writer", lasts)
         yield f"its successor follows after {after_s} s for {lasts} s", plan(quick, second)
