@@ -61,6 +61,9 @@ LAST_STEPS_S, LAST_STEPS_POLL_S = 2.0, 0.1
 Its last steps, such as starting the server, are too short to wait for the next regular poll.
 """
 
+SHUTDOWN_DRAIN_S = 0.5
+"""How long logical consumers may catch up while the primary's host delays its shutdown."""
+
 HAS_REPLAYED = "select pg_last_wal_replay_lsn() >= $1::text::pg_lsn as has_replayed"
 
 OWN_SLOT = "select current_setting('primary_slot_name') as slot"
@@ -487,6 +490,8 @@ async def checkpoint(effect: Checkpoint, context: EffectContext) -> Checkpointed
         if unarchived
         else " to speed up its shutdown"
     )
+    if done.field("shutting_down"):
+        until = Instant(context.monotonic() + SHUTDOWN_DRAIN_S)
     drained = await drain_logical_slots(attempt, until)
     sentence = f"{effect.node} completed a checkpoint{note}{drained and f'; {drained}'}"
     return Checkpointed(attempt.evidence(sentence), parse_inventory(done.fields))

@@ -209,7 +209,7 @@ def account(incident: IncidentSummary) -> str:
             lost += f", {_loss_clause(incident)}"
     if bypasses := incident.get("bypasses"):
         lost += f". Commits of {listed(bypasses)} may be lost"
-    if incident["trigger"] == "switchover":
+    if incident["trigger"] == "switchover" and not incident.get("host_shutdown"):
         return f"{took_over}, {lost}."
     return f"{cause(incident)}, {took_over}, {lost}."
 
@@ -268,6 +268,8 @@ def what_happened(incident: IncidentSummary) -> str:
 
 def cause(incident: IncidentSummary) -> str:
     primary = incident["old_primary"] or "the old primary"
+    if incident.get("host_shutdown"):
+        return f"{primary}'s host was shut down"
     if incident.get("abandoned_hold"):
         return f"an operator abandoned the restore or upgrade of {primary}"
     if incident["diagnosis"] == WELL:
@@ -370,7 +372,8 @@ def history_row(incident: IncidentSummary) -> tuple[str, ...]:
         old=old, cause=cause(incident), nodes=listed(incident.get("restarted", ()))
     )
     if incident["trigger"] == "switchover" and incident["outcome"] != "promoted_by_hand":
-        happened = "switchover" if new else f"switchover: {happened}"
+        kind = f"{cause(incident)}, switchover" if incident.get("host_shutdown") else "switchover"
+        happened = kind if new else f"{kind}: {happened}"
     return (
         incident["began"][:19].replace("T", " "),
         happened,

@@ -599,7 +599,7 @@ def _taken_over(incident: Incident, machine: Machine, by: str) -> Incident:
     if incident.wanted is not None and not machine.view.report(incident.wanted).is_standby:
         incident = replace(incident, wanted=None)
     if incident.trigger is events.Trigger.SWITCHOVER and not machine.promotion_requested:
-        incident = replace(incident, trigger=events.Trigger.COMMAND, by=by)
+        incident = replace(incident, trigger=events.Trigger.COMMAND, by=by, is_host_shutdown=False)
     return incident
 
 

@@ -45,7 +45,7 @@ from failoverd.core.failover.redirection import PAUSE_AGAIN_S, PAUSE_ATTEMPTS, w
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reconcile.nodes import LEFT_OUT, streams_on
 from failoverd.core.state import effects, results
-from failoverd.core.state.events import Event, Observed, Replied, Trigger
+from failoverd.core.state.events import Event, Observed, Replied
 from failoverd.core.state.jobs import Job, Scheduled, restart_job
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.rolling_restart import (
@@ -272,7 +272,7 @@ def _cluster_problem(machine: Machine, plan: RollingRestart, policy: Policy) -> 
     incident, primary = machine.incident, machine.memory.primary
     has_switched = plan.method is RestartMethod.SWITCHOVER and plan.step is not RollingStep.WAITING
     if incident is not None:
-        is_ours = has_switched and incident.trigger is Trigger.SWITCHOVER
+        is_ours = has_switched and incident.is_requested_switchover
         return "" if is_ours else "a failover or another switchover began"
     if machine.paused_by is not None:
         return f"failoverd was paused by {machine.paused_by}"

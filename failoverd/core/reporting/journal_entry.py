@@ -262,6 +262,8 @@ class JournalEntry:
     """The new major version, if this entry admits an upgraded primary."""
     is_announced_restore: bool = stored(False, added=True)
     """Whether this entry records a restore of the primary that an operator had announced."""
+    is_host_shutdown: bool = stored(False, added=True)
+    """Whether this entry starts a switchover because the primary's host is shutting down."""
     leaves_hold: bool = stored(False, added=True)
     """Whether this entry starts a failover that abandons a restore or an upgrade."""
 
@@ -348,6 +350,9 @@ def journal_entry(
         lacks_data_directory=before.incident is None
         and after.incident is not None
         and after.primary_report.lacks_data_directory,
+        is_host_shutdown=before.incident is None
+        and after.incident is not None
+        and after.incident.is_host_shutdown,
         leaves_hold=before.is_held and before.incident is None and after.incident is not None,
         command=event_text(event)
         if number and isinstance(event, events.Command) and is_held
@@ -423,7 +428,7 @@ def entry_parts(
         (EntryKind.TARGET, isinstance(event, events.Observed) and misdirected_text(before, after)),
         (EntryKind.COMMAND, after.plan_ended != before.plan_ended and after.plan_ended),
         (EntryKind.DIAGNOSIS, is_split_over and "The split brain is over."),
-        (EntryKind.COMMAND, is_poll and _maintenance_over(before, after)),
+        (EntryKind.COMMAND, is_poll and _maintenance_text(before, after)),
         *((EntryKind.INTEGRITY, threat) for threat in new_threats(before, after)),
         (EntryKind.RESTART, restart_change_text(before, after)),
         (EntryKind.COMMAND, rolling_restart_change_text(before, after)),
@@ -518,13 +523,17 @@ def _old_primary(
     return after.memory.primary if suspects else None
 
 
-def _maintenance_over(before: Machine, after: Machine) -> str:
-    """Describe the maintenance windows that ended between two cluster states, or return ""."""
-    over = before.memory.maintenance.keys() - after.memory.maintenance.keys()
-    if not over:
-        return ""
-    nodes = " and ".join(sorted(over))
-    return f"The maintenance of {nodes} has ended."
+def _maintenance_text(before: Machine, after: Machine) -> str:
+    """Describe the maintenance windows that began or ended without a command, or return ""."""
+    earlier, windows = before.memory.maintenance, after.memory.maintenance
+    sentences = [
+        f"The host of {node} is shutting down."
+        for node, window in sorted(windows.items())
+        if window.is_host_shutdown and node not in (*earlier, before.memory.primary)
+    ]
+    if over := sorted(earlier.keys() - windows.keys()):
+        sentences.append(f"The maintenance of {' and '.join(over)} has ended.")
+    return " ".join(sentences)
 
 
 def new_threats(before: Machine, after: Machine) -> list[Message]:
@@ -627,7 +636,7 @@ def _kind(before: Machine, event: events.Event, after: Machine, policy: Policy) 
         case events.Observed() if rolling_restart_change_text(before, after):
             return EntryKind.COMMAND
         case events.Observed() | events.DeadlinePassed() if (
-            _maintenance_over(before, after) or before.relaxed != after.relaxed
+            _maintenance_text(before, after) or before.relaxed != after.relaxed
         ):
             return EntryKind.COMMAND
         case events.Observed() | events.DeadlinePassed() if dead_man_change_text(before, after):

@@ -357,6 +357,8 @@ def shows_reason(state: states.Fencing) -> bool:
 def _fencing_message(state: states.Fencing) -> Message:
     planned = state.incident.trigger is events.Trigger.SWITCHOVER
     kind = "Switching over" if planned else "Failing over"
+    if state.incident.is_host_shutdown:
+        kind = f"Switching over, because the host of {state.primary} is shutting down"
     action = f"{'stopping' if planned else 'fencing'} {state.primary}"
     if state.retires is not None:
         action = f"stopping {state.retires} before another standby is promoted"

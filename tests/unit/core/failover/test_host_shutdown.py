@@ -8,6 +8,8 @@ import pytest
 
 from failoverd.core.facts.cluster import SHUTDOWN_MAINTENANCE_S, ControlState, Timeline, WallTime
 from failoverd.core.policy import Choice, Mode, RejoinChoice
+from failoverd.core.reporting.journal_entry import entry_parts
+from failoverd.core.reporting.sentences import state_sentence
 from failoverd.core.state.effects import (
     Checkpoint,
     Confirm,
@@ -23,9 +25,10 @@ from failoverd.core.state.effects import (
     Unfence,
     Unguard,
 )
-from failoverd.core.state.events import OperatorMaintains, OperatorPause, Trigger
+from failoverd.core.state.events import Observed, OperatorMaintains, OperatorPause, Trigger
 from failoverd.core.state.results import Checkpointed, Confirmed, NotConfigured, Promoted
 from failoverd.core.state.states import Fencing, Reverting, Watching
+from failoverd.core.step import step
 from tests.support import dead_man
 from tests.support.builders import (
     FAILED,
@@ -38,6 +41,7 @@ from tests.support.builders import (
     gone,
     healthy,
     streaming,
+    view,
     watching,
 )
 
@@ -184,3 +188,13 @@ def test_elected_standby_that_announces_a_shutdown_is_promoted_outside_maintenan
     daemon.sees(down, LEAVING_STANDBY).answered(Salvage, FAILED).sees(down, LEAVING_STANDBY)
     assert daemon.machine.promotion_requested == {PG2}
     assert not daemon.machine.memory.maintenance
+
+
+def test_log_says_which_host_is_shutting_down():
+    daemon = watching(READY)
+    before = daemon.machine
+    assert "the host of pg1 is shutting down" in state_sentence(fencing(daemon).machine)
+    event = Observed(view(healthy(), LEAVING_STANDBY, at=daemon.at))
+    after = step(before, event, daemon.now, READY).machine
+    parts = entry_parts(before, event, after, READY, None)
+    assert [str(part.text) for part in parts] == ["The host of pg2 is shutting down."]
