@@ -228,7 +228,7 @@ def _may_be_down(machine: Machine, name: NodeName) -> bool:
     reachable. A host that was shut down is probed to notice its return.
     """
     report, window = machine.view.report(name), machine.memory.maintenance.get(name)
-    if window is not None and window.is_host_shutdown:
+    if report.refuses_starts or (window is not None and window.is_host_shutdown):
         return True
     is_fenced = machine.kept_out(name) and report.host.look.ok
     return not (report.heard or is_fenced or name in machine.memory.maintenance)

@@ -37,3 +37,8 @@ def test_reboot_pages_nobody(name):
         levels.add((verdict["level"], verdict["needs_operator"]))
     simulation.close()
     assert levels <= {("well", False), ("pending", False), ("degraded", False)}
+
+
+@pytest.mark.parametrize("name", ["cancelled after 0.2 s", "it hangs after a stop during a pause"])
+def test_unfinished_shutdown_ends_with_every_node_streaming(name):
+    assert Simulation(SCENARIOS[name]).run().broken == ""

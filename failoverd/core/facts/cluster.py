@@ -583,6 +583,12 @@ class NodeReport:
         return self.host.facts if self.host_answers else None
 
     @property
+    def refuses_starts(self) -> bool:
+        """Return whether the host was shutting down at its last probe, which it answered."""
+        facts = self.host.facts
+        return self.host.look.ok and facts is not None and facts.is_host_shutting_down
+
+    @property
     def answers(self) -> bool:
         """Return whether PostgreSQL or its host answers."""
         return self.server is not None or self.host_answers

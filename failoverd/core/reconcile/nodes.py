@@ -570,6 +570,8 @@ def update_rejoins(machine: Machine, now: Now, policy: Policy) -> Machine:
             continue
         if node in machine.memory.maintenance or not report.host.look.ok or report.writable:
             continue
+        if report.refuses_starts:
+            continue  # The power-off could also leave its data half rewound.
         if job.is_stranded and report.server is not None and report.server.is_replaying:
             continue  # Its archive may have become available again.
         at = in_seconds(now, _delay_s(job.failures, policy))

@@ -10,6 +10,8 @@ from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import NodeName
 from failoverd.core.policy import Choice, Mode
+from failoverd.core.state.events import Observed
+from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Confirming, Fencing, Settling
 from failoverd.daemon.journaled_machine import StepDone
@@ -36,6 +38,8 @@ class HandoverChecks:
 
     def stepped(self, d: Daemon, due: StepDone) -> None:
         before, after = due.before, due.after
+        if after.jobs is not before.jobs and isinstance(due.event, Observed):
+            self._check_rejoins(d, before, after)
         incident = before.incident or after.incident
         if incident is None or not incident.is_host_shutdown:
             return
@@ -43,6 +47,14 @@ class HandoverChecks:
             self._begins(d, before, after.state.primary)
         elif isinstance(before.state, Confirming) and isinstance(after.state, Settling):
             self._confirmed(d, before, after)
+
+    def _check_rejoins(self, d: Daemon, before: Machine, after: Machine) -> None:
+        """Check that no rejoin begins on a host that was seen to be shutting down."""
+        for node, job in after.jobs.items():
+            was, facts = before.jobs.get(node), after.view.report(node).host.facts
+            begins = job.job is Job.REJOINING and was is not None and was.job is Job.QUARANTINED
+            if begins and facts and facts.is_host_shutting_down and self.world.hosts[node].shutdown:
+                self.fail(f"{d.name} lets {node} rejoin while its host is shutting down")
 
     def _begins(self, d: Daemon, before: Machine, primary: NodeName) -> None:
         """Check that the host has announced a shutdown, and that a clean stop would fail over."""

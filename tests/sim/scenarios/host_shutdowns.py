@@ -130,6 +130,9 @@ def _unfinished_shutdowns(plan: Planned) -> Scenarios:
         crash = Fault(AT + 10.0, "crash")
         name = f"a standby's is cancelled{' after a stop' * has_stopped}, then a crash"
         yield name, plan(cancelled, crash, failovers=1, handovers=0)
+    resumes = Fault(AT - 1.0, "order", "pause for 5 s")
+    hangs, waited = Fault(AT, "shutdown hangs", "writer", 15.0, 1), {"failovers": 1, "handovers": 0}
+    yield "it hangs after a stop during a pause", plan(resumes, hangs, **waited)
     unheard = Fault(AT - 0.1, "daemon stalls", "writer", 5.0)
     for number, left in enumerate(("everything", "SSH", "PostgreSQL", "nothing")):
         hangs = Fault(AT, "shutdown hangs", "writer", 25.0, number)
