@@ -441,8 +441,8 @@ def while_fence_is_pending(
 ) -> Blocked | Fencing | Starting | Reverting:
     """Return the next state of a failover that is blocked because the primary was not fenced.
 
-    The fence is retried when its backoff has passed. The failover ends instead if a newer probe
-    shows that it is no longer needed.
+    The fence is retried when its backoff has passed, or a node that it lacked is back. The failover
+    ends instead if a newer probe shows that it is no longer needed.
     """
     if machine.promoted_by_others:
         return Starting()
@@ -454,6 +454,7 @@ def while_fence_is_pending(
     ended = ended_by_others(fencing.incident, fencing.primary, machine, diagnosis)
     if ended is not None:
         return ended
+    due = due or _has_needed_standby_returned(machine, state.since)
     if machine.promotion_requested:
         if fencing.retires is not None and machine.view.report(fencing.retires).writable:
             fencing = replace(fencing, retires=None)  # Its promotion has completed after all.
@@ -480,6 +481,14 @@ def while_fence_is_pending(
         # which must not be stopped if no standby could take over (rule 4b).
         fencing = replace(fencing, mode=StopMode.DEAD_ONLY)
     return fencing if due and may_fence_again(fencing.incident, machine, policy) else state
+
+
+def _has_needed_standby_returned(machine: Machine, since: Instant) -> bool:
+    """Return whether the candidate or a witness, which no retry can do without, has reconnected."""
+    arming = machine.dead_man
+    witnesses = arming.standbys if arming is not None and arming.can_prove else ()
+    servers = map(machine.view.server, machine.promotion_requested or witnesses)
+    return any(server is not None and server.session_since > since for server in servers)
 
 
 def _with_last_resort(

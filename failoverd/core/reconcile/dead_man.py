@@ -31,10 +31,12 @@ from failoverd.core.failover.election import Election
 from failoverd.core.failover.fence_proof import fence_again
 from failoverd.core.failover.preconditions import blocking_rules, stops_within_s, trial_election
 from failoverd.core.policy import DeadManPolicy, Mode, Policy
+from failoverd.core.reconcile.nodes import streams_on
 from failoverd.core.reconcile.rolling_restart import needs_dead_man_disarmed
 from failoverd.core.state import results
 from failoverd.core.state.effects import ArmDeadMan, DisarmDeadMan, StopMode
 from failoverd.core.state.events import DaemonStops, DeadManLost, Event, Observed, Replied
+from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.states import (
@@ -351,6 +353,7 @@ def wanted_standbys(
     gate = machine.gates.get(machine.primary_report.name)
     if gate is not None and not gate.holds:
         return f"the start gate of {machine.memory.primary} is not closed or not in place"
+    machine = _with_rejoins_finished(machine)
     election = trial_election(None, machine, policy)
     if election.candidate is None:
         return election.sentence
@@ -363,6 +366,19 @@ def wanted_standbys(
         return without_disk.sentence
     missing = _NO_WITNESS if _keeps_lease(machine) else _NO_STANDBY
     return standbys_to_name(machine, dead_man, policy) or missing
+
+
+def _with_rejoins_finished(machine: Machine) -> Machine:
+    """Return the state in which each rejoining node that already streams counts as a standby.
+
+    Such a node would take over if the primary were lost (rule 33d), but only behind an armed
+    switch. Its job lasts until its service manager has returned and it has caught up.
+    """
+    for node, job in machine.jobs.items():
+        if job.job is Job.REJOINING and not job.is_rebuilding:
+            is_back = streams_on(machine.view.server(node), machine.memory)
+            machine = machine.without_job(node) if is_back else machine
+    return machine
 
 
 def _why_loss_too_large(machine: Machine, policy: Policy, election: Election) -> str:

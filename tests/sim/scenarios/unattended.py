@@ -81,6 +81,18 @@ def unattended_scenarios(plan: Planned, every: int) -> Iterator[tuple[str, Plan]
     yield from _restarts(as_set_up)
     yield from _power_offs(as_set_up)
     yield from _removed_gates(as_set_up)
+    yield from _storms(as_set_up, every)
+
+
+def _storms(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
+    """Yield overlapping faults that have cost more seconds than they must."""
+    slow_rejoin = Fault(AT + 2.0, "slow host actions", "the first node", 3.0, 1)
+    for n in range(0, 6, every):
+        lost = replace(LOST, at=AT + 4.5 + n * 0.25)
+        yield (
+            f"storm: the successor is lost at {lost.at}, while the old primary's rejoin ends",
+            plan(CRASH, slow_rejoin, lost, promotes_in=0.3, failovers=2, by=lost.at + 15.0),
+        )
 
 
 def _removed_gates(plan: Planned) -> Iterator[tuple[str, Plan]]:

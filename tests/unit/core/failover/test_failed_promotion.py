@@ -93,6 +93,17 @@ def test_failed_promotion_is_retried_on_same_candidate():
         daemon.answered(Promote, FAILED)
 
 
+def test_candidate_that_reconnects_ends_the_backoff():
+    daemon = promoting().answered(Promote, FAILED)
+    daemon.sees(dead(), cut_off(), after=0.1)
+    assert isinstance(daemon.state, Blocked)
+    daemon.sees(dead(), cut_off(session_since=daemon.at), after=0.1)
+    assert isinstance(daemon.state, Fencing)
+    daemon.fenced().answered(Promote, FAILED)
+    daemon.sees(dead(), cut_off(session_since=daemon.at - 0.1), after=0.1)
+    assert isinstance(daemon.state, Blocked)
+
+
 def test_confirmed_fence_continues_with_same_candidate():
     daemon = promoting().answered(Promote, FAILED).sees(dead(), cut_off(), after=5)
     daemon.answered(Fence, FAILED)

@@ -7,6 +7,7 @@ import pytest
 from failoverd.core.facts.cluster import (
     DaemonReport,
     Evidence,
+    Guard,
     Outcome,
     ProofKind,
     Timeline,
@@ -36,7 +37,7 @@ from failoverd.core.state.events import (
     Replied,
     Trigger,
 )
-from failoverd.core.state.jobs import Job
+from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.results import Fenced, StillAlive
 from failoverd.core.state.states import Blocked, Electing, Fencing, Reverting, Suspect, Watching
 from failoverd.journal.codec import decode, encode
@@ -68,6 +69,35 @@ def witnesses_asked(cluster):
 def test_every_standby_that_answers_is_a_witness_even_if_it_cannot_be_promoted():
     nodes = {**UNATTENDED_TRIO.nodes, PG3: replace(UNATTENDED_TRIO.nodes[PG3], never=True)}
     assert witnesses_asked(gated_cluster(replace(UNATTENDED_TRIO, nodes=nodes))) == [{PG2, PG3}]
+
+
+@pytest.mark.parametrize(
+    ("job", "standby", "expected"),
+    [
+        (Job.REJOINING, witness(), [{PG2}]),
+        (Job.REJOINING, witness(receiver=None), []),
+        (Job.QUARANTINED, witness(), []),
+    ],
+    ids=["streaming", "not streaming", "not rejoining"],
+)
+def test_switch_is_armed_as_soon_as_a_rejoining_node_streams(job, standby, expected):
+    cluster = leased_cluster()
+    machine = cluster.machine.with_job(PG2, NodeJob(job, cluster.machine.epoch))
+    cluster.machine = replace(machine, dead_man=None)
+    cluster.sees(primary(PG2), on_host(standby, guard=Guard.OURS))
+    assert cluster.machine.kept_out(PG2)
+    assert witnesses_asked(cluster) == expected
+
+
+def test_witness_that_reconnects_ends_the_backoff_of_a_failed_fence():
+    def cut_off_witness(**more):
+        return witness(receiver=None, reach=Outcome.TIMED_OUT, **more)
+
+    cluster = fencing_cluster().answered(Fence, FAILED)
+    cluster.sees(gone(), cut_off_witness(), after=0.1)
+    assert isinstance(cluster.state, Blocked)
+    cluster.sees(gone(), cut_off_witness(session_since=cluster.at), after=0.1)
+    assert isinstance(cluster.state, Fencing)
 
 
 def test_configuration_limits_the_witnesses():
