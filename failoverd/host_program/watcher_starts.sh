@@ -6,10 +6,13 @@ RETRY_START=300 MOST_STARTS=20
 # How long a crash is left to the daemon. With an armed lease, a daemon that cannot reach this host
 # fails over too, but needs longer to begin. That would lose the restarted server's commits.
 CRASH_WAIT=250 ARMED_CRASH_WAIT=500
+# A daemon whose renewals were missing before the crash cannot see it. If the server listens again
+# before that daemon's threshold, the standbys' hosts report it alive, and no failover begins.
+UNATTENDED_CRASH_WAIT=100
 MOST_CRASH_STARTS=3 CRASH_STARTS_EXPIRE=60000
 
-# Request a start check once the postmaster, SERVER, has been gone for CRASH_WAIT. A daemon that
-# renews the lease can see the crash, and decides itself. While the server runs, this starts no process.
+# Request a start check once the postmaster, SERVER, is gone and no daemon has acted. While the server
+# runs, this starts no process.
 notice_exit() {
 	[ "$RESTARTS" = yes ] || { SERVER='' GONE=0 EXITED=no && return; }
 	if [ -n "$SERVER" ]; then
@@ -22,11 +25,21 @@ notice_exit() {
 	scan
 	each_process note_postmaster
 	[ -z "$SERVER" ] && [ "$KILLED" = 0 ] || GONE=0 EXITED=no
-	[ "$GONE" != 0 ] && [ "$((NOW - GONE))" -ge "$CRASH_WAIT" ] || return 0
-	! is_armed_phase "$PHASE" || { is_missed && [ "$((NOW - GONE))" -ge "$ARMED_CRASH_WAIT" ]; } || return 0
+	[ "$GONE" != 0 ] && has_waited_for_daemon || return 0
 	[ "$((NOW - CRASH_STARTED))" -lt "$CRASH_STARTS_EXPIRE" ] || CRASH_STARTS=0
 	GONE=0 EXITED=yes
 	want_start
+}
+
+# A daemon that renews the lease can see the crash, and decides itself.
+has_waited_for_daemon() {
+	if ! is_armed_phase "$PHASE"; then
+		[ "$((NOW - GONE))" -ge "$CRASH_WAIT" ]
+	elif [ "$((GONE - RENEWED))" -ge "$MISSED_AFTER" ]; then
+		[ "$((NOW - GONE))" -ge "$UNATTENDED_CRASH_WAIT" ]
+	else
+		is_missed && [ "$((NOW - GONE))" -ge "$ARMED_CRASH_WAIT" ]
+	fi
 }
 
 note_postmaster() { ! is_in_scan "$3" || SERVER=$3; }

@@ -28,6 +28,7 @@ HOLD_SUFFIX = "_held"
 CLEAN_EVERY_S = 5.0
 CRASH_WAIT_S = 3.0
 ARMED_CRASH_WAIT_S = 5.0
+UNATTENDED_CRASH_WAIT_S = 1.0
 MOST_CRASH_STARTS = 3
 RESTART_S = 0.2
 """How soon systemd restarts a watcher that has died."""
@@ -432,12 +433,20 @@ class Watcher:
             self._spawn(self._wait_for_daemon(self.host.server.life))
 
     def _wait_for_daemon(self, life: int) -> Steps:
-        yield ARMED_CRASH_WAIT_S if self.is_armed else CRASH_WAIT_S
-        while not self.host.runs or (self.is_armed and not self._is_missed):
+        gone_at = self.world.now
+        yield UNATTENDED_CRASH_WAIT_S
+        while not (self.host.runs and self._has_waited_for_daemon(gone_at)):
             yield ASK_EVERY_S
         if self.host.server.life == life:
             self._has_exited = True
             self.want_start()
+
+    def _has_waited_for_daemon(self, gone_at: float) -> bool:
+        waited_s = self.world.now - gone_at
+        if not self.is_armed:
+            return waited_s >= CRASH_WAIT_S
+        was_unattended = gone_at - self.renewed >= MISSED_AFTER_S
+        return was_unattended or (self._is_missed and waited_s >= ARMED_CRASH_WAIT_S)
 
     @property
     def _has_crashed(self) -> bool:

@@ -114,6 +114,12 @@ def _unattended_crashes(plan: Planned, every: int) -> Scenarios:
         for n in range(0, 10, every):
             returns = replace(away, lasts=away_s + n * 0.15)
             yield f"a crash, the {absence} and returns {n}", plan(returns, CRASH, seed=n)
+    later = replace(CRASH, at=AT + 4.0)
+    for away in (Fault(AT, "monitor loses power", FIRST, 15.0), NO_DAEMON):
+        yield f"a crash long after {away.kind}", plan(away, later, failovers=0, serves_at=AT + 6.5)
+        for n in range(0, 10, every):
+            returns = replace(away, lasts=4.6 + n * 0.1)
+            yield f"a crash just before the end of {away.kind} {n}", plan(returns, later, seed=n)
     for n in range(0, 10, every):
         late = Fault(AT, "peers answer late", FIRST, 20.0, n)
         crash = replace(CRASH, at=AT + n * 0.3)

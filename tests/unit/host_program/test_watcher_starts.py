@@ -10,10 +10,8 @@ from failoverd.host_program import program
 SOURCE = Path(program.__file__).parent
 
 
-@pytest.mark.parametrize(
-    "obstacle", ["", "SERVER=", "GATE_STATE=open", "RESTARTS=no", "RENEWED=2000"]
-)
-def test_watcher_restarts_a_crashed_server_only_if_every_condition_holds(obstacle):
+def is_restarted(settings: str, waited_cs: int = 1000) -> bool:
+    """Return whether a server that exits after 10 s of uptime is restarted that much later."""
     script = f"""
         for part in observe lease watcher watcher_overload watcher_starts; do
             . '{SOURCE}'/$part.sh
@@ -21,9 +19,27 @@ def test_watcher_restarts_a_crashed_server_only_if_every_condition_holds(obstacl
         scan() {{ PROCESSES=; }}
         SERVER=0 PID_FILE_PID=0 CONTROL_STATE='in production' GATE_STATE=closed RESTARTS=yes
         PHASE=armed RENEWED=0 SUSPENDED=0 GONE=0 KILLED=0 CRASH_STARTS=0
-        {obstacle}
-        for NOW in 1000 2000; do notice_exit; done
+        {settings}
+        for NOW in 1000 {1000 + waited_cs}; do notice_exit; done
         if has_crashed; then echo "$WANTS_START"; else echo no; fi
     """
     result = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True)
-    assert (result.stdout.strip(), result.stderr) == ("no" if obstacle else "yes", "")
+    assert result.stderr == ""
+    return result.stdout.strip() == "yes"
+
+
+@pytest.mark.parametrize(
+    "obstacle", ["", "SERVER=", "GATE_STATE=open", "RESTARTS=no", "RENEWED=2000"]
+)
+def test_watcher_restarts_a_crashed_server_only_if_every_condition_holds(obstacle):
+    assert is_restarted(obstacle) is not bool(obstacle)
+
+
+@pytest.mark.parametrize(
+    ("settings", "wait_cs"),
+    [("RENEWED=700", 100), ("RENEWED=900", 500), ("PHASE=none", 250)],
+    ids=["renewals were missing", "renewed until the crash", "not armed"],
+)
+def test_watcher_waits_only_for_a_daemon_that_may_have_seen_the_crash(settings, wait_cs):
+    assert not is_restarted(settings, wait_cs - 1)
+    assert is_restarted(settings, wait_cs)
