@@ -13,7 +13,7 @@ DEAD_MAN = [
          "It is armed although nobody would fail over by itself."),
         ("armed-while-blocked", '        case Blocked(returns_to=None) if not _must_keep_marked_switch(machine):\n            return "no standby would take over now"\n', "",
          "It stays armed where nobody could take over any more."),
-        ("stopped-beside-a-dead-man", '        case Fencing(mode=StopMode.FAST):\n            return f"{primary} is being shut down deliberately"\n', "",
+        ("stopped-beside-a-dead-man", '        case Fencing(mode=StopMode.FAST, incident=incident) if not incident.is_host_shutdown:\n            # A host that is shutting down may vanish first, which leaves only the switch as proof.\n            return f"{primary} is being shut down deliberately"\n', "",
          "A clean stop leaves it armed, so that it fires in the middle of it."),
         ("left-behind-when-stopping", '            return disarm_dead_man(machine, "failoverd is shutting down")\n', "            return machine\n",
          "A daemon that stops in good order leaves it armed."),
