@@ -159,6 +159,15 @@ def test_uncalibrated_host_probe_cannot_show_a_crash():
     assert diagnosed(dead(), cut_off(), memory=memory) is D.UNCLEAR
 
 
+def test_primary_is_not_unreachable_while_no_standby_can_be_asked():
+    def starting_without_ssh(name, at):
+        return replace(says(Outcome.STARTING_UP)(name, at), host=gone()(name, at).host)
+
+    silent = watching().sees(gone(), starting_without_ssh)
+    assert silent.sees(gone(), starting_without_ssh, after=70).machine.diagnosis is D.UNCLEAR
+    assert silent.sees(gone(), cut_off(reach=Outcome.NOT_TRIED)).machine.diagnosis is D.UNREACHABLE
+
+
 def test_host_report_from_earlier_round_is_ignored():
     memory = watching().machine.memory
     for earlier in (dead(), gone(), hung()):
