@@ -175,7 +175,36 @@ tests:
           - exp_labels: {"severity": "critical", "cluster": "main", "state": "suspect"}
             exp_annotations:
               summary: "main: the primary is unhealthy"
-              description: "The primary of main is failing its health checks, but no failover has started. It may still be serving clients, or `failover.mode` may require an operator. Run `failoverd status` for the reason."
+              description: "The primary of main is failing its health checks or keeps crashing, but no failover has started. It may still be serving clients, or `failover.mode` may require an operator. Run `failoverd status` and `failoverd history` for the reason."
+              runbook_url: "docs/recovery.md#failoverdprimarysuspect"
+  - name: three short crashes page, but not two, nor timeouts, nor a standby that is down
+    interval: 10s
+    input_series:
+      - {series: 'failoverd_state{cluster="main",state="suspect"}', values: '0x90'}
+      - {series: 'failoverd_primary{cluster="main",node="pg1"}', values: '1x90'}
+      - {series: 'failoverd_state_transitions_total{cluster="main",from_state="watching",to_state="suspect"}', values: '0x3 1 2 3x84'}
+      - {series: 'failoverd_probe_failures_total{cluster="main",node="pg1",kind="fresh",outcome="refused"}', values: '0x3 2 4 6x84'}
+      - {series: 'failoverd_state{cluster="twice",state="suspect"}', values: '0x90'}
+      - {series: 'failoverd_primary{cluster="twice",node="pg1"}', values: '1x90'}
+      - {series: 'failoverd_state_transitions_total{cluster="twice",from_state="watching",to_state="suspect"}', values: '0x3 1 2 2x84'}
+      - {series: 'failoverd_probe_failures_total{cluster="twice",node="pg1",kind="fresh",outcome="refused"}', values: '0x3 2 4 6x84'}
+      - {series: 'failoverd_state{cluster="slow",state="suspect"}', values: '0x90'}
+      - {series: 'failoverd_primary{cluster="slow",node="pg1"}', values: '1x90'}
+      - {series: 'failoverd_state_transitions_total{cluster="slow",from_state="watching",to_state="suspect"}', values: '0x3 1 2 3x84'}
+      - {series: 'failoverd_probe_failures_total{cluster="slow",node="pg1",kind="fresh",outcome="timed_out"}', values: '0x3 2 4 6x84'}
+      - {series: 'failoverd_state{cluster="standby",state="suspect"}', values: '0x90'}
+      - {series: 'failoverd_primary{cluster="standby",node="pg1"}', values: '1x90'}
+      - {series: 'failoverd_state_transitions_total{cluster="standby",from_state="watching",to_state="suspect"}', values: '0x3 1 2 3x84'}
+      - {series: 'failoverd_probe_failures_total{cluster="standby",node="pg2",kind="fresh",outcome="refused"}', values: '0x3 2 4 6x84'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: FailoverdPrimarySuspect}
+      - eval_time: 3m
+        alertname: FailoverdPrimarySuspect
+        exp_alerts:
+          - exp_labels: {"severity": "critical", "cluster": "main", "state": "suspect"}
+            exp_annotations:
+              summary: "main: the primary is unhealthy"
+              description: "The primary of main is failing its health checks or keeps crashing, but no failover has started. It may still be serving clients, or `failover.mode` may require an operator. Run `failoverd status` and `failoverd history` for the reason."
               runbook_url: "docs/recovery.md#failoverdprimarysuspect"
   - name: a failover
     interval: 10s

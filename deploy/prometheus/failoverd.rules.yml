@@ -52,15 +52,23 @@ groups:
           runbook_url: docs/recovery.md#failoverdblocked
 
       - alert: FailoverdPrimarySuspect
-        expr: failoverd_state{state="suspect"} == 1
+        # The second part catches a crash loop, whose outages are each too short for any other page.
+        expr: >-
+          failoverd_state{state="suspect"} == 1
+          or (failoverd_state{state="suspect"}
+          and on (instance, job, cluster) sum by (instance, job, cluster)
+          (increase(failoverd_state_transitions_total{from_state="watching",to_state="suspect"}[10m])) > 2.5
+          and on (instance, job, cluster)
+          (increase(failoverd_probe_failures_total{kind="fresh",outcome=~"refused|starting_up"}[10m]) > 0
+          and on (instance, job, cluster, node) failoverd_primary == 1))
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.cluster }}: the primary is unhealthy"
           description: >-
-            The primary of {{ $labels.cluster }} is failing its health checks, but no failover has
-            started. It may still be serving clients, or `failover.mode` may require an operator.
-            Run `failoverd status` for the reason.
+            The primary of {{ $labels.cluster }} is failing its health checks or keeps crashing, but
+            no failover has started. It may still be serving clients, or `failover.mode` may require
+            an operator. Run `failoverd status` and `failoverd history` for the reason.
           runbook_url: docs/recovery.md#failoverdprimarysuspect
 
       - alert: FailoverdCommitsHang

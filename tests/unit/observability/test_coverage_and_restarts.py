@@ -172,3 +172,16 @@ def test_stopped_primary_is_held_by_its_standby_signal():
     output = cluster.promotes_pg2().reads()
     assert "can only start as a standby" in output["report"]
     assert "second primary" not in output["status"] + output["report"]
+
+
+def test_crash_loop_with_stable_starts_moves_the_counters_that_its_alert_reads():
+    cluster = reported(replace(PAIR, on_crash=OnCrash.RESTART))
+    for _ in range(3):
+        for _ in range(2):
+            cluster.sees(down_primary(), detached_standby(), after=0.25)
+        cluster.answered(Restart, Restarted(evidence=WORDS))
+        for _ in range(8):
+            cluster.sees(primary(), standby())
+    change = {"from_state": "watching", "to_state": "suspect", "trigger": "automatic"}
+    assert cluster.metric("state_transitions_total", **change) == 3
+    assert cluster.metric("restarts_total", node="pg1", role="primary") == 3
