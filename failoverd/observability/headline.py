@@ -349,15 +349,17 @@ _ENDED = {
 
 
 def outage_without_failover(incident: IncidentSummary) -> str:
-    """Describe a `false_alarm` in which the primary was seen to turn clients away, or return ""."""
-    is_refusing = incident["diagnosis"] in ("busy", "crashed", "stopped", "recovering")
-    if incident["outcome"] != "false_alarm" or not is_refusing:
+    """Describe a `false_alarm` in which the primary turned clients away, or return ""."""
+    if incident["outcome"] != "false_alarm":
         return ""
-    primary = incident["old_primary"] or "the primary"
-    is_unmeasured = incident["outage_s"] is None and incident["diagnosis"] != "busy"
-    if incident.get("outage_min_s") or is_unmeasured:
+    primary, is_busy = incident["old_primary"] or "the primary", incident["diagnosis"] == "busy"
+    # An older daemon reports only the first diagnosis.
+    was_down = incident.get(
+        "was_down", incident["diagnosis"] in ("crashed", "stopped", "recovering")
+    )
+    if was_down or (is_busy and incident.get("outage_min_s")):
         return f"writes were down on {primary}"
-    return f"{primary} did not accept new sessions" if incident["diagnosis"] == "busy" else ""
+    return f"{primary} did not accept new sessions" if is_busy else ""
 
 
 def history_row(incident: IncidentSummary) -> tuple[str, ...]:

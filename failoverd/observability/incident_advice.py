@@ -93,15 +93,24 @@ def next_steps(head: IncidentSummary, records: TimedEntries) -> list[str]:
         case outcome if outcome in RESTARTS:
             return [f"Look for the cause in the server log of {listed(head['restarted'])}."]
         case outcome if outcome == FALSE_ALARM:
-            return [
-                "failoverd took no action. If this happens often, see the full report for the"
-                " failed probes. Typical causes are packet loss, a server out of connections, or a"
-                " timeout that is too short (`detection`, docs/detection.md)."
-            ]
+            return [_step_after_recovery(head, old)]
         case _ if head["blocked"]:
             return ["Run `failoverd status` for the command that lets the failover continue."]
         case _:
             return ["The incident is in progress. Run `failoverd status` for its current state."]
+
+
+def _step_after_recovery(head: IncidentSummary, primary: str) -> str:
+    if head.get("was_down"):
+        return (
+            f"Look for the cause in the server log of {primary}. If that host was cut off, its"
+            " dead-man switch may have stopped the server (docs/dead-man.md)."
+        )
+    return (
+        "failoverd took no action. If this happens often, see the full report for the failed"
+        " probes. Typical causes are packet loss, a server out of connections, or a timeout that is"
+        " too short (`detection`, docs/detection.md)."
+    )
 
 
 def _step_after_promotion_by_hand(records: TimedEntries, old: str, new: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.clock import iso_time
+from failoverd.core.diagnosis.diagnosis import SEEN_DEAD, Diagnosis
 from failoverd.core.facts.cluster import NodeName, WallTime
 from failoverd.core.facts.unreplicated_text import exceptions_text
 from failoverd.core.reporting.journal_entry import IncidentOutcome, JournalEntry
@@ -52,6 +53,9 @@ RESTARTED, STANDBY_RESTARTED, RESTART_FAILED = "restarted", "standby_restarted",
 
 
 RESTARTS = frozenset({RESTARTED, STANDBY_RESTARTED, RESTART_FAILED})
+
+
+_DOWN = SEEN_DEAD | {Diagnosis.RECOVERING}
 
 
 def outcome(records: TimedEntries) -> str:
@@ -121,6 +125,7 @@ def summary(cluster: str, number: Number, records: TimedEntries) -> IncidentSumm
         "trigger": str(decided.trigger),
         "diagnosis": decided.diagnosis,
         "switch_fired": decided.switch_fired,
+        "was_down": any(e.diagnosis in _DOWN or e.down_s_ago is not None for _, e in records),
         "announced_restore": adoption is not None and adoption[1].is_announced_restore,
         "abandoned_hold": any(entry.leaves_hold for _, entry in records),
         "lacks_data_directory": decided.lacks_data_directory,

@@ -238,7 +238,10 @@ class JournalEntry:
     failed_s_ago: float | None = stored(None, added=True)
     """The seconds since the primary was first seen failing."""
     down_s_ago: float | None = stored(None, added=True)
-    """The seconds since the primary was first seen down, if it was only unreachable before."""
+    """The seconds since the primary was first seen down, if it was only unreachable before.
+
+    It is 0 if only the server's new start time shows that it was down.
+    """
     last_failed_s_ago: float | None = stored(None, added=True)
     """The seconds since the primary was last seen failing, if this entry ends an outage."""
     outage_has_gap: bool = stored(False, added=True)
@@ -367,7 +370,18 @@ def journal_entry(
         entry = replace(entry, answer=ADOPTED, target=new, old_primary=old)
         if new == old and after.memory.restore and after.memory.restore.was_announced:
             entry = replace(entry, is_announced_restore=True)
-    return _with_outage(entry, before, after, policy)
+    entry = _with_outage(entry, before, after, policy)
+    return replace(entry, down_s_ago=0.0) if _was_restarted_unseen(before, after) else entry
+
+
+def _was_restarted_unseen(before: Machine, after: Machine) -> bool:
+    """Return whether a primary that was never seen down has come back as a new process."""
+    outage, primary = before.memory.outage, before.memory.primary
+    if outage is None or primary is None or primary != after.memory.primary:
+        return False
+    old, new = before.view.report(primary).last_server, after.view.server(primary)
+    is_unseen = outage.failed_by is None or outage.is_only_unreachable
+    return bool(is_unseen and old and new and old.postmaster_started != new.postmaster_started)
 
 
 def _is_restore_news(before: Machine, after: Machine) -> bool:

@@ -561,3 +561,22 @@ def test_resume_is_pending_until_a_node_that_was_promoted_by_hand_is_the_primary
     assert cluster.status()["pending"]["resume"] == ["pg2 is not confirmed as the primary yet"]
     cluster.sees(dead(), healthy(timeline=2))
     assert (cluster.status()["primary"], cluster.status()["pending"]["resume"]) == ("pg2", [])
+
+
+@pytest.mark.parametrize(
+    ("rounds", "started", "line"),
+    [
+        ([gone()], {}, "false alarm about pg1"),
+        ([gone()], {"postmaster_started": "1800000000"}, "writes were down on pg1"),
+        ([gone(), says(Outcome.STARTING_UP)], {}, "writes were down on pg1"),
+    ],
+)
+@pytest.mark.parametrize("reach", [Outcome.TIMED_OUT, Outcome.REJECTED])
+async def test_isolated_primary_that_was_stopped_is_no_false_alarm(
+    rounds, started, line, reach, tmp_path
+):
+    cluster = reported(NO_RESTARTS, GateState.NONE)
+    for node in rounds:
+        cluster.sees(node, cut_off(reach=reach))
+    cluster.sees(healthy(**started), streaming())
+    assert await history_lines(cluster, tmp_path) == [line]
