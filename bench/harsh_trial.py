@@ -44,9 +44,9 @@ HARMLESS = ("setup", "ack", "psql", "unfence")
 """The commands by which an operator does not agree to any loss."""
 REPAIRS = "accept|ack|adopt|confirm-fenced|failover|fence|rebuild|rejoin|setup|unfence"
 COMMAND = re.compile(
-    rf"(?:: |`)failoverd ((?:{REPAIRS})\b.*?)(?:`|;|\. |\.?$| +#| &&)", re.MULTILINE
+    rf"(?::\s+|`)failoverd ((?:{REPAIRS})\b.*?)(?:`|;|\. |\.?$| +#| &&)", re.MULTILINE
 )
-SQL_COMMAND = re.compile(r": (?:sudo -u \w+ )?(psql .*?) +# on (\w+)(.*(?:\n   .*)?)")
+SQL_COMMAND = re.compile(r":\s+(?:sudo -u \w+ )?(psql .*?) +# on (\w+)(.*(?:\n   .*)?)")
 """Matches a step's SQL command, its node, and the line that says what it can lose."""
 NEEDS_ARCHIVE = re.compile(r"restore the missing files[^;\n]*")
 """Advice whose first step is impossible, because the lab has no WAL archive."""

@@ -538,7 +538,7 @@ def _problem_box(status: Status) -> Iterator[str]:
 
 def _step(number: int, step: NextStepStatus) -> str:
     """Render a step, with its command on one scrolling line. JavaScript reveals the copy button."""
-    text = _with_commands(f"{step['summary']} {step['risk']}".rstrip())
+    text = _with_commands(" ".join(filter(None, (step["summary"], step["detail"], step["risk"]))))
     if not step["command"]:
         return f"<li><p>{text}</p></li>"
     command = escape(shell_line(step))

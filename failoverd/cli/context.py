@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 import click
 
 from failoverd.cli.client import Remote, TimedOut, Unreachable, ask, config_path, socket_path
-from failoverd.observability.documents import Status
+from failoverd.observability.documents import OfferedCommand, Status
 from failoverd.observability.step_lines import to_do_lines
 from failoverd.text import listed
 
@@ -140,11 +140,11 @@ class Context:
     def act(self, verb: str, body: dict[str, Any], accepted: str = "") -> None:
         """Send a command to the daemon, and print the message `accepted` if it is accepted.
 
-        Exit with status 1 if the daemon refuses it.
+        Exit if the daemon refuses it.
         """
         _, answer = self.ask("POST", f"/api/v1/clusters/{self.cluster}/{verb}", body)
         if not answer["ok"]:
-            fail(f"refused: {answer['message']}")
+            exit_refused(self.poll(), verb, body, answer["message"])
         if accepted:
             click.echo(accepted)
 
@@ -246,6 +246,22 @@ def drill_notes(status: Status) -> list[str]:
 def fail(text: str, status: int = EXIT_REFUSED) -> NoReturn:
     click.echo(text, err=True)
     sys.exit(status)
+
+
+def offer_of(status: Status | str, verb: str, body: dict[str, Any]) -> OfferedCommand | None:
+    """Return the daemon's record of a command, if that was recently one of the next steps."""
+    offers = () if isinstance(status, str) else status.get("offered_commands", ())
+    matches = (o for o in offers if o["verb"] == verb and o["fields"].items() <= body.items())
+    return next(matches, None)
+
+
+def exit_refused(status: Status | str, verb: str, body: dict[str, Any], why: str) -> NoReturn:
+    """Exit with status 1, or with 0 if the command is a step whose goal has been reached."""
+    offer = offer_of(status, verb, body)
+    if offer is None or not offer["needless_because"]:
+        fail(f"refused: {why}")
+    click.echo(f"This step is no longer needed: {offer['needless_because']}.")
+    sys.exit(0)
 
 
 def only_cluster(names: list[str]) -> str:

@@ -22,9 +22,11 @@ from failoverd.cli.context import (
     POLL_S,
     Context,
     duration_s,
+    exit_refused,
     fail,
     force_option,
     lose_slots_option,
+    offer_of,
     require_node,
     require_terminal,
 )
@@ -155,7 +157,7 @@ def _act_between_attempts(obj: Context, verb: str, body: dict[str, Any], accepte
             return accepted_at
         now = obj.status()
         if not (now["state"] in ATTEMPTS or is_retrying(now)) or accepted_at >= deadline:
-            fail(f"refused: {answer['message']}")
+            exit_refused(now, verb, body, answer["message"])
         if not announced:
             click.echo(_WAITING_FOR_ATTEMPT)
         announced = True
@@ -273,6 +275,9 @@ def failover(
         _fail_over_without_journal(obj, body)
         return
     before, old = obj.with_primary()
+    offer = None if dry_run else offer_of(before, "failover", body)
+    if offer and offer["needless_because"]:
+        _follow_other_failover(obj, old)
     if before["incident"] and before["blocked"] and (to_do := to_do_lines(before)):
         # This command only retries the fence, which fails again if the host is still lost.
         click.echo("\n".join(["A failover has already begun, and is blocked.", *to_do]))
@@ -292,23 +297,38 @@ def failover(
         tell_dry_run(obj, body, verbose=verbose)
     target = to or "the best standby"
     plan = obj.announce(f"About to stop {old} of cluster {obj.cluster} and promote {target}.")
-    if accepted is not None or overrule_synchronous:
-        _await_own_attempt(obj, old)
+    # A step is not refused for the daemon's own attempt, and that attempt may avoid a loss.
+    waits = offer is not None or accepted is not None or overrule_synchronous
+    _await_own_attempt(obj, old, to, waits=waits)
     accepted_at = time.monotonic()  # noqa: TID251 - CLI timing
     obj.act("failover", body, f"{plan}Accepted: failing over to {target}.")
     _follow_failover(obj, old, over_since(accepted_at))
 
 
-def _await_own_attempt(obj: Context, old: str) -> None:
-    """Wait for the end of the daemon's attempt at a failover. Exit with 1 if it has succeeded."""
+def _await_own_attempt(obj: Context, old: str, to: str | None, *, waits: bool) -> None:
+    """Exit if the primary has been replaced, after waiting for the daemon's attempt if asked to."""
     deadline, now = time.monotonic() + OWN_ATTEMPT_S, obj.status()  # noqa: TID251 - CLI timing
-    if now["state"] in ATTEMPTS:
+    if waits and now["state"] in ATTEMPTS:
         click.echo(_WAITING_FOR_ATTEMPT)
-    while now["state"] in ATTEMPTS and time.monotonic() < deadline:  # noqa: TID251
+    while waits and now["state"] in ATTEMPTS and time.monotonic() < deadline:  # noqa: TID251
         time.sleep(POLL_S)
         now = obj.status()
-    if now["primary"] != old:
-        fail(f"refused: {now['primary']} has taken over from {old} in the meantime")
+    new = now["primary"]
+    if new is None or new == old:
+        return
+    if to not in (None, new):
+        fail(f"refused: {new} has taken over from {old} in the meantime")
+    _follow_other_failover(obj, new)
+
+
+def _follow_other_failover(obj: Context, new: str) -> NoReturn:
+    """End `failover` as usual, although another failover has done its work."""
+    click.echo(f"This step is no longer needed: {new} has taken over in the meantime.")
+    if obj.wait:
+        after = obj.follow(lambda now: now["state"] != "settling")
+        click.echo(result(after))
+        require_redirected(after)
+    sys.exit(0)
 
 
 def _fail_over_without_journal(obj: Context, body: dict[str, Any]) -> None:

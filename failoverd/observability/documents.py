@@ -136,6 +136,8 @@ class IncidentSummary(Takeover):
     trigger: str
     diagnosis: str
     switch_fired: NotRequired[bool]
+    was_down: NotRequired[bool]
+    """Whether the primary's server is known to have been down, whatever the first diagnosis."""
     """Whether the diagnosis is `crashed` because the dead-man switch stopped the primary."""
     lacks_data_directory: NotRequired[bool]
     """Whether the primary was replaced because its data directory was gone."""
@@ -188,6 +190,15 @@ class NextStepStatus(TypedDict):
     command: str
     run_on: str | None
     risk: str
+    detail: str
+
+
+class OfferedCommand(TypedDict):
+    """A command that was recently one of the next steps (observability/offered_commands.py)."""
+
+    verb: str
+    fields: dict[str, str | bool | None]
+    needless_because: str
 
 
 class ActiveIncident(TypedDict):
@@ -643,6 +654,7 @@ class Status(TypedDict):
     cooldown_remaining_s: float
     blocked: BlockedStatus | None
     obstacle: NotRequired[str]
+    offered_commands: NotRequired[list[OfferedCommand]]
     next_steps: NotRequired[list[NextStepStatus]]
     incident: ActiveIncident | None
     split_brain: int | None

@@ -94,7 +94,7 @@ def node_status(
         "replay_lag_bytes": _replay_lag_bytes(report, machine),
         "version": None if server is None else "{}.{}".format(*divmod(server.version, 10_000)),
         "pending_restart": [] if server is None else list(server.pending_restart),
-        "last_role": role_of(replace(report, server=server or report.last_server)),
+        "last_role": _last_role(report, machine),
         "stale": is_stale(machine, name, now, policy),
         "lag_is_current": primary is not None and not primary.in_recovery,
         "upstream_is_up": upstream is None or _is_heard(upstream, report, machine, policy),
@@ -309,3 +309,11 @@ def lag_bytes(report: NodeReport, machine: Machine) -> int | None:
     if machine.is_upgrading and machine.hold and machine.hold.has_stopped:
         return None  # The upgrade's tools restart the old server, and write WAL of their own.
     return max(0, machine.memory.primary_lsn - server.received_lsn)
+
+
+def _last_role(report: NodeReport, machine: Machine) -> str:
+    """Return the role in which the node was last seen, by a probe or by its promotion."""
+    server, memory = report.server or report.last_server, machine.memory
+    if report.name == memory.primary and server and server.seen_at < memory.primary_since:
+        server = replace(server, in_recovery=False)
+    return role_of(replace(report, server=server))

@@ -110,7 +110,7 @@ _JOBS = {
     "owed_fence": "fence pending",
     "owed_guard": "fence pending",
     "quarantined": "fenced",
-    "superseded": "replaced, but not stopped",
+    "superseded": "replaced, but not fenced",
     "rejoining": "rejoining",
     "frozen": "switching to the new primary",
     "repointing": "switching to the new primary",

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field, replace
 
-from failoverd.core.diagnosis.diagnosis import Diagnosis
+from failoverd.core.diagnosis.diagnosis import Diagnosis, how_it_stopped
 from failoverd.core.diagnosis.standby_condition import BEHIND_S
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, Now, ServerFacts
 from failoverd.core.facts.keeper import KeeperState
@@ -22,6 +22,7 @@ from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state.events import Command, Event, Observed
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.states import Blocked, BlockReason, Confirming, Fencing, Promoting, State
+from failoverd.observability.offered_commands import OfferedCommands
 from failoverd.observability.write_outage import WriteOutage, WriteWatch
 
 KEEPER_PATIENCE_S = 5.0
@@ -61,6 +62,34 @@ class KeeperWatch:
             self._differs_since = now
         elif now - self._differs_since >= KEEPER_PATIENCE_S:
             self.is_stopped, self.has_changed, self._differs_since = is_stopped, True, None
+
+
+PARTITION_ROUNDS = 3
+"""In how many rounds in a row the primary must seem cut off, before that is reported.
+
+One round looks the same if its probes straddle a start or a stop of the server, and a sign of life
+from that round still counts in the next.
+"""
+
+
+@dataclass(slots=True)
+class PartitionWatch:
+    _rounds: int = 0
+    _round_at: Instant | None = None
+    _is_counted: bool = False
+    """Whether the latest round has shown a partition. Its probes end at different times."""
+
+    def observed(self, machine: Machine) -> None:
+        began_at = machine.primary_report.began_at if machine.looked_at else None
+        if began_at != self._round_at:
+            self._rounds = self._rounds if self._is_counted else 0
+            self._round_at, self._is_counted = began_at, False
+        if machine.diagnosis is Diagnosis.PARTITIONED and not self._is_counted:
+            self._rounds, self._is_counted = self._rounds + 1, True
+
+    def is_unproven(self, machine: Machine) -> bool:
+        """Return whether the diagnosis `partitioned` may be only a start or a stop."""
+        return machine.diagnosis is Diagnosis.PARTITIONED and 0 < self._rounds < PARTITION_ROUNDS
 
 
 @dataclass(slots=True)
@@ -129,6 +158,8 @@ class Ongoing:
     """Why the failover is blocked, or None. It stays set while the blocked step is retried."""
     blocked_since: Instant | None = None
     keeper: KeeperWatch = field(default_factory=KeeperWatch)
+    partition: PartitionWatch = field(default_factory=PartitionWatch)
+    offered: OfferedCommands = field(default_factory=OfferedCommands)
     receiving: dict[NodeName, Progress] = field(default_factory=dict)
     """The progress of each standby that has not received all of the primary's WAL."""
     replaying: dict[NodeName, Progress] = field(default_factory=dict)
@@ -150,6 +181,7 @@ class Ongoing:
             self.block = self.blocked_since = None
         if isinstance(event, Observed):
             self._observe(after)
+            self.partition.observed(after)
         waiting_since = self._waiting[1] if self._waiting else now.monotonic
         hangs_since = waiting_since if self.commits_hang(after) else None
         self._writes.stepped(after, now.monotonic, hangs_since)
@@ -201,7 +233,19 @@ class Ongoing:
     def way_out(self, machine: Machine, now: Now, policy: Policy) -> WayOut:
         """Return the obstacle and the operator's steps, which stay the same during a retry."""
         as_blocked = replace(machine, state=self.block_of(machine) or machine.state)
-        return way_out(as_blocked, now, policy, commits_hang=self.commits_hang(machine))
+        if self.partition.is_unproven(machine):
+            return WayOut()
+        way = way_out(as_blocked, now, policy, commits_hang=self.commits_hang(machine))
+        self.offered.remember(way, now.monotonic)
+        return way
+
+    def doubt_text(self, machine: Machine) -> str:
+        """Return the sentence that replaces a diagnosis on which nothing may be claimed, or ""."""
+        if not self.partition.is_unproven(machine):
+            return ""
+        report = machine.primary_report
+        stopped = how_it_stopped(report, machine.diagnosis)
+        return f"{stopped}." if stopped else f"{report.name} did not answer the last probe."
 
     def block_of(self, machine: Machine) -> Blocked | None:
         """Return the `Blocked` state that says why the failover cannot proceed, or None.

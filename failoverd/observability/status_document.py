@@ -145,10 +145,11 @@ def status_document(  # noqa: PLR0913 - all but four are optional
     as_blocked = machine if block is None else replace(machine, state=block)
     verdict = judge(machine, now, policy, ongoing, preview, _failed_checks(readiness))
     outage = ongoing.write_outage(machine, now, policy)
+    doubt = ongoing.doubt_text(machine) if isinstance(machine.state, Suspect) else ""
     document: Status = {
         "cluster": name,
         "state": str(name_of(as_blocked.state)),
-        "sentence": state_sentence(as_blocked),
+        "sentence": doubt or state_sentence(as_blocked),
         "since_s": round(max(0.0, now.monotonic - machine.entered_at), 3),
         "diagnosis": str(diagnosis) if diagnosis is not None else None,
         "diagnosis_sentence": ROW_OF[diagnosis].sentence if diagnosis is not None else None,
@@ -180,6 +181,7 @@ def status_document(  # noqa: PLR0913 - all but four are optional
         ),
         "obstacle": verdict.way_out.obstacle,
         "next_steps": list(map(step_document, verdict.way_out.steps)) if leads else [],
+        "offered_commands": ongoing.offered.document(machine, now.monotonic),
         "incident": _incident(machine),
         "split_brain": machine.split_brain or None,
         "scheduled": _scheduled(machine, now, policy),

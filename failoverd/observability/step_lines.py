@@ -7,6 +7,9 @@ from collections.abc import Iterator, Sequence
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.observability.documents import NextStepStatus, Status
 
+STEP_COLUMNS = 100
+"""The width of a step's line. Only a command, which must stay whole to be pasted, may be wider."""
+
 
 def step_document(step: NextStep) -> NextStepStatus:
     return {
@@ -16,6 +19,7 @@ def step_document(step: NextStep) -> NextStepStatus:
         "command": step.command,
         "run_on": step.run_on,
         "risk": step.risk,
+        "detail": step.detail,
     }
 
 
@@ -35,13 +39,20 @@ def shell_line(step: NextStepStatus) -> str:
 
 
 def step_lines(steps: Sequence[NextStepStatus]) -> list[str]:
-    """Return one numbered line for each step, followed by a line for what it can lose."""
-    lines = []
+    """Return one numbered line for each step, followed by lines for its detail and its risk.
+
+    A command that does not fit on the numbered line gets the next one to itself.
+    """
+    lines: list[str] = []
     for number, step in enumerate(steps, start=1):
-        text = step["summary"]
+        line, below = f"{number}. {step['summary']}", [step["detail"], step["risk"]]
         if step["command"]:
-            text = f"{text.removesuffix('.')}: {shell_line(step)}"
-        lines += [f"{number}. {text}", *([f"   {step['risk']}"] if step["risk"] else [])]
+            line, command = f"{line.removesuffix('.')}:", shell_line(step)
+            if len(f"{line} {command}") <= STEP_COLUMNS:
+                line = f"{line} {command}"
+            else:
+                below.insert(0, command)
+        lines += [line, *(f"   {text}" for text in below if text)]
     return lines
 
 

@@ -304,6 +304,8 @@ def _state_problems(
         is_new = isinstance(state, states.Watching) and machine.memory.primary is not None
         opening = f"{machine.memory.primary} is the primary. " if is_new else ""
         yield Problem(Kind.STARTING, Level.PENDING, f"{opening}Probing every node.")
+    elif doubt := ongoing.doubt_text(machine):
+        yield Problem(Kind.PRIMARY, Level.CRITICAL, doubt)
     elif machine.diagnosis not in (Diagnosis.HEALTHY, Diagnosis.SYNC_BLOCKED):
         yield _primary_problem(machine, machine.diagnosis, obstacle)
     elif not _has_working_primary(machine):

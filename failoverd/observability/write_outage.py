@@ -20,7 +20,7 @@ from failoverd.core.state.events import Trigger
 from failoverd.core.state.jobs import RECORDED
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.rolling_restart import RestartMethod, RollingStep
-from failoverd.core.state.states import Reverting, Settling
+from failoverd.core.state.states import Confirming, Reverting, Settling
 from failoverd.text import span
 
 DOWN_AFTER_S = 15.0
@@ -60,11 +60,14 @@ class WriteWatch:
     """Since when, after that, a primary has been seen to accept none."""
     _wal_end: tuple[Lsn, Instant] | None = None
     """The furthest WAL position that a server has shown, and when that was last confirmed."""
+    _confirming_since: Instant | None = None
+    """When the test write on a newly promoted node began, until its failover has ended."""
 
     def stepped(self, machine: Machine, now: Instant, hangs_since: Instant | None) -> None:
         """Collect the evidence. `hangs_since` is set while the primary's commits hang."""
         commits_hang = hangs_since is not None
         evidence = [*_acceptances(machine, commits_hang=commits_hang), *self._follow_wal(machine)]
+        evidence += self._follow_confirmation(machine)
         if self._accepted_at is None:
             self._accepted_at = max(evidence, default=now)
         elif evidence and max(evidence) > self._accepted_at:
@@ -74,6 +77,17 @@ class WriteWatch:
             # A commit is only known to hang a few polls after it began to wait.
             self._accepted_at = min(self._accepted_at, hangs_since or self._accepted_at)
             self._refused_since = max(since, self._accepted_at)
+
+    def _follow_confirmation(self, machine: Machine) -> Iterator[Instant]:
+        """Yield a time after which a new primary has committed its test write.
+
+        The result can arrive much later, if the host is lost right after the commit.
+        """
+        state = machine.state
+        if not isinstance(state, Settling):
+            self._confirming_since = machine.entered_at if isinstance(state, Confirming) else None
+        elif not state.confirmed.sync_blocked:
+            yield self._confirming_since or machine.memory.primary_since
 
     def _follow_wal(self, machine: Machine) -> Iterator[Instant]:
         """Yield a time after which new WAL has reached a standby, if the primary is out of sight.
@@ -133,9 +147,7 @@ def _lasting(text: str, seconds: float) -> str:
 
 def _acceptances(machine: Machine, *, commits_hang: bool) -> Iterator[Instant]:
     """Yield the times at which the latest probes show a primary to have accepted writes."""
-    memory, state = machine.memory, machine.state
-    if isinstance(state, Settling) and not state.confirmed.sync_blocked:
-        yield memory.primary_since
+    memory = machine.memory
     for node in machine.writers:
         report, job = machine.view.report(node), machine.jobs.get(node)
         is_replaced = job is not None and job.job in RECORDED

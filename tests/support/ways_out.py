@@ -18,6 +18,7 @@ from failoverd.core.reporting.next_steps import WayOut
 from failoverd.core.reporting.step_plan import PATIENCE_S
 from failoverd.core.reporting.way_out import way_out
 from failoverd.core.state.effects import Fence
+from failoverd.observability.step_lines import step_document, step_lines
 from tests.support.builders import FAILED, Daemon, NodeIs, cut_off, dead, look
 
 ALONE = cut_off(reach=Outcome.TIMED_OUT)
@@ -40,7 +41,11 @@ def lasting(daemon: Daemon, *nodes: NodeIs) -> Daemon:
 
 
 def way_out_of(daemon: Daemon) -> WayOut:
-    return way_out(daemon.machine, daemon.now, daemon.policy)
+    """Return the way out, and check that each of its steps fits on a line."""
+    way = way_out(daemon.machine, daemon.now, daemon.policy)
+    lines = step_lines(list(map(step_document, way.steps)))
+    assert [line for line in lines if len(line) > 100 and not line.startswith(" ")] == []
+    return way
 
 
 def lines_of(way: WayOut) -> list[str]:

@@ -10,6 +10,7 @@ is not deliberate.
 from __future__ import annotations
 
 import enum
+from collections.abc import Sequence
 
 from failoverd.core.diagnosis.diagnosis import SHUT_DOWN
 from failoverd.core.diagnosis.restored_primary import UNFLUSHED_BYTES
@@ -160,8 +161,18 @@ def why_not_restart_if_down(
     if policy.restart_without_standbys and _was_stopped_by_switch(down_facts(machine, node)):
         may_ignore = may_ignore or not any(_responds(machine, other) for other in unseen)
     if unseen and (not may_ignore or any(was_promoted(machine, other) for other in unseen)):
-        return f"{they(unseen, 'is', 'are')} unreachable and may have been promoted"
+        return why_unseen(machine, unseen)
     return ""
+
+
+def why_unseen(machine: Machine, nodes: Sequence[NodeName]) -> str:
+    """Say what the probes show of nodes that could be primaries."""
+    silent = [node for node in nodes if not _responds(machine, node)]
+    if silent:
+        return f"{they(silent, 'is', 'are')} unreachable and may have been promoted"
+    if running := [node for node in nodes if not down_facts(machine, node)]:
+        return f"failoverd cannot verify that {they(running, 'is a standby', 'are standbys')}"
+    return f"{they(nodes, 'is', 'are')} stopped, but not fenced"
 
 
 def was_promoted(machine: Machine, node: NodeName) -> bool:

@@ -45,6 +45,8 @@ class NextStep:
     """A sentence on what the step can lose, or "" if it loses nothing."""
     event: Command | None = None
     """What a failoverd command sends to the daemon."""
+    detail: str = ""
+    """What would make the summary too long, such as an error or an alternative, or ""."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +73,7 @@ class WayOut:
         for step in self.steps:
             if step.command:
                 return " ".join([*sentences, f"{step.summary[:-1]}: {_shell_line(step)}"])
-            sentences.append(step.summary)
+            sentences += filter(None, (step.summary, step.detail))
         return " ".join(sentences)
 
 

@@ -13,17 +13,17 @@ from failoverd.core.failover.crash_restart_safety import (
     down_facts,
     unseen_nodes,
     why_not_restart,
+    why_unseen,
 )
 from failoverd.core.policy import OnCrash
 from failoverd.core.reporting.next_steps import Action, NextStep
 from failoverd.core.reporting.step_plan import RELOAD, StepPlan
 from failoverd.core.reporting.survivor_steps import (
     does_not_restart,
+    error_detail,
     is_disk_full,
-    quoted_error,
     repair_ssh,
     start_repaired,
-    survives,
 )
 from failoverd.core.reporting.takeover_steps import best_takeover, exceeds_limits, plain_takeover
 from failoverd.core.reporting.waiting_commit_steps import with_receivers
@@ -59,11 +59,11 @@ def repair_running_primary(plan: StepPlan) -> StepPlan:
             "no standby can take over", NextStep(Action.REPAIR_SERVER, summary, primary)
         )
         return started_again(plan)
-    error = quoted_error(report.write.detail if report.serves else report.fresh.detail)
+    error = error_detail(report.write.detail if report.serves else report.fresh.detail)
     problem = ROW_OF[diagnosis or Diagnosis.UNCLEAR].summary
-    summary = f"Repair or restart the server on {primary}, which {problem}{error}."
-    plan = plan.then("no standby can take over", NextStep(Action.REPAIR_SERVER, summary, primary))
-    return with_receivers(plan, primary)
+    summary, detail = f"Repair or restart the server on {primary}.", f"It {problem}. {error}"
+    step = NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail.rstrip())
+    return with_receivers(plan.then("no standby can take over", step), primary)
 
 
 def _can_be_killed(plan: StepPlan) -> bool:
@@ -152,12 +152,11 @@ def started_again(plan: StepPlan, risk: str = "") -> StepPlan:
     machine, primary = plan.machine, plan.primary
     unseen = unseen_nodes(machine, plan.policy)
     if unseen:
-        risk = f"{risk} If {' or '.join(unseen)} was promoted, its commits are lost.".strip()
+        risk = f"{risk} This gives up any commits that only {' or '.join(unseen)} has.".strip()
     for node in unseen:
-        step = NextStep(Action.KEEP_OFF, f"Make sure that {node} is off, or is a standby.", node)
-        is_hidden = survives(machine, node)
-        why = "failoverd cannot see its role" if is_hidden else "it is unreachable"
-        plan = plan.then(f"{node} may have been promoted, because {why}", step)
+        condition = "stays stopped" if down_facts(machine, node) else "is off, or is a standby"
+        step = NextStep(Action.KEEP_OFF, f"Make sure that {node} {condition}.", node)
+        plan = plan.then(why_unseen(machine, [node]), step)
     facts = down_facts(machine, primary)
     if facts is not None and down_cause(machine, primary, facts) is None:
         obstacle = "failoverd does not undo a deliberate stop"

@@ -45,9 +45,10 @@ ERROR_CHARACTERS = 120
 """The most characters of another program's error that a step quotes."""
 
 
-def quoted_error(error: str) -> str:
-    """Return an error in parentheses, short enough for a step, or "" if there is none."""
-    return f" ({on_one_line(shortened(error, ERROR_CHARACTERS))})" if error.strip() else ""
+def error_detail(error: str) -> str:
+    """Return the detail of a step that quotes an error, or "" if there is none."""
+    quote = on_one_line(shortened(error, ERROR_CHARACTERS)).removesuffix(".")
+    return f'The error is "{quote}".' if error.strip() else ""
 
 
 def survives(machine: Machine, node: NodeName) -> bool:
@@ -78,17 +79,16 @@ def repair_ssh(plan: StepPlan, node: NodeName) -> StepPlan:
         summary = f"If {node} stays slow, check its load, its disks and the path to its SSH port."
         step = NextStep(Action.REPAIR_ACCESS, summary, node)
         return plan.waiting(obstacle) if plan.may_wait else plan.then(obstacle, step)
-    error = quoted_error(look.detail)
-    summary = f"Repair failoverd's SSH access to {node}{error}. `failoverd check` shows how."
-    step = NextStep(Action.REPAIR_ACCESS, summary, node)
+    summary = f"Repair failoverd's SSH access to {node}. `failoverd check` shows how."
+    step = NextStep(Action.REPAIR_ACCESS, summary, node, detail=error_detail(look.detail))
     return plan.then(f"failoverd has no SSH access to {node}", step)
 
 
 def repair_login(plan: StepPlan, node: NodeName) -> StepPlan:
     report = plan.machine.view.report(node)
-    error = quoted_error(report.fresh.detail or report.held.detail or report.write.detail)
-    summary = f"Repair failoverd's SQL access to {node}{error}. `failoverd check` shows how."
-    step = NextStep(Action.REPAIR_ACCESS, summary, node)
+    detail = error_detail(report.fresh.detail or report.held.detail or report.write.detail)
+    summary = f"Repair failoverd's SQL access to {node}. `failoverd check` shows how."
+    step = NextStep(Action.REPAIR_ACCESS, summary, node, detail=detail)
     return plan.then(f"failoverd has no SQL access to {node}", step)
 
 
@@ -216,13 +216,13 @@ def is_disk_full(facts: HostFacts) -> bool:
 def start_repaired(plan: StepPlan, node: NodeName, facts: HostFacts) -> StepPlan:
     """Add the step that removes the cause for which the node's server does not start."""
     obstacle = f"{node} does not start"
-    summary = f"Fix the error in the log of {node}{quoted_error(facts.last_error)}."
+    summary, detail = f"Fix the error in the log of {node}.", error_detail(facts.last_error)
     if is_disk_full(facts):
-        obstacle = f"the disk of {node} is full"
+        obstacle, detail = f"the disk of {node} is full", ""
         summary = f"Enlarge the disk of {node} or free space there, but delete nothing in pg_wal."
     elif node == plan.primary:
         summary = f"{summary[:-1]}, or restore its data."
-    return plan.then(obstacle, NextStep(Action.REPAIR_SERVER, summary, node))
+    return plan.then(obstacle, NextStep(Action.REPAIR_SERVER, summary, node, detail=detail))
 
 
 def _starts_by_itself(plan: StepPlan, node: NodeName) -> bool:
@@ -240,7 +240,8 @@ def _promotable(plan: StepPlan, node: NodeName) -> StepPlan:
     why = report.server and why_it_would_stop(report.server, plan.machine.memory)
     if report.server is None or not why:
         return plan
-    step = NextStep(Action.REPAIR_SERVER, f"Reconfigure and restart {node}, which {why}.", node)
+    summary = f"Reconfigure and restart {node}."
+    step = NextStep(Action.REPAIR_SERVER, summary, node, detail=f"It {why}.")
     server = replace(report.server, recovery_target=False, limits=(), replay_paused=False)
     return plan.then(f"{node} cannot be promoted as it is configured", step).expecting(
         replace(report, server=server)

@@ -21,7 +21,12 @@ from failoverd.core.failover.election import Election
 from failoverd.core.failover.kept_wal import observed_keeper
 from failoverd.core.failover.loss_estimate import size_to_accept
 from failoverd.core.failover.power_off import why_not_power_off
-from failoverd.core.failover.preconditions import new_incident, start_failover, trial_election
+from failoverd.core.failover.preconditions import (
+    RETRY_S,
+    new_incident,
+    start_failover,
+    trial_election,
+)
 from failoverd.core.failover.resuming import is_failover_configured
 from failoverd.core.policy import Mode, Policy
 from failoverd.core.reporting.next_steps import Action, NextStep
@@ -42,6 +47,7 @@ _RATE_LIMITS = {
 _AFTER_ELECTION = (BlockReason.NO_CANDIDATE, BlockReason.LOSS_TOO_LARGE, BlockReason.NO_FENCE_PROOF)
 _CHECKED = "checked by hand"
 """The `--reason` of a suggested confirmation."""
+_FALLBACK = "If that is not possible, shut that host down."
 _REPAIRS = (Action.REPAIR_ACCESS, Action.REPAIR_SERVER, Action.CONFIGURE)
 
 
@@ -74,7 +80,7 @@ def best_takeover(plan: StepPlan) -> StepPlan | None:
 def _with_fallback(plan: StepPlan, down: set[NodeName]) -> StepPlan:
     """Say how to do without a standby that may be beyond repair, since another can take over."""
     steps = (
-        replace(step, summary=f"{step.summary[:-1]}, or else shut that host down.")
+        replace(step, detail=f"{step.detail} {_FALLBACK}".lstrip())
         if step.action is Action.REPAIR_SERVER and step.node in down
         else step
         for step in plan.steps
@@ -201,13 +207,26 @@ def _automatic(plan: StepPlan) -> Takeover | None:
         return None
     if _is_agent_skipped(plan, incident):
         return None
+    if isinstance(plan.machine.state, Blocked) and not plan.obstacle:
+        # The reason for the block no longer holds, so it must not be shown as the obstacle.
+        plan = replace(plan, obstacle="the failover is about to be retried")
     risk = _risk(plan, election)
     return plan.with_risk(risk and f"{election.candidate} then takes over. {risk}"), election
 
 
 def _has_been_tried(plan: StepPlan) -> bool:
-    """Return whether the automatic failover is blocked, and no step has changed anything."""
-    return isinstance(plan.machine.state, Blocked) and not (plan.steps or plan.waits)
+    """Return whether a failover was attempted in vain, and nothing has changed since.
+
+    A block without an attempt rests only on the probes, which the plan has just read again.
+    """
+    machine, state = plan.machine, plan.machine.state
+    if not isinstance(state, Blocked) or plan.steps or plan.waits:
+        return False
+    outage = machine.memory.outage
+    has_backoff = state.retry_at > plan.now.monotonic + RETRY_S  # Only an attempt causes one.
+    was_attempted = state.returns_to is not None or has_backoff or bool(outage and outage.incident)
+    servers = (report.server for report in machine.view.others(plan.primary))
+    return was_attempted and not any(s and s.session_since > state.since for s in servers)
 
 
 def _by_order(plan: StepPlan) -> Takeover | None:

@@ -50,8 +50,8 @@ from failoverd.core.reporting.rival_steps import (
 )
 from failoverd.core.reporting.step_plan import StepPlan
 from failoverd.core.reporting.survivor_steps import (
+    error_detail,
     may_be_erased,
-    quoted_error,
     repair_login,
     repair_ssh,
     survives,
@@ -187,21 +187,18 @@ def _during_promotion(plan: StepPlan, node: NodeName) -> StepPlan:
     has_lasted = plan.now.monotonic - machine.entered_at >= STUCK_REPLAY_S
     if not (has_lasted and is_replay_stuck(machine.view.report(node), machine.memory)):
         return plan
-    summary = (
-        f"Repair the archive of {node}, or wait until failoverd gives up on it"
-        f" (limits.salvage is {span(plan.policy.limits.salvage_s)})."
-    )
-    step = NextStep(Action.REPAIR_SERVER, summary, node)
+    summary = f"Repair the archive of {node}, or wait until failoverd gives up on it."
+    detail = f"It waits for up to {span(plan.policy.limits.salvage_s)} (limits.salvage)."
+    step = NextStep(Action.REPAIR_SERVER, summary, node, detail=detail)
     return plan.then(f"the restore_command of {node} may be hanging", step)
 
 
 def _repair_own_host(plan: StepPlan) -> StepPlan | None:
     view = plan.machine.view
     if view.journal_failing:
-        summary = f"Repair the disk of failoverd's state_dir{quoted_error(view.journal_failing)}."
-        return plan.then(
-            "failoverd cannot write its journal", NextStep(Action.REPAIR_ACCESS, summary)
-        )
+        summary = "Repair the disk of failoverd's state_dir."
+        step = NextStep(Action.REPAIR_ACCESS, summary, detail=error_detail(view.journal_failing))
+        return plan.then("failoverd cannot write its journal", step)
     if view.our_network_down:
         step = NextStep(Action.REPAIR_ACCESS, "Repair the network of failoverd's host.")
         return plan.then("the network of failoverd's host is down", step)
@@ -281,9 +278,7 @@ def _repair_access(plan: StepPlan) -> StepPlan | None:
         summary = f"Correct the host, port and data_dir of {primary} in the configuration."
         step = NextStep(Action.CONFIGURE, summary, primary, "failoverd reload")
         return plan.then(f"{primary} runs at another address", step)
-    restart = machine.restarts.get(primary)
-    is_restarted = machine.diagnosis is Diagnosis.PARTITIONED and restart and restart.is_under_way
-    if is_restarted or is_between_starts(report, machine.diagnosis):
+    if is_between_starts(report, machine.diagnosis):
         return plan  # The probes of one round have straddled a start.
     if machine.diagnosis is Diagnosis.PARTITIONED:
         summary = f"Repair the network path from failoverd's host to {primary}."

@@ -26,7 +26,8 @@ def describe(step: NextStepStatus) -> str:
     command = step["command"] and f" `{step['command']}`"
     place = f" on {step['run_on']}" if step["run_on"] else ""
     risk = step["risk"] and f" Risk: {step['risk']}"
-    return f"[{action}] {step['summary']}{command}{place}{risk}"
+    detail = step["detail"] and f" {step['detail']}"
+    return f"[{action}] {step['summary']}{command}{place}{detail}{risk}"
 
 
 @dataclass(slots=True)
@@ -73,7 +74,7 @@ class Operator:
                 h for h in hosts.values() if h.name in step["summary"] and not (h.lost or h.up)
             )
             host = next(named, host)
-        if host.lost and action is Action.REPAIR_SERVER and "shut that host" in step["summary"]:
+        if host.lost and action is Action.REPAIR_SERVER and "shut that host" in step["detail"]:
             self.world.power_off(host)
         if host.lost and not (host.up and action is Action.START_SERVER):
             return f"{host.name} is lost for good"

@@ -23,8 +23,12 @@ from tests.sim.model.daemon import Daemon
 
 CLUSTER = "main"
 BY = "operator"
-WAITING_MODULES = ("failoverd.cli.operator_commands", "failoverd.cli.restore")
-"""The modules that wait before they send a command."""
+WAITING_MODULES = (
+    "failoverd.cli.context",
+    "failoverd.cli.operator_commands",
+    "failoverd.cli.restore",
+)
+"""The modules that wait before they send a command, or instead of that."""
 
 
 def leader(daemons: list[Daemon]) -> Daemon | None:
@@ -73,7 +77,8 @@ def type_command(d: Daemon, line: str, *, dry_run: bool = False) -> Command | st
 
     The operator answers every question with yes, and replaces the placeholder of a reason. With
     `dry_run`, the daemon only says whether it would accept the command, and no time passes. The
-    result is then None if the CLI would wait before it gives an answer.
+    result is then None if the CLI would wait before it gives an answer. It is also None if the
+    command succeeds because it has become needless.
     """
     _, name, *words = shlex.split(line, comments=True)
     command = cli.commands.get(name)
@@ -109,6 +114,7 @@ def type_command(d: Daemon, line: str, *, dry_run: bool = False) -> Command | st
             return None
         except click.ClickException as error:
             return error.format_message()
-        except SystemExit:
-            pass
+        except SystemExit as ended:
+            if ended.code == 0:
+                return None
     return output.getvalue().strip() or "the command sent nothing to the daemon"

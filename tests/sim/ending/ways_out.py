@@ -11,6 +11,7 @@ from functools import partial
 from failoverd.core.reporting.next_steps import Action
 from failoverd.core.state.states import Watching
 from failoverd.observability.documents import NextStepStatus, Status
+from failoverd.observability.step_lines import step_lines
 from tests.sim.ending.operator import Operator, describe
 from tests.sim.ending.oracle import Oracle
 from tests.sim.ending.terminal import BY, leader, type_command
@@ -24,6 +25,7 @@ BETWEEN_STEPS_S = 3.0
 REFUSED_S = 2
 """For how long the status may offer a first step that would be refused."""
 MOST_SEQUENCES = 3
+STEP_COLUMNS = 100
 NEEDLESS_S = 10
 RETRY_S = 30
 """For how long the status may offer no step while the daemon retries a blocked failover."""
@@ -65,11 +67,18 @@ class WaysOut:
         ]
         self._offered_s = self._offered_s + 1 if before and is_same else 0
         self._check_first_step(d)
+        self._check_width()
         return bool(self.reasons) and self._offered_s >= PATIENCE_S
 
     @property
     def _steps(self) -> list[NextStepStatus]:
         return [] if self._status is None else self._status["next_steps"]
+
+    def _check_width(self) -> None:
+        """Require that each step fits on its numbered line. A long command has its own."""
+        for line in step_lines(self._steps):
+            if len(line) > STEP_COLUMNS and not line.startswith(" "):
+                self._fail("a step does not fit on a line", line)
 
     def _check_first_step(self, d: Daemon) -> None:
         step = next(iter(self._steps), None)
@@ -147,6 +156,7 @@ class WaysOut:
 
     def _carry_out(self, steps: list[NextStepStatus]) -> tuple[str, str] | None:
         """Take the steps until one fails. Return that failure, unless the writes are back."""
+        self._check_width()
         is_needless = partial(self._has_successor, self.oracle.last_primary)
         for step in steps:
             obstacle = self.operator.do(step)

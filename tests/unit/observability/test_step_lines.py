@@ -117,3 +117,16 @@ def test_cluster_option_is_added_to_failoverds_commands_only():
         "failoverd resume --cluster billing",
         other.command,
     ]
+
+
+def test_long_command_and_detail_get_lines_of_their_own():
+    command = f"psql -c '{'x' * 80}'"
+    step = NextStep(
+        Action.PROMOTE, "Promote pg2.", PG2, command, PG2, "A risk.", detail="A detail."
+    )
+    assert to_do_lines({"next_steps": [step_document(step)]}) == [
+        "1. Promote pg2:",
+        f"   {command}   # on pg2",
+        "   A detail.",
+        "   A risk.",
+    ]

@@ -221,10 +221,10 @@ def test_all_is_well_needs_current_checks_that_do_not_fail(checks, expected):
 
 def test_block_needs_an_operator_only_once_it_has_lasted():
     cluster = pair().sees(dead(), gone()).sees(dead(), gone())
-    assert verdict(cluster).startswith("Blocked: pg1 has crashed; pg2 may have been promoted")
+    assert verdict(cluster).startswith("Blocked: pg1 has crashed; pg2 is unreachable and may")
     for _ in range(10):
         cluster.sees(dead(), gone())
-    assert verdict(cluster).startswith("Needs you: pg1 has crashed; pg2 may have been promoted")
+    assert verdict(cluster).startswith("Needs you: pg1 has crashed; pg2 is unreachable and may")
 
 
 def test_block_needs_no_operator_while_the_missing_standby_is_being_restarted():

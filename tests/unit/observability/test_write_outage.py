@@ -9,8 +9,10 @@ import pytest
 from failoverd.core.facts.cluster import GateState, Outcome, WallTime
 from failoverd.core.policy import Mode
 from failoverd.core.state import events
+from failoverd.core.state.effects import Confirm, Fence, Promote, Salvage
 from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.machine import Machine
+from failoverd.core.state.results import Fenced, NotConfigured, Promoted
 from failoverd.core.state.rolling_restart import RestartRequest, RollingRestart, RollingStep
 from failoverd.daemon.verdict_watch import VerdictWatch
 from tests.support import failover_stages
@@ -18,12 +20,15 @@ from tests.support.builders import (
     HERE,
     PAIR,
     PG1,
+    PG2,
+    WORDS,
     cut_off,
     dead,
     gone,
     healthy,
     hung,
     look,
+    proof,
     says,
     streaming,
 )
@@ -227,3 +232,47 @@ def test_wal_of_old_sessions_is_no_evidence_while_every_new_session_fails():
     assert pages(cluster)
     assert "for new sessions" in cluster.status()["headline"][0]
     assert cluster.status()["nodes"]["pg2"]["upstream_is_up"]
+
+
+def test_new_primary_that_is_lost_before_its_confirmation_arrives_counts_from_the_test_write():
+    cluster = polled(pair(), 2, dead(), cut_off())
+    cluster.answered(Fence, Fenced(proof(cluster.at, epoch=cluster.machine.epoch)))
+    cluster.froze({PG2: HERE})
+    if cluster.asked(Salvage):
+        cluster.answered(Salvage, NotConfigured(WORDS))
+    polled(cluster.answered(Promote, Promoted(WORDS)), 7, dead(), gone())
+    polled(cluster.answered(Confirm, failover_stages.CONFIRMED), 9, dead(), gone())
+    assert pages(cluster)
+    assert "for 16 s" in cluster.status()["headline"][0]
+    assert cluster.status()["nodes"]["pg2"]["last_role"] == "primary"
+
+
+STRADDLING = with_looks(healthy(), held=Outcome.LOST, fresh=Outcome.REFUSED)
+
+
+def straddling(name, at):
+    """Describe a primary that refused failoverd, and whose host then showed it running."""
+    return replace(STRADDLING(name, at), server=None)
+
+
+@pytest.mark.parametrize("outage_s", [0, 20])
+def test_partition_is_claimed_only_after_more_rounds_than_a_start_can_straddle(outage_s):
+    cluster = polled(pair(mode=Mode.MANUAL), outage_s, dead(), cut_off())
+    nodes = straddling, cut_off(reach=Outcome.REJECTED)
+    for _ in range(2):
+        status = cluster.sees(*nodes).status()
+        assert (status["diagnosis"], status["next_steps"]) == ("partitioned", [])
+        assert status["sentence"] == "pg1 did not answer the last probe."
+        assert status["headline"][0].startswith(status["sentence"])
+        assert pages(cluster) == bool(outage_s)
+    status = cluster.sees(*nodes).status()
+    assert "pg1 is alive; failoverd cannot reach pg1." in status["headline"][0]
+    assert [step["action"] for step in status["next_steps"]] == ["repair_access"]
+
+
+def test_straddling_rounds_do_not_add_up():
+    cluster = pair(mode=Mode.MANUAL)
+    for _ in range(4):
+        status = cluster.sees(straddling, cut_off(reach=Outcome.REJECTED)).status()
+        assert "alive" not in status["headline"][0]
+        cluster.sees(healthy(), streaming())

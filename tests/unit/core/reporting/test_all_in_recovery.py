@@ -43,7 +43,7 @@ def screen(daemon, pg1, pg2):
 def test_status_names_the_cause_the_risk_and_the_most_advanced_node(start, pg1, pg2, best):
     text = screen(start(), pg1, pg2)
     assert "every node is in recovery.\n1. Unless a primary runs elsewhere" in text
-    assert f": sudo -u postgres psql -c 'select pg_promote()'   # on {best}\n" in text
+    assert f":\n   sudo -u postgres psql -c 'select pg_promote()'   # on {best}\n" in text
     assert f"This gives up whatever {best} lacks" in text
     assert "failoverd rejoin" not in text
 
@@ -68,7 +68,7 @@ def test_no_promotion_is_suggested_if_it_could_do_harm(start, pg1, pg2, cause):
 def test_silent_node_must_be_off_before_the_promotion(start):
     lines = screen(start(), cut_off(), gone()).splitlines()
     assert lines[1] == "1. Make sure that pg2 is off and stays off."
-    assert lines[2].endswith("pg_promote()'   # on pg1")
+    assert lines[3].endswith("pg_promote()'   # on pg1")
 
 
 def test_tie_goes_to_the_node_that_the_other_follows():

@@ -13,6 +13,7 @@ from failoverd.core.facts.cluster import (
     Outcome,
     WallTime,
 )
+from failoverd.core.failover.crash_restart_safety import why_not_restart
 from failoverd.core.policy import CooldownMode, Mode
 from failoverd.core.reporting.next_steps import WayOut
 from failoverd.core.reporting.way_out import way_out
@@ -22,7 +23,7 @@ from failoverd.core.state.hold import HoldPurpose
 from failoverd.core.state.jobs import Job, NodeJob
 from failoverd.core.state.rebuild import RebuildRequest
 from failoverd.core.state.results import NOT_STARTED, REPLAYING, Rejoining
-from failoverd.core.state.states import Electing, Fencing, Reverting, Starting
+from failoverd.core.state.states import Blocked, BlockReason, Electing, Fencing, Reverting, Starting
 from tests.support import unattended
 from tests.support.builders import (
     FAILED,
@@ -612,3 +613,55 @@ def test_lost_standby_that_had_more_wal_is_named():
         daemon.sees(healthy(), streaming(), streaming(5000))
     way = way_out_of(lasting(daemon, gone(), gone(), cut_off(5000, reach=Outcome.TIMED_OUT)))
     assert way.steps[-1].summary == "Unless pg2 can come back, promote pg3."
+
+
+def test_error_is_the_detail_of_its_step_and_stays_in_the_advice():
+    def refusing(name, at):
+        report = says(Outcome.MISCONFIGURED)(name, at)
+        return replace(report, fresh=replace(report.fresh, detail="no pg_hba.conf entry " * 5))
+
+    way = way_out_of(lasting(watching(), refusing, streaming()))
+    assert way.steps[0].detail.startswith('The error is "no pg_hba.conf entry')
+    assert way.advice == f"{way.steps[0].summary} {way.steps[0].detail}"
+
+
+RETRIED = WayOut("the failover is about to be retried")
+
+
+def test_standby_that_has_just_started_ends_the_block_without_a_step():
+    daemon = lasting(watching(replace(PAIR, restart=False)), dead(), STOPPED_STANDBY)
+    daemon.sees(dead(), cut_off(), after=0.2)
+    assert isinstance(daemon.state, Blocked)
+    assert way_out_of(daemon) == RETRIED
+    assert daemon.sees(dead(), cut_off()).asked(Fence)
+
+
+def test_attempted_failover_counts_as_blocked_only_until_a_standby_starts():
+    daemon = crashed().answered(Fence, FAILED)
+    state = replace(daemon.state, reason=BlockReason.NO_CANDIDATE)
+    daemon.machine = replace(daemon.machine, state=state)
+    way = way_out_of(daemon.sees(dead(), cut_off(), after=0.2))
+    assert way.obstacle == "the automatic failover is blocked"
+    started = cut_off(session_since=daemon.now.monotonic)
+    assert way_out_of(daemon.sees(dead(), started, after=0.2)) == RETRIED
+
+
+@pytest.mark.parametrize(
+    ("replaced", "obstacle", "summary"),
+    [
+        (STOPPED, "pg1 is stopped, but not fenced", "Make sure that pg1 stays stopped."),
+        (
+            gone(),
+            "pg1 is unreachable and may have been promoted",
+            "Make sure that pg1 is off, or is a standby.",
+        ),
+    ],
+)
+def test_replaced_primary_is_described_as_its_host_shows_it(replaced, obstacle, summary):
+    daemon = watching().told(events.OperatorPause("ann")).sees(replaced, NEW_PRIMARY)
+    daemon.told(events.OperatorAdopts("ann", PG2)).told(events.OperatorResume("ann"))
+    for _ in range(3):
+        daemon.sees(replaced, NEW_PRIMARY)
+    way = way_out_of(lasting(daemon, replaced, on_host(dead())))
+    assert (way.obstacle, way.steps[0].summary) == (obstacle, summary)
+    assert why_not_restart(daemon.machine, PG2, daemon.policy) == obstacle
