@@ -17,6 +17,7 @@ from failoverd.core.failover.crash_restart_safety import (
 )
 from failoverd.core.policy import OnCrash
 from failoverd.core.reporting.next_steps import Action, NextStep
+from failoverd.core.reporting.rival_steps import without_silent_successors
 from failoverd.core.reporting.step_plan import RELOAD, StepPlan
 from failoverd.core.reporting.survivor_steps import (
     does_not_restart,
@@ -38,7 +39,7 @@ def repair_running_primary(plan: StepPlan) -> StepPlan:
     report, state = machine.primary_report, machine.state
     if diagnosis is Diagnosis.READ_ONLY:
         line = plan.sql(primary, "alter system set default_transaction_read_only = off", RELOAD)
-        obstacle = "default_transaction_read_only is on"
+        obstacle, plan = "default_transaction_read_only is on", without_silent_successors(plan)
         return plan.on_host(obstacle, Action.REPAIR_SERVER, "Allow writes again.", primary, line)
     is_overdue = isinstance(state, Blocked) or (isinstance(state, Suspect) and state.would)
     if diagnosis is Diagnosis.RECOVERING and not is_overdue:
@@ -63,7 +64,8 @@ def repair_running_primary(plan: StepPlan) -> StepPlan:
     problem = ROW_OF[diagnosis or Diagnosis.UNCLEAR].summary
     summary, detail = f"Repair or restart the server on {primary}.", f"It {problem}. {error}"
     step = NextStep(Action.REPAIR_SERVER, summary, primary, detail=detail.rstrip())
-    return with_receivers(plan.then("no standby can take over", step), primary)
+    plan = without_silent_successors(plan).then("no standby can take over", step)
+    return with_receivers(plan, primary)
 
 
 def _can_be_killed(plan: StepPlan) -> bool:
@@ -84,10 +86,12 @@ def _killed_and_started(plan: StepPlan) -> StepPlan:
         command = f"systemctl kill --signal=KILL {unit}; systemctl restart --no-block {unit}"
     summary = f"Kill every process of the hung server on {primary}, and start it again."
     obstacle = "no standby can take over without a loss"
-    plan = plan.on_host(obstacle, Action.REPAIR_SERVER, summary, primary, command)
     facts = report.host.facts
     if facts is None or facts.start_gate is not GateState.CLOSED:
+        plan = without_silent_successors(plan)  # No gate checks the other nodes before this start.
+        plan = plan.on_host(obstacle, Action.REPAIR_SERVER, summary, primary, command)
         return with_receivers(plan, primary)
+    plan = plan.on_host(obstacle, Action.REPAIR_SERVER, summary, primary, command)
     facts = replace(facts, processes=(), listener=False, start_requested=True)
     refused = Look(Outcome.REFUSED, report.began_at, report.began_at)
     host = replace(report.host, facts=facts, local_socket=refused)

@@ -36,7 +36,7 @@ from failoverd.core.state import events
 from failoverd.core.state.jobs import Job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase
-from failoverd.text import on_one_line, shortened
+from failoverd.text import on_one_line, shell_word, shortened
 
 FULL_DISK_BYTES = 16 << 20
 """With less free space than a default WAL segment, a full disk explains a failed start."""
@@ -128,7 +128,10 @@ def _updated(plan: StepPlan, node: NodeName) -> StepPlan:
         return plan
     if own_timeline(report, memory) >= memory.timeline:
         return plan
-    step = NextStep(Action.COMMAND, f"Update the scripts on {node}.", node, "failoverd setup")
+    summary = f"Update the scripts on {node}."
+    by_hand = f"failoverd host-program {shell_word(node)}"
+    detail = f"If you installed the host program by hand, replace it with the output of: {by_hand}"
+    step = NextStep(Action.COMMAND, summary, node, "failoverd setup", detail=detail)
     host = replace(report.host, facts=replace(facts, wal_timeline=Timeline(0)))
     obstacle = f"the host program of {node} is too old"
     return plan.then(obstacle, step).expecting(replace(report, host=host))

@@ -2,14 +2,29 @@
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import GateState
+import pytest
+
+from failoverd.core.facts.cluster import GateState, Guard, Outcome
 from failoverd.core.state.effects import Restart
 from failoverd.core.state.results import NODE_UNSEEN
-from tests.support.builders import FAILED, TRIO, gone
+from tests.support.builders import (
+    FAILED,
+    PG2,
+    TRIO,
+    dead,
+    gone,
+    healthy,
+    hung,
+    says,
+    sender,
+    watching,
+)
+from tests.support.failover_stages import NEW_PRIMARY, failed_over
 from tests.support.unattended import (
     Cluster,
     detached_standby,
     down_primary,
+    on_host,
     primary,
     standby,
 )
@@ -56,3 +71,32 @@ def test_refusal_by_the_primarys_own_disk_outlasts_an_interrupted_retry():
     assert lasting(daemon, REBOOTED, LAGGING, detached_standby()).asked(Restart)
     way = way_out_of(lasting(daemon.restarted(), REBOOTED, LAGGING, gone()))
     assert way.obstacle.startswith("pg1 does not start")
+
+
+def silent_successor(name, at):
+    return replace(gone()(name, at), last_server=NEW_PRIMARY(name, at).server)
+
+
+@pytest.mark.parametrize(
+    "old_primary",
+    [
+        hung(),
+        on_host(hung(), processes=((10, "D"),)),
+        says(Outcome.FAILING),
+        healthy(read_only=True),
+    ],
+    ids=["hung", "waiting for its disk", "failing", "read-only"],
+)
+def test_promoted_node_is_turned_off_before_the_old_primary_is_repaired(old_primary):
+    daemon = watching(primary=healthy(sync="pg2", senders=(sender(PG2, "sync"),)))
+    lasting(daemon, healthy(sync="pg2", sync_waiters=5), silent_successor)
+    way = way_out_of(lasting(daemon, old_primary, silent_successor))
+    assert (lines_of(way)[0], way.steps[1].node) == ("keep_off pg2", "pg1")
+    assert "only pg2 has" in way.steps[0].risk
+
+
+def test_update_of_an_older_host_program_also_covers_one_that_setup_did_not_install():
+    fenced = on_host(dead(guard=Guard.OURS), wal_timeline=None)
+    update, *_ = way_out_of(lasting(failed_over().sees(fenced, NEW_PRIMARY), fenced, gone())).steps
+    assert update.command == "failoverd setup"
+    assert update.detail.endswith("failoverd host-program pg1")
