@@ -128,6 +128,7 @@ def summary(cluster: str, number: Number, records: TimedEntries) -> IncidentSumm
         "was_down": any(e.diagnosis in _DOWN or e.down_s_ago is not None for _, e in records),
         "announced_restore": adoption is not None and adoption[1].is_announced_restore,
         "abandoned_hold": any(entry.leaves_hold for _, entry in records),
+        "host_shutdown": any(entry.is_host_shutdown for _, entry in records),
         "lacks_data_directory": decided.lacks_data_directory,
         "suspected": iso_time(suspected_at),
         "began": iso_time(decided_at),

@@ -29,6 +29,8 @@ from failoverd.core.state.events import Observed, OperatorMaintains, OperatorPau
 from failoverd.core.state.results import Checkpointed, Confirmed, NotConfigured, Promoted
 from failoverd.core.state.states import Fencing, Reverting, Watching
 from failoverd.core.step import step
+from failoverd.observability.headline import history_row, what_happened
+from failoverd.observability.incident_summary import summary
 from tests.support import dead_man
 from tests.support.builders import (
     FAILED,
@@ -44,6 +46,7 @@ from tests.support.builders import (
     view,
     watching,
 )
+from tests.support.incident_teller import Teller
 
 READY = replace(PAIR, can_rejoin=True, rejoin_delay_s=60.0)
 LEAVING = healthy(is_host_shutting_down=True)
@@ -66,7 +69,11 @@ def fencing(daemon):
 
 
 def switched_over(policy=READY):
-    daemon = fencing(watching(policy))
+    return switch_over(watching(policy))
+
+
+def switch_over(daemon):
+    fencing(daemon)
     daemon.fenced(control=ControlState.SHUT_DOWN, checkpoint=HERE - 100).froze({PG2: HERE})
     daemon.answered(Salvage, FAILED)  # The shutdown checkpoint proves that nothing is missing.
     daemon.answered(Promote, Promoted(WORDS)).answered(Confirm, CONFIRMED)
@@ -198,3 +205,14 @@ def test_log_says_which_host_is_shutting_down():
     after = step(before, event, daemon.now, READY).machine
     parts = entry_parts(before, event, after, READY, None)
     assert [str(part.text) for part in parts] == ["The host of pg2 is shutting down."]
+
+
+def test_history_and_report_say_that_the_host_was_shut_down_and_nothing_was_lost():
+    daemon = watching(READY)
+    teller = Teller(daemon)
+    switch_over(daemon)
+    incident = summary("main", 1, teller.of(1))
+    assert (incident["host_shutdown"], incident["loss_proven"]) == (True, True)
+    assert incident["lost_bytes"] == 0
+    assert history_row(incident)[1] == "pg1's host was shut down, switchover"
+    assert what_happened(incident).startswith("pg1's host was shut down, pg2 took over")
