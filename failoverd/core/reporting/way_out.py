@@ -278,7 +278,10 @@ def _repair_access(plan: StepPlan) -> StepPlan | None:
         summary = f"Correct the host, port and data_dir of {primary} in the configuration."
         step = NextStep(Action.CONFIGURE, summary, primary, "failoverd reload")
         return plan.then(f"{primary} runs at another address", step)
-    if is_between_starts(report, machine.diagnosis):
+    # A smart shutdown can last for ever, so it does not explain a port that refuses only us.
+    facts = report.host.facts
+    is_stopping = facts is not None and facts.listener and facts.postmaster_status == "stopping"
+    if is_between_starts(report, machine.diagnosis) and not is_stopping:
         return plan  # The probes of one round have straddled a start.
     if machine.diagnosis is Diagnosis.PARTITIONED:
         summary = f"Repair the network path from failoverd's host to {primary}."

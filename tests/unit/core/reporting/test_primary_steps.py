@@ -100,3 +100,9 @@ def test_update_of_an_older_host_program_also_covers_one_that_setup_did_not_inst
     update, *_ = way_out_of(lasting(failed_over().sees(fenced, NEW_PRIMARY), fenced, gone())).steps
     assert update.command == "failoverd setup"
     assert update.detail.endswith("failoverd host-program pg1")
+
+
+def test_long_shutdown_behind_a_rejecting_firewall_has_a_step():
+    stopping = on_host(says(Outcome.REFUSED), postmaster_status="stopping")
+    daemon = lasting(watching(), stopping, detached_standby(reach=Outcome.SHUTTING_DOWN))
+    assert lines_of(way_out_of(daemon)) == ["repair_access pg1"]
