@@ -28,6 +28,8 @@ HOST_SHUTDOWNS = of(
      "A standby whose host is shutting down is promoted."),
     ("shutdown-of-successor", "policy.nodes.keys() - _primaries(machine)", "policy.nodes.keys() - {machine.memory.primary}",
      "An elected standby is promoted while it is in maintenance."),
+    ("shutdown-rejoins-early", "        if report.refuses_starts:", "        if False:",
+     "A node is rewound while its host is shutting down."),
     ("shutdown-rejoins-late", "return job.was_shut_down and job.epoch == machine.epoch", "return False",
      "The old primary waits for rejoin_delay after its boot."),
 )  # fmt: skip
