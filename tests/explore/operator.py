@@ -96,6 +96,8 @@ def _keep_off(world: World, name: NodeName, step: NextStep) -> World:
 
 
 def _start(world: World, name: NodeName, step: NextStep) -> World:
+    if "override" in step.summary:
+        return world.having(name, replace(world[name], process=UP, start_requested=False))
     return world if world[name].process in (UP, HUNG) else world.started_by_unit(name)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import Guard, Look, NodeName, Outcome
+from failoverd.core.facts.cluster import GateState, Guard, Look, NodeName, Outcome
 from failoverd.core.failover.crash_restart_safety import (
     down_facts,
     has_primary_role,
@@ -181,6 +181,23 @@ def _fails_to_start(plan: StepPlan, node: NodeName) -> bool:
     return bool(facts.last_error and why_not_restart(machine, node, plan.policy)) and not is_tried
 
 
+def _promoted_node_started(plan: StepPlan, node: NodeName) -> StepPlan:
+    """Start a promoted node by hand. Beside an unseen node, failoverd would not permit that."""
+    machine, obstacle = plan.machine, f"{node} was promoted, but has stopped"
+    facts = down_facts(machine, node)
+    unseen = [other for other in unseen_nodes(machine, plan.policy) if other != node]
+    if not unseen or facts is None or facts.start_gate is not GateState.CLOSED:
+        return plan.start_by_hand(obstacle, node)
+    for other in unseen:
+        step = NextStep(Action.KEEP_OFF, f"Make sure that {other} is off, or is a standby.", other)
+        plan = plan.then(obstacle, step)
+    plan = plan.start_by_hand(obstacle, node)
+    *earlier, start = plan.steps
+    summary = f"Start PostgreSQL on {node}, then run the override command that its gate logs."
+    risk = f"This gives up any commits that only {' or '.join(unseen)} has."
+    return replace(plan, steps=(*earlier, replace(start, summary=summary, risk=risk)))
+
+
 def _promotion_completed(plan: StepPlan, node: NodeName) -> StepPlan:
     """Return the steps for a node that was asked to promote, and whose host is up."""
     machine, state = plan.machine, plan.machine.state
@@ -207,7 +224,7 @@ def _promotion_completed(plan: StepPlan, node: NodeName) -> StepPlan:
     elif not report.heard and has_primary_role(machine, node):
         restart = machine.restarts.get(node)
         if why_not_restart(machine, node, plan.policy) and not (restart and restart.is_under_way):
-            plan = plan.start_by_hand(f"{node} was promoted, but has stopped", node)
+            plan = _promoted_node_started(plan, node)
     elif down_facts(machine, node) and not can_fence(machine, plan.policy):
         # Otherwise failoverd would give it up, and need the operator's confirmation once more.
         plan = plan.start_by_hand(f"{node} is stopped", node)

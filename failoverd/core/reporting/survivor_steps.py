@@ -206,7 +206,7 @@ def _rejoined(plan: StepPlan, node: NodeName, obstacle: str) -> StepPlan | None:
     restart, facts = machine.restarts.get(node), machine.view.report(node).host.facts
     job = machine.jobs.get(node)
     has_failed = (restart and restart.phase is RestartPhase.GAVE_UP) or (job and job.failures)
-    if has_failed and facts is not None:
+    if has_failed and facts is not None and not machine.view.report(node).is_standby:
         plan = start_repaired(plan, node, facts)
     summary = f"Start {node} as a standby, so that it can take over."
     return as_standby(plan.run(obstacle, summary, command), node)

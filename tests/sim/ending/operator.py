@@ -79,7 +79,7 @@ class Operator:
         if host.lost and not (host.up and action is Action.START_SERVER):
             return f"{host.name} is lost for good"
         by_action: dict[Action, Callable[[Host], str | None]] = {
-            Action.START_SERVER: lambda host: self.world.start_service(host, by=BY),
+            Action.START_SERVER: lambda host: self._start(host, step),
             Action.PROMOTE: self._promote,
             Action.BRING_BACK: self.world.power_on,
             Action.REPAIR_ACCESS: lambda host: f"nothing is wrong with the access to {host.name}",
@@ -121,6 +121,11 @@ class Operator:
             else:
                 node = replace(d.policy.nodes[NodeName(name)], never=False)
                 d.reload(replace(d.policy, nodes={**d.policy.nodes, NodeName(name): node}))
+
+    def _start(self, host: Host, step: NextStepStatus) -> None:
+        if "override" in step["summary"]:
+            host.permit_until = self.world.now + START_S
+        self.world.start_service(host, by=BY)
 
     def _promote(self, host: Host) -> str | None:
         if not host.server.lets_in(self.world.now) or not host.server.recovery:

@@ -10,7 +10,7 @@ from itertools import product
 
 from failoverd.core.policy import Choice, CooldownMode, Mode, Policy, TargetPolicy
 from tests.sim.faults.catalog import Fault
-from tests.sim.model.plan import NAMES, TARGET, Plan, setup_policy, site_policy
+from tests.sim.model.plan import NAMES, TARGET, HostLoss, Plan, setup_policy, site_policy
 from tests.sim.scenarios.keeper import Planned, Scenarios
 
 AT = 8.0
@@ -164,6 +164,12 @@ def _several_hosts(plan: Planned) -> Scenarios:
 
 
 def _faults_at_each_step(plan: Planned) -> Scenarios:
+    second, lost = (
+        Fault(AT, "power loss", "writer", 3.0, step="Confirm"),
+        HostLoss(AT + 1.5, NAMES[2]),
+    )
+    three = {"policy": as_set_up(3), "losses": (lost,), "unattended": False, "trouble_ends": 20.0}
+    yield "the promoted node reboots, and the third is lost", plan(PRIMARY_REBOOTS, second, **three)
     for step, (name, kind, whom, lasts, number) in product(
         STEPS,
         (

@@ -665,3 +665,19 @@ def test_replaced_primary_is_described_as_its_host_shows_it(replaced, obstacle, 
     way = way_out_of(lasting(daemon, replaced, on_host(dead())))
     assert (way.obstacle, way.steps[0].summary) == (obstacle, summary)
     assert why_not_restart(daemon.machine, PG2, daemon.policy) == obstacle
+
+
+def test_promoted_node_behind_its_gate_needs_an_override_if_another_node_is_lost():
+    daemon = three_promoting().answered(Promote, FAILED)
+    held = on_host(dead(timeline=2), start_requested=True)
+    way = way_out_of(daemon.sees(dead(guard=Guard.OURS), held, gone(), after=0.5))
+    keep_off, start = way.steps
+    assert (keep_off.node, start.run_on, "override" in start.summary) == (PG3, PG2, True)
+
+
+def test_standby_that_runs_after_a_failed_rejoin_needs_no_repair():
+    daemon = watching(replace(PAIR, can_rejoin=True))
+    failed = NodeJob(Job.QUARANTINED, daemon.machine.epoch, failures=1)
+    daemon.machine = daemon.machine.with_job(PG2, failed)
+    way = way_out_of(lasting(daemon, gone(), cut_off()))
+    assert lines_of(way)[0] == "failoverd rejoin pg2"
