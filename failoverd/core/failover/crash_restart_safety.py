@@ -158,7 +158,9 @@ def why_not_restart_if_down(
     may_ignore = (policy.restart_without_standbys or requested) and all(
         _vanished_before_the_primary(machine, other, policy) for other in unseen
     )
-    if policy.restart_without_standbys and _was_stopped_by_switch(down_facts(machine, node)):
+    if policy.restart_without_standbys and (
+        _was_stopped_by_switch(down_facts(machine, node)) or _failed_while_daemon_was_away(machine)
+    ):
         may_ignore = may_ignore or not any(_responds(machine, other) for other in unseen)
     if unseen and (not may_ignore or any(was_promoted(machine, other) for other in unseen)):
         return why_unseen(machine, unseen)
@@ -281,6 +283,22 @@ def _why_not_allowed(machine: Machine, node: NodeName, policy: Policy, *, reques
 def _responds(machine: Machine, node: NodeName) -> bool:
     report = machine.view.report(node)
     return report.heard or _recent_facts(report) is not None
+
+
+def _failed_while_daemon_was_away(machine: Machine) -> bool:
+    """Return whether the primary failed recently, and only an earlier daemon process saw it run.
+
+    This process cannot know which node vanished first. Its journal shows every promotion but one
+    by hand, so it waits only if something suggests that: a shutdown of the primary, or a boot of
+    this host, as after the loss of a whole site. The monotonic clock starts at that boot.
+    """
+    primary, seen_at = machine.primary_report, machine.memory.primary_lsn_at
+    facts = down_facts(machine, primary.name)
+    if primary.last_server is not None or seen_at is None or facts is None:
+        return False
+    has_host_booted = seen_at < 0
+    is_recent = primary.began_at - seen_at <= RECENTLY_SEEN_S
+    return is_recent and not has_host_booted and facts.control_state not in SHUT_DOWN
 
 
 def _vanished_before_the_primary(machine: Machine, node: NodeName, policy: Policy) -> bool:

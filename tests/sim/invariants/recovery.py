@@ -7,6 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import GateState, Guard, NodeName, ProofKind
+from failoverd.core.facts.dead_man import FIRED
+from failoverd.core.failover.crash_restart_safety import RECENTLY_SEEN_S
 from failoverd.core.policy import Mode
 from failoverd.core.state.effects import Restart
 from failoverd.core.state.events import OperatorAcknowledges
@@ -31,6 +33,8 @@ class RecoveryChecks:
     failed_starts: Counter[NodeName] = field(default_factory=Counter[NodeName])
     """The consecutive starts by a daemon that have failed, for each node."""
     daemon_restarts: Counter[str] = field(default_factory=Counter[str])
+    ran_at: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
+    """When each server was last running during a step of any daemon."""
     wrong_gate_since: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
 
     def started(self, server: Server, promoted: NodeName | None) -> None:
@@ -88,6 +92,8 @@ class RecoveryChecks:
         may_ignore = may_ignore or host.server.processes or not host.up
         if effect.unreachable and not may_ignore:
             self.fail(f"{d.name} restarts {host.name} without {sorted(effect.unreachable)}")
+        if effect.unreachable and (doubt := self._why_not_to_start_alone(d, host)):
+            self.fail(f"{d.name} restarts {host.name} alone, although {doubt}")
         for other in self.world.servers():
             was_promoted = not other.standby_signal and other.promoted_at < began
             was_promoted = was_promoted and other.timeline >= host.server.timeline  # No old image.
@@ -98,12 +104,24 @@ class RecoveryChecks:
             if not (other.by_hand and other.name in effect.unreachable):
                 self.fail(f"{d.name} restarts {host.name} although {other.name} was promoted")
 
+    def _why_not_to_start_alone(self, d: Daemon, host: Host) -> str:
+        """Return why the daemon must not ignore an unreachable node (rules 20c and 20d), or ""."""
+        facts, ran_at = d.machine.view.report(host.name).host.facts, self.ran_at.get(host.name)
+        was_fired = facts is not None and facts.dead_man == FIRED
+        # A follower takes no steps, so the simulator does not know what it saw.
+        if was_fired or ran_at is None or d.store is not None:
+            return ""
+        if ran_at + d.clock_offset < 0:
+            return "its own host has booted since that server ran"
+        return "that server ran long ago" if self.world.now - ran_at > RECENTLY_SEEN_S + 30 else ""
+
     def stepped(self, d: Daemon, due: StepDone) -> None:
         """Check that the daemon does not power a host off and then find the loss too large.
 
         It must judge the possible loss before the power-off.
         """
         before, after = due.before.state, due.after.state
+        self.ran_at.update((s.name, self.world.now) for s in self.world.servers() if s.processes)
         if isinstance(due.event, OperatorAcknowledges):
             self.failed_starts.clear()
         if due.after.gates is not due.before.gates:

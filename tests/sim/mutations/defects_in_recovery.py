@@ -35,6 +35,8 @@ RECOVERY = of(
     ("restart-beside-the-unseen", "    if unseen and (not may_ignore or any(",
         "    if False and (not may_ignore or any(",
      "A primary is restarted although an unreachable standby may have been promoted."),
+    ("restart-after-a-lost-site", "    has_host_booted = seen_at < 0\n", "    has_host_booted = False\n",
+     "A primary starts without its standby after a power cut that also hit the daemon's host."),
     ("starts-without-limit",
         "    if len(restart.failed_starts) < MAX_FAILED_STARTS:\n", "    if True:\n",
      "A server that fails to start is tried forever."),

@@ -86,6 +86,25 @@ def unattended_scenarios(plan: Planned, every: int) -> Iterator[tuple[str, Plan]
 
 def _storms(plan: Planned, every: int) -> Iterator[tuple[str, Plan]]:
     """Yield overlapping faults that have cost more seconds than they must."""
+    cut_off = Fault(AT, "isolated", "a standby", 35.0, 1)
+    settings = {"failovers": 0, "trouble_ends": 50.0}
+    for kind in ("daemon stops", "daemon dies"):
+        for after_s in (-1.0, 0.1, 3.0):
+            away = Fault(AT + after_s, kind, "writer", 6.0, 1)
+            yield (
+                f"storm: the {kind} {after_s} s after an isolation, then the primary reboots",
+                plan(cut_off, away, _off("writer", 6.0, away.at + 1.0), serves_at=25.0, **settings),
+            )
+    site_off = (_monitor_off(16.0, AT + 3.0), _off("writer", 16.0, AT + 3.0))
+    yield "storm: an isolation, then a power cut", plan(cut_off, *site_off, **settings)
+    for n in range(0, 12, every):
+        # The daemon may have asked the standby to promote, and only its journal knows that.
+        at = round(AT + 0.15 + n * 0.02, 2)
+        dies, hidden = Fault(at, "daemon dies", "writer", 3.0, 1), replace(cut_off, at=at, lasts=15)
+        yield (
+            f"storm: the daemon dies and the candidate is isolated at {at}",
+            plan(CRASH, dies, hidden, seed=n, promotes_in=0.02),
+        )
     slow_rejoin = Fault(AT + 2.0, "slow host actions", "the first node", 3.0, 1)
     for n in range(0, 6, every):
         lost = replace(LOST, at=AT + 4.5 + n * 0.25)

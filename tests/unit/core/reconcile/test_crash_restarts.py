@@ -14,8 +14,9 @@ from failoverd.core.facts.cluster import (
     WallTime,
 )
 from failoverd.core.facts.dead_man import FIRED
-from failoverd.core.failover.crash_restart_safety import why_not_restart
+from failoverd.core.failover.crash_restart_safety import RECENTLY_SEEN_S, why_not_restart
 from failoverd.core.policy import CooldownMode, Mode, OnCrash
+from failoverd.core.state.daemon_restart import take_over_machine
 from failoverd.core.state.effects import (
     Fence,
     Promote,
@@ -27,6 +28,7 @@ from failoverd.core.state.effects import (
 )
 from failoverd.core.state.events import OperatorAcknowledges, OperatorMaintains, OperatorPause
 from failoverd.core.state.jobs import Job, NodeJob
+from failoverd.core.state.machine import Machine
 from failoverd.core.state.recovery import RestartPhase
 from failoverd.core.state.results import NOT_STARTED, EffectFailed, Restarted
 from failoverd.core.state.states import Blocked, BlockReason, Fencing, Suspect, Watching
@@ -58,6 +60,7 @@ from tests.support.unattended import (
 
 DID_NOT_START = EffectFailed(NOT_STARTED, Evidence("FATAL: could not access the lock file"))
 WITHOUT_SWITCH = replace(UNATTENDED, dead_man=None)
+BOOTED = down_primary(boot_id="second", start_requested=True)
 
 
 def restarted_nodes(cluster):
@@ -210,12 +213,57 @@ def test_primary_waits_for_a_standby_that_vanished_together_with_it():
     assert restarted_nodes(crash(healthy_cluster(WITHOUT_SWITCH), gone())) == []
 
 
-def test_after_a_power_cut_the_primary_waits_until_the_standby_is_seen():
-    booted = down_primary(boot_id="second", start_requested=True)
-    cluster = crash(healthy_cluster(WITHOUT_SWITCH).restarted(30), gone(), booted)
-    assert restarted_nodes(cluster) == []
-    cluster.sees(booted, down_standby(boot_id="second"))
+def after_first_rounds(cluster, other, down):
+    """Let a new daemon process start watching, and then confirm that the primary is down."""
+    return crash(crash(cluster, other, down), other, down)
+
+
+def after_boot_of_own_host(cluster, away_s, uptime_s):
+    cluster.wall_ahead += cluster.at + away_s - uptime_s
+    cluster.at = uptime_s - away_s
+    return cluster.restarted(away_s)
+
+
+@pytest.mark.parametrize("uptime_s", [20, 300], ids=["clock is behind", "clock has caught up"])
+def test_after_a_power_cut_the_primary_waits_until_the_standby_is_seen(uptime_s):
+    cluster = after_boot_of_own_host(healthy_cluster(WITHOUT_SWITCH), uptime_s + 5, uptime_s)
+    assert restarted_nodes(after_first_rounds(cluster.restarted(1), gone(), BOOTED)) == []
+    cluster.sees(BOOTED, down_standby(boot_id="second"))
     assert restarted_nodes(cluster) == [(PG1, True), (PG2, False)]
+
+
+@pytest.mark.parametrize("down", [BOOTED, down_primary()], ids=["power loss", "crash"])
+def test_primary_that_failed_while_the_daemon_was_away_starts_without_its_standby(down):
+    cluster = after_first_rounds(healthy_cluster(WITHOUT_SWITCH).restarted(30), gone(), down)
+    assert [(r.node, r.unreachable) for r in cluster.asked(Restart)] == [(PG1, {PG2})]
+
+
+@pytest.mark.parametrize(
+    ("policy", "away_s", "down", "other"),
+    [
+        (replace(WITHOUT_SWITCH, restart_without_standbys=False), 30, BOOTED, gone()),
+        (WITHOUT_SWITCH, RECENTLY_SEEN_S, BOOTED, gone()),
+        (WITHOUT_SWITCH, 30, on_host(BOOTED, control_state=ControlState.SHUT_DOWN), gone()),
+        (WITHOUT_SWITCH, 30, BOOTED, down_standby(guard=Guard.NONE)),
+    ],
+    ids=["not allowed", "old journal", "shut down", "no standby.signal"],
+)
+def test_new_daemon_starts_no_primary_if_anything_suggests_a_promotion(policy, away_s, down, other):
+    cluster = healthy_cluster(policy).restarted(away_s)
+    assert restarted_nodes(after_first_rounds(cluster, other, down)) == []
+
+
+def test_new_daemon_starts_no_primary_during_a_pause():
+    cluster = healthy_cluster(WITHOUT_SWITCH).told(OperatorPause("dba")).restarted(30)
+    after_first_rounds(cluster, gone(), BOOTED)
+    assert restarted_nodes(cluster) == []
+    assert cluster.machine.gates[PG1].closed
+
+
+def test_new_leader_that_never_saw_the_primary_starts_it_only_with_its_standby():
+    cluster = healthy_cluster(WITHOUT_SWITCH)
+    cluster.machine = take_over_machine(cluster.machine, Machine(), cluster.now.monotonic)
+    assert restarted_nodes(after_first_rounds(cluster, gone(), BOOTED)) == []
 
 
 def test_rebooted_primary_without_a_gate_is_restarted_and_not_fenced():
