@@ -105,7 +105,7 @@ class RecoveryChecks:
                 self.fail(f"{d.name} restarts {host.name} although {other.name} was promoted")
 
     def _why_not_to_start_alone(self, d: Daemon, host: Host) -> str:
-        """Return why the daemon must not ignore an unreachable node (rules 20c and 20d), or ""."""
+        """Return why the daemon must not ignore an unreachable node (rule 20), or ""."""
         facts, ran_at = d.machine.view.report(host.name).host.facts, self.ran_at.get(host.name)
         was_fired = facts is not None and facts.dead_man == FIRED
         # A follower takes no steps, so the simulator does not know what it saw.
