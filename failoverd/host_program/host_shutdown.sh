@@ -12,6 +12,12 @@ STANDBY_WAIT=150 GUARD_WAIT=350 SWITCHOVER_WAIT=430
 ANNOUNCE="set application_name = 'failoverd_shutdown';
 select count(pg_terminate_backend(pid)) from pg_stat_activity where application_name like 'failoverd/%' and state = 'idle';"
 
+# PostgreSQL's shutdown would wait for a keeper that was lost together with the daemon, until its
+# wal_sender_timeout. A keeper that runs replies every second, and the time in its reply changes.
+KEEPERS="from pg_stat_replication where starts_with(application_name, 'failoverd_keeper_')"
+NOTE_KEEPERS_REPLY="select coalesce(max(reply_time)::text, '') as reply $KEEPERS \\gset"
+END_SILENT_KEEPER="select pg_terminate_backend(pid) $KEEPERS and reply_time::text = :'reply';"
+
 # The query returns no row unless a daemon is connected, and the server is a standby or has one.
 FIND_CHECKPOINTER="select pid, pg_is_in_recovery() from pg_stat_activity where backend_type = 'checkpointer'
 and exists (select from pg_stat_activity where application_name like 'failoverd/%')
@@ -27,7 +33,8 @@ announce_shutdown() {
 	case $server:$GATE_STATE in *'|t:'*) is_standby=yes ;; *'|f:closed') is_standby=no ;; *) return 0 ;; esac
 	CHECKPOINTER=${server%|*}
 	{
-		printf '%s\n' "$SET_SESSION" "$ANNOUNCE"
+		printf '%s\n' "$SET_SESSION" "$ANNOUNCE" "$NOTE_KEEPERS_REPLY"
+		[ "$is_standby" = yes ] || { sleep 3 && printf '%s\n' "$END_SILENT_KEEPER"; }
 		while [ -e "/proc/$$" ]; do sleep 0.2; done
 	} | run_psql exec 2 >/dev/null 2>&1 &
 	while must_delay_shutdown; do sleep 0.05; done
