@@ -76,7 +76,7 @@ def hold_of(machine: Machine, node: NodeName | None) -> Hold | None:
     # status, without being stopped, when someone else promotes another node.
     if job.job is Job.REJOINING or machine.view.report(node).has_our_guard:
         return Hold.STANDBY_SIGNAL
-    if job.job is Job.QUARANTINED and machine.is_redirecting:
+    if job.job is Job.QUARANTINED and (machine.is_redirecting or job.was_shut_down):
         return Hold.STANDBY_SIGNAL
     gate = machine.gates.get(node)
     if gate is not None and gate.holds:

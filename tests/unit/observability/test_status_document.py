@@ -179,6 +179,7 @@ def test_old_primary_that_is_about_to_rejoin_has_no_warning_about_its_boot():
 
     assert "start gate" in warning(NodeJob(Job.QUARANTINED, 1))
     assert not warning(NodeJob(Job.QUARANTINED, 1, rejoin_at=cluster.at + 60))
+    assert not warning(NodeJob(Job.QUARANTINED, 1, was_shut_down=True))
 
 
 def test_fenced_node_has_no_warning_about_its_boot_before_it_is_probed():
