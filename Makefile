@@ -206,7 +206,7 @@ soak-once: .venv/ready ## run each soak action once (about three minutes)
 ##@ Benchmarks
 .PHONY: bench bench-failover bench-unattended bench-sites bench-storms bench-production bench-add bench-keeper
 .PHONY: bench-restart bench-idle bench-health bench-slots bench-salvage bench-switchover bench-scale bench-scale-once
-.PHONY: bench-once bench-routes
+.PHONY: bench-once bench-routes bench-reboot
 
 PAGE ?= docs/performance.md
 BENCHMARKS := failover routes sites slots switchover restart salvage keeper add health idle scale production storms unattended
@@ -217,8 +217,12 @@ bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark
 bench-failover: .venv/ready ## measure the write outage per fault, against Patroni; updates docs/performance.md (root)
 	$(BIN)/python -m bench.failover --trials $(or $(TRIALS),5) --write $(PAGE)
 
-bench-unattended: .venv/ready ## measure the 13 unattended scenarios, against Patroni; updates docs/performance.md (root; LABS=4)
+bench-unattended: .venv/ready ## measure the 13 unattended scenarios and a reboot, against Patroni; updates docs/performance.md (root; LABS=4)
 	$(BIN)/python -m bench.unattended --trials $(or $(TRIALS),5) --labs $(or $(LABS),4) --write $(PAGE)
+	$(MAKE) bench-reboot
+
+bench-reboot: .venv/ready ## measure only the reboot of the primary's host, against a switchover and Patroni; resumable; updates docs/performance.md (root; 12 GB of memory)
+	$(BIN)/python -m bench.reboot --trials $(or $(TRIALS),5) --write $(PAGE)
 
 bench-sites: .venv/ready ## measure what a remote standby adds to a local failover; updates docs/performance.md (root)
 	$(BIN)/python -m bench.sites --trials $(or $(TRIALS),7) --write $(PAGE)

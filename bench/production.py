@@ -91,7 +91,8 @@ def start_lab() -> Lab:
     return Lab.start(Path(directory))
 
 
-def build(lab: Lab, tool: str, scale: Scale) -> Production:
+def build(lab: Lab, tool: str, scale: Scale, *, fastest: bool = True) -> Production:
+    """Return the cluster. `fastest` selects the timing of Patroni."""
     if tool == FAILOVERD:
         return Production.build(lab, scale, settings={"rejoin_delay": "0s"})
     settings = {
@@ -102,7 +103,7 @@ def build(lab: Lab, tool: str, scale: Scale) -> Production:
             "recovery_conf": {"restore_command": ARCHIVE_SETTINGS["restore_command"]},
         },
     }
-    return Production.build(lab, scale, PatroniSite, fastest=True, settings=settings)
+    return Production.build(lab, scale, PatroniSite, fastest=fastest, settings=settings)
 
 
 def wait_for_rejoin(old: PoweredServer, new: PoweredServer) -> None:
