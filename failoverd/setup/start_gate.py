@@ -31,6 +31,8 @@ Description=failoverd's watcher for {unit}
 RequiresMountsFor={mounts}
 # A clean shutdown of PostgreSQL needs the watcher to reach the standbys until its end.
 After=network.target
+# A cancelled shutdown leaves that unit stopped. systemd before 249 ignores this line.
+Upholds={shutdown_unit}
 
 [Service]
 User={owner}
@@ -177,6 +179,7 @@ class StartGate:
         return WATCHER_UNIT.format(
             unit=self.unit,
             mounts=f"{_unit_word(self.state_dir)} {_unit_word(server.data_dir)}",
+            shutdown_unit=self.shutdown_unit,
             owner=server.owner,
             command=" ".join(map(_command_word, words)),
         )
