@@ -86,3 +86,33 @@ class Prometheus:
             for alert in self.ask("alerts").get("alerts", [])
             if alert["state"] == "firing"
         }
+
+
+class BootedPrometheus(Prometheus):
+    """Evaluates the rules unchanged, in the network namespace of a monitor that runs systemd."""
+
+    def __init__(self, monitor: Monitor) -> None:
+        self._monitor = monitor
+        config = monitor.directory / "prometheus.yml"
+        config.write_text(CONFIG.replace("/etc/failoverd/failoverd.rules.yml", str(RULES)))
+        command = [
+            "prometheus",
+            f"--config.file={config}",
+            f"--storage.tsdb.path={monitor.directory / 'prometheus'}",
+            f"--web.listen-address=127.0.0.1:{PORT}",
+            "--log.level=error",
+        ]
+        self._process = subprocess.Popen(monitor.argv_in_network(command), text=True)
+        try:
+            monitor.wait_until(self._scrapes, 30, "Prometheus scrapes failoverd", interval_s=0.3)
+        except BaseException:
+            self.__exit__()
+            raise
+
+    def __exit__(self, *_: object) -> None:
+        self._process.kill()
+        self._process.wait()
+
+    def active(self) -> set[str]:
+        """Return the names of the alerts whose condition holds, whether or not they fire yet."""
+        return {alert["labels"]["alertname"] for alert in self.ask("alerts")["alerts"]}

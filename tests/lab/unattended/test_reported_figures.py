@@ -9,6 +9,7 @@ import time
 import pytest
 
 from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.unattended.shutdowns import silence_shutdown
 
 pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(400)]
 
@@ -23,6 +24,7 @@ def test_estimate_is_replaced_if_the_rebooted_primary_follows_the_new_one(lab):
     site.monitor.failoverd("switchover", "--yes", timeout_s=120)
     site.wait_until_protected()
     old = site.primary
+    silence_shutdown(old)
     site.shut_down(old)
     site.wait_for_writes()
     site.monitor.systemctl("stop", "failoverd")

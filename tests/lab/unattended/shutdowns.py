@@ -1,0 +1,104 @@
+"""Shuts hosts down without telling failoverd, and checks what every such handover promises."""
+
+from __future__ import annotations
+
+import json
+import time
+from dataclasses import dataclass
+from typing import Any
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.powered import PoweredHost, PoweredServer, Shutdown
+from tests.lab.unattended.scenarios import measure
+
+REJOINS_WITHIN_S = 30
+"""Half of the default `rejoin_delay`, which a host that was shut down does not wait for."""
+
+
+@dataclass(frozen=True, slots=True)
+class Handover:
+    outage_s: float
+    rejoin_s: float
+    """From the start of the old primary's boot until the cluster is protected again."""
+
+
+def shutdown_unit(server: PoweredServer) -> str:
+    return f"failoverd-shutdown-{server.service.replace('@', '-')}.service"
+
+
+def silence_shutdown(server: PoweredServer) -> None:
+    """Keep the host from announcing its next shutdown, like one that an earlier release set up."""
+    folder = f"/run/systemd/system/{shutdown_unit(server)}.d"
+    server.run(["mkdir", "-p", folder])
+    server.run(["tee", f"{folder}/lab.conf"], input="[Service]\nExecStop=\n")
+    server.systemctl("daemon-reload")
+
+
+def incidents(site: FailoverdSite) -> list[dict[str, Any]]:
+    """Return the history, newest first."""
+    return json.loads(site.monitor.failoverd("history", "--json").stdout)
+
+
+def wait_until_booted(site: FailoverdSite, *hosts: PoweredHost) -> None:
+    for host in hosts:
+        is_active = ["systemctl", "is-active", "lab.target"]
+        site.wait(
+            lambda h=host, c=is_active: h.run(c, check=False).returncode == 0,
+            f"{host.name} has booted",
+        )
+
+
+def assert_handed_over(site: FailoverdSite, old: PoweredServer, since: float) -> None:
+    """Fail unless a switchover for the shutdown has replaced `old`, provably without loss."""
+    site.wait(lambda: site.primary is not old, "another node accepts writes", 40)
+
+    def finished_incident() -> dict[str, Any] | None:
+        incident = site.status()["last_incident"]
+        return incident if incident and incident["new_primary"] == site.primary.name else None
+
+    incident = site.wait(finished_incident, "the incident has ended", 30)
+    assert (incident["trigger"], incident["host_shutdown"]) == ("switchover", True), incident
+    assert (incident["loss_proven"], incident["lost_bytes"]) == (True, 0), incident
+    status = site.status()
+    assert not status["cooldown_remaining_s"]
+    assert not status["nodes"][old.name]["boot_warning"]
+    site.assert_never_two_primaries(since)
+    site.assert_nothing_lost()
+
+
+def reboot_primary(
+    site: FailoverdSite, way: Shutdown = Shutdown.REBOOT, off_s: float = 0
+) -> Handover:
+    """Reboot the primary's host, check the handover, and wait until the host has rejoined."""
+    old, since = site.primary, time.time()
+    if way is Shutdown.SOFT:
+        site.reboot(old, way)
+    else:
+        site.shut_down(old, way)
+        time.sleep(off_s)
+        site.power_on(old)
+    booted_at = time.time()
+    assert_handed_over(site, old, since)
+    site.wait_until_protected(REJOINS_WITHIN_S)
+    handover = Handover(measure(site, since).outage_s, time.time() - booted_at)
+    print(f"{way.value}: {handover}")  # noqa: T201
+    site.assert_never_two_primaries(since)
+    return handover
+
+
+def assert_recovers(site: FailoverdSite) -> None:
+    """Fail unless the cluster becomes protected again, with every commit and with no command."""
+    try:
+        site.wait_until_protected()
+    finally:
+        site.assert_never_two_primaries()
+    site.assert_nothing_lost()
+    wait_until_booted(site, *site.hosts)
+
+
+def last_delay_s(server: PoweredServer) -> float:
+    """Return how long failoverd's unit delayed the shutdown of the previous boot."""
+    command = ["journalctl", "--boot=-1", "--output=json", f"UNIT={shutdown_unit(server)}"]
+    entries = map(json.loads, server.run([*command, "JOB_TYPE=stop"]).stdout.splitlines())
+    *_, began_us, ended_us = (int(entry["__MONOTONIC_TIMESTAMP"]) for entry in entries)
+    return (ended_us - began_us) / 1e6

@@ -1,0 +1,128 @@
+"""An orderly shutdown of the primary's host is a switchover and planned work, without a command."""
+
+from __future__ import annotations
+
+import statistics
+import time
+
+import pytest
+
+from bench import routes
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.ledger import Ledger
+from tests.lab.harness.pooler import PooledClients
+from tests.lab.harness.powered import DebianServer, PgdgServer, Shutdown
+from tests.lab.harness.prometheus import BootedPrometheus
+from tests.lab.unattended.shutdowns import (
+    assert_handed_over,
+    assert_recovers,
+    incidents,
+    reboot_primary,
+)
+from tests.support.waiting import NotYetError
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.timeout(600)]
+
+PROMPT_WAYS = [way for way in Shutdown if way is not Shutdown.SCHEDULED]
+LAYOUTS = {
+    "debian": (DebianServer, False, list(Shutdown)),
+    "pgdg": (PgdgServer, False, PROMPT_WAYS),
+    "debian_keeper": (DebianServer, True, PROMPT_WAYS),
+    "pgdg_keeper": (PgdgServer, True, PROMPT_WAYS),
+}
+ALERT_OF_A_BUSY_MACHINE = "FailoverdLoopLate"
+
+
+def test_reboot_of_the_primarys_host_is_a_switchover_that_loses_nothing(lab):
+    site = FailoverdSite.build(lab)
+    reboot_primary(site, Shutdown.SCHEDULED_NOW)
+    assert "shut down" in site.monitor.failoverd("history").stdout
+    report = site.monitor.failoverd("report").stdout
+    assert "shut down" in report.partition("##")[0]
+    assert "no data was lost" in report
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_every_way_to_shut_down_hands_over_and_counts_toward_no_limit(lab, layout):
+    kind, keeper, ways = LAYOUTS[layout]
+    site = FailoverdSite.build(lab, kind=kind, keeper=keeper)
+    for way in ways:
+        reboot_primary(site, way)
+
+    # Within the cooldown or beyond the daily limit, a crashed primary would be restarted instead.
+    old = site.primary
+    site.kill_postmasters(old)
+    site.wait(lambda: site.primary is not old, "the crash causes a failover", 30)
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("keeper", [False, True], ids=["asynchronous", "keeper"])
+def test_reboot_of_the_primary_costs_about_as_much_as_a_switchover(lab, keeper):
+    site = FailoverdSite.build(lab, keeper=keeper)
+    outages_s = [reboot_primary(site, Shutdown.POWEROFF, off_s=20).outage_s for _ in range(4)]
+    assert statistics.median(outages_s) <= 1.5, outages_s
+    assert max(outages_s) <= 3, outages_s
+
+
+@pytest.mark.campaign
+def test_every_route_follows_and_pgbouncers_clients_only_wait(lab):
+    site = FailoverdSite.build(lab, kind=routes.Server, setup_options=routes.BALANCER)
+    clients = {
+        route: lab.keep(Ledger(lab.app, {"proxy": address}, **routes.CLIENT))
+        for route, address in routes.add_routes(site).items()
+    }
+    site.wait_until_protected()
+    for way in (Shutdown.REBOOT, Shutdown.SCHEDULED_NOW):
+        routes.wait_for_commits(site, clients)
+        old, since = site.primary, time.time()
+        with PooledClients(lab) as pooled:
+            site.shut_down(old, way)
+            assert_handed_over(site, old, since)
+            pooled.wait_for_commits(site.primary)
+        assert pooled.errors == []
+        assert not pooled.lost_on(site.primary)
+        routes.wait_for_commits(site, clients)  # The old primary is still off.
+        outages_s = {route: routes.longest_gap_s(c, since) for route, c in clients.items()}
+        print(outages_s)  # noqa: T201
+        assert max(outages_s.values()) < 5, "a lost host would take 10 s"
+        site.power_on(old)
+        assert_recovers(site)
+        assert routes.VIRTUAL_IP not in old.run(["ip", "address"]).stdout
+    for client in clients.values():
+        assert not client.lost_on(site.primary)
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("keeper", [False, True], ids=["asynchronous", "keeper"])
+def test_no_alert_fires_or_is_pending_while_a_host_is_away(lab, keeper):
+    site = FailoverdSite.build(lab, keeper=keeper)
+    with BootedPrometheus(site.monitor) as prometheus:
+
+        def active():
+            return prometheus.active() - {ALERT_OF_A_BUSY_MACHINE}
+
+        def wait_until_quiet(when):
+            def is_quiet():
+                if names := active():
+                    raise NotYetError(str(names))
+                return True
+
+            site.wait(is_quiet, f"no alert is pending {when}", 20)
+
+        wait_until_quiet("at first")
+        for role in ("primary", "standby"):
+            host = site.primary if role == "primary" else site.standbys[0]
+            site.shut_down(host)
+            time.sleep(3)  # A condition may hold for a moment, which is what `for` allows for.
+            wait_until_quiet(f"after the {role}'s shutdown")
+            site.monitor.failoverd("check", check=False)
+            for _ in range(10):
+                time.sleep(2)
+                assert not active(), f"while the {role} is away"
+            assert not site.status()["verdict"]["needs_operator"]
+            site.power_on(host)
+            assert_recovers(site)
+            wait_until_quiet(f"after the {role}'s return")
+        assert prometheus.drawn('ALERTS{alertstate="firing"}') == []
+    assert len(incidents(site)) == 1

@@ -1,0 +1,79 @@
+"""A cluster comes back by itself, however its hosts are rebooted one after another or together."""
+
+from __future__ import annotations
+
+import itertools
+import time
+
+import pytest
+
+from tests.lab.harness.booted_cluster import FailoverdSite
+from tests.lab.harness.powered import Shutdown
+from tests.lab.unattended.scenarios import measure
+from tests.lab.unattended.shutdowns import assert_handed_over, assert_recovers, wait_until_booted
+
+pytestmark = [pytest.mark.lab, pytest.mark.systemd, pytest.mark.campaign, pytest.mark.timeout(900)]
+with_and_without_keeper = pytest.mark.parametrize(
+    "keeper", [False, True], ids=["asynchronous", "keeper"]
+)
+
+OFFSETS_S = (0, 0.4, 0, 1, 2.5, 0.2)
+"""The time between two hosts' shutdowns, for each of the six orders."""
+
+
+@pytest.mark.parametrize(
+    "layout", [{}, {"keeper": True}, {"standbys": 2}], ids=["pair", "keeper", "two_standbys"]
+)
+def test_every_host_is_rebooted_in_turn_without_a_command(lab, layout):
+    """Like a patching tool, go on to the next host as soon as the last one has booted."""
+    site = FailoverdSite.build(lab, **layout)
+    for hosts in (site.hosts, site.hosts[::-1]):
+        since = time.time()
+        for host in hosts:
+            site.reboot(host, Shutdown.SCHEDULED_NOW)
+            wait_until_booted(site, host)
+        assert_recovers(site)
+        print([host.name for host in hosts], measure(site, since))  # noqa: T201
+        assert not site.status()["cooldown_remaining_s"]
+
+
+@with_and_without_keeper
+def test_new_primary_is_shut_down_before_the_old_one_has_rejoined(lab, keeper):
+    site = FailoverdSite.build(lab, keeper=keeper)
+    for moment in ("off", "booting", "rejoining"):
+        old, (new,), since = site.primary, site.standbys, time.time()
+        site.shut_down(old)
+        assert_handed_over(site, old, since)
+        if moment != "off":
+            site.power_on(old)
+        if moment == "rejoining":
+            site.wait(
+                lambda old=old: site.status()["nodes"][old.name]["job"] != "quarantined",
+                "the rejoin has begun",
+            )
+        site.shut_down(new)
+        site.power_on(old)
+        time.sleep(10)  # The old primary is alone for long enough to be a temptation.
+        site.power_on(new)
+        assert_recovers(site)
+        print(moment, measure(site, since))  # noqa: T201
+
+
+@with_and_without_keeper
+def test_all_hosts_are_shut_down_together_in_any_order(lab, keeper):
+    site = FailoverdSite.build(lab, keeper=keeper)
+    orders = itertools.permutations(("primary", "standby", "monitor"))
+    for number, (order, offset_s) in enumerate(zip(orders, OFFSETS_S, strict=True)):
+        roles = {"primary": site.primary, "standby": site.standbys[0], "monitor": site.monitor}
+        hosts = [roles[role] for role in order]
+        print(order, offset_s, end=": ")  # noqa: T201
+        for host in hosts:
+            site.begin_shutdown(host)
+            time.sleep(offset_s)
+        site.finish_shutdown(*hosts)
+        booted_at = time.time()
+        for host in hosts[::-1] if number % 2 else hosts:
+            site.power_on(host)
+            time.sleep(offset_s)
+        assert_recovers(site)
+        print(f"protected after {time.time() - booted_at:.1f} s")  # noqa: T201
