@@ -92,7 +92,8 @@ class Losses:
         if before.state.loss.synchronous_only or is_unknown or is_guaranteed:
             return
         is_accepted = before.incident and before.incident.accept_loss_bytes is not None
-        has_estimate = before.state.loss.lost_bytes != loss.least_bytes
+        has_rate = before.memory.peak_wal_rate > 0 and before.memory.primary_lsn_at is not None
+        has_estimate = has_rate or before.state.loss.lost_bytes != loss.least_bytes
         if loss.least_bytes is not None and (is_accepted or not has_estimate):
             # Only the lower bound is claimed, and no estimate has decided.
             if loss.least_bytes > lost + NO_COMMITS * RECORD_BYTES:
