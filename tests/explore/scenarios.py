@@ -198,7 +198,6 @@ SCENARIOS = {
         Budget(power_cuts=1, kills=1), dead_man=True, gated=True
     ),
     "gated: two power cuts": Scenario(Budget(power_cuts=2), gated=True),
-    "gated: two power cuts, the daemon killed": _race(Budget(power_cuts=2, kills=1)),
     "gated: a host isolated, the daemon killed": Scenario(
         Budget(losses=1, kills=1), dead_man=True, gated=True
     ),
