@@ -34,7 +34,7 @@ class RecoveryChecks:
     """The consecutive starts by a daemon that have failed, for each node."""
     daemon_restarts: Counter[str] = field(default_factory=Counter[str])
     ran_at: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
-    """When each server was last running during a step of any daemon."""
+    """When each server was last running during a daemon's step, unless its switch has fired."""
     wrong_gate_since: dict[NodeName, float] = field(default_factory=dict[NodeName, float])
 
     def started(self, server: Server, promoted: NodeName | None) -> None:
@@ -106,10 +106,9 @@ class RecoveryChecks:
 
     def _why_not_to_start_alone(self, d: Daemon, host: Host) -> str:
         """Return why the daemon must not ignore an unreachable node (rule 20), or ""."""
-        facts, ran_at = d.machine.view.report(host.name).host.facts, self.ran_at.get(host.name)
-        was_fired = facts is not None and facts.dead_man == FIRED
-        # A follower takes no steps, so the simulator does not know what it saw.
-        if was_fired or ran_at is None or d.store is not None:
+        ran_at, report = self.ran_at.get(host.name), d.machine.view.report(host.name)
+        # Rule 20c covers what this process has seen, and a follower's probes are not recorded.
+        if ran_at is None or report.last_server is not None or d.store is not None:
             return ""
         if ran_at + d.clock_offset < 0:
             return "its own host has booted since that server ran"
@@ -122,6 +121,9 @@ class RecoveryChecks:
         """
         before, after = due.before.state, due.after.state
         self.ran_at.update((s.name, self.world.now) for s in self.world.servers() if s.processes)
+        for name, report in due.after.view.nodes.items():
+            if report.host.facts is not None and report.host.facts.dead_man == FIRED:
+                self.ran_at.pop(name, None)
         if isinstance(due.event, OperatorAcknowledges):
             self.failed_starts.clear()
         if due.after.gates is not due.before.gates:
