@@ -6,7 +6,6 @@ Each verdict has the form "KIND, in STATE -- DETAILS", so that a campaign can gr
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 
 from failoverd.core.reporting.next_steps import Action
 from failoverd.core.state.states import Watching
@@ -17,7 +16,6 @@ from tests.sim.ending.oracle import Oracle
 from tests.sim.ending.terminal import BY, leader, type_command
 from tests.sim.invariants.liveness import BOUND_S, Liveness
 from tests.sim.model.daemon import Daemon
-from tests.sim.model.postgres import Host
 
 PATIENCE_S = 12
 """For how long the same steps must be offered before the operator takes them."""
@@ -26,7 +24,6 @@ REFUSED_S = 2
 """For how long the status may offer a first step that would be refused."""
 MOST_SEQUENCES = 3
 STEP_COLUMNS = 100
-NEEDLESS_S = 10
 RETRY_S = 30
 """For how long the status may offer no step while the daemon retries a blocked failover."""
 STEADY_S = 5
@@ -146,22 +143,15 @@ class WaysOut:
     def _has_writer(self) -> bool:
         return self.oracle.writer() is not None
 
-    def _has_successor(self, old: Host) -> bool:
-        new = self.oracle.last_primary
-        return self._has_writer() or (new is not old and self.world.can_commit(new))
-
     def _await_new_steps(self) -> None:
         self._offered_s = 0
         self._wait_for(lambda: self.watch() or self.oracle.writer() is not None)
 
     def _carry_out(self, steps: list[NextStepStatus]) -> tuple[str, str] | None:
-        """Take the steps until one fails. Return that failure, unless the writes are back."""
+        """Take the steps until one fails. Return that failure, or None if the writes are back."""
         self._check_width()
-        is_needless = partial(self._has_successor, self.oracle.last_primary)
         for step in steps:
-            obstacle = self.operator.do(step)
-            # An earlier step may have set off a failover, which makes this one needless.
-            if obstacle is not None and not self._wait_for(is_needless, at_most_s=NEEDLESS_S):
+            if (obstacle := self.operator.do(step)) is not None:
                 return f"the step {_name(step)} fails", f"{obstacle}; {describe(step)}"
             self.world.kernel.run_until(self.world.now + BETWEEN_STEPS_S)
         if self._wait_for(self._has_writer, STEADY_S):
