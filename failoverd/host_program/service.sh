@@ -57,6 +57,8 @@ service_stops() {
 	if [ -n "$FD_stop_command" ]; then
 		run_command "$FD_command_seconds" "$FD_stop_command"
 	elif [ -n "$UNIT" ]; then
+		# systemd skips ExecStop while a unit starts. Its SIGTERM would be a smart shutdown, which may hang.
+		case $unit_properties in *SubState=start*) scan && find_postmaster && kill -INT "$POSTMASTER" 2>/dev/null ;; esac
 		MESSAGE=$(unit stop "$FD_fast_seconds")
 	else
 		return 1

@@ -130,6 +130,15 @@ def test_host_announces_its_next_shutdown_after_a_cancelled_one(lab):
     reboot_primary(site)
 
 
+def test_rejoin_stops_a_server_whose_unit_is_still_starting_with_a_fast_shutdown(lab):
+    site = FailoverdSite.build(lab)
+    old = site.primary
+    drop_in = f"/etc/systemd/system/{old.service}.service.d/slow.conf"
+    old.run(["tee", drop_in], input="[Service]\nExecStartPost=/bin/sleep 8\n")
+    reboot_primary(site)
+    assert "smart shutdown" not in old.server_log_text
+
+
 @contextlib.contextmanager
 def daemon_stopped(site):
     site.monitor.systemctl("stop", "failoverd")
