@@ -467,7 +467,8 @@ def reverting(
 
 def _is_lost_again(state: Reverting, machine: Machine) -> bool:
     """Return whether more attempts to remove the guard would only delay the next failover."""
-    has_failed = state.retry_at is not None and not state.restart
+    is_shutdown = machine.incident is not None and machine.incident.is_host_shutdown
+    has_failed = (state.retry_at is not None or is_shutdown) and not state.restart
     is_current = machine.primary_report.began_at > machine.entered_at
     return has_failed and is_current and machine.diagnosis is Diagnosis.UNREACHABLE
 

@@ -140,6 +140,10 @@ _REASONS = {AfterNoProof.NUMBERED_ANEW: STALE_EPOCH, AfterNoProof.VOID: DEAD_MAN
 
 def _why_skip(rung: AnyRung, effect: Fence, attempt: Attempt) -> str:
     """Return why a fencing method must be skipped, or "" if it may run."""
+    arming = attempt.context.arming
+    is_armed = arming is not None and arming.can_prove and arming.node == attempt.name
+    if isinstance(rung, models.DeadMan) and effect.mode is StopMode.FAST and is_armed:
+        return "its lease is renewed during a clean stop"
     if not isinstance(rung, (Agent, OwnCommand)):
         return ""
     time_left_s = _time_before_dead_man_s(attempt)

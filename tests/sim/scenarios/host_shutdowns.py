@@ -75,7 +75,7 @@ def _single_hosts(plan: Planned) -> Scenarios:
     lost = Fault(AT, "host lost", FIRST, step="Fence")
     yield (
         "the host is lost before its fence",
-        plan(PRIMARY_REBOOTS, lost, failovers=1, by=AT + 25.0),
+        plan(PRIMARY_REBOOTS, lost, failovers=1, by=AT + 15.0),
     )
     no_ssh = Fault(AT, "ssh broken", STANDBY, 2.0, step="guard written")
     away = replace(PRIMARY_REBOOTS, lasts=40.0)
