@@ -23,6 +23,7 @@ facts() {
 		start_gate "$GATE_STATE" start_requested "$START_REQUESTED" unit_crashed "$UNIT_CRASHED" \
 		recorded_timeline "$RECORDED_TIMELINE"
 	[ ! -e "$DATA/recovery.signal" ] || say restoring yes
+	case $GUARD:$BOOT_ID in "ours:$GUARD_BOOT_ID"*) ;; ours:*) say guard_predates_boot yes ;; esac
 	! is_host_shutting_down || say shutting_down yes
 	if [ -e "$LEASE/responder/standby" ]; then say responder closed; elif [ -d "$LEASE/responder" ]; then say responder open; fi
 	say_processes

@@ -527,6 +527,7 @@ def host_facts(answer: HostAnswer, seen_at: Instant) -> HostFacts | None:
             has_archive=answer.field("has_archive") == "yes",
             is_restoring=answer.field("restoring") == "yes",
             is_host_shutting_down=answer.field("shutting_down") == "yes",
+            guard_predates_boot=answer.field("guard_predates_boot") == "yes",
             is_responder_open={"open": True, "closed": False}.get(answer.field("responder")),
         )
     except (ValueError, LookupError):

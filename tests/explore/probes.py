@@ -141,6 +141,7 @@ def host_facts(server: Server, now: Instant) -> HostFacts:
         listener=runs,
         guard=Guard.OURS if server.guard else Guard.FOREIGN if is_standby else Guard.NONE,
         guard_epoch=Epoch(server.guard) if server.guard else None,
+        guard_predates_boot=bool(server.guard),  # This allows more than a real host would.
         epoch=Epoch(server.epoch),
         dead_man=FIRED if server.fired else "armed" if server.dead_man else "",
         start_gate=server.gate,

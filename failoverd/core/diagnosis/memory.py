@@ -76,9 +76,9 @@ class Calibration:
     def is_of(self, facts: HostFacts) -> bool:
         """Return whether a host probe shows the recorded user, data directory and boot ID.
 
-        A probe after a reboot also matches if the host's start gate is closed, because the gate
-        keeps a primary from starting unnoticed. The data directory is then compared by inode alone,
-        since a reboot can change device numbers.
+        A probe after a reboot also matches if the host's start gate is closed or its guard is older
+        than the boot, because either keeps a primary from starting unnoticed. The data directory is
+        then compared by inode alone, since a reboot can change device numbers.
         """
         if self.user != facts.user:
             return False
@@ -88,7 +88,8 @@ class Calibration:
             identity.rpartition(":")[2]
             for identity in (self.directory_identity, facts.directory_identity)
         }
-        return facts.start_gate is GateState.CLOSED and len(inodes) == 1
+        is_held = facts.start_gate is GateState.CLOSED or facts.guard_predates_boot
+        return is_held and len(inodes) == 1
 
 
 def update_calibrations(

@@ -465,6 +465,8 @@ class HostFacts:
     is_restoring: bool = stored(False, added=True)
     """Whether the data directory has `recovery.signal`, as after the restore of a backup."""
     is_host_shutting_down: bool = stored(False, added=True)
+    guard_predates_boot: bool = stored(False, added=True)
+    """Whether failoverd's guard is in place, and was written before the host last booted."""
     is_responder_open: bool | None = stored(None, added=True)
     """Whether the responder lets a primary pass its check, or None without a responder."""
     wal_timeline: Timeline | None = stored(None, added=True)

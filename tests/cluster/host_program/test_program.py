@@ -357,6 +357,16 @@ async def test_regular_standby_is_not_guarded_stopped_or_unguarded(standby):
     assert not (standby.data_dir / "failoverd.guard").exists()
 
 
+async def test_guard_from_an_earlier_boot_is_reported_even_if_it_is_written_again(primary):
+    client = host_client(primary)
+    assert (await client.act("stop", mode="immediate")).done
+    facts, marker = await client.facts(), primary.data_dir / "failoverd.guard"
+    assert not facts.guard_predates_boot
+    marker.write_text(marker.read_text().replace(facts.boot_id, "an-earlier-boot"))
+    assert (await client.act("stop", mode="immediate")).done
+    assert (await client.facts()).guard_predates_boot
+
+
 async def test_guarded_server_starts_as_a_standby_and_counts_as_fenced(primary):
     client = host_client(primary)
     assert (await client.act("stop", mode="immediate")).done

@@ -314,8 +314,8 @@ class Beliefs:
         if server.processes and server.started_at < began:
             self.fail(f"{d.name} says that {name} is {m.diagnosis}, and its processes run")
         of_now = facts is not None and facts.boot_id == f"{name}-{host.boot}"
-        gated = facts is not None and facts.start_gate is GateState.CLOSED
-        if of_now and not gated and (d.name, name, host.boot) not in self.lives_seen:
+        is_held = facts and (facts.start_gate is GateState.CLOSED or facts.guard_predates_boot)
+        if of_now and not is_held and (d.name, name, host.boot) not in self.lives_seen:
             self.fail(f"{d.name} says that {name} is {m.diagnosis}, by a look never calibrated")
         for other in m.view.others(name):
             stream = world.server(other.name).stream

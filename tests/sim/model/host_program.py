@@ -89,6 +89,7 @@ def facts(world: World, host: Host, seen_at: float) -> HostFacts:
         listener=server.postmaster,
         guard=server.guard,
         guard_epoch=Epoch(marker[0]) if marker is not None else None,
+        guard_predates_boot=server.guard is Guard.OURS and marker[2] < host.booted_at,
         epoch=Epoch(host.epoch),
         dead_man=switch_status(host),
         start_gate=host.gate,

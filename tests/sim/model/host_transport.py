@@ -122,6 +122,7 @@ def _fields_of(facts: HostFacts) -> dict[str, object]:
         **{name: getattr(facts, name) for name in _PRINTED_AS_THEY_ARE},
         "uptime": facts.uptime_s,
         "shutting_down": facts.is_host_shutting_down,
+        "guard_predates_boot": facts.guard_predates_boot,
         "own_timeline": facts.wal_timeline,
         "own_history": " ".join(f"{timeline}:{end}" for timeline, end in facts.wal_history),
         "process": tuple(f"{pid} {state}" for pid, state in facts.processes),

@@ -153,6 +153,8 @@ GATED_REBOOT = {"boot_id": "second", "start_gate": GateState.CLOSED}
         ({"directory_identity": "8:2"}, False),
         ({"directory_identity": "9:1"}, False),
         (GATED_REBOOT | {"start_gate": GateState.OPEN}, False),
+        ({"boot_id": "second", "guard_predates_boot": True}, True),
+        ({"boot_id": "second", "guard_predates_boot": True, "directory_identity": "8:2"}, False),
         (GATED_REBOOT | {"directory_identity": "8:2"}, False),
         (GATED_REBOOT | {"directory_identity": "9:1"}, True),
     ],
