@@ -20,6 +20,8 @@ HOST_SHUTDOWNS = of(
      "A shutdown moves the primary to another site."),
     ("shutdown-disarms", "incident=incident) if not incident.is_host_shutdown:", "incident=incident):",
      "The dead-man switch is disarmed, although the host may vanish before its fence."),
+    ("shutdown-awaits-switch", "    if isinstance(rung, models.DeadMan) and effect.mode is StopMode.FAST and is_armed:\n", "    if False:\n",
+     "A clean stop that fails waits for a dead-man switch whose witnesses are not frozen."),
     ("shutdown-blocks", "state = replace(state, restart=False, then=None)", "state = replace(state, restart=False)",
      "A switchover that fails blocks the failover, and disarms the dead-man switch."),
     ("shutdown-never-ends", "return facts is not None and not facts.is_host_shutting_down", "return False",
