@@ -116,7 +116,7 @@ def test_no_alert_fires_or_is_pending_while_a_host_is_away(lab, keeper):
             site.shut_down(host)
             time.sleep(3)  # A condition may hold for a moment, which is what `for` allows for.
             wait_until_quiet(f"after the {role}'s shutdown")
-            site.monitor.failoverd("check", check=False)
+            site.monitor.failoverd("check", check=False, timeout_s=120)
             for _ in range(10):
                 time.sleep(2)
                 assert not active(), f"while the {role} is away"
