@@ -7,9 +7,13 @@ verb_checkpoint_now() {
 	exec 9<&-
 	read_now
 	until=$((NOW + FD_seconds * 100))
-	output=$(echo checkpoint | sql "$FD_seconds") ||
-		not_done not_done "the checkpoint did not complete within $FD_seconds s: $(complaint "$output")"
 	read_gate
+	! is_host_shutting_down || write_state_note "$GATE/checkpoint" running || :
+	output=$(echo checkpoint | sql "$FD_seconds")
+	checkpoint_status=$?
+	! has_note "$GATE/checkpoint" || rm -f "$GATE/checkpoint"
+	[ "$checkpoint_status" = 0 ] ||
+		not_done not_done "the checkpoint did not complete within $FD_seconds s: $(complaint "$output")"
 	if is_host_shutting_down; then
 		say unarchived "$(count_unarchived)" shutting_down yes
 		finish 0 made ""

@@ -28,6 +28,7 @@ announce_shutdown() {
 	WAITED=0 COUNTED=$NOW
 	find_running_server || return 0
 	read_gate
+	rm -f "$GATE/checkpoint"
 	write_state_note "$GATE/shutdown" "$BOOT_ID,$$" || return 0
 	server=$(printf '%s\n' "$FIND_CHECKPOINTER" | sql 2) || return 0
 	case $server:$GATE_STATE in *'|t:'*) is_standby=yes ;; *'|f:closed') is_standby=no ;; *) return 0 ;; esac
@@ -64,9 +65,10 @@ must_delay_shutdown() {
 	fi
 }
 
-# Succeed if the checkpointer is writing, or the daemon's fence is shutting the server down.
+# Succeed if the daemon's checkpoint is being written, or its fence is shutting the server down.
+# Other checkpoints do not count, because a busy server may write one after another.
 is_finishing_work() {
-	if read_stat "/proc/$CHECKPOINTER"; then case $STATE in R | D) return 0 ;; esac; fi
+	if has_note "$GATE/checkpoint" && read_stat "/proc/$CHECKPOINTER"; then case $STATE in R | D) return 0 ;; esac; fi
 	[ -e "$DATA/standby.signal" ] || return 1
 	read_pid_file
 	[ "$PID_FILE_STATUS" = stopping ] && read_stat "/proc/$PID_FILE_PID"

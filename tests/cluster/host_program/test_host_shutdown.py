@@ -1,0 +1,69 @@
+"""The announcement of a shutdown, with real servers but without systemd (rule 34)."""
+
+import asyncio
+import contextlib
+import os
+import signal
+import subprocess
+import time
+
+import pytest
+
+from failoverd.demo import postgres
+from tests.cluster.harness.servers import host_client, wait_until
+from tests.cluster.harness.start_gate import install_gate
+
+pytestmark = pytest.mark.long
+
+LONGEST_DELAY_S = 5
+CHECKPOINTS = "do $$ begin loop execute 'checkpoint'; end loop; end $$"
+CHECKPOINTER = "select pid from pg_stat_activity where backend_type = 'checkpointer'"
+
+
+@contextlib.contextmanager
+def session(server, name, statement):
+    """Run a statement that does not end, under an application name."""
+    conninfo = f"host={server.socket_dir} port={server.port} user=postgres application_name={name}"
+    command = [server.binaries.directory / "psql", "-X", conninfo, "-c", statement]
+    ours = f"from pg_stat_activity where application_name = '{name}'"
+    with subprocess.Popen(command, stderr=subprocess.DEVNULL, env=postgres.clean_environment()):
+        try:
+            wait_until(lambda: postgres.sql(server, f"select pid {ours}"), "the session begins")
+            yield
+        finally:
+            postgres.sql(server, f"select pg_terminate_backend(pid) {ours}")
+
+
+@pytest.fixture
+async def gate(primary, standby, monkeypatch):
+    """Provide the closed gate of a primary whose daemon is connected, but does nothing."""
+    installed = install_gate(primary)
+    await host_client(primary).act("gate", mode="closed")
+    postgres.wait_until_streaming(primary, standby)
+    monkeypatch.setenv("FAILOVERD_GATE_CHILD", "yes")  # Do not ask this machine's systemd.
+    with session(primary, "failoverd/main", "select pg_sleep(600)"):
+        yield installed
+
+
+async def test_busy_checkpointer_does_not_delay_a_shutdown_that_the_daemon_ignores(primary, gate):
+    with session(primary, "one", CHECKPOINTS), session(primary, "two", CHECKPOINTS):
+        began = time.monotonic()
+        assert gate.run("--shutdown") == 0
+        assert 3 < time.monotonic() - began < LONGEST_DELAY_S + 1  # The script must also start.
+
+
+async def test_daemons_checkpoint_is_noted_only_while_it_runs(primary, gate):
+    def has_note(name):
+        return any(name in files for *_, files in os.walk(primary.directory / "host-state"))
+
+    checkpointer = int(postgres.sql(primary, CHECKPOINTER))
+    with gate.spawn("--shutdown"):
+        wait_until(lambda: has_note("shutdown"), "the shutdown is announced")
+        os.kill(checkpointer, signal.SIGSTOP)
+        try:
+            answer = asyncio.create_task(host_client(primary).act("checkpoint_now", seconds="20"))
+            await asyncio.to_thread(wait_until, lambda: has_note("checkpoint"), "it is noted", 10)
+        finally:
+            os.kill(checkpointer, signal.SIGCONT)
+        assert (await answer).done
+        assert not has_note("checkpoint")
