@@ -487,8 +487,9 @@ def _has_needed_standby_returned(machine: Machine, since: Instant) -> bool:
     """Return whether the candidate or a witness, which no retry can do without, has reconnected."""
     arming = machine.dead_man
     witnesses = arming.standbys if arming is not None and arming.can_prove else ()
-    servers = map(machine.view.server, machine.promotion_requested or witnesses)
-    return any(server is not None and server.session_since > since for server in servers)
+    reports = map(machine.view.report, machine.promotion_requested or witnesses)
+    # A server without a free connection is queried by its host, in a new session each time.
+    return any(r.held.ok and r.server and r.server.session_since > since for r in reports)
 
 
 def _with_last_resort(

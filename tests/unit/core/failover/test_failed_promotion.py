@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.commands.operator_commands import command_refusal
-from failoverd.core.facts.cluster import Lsn
+from failoverd.core.facts.cluster import Lsn, Outcome
 from failoverd.core.reporting.sentences import state_sentence
 from failoverd.core.reporting.way_out import advice_for_block
 from failoverd.core.state.effects import (
@@ -54,6 +54,8 @@ from tests.support.builders import (
     dead,
     gone,
     healthy,
+    host,
+    report,
     server,
     streaming,
 )
@@ -101,6 +103,15 @@ def test_candidate_that_reconnects_ends_the_backoff():
     assert isinstance(daemon.state, Fencing)
     daemon.fenced().answered(Promote, FAILED)
     daemon.sees(dead(), cut_off(session_since=daemon.at - 0.1), after=0.1)
+    assert isinstance(daemon.state, Blocked)
+
+
+def test_candidate_that_only_its_host_can_query_does_not_end_the_backoff():
+    def full(name, at):
+        facts = cut_off(session_since=at)(name, at).server  # Each such query is a new session.
+        return report(name, at, Outcome.TOO_MANY_CONNECTIONS, facts, host(at))
+
+    daemon = promoting().answered(Promote, FAILED).sees(dead(), full, after=0.1)
     assert isinstance(daemon.state, Blocked)
 
 
