@@ -136,9 +136,9 @@ class IncidentSummary(Takeover):
     trigger: str
     diagnosis: str
     switch_fired: NotRequired[bool]
+    """Whether the diagnosis is `crashed` because the dead-man switch stopped the primary."""
     was_down: NotRequired[bool]
     """Whether the primary's server is known to have been down, whatever the first diagnosis."""
-    """Whether the diagnosis is `crashed` because the dead-man switch stopped the primary."""
     lacks_data_directory: NotRequired[bool]
     """Whether the primary was replaced because its data directory was gone."""
     host_shutdown: NotRequired[bool]
