@@ -10,12 +10,21 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from failoverd.core.facts.cluster import Maintenance, NodeName, Now, shutdown_maintenance
+from failoverd.core.facts.cluster import (
+    SHUTDOWN_MAINTENANCE_S,
+    Maintenance,
+    NodeName,
+    Now,
+    shutdown_maintenance,
+)
 from failoverd.core.failover.preconditions import new_incident, start_failover
 from failoverd.core.policy import Choice, Mode, Policy
 from failoverd.core.state.events import Trigger
 from failoverd.core.state.machine import Machine, mode_of
 from failoverd.core.state.states import Fencing, Preparation, Salvaging
+
+LONGEST_DELAY_S = 5.0
+"""How long after its announcement a host begins to stop its server, at the latest."""
 
 
 def shutdown_switchover(machine: Machine, now: Now, policy: Policy) -> Fencing | None:
@@ -49,7 +58,7 @@ def update_shutdown_maintenance(machine: Machine, now: Now, policy: Policy) -> M
     wanted: dict[NodeName, Maintenance] = {
         node: window
         for node, window in windows.items()
-        if not (window.is_host_shutdown and _is_host_back(machine, node))
+        if not (window.is_host_shutdown and _is_host_back(machine, node, now))
     }
     for node in sorted(policy.nodes.keys() - _primaries(machine)):
         server = machine.view.server(node)
@@ -66,10 +75,15 @@ def _primaries(machine: Machine) -> set[NodeName | None]:
     return {machine.memory.primary, elected, *machine.promotion_requested}
 
 
-def _is_host_back(machine: Machine, node: NodeName) -> bool:
+def _is_host_back(machine: Machine, node: NodeName, now: Now) -> bool:
     """Return whether the host has booted again, or its shutdown was cancelled."""
     report = machine.view.report(node)
     server, facts = report.server, report.current_host_facts
     if server is not None and server.is_host_shutting_down:
         return False
-    return facts is not None and not facts.is_host_shutting_down
+    if facts is not None:
+        return not facts.is_host_shutting_down
+    # The host's probes may keep failing. A server that is being shut down accepts no new session.
+    left_s = machine.memory.maintenance[node].until - now.wall
+    announced_at = now.monotonic + left_s - SHUTDOWN_MAINTENANCE_S
+    return server is not None and server.session_since > announced_at + LONGEST_DELAY_S

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from failoverd.core.diagnosis.diagnosis import FINE
-from failoverd.core.facts.cluster import Instant, NodeName, Now, in_seconds
+from failoverd.core.facts.cluster import Instant, NodeName, Now, TargetName, in_seconds
 from failoverd.core.failover.displaced import is_displaced
 from failoverd.core.policy import Policy
 from failoverd.core.state import states
@@ -18,6 +18,11 @@ from failoverd.core.state.effects import CloseTarget, Redirect
 from failoverd.core.state.jobs import Job, restart_job
 from failoverd.core.state.machine import Machine
 from failoverd.core.state.results import TARGET_DOWN, EffectFailed, Result
+
+SHUTDOWN_PAUSE_S, SHUTDOWN_CLOSE_S = 2.4, 0.7
+"""How long a proxy may take to pause its clients, or else to close, when the primary's host shuts
+down. That host waits only 3.5 s for the fence to begin (host_program/host_shutdown.sh).
+"""
 
 PAUSE_ATTEMPTS, PAUSE_AGAIN_S = 10, 10.0
 """How often, and how far apart, unattended work tries to pause clients before it gives up."""
@@ -80,13 +85,20 @@ def pause_effects(state: states.Fencing, machine: Machine) -> tuple[CloseTarget,
     Targets that end sessions are closed last, because a failed pause undoes the switchover. A
     proxy that is known to fail goes first, so that the clients of others do not await its timeout.
     """
+    failing = {name for name, report in machine.targets_seen.items() if not report.look.ok}
+
+    def limit_s(target: TargetName) -> float | None:
+        if not state.incident.is_host_shutdown:
+            return None
+        drains = machine.targets[target].pauses and target not in failing
+        return SHUTDOWN_PAUSE_S if drains else SHUTDOWN_CLOSE_S
+
     pending = tuple(
-        replace(effect, force=state.incident.force)
+        replace(effect, force=state.incident.force, limit_s=limit_s(effect.target))
         for effect in close_effects(state.primary, machine, pausing=True)
         if effect.target not in state.paused
     )
     pausing = tuple(effect for effect in pending if machine.targets[effect.target].pauses)
-    failing = {name for name, report in machine.targets_seen.items() if not report.look.ok}
     return tuple(effect for effect in pausing if effect.target in failing) or pausing or pending
 
 

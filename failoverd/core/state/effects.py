@@ -211,6 +211,8 @@ class CloseTarget:
     force: bool = stored(False, added=True)
     """Whether PgBouncer stays paused even if a transaction does not finish."""
     attempt: int = stored(0, added=True)
+    limit_s: float | None = stored(None, added=True)
+    """How long the whole action may take, if the target's own timeouts could be too long."""
 
 
 class Unguard(UntilDone):

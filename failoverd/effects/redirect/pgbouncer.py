@@ -78,6 +78,9 @@ After a login has failed or was cut short by PAUSE, PgBouncer rejects clients fo
 the database has moved since. Source: PgBouncer, src/objects.c, check_fast_fail.
 """
 
+AROUND_PAUSE_S = 0.4
+"""The part of an action's time limit that is kept for the commands before and after PAUSE."""
+
 NAMED_TRANSACTIONS = 3
 
 ALL_PAUSED = ("already suspended/paused", "already paused")
@@ -376,32 +379,38 @@ class PgBouncer(RedirectTarget):
         Unless the pause is forced, fail if a transaction outlasts `pause_timeout`, or if the file
         cannot be written, which would leave the clients with the stopped primary.
         """
+        wait_s = self.config.pause_timeout
+        if effect.limit_s is not None:
+            wait_s = min(wait_s, effect.limit_s - AROUND_PAUSE_S)
         async with (
             _console_errors(),
             self._processes(attempt, len(self.databases) + 1) as processes,
-            self._resuming_on_failure(attempt),
+            # With a limit, a redirect follows anyway, and a hung console must not delay it.
+            contextlib.nullcontext() if effect.limit_s else self._resuming_on_failure(attempt),
         ):
             if not effect.force:
                 await self._write_file(effect, await self._read_file(attempt), attempt)
-            results = await asyncio.gather(*(self._drain(p, attempt) for p in processes))
+            results = await asyncio.gather(*(self._drain(p, wait_s, attempt) for p in processes))
             transactions = [text for result in results for text in result]
             named = transactions[:NAMED_TRANSACTIONS]
             if more := len(transactions) - len(named):
                 named.append(f"{more} more")
-            still_open = f"still open after {span(self.config.pause_timeout)}: {listed(named)}"
+            still_open = f"still open after {span(wait_s)}: {listed(named)}"
             if transactions and not effect.force:
                 raise RedirectFailed(still_open)
         paused = f"{' and '.join(self.databases)}: paused, so clients wait"
         return f"{paused}; {still_open}" if transactions else paused
 
-    async def _drain(self, consoles: list[Console], attempt: RedirectAttempt) -> list[str]:
-        """Pause one process, and describe each transaction that outlasts `pause_timeout`.
+    async def _drain(
+        self, consoles: list[Console], wait_s: float, attempt: RedirectAttempt
+    ) -> list[str]:
+        """Pause one process, and describe each transaction that outlasts `wait_s`.
 
         Session pools and replication connections are left out, because they never release a server.
         """
         console = consoles[-1]
         await self._wait_for_pools(console, attempt, lambda pool: not _has_server(pool, ["login"]))
-        busy = await self._pause(consoles, self.databases, self.config.pause_timeout, attempt)
+        busy = await self._pause(consoles, self.databases, wait_s, attempt)
         pools = {(p["database"], p.get("user")) for p in busy if p.get("pool_mode") != "session"}
         servers = (await _run(console, "SHOW SERVERS", attempt)).rows if pools else ()
         return [

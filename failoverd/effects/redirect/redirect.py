@@ -5,6 +5,7 @@ A target can be pointed at the primary, or told to stop routing applications to 
 
 from __future__ import annotations
 
+import asyncio
 import logging
 
 from failoverd.core.facts.cluster import Evidence, Look, Outcome, TargetName
@@ -19,6 +20,7 @@ from failoverd.core.state.results import (
     TargetClosed,
 )
 from failoverd.effects.context import EffectContext, RedirectAttempt, RedirectFailed, TargetDown
+from failoverd.text import span
 
 
 async def look_at(name: TargetName, context: EffectContext) -> TargetReport | None:
@@ -74,8 +76,14 @@ async def close_target(effect: CloseTarget, context: EffectContext) -> Result:
     if target is None:
         return NotConfigured(Evidence(""))
     attempt = RedirectAttempt(effect.target, context, target.timeout_s)
+    deadline = asyncio.timeout(effect.limit_s)
     try:
-        return TargetClosed(_evidence(attempt, await target.close(effect, attempt)))
+        async with deadline:
+            return TargetClosed(_evidence(attempt, await target.close(effect, attempt)))
+    except TimeoutError:
+        if effect.limit_s is None or not deadline.expired():
+            raise
+        return _failed(attempt, f"it did not answer within {span(effect.limit_s)}")
     except TargetDown as error:
         return EffectFailed(TARGET_DOWN, _evidence(attempt, str(error)))
     except RedirectFailed as error:

@@ -40,7 +40,7 @@ def pooled(work_dir, primary, standby, monkeypatch):
     file.chmod(0o644)
     running = []
 
-    def start(*settings: str, processes: int = 1) -> PgBouncer:
+    def start(*settings: str, processes: int = 1, pause_timeout: str = "500ms") -> PgBouncer:
         include = f"%include {file}"
         settings = ("pool_mode = transaction", *settings)
         pooler = pgbouncer(work_dir, include, *settings, processes=processes)
@@ -48,7 +48,7 @@ def pooled(work_dir, primary, standby, monkeypatch):
         config = section.PgBouncer(
             host="127.0.0.1", port=pooler.__enter__(), user="admin", sslmode="disable",
             file=str(file), databases={"app": "dbname=postgres user=postgres"},
-            pause_timeout="500ms", timeout="10s",
+            pause_timeout=pause_timeout, timeout="10s",
         )  # fmt: skip
         places = {PG1: ("127.0.0.1", primary.port), PG2: ("127.0.0.1", standby.port)}
         return PgBouncer(config, places, LocalHost(NodeName("pooler"), monotonic))
@@ -168,6 +168,16 @@ async def test_pause_that_is_kept_and_then_undone_ends_no_transaction(pooled, mo
     assert (await probe_target(target)).paused
     assert isinstance(await redirect(Redirect(PG1, WAY, Epoch(1)), world(target)), Redirected)
     assert (await session.run("commit", timeout_s=5)).ok
+    await session.close()
+
+
+async def test_pause_with_a_time_limit_does_not_wait_for_a_long_pause_timeout(pooled):
+    target = pooled(pause_timeout="30s")
+    session = await client_of(target, "begin; select 1")
+    effect = CloseTarget(PG1, WAY, Epoch(1), force=True, limit_s=1.4)
+    closed = await close_target(effect, world(target))
+    assert isinstance(closed, TargetClosed)
+    assert (await probe_target(target)).paused
     await session.close()
 
 

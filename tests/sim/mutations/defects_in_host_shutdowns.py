@@ -24,7 +24,7 @@ HOST_SHUTDOWNS = of(
      "A clean stop that fails waits for a dead-man switch whose witnesses are not frozen."),
     ("shutdown-blocks", "state = replace(state, restart=False, then=None)", "state = replace(state, restart=False)",
      "A switchover that fails blocks the failover, and disarms the dead-man switch."),
-    ("shutdown-never-ends", "return facts is not None and not facts.is_host_shutting_down", "return False",
+    ("shutdown-never-ends", "and _is_host_back(machine, node, now))", "and False)",
      "A host that is back stays in maintenance."),
     ("shutdown-of-standby-ignored", "wanted.setdefault(node, shutdown_maintenance(now))", "pass",
      "A standby whose host is shutting down is promoted."),

@@ -7,11 +7,12 @@ from dataclasses import replace
 import pytest
 
 from failoverd.core.facts.cluster import SHUTDOWN_MAINTENANCE_S, ControlState, Timeline, WallTime
-from failoverd.core.policy import Choice, Mode, RejoinChoice
+from failoverd.core.policy import Choice, Mode, RejoinChoice, TargetPolicy
 from failoverd.core.reporting.journal_entry import entry_parts
 from failoverd.core.reporting.sentences import state_sentence
 from failoverd.core.state.effects import (
     Checkpoint,
+    CloseTarget,
     Confirm,
     DisarmDeadMan,
     Fence,
@@ -26,6 +27,7 @@ from failoverd.core.state.effects import (
     Unguard,
 )
 from failoverd.core.state.events import Observed, OperatorMaintains, OperatorPause, Trigger
+from failoverd.core.state.jobs import TargetReport
 from failoverd.core.state.results import Checkpointed, Confirmed, NotConfigured, Promoted
 from failoverd.core.state.states import Fencing, Reverting, Watching
 from failoverd.core.step import step
@@ -179,6 +181,33 @@ def test_standby_is_in_maintenance_until_its_host_is_back():
     for standby in (LEAVING_STANDBY, stopped(is_host_shutting_down=True), gone()):
         assert PG2 in daemon.sees(healthy(), standby).machine.memory.maintenance
     assert not daemon.sees(healthy(), streaming()).machine.memory.maintenance
+
+
+def test_standby_whose_host_fails_its_probes_is_back_with_a_later_session():
+    def without_host(session_since):
+        standby = streaming(session_since=session_since)
+        return lambda name, at: replace(standby(name, at), host=gone()(name, at).host)
+
+    daemon = watching(READY).sees(healthy(), LEAVING_STANDBY)
+    daemon.sees(healthy(), without_host(daemon.at), after=30)  # Its shutdown is slow.
+    assert PG2 in daemon.machine.memory.maintenance
+    daemon.sees(healthy(), gone()).sees(healthy(), without_host(daemon.at))
+    assert not daemon.machine.memory.maintenance
+
+
+@pytest.mark.parametrize("failing", [{}, {"stuck": TargetReport("stuck")}], ids=["hangs", "hung"])
+def test_proxies_cannot_use_up_the_time_that_the_host_waits(failing):
+    pauses, closes = TargetPolicy(pauses=True), TargetPolicy(closes=True)
+    daemon = watching(replace(READY, targets={"stuck": pauses, "proxy": closes}))
+    daemon.sees(LEAVING, streaming())
+    daemon.machine = replace(daemon.machine, targets_seen=failing)
+    daemon.answered(Checkpoint, Checkpointed(WORDS))
+    waits_s = []
+    for _ in range(2):
+        waits_s += [effect.limit_s for effect in daemon.asked(CloseTarget)]
+        daemon.answered(CloseTarget, FAILED)
+    assert sum(waits_s) < (2 if failing else 3.5)
+    assert daemon.asked(Fence)
 
 
 def test_operators_maintenance_outlasts_a_reboot():

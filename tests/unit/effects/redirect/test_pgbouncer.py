@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import socket
+
 import pytest
 
 from failoverd.config import redirect_section
@@ -16,11 +18,11 @@ from tests.support.builders import PG1, PG2
 from tests.support.fake_targets import HOSTS, WAY, led, monotonic, world
 
 
-def bouncer(file) -> PgBouncer:
+def bouncer(file, port=1) -> PgBouncer:
     places = {name: (host, 5432) for name, host in HOSTS.items()}
     databases = {"app": "dbname=app pool_size=20 ", "other": ""}
     config = redirect_section.PgBouncer(
-        host="127.0.0.1", port=1, sslmode="disable", file=str(file), databases=databases,
+        host="127.0.0.1", port=port, sslmode="disable", file=str(file), databases=databases,
         pause_timeout="200ms",
     )  # fmt: skip
     return PgBouncer(config, places, LocalHost(NodeName("pooler"), monotonic))
@@ -50,6 +52,14 @@ async def test_file_is_written_even_if_console_is_down(home):
 async def test_pause_tells_a_stopped_pgbouncer_from_other_failures(home):
     result = await close_target(CloseTarget(PG1, WAY, Epoch(1)), world(bouncer(home / "file")))
     assert result.reason == TARGET_DOWN
+
+
+async def test_pause_of_a_hung_pgbouncer_ends_at_its_time_limit(home):
+    with socket.create_server(("127.0.0.1", 0)) as hung:
+        target = bouncer(home / "file", hung.getsockname()[1])
+        effect = CloseTarget(PG1, WAY, Epoch(1), force=True, limit_s=0.5)
+        result = await close_target(effect, world(target))
+    assert "did not answer within 0.5 s" in result.evidence.sentence
 
 
 async def test_file_not_written_by_failoverd_is_not_overwritten(home):
