@@ -309,7 +309,7 @@ def _loss_notice(
         return None
     number = entry.of_incident or incident
     advice = f"failoverd report {number} --cluster {cluster}" if number else ""
-    message = _message(NoticeKind.DATA_LOST, as_sentence(f"Data loss is confirmed: {what}"), advice)
+    message = _message(NoticeKind.DATA_LOST, as_sentence(f"Data was lost: {what}"), advice)
     return message | _context(cluster, after, entry, number, at)
 
 

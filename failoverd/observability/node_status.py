@@ -48,6 +48,7 @@ from failoverd.observability.documents import (
 )
 from failoverd.observability.ongoing_problems import Ongoing
 from failoverd.observability.verdict import (
+    current_restart,
     is_stale,
     replication_of,
 )
@@ -124,7 +125,7 @@ def node_status(
         "being_replaced": machine.incident is not None and name == machine.memory.primary,
         "job_detail": job.detail if job is not None else "",
         "way_back": "" if needs_setup else way_back(machine, name, policy),
-        "rejoin_in_s": _rejoin_in_s(job, machine, now),
+        "rejoin_in_s": _rejoin_in_s(job, machine, now) if report.host.look.ok else None,
         "progress": _progress(job),
         "last_rebuild": _last_rebuild(name, machine),
         "divergence": _divergence(machine, name),
@@ -177,7 +178,7 @@ def _replay_lag_bytes(report: NodeReport, machine: Machine) -> int | None:
 
 def _restart(node: NodeName, machine: Machine, policy: Policy) -> RestartStatus | None:
     """Return the restart in progress, or the reason why a server that is down is not restarted."""
-    restart = machine.restarts.get(node)
+    restart = current_restart(machine, node)
     if restart is not None and restart.phase is not RestartPhase.RUNNING:
         if restart.phase is RestartPhase.REFUSED and machine.view.report(node).heard:
             return None  # The request was withdrawn because the server is up.

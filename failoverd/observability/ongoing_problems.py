@@ -244,7 +244,7 @@ class Ongoing:
         if not self.partition.is_unproven(machine):
             return ""
         report = machine.primary_report
-        stopped = how_it_stopped(report, machine.diagnosis)
+        stopped = how_it_stopped(report, machine.diagnosis, machine.memory)
         return f"{stopped}." if stopped else f"{report.name} did not answer the last probe."
 
     def block_of(self, machine: Machine) -> Blocked | None:

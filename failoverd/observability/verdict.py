@@ -31,6 +31,7 @@ from failoverd.core.facts.cluster import (
     HOST_KEY,
     NO_CANDIDATE_TEXT,
     NO_HOST_KEY,
+    SILENT,
     NodeName,
     Now,
     Outcome,
@@ -239,7 +240,9 @@ def _further_problems(
 
 
 def _is_planned(problem: Problem, machine: Machine) -> bool:
-    """Return whether a step of a rolling restart causes the problem, and has a timeout."""
+    """Return whether a reboot or a rolling restart causes the problem, and has a timeout."""
+    if problem.kind is Kind.COVERAGE and not problem.subject and machine.memory.shut_down_standbys:
+        return True
     plan = machine.rolling_restart
     if plan is None or not plan.is_active or plan.step is RollingStep.PROGRAM:
         return False
@@ -329,7 +332,7 @@ def _primary_problem(machine: Machine, diagnosis: Diagnosis, obstacle: str) -> P
         obstacle = ""  # It would state as a fact what could not be queried.
     fault = f"{primary} {ROW_OF[diagnosis].summary}"
     problem = _fitted(Kind.PRIMARY, Level.CRITICAL, message, f"{fault}.")
-    fault = how_it_stopped(machine.primary_report, diagnosis) or fault
+    fault = how_it_stopped(machine.primary_report, diagnosis, machine.memory) or fault
     problem = _with_obstacle(problem, fault, obstacle, _explanation(message))
     return replace(problem, needs_operator=_is_busy_for_too_long(machine))
 
@@ -359,7 +362,9 @@ _BLOCKS = {
 
 def _block_problem(block: Blocked, machine: Machine, obstacle: str) -> Problem:
     fault = fault_text(machine.memory.primary, machine.diagnosis)
-    fault = fault and (how_it_stopped(machine.primary_report, machine.diagnosis) or fault)
+    fault = fault and (
+        how_it_stopped(machine.primary_report, machine.diagnosis, machine.memory) or fault
+    )
     # "Needs you" may precede the sentence.
     fits = _fits(f"Needs you: {fault} {block.why}")
     obstacle = obstacle or (block.why.removesuffix(".") if fits else _BLOCKS[block.reason])
@@ -412,7 +417,16 @@ def _journal_problems(machine: Machine) -> Iterator[Problem]:
         yield Problem(Kind.DISK_FULL, Level.CRITICAL, sentence, hint=hint)
 
 
-def _has_own_problem(restart: ServerRestart) -> bool:
+def current_restart(machine: Machine, node: NodeName) -> ServerRestart | None:
+    """Return the record of a node's restart, unless its host has been lost in the middle of it."""
+    restart, report = machine.restarts.get(node), machine.view.report(node)
+    is_lost = report.host.look.outcome in SILENT and not (report.heard or report.is_host_slow)
+    return None if restart is None or (restart.is_under_way and is_lost) else restart
+
+
+def _has_own_problem(machine: Machine, node: NodeName) -> bool:
+    if (restart := current_restart(machine, node)) is None:
+        return False
     is_restarting = restart.is_under_way and not restart.is_refused
     return is_restarting or restart.phase is RestartPhase.GAVE_UP
 
@@ -422,7 +436,7 @@ def _restart_problems(machine: Machine) -> Iterator[Problem]:
         if restart.phase is RestartPhase.GAVE_UP:
             sentence = f"{node} does not start, and failoverd has stopped trying."
             yield Problem(Kind.RESTART_FAILED, Level.CRITICAL, sentence, node, needs_operator=True)
-        elif _has_own_problem(restart):
+        elif _has_own_problem(machine, node):
             yield Problem(Kind.NODE, Level.DEGRADED, f"{node} is being restarted.", node)
 
 
@@ -551,9 +565,10 @@ def _standby_problems(
 ) -> Iterator[Problem]:
     awaited = awaited_standbys(machine, policy) if ongoing.commits_hang(machine) else []
     excused = {*machine.memory.maintenance, *awaited} - machine.memory.forked.keys()
+    for node in machine.memory.shut_down_standbys:
+        yield Problem(Kind.NODE, Level.PENDING, f"{node}'s host was shut down.", node)
     for node in sorted(policy.nodes.keys() - excused):
-        restart = machine.restarts.get(node)
-        if restart is not None and _has_own_problem(restart):
+        if _has_own_problem(machine, node):
             continue
         if not machine.view.report(node).round:
             yield Problem(Kind.STARTING, Level.PENDING, f"Probing {node}.", node)
@@ -685,6 +700,8 @@ def _only_copy_text(machine: Machine, policy: Policy) -> str:
     primary = machine.memory.primary
     others = [node for node in policy.nodes if node != primary]
     if not (policy.keeper and all(is_left_behind(machine, node) for node in others)):
+        return ""
+    if machine.memory.shut_down_standbys:
         return ""
     sentence = f"There is one usable copy of the data, on {primary}."
     if any(machine.view.report(node).host.look.ok for node in others):

@@ -11,7 +11,7 @@ import enum
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from failoverd.core.diagnosis.diagnosis import WRITE_FAILURES, Diagnosis
+from failoverd.core.diagnosis.diagnosis import WRITE_FAILURES, Diagnosis, is_between_starts
 from failoverd.core.diagnosis.memory import last_heard_by, streams_directly
 from failoverd.core.diagnosis.outage import accepts_no_writes
 from failoverd.core.facts.cluster import Instant, Lsn, NodeName, NodeReport, Now, Outcome
@@ -194,6 +194,8 @@ def _witness(machine: Machine, policy: Policy) -> NodeName | None:
     if not machine.looked_at or machine.primary_report.server is not None:
         return None
     primary = machine.primary_report
+    if is_between_starts(primary, machine.diagnosis):
+        return None
     for standby in machine.view.others(primary.name):
         is_streaming = primary.heard and streams_directly(standby, primary.name, policy)
         if is_streaming or last_heard_by(standby, primary, machine.memory, policy) is not None:

@@ -418,8 +418,11 @@ def is_between_starts(primary: NodeReport, diagnosis: Diagnosis | None) -> bool:
     return is_unready and primary.fresh.outcome is Outcome.REFUSED
 
 
-def how_it_stopped(primary: NodeReport, diagnosis: Diagnosis | None) -> str:
+def how_it_stopped(primary: NodeReport, diagnosis: Diagnosis | None, memory: Memory) -> str:
     """Describe a primary whose diagnosis alone would mislead, or return ""."""
+    if memory.shut_down_primary == primary.name and not primary.heard:
+        state = "is shutting down" if primary.host_answers else "was shut down"
+        return f"{primary.name}'s host {state}"
     if primary.lacks_data_directory and diagnosis in (Diagnosis.UNREACHABLE, Diagnosis.UNCLEAR):
         return f"{primary.name} has no data directory"
     is_silent = {primary.fresh.outcome, primary.host.look.outcome} <= SILENT and not primary.heard

@@ -397,6 +397,8 @@ class Memory:
     """
     primary_boot_id: str = stored("", added=True, lazy=True)
     """The boot of the primary's host in which its server was last seen running."""
+    shut_down_primary: NodeName | None = stored(None, added=True)
+    """The primary, from the announcement of its host's shutdown until that host is seen back."""
     # A field with `on_restart` is also lazy, and is cleared when the primary changes.
     primary_since: Instant = stored(Instant(0.0), on_restart=CLEAR, timer=None)
     """When the current primary became the primary. Probes that began earlier are ignored."""
@@ -464,6 +466,11 @@ class Memory:
         return node in self.forked or (self.restore is not None and node in self.restore.unchecked)
 
     @property
+    def shut_down_standbys(self) -> list[NodeName]:
+        """Return the nodes that are in maintenance because their hosts were shut down."""
+        return sorted(node for node, window in self.maintenance.items() if window.is_host_shutdown)
+
+    @property
     def announced_maintenance(self) -> list[NodeName]:
         """Return the nodes that an operator's command has put into maintenance."""
         return [node for node, window in self.maintenance.items() if not window.is_host_shutdown]
@@ -521,12 +528,19 @@ def observe(
     if memory.primary is None:
         return memory
     primary = view.report(memory.primary)
+    memory = _remember_shutdown(memory, primary)
     if primary.began_at <= memory.primary_since:
         return memory
     if not memory.is_primary_abandoned:
         memory = _remember_primary(memory, primary, policy)
         memory = _remember_checkpoint(memory, primary)
     return _count_round(memory, primary, view, policy)
+
+
+def _remember_shutdown(memory: Memory, primary: NodeReport) -> Memory:
+    was_shut_down = memory.shut_down_primary == primary.name and not primary.is_host_staying
+    node = primary.name if primary.announces_shutdown or was_shut_down else None
+    return memory if node == memory.shut_down_primary else replace(memory, shut_down_primary=node)
 
 
 def _remember_host(memory: Memory, report: NodeReport) -> Memory:

@@ -591,6 +591,16 @@ class NodeReport:
         return self.host.look.ok and facts is not None and facts.is_host_shutting_down
 
     @property
+    def announces_shutdown(self) -> bool:
+        return self.server is not None and self.server.is_host_shutting_down
+
+    @property
+    def is_host_staying(self) -> bool:
+        """Return whether this round shows that the host is up, and is not shutting down."""
+        facts = self.current_host_facts
+        return not (facts is None or facts.is_host_shutting_down or self.announces_shutdown)
+
+    @property
     def answers(self) -> bool:
         """Return whether PostgreSQL or its host answers."""
         return self.server is not None or self.host_answers

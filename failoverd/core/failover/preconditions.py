@@ -92,7 +92,7 @@ def start_failover(
         advice = f"restart {primary}; check its log to see why it stopped" if down else ""
         return block(BlockReason.NO_CANDIDATE, election.sentence, now, advice)
     mode = stop_mode(incident)
-    stopped = how_it_stopped(machine.primary_report, incident.diagnosis)
+    stopped = how_it_stopped(machine.primary_report, incident.diagnosis, machine.memory)
     why = f"{stopped or describe(primary, incident.diagnosis)}; {election.sentence}"
     return Fencing(
         incident, primary, mode, machine.standbys(policy), why, wal_from=election.position
@@ -370,6 +370,8 @@ def _trial_terms(
 ) -> ElectionTerms:
     why = "must first rejoin as a standby"
     kept_out = {node: why for node in policy.nodes if machine.must_rejoin(node)}
+    rebooting = kept_out.keys() & machine.memory.shut_down_standbys
+    kept_out |= dict.fromkeys(rebooting, "rejoins only when its host has booted")
     terms = election_terms(incident, policy, proof, None)
     terms = replace(terms, remote_sources=_useful_sources(machine, policy))
     is_gone = proof is not None or machine.diagnosis is Diagnosis.UNREACHABLE

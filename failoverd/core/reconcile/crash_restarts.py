@@ -172,7 +172,9 @@ def _why_restart(machine: Machine, node: NodeName, now: Now, policy: Policy) -> 
         return cause.text
     if machine.diagnosis not in {*SEEN_DEAD, Diagnosis.UNCLEAR}:
         return ""
-    restart = machine.restarts.get(node)
+    restart, calibration = machine.restarts.get(node), machine.memory.calibrations.get(node)
+    if facts and calibration and calibration.boot_id != facts.boot_id:
+        return DownCause.REBOOTED.text
     if cause is not DownCause.CRASHED or (restart and restart.phase is RestartPhase.FAILED):
         return cause.text
     if policy.on_crash is OnCrash.RESTART:

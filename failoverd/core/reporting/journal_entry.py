@@ -266,7 +266,7 @@ class JournalEntry:
     is_announced_restore: bool = stored(False, added=True)
     """Whether this entry records a restore of the primary that an operator had announced."""
     is_host_shutdown: bool = stored(False, added=True)
-    """Whether this entry starts a switchover because the primary's host is shutting down."""
+    """Whether this entry starts an incident after the primary's host announced its shutdown."""
     leaves_hold: bool = stored(False, added=True)
     """Whether this entry starts a failover that abandons a restore or an upgrade."""
 
@@ -355,7 +355,7 @@ def journal_entry(
         and after.primary_report.lacks_data_directory,
         is_host_shutdown=before.incident is None
         and after.incident is not None
-        and after.incident.is_host_shutdown,
+        and after.memory.shut_down_primary is not None,
         leaves_hold=before.is_held and before.incident is None and after.incident is not None,
         command=event_text(event)
         if number and isinstance(event, events.Command) and is_held
@@ -538,13 +538,16 @@ def _old_primary(
 
 
 def _maintenance_text(before: Machine, after: Machine) -> str:
-    """Describe the maintenance windows that began or ended without a command, or return ""."""
+    """Describe new shutdowns of hosts, and maintenance that has ended by itself, or return ""."""
     earlier, windows = before.memory.maintenance, after.memory.maintenance
     sentences = [
         f"The host of {node} is shutting down."
         for node, window in sorted(windows.items())
         if window.is_host_shutdown and node not in (*earlier, before.memory.primary)
     ]
+    leaving = after.memory.shut_down_primary
+    if leaving not in (None, before.memory.shut_down_primary) and after.incident is None:
+        sentences.append(f"The host of the primary {leaving} is shutting down.")
     if over := sorted(earlier.keys() - windows.keys()):
         sentences.append(f"The maintenance of {' and '.join(over)} has ended.")
     return " ".join(sentences)

@@ -229,7 +229,9 @@ def state_change_message(before: Machine, after: Machine, election: Election | N
             return Message(f"{paused}: failoverd takes no action.")
         case states.Blocked() as state:
             fault = fault_text(after.memory.primary, after.diagnosis)
-            fault = fault and (how_it_stopped(after.primary_report, after.diagnosis) or fault)
+            fault = fault and (
+                how_it_stopped(after.primary_report, after.diagnosis, after.memory) or fault
+            )
             return Message(f"Blocked: {f'{fault}; ' if fault else ''}{as_sentence(state.why)}")
 
 
@@ -306,7 +308,7 @@ def diagnosis_message(machine: Machine) -> Message:
 
 def _diagnosis_message(primary: str, diagnosis: Diagnosis, machine: Machine) -> Message:
     report = machine.primary_report
-    stopped = how_it_stopped(report, diagnosis)
+    stopped = how_it_stopped(report, diagnosis, machine.memory)
     if machine.is_held and diagnosis is Diagnosis.CRASHED and not stopped:
         stopped = f"{primary} is down"  # A backup's control file looks like that of a crash.
     if stopped:
@@ -488,6 +490,7 @@ _MEMORY_FIELDS: Mapping[str, str] = {
     "archive_gaps": "what the WAL archive may lack",
     "keep_from": "which WAL the keeper must hold",
     "flushed": "how much WAL each node has",
+    "shut_down_primary": "whether the primary's host is shutting down",
     "primary_boot_id": "the boot of the primary's host",
     "peak_wal_rate": "how fast the primary writes WAL",
 }

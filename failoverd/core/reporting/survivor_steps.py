@@ -208,7 +208,8 @@ def _rejoined(plan: StepPlan, node: NodeName, obstacle: str) -> StepPlan | None:
     has_failed = (restart and restart.phase is RestartPhase.GAVE_UP) or (job and job.failures)
     if has_failed and facts is not None and not machine.view.report(node).is_standby:
         plan = start_repaired(plan, node, facts)
-    summary = f"Start {node} as a standby, so that it can take over."
+    verb = "Restart" if machine.view.report(node).is_standby else "Start"
+    summary = f"{verb} {node} as a standby, so that it can take over."
     return as_standby(plan.run(obstacle, summary, command), node)
 
 

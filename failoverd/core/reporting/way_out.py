@@ -97,7 +97,17 @@ def way_out(machine: Machine, now: Now, policy: Policy, *, commits_hang: bool = 
         return end_split_brain(_acting(plan)).way_out if is_due else WayOut()
     if machine.memory.primary is None and not machine.writers:
         plan = replace(plan, machine=with_presumed_primary(machine, policy))
-    return _while_down(plan).way_out
+    return _with_boot_first(_while_down(plan).way_out, machine)
+
+
+def _with_boot_first(way: WayOut, machine: Machine) -> WayOut:
+    """Point out that a primary whose host was shut down probably needs none of the steps."""
+    node = machine.memory.shut_down_primary
+    if node is None or not way.steps or machine.promotion_requested or machine.writers:
+        return way
+    first, *others = way.steps
+    advice = f"First see if {node} is rebooting or can be powered on, since it has every commit."
+    return replace(way, steps=(replace(first, detail=f"{advice} {first.detail}".rstrip()), *others))
 
 
 def way_out_of_block(machine: Machine, policy: Policy) -> WayOut:

@@ -34,7 +34,7 @@ def test_split_brain_names_the_discarded_side(lab, kept, discarded):
     w.wait(lambda: "also accepted" in " ".join(w.status()["details"]), 30, "it is over")
     assert f"{discarded} also accepted writes" in lab.monitor.failoverd("status").stdout
     (sentence,) = notified(lab, "data_lost")
-    assert sentence.startswith(f"Data loss is confirmed: {discarded} has ")
+    assert sentence.startswith(f"Data was lost: {discarded} has ")
     assert len(notified(lab, "split_brain")) == 1
 
 

@@ -98,7 +98,7 @@ def test_measurement_that_confirms_a_loss_is_notified_once(loss, count):
     story.steps += [(after, event, after, measured, now)] * 2
     lost = [item for item in notices(story) if item["kind"] == NoticeKind.DATA_LOST]
     assert [(item["sentence"], item["incident"]) for item in lost] == [
-        ("Data loss is confirmed: 8 bytes of WAL are lost.", 1)
+        ("Data was lost: 8 bytes of WAL are lost.", 1)
     ] * count
 
 
