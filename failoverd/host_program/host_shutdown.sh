@@ -6,7 +6,10 @@
 
 # How long to wait, in centiseconds. Time in which PostgreSQL does what its own shutdown would have
 # to do is not counted. The daemon needs the host for a moment after the server has stopped.
-STANDBY_WAIT=150 GUARD_WAIT=350 SWITCHOVER_WAIT=430
+#
+# Every host waits, even if no switchover can follow. If all shut down together, a primary would
+# otherwise outlive its standbys, and acknowledge commits that they never get.
+GUARD_WAIT=350 LONGEST_WAIT=430
 
 # The daemon reads the session's name in its next poll, which the loss of its own session triggers.
 ANNOUNCE="set application_name = 'failoverd_shutdown';
@@ -18,10 +21,7 @@ KEEPERS="from pg_stat_replication where starts_with(application_name, 'failoverd
 NOTE_KEEPERS_REPLY="select coalesce(max(reply_time)::text, '') as reply $KEEPERS \\gset"
 END_SILENT_KEEPER="select pg_terminate_backend(pid) $KEEPERS and reply_time::text = :'reply';"
 
-# The query returns no row unless a daemon is connected, and the server is a standby or has one.
-FIND_CHECKPOINTER="select pid, pg_is_in_recovery() from pg_stat_activity where backend_type = 'checkpointer'
-and exists (select from pg_stat_activity where application_name like 'failoverd/%')
-and (pg_is_in_recovery() or exists (select from pg_stat_replication));"
+FIND_CHECKPOINTER="select pid, pg_is_in_recovery() from pg_stat_activity where backend_type = 'checkpointer';"
 
 announce_shutdown() {
 	read_now
@@ -31,7 +31,7 @@ announce_shutdown() {
 	rm -f "$GATE/checkpoint"
 	write_state_note "$GATE/shutdown" "$BOOT_ID,$$" || return 0
 	server=$(printf '%s\n' "$FIND_CHECKPOINTER" | sql 2) || return 0
-	case $server:$GATE_STATE in *'|t:'*) is_standby=yes ;; *'|f:closed') is_standby=no ;; *) return 0 ;; esac
+	case $server in *'|t') is_standby=yes ;; *'|f') is_standby=no ;; *) return 0 ;; esac
 	CHECKPOINTER=${server%|*}
 	{
 		printf '%s\n' "$SET_SESSION" "$ANNOUNCE" "$NOTE_KEEPERS_REPLY"
@@ -56,10 +56,8 @@ must_delay_shutdown() {
 	read_now
 	{ [ "$is_standby" = no ] && is_finishing_work; } || WAITED=$((WAITED + NOW - COUNTED))
 	COUNTED=$NOW
-	if [ "$is_standby" = yes ]; then
-		[ "$WAITED" -lt "$STANDBY_WAIT" ]
-	elif [ -e "$DATA/standby.signal" ]; then
-		[ "$WAITED" -lt "$SWITCHOVER_WAIT" ]
+	if [ -e "$DATA/standby.signal" ]; then
+		[ "$WAITED" -lt "$LONGEST_WAIT" ]
 	else
 		[ "$WAITED" -lt "$GUARD_WAIT" ]
 	fi

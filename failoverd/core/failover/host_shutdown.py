@@ -34,7 +34,7 @@ def shutdown_switchover(machine: Machine, now: Now, policy: Policy) -> Fencing |
     not apply.
     """
     report = machine.primary_report
-    if report.server is None or not report.server.is_host_shutting_down or machine.hold:
+    if not report.announces_shutdown or machine.hold:
         return None
     is_allowed = mode_of(machine, policy) is Mode.AUTOMATIC and machine.paused_by is None
     if not is_allowed or policy.on_clean_stop is not Choice.FAILOVER or not machine.diagnosis:
@@ -61,8 +61,7 @@ def update_shutdown_maintenance(machine: Machine, now: Now, policy: Policy) -> M
         if not (window.is_host_shutdown and _is_host_back(machine, node, now))
     }
     for node in sorted(policy.nodes.keys() - _primaries(machine)):
-        server = machine.view.server(node)
-        if server is not None and server.is_host_shutting_down:
+        if machine.view.report(node).announces_shutdown:
             wanted.setdefault(node, shutdown_maintenance(now))
     if wanted == windows:
         return machine
@@ -78,11 +77,9 @@ def _primaries(machine: Machine) -> set[NodeName | None]:
 def _is_host_back(machine: Machine, node: NodeName, now: Now) -> bool:
     """Return whether the host has booted again, or its shutdown was cancelled."""
     report = machine.view.report(node)
-    server, facts = report.server, report.current_host_facts
-    if server is not None and server.is_host_shutting_down:
-        return False
-    if facts is not None:
-        return not facts.is_host_shutting_down
+    server = report.server
+    if report.announces_shutdown or report.current_host_facts is not None:
+        return report.is_host_staying
     # The host's probes may keep failing. A server that is being shut down accepts no new session.
     left_s = machine.memory.maintenance[node].until - now.wall
     announced_at = now.monotonic + left_s - SHUTDOWN_MAINTENANCE_S

@@ -77,3 +77,17 @@ def test_all_hosts_are_shut_down_together_in_any_order(lab, keeper):
             time.sleep(offset_s)
         assert_recovers(site)
         print(f"protected after {time.time() - booted_at:.1f} s")  # noqa: T201
+
+
+def test_standby_that_is_shut_down_just_after_its_primary_has_every_commit(lab):
+    site = FailoverdSite.build(lab)
+    site.reconfigure({"failover": {"mode": "manual"}})
+    site.wait(lambda: site.status()["mode"] == "manual", "the mode is manual")
+    primary, standby = site.primary, site.standbys[0]
+    for host in (primary, standby):
+        site.begin_shutdown(host)
+    site.finish_shutdown(primary, standby)
+    site.power_on(standby)
+    wait_until_booted(site, standby)
+    site.wait(lambda: standby.sql("select 1") == "1", "the standby has started")
+    assert not site.application.lost_on(standby)

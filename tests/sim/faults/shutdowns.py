@@ -31,11 +31,8 @@ class _Run:
 
     def announce(self) -> Steps:
         world, host = self.stage.world, self.shutdown.host
-        # A daemon's session stays in the server's list until a reset arrives.
-        sessions = (d.life.rounds.held(host.name) for d in self.stage.daemons if d.life)
-        has_daemon = any(session and session.life == host.server.life for session in sessions)
         if host.has_units:
-            yield from self.shutdown.announce(has_daemon=has_daemon)
+            yield from self.shutdown.announce()
         world.log(host.name, "systemd goes on with the shutdown")
 
     def stop_services(self) -> Steps:

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from failoverd.core.facts.cluster import GateState
 from tests.sim.model.kernel import Owner, Steps
 from tests.sim.model.postgres import Host
 from tests.sim.model.world import World
 
-STANDBY_WAIT_S = 1.5
 GUARD_WAIT_S = 3.5
-PRIMARY_WAIT_S = 4.3
+LONGEST_WAIT_S = 4.3
 POLL_S = 0.05
 
 
@@ -38,20 +36,17 @@ class Shutdown:
         host.start_requested, host.start_waits_until, host.is_starting = False, 0.0, False
         self.world.log(host.name, "its host begins to shut down")
 
-    def announce(self, *, has_daemon: bool) -> Steps:
+    def announce(self) -> Steps:
         """Announce the shutdown, and give a daemon time to act on it."""
         world, host, server = self.world, self.host, self.host.server
         self.has_note = server.postmaster
-        receivers = (*world.hosts, *(() if world.keeper is None else (world.keeper.name,)))
-        has_sender = any(world.connected(server, name) for name in receivers)
-        may_wait = server.recovery or (has_sender and host.gate is GateState.CLOSED)
-        if not (server.lets_in(world.now) and has_daemon and may_wait):
+        if not server.lets_in(world.now):
             return
-        self.session_life, began, is_standby = server.life, world.now, server.recovery
+        self.session_life, began = server.life, world.now
         world.happened("announced", host)
         while self.session_life is not None:
-            limit_s = PRIMARY_WAIT_S if server.standby_signal else GUARD_WAIT_S
-            if world.now - began >= (STANDBY_WAIT_S if is_standby else limit_s):
+            limit_s = LONGEST_WAIT_S if server.standby_signal else GUARD_WAIT_S
+            if world.now - began >= limit_s:
                 self.session_life = None
             yield POLL_S
 
