@@ -182,6 +182,10 @@ def _manual_step(step: StepDone, old: str, new: str, records: TimedEntries) -> s
                 f"Mount the data directory of {old}, but do not start it by hand. If the data is"
                 f" lost, run `failoverd rebuild {shell_word(old)}`."
             )
+        case ProcedureStep.REJOIN if any(
+            entry.is_host_shutdown and entry.trigger == "switchover" for _, entry in records
+        ):
+            return f"{old} rejoins by itself when its host has booted."
         case ProcedureStep.REJOIN:
             loss = last_loss(records)
             risk = "" if loss and loss.nothing else f": it may have commits that {new} lacks"

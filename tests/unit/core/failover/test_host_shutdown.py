@@ -32,6 +32,7 @@ from failoverd.core.state.results import Checkpointed, Confirmed, NotConfigured,
 from failoverd.core.state.states import Fencing, Reverting, Watching
 from failoverd.core.step import step
 from failoverd.observability.headline import history_row, what_happened
+from failoverd.observability.incident_advice import next_steps
 from failoverd.observability.incident_summary import summary
 from tests.support import dead_man
 from tests.support.builders import (
@@ -243,5 +244,6 @@ def test_history_and_report_say_that_the_host_was_shut_down_and_nothing_was_lost
     incident = summary("main", 1, teller.of(1))
     assert (incident["host_shutdown"], incident["loss_proven"]) == (True, True)
     assert incident["lost_bytes"] == 0
+    assert "pg1 rejoins by itself when its host has booted." in next_steps(incident, teller.of(1))
     assert history_row(incident)[1] == "pg1's host was shut down, switchover"
     assert what_happened(incident).startswith("pg1's host was shut down, pg2 took over")
