@@ -209,7 +209,7 @@ soak-once: .venv/ready ## run each soak action once (about three minutes)
 .PHONY: bench-once bench-routes bench-reboot
 
 PAGE ?= docs/performance.md
-BENCHMARKS := failover routes sites slots switchover restart salvage keeper add health idle scale production storms unattended
+BENCHMARKS := failover routes sites slots switchover restart salvage keeper add health idle scale production reboot storms unattended
 
 bench: .venv/ready ## measure every figure in docs/performance.md, one benchmark at a time (root; about three hours on a quiet machine)
 	$(MAKE) --keep-going --jobs 1 $(BENCHMARKS:%=bench-%)

@@ -92,7 +92,9 @@ def test_readme_repeats_the_measured_outages():
         f"{crash:.1f}", f"{lost_host:.0f}", f"{with_patroni:.0f}",
     ]  # fmt: skip
     routes = page.partition("<!-- routes: begin -->")[2]
+    reboot, _, patroni_reboot, *_ = figures("idle", page.partition("<!-- reboot: begin -->")[2])
+    assert f"where Patroni needs {patroni_reboot:.1f} s" in readme
     assert re.findall(r"\| ([\d.]+) s (?=\|)", readme) == [
-        f"{crash:.1f}", f"{figures('crash', routes)[2]:.1f}", f"{hang:.1f}",
+        f"{crash:.1f}", f"{figures('crash', routes)[2]:.1f}", f"{reboot:.1f}", f"{hang:.1f}",
         f"{lost_host:.0f}", f"{figures('lost host', routes)[2]:.0f}",
     ]  # fmt: skip
