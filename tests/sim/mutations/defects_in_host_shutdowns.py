@@ -6,7 +6,7 @@ from __future__ import annotations
 from tests.sim.mutations.defect import of
 
 HOST_SHUTDOWNS = of(
-    ("shutdown-unannounced", " or not report.server.is_host_shutting_down", "",
+    ("shutdown-unannounced", "if not report.announces_shutdown or machine.hold:", "if machine.hold:",
      "A switchover begins without an announcement."),
     ("shutdown-ignored", "switchover = shutdown_switchover(machine, now, policy)", "switchover = None",
      "The announcement starts no switchover."),
