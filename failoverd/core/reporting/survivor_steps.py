@@ -282,6 +282,7 @@ def _expected_server(machine: Machine, report: NodeReport) -> ServerFacts:
         received_lsn=position,
         replayed_lsn=position,
         synchronous_standby_names="" if last is None else last.synchronous_standby_names,
+        markers=frozenset() if last is None else last.markers,
     )
 
 

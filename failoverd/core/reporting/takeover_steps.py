@@ -14,6 +14,7 @@ from failoverd.core.commands.restore import going_back
 from failoverd.core.commands.suggested_loss import stays_within_limit
 from failoverd.core.diagnosis.diagnosis import ROW_OF, FailsOver
 from failoverd.core.facts.cluster import Lsn, NodeName, Outcome, WalLoss
+from failoverd.core.facts.dead_man import Phase
 from failoverd.core.facts.loss_statement import stated_bytes
 from failoverd.core.failover.crash_restart_safety import down_facts
 from failoverd.core.failover.displaced import is_displaced
@@ -180,11 +181,15 @@ def has_fence_failed(block: Blocked) -> bool:
 
 
 def _can_switch_prove(machine: Machine) -> bool:
+    """Return whether every witness runs, and none may turn out to lack the switch's marker."""
     arming = machine.dead_man
-    return (
-        arming is not None
-        and arming.can_prove
-        and all(machine.view.report(standby).is_standby for standby in arming.standbys)
+    if arming is None or not arming.can_prove:
+        return False
+    # The watcher may have released the lease while no daemon ran.
+    is_doubtful = arming.lease and arming.phase is Phase.INHERITED
+    return all(
+        server and server.in_recovery and (arming.names & server.markers or not is_doubtful)
+        for server in map(machine.view.server, arming.standbys)
     )
 
 
