@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from failoverd.core.facts.cluster import GateState, NodeName
 from failoverd.core.facts.dead_man import Phase
+from failoverd.core.facts.keeper import is_keeper
 from failoverd.core.facts.sync_guarantee import parse_setting
 from failoverd.core.policy import Mode, Policy
 from tests.sim.invariants.invariants import Invariants
@@ -239,11 +240,12 @@ class Oracle:
             yield "the loss may exceed max_data_loss"
 
     def _former_receivers(self, d: Daemon) -> Iterator[NodeName]:
-        """Yield the nodes of a setting whose replacement no probe has confirmed (rule 5d)."""
+        """Yield the receivers of a setting whose replacement no probe has confirmed (rule 5d)."""
         promise = d.machine.memory.promise
         for guarantee in () if promise is None else promise.history:
             required = parse_setting(guarantee.standby_names)
             yield from (name for name in self.world.hosts if required and required.covers(name))
+            yield from filter(is_keeper, required.names if required else ())
 
     def _surviving_wal(self, primary: Host) -> set[int]:
         directory = self.world.keeper and self.world.keeper.directory

@@ -141,6 +141,7 @@ class ReceiverChecks:
             # The promoted standby had the WAL before its fork (rule 27). A node that has failed to
             # rejoin gets it from there before it can be a candidate. Later WAL is kept for it too.
             failed = {name for name, job in d.machine.jobs.items() if job.failures}
+            failed |= {name for name in d.machine.jobs if self.world.hosts[name].lost}
             positions = {name: end for name, end in positions.items() if name not in failed}
         if positions and max(positions.values()) < directory.start:
             self.fail(f"the keeper's WAL begins at {directory.start}, beyond every standby's")
