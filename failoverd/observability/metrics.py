@@ -418,6 +418,11 @@ def _ready(cluster: ClusterMetrics) -> bool:
         return False
     if not preview.by_looks or len(cluster.earlier) < 2:
         return True
+    machine, memory = cluster.machine, cluster.machine.memory
+    if all(
+        map(machine.kept_out, cluster.policy.nodes.keys() - {memory.primary, *memory.maintenance})
+    ):
+        return False  # No standby is in service, whatever the next probe shows.
     return not preview_failover(*cluster.earlier[0], cluster.policy).by_looks
 
 

@@ -246,6 +246,15 @@ def test_ready_tolerates_one_failed_probe_but_not_a_lasting_outage():
     assert value(told(story), "failoverd_ready") == 1
 
 
+def test_maintenance_of_the_only_standby_clears_ready_immediately():
+    story = Story().all_well()
+    for _ in range(2 * POLICY.failures):
+        story.at += POLICY.interval_s
+        story.sees(well(PG1, 9, story.at), well(PG2, 9, story.at))
+    story.happens(OperatorMaintains("ann", PG2, WallTime(story.now.wall + 3600)))
+    assert value(told(story), "failoverd_ready") == 0
+
+
 def test_pause_clears_ready_immediately_despite_failed_probe():
     story = Story().all_well()
     a_round_without_the_standby(story)
