@@ -5,7 +5,8 @@
 # with its ordinary verbs.
 
 # How long to wait, in centiseconds. Time in which PostgreSQL does what its own shutdown would have
-# to do is not counted. The daemon needs the host for a moment after the server has stopped.
+# to do is not counted. The daemon needs the host for a moment after the server has stopped. It
+# disarms the dead-man switch when it is done, which ends the wait.
 #
 # Every host waits, even if no switchover can follow. If all shut down together, a primary would
 # otherwise outlive its standbys, and acknowledge commits that they never get.
@@ -28,6 +29,7 @@ announce_shutdown() {
 	WAITED=0 COUNTED=$NOW
 	find_running_server || return 0
 	read_gate
+	if read_armed; then was_armed=yes; else was_armed=no; fi
 	rm -f "$GATE/checkpoint"
 	write_state_note "$GATE/shutdown" "$BOOT_ID,$$" || return 0
 	server=$(printf '%s\n' "$FIND_CHECKPOINTER" | sql 2) || return 0
@@ -53,6 +55,7 @@ find_running_server() {
 }
 
 must_delay_shutdown() {
+	[ "$was_armed" = no ] || [ -e "$DATA/postmaster.pid" ] || read_armed || return 1
 	read_now
 	{ [ "$is_standby" = no ] && is_finishing_work; } || WAITED=$((WAITED + NOW - COUNTED))
 	COUNTED=$NOW

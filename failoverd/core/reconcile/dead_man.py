@@ -513,7 +513,10 @@ def _why_disarm(machine: Machine, policy: Policy) -> str:
     if mode_of(machine, policy) is not Mode.AUTOMATIC:
         return machine.other_managers_text or f"failover.mode is {policy.mode}"
     if machine.dead_man is not None and machine.dead_man.node != primary:
-        return f"{machine.dead_man.node} is no longer the primary"
+        # Disarming lets a host go on with its shutdown, but a redirect may still need that host.
+        incident = machine.incident
+        is_needed = machine.is_redirecting and incident is not None and incident.is_host_shutdown
+        return "" if is_needed else f"{machine.dead_man.node} is no longer the primary"
     restart = None if primary is None else machine.restarts.get(primary)
     is_starting = restart is not None and restart.phase is RestartPhase.REQUESTED
     if is_starting or needs_dead_man_disarmed(machine):

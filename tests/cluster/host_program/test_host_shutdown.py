@@ -6,16 +6,19 @@ import os
 import signal
 import subprocess
 import time
+from pathlib import Path
 
 import pytest
 
 from failoverd.demo import postgres
+from tests.cluster.harness.lease import gated_primary
 from tests.cluster.harness.servers import host_client, wait_until
 from tests.cluster.harness.start_gate import install_gate
 
 pytestmark = pytest.mark.long
 
 LONGEST_DELAY_S = 5
+ANNOUNCED = "select pid from pg_stat_activity where application_name = 'failoverd_shutdown'"
 CHECKPOINTS = "do $$ begin loop execute 'checkpoint'; end loop; end $$"
 CHECKPOINTER = "select pid from pg_stat_activity where backend_type = 'checkpointer'"
 
@@ -67,3 +70,26 @@ async def test_daemons_checkpoint_is_noted_only_while_it_runs(primary, gate):
             os.kill(checkpointer, signal.SIGCONT)
         assert (await answer).done
         assert not has_note("checkpoint")
+
+
+def lengthen_wait(gate):
+    """Keep the wait from ending by itself during a test."""
+    script = Path(gate.command[0])
+    script.write_text(script.read_text().replace("GUARD_WAIT=350", "GUARD_WAIT=3000"))
+
+
+async def test_disarming_ends_the_wait_only_once_the_server_has_stopped(
+    primary, standby, monkeypatch
+):
+    postgres.wait_until_streaming(primary, standby)
+    async with gated_primary(primary) as gated:
+        lengthen_wait(gated.gate)
+        await gated.arm(standby, ttl="3000")
+        monkeypatch.setenv("FAILOVERD_GATE_CHILD", "yes")
+        with gated.gate.spawn("--shutdown") as announcement:
+            wait_until(lambda: postgres.sql(primary, ANNOUNCED), "the shutdown is announced")
+            assert (await gated.host.act("dead_man_disarm")).done
+            await asyncio.sleep(0.3)
+            assert announcement.poll() is None
+            postgres.stop(primary)
+            assert announcement.wait(10) == 0

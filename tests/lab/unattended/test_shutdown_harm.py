@@ -174,6 +174,7 @@ def test_shutdown_is_delayed_by_at_most_five_seconds_without_the_daemon(lab, kee
     for delay_s, shutdown_s in delays_s.values():
         assert delay_s <= LONGEST_DELAY_S, delays_s
         assert shutdown_s <= LONGEST_DELAY_S + OWN_SHUTDOWN_S, delays_s
+    assert delays_s["nullcontext"][0] < delays_s["daemon_stopped"][0], "the daemon ends the wait"
 
 
 @on_both_units

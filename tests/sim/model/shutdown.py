@@ -43,10 +43,12 @@ class Shutdown:
         if not server.lets_in(world.now):
             return
         self.session_life, began = server.life, world.now
+        was_armed = host.lease is not None
         world.happened("announced", host)
         while self.session_life is not None:
             limit_s = LONGEST_WAIT_S if server.standby_signal else GUARD_WAIT_S
-            if world.now - began >= limit_s:
+            is_released = was_armed and host.lease is None and not server.postmaster
+            if is_released or world.now - began >= limit_s:
                 self.session_life = None
             yield POLL_S
 

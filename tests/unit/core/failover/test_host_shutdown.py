@@ -141,6 +141,14 @@ def test_dead_man_switch_stays_armed_even_if_the_fence_fails():
     assert daemon.machine.dead_man.can_prove
 
 
+def test_dead_man_switch_is_disarmed_only_after_the_redirect():
+    daemon = fencing(dead_man.armed(replace(dead_man.BOTH, can_rejoin=True)))
+    daemon.fenced(control=ControlState.SHUT_DOWN, checkpoint=HERE - 100).froze({PG2: HERE})
+    daemon.answered(Salvage, FAILED).answered(Promote, Promoted(WORDS)).answered(Confirm, CONFIRMED)
+    assert not daemon.asked(DisarmDeadMan)
+    assert daemon.answered(Redirect, NotConfigured(WORDS)).asked(DisarmDeadMan)
+
+
 def test_failed_switchover_removes_the_guard_and_leaves_the_start_to_the_boot():
     daemon = fencing(watching(READY)).answered(Fence, FAILED)
     assert daemon.asked(Unguard)
